@@ -12,41 +12,40 @@
 use serde::Serialize;
 use std::fmt;
 
-/// A set of bits, one a capability.
+/// A set of capabilities, one per bit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Capabilities(pub u32);
 
 impl Capabilities {
-    /// None of them.
     pub const NONE: Capabilities = Capabilities(0);
 
-    /// Memory may come packed (`Packed` frames).
+    /// Memory may be compressed (`Packed` frames).
     pub const PACKED: Capabilities = Capabilities(1 << 0);
 
-    /// A source whose connections broke before *Quiet* may come back with new ones.
+    /// The source may reconnect after a link failure, until it has paused the guest for the cutover (*Quiet*).
     pub const REJOIN: Capabilities = Capabilities(1 << 1);
 
-    /// Pages that go again may come as what has changed in them (`Changes` frames).
+    /// Resent pages may be delta-encoded (`Changes` frames).
     pub const CHANGES: Capabilities = Capabilities(1 << 2);
 
     /// Memory may be left with the source, to be fetched after the cutover (`Left` frames).
     pub const POST_COPY: Capabilities = Capabilities(1 << 3);
 
-    /// A hypervisor may send its machine's memory itself (`Stream` frames).
+    /// A hypervisor may serialize the memory itself (`Stream` frames).
     pub const STREAM: Capabilities = Capabilities(1 << 4);
 
     /// Such a stream may come as numbered chunks on all channels (`Chunk` frames).
     pub const CHUNKS: Capabilities = Capabilities(1 << 5);
 
-    /// It may have several lanes.
+    /// The stream may consist of several parallel byte streams (*lanes*).
     pub const LANES: Capabilities = Capabilities(1 << 6);
 
     /// The capabilities that only apply to a hypervisor's stream.
     pub(crate) const STREAMS: Capabilities =
         Capabilities(Capabilities::STREAM.0 | Capabilities::CHUNKS.0 | Capabilities::LANES.0);
 
-    /// Those of this release. A destination has [`POST_COPY`](Self::POST_COPY) where its memory can be waited for, and
-    /// [`STREAM`](Self::STREAM) where its hypervisor takes one.
+    /// All capabilities of this release. A destination offers [`POST_COPY`](Self::POST_COPY) and
+    /// [`STREAM`](Self::STREAM) only if its host and hypervisor support them.
     pub const OURS: Capabilities = Capabilities(
         Capabilities::PACKED.0
             | Capabilities::REJOIN.0
@@ -55,22 +54,21 @@ impl Capabilities {
             | Capabilities::STREAMS.0,
     );
 
-    /// Those that are in both.
+    /// Returns the intersection.
     pub fn and(self, other: Capabilities) -> Capabilities {
         Capabilities(self.0 & other.0)
     }
 
-    /// Those that are in this and not in the other.
+    /// Returns the difference.
     pub fn except(self, other: Capabilities) -> Capabilities {
         Capabilities(self.0 & !other.0)
     }
 
-    /// Whether all of the other are in this.
+    /// Whether this set includes all of `other`.
     pub fn has(self, other: Capabilities) -> bool {
         other.except(self).is_empty()
     }
 
-    /// Whether there is none.
     pub fn is_empty(self) -> bool {
         self == Capabilities::NONE
     }
@@ -90,12 +88,12 @@ impl fmt::Display for Capabilities {
     }
 }
 
-/// What both sides of a migration speak; all its channels the same.
+/// The negotiated protocol, which is the same on all channels of a migration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Agreed {
     /// The protocol's version; 0 until it is known.
     pub version: u16,
-    /// What either side may use.
+    /// The capabilities that both sides support.
     pub capabilities: Capabilities,
 }
 

@@ -7,6 +7,10 @@
 //! Both run concurrently, so the slower one sets the rate: a byte takes `max(read, wire)` uncompressed, and
 //! `max(read + compress, wire × ratio)` compressed. All four values are measured during the migration, so a fast link or
 //! incompressible memory is not slowed down.
+//!
+//! Each migration connection (*channel*) has its own compressor and decompressor, which work on *batches* of pages. A
+//! batch becomes a *Pages* frame if uncompressed, *Packed* if compressed, or *Changes* if some pages are also XOR
+//! deltas against their last sent contents. Decompression never produces more than the largest valid batch.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,25 +20,25 @@ use zstd::bulk::{Compressor, Decompressor};
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::delta::{Changed, Sent};
+use crate::delta::{Changed, PageCache};
 use crate::error::FrameError;
 use crate::frame::{BatchBuilder, Frame, HEADER_BYTES, Kind, PAYLOAD_BYTES_MAX};
 use crate::pages::PAGE_SIZE;
 
-/// zstd's quickest level that finds what memory repeats.
+/// zstd's fastest standard level.
 const LEVEL: i32 = 1;
-/// Bytes before the packed ones: how long they are unpacked.
+/// The size of the prefix that holds the uncompressed length.
 const LENGTH_BYTES: usize = 4;
-/// Behind these, where pages are told as changes: the sum of the payload as it was, and which pages they are.
+/// The further prefix of a *Changes* frame: the original payload's checksum, and the bitmap of delta pages.
 const CHANGES_BYTES: usize = 8 + size_of::<Changed>();
-/// While memory goes as it is, a piece of one batch in so many is packed, to know what that would give...
+/// While compression is off, one batch in this many is sampled to estimate its benefit.
 const SAMPLE_EVERY: u32 = 16;
-/// ...and this is the piece: a sixteenth of the largest batch.
+/// The sample size: a sixteenth of the largest batch.
 const SAMPLE_BYTES: usize = 64 << 10;
-/// Packing must be quicker by so much to begin with it: a change costs what is in the queues.
+/// Compression must be this much faster to be turned on, because switching has a cost in the queues.
 const GAIN_PERCENT: u64 = 5;
 
-/// What the channel's writer spends, and on how many bytes.
+/// The total time and bytes of a channel's writes.
 #[derive(Debug, Default)]
 pub struct Link {
     ns: AtomicU64,
@@ -42,7 +46,7 @@ pub struct Link {
 }
 
 impl Link {
-    /// Adds a frame's.
+    /// Records one frame.
     pub fn add(&self, ns: u64, bytes: u64) {
         self.ns.fetch_add(ns, Ordering::Relaxed);
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -56,16 +60,15 @@ impl Link {
     }
 }
 
-/// What memory costs on its way, picoseconds a byte.
+/// The cost of each stage, in picoseconds per byte.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Costs {
-    /// To read it, look for zeros and sum it up.
+    /// Reading, scanning for zeros and checksumming.
     read: u64,
-    /// To pack it.
-    pack: u64,
-    /// To hand a byte to the link; known while the link is what holds things up.
+    compress: u64,
+    /// Writing to the link. Measurable only while the link is the bottleneck.
     wire: u64,
-    /// What is left of it when it is packed, in a thousand.
+    /// The compressed size in thousandths of the original; 0 until measured.
     share: u64,
 }
 
@@ -75,25 +78,25 @@ impl Costs {
     }
 
     fn packed(&self) -> u64 {
-        (self.read + self.pack).max(self.wire * self.share / 1_000)
+        (self.read + self.compress).max(self.wire * self.share / 1_000)
     }
 
-    /// Whether to pack, by what was done so far.
-    fn pays(&self, packs: bool) -> bool {
-        let margin = if packs { 0 } else { GAIN_PERCENT };
+    /// Whether to compress, given whether compression is on now.
+    fn pays(&self, compresses: bool) -> bool {
+        let margin = if compresses { 0 } else { GAIN_PERCENT };
         self.share != 0 && self.packed() * 100 <= self.plain() * (100 - margin)
     }
 }
 
-/// Moves a mean by a quarter towards what was seen last.
-fn towards(mean: &mut u64, seen: u64) {
+/// Moves the average a quarter of the way towards a new sample.
+fn update_average(mean: &mut u64, seen: u64) {
     *mean = match *mean {
         0 => seen,
         known => (known * 3 + seen) / 4,
     };
 }
 
-fn a_byte(ns: u64, bytes: usize) -> u64 {
+fn picoseconds_per_byte(ns: u64, bytes: usize) -> u64 {
     ns.saturating_mul(1_000) / bytes.max(1) as u64
 }
 
@@ -101,65 +104,61 @@ fn a_byte(ns: u64, bytes: usize) -> u64 {
 pub struct BatchCompressor {
     zstd: Compressor<'static>,
     costs: Costs,
-    packs: bool,
+    compresses: bool,
     batches: u32,
     link_before: (u64, u64),
-    /// The packed batch before it has a frame around it.
+    /// The output buffer, with space for the frame header.
     out: Vec<u8>,
-    /// What went of pages that went more than once, where the destination can take changes.
-    sent: Sent,
+    /// The bases for delta encoding, if the destination supports it.
+    sent: PageCache,
     changes: Vec<u8>,
 }
 
-/// How a batch was queued, as input to the next decision.
+/// The measurements of one queued batch, for the next decision.
 #[derive(Clone, Copy, Debug)]
 pub struct BatchOutcome {
-    /// To fill it, ns.
+    /// The time spent filling the batch.
     pub read_ns: u64,
-    /// Until the writer had room for it, ns.
+    /// The time spent waiting for space in the writer's queue.
     pub waited_ns: u64,
-    /// Its memory, bytes.
+    /// The uncompressed size.
     pub bytes: usize,
 }
 
 impl BatchCompressor {
-    /// One that knows nothing yet.
-    ///
-    /// # Errors
-    /// When there is no memory for it.
     pub fn new() -> io::Result<BatchCompressor> {
         Ok(BatchCompressor {
             zstd: Compressor::new(LEVEL)?,
             costs: Costs::default(),
-            packs: false,
+            compresses: false,
             batches: 0,
             link_before: (0, 0),
             out: Vec::new(),
-            sent: Sent::default(),
+            sent: PageCache::default(),
             changes: Vec::new(),
         })
     }
 
-    /// From now on pages go that went before: they go as what has changed in them. The packer is that of one of `channels`.
+    /// Enables delta encoding, with this channel's share of the cache.
     pub fn remember(&mut self, channels: u16) {
         self.sent.remember(channels);
     }
 
-    /// A page is zero now, and is told so.
+    /// Removes a page from the delta cache, because it is being sent as a zero page.
     pub fn zeroed(&mut self, region: u32, page: u64) {
         self.sent.forget(region, page);
     }
 
-    /// The frame of a batch, and the batch's buffer where the frame does not have it.
+    /// Encodes a batch. Also returns the batch's buffer if the frame does not use it.
     pub fn frame(&mut self, batch: BatchBuilder) -> (Frame, Option<Vec<u8>>) {
         let (runs, pages) = (batch.runs().to_vec(), batch.pages());
         let bytes = batch.into_bytes();
         let raw = &bytes[HEADER_BYTES..];
         self.batches = self.batches.wrapping_add(1);
-        if !self.packs {
+        if !self.compresses {
             self.sent.forget_all(&runs);
             if self.batches % SAMPLE_EVERY == 1 {
-                self.pack(&raw[..raw.len().min(SAMPLE_BYTES)], &[]);
+                self.compress(&raw[..raw.len().min(SAMPLE_BYTES)], &[]);
             }
             return (Frame::around(Kind::Pages, bytes), None);
         }
@@ -171,11 +170,11 @@ impl BatchCompressor {
             changed = self.sent.replace(&runs, &mut changes[..pages * PAGE_SIZE]);
         }
         let (kind, packed) = if changed == Changed::default() {
-            (Kind::Packed, self.pack(raw, &[]))
+            (Kind::Packed, self.compress(raw, &[]))
         } else {
             let mut before = xxh3_64(raw).to_le_bytes().to_vec();
             before.extend(changed.iter().flat_map(|word| word.to_le_bytes()));
-            (Kind::Changes, self.pack(&changes, &before))
+            (Kind::Changes, self.compress(&changes, &before))
         };
         self.changes = changes;
         match packed {
@@ -187,8 +186,9 @@ impl BatchCompressor {
         }
     }
 
-    /// Packs into `out`, behind room for the header and `before`; notes what it took, and answers what is left.
-    fn pack(&mut self, raw: &[u8], before: &[u8]) -> Option<usize> {
+    /// Compresses into `out`, after the header, the length and `before`. Records the cost, and returns the compressed
+    /// size.
+    fn compress(&mut self, raw: &[u8], before: &[u8]) -> Option<usize> {
         let began = Instant::now();
         let from = HEADER_BYTES + LENGTH_BYTES + before.len();
         self.out
@@ -202,28 +202,34 @@ impl BatchCompressor {
             .ok()?;
         self.out.truncate(from + packed);
         let ns = u64::try_from(began.elapsed().as_nanos()).unwrap_or(u64::MAX);
-        towards(&mut self.costs.pack, a_byte(ns, raw.len()));
+        update_average(
+            &mut self.costs.compress,
+            picoseconds_per_byte(ns, raw.len()),
+        );
         let share = (packed as u64 * 1_000 / raw.len().max(1) as u64).max(1);
-        towards(&mut self.costs.share, share);
+        update_average(&mut self.costs.share, share);
         Some(packed)
     }
 
-    /// Hears how the last batch went, and decides about the next.
-    pub fn handed(&mut self, handed: BatchOutcome, link: &Link) {
-        towards(&mut self.costs.read, a_byte(handed.read_ns, handed.bytes));
+    /// Records the last batch's measurements, and decides whether to compress the next one.
+    pub fn record_outcome(&mut self, outcome: BatchOutcome, link: &Link) {
+        update_average(
+            &mut self.costs.read,
+            picoseconds_per_byte(outcome.read_ns, outcome.bytes),
+        );
         let (ns, bytes) = link.total();
         let (ns_before, bytes_before) = std::mem::replace(&mut self.link_before, (ns, bytes));
         if bytes > bytes_before {
-            let seen = a_byte(ns - ns_before, (bytes - bytes_before) as usize);
-            // A writer that waits for memory finds room in the link's buffers: that says nothing of the link, so what is known
-            // of it fades slowly, until it is tried again.
-            if handed.waited_ns > handed.read_ns / 8 {
-                towards(&mut self.costs.wire, seen);
+            let seen = picoseconds_per_byte(ns - ns_before, (bytes - bytes_before) as usize);
+            // An idle writer only fills socket buffers, which does not measure the link. The old estimate then decays
+            // slowly, until the link is tested again.
+            if outcome.waited_ns > outcome.read_ns / 8 {
+                update_average(&mut self.costs.wire, seen);
             } else {
                 self.costs.wire = (self.costs.wire - self.costs.wire / 128).max(seen);
             }
         }
-        self.packs = self.costs.pays(self.packs);
+        self.compresses = self.costs.pays(self.compresses);
     }
 }
 
@@ -241,10 +247,6 @@ pub struct BatchDecompressor {
 }
 
 impl BatchDecompressor {
-    /// One with nothing in it.
-    ///
-    /// # Errors
-    /// When there is no memory for it.
     pub fn new() -> io::Result<BatchDecompressor> {
         Ok(BatchDecompressor {
             zstd: Decompressor::new()?,
@@ -252,16 +254,16 @@ impl BatchDecompressor {
         })
     }
 
-    /// The payload of the *Pages* frame that was packed: as long as it says, and no longer than one may be.
-    pub fn unpack(&mut self, payload: &[u8]) -> Result<&[u8], FrameError> {
+    /// Restores a *Pages* payload. Its size must match the declared one and fit a batch.
+    pub fn decompress(&mut self, payload: &[u8]) -> Result<&[u8], FrameError> {
         let (length, packed) = payload
             .split_first_chunk::<LENGTH_BYTES>()
             .ok_or(malformed("too short"))?;
-        self.unpack_behind(length, packed).map(|raw| &*raw)
+        self.decompress_exact(length, packed).map(|raw| &*raw)
     }
 
-    /// The same of one in which some pages are changes: which, and the sum of it once they are put together.
-    pub fn unpack_changes(
+    /// Decompresses a *Changes* payload. Also returns the bitmap of delta pages, and the checksum after applying them.
+    pub fn decompress_changes(
         &mut self,
         payload: &[u8],
     ) -> Result<(&mut [u8], Changed, u64), FrameError> {
@@ -282,10 +284,10 @@ impl BatchDecompressor {
             .iter_mut()
             .zip(words)
             .for_each(|(to, from)| *to = from);
-        Ok((self.unpack_behind(length, packed)?, changed, sum))
+        Ok((self.decompress_exact(length, packed)?, changed, sum))
     }
 
-    fn unpack_behind(
+    fn decompress_exact(
         &mut self,
         length: &[u8; LENGTH_BYTES],
         packed: &[u8],
@@ -312,10 +314,10 @@ impl BatchDecompressor {
 mod tests {
     use super::*;
 
-    /// What a byte costs on this kind of host: 2 GiB/s to read, 600 MiB/s to pack, to a third.
+    /// A host that reads 2 GiB/s, and compresses 600 MiB/s to about a third.
     const HOST: Costs = Costs {
         read: 500,
-        pack: 1_600,
+        compress: 1_600,
         wire: 0,
         share: 300,
     };
@@ -330,8 +332,8 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_packed_for_a_slow_link_and_only_where_it_packs() {
-        // 1 Gbit/s, 10 Gbit/s, and a link that is quicker than packing.
+    fn compresses_only_when_it_is_faster() {
+        // 1 Gbit/s, 10 Gbit/s, and a link that is faster than reading.
         assert!(pays(8_000, 300));
         assert!(!pays(800, 300));
         assert!(!pays(300, 300));
@@ -356,80 +358,83 @@ mod tests {
     }
 
     #[test]
-    fn what_was_packed_comes_out_as_it_went_in() {
-        let mut packer = BatchCompressor::new().expect("a packer");
+    fn compression_round_trips() {
+        let mut compressor = BatchCompressor::new().expect("a packer");
         let fill = |at: usize| (at / 100) as u8;
-        let (plain, _) = packer.frame(batch(fill));
+        let (plain, _) = compressor.frame(batch(fill));
         assert_eq!(plain.kind(), Kind::Pages);
-        packer.packs = true;
-        let (packed, spare) = packer.frame(batch(fill));
+        compressor.compresses = true;
+        let (packed, spare) = compressor.frame(batch(fill));
         assert!(packed.kind() == Kind::Packed && spare.is_some());
         assert!(packed.wire_bytes() * 4 < plain.wire_bytes());
-        let mut unpacker = BatchDecompressor::new().expect("an unpacker");
+        let mut decompressor = BatchDecompressor::new().expect("an unpacker");
         let packed = payload(packed);
-        assert_eq!(unpacker.unpack(&packed).expect("whole"), payload(plain));
+        assert_eq!(
+            decompressor.decompress(&packed).expect("whole"),
+            payload(plain)
+        );
     }
 
     #[test]
-    fn what_went_before_goes_as_what_has_changed_in_it_and_a_wrong_base_is_found() {
-        let mut packer = BatchCompressor::new().expect("a packer");
-        packer.packs = true;
-        packer.remember(1);
-        // Contents that nothing packs, but for a byte of each page that changes.
+    fn resent_pages_become_checksummed_deltas() {
+        let mut compressor = BatchCompressor::new().expect("a packer");
+        compressor.compresses = true;
+        compressor.remember(1);
+        // Incompressible contents, in which one byte per page changes.
         let fill = |turn: u8| {
             move |at: usize| match at % PAGE_SIZE {
                 7 => turn,
                 _ => (at as u32).wrapping_mul(2_654_435_761).rotate_left(9) as u8,
             }
         };
-        let (first, _) = packer.frame(batch(fill(0)));
+        let (first, _) = compressor.frame(batch(fill(0)));
         assert_ne!(first.kind(), Kind::Changes);
-        let (again, _) = packer.frame(batch(fill(1)));
+        let (again, _) = compressor.frame(batch(fill(1)));
         assert_eq!(again.kind(), Kind::Changes);
         assert!(again.wire_bytes() < 1_000, "{}", again.wire_bytes());
-        let mut unpacker = BatchDecompressor::new().expect("an unpacker");
+        let mut decompressor = BatchDecompressor::new().expect("an unpacker");
         let again = payload(again);
-        let (changes, changed, sum) = unpacker.unpack_changes(&again).expect("whole");
+        let (changes, changed, sum) = decompressor.decompress_changes(&again).expect("whole");
         let had = payload(batch(fill(0)).finish());
         assert_eq!(changed[0], 0xff);
         crate::delta::restore(&mut changes[..8 * PAGE_SIZE], &had);
         assert_eq!(xxh3_64(changes), sum);
-        // What went as it is in between is known no more.
-        packer.packs = false;
-        packer.frame(batch(fill(2)));
-        packer.packs = true;
-        assert_ne!(packer.frame(batch(fill(3))).0.kind(), Kind::Changes);
+        // An uncompressed send removes its pages from the cache.
+        compressor.compresses = false;
+        compressor.frame(batch(fill(2)));
+        compressor.compresses = true;
+        assert_ne!(compressor.frame(batch(fill(3))).0.kind(), Kind::Changes);
     }
 
     #[test]
-    fn a_link_that_holds_things_up_has_memory_packed_until_it_is_quick_again() {
-        let mut packer = BatchCompressor::new().expect("a packer");
+    fn compression_follows_the_link_speed() {
+        let mut compressor = BatchCompressor::new().expect("a packer");
         let link = Link::default();
         let mut go = |wire_ns_a_kib: u64, waited_ns: u64| {
-            let (frame, _) = packer.frame(batch(|at| (at / 100) as u8));
+            let (frame, _) = compressor.frame(batch(|at| (at / 100) as u8));
             link.add(
                 frame.wire_bytes() / 1024 * wire_ns_a_kib,
                 frame.wire_bytes(),
             );
-            let handed = BatchOutcome {
+            let outcome = BatchOutcome {
                 read_ns: 16_000,
                 waited_ns,
                 bytes: 8 * PAGE_SIZE,
             };
-            packer.handed(handed, &link);
+            compressor.record_outcome(outcome, &link);
             frame.kind()
         };
-        // A second a MiB: whatever a debug build takes to pack is less.
+        // One second per MiB is slower than compression, even in a debug build.
         let slow: Vec<Kind> = (0..8).map(|_| go(1_000_000, 9_000_000)).collect();
         assert_eq!((slow[0], slow[7]), (Kind::Pages, Kind::Packed));
-        // It is quick now. That shows when memory goes as it is for once.
+        // The link is fast now, which shows once a batch is sent uncompressed.
         let quick = (0..4_000).map(|_| go(100, 0)).last();
         assert_eq!(quick, Some(Kind::Pages));
     }
 
     #[test]
-    fn bombs_lies_and_garbage_are_refused_within_a_batch_of_memory() {
-        let mut unpacker = BatchDecompressor::new().expect("an unpacker");
+    fn invalid_input_is_rejected_in_bounded_memory() {
+        let mut decompressor = BatchDecompressor::new().expect("an unpacker");
         let packed = |raw: &[u8], says: usize| {
             let mut payload = u32::try_from(says)
                 .expect("a length")
@@ -449,9 +454,12 @@ mod tests {
             (vec![0, 16, 0, 0, 1, 2, 3], "invalid zstd"),
             (vec![1], "too short"),
         ] {
-            let refused = unpacker.unpack(&payload).expect_err(why).to_string();
+            let refused = decompressor
+                .decompress(&payload)
+                .expect_err(why)
+                .to_string();
             assert!(refused.contains(why), "{refused}");
         }
-        assert!(unpacker.raw.capacity() <= PAYLOAD_BYTES_MAX);
+        assert!(decompressor.raw.capacity() <= PAYLOAD_BYTES_MAX);
     }
 }

@@ -2,56 +2,59 @@
 //!
 //! A page always uses the same channel, whose frames are applied in order, so the destination has exactly the contents that the
 //! source has cached. Reconnecting breaks that order, so each set of connections starts with an empty cache.
+//!
+//! A *channel* is one of a migration's parallel connections. Its compressor on the source owns a [`PageCache`], and the
+//! destination calls [`restore`].
 
 use crate::frame::{BATCH_PAGES_MAX, PageRun};
 use crate::pages::PAGE_SIZE;
 
-/// Pages that all channels of a migration remember together, 32 MiB: a working set that is larger does not move in small pieces anyway.
+/// The cache size over all channels: 32 MiB. Deltas help little with a larger working set.
 const PAGES_MAX: usize = 8_192;
 
-/// Which pages of a batch are told as changes.
+/// A bitmap of the delta-encoded pages in a batch.
 pub type Changed = [u64; BATCH_PAGES_MAX / 64];
 
-/// The last contents that went of some pages.
+/// A direct-mapped cache of the last contents sent for each page.
 #[derive(Debug, Default)]
-pub struct Sent {
-    /// Region and page, by place; a page has one place.
+pub struct PageCache {
+    /// The region and page in each slot.
     pages: Vec<Option<(u32, u64)>>,
     contents: Vec<u8>,
 }
 
-impl Sent {
-    /// Remembers the pages of a batch from now on, one of `channels`.
+impl PageCache {
+    /// Enables the cache, with the share of one of `channels`.
     pub fn remember(&mut self, channels: u16) {
         if self.pages.is_empty() {
-            let places = PAGES_MAX / usize::from(channels.max(1));
-            self.pages = vec![None; places];
-            self.contents = vec![0; places * PAGE_SIZE];
+            let slots = PAGES_MAX / usize::from(channels.max(1));
+            self.pages = vec![None; slots];
+            self.contents = vec![0; slots * PAGE_SIZE];
         }
     }
 
-    /// Whether it remembers any.
+    /// Whether the cache is enabled.
     pub fn remembers(&self) -> bool {
         !self.pages.is_empty()
     }
 
-    fn place(&self, region: u32, page: u64) -> Option<usize> {
-        let places = self.pages.len() as u64;
-        // Of channels that take turns by chunks each sees every so many: their pages would share a few places.
+    fn slot(&self, region: u32, page: u64) -> Option<usize> {
+        let slots = self.pages.len() as u64;
+        // A channel sees only every nth chunk of memory. Without mixing, its pages would collide in a few slots.
         let mixed = page ^ (page >> 9).wrapping_mul(0x9e37_79b9) ^ u64::from(region) << 7;
-        (places != 0).then(|| (mixed % places) as usize)
+        (slots != 0).then(|| (mixed % slots) as usize)
     }
 
-    /// A page went in another way.
+    /// Removes a page that was sent without updating the cache.
     pub fn forget(&mut self, region: u32, page: u64) {
-        if let Some(at) = self.place(region, page)
+        if let Some(at) = self.slot(region, page)
             && self.pages[at] == Some((region, page))
         {
             self.pages[at] = None;
         }
     }
 
-    /// The same of all pages of these runs.
+    /// Removes all pages of these runs.
     pub fn forget_all(&mut self, runs: &[PageRun]) {
         if self.pages.is_empty() {
             return;
@@ -62,7 +65,7 @@ impl Sent {
         }
     }
 
-    /// Leaves in `contents`, the pages of `runs`, what has changed since each went last, where that is known, and remembers what it was.
+    /// Replaces each cached page in `contents` with its delta, and caches the new contents of all pages in `runs`.
     pub fn replace(&mut self, runs: &[PageRun], contents: &mut [u8]) -> Changed {
         let mut changed = Changed::default();
         let pages = runs.iter().flat_map(|run| {
@@ -71,7 +74,7 @@ impl Sent {
         });
         for (index, ((region, page), new)) in pages.zip(contents.chunks_mut(PAGE_SIZE)).enumerate()
         {
-            let Some(at) = self.place(region, page) else {
+            let Some(at) = self.slot(region, page) else {
                 break;
             };
             let old = &mut self.contents[at * PAGE_SIZE..(at + 1) * PAGE_SIZE];
@@ -90,16 +93,16 @@ impl Sent {
     }
 }
 
-/// Puts a page together from what the destination has of it and what has changed.
+/// Turns a delta back into a page, given the previous contents.
 pub fn restore(changes: &mut [u8], had: &[u8]) {
     for (change, had) in changes.iter_mut().zip(had) {
         *change ^= had;
     }
 }
 
-/// Whether that page of a batch is told as changes.
+/// Whether a batch's page is delta-encoded.
 pub fn is_changed(changed: &Changed, index: usize) -> bool {
-    // Who sends more pages than a batch has sends none of them as changes.
+    // Pages beyond the batch limit are never deltas.
     let word = changed.get(index / 64);
     word.is_some_and(|word| word >> (index % 64) & 1 == 1)
 }
@@ -117,8 +120,8 @@ mod tests {
     }
 
     #[test]
-    fn a_page_that_goes_again_is_what_has_changed_in_it() {
-        let mut sent = Sent::default();
+    fn resent_page_becomes_a_delta() {
+        let mut sent = PageCache::default();
         let first: Vec<u8> = (0..2 * PAGE_SIZE).map(|at| (at / 7) as u8).collect();
         assert_eq!(
             sent.replace(&[run(5, 2)], &mut first.clone()),

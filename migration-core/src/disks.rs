@@ -8,6 +8,8 @@
 //! ```
 //! Disks use their own connection to the same listener, so that late writes do not queue behind memory. After a reconnect, the
 //! source resends unacknowledged data. A disk's blocks arrive in the order in which they were read, so the last read wins.
+//!
+//! The source's monitor calls [`copy_disks`], and the destination's calls [`take_disks`].
 
 mod local;
 mod receive;
@@ -28,84 +30,81 @@ pub use local::local_sinks;
 pub use receive::take_disks;
 pub use send::copy_disks;
 
-/// A disk where it is now.
+/// A disk to be copied, with its dirty ranges.
 #[async_trait]
 pub trait DiskSource: Send + Sync + 'static {
-    /// Its size in bytes.
     fn size_bytes(&self) -> u64;
 
-    /// Takes out the next piece that has to go, of at most so many bytes: where it begins, and how long it is. At first
-    /// everything has to. What is written on a piece after it was taken out has it go again.
+    /// Removes the next dirty range, of at most `max_bytes`, and returns its offset and length. Initially the whole
+    /// disk is dirty. A later write marks the range again.
     fn take(&self, max_bytes: u64) -> Option<(u64, u64)>;
 
-    /// It has to go again.
+    /// Marks a range as dirty again.
     fn put_back(&self, offset: u64, length: u64);
 
-    /// How much has to go, bytes.
+    /// Returns the number of dirty bytes.
     fn left_bytes(&self) -> u64;
 
-    /// Waits until something has to.
+    /// Waits until a range is dirty.
     async fn more(&self);
 
-    /// The guest's writes wait while more than that has to go, none for longer than about a second; `None`: they do not.
+    /// Delays guest writes, each by up to about a second, while more than `limit_bytes` are dirty. `None` removes the
+    /// limit.
     fn hold_back(&self, limit_bytes: Option<u64>);
 
-    /// For how long writes have waited in all, µs.
+    /// Returns the total delay of guest writes.
     fn held_back_us(&self) -> u64;
 
-    /// Reads exactly that much; `None`: it is known to be blank.
+    /// Reads exactly `length` bytes. `None` means that the range is known to be zero.
     async fn read(&self, offset: u64, length: u32) -> Result<Option<Bytes>, HostError>;
 }
 
-/// A disk where it will be. It is blank at first.
+/// The target of a disk copy. It must initially be all zeros.
 #[async_trait]
 pub trait DiskSink: Send + Sync + 'static {
-    /// Its size in bytes.
     fn size_bytes(&self) -> u64;
 
-    /// Writes.
     async fn write(&self, offset: u64, data: Bytes) -> Result<(), HostError>;
 
-    /// Puts everything written before on stable storage.
+    /// Makes all earlier writes durable.
     async fn flush(&self) -> Result<(), HostError>;
 }
 
-/// How far the disks have come.
+/// The stage of a storage migration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CopyStage {
-    /// The bulk is on its way.
+    /// The bulk copy is in progress.
     #[default]
     Copying,
-    /// What is written arrives within a moment.
+    /// The copy has caught up, and new writes follow promptly.
     Mirrored,
-    /// Everything is there.
+    /// The copy is complete and durable.
     Whole,
 }
 
-/// How the copying stands.
+/// The progress of a storage migration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct CopyStatus {
-    /// How far it is.
     pub stage: CopyStage,
-    /// All disks that come along, bytes.
+    /// The total size of the disks being copied.
     pub total_bytes: u64,
-    /// What has to go still, bytes.
+    /// Dirty bytes that remain to be sent.
     pub left_bytes: u64,
-    /// What has gone, bytes, blank pieces included.
+    /// Bytes copied, including zero ranges.
     pub copied_bytes: u64,
-    /// Recent bytes a second, blank pieces included.
+    /// The recent copy rate, including zero ranges.
     pub rate_bytes_s: u64,
-    /// For how long the guest's writes have waited for the copy, µs.
+    /// The total delay that the copy has imposed on guest writes.
     pub held_back_us: u64,
-    /// How often the connection broke.
+    /// The number of connection failures.
     pub links_lost: u32,
 }
 
-/// Has the copy come to its end: the guest stands still and its disks are drained.
+/// Cancel this to complete the copy, once the guest is paused and its disks are drained.
 pub type Finish = tokio_util::sync::CancellationToken;
 
-/// A connection for disks that showed the ticket.
+/// A disk connection that presented the migration's ticket.
 pub struct DiskStream {
     pub(crate) sizes: Vec<u64>,
     pub(crate) reader: FrameReader,
@@ -120,7 +119,7 @@ impl std::fmt::Debug for DiskStream {
     }
 }
 
-/// Where the door hands them over, for [`take_disks`].
+/// The queue through which admitted connections reach [`take_disks`].
 pub type DiskStreams = mpsc::Sender<DiskStream>;
 
 fn sum(disks: &[Arc<dyn DiskSource>], of: impl Fn(&dyn DiskSource) -> u64) -> u64 {
@@ -128,7 +127,7 @@ fn sum(disks: &[Arc<dyn DiskSource>], of: impl Fn(&dyn DiskSource) -> u64) -> u6
 }
 
 /// Publishes a change of the status.
-fn tell(status: &watch::Sender<CopyStatus>, change: impl FnOnce(&mut CopyStatus)) {
+fn update_status(status: &watch::Sender<CopyStatus>, change: impl FnOnce(&mut CopyStatus)) {
     status.send_if_modified(|status| {
         let before = *status;
         change(status);

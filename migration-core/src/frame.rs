@@ -1,5 +1,7 @@
 //! The frames of the migration stream: a checksummed header, a checksummed payload, and the limits of each kind.
 //!
+//! Both sides use these frames on each of a migration's parallel connections (*channels*). [`Kind`] lists them.
+//!
 //! ```text
 //!  0       4     5      6        8         12         16            24            32
 //!  +-------+-----+------+--------+---------+----------+-------------+-------------+---------
@@ -32,12 +34,11 @@ pub use remaining::RemainingPages;
 pub use totals::{ChannelTotals, Final};
 
 use crate::error::FrameError;
+use crate::options::LANES_MAX;
 use crate::pages::PAGE_SIZE;
-use crate::stream::LANES_MAX;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Bytes of a header.
 pub const HEADER_BYTES: usize = 32;
 /// "BTNM", as the first four bytes of every frame.
 pub const MAGIC: u32 = u32::from_le_bytes(*b"BTNM");
@@ -46,33 +47,31 @@ pub const VERSION_MIN: u16 = 1;
 /// The newest version this side understands.
 pub const VERSION_MAX: u16 = 1;
 
-/// Pages of one batch at most: 1 MiB, large enough that a frame's own cost vanishes, small
-/// enough that a heartbeat or *Quiet* behind it does not wait.
+/// The most pages per batch: 1 MiB. That makes the frame overhead negligible, without delaying a heartbeat or *Quiet*.
 pub const BATCH_PAGES_MAX: usize = 256;
-/// Runs of one frame at most: a batch of single pages.
+/// The most runs of consecutive pages per frame.
 pub const RUNS_MAX: usize = 4096;
-/// Bytes of a run in a payload: region, count, first page.
+/// The encoded size of a run: region, count and first page.
 pub const RUN_BYTES: usize = 16;
-/// Regions of a machine at most; real ones have a handful.
+/// The most memory regions. Real VMs have only a few.
 pub const REGIONS_MAX: usize = 64;
-/// Bytes of one piece of device state.
 pub const DEVICE_STATE_CHUNK_BYTES: usize = 256 << 10;
-/// Bytes of a whole device state at most. A virtual processor needs about 11 KiB.
+/// The largest device state. A vCPU needs about 11 KiB.
 pub const DEVICE_STATE_BYTES_MAX: usize = 64 << 20;
-/// Bytes of a reason in an *Error* at most; longer ones are cut.
+/// The longest message in an *Error*. Longer ones are truncated.
 pub const REASON_BYTES_MAX: usize = 1024;
-/// Files of a machine that can come along at most: 32 disks, and 128 snapshot files for each.
+/// The most files in a storage migration: 32 disks with 128 snapshots each.
 pub const DISKS_MAX: usize = 32 * 129;
-/// Bytes of a disk in one frame at most.
+/// The most disk data per frame.
 pub const BLOCKS_BYTES_MAX: usize = 1 << 20;
-/// Bytes of a hypervisor's own stream in one frame at most.
+/// The most hypervisor stream data per frame.
 pub const STREAM_BYTES_MAX: usize = 1 << 20;
 /// The longest payload of any kind.
 pub const PAYLOAD_BYTES_MAX: usize = BATCH_PAGES_MAX * PAGE_SIZE + RUNS_MAX * RUN_BYTES + 4;
 
 macro_rules! kinds {
     ($($(#[$doc:meta])* $name:ident = $number:literal, $label:literal, $limit:expr;)*) => {
-        /// What a frame is.
+        /// The type of a frame.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Kind { $($(#[$doc])* $name = $number,)* }
 
@@ -84,12 +83,12 @@ macro_rules! kinds {
                 match kind { $($number => Ok(Kind::$name),)* _ => Err(FrameError::UnknownKind { kind }) }
             }
 
-            /// Its name, for people.
+            /// Returns the name for messages.
             pub fn label(self) -> &'static str {
                 match self { $(Kind::$name => $label,)* }
             }
 
-            /// The longest payload it may have.
+            /// Returns the maximum payload length.
             pub fn limit(self) -> usize {
                 match self { $(Kind::$name => $limit,)* }
             }
@@ -98,37 +97,37 @@ macro_rules! kinds {
 }
 
 kinds! {
-    /// Opens a connection: versions, role, channel, migration and ticket, capabilities. What follows these is a newer
-    /// release's and ignored: this is what releases find out about each other by.
+    /// Opens a channel: versions, role, channel, migration, ticket and capabilities. Trailing bytes are ignored, so
+    /// that newer releases can extend it.
     Hello = 1, "Hello", 128;
-    /// The memory that will be sent.
+    /// The source's memory layout.
     Setup = 2, "Setup", 8 + REGIONS_MAX * 16;
-    /// Page contents, then the runs that say where they go.
+    /// Page contents, followed by the runs that locate them.
     Pages = 3, "Pages", PAYLOAD_BYTES_MAX;
     /// Runs of pages that are zero.
     Zero = 4, "Zero", 4 + RUNS_MAX * RUN_BYTES;
     /// All frames of a round on this channel have been sent.
     RoundEnd = 5, "RoundEnd", 8;
-    /// The source's promise not to run the machine again.
+    /// The source's promise not to resume the VM unless the Raft log aborts the migration.
     Quiet = 6, "Quiet", 16;
     /// A piece of the device state.
     DeviceState = 7, "DeviceState", 16 + DEVICE_STATE_CHUNK_BYTES;
-    /// What must have arrived.
+    /// The counts and checksums that the received data must match.
     Final = 8, "Final", 72 + crate::options::CHANNELS_MAX as usize * 32;
-    /// Nothing to say, still here. Both directions.
+    /// Keeps an idle connection alive. Both directions.
     Heartbeat = 9, "Heartbeat", 0;
-    /// A *Pages* payload, packed: its length, then zstd.
+    /// A compressed *Pages* payload: its length, then zstd data.
     Packed = 10, "Packed", PAYLOAD_BYTES_MAX;
-    /// The source closes its connections and comes back with new ones. Who closes them without a word has most likely died.
+    /// The source is closing its connections and will reconnect. A source that closes without this has probably died.
     Away = 11, "Away", 0;
-    /// A *Pages* payload, packed, in which some pages are what has changed since they went last: its length, its own sum, which pages,
-    /// then zstd.
+    /// A compressed *Pages* payload with delta-encoded pages: its length, its checksum, the bitmap of deltas, then zstd
+    /// data.
     Changes = 12, "Changes", PAYLOAD_BYTES_MAX;
-    /// A piece of the list of pages that are left to go after the cutover. Both directions.
+    /// A part of the bitmap of pages that post-copy must transfer. Both directions.
     Left = 13, "Left", 8 + remaining::LEFT_WORDS_MAX * 8;
     /// A part of a hypervisor's stream, for peers that do not support *Chunk*. The first one is the header.
     Stream = 14, "Stream", STREAM_BYTES_MAX;
-    /// Answer to Hello: the version to speak and the capabilities to use; what follows is ignored, as there.
+    /// Answer to Hello: the negotiated version and capabilities. Trailing bytes are ignored.
     Accepted = 16, "Accepted", 32;
     /// Answer to Setup: the regions fit.
     Ready = 17, "Ready", 0;
@@ -136,43 +135,42 @@ kinds! {
     RoundAck = 18, "RoundAck", 8;
     /// Answer to Final: everything verified and loaded.
     Complete = 19, "Complete", 0;
-    /// Why this side gives up. Both directions.
+    /// The reason why the sender aborts. Both directions.
     Error = 20, "Error", REASON_BYTES_MAX;
-    /// Opens a connection that disks come along on, in the place of *Hello*: migration and ticket, and how large each disk is.
+    /// Opens the storage migration connection, instead of *Hello*: migration, ticket and disk sizes.
     Disks = 21, "Disks", 44 + DISKS_MAX * 8;
-    /// What is on a disk from there on.
+    /// Disk data at an offset.
     Blocks = 22, "Blocks", 12 + BLOCKS_BYTES_MAX;
     /// A piece of a disk that is zero.
     Blank = 23, "Blank", 20;
-    /// What has been sent is to be on stable storage.
+    /// Asks the destination to make all earlier disk data durable.
     Flush = 24, "Flush", 8;
-    /// Answer to Flush: it is.
+    /// Answer to Flush: the data is durable.
     Flushed = 25, "Flushed", 8;
     /// The layout and header of a hypervisor's stream. It is repeated after each reconnection.
     StreamOpen = 26, "StreamOpen", 4 + STREAM_HEADER_BYTES_MAX;
     /// A numbered part of one lane of that stream.
     Chunk = 27, "Chunk", ChunkPrefix::BYTES + CHUNK_BYTES_MAX;
-    /// How many chunks of each lane the hypervisor has read.
+    /// The number of chunks of each lane that the hypervisor has read.
     ChunkAck = 28, "ChunkAck", 8 * LANES_MAX as usize;
     /// The length of each lane, or the switch to post-copy.
     StreamEnd = 29, "StreamEnd", 8 + 8 * LANES_MAX as usize;
 }
 
-/// A header that verified.
+/// A verified frame header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// What follows.
     pub kind: Kind,
-    /// Bytes that follow.
+    /// The payload length in bytes.
     pub length: u32,
-    /// Place on its channel.
+    /// The frame's number on its channel.
     pub sequence: u32,
-    /// What the payload must hash to.
+    /// The payload's xxh3-64 checksum.
     pub payload_sum: u64,
 }
 
 impl Header {
-    /// Writes it into the first [`HEADER_BYTES`] of a frame.
+    /// Encodes the header with its checksum.
     pub fn encode(&self, out: &mut [u8; HEADER_BYTES]) {
         out[0..4].copy_from_slice(&MAGIC.to_le_bytes());
         out[4] = self.kind as u8;
@@ -184,7 +182,7 @@ impl Header {
         out[24..32].copy_from_slice(&sum.to_le_bytes());
     }
 
-    /// Reads and checks one: magic, sum, kind, length within its kind's limit.
+    /// Decodes a header, and validates its magic number, checksum, kind and length.
     pub fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<Header, FrameError> {
         let mut reader = Reader::new("header", bytes);
         let magic = reader.u32()?;
@@ -220,7 +218,7 @@ impl Header {
         })
     }
 
-    /// Whether `payload` is what the header was made for.
+    /// Checks the payload's length and checksum.
     pub fn verify(&self, payload: &[u8]) -> Result<(), FrameError> {
         if payload.len() == self.length as usize && xxh3_64(payload) == self.payload_sum {
             Ok(())
@@ -232,8 +230,7 @@ impl Header {
     }
 }
 
-/// A frame to be sent: room for the header, the payload, and the payload's sum. The channel's writer
-/// gives it its sequence number.
+/// An outgoing frame, with space for its header. The channel's writer assigns the sequence number.
 #[derive(Debug)]
 pub struct Frame {
     kind: Kind,
@@ -242,7 +239,6 @@ pub struct Frame {
 }
 
 impl Frame {
-    /// A frame around a payload.
     pub fn new(kind: Kind, payload: &[u8]) -> Frame {
         let mut bytes = Vec::with_capacity(HEADER_BYTES + payload.len());
         bytes.resize(HEADER_BYTES, 0);
@@ -250,7 +246,7 @@ impl Frame {
         Frame::around(kind, bytes)
     }
 
-    /// A frame whose bytes already have room for the header in front.
+    /// Wraps a buffer that already starts with space for the header.
     pub fn around(kind: Kind, bytes: Vec<u8>) -> Frame {
         debug_assert!(bytes.len() - HEADER_BYTES <= kind.limit());
         let payload_sum = xxh3_64(&bytes[HEADER_BYTES..]);
@@ -261,22 +257,21 @@ impl Frame {
         }
     }
 
-    /// What it is.
     pub fn kind(&self) -> Kind {
         self.kind
     }
 
-    /// Its bytes on the wire.
+    /// Returns the size including the header.
     pub fn wire_bytes(&self) -> u64 {
         self.bytes.len() as u64
     }
 
-    /// The payload's sum, which the channel's digest is made of.
+    /// Returns the payload's checksum, which goes into the channel's digest.
     pub fn payload_sum(&self) -> u64 {
         self.payload_sum
     }
 
-    /// The bytes to put on the wire as number `sequence` of its channel.
+    /// Fills in the header, and returns the bytes to send.
     pub fn seal(&mut self, sequence: u32) -> &[u8] {
         let header = Header {
             kind: self.kind,
@@ -290,7 +285,7 @@ impl Frame {
         &self.bytes
     }
 
-    /// The buffer, for the next batch.
+    /// Returns the buffer for reuse.
     pub fn into_bytes(self) -> Vec<u8> {
         self.bytes
     }
@@ -319,7 +314,7 @@ impl SharedFrame {
     }
 }
 
-/// Reads numbers off a payload and says which kind was too short.
+/// Reads fields from a payload. Its errors name the frame kind.
 struct Reader<'a> {
     kind: &'static str,
     rest: &'a [u8],

@@ -1,4 +1,7 @@
-//! The receiving side without its sockets, for the fuzzer: an interface for nobody else.
+//! Exposes the destination's frame handling to the fuzz targets, without sockets. Not for other use.
+//!
+//! No input may cause a panic or a write outside guest memory. A *channel* is one of a migration's parallel
+//! connections.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +15,7 @@ use crate::receive::{Intake, Shared};
 use crate::wire::{WireError, split};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Longer than a stream whose bytes are all there can be silent.
+/// A read timeout that in-memory input never reaches.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// The channels of one migration, all admitted.
@@ -21,7 +24,6 @@ pub struct Receiver<S> {
 }
 
 impl<S: MemorySink> Receiver<S> {
-    /// As many channels into `sink`.
     pub fn new(sink: Arc<S>, channels: u16) -> Receiver<S> {
         let shared = Arc::new(Shared::new(sink.regions()));
         let intake =
@@ -31,10 +33,7 @@ impl<S: MemorySink> Receiver<S> {
         }
     }
 
-    /// Takes one whole frame that arrived on `channel`, whatever its sequence number.
-    ///
-    /// # Errors
-    /// As a migration would fail.
+    /// Handles one complete frame on `channel`, and ignores its sequence number.
     pub fn take(&mut self, channel: u16, frame: &[u8]) -> Result<(), ReceiveError> {
         let bad = |source| ReceiveError::Protocol { channel, source };
         let short = FrameError::Malformed {
@@ -49,10 +48,7 @@ impl<S: MemorySink> Receiver<S> {
         }
     }
 
-    /// Takes all that a source sends on `channel` after it was let in, until the stream ends or breaks the rules.
-    ///
-    /// # Errors
-    /// The one that every stream ends with; its end is one too.
+    /// Handles the frames that follow admission, until one is invalid. The end of the stream is an error too.
     pub async fn listen(&mut self, channel: u16, stream: BoxStream) -> Result<(), ReceiveError> {
         let (mut reader, _writer) = split(stream, SILENCE_MAX);
         let mut buffer = Vec::new();
@@ -69,10 +65,7 @@ impl<S: MemorySink> Receiver<S> {
     }
 }
 
-/// What the door makes of a connection's first frame: which channel it wants to be, of how many, in which version.
-///
-/// # Errors
-/// As someone is turned away.
+/// Parses a connection's first frame. Returns its channel, the number of channels and the negotiated version.
 pub async fn introduce(stream: BoxStream) -> Result<(u16, u16, u16), ReceiveError> {
     let (mut reader, _writer) = split(stream, SILENCE_MAX);
     let hello = match reader.expect(Kind::Hello).await {
@@ -87,7 +80,7 @@ pub async fn introduce(stream: BoxStream) -> Result<(u16, u16, u16), ReceiveErro
     Ok((hello.channel, hello.channels, agreed.version))
 }
 
-/// A frame with right sums around anything at all: kinds that there are not, payloads that are too long.
+/// Builds a frame with correct checksums, even for an unknown kind or an oversized payload.
 pub fn seal(kind: u8, sequence: u32, payload: &[u8]) -> Vec<u8> {
     let mut frame = Vec::with_capacity(HEADER_BYTES + payload.len());
     frame.extend_from_slice(&MAGIC.to_le_bytes());

@@ -29,11 +29,39 @@
 //! caller decides.
 //!
 //! Connections come from a [`Connector`] and an [`Acceptor`]. Those in [`tls`] add encryption and authentication.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `clock` | The monotonic clock |
+//! | `capabilities` | Optional protocol features |
+//! | `pages` | Regions and page bitmaps |
+//! | `stats` | Published progress |
+//! | `policy` | Decides when to stop copying |
+//! | `options` | Options, credentials and timeouts |
+//! | `rate_limit` | The bandwidth limit |
+//! | `error` | The errors of both sides |
+//! | `frame` | Frame encoding |
+//! | `delta` | Delta encoding of resent pages |
+//! | `compression` | Adaptive page compression |
+//! | `net` | Connector and acceptor traits, and TCP |
+//! | `tls` | Pinned TLS, optionally over RDMA |
+//! | `wire` | Frame I/O with timeouts |
+//! | `disks` | Storage migration |
+//! | `machine` | The traits that a monitor implements |
+//! | `handshake` | Opens a channel on the source |
+//! | `admission` | Admits connections on the destination |
+//! | `post_copy` | Transfers pages after the cutover |
+//! | `stream` | Carries a hypervisor's own migration stream |
+//! | `send` | The source side |
+//! | `receive` | The destination side |
+//! | `fuzzing` | Entry points for the fuzzer |
 
 #![forbid(unsafe_code)]
 
+mod admission;
 mod capabilities;
 mod clock;
+mod compat;
 mod compression;
 mod delta;
 mod disks;
@@ -41,6 +69,7 @@ mod error;
 mod frame;
 #[doc(hidden)]
 pub mod fuzzing;
+mod handshake;
 mod machine;
 mod net;
 mod options;
@@ -57,6 +86,7 @@ mod wire;
 
 pub use capabilities::{Agreed, Capabilities};
 pub use clock::monotonic_ns;
+pub use compat::*;
 pub use disks::{
     CopyStage, CopyStatus, DiskSink, DiskSource, DiskStream, DiskStreams, Finish, copy_disks,
     local_sinks, take_disks,
@@ -77,13 +107,6 @@ pub use send::{SendFailed, Sent, send, send_stream};
 pub use stats::{
     PostCopyStatus, ReceiveStage, ReceiveStatus, RoundStats, SendStage, SendStatus, SendTimings,
     UsedTransport,
-};
-
-// Former names, kept for compatibility.
-#[doc(hidden)]
-pub use self::{
-    machine::PostCopyPages as LatePages, machine::TransferTimes as Passage,
-    options::BandwidthCap as Cap, stats::PostCopyStatus as Rest,
 };
 
 /// The oldest and the newest version of the stream that this engine speaks.

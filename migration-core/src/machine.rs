@@ -2,6 +2,9 @@
 //!
 //! Methods that are not `async` may block (ioctls, page faults), so the engine calls them on blocking threads, several at once.
 //! The `async` ones run in their own tasks and are never cancelled: on a timeout, the engine stops waiting and the task continues.
+//!
+//! The source copies memory in *rounds* while the guest runs, then pauses it and sends *Quiet*: its promise not to
+//! resume the guest unless the Raft log aborts the migration. No method here may start a guest.
 
 use crate::disks::{CopyStage, CopyStatus, DiskStreams};
 use crate::error::HostError;
@@ -12,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
-/// The memory of a machine that is to be sent.
+/// The memory of an outgoing VM.
 ///
 /// Pages are named by (index into [`regions`](MemorySource::regions), page number within the region).
 pub trait MemorySource: Send + Sync + 'static {
@@ -21,9 +24,8 @@ pub trait MemorySource: Send + Sync + 'static {
 
     /// Turns dirty logging on, the hypervisor's and the monitor's own (device writes).
     ///
-    /// When this returns, every later write to guest memory is logged. The engine's first round
-    /// sends every page, so bits from before are of no use and an attempt that failed leaves nothing behind
-    /// that a second one could miss.
+    /// Every write to guest memory after this returns must be logged. The first round sends all pages, so earlier bits
+    /// do not matter, even those that a failed attempt cleared.
     fn start_dirty_log(&self) -> Result<(), HostError>;
 
     /// The pages of `region` dirtied and not cleared yet: bit `p % 64` of word `p / 64` is page `p`.
@@ -51,54 +53,57 @@ pub trait MemorySource: Send + Sync + 'static {
         buffer: &mut [u8],
     ) -> Result<(), HostError>;
 
-    /// Turns dirty logging off. Called once at the end of every attempt that turned it on, whatever came of it.
+    /// Turns dirty logging off. Called once at the end of every attempt that turned it on, including failed ones.
     fn stop_dirty_log(&self) -> Result<(), HostError>;
 
-    /// Where the hypervisor sends this memory itself, and nothing above but [`regions`](MemorySource::regions) is asked for.
+    /// Returns the stream if the hypervisor serializes the memory itself. The engine then calls only
+    /// [`regions`](MemorySource::regions).
     fn stream(&self) -> Option<Arc<dyn OwnStream>> {
         None
     }
 }
 
-/// What a hypervisor says that sends its machine's memory itself.
+/// Output from a hypervisor that serializes the memory itself.
 #[derive(Debug)]
 pub enum Streamed {
-    /// The next of its stream, [`STREAM_BYTES_MAX`](crate::STREAM_BYTES_MAX) at most.
+    /// The next bytes of the stream, at most [`STREAM_BYTES_MAX`](crate::STREAM_BYTES_MAX).
     Bytes(Vec<u8>),
-    /// It has gone through all memory that was due, and looked at what is dirty since.
+    /// The hypervisor has finished a round and read its dirty log.
     Round(RoundStats),
-    /// It has stopped the machine. What remains goes once it may.
+    /// The hypervisor has paused the VM, and waits for permission to send the rest.
     Stopped,
-    /// That was all.
+    /// The stream is complete.
     Whole,
 }
 
 /// A hypervisor's stream with one lane and no post-copy. New drivers implement [`StreamSource`](crate::stream::StreamSource).
 #[async_trait]
 pub trait OwnStream: Send + Sync + 'static {
-    /// Has the hypervisor begin, and the machine run on; its processors may rest for so much of the time, percent. When nobody listens
-    /// any more the attempt is over: before [`let_rest_go`](OwnStream::let_rest_go) the hypervisor gives it up, and after it the rest goes
-    /// nowhere, so that the hypervisor never finds a reason to let the machine run again.
+    /// Starts the migration while the guest runs, throttled by up to `slow_max_percent`.
+    ///
+    /// Dropping the receiver ends the attempt. Before [`let_rest_go`](OwnStream::let_rest_go), the hypervisor cancels
+    /// its migration. Afterwards the rest must be discarded without an error, so that the hypervisor has no reason to
+    /// resume the guest.
     async fn begin(
         &self,
         slow_max_percent: u8,
     ) -> Result<mpsc::Receiver<Result<Streamed, HostError>>, HostError>;
 
-    /// Has it stop the machine as soon as it can, whatever remains.
+    /// Asks the hypervisor to pause the VM as soon as possible, however much remains.
     async fn stop_now(&self) -> Result<(), HostError>;
 
-    /// *Quiet* is being said: what remains may go. Must not block.
+    /// Lets the hypervisor send the rest, because *Quiet* is being sent. Must not block.
     fn let_rest_go(&self);
 }
 
-/// The machine that is to be sent.
+/// An outgoing VM.
 #[async_trait]
 pub trait MachineSource: Send + Sync + 'static {
-    /// Has the processors rest for so much of the time, percent; 0: none. What is slower dirties less. Called from an
-    /// attempt's rounds of copying, and with 0 at its end; must not block.
+    /// Throttles the vCPUs by `percent`, so that the guest dirties less memory. Called between rounds, and with 0 to
+    /// end throttling. Must not block.
     fn slow_down(&self, percent: u8);
 
-    /// Whether disks come along, and how far they are; [`CopyStage::Whole`] where none does.
+    /// Watches the storage migration. Without one, the stage is [`CopyStage::Whole`].
     fn disks(&self) -> watch::Receiver<CopyStatus> {
         let whole = CopyStatus {
             stage: CopyStage::Whole,
@@ -114,13 +119,12 @@ pub trait MachineSource: Send + Sync + 'static {
     /// Called after [`pause`](Self::pause); may still write guest memory (and log it).
     async fn drain_disks(&self) -> Result<(), HostError>;
 
-    /// Called right before the first byte of *Quiet* is handed to the network: from here on the
-    /// machine may run only on the log's word. Must not block.
+    /// Records the promise just before *Quiet* is sent. From now on, only the Raft log can let the VM run. Must not
+    /// block.
     ///
-    /// It is the monitor's own record of the promise, so that not even a dropped future of
-    /// [`send`](crate::send) loses it; and the monitor's last word on whether it can be given: the
-    /// machine may have been taken out of the attempt's hands since it was stopped (its storage
-    /// wanted a re-key, and it runs again). With an error nothing is promised and nothing said.
+    /// The monitor keeps this record so that it survives a dropped [`send`](crate::send) future. The monitor may also
+    /// refuse, for example because the VM has resumed under a new fencing token. After an error, nothing is promised or
+    /// sent.
     fn mark_quiet(&self) -> Result<(), HostError>;
 
     /// The state of vCPUs, interrupt controllers and devices, in the monitor's own versioned form.
@@ -128,7 +132,7 @@ pub trait MachineSource: Send + Sync + 'static {
     async fn save_device_state(&self) -> Result<Vec<u8>, HostError>;
 }
 
-/// The memory that a machine arrives in. It must be fresh: zero pages of the first round are not written.
+/// The memory of an incoming VM. It must start as all zeros, because the first round's zero pages are not written.
 pub trait MemorySink: Send + Sync + 'static {
     /// The guest's memory; must equal the source's regions, in order, start and length.
     fn regions(&self) -> Vec<Region>;
@@ -136,7 +140,7 @@ pub trait MemorySink: Send + Sync + 'static {
     /// Writes whole pages from `first_page` on. The engine has checked the range against the regions.
     fn write_pages(&self, region: usize, first_page: u64, data: &[u8]) -> Result<(), HostError>;
 
-    /// Reads whole pages as they have arrived, from `first_page` on.
+    /// Reads back received pages, as the base for deltas.
     fn arrived_pages(
         &self,
         region: usize,
@@ -152,19 +156,19 @@ pub trait MemorySink: Send + Sync + 'static {
         false
     }
 
-    /// Hands the next of that stream on.
+    /// Passes the next bytes of that stream to the hypervisor.
     fn take_stream(&self, bytes: &[u8]) -> Result<(), HostError> {
         let _ = bytes;
         Err("the hypervisor does not accept a migration stream".into())
     }
 
-    /// How the machine can run before all of its memory is there; `None`: it cannot.
+    /// Returns the post-copy interface, if the VM can run before all of its memory has arrived.
     fn late_pages(&self) -> Option<Arc<dyn PostCopyPages>> {
         None
     }
 
-    /// A round is in memory, as far as one channel goes, and more will follow: what comes after *Quiet* is told
-    /// of by [`load_device_state`](MachineSink::load_device_state) alone. The source waits for the answer.
+    /// Reports that one channel's part of a round is in memory. The source waits until this returns. The last round is
+    /// reported only through [`load_device_state`](MachineSink::load_device_state).
     fn round_arrived(&self, round: u32) -> Result<(), HostError> {
         let _ = round;
         Ok(())
@@ -175,52 +179,52 @@ pub trait MemorySink: Send + Sync + 'static {
 ///
 /// Pages are addressed as in [`MemorySink`].
 pub trait PostCopyPages: Send + Sync + 'static {
-    /// From now on whoever touches one of the pages that are set waits; what was there of them is dropped. Sets the bits of others
-    /// whose contents are dropped with them. Called once, before the device state is loaded.
+    /// Discards the pages in `missing`, so that accessing them blocks. Adds any other pages that are discarded with
+    /// them. Called once, before the device state is loaded.
     fn await_pages(&self, missing: &mut [Vec<u64>]) -> Result<(), HostError>;
 
-    /// Pages that somebody has begun to wait for, each told once; when there are none for `wait`, none.
+    /// Returns the pages with new faults, reporting each once. Returns none if no fault occurs within `wait`.
     fn touched(&self, wait: Duration) -> Result<Vec<(usize, u64)>, HostError>;
 
-    /// Puts whole pages into their place, from `first_page` on, and lets go who waits for them. What is there already stays as it is.
+    /// Installs missing pages and wakes their waiters. Pages that are already present stay unchanged.
     fn put_pages(&self, region: usize, first_page: u64, data: &[u8]) -> Result<(), HostError>;
 
-    /// The same with `count` pages that are zero.
+    /// Like [`put_pages`](Self::put_pages), for `count` zero pages.
     fn put_zeroes(&self, region: usize, first_page: u64, count: u64) -> Result<(), HostError>;
 
-    /// Nobody has to wait any more.
+    /// Ends fault handling, because all pages have arrived.
     fn all_there(&self) -> Result<(), HostError>;
 }
 
-/// When a VM left its source and reached its destination, each by that host's clock, so that the elapsed time can be
-/// computed without comparing two hosts' clocks.
+/// The times at which a VM left its source and reached its destination, each on that host's clock. They give the
+/// elapsed time without comparing the two clocks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TransferTimes {
-    /// CLOCK_MONOTONIC of the source when it sent the last of it, ns.
+    /// The source's CLOCK_MONOTONIC when it sent its last frame.
     pub sent_ns: u64,
-    /// CLOCK_MONOTONIC here when that had come, ns.
+    /// The destination's CLOCK_MONOTONIC when that frame arrived.
     pub received_ns: u64,
 }
 
 impl TransferTimes {
-    /// How long it is since the source's clock said `since_ns`, when ours says `now_ns`. The last message's way over the
-    /// network, which neither clock sees, is not in it.
+    /// Returns the time from `since_ns` on the source's clock to `now_ns` on the destination's. It excludes the last
+    /// frame's transit time, which neither clock sees.
     pub fn elapsed_ns(&self, since_ns: u64, now_ns: u64) -> u64 {
         let there = self.sent_ns.saturating_sub(since_ns);
         there.saturating_add(now_ns.saturating_sub(self.received_ns))
     }
 }
 
-/// The machine that is to arrive.
+/// An incoming VM.
 #[async_trait]
 pub trait MachineSink: Send + Sync + 'static {
-    /// Where connections go that disks come along on, for [`take_disks`](crate::take_disks); `None`: none do.
+    /// Returns the queue to [`take_disks`](crate::take_disks), if the migration includes disks.
     fn disks(&self) -> Option<DiskStreams> {
         None
     }
 
-    /// Loads the device state, after all memory has arrived and verified. It must check everything
-    /// it can and must not let the machine run: *Complete* is said only when this returns `Ok`.
+    /// Loads the device state after the received memory is verified. Must validate as much as possible and must not
+    /// start the guest. The destination sends *Complete* only if this succeeds.
     async fn load_device_state(
         &self,
         state: Vec<u8>,
@@ -241,8 +245,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn how_long_a_machine_was_away_does_not_depend_on_how_far_the_clocks_are_apart() {
-        // Stopped for 3 ms there and 2 ms here; the other host's clock began an age earlier, or later.
+    fn elapsed_time_ignores_clock_offset() {
+        // The VM is paused for 3 ms on the source and 2 ms here, with various clock offsets.
         for (there_ns, here_ns) in [(1_000_000_000, 5), (5, 1_000_000_000), (7, 7)] {
             let passage = TransferTimes {
                 sent_ns: there_ns + 3_000_000,
@@ -250,7 +254,7 @@ mod tests {
             };
             assert_eq!(passage.elapsed_ns(there_ns, here_ns + 2_000_000), 5_000_000);
         }
-        // A source that says nonsense makes no time.
+        // An impossible source timestamp adds no time.
         assert_eq!(TransferTimes::default().elapsed_ns(u64::MAX, 0), 0);
     }
 }

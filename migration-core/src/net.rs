@@ -1,29 +1,32 @@
 //! The connector and acceptor traits, and their TCP implementations. [`crate::tls`] wraps them to add encryption.
+//!
+//! A monitor passes them to the migration engine, which opens one connection per *channel*.
 
 use async_trait::async_trait;
 use futures::future::BoxFuture;
+use host_util::lock::MutexExt;
 use nix::sys::socket::setsockopt;
 use nix::sys::socket::sockopt::TcpMaxSeg;
 use std::any::Any;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
-/// How long one address may take to answer while others are left to try.
+/// The connection timeout for each address.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A two-way byte stream: TCP, TLS over it, or a test's own.
 pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send + Any {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send + Any> Stream for T {}
 
-/// A stream of any kind. One indirect call a system call costs nothing measurable.
+/// A stream of any kind. One indirect call per system call has no measurable cost.
 pub type BoxStream = Box<dyn Stream>;
 
-/// The addresses of this host and of the peer, of a stream that is TCP itself.
+/// Returns the local and peer addresses of a plain TCP stream.
 #[cfg(feature = "rdma")]
 pub(crate) fn ends(stream: &BoxStream) -> Option<(IpAddr, IpAddr)> {
     let stream: &dyn Any = &**stream;
@@ -32,14 +35,14 @@ pub(crate) fn ends(stream: &BoxStream) -> Option<(IpAddr, IpAddr)> {
     Some((ends.0.ip().to_canonical(), ends.1.ip().to_canonical()))
 }
 
-/// Makes the source's connections.
+/// Opens the source's connections.
 #[async_trait]
 pub trait Connector: Send + Sync + 'static {
     /// Connects channel `channel` (0 first, the others after it was accepted), TLS included.
     /// The engine bounds the wait.
     async fn connect(&self, channel: u16) -> io::Result<BoxStream>;
 
-    /// From now on connections send packets that get over every path, however small: larger ones seem to be lost on this one.
+    /// Makes later connections use packets that fit any path, because this one appears to drop larger ones.
     fn send_small_packets(&self) {}
 
     /// Whether any connection has used RDMA.
@@ -48,34 +51,34 @@ pub trait Connector: Send + Sync + 'static {
     }
 }
 
-/// Takes the destination's connections.
+/// Accepts the destination's connections.
 #[async_trait]
 pub trait Acceptor: Send + Sync + 'static {
-    /// The next connection. What may take the peer's time (a TLS handshake) belongs into the
-    /// returned future: it is run apart, under the bound of a handshake, so that one slow peer holds up nobody.
+    /// Accepts the next connection. Work that depends on the peer, such as a TLS handshake, belongs in the returned
+    /// future. That runs in its own task with a timeout, so a slow peer delays no other.
     async fn accept(&self) -> io::Result<BoxFuture<'static, io::Result<BoxStream>>>;
 }
 
-/// For so long an address that did not answer is asked after all others: each of many channels would wait for it again.
+/// An address that timed out is tried last for this long, so that not every channel waits for it.
 const SILENT_FOR: Duration = Duration::from_secs(10);
 
-/// What a packet carries that every path lets through: 1,280 bytes (RFC 8200, section 5) less the headers of IPv6 and of TCP with
-/// time stamps.
+/// A segment size that fits any path: 1,280 bytes (RFC 8200, section 5) minus the IPv6 header and the TCP header with
+/// timestamps.
 const SMALL_SEGMENT_BYTES: u32 = 1_280 - 40 - 20 - 12;
 
-/// Plain TCP to one or several addresses of the destination; channels are dealt out over them.
+/// Connects over plain TCP, and distributes the channels over the destination's addresses.
 #[derive(Debug)]
 pub struct TcpConnector {
     addresses: Vec<SocketAddr>,
-    /// Of this host, where each of them is called from; those that are not there are left to the kernel.
+    /// The local address for each destination address. The kernel chooses any that are missing.
     from: Vec<IpAddr>,
     small_packets: AtomicBool,
-    /// Of each address, when it last did not answer.
+    /// The time of each address's last timeout.
     silent: Mutex<Vec<Option<Instant>>>,
 }
 
 impl TcpConnector {
-    /// To a destination that listens there; at least one address.
+    /// Creates a connector. `addresses` must not be empty.
     pub fn new(addresses: Vec<SocketAddr>) -> TcpConnector {
         TcpConnector {
             silent: Mutex::new(vec![None; addresses.len()]),
@@ -85,7 +88,7 @@ impl TcpConnector {
         }
     }
 
-    /// The same, each address called from this one of the host's.
+    /// Sets the local address for each destination address.
     pub fn calling_from(self, from: Vec<IpAddr>) -> TcpConnector {
         TcpConnector { from, ..self }
     }
@@ -105,10 +108,10 @@ impl TcpConnector {
         socket.connect(to).await
     }
 
-    /// The addresses for a channel, by number, in the order in which they are tried.
+    /// Returns the address indexes in the order in which this channel tries them.
     fn order(&self, channel: u16) -> Vec<usize> {
         let count = self.addresses.len();
-        let silent = self.silent.lock().unwrap_or_else(PoisonError::into_inner);
+        let silent = self.silent.locked();
         let is_silent = |at: &usize| silent[*at].is_some_and(|since| since.elapsed() < SILENT_FOR);
         let dealt = (0..count).map(|attempt| (usize::from(channel) + attempt) % count);
         let (last, first): (Vec<_>, Vec<_>) = dealt.partition(is_silent);
@@ -116,7 +119,7 @@ impl TcpConnector {
     }
 
     fn note(&self, at: usize, silent: bool) {
-        let mut known = self.silent.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.silent.locked();
         known[at] = silent.then(Instant::now);
     }
 }
@@ -155,7 +158,6 @@ impl Connector for TcpConnector {
 /// Plain TCP from one listener.
 #[derive(Debug)]
 pub struct TcpAcceptor {
-    /// The bound listener.
     pub listener: TcpListener,
 }
 
@@ -175,7 +177,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn channels_are_dealt_out_over_the_addresses_and_a_silent_one_comes_last() {
+    fn addresses_rotate_and_silent_ones_come_last() {
         let addresses = (1..=3).map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
         let connector = TcpConnector::new(addresses.collect());
         assert_eq!(connector.order(0), [0, 1, 2]);

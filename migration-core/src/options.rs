@@ -1,4 +1,8 @@
 //! The options of one migration, including every timeout.
+//!
+//! The monitor passes them to the engine. A *channel* is one of the migration's parallel connections. The source sends
+//! *Quiet* once the guest is paused, and *Final* after all state. The destination answers *Complete* when it has loaded
+//! the VM.
 
 use crate::capabilities::Capabilities;
 use crate::policy::{FIXED_US, Policy};
@@ -15,7 +19,7 @@ pub const CHANNELS_MAX: u16 = 16;
 pub struct Ticket(pub [u8; 32]);
 
 impl Ticket {
-    /// Compares without telling by its duration where the first difference is.
+    /// Compares in constant time.
     pub(crate) fn matches(&self, other: &Ticket) -> bool {
         let difference = self
             .0
@@ -39,12 +43,12 @@ impl TryFrom<&[u8]> for Ticket {
     }
 }
 
-/// What both sides were told out of band; every connection begins by proving it.
+/// The credentials that both sides receive out of band. Every connection presents them first.
 #[derive(Clone, Copy, Debug)]
 pub struct Credentials {
     /// The migration's id in the log.
     pub migration_id: u64,
-    /// Its ticket. One source may open its channels with it once, and again after they broke.
+    /// Opens each channel once, and again after a reconnect.
     pub ticket: Ticket,
 }
 
@@ -54,50 +58,47 @@ pub struct Credentials {
 pub struct BandwidthCap(Arc<AtomicU64>);
 
 impl BandwidthCap {
-    /// One of `bytes_s`.
     pub fn new(bytes_s: u64) -> BandwidthCap {
         BandwidthCap(Arc::new(AtomicU64::new(bytes_s)))
     }
 
-    /// What it is now.
     pub fn bytes_s(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 
-    /// From now on.
     pub fn set(&self, bytes_s: u64) {
         self.0.store(bytes_s, Ordering::Relaxed);
     }
 }
 
-/// Choices and bounds of the sending side.
+/// The source's settings.
 #[derive(Clone, Debug)]
 pub struct SendOptions {
     /// Connections that carry memory, 1 to 16; 0 means 1.
     pub channels: u16,
-    /// When to stop copying.
+    /// Decides when to stop copying.
     pub policy: Policy,
-    /// What the blackout costs beyond copying, microseconds: measured by the caller, or the default's guess.
+    /// The downtime apart from copying: the caller's measurement, or a default estimate.
     pub fixed_us: u64,
-    /// The most that is sent.
     pub cap: BandwidthCap,
-    /// What this side can do; [`Capabilities::OURS`] unless a test knows better.
+    /// The capabilities that this side offers; by default [`Capabilities::OURS`].
     pub capabilities: Capabilities,
-    /// What the destination must be able to do, or nothing is sent.
+    /// The capabilities that the destination must support.
     pub required: Capabilities,
-    /// How often a side that has nothing to say says so.
+    /// The heartbeat interval on an idle connection.
     pub heartbeat: Duration,
-    /// A peer that was silent for so long is dead.
+    /// A connection counts as broken after this much silence.
     pub dead_after: Duration,
-    /// Bound of connecting, the handshakes and *Ready* together.
+    /// The total timeout for connecting, the handshakes and *Ready*.
     pub setup_timeout: Duration,
-    /// Bound of stopping the vCPUs and of draining the disks, each.
+    /// The timeout for stopping the vCPUs, and again for draining the disks.
     pub stop_timeout: Duration,
-    /// Bound from *Final* to *Complete*. The caller's log decides what happens after it.
+    /// The timeout from *Final* to *Complete*. If it expires, the Raft log decides the outcome.
     pub final_timeout: Duration,
-    /// How long a source whose connections broke before *Quiet* tries to come back; its machine runs meanwhile.
+    /// The time spent trying to reconnect before *Quiet*. The VM keeps running meanwhile.
     pub rejoin_timeout: Duration,
-    /// Of a round, what may have to go again then, pages: little on a slow link, and much beside what it costs to note it.
+    /// The pages per acknowledged portion of a round, which a reconnect may resend. It should be quick to resend on a
+    /// slow link, but large compared with an acknowledgement.
     pub portion_pages: u64,
 }
 
@@ -121,24 +122,24 @@ impl Default for SendOptions {
     }
 }
 
-/// Bounds of the receiving side.
+/// The destination's settings.
 #[derive(Clone, Debug)]
 pub struct ReceiveOptions {
-    /// What this side can do; [`Capabilities::OURS`] unless a test knows better.
+    /// The capabilities that this side offers; by default [`Capabilities::OURS`].
     pub capabilities: Capabilities,
-    /// How long to wait for the source's first connection.
+    /// The timeout for the source's first connection.
     pub source_timeout: Duration,
-    /// Bound from the first connection to *Setup* and all channels.
+    /// The timeout from the first connection until *Setup* and all channels have arrived.
     pub setup_timeout: Duration,
-    /// Bound of one connection's handshake, TLS included.
+    /// The timeout for one handshake, including TLS.
     pub handshake_timeout: Duration,
-    /// How often a side that has nothing to say says so.
+    /// The heartbeat interval on an idle connection.
     pub heartbeat: Duration,
-    /// A peer that was silent for so long is dead.
+    /// A connection counts as broken after this much silence.
     pub dead_after: Duration,
-    /// From *Quiet* on: bound of a standstill, and of loading the device state.
+    /// The timeout for a stall after *Quiet*, and for loading the device state.
     pub final_timeout: Duration,
-    /// How long to wait for a source whose connections broke before *Quiet*; longer than it tries.
+    /// The wait for the source to reconnect. It exceeds the time for which the source tries.
     pub rejoin_timeout: Duration,
 }
 
@@ -155,4 +156,24 @@ impl Default for ReceiveOptions {
             rejoin_timeout: Duration::from_secs(40),
         }
     }
+}
+
+/// The most parallel byte streams (*lanes*) of a hypervisor: the main one, and one per channel.
+pub const LANES_MAX: u16 = CHANNELS_MAX + 1;
+
+/// The hypervisor features that one migration uses. Both sides get the same layout.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StreamLayout {
+    /// The number of lanes, from 1 to [`LANES_MAX`].
+    pub lanes: u16,
+    /// Whether the migration may switch to post-copy. Lane 0 then also carries the destination's page requests.
+    pub post_copy: bool,
+}
+
+impl StreamLayout {
+    /// One lane, without post-copy.
+    pub const SINGLE: StreamLayout = StreamLayout {
+        lanes: 1,
+        post_copy: false,
+    };
 }

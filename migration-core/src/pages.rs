@@ -1,11 +1,14 @@
 //! Pages, regions and page bitmaps: the arithmetic that both sides share.
+//!
+//! A migration addresses a page by its region and its number in that region. Bit `p % 64` of bitmap word `p / 64`
+//! stands for page `p`. A *channel* is one of the migration's parallel connections.
 
 use serde::{Deserialize, Serialize};
 
 /// The unit of memory that the engine counts in, bytes.
 pub const PAGE_SIZE: usize = 4096;
 
-/// Pages in a chunk (2 MiB): what one `clear_dirty` covers, and the unit that is dealt out to channels.
+/// Pages per chunk (2 MiB): the unit of `clear_dirty`, and of assigning memory to channels.
 ///
 /// A page always travels on the channel of its chunk, so that a newer copy cannot be overtaken by
 /// an older one and rounds need no barrier between channels.
@@ -21,7 +24,7 @@ pub struct Region {
 }
 
 impl Region {
-    /// Words of a bitmap with one bit a page.
+    /// Returns the number of words in the region's bitmap.
     pub(crate) fn bitmap_words(&self) -> usize {
         self.pages.div_ceil(64) as usize
     }
@@ -44,18 +47,15 @@ impl Region {
     }
 }
 
-/// Total pages of `regions`.
 pub(crate) fn total_pages(regions: &[Region]) -> u64 {
     regions.iter().map(|r| r.pages).sum()
 }
 
-/// The pages that are set in a bitmap.
 pub(crate) fn count_set(bits: &[u64]) -> u64 {
     bits.iter().map(|word| u64::from(word.count_ones())).sum()
 }
 
-/// Which channel carries the chunk of `page`; `region` shifts the deal so that several short
-/// regions do not all start on channel 0.
+/// Returns the channel that carries a page. The offset by `region` keeps short regions from all using channel 0.
 pub(crate) fn channel_of(region: usize, page: u64, channels: u16) -> u16 {
     ((page / CHUNK_PAGES + region as u64) % u64::from(channels)) as u16
 }
@@ -101,7 +101,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn a_bitmap_has_no_bit_beyond_the_region() {
+    fn bitmap_ends_with_its_region() {
         let region = Region {
             guest_address: 0,
             pages: 130,

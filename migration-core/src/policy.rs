@@ -1,5 +1,9 @@
 //! Decides when to stop copying, as a pure function of the rounds so far.
 //!
+//! A live migration copies memory in *rounds* while the guest runs: first every page, then the pages dirtied meanwhile.
+//! The rest is sent during the *cutover*, with the guest paused. In names, *blackout* is that downtime, and *harvest*
+//! is reading the dirty bitmap.
+//!
 //! After each round the sender calls [`judge`], which predicts the downtime of an immediate cutover as
 //!
 //! ```text
@@ -24,33 +28,33 @@ use crate::stats::RoundStats;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// What is assumed of a link that nothing was sent over yet (an all-zero guest), bytes a second.
+/// The assumed throughput until enough data was sent to measure it, as with an all-zero guest.
 const ASSUMED_BYTES_S: u64 = 256 << 20;
 
 /// Rounds that throughput is averaged over: recent enough to follow a change, long enough to smooth it.
 const THROUGHPUT_ROUNDS: usize = 3;
 
-/// Bytes that an average must rest on: less than a batch says more about latency than about the link.
+/// The least data for a throughput measurement. Less than a batch mostly measures latency.
 const THROUGHPUT_BYTES_MIN: u64 = 1 << 20;
 
-/// Rounds among which a minimum of what remains is looked for.
+/// The number of recent rounds that are searched for the smallest remainder.
 const MINIMUM_ROUNDS: usize = 4;
 
-/// How much above that minimum still counts as being at it.
+/// The tolerance above that minimum.
 const MINIMUM_SLACK_PERCENT: u64 = 25;
 
-/// After so long even a single round says how fast a guest is, microseconds; unless most of it were zero pages, by which
-/// nothing can be told of the link.
+/// After this long, even one round shows whether the guest converges, unless it sent mostly zero pages, which do not
+/// measure the link.
 const SURE_AFTER_US: u64 = 10_000_000;
 
-/// A guest that is slowed down again rests at least this much more, percent of the time.
+/// The smallest increase of throttling, in percentage points.
 const SLOWER_PERCENT: u8 = 10;
 
-/// What remained this little less than before was written all over again, and how much faster it could have been cannot be
-/// seen, percent.
+/// If a round leaves this share of the previous remainder, the guest has rewritten its whole working set, and its true
+/// dirty rate is unknown.
 const SATURATED_PERCENT: u64 = 90;
 
-/// For so long a guest is waited for that cannot be brought to converge, microseconds: a burst may end.
+/// The time allowed without progress, because a burst of writes may end.
 const PATIENCE_US: u64 = 30_000_000;
 
 /// The remaining data must shrink by this much to count as progress, percent.
@@ -59,38 +63,37 @@ const PROGRESS_PERCENT: u64 = 5;
 /// Rounds without progress that are allowed while throttling may still begin or increase.
 const STUCK_ROUNDS_MIN: u32 = 4;
 
-/// What a migration may cost the guest.
+/// Limits on a migration's impact on the guest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Policy {
-    /// Ceiling of the predicted blackout, milliseconds.
+    /// The limit of the predicted downtime.
     pub downtime_max_ms: u32,
     /// The most rounds while the downtime is within the limit; otherwise, the most consecutive rounds without progress.
     pub rounds_max: u32,
-    /// A round pays when it is expected to take away at least this share of what remains.
+    /// Another round is worthwhile if it is expected to remove at least this share of the remaining data.
     pub gain_min_percent: u32,
-    /// And at least this much of the blackout, microseconds: below it noise is all there is to gain.
+    /// Another round must also save at least this much downtime. Smaller gains are noise.
     pub gain_min_us: u64,
-    /// Once the ceiling holds, a round may take this long, milliseconds, or it costs more than it gives.
+    /// The longest worthwhile round once the downtime is within the limit.
     pub round_max_ms: u64,
     /// After this long, copying ends as soon as the downtime is within the limit, milliseconds.
     pub copy_max_ms: u64,
-    /// The processors of a guest that does not converge may rest for so much of the time, percent; 0: it is left alone.
+    /// The maximum vCPU throttling for a guest that does not converge; 0 disables it.
     pub slow_max_percent: u8,
-    /// Where that does not help, it may be stopped for so long to copy the rest, milliseconds; 0: it is given up.
+    /// The longest stop-and-copy downtime if throttling is not enough; 0 gives up instead.
     pub stop_max_ms: u32,
-    /// Whether it may run on the destination before all of its memory is there.
     pub post_copy: PostCopy,
 }
 
-/// Whether a guest may run before all of its memory is there. Until it is, it depends on two hosts and the link between them.
+/// Whether a guest may run on the destination before all of its memory is there. It then depends on both hosts and
+/// their link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PostCopy {
-    /// It may not.
     #[default]
     No,
-    /// Where it does not converge.
+    /// Used if the migration does not converge.
     Allowed,
-    /// It might, and the destination cannot do that.
+    /// Allowed, but the destination does not support it.
     Impossible,
 }
 
@@ -110,66 +113,53 @@ impl Default for Policy {
     }
 }
 
-/// What the blackout of a small machine on one host costs beyond copying, microseconds: stopping the vCPUs, draining the disks,
-/// saving and loading the devices, the cutover's entry in the log, the first instruction. Who knows of earlier moves knows better.
+/// The default downtime apart from copying, from a small VM on one host: stopping the vCPUs, draining the disks, saving
+/// and loading devices, committing the cutover, and resuming. Measurements of earlier migrations are better.
 pub const FIXED_US: u64 = 10_000;
 
-/// What the driver knows after a round.
+/// The measurements after a round.
 #[derive(Clone, Copy, Debug)]
 pub struct Progress<'a> {
     /// Finished rounds, oldest first; `dirty_pages_after` of the last is what remains.
     pub rounds: &'a [RoundStats],
-    /// Since the copying began, microseconds.
+    /// The time since copying began.
     pub elapsed_us: u64,
-    /// Reading the dirty bitmap, as last measured, microseconds.
+    /// The duration of the last read of the dirty bitmap.
     pub harvest_us: u64,
-    /// What the blackout costs beyond copying, microseconds.
+    /// The downtime apart from copying.
     pub fixed_us: u64,
-    /// The cap on bandwidth, bytes a second; 0: none.
+    /// The bandwidth limit; 0 means none.
     pub bandwidth_max_bytes_s: u64,
 }
 
-/// What to do next.
+/// The next step of a migration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Send what is dirty now, machine running.
+    /// Send the dirty pages while the VM keeps running.
     AnotherRound,
-    /// Stop the machine and send the rest.
+    /// Pause the VM and begin the cutover.
     Stop(StopReason),
-    /// End the attempt; the machine runs on.
+    /// End the attempt. The VM keeps running on the source.
     GiveUp(GiveUp),
 }
 
-/// Why copying stops.
+/// The reason for ending the rounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StopReason {
-    /// Nothing, or next to nothing, is left to gain.
-    NothingToGain {
-        /// What remains, bytes.
-        remaining_bytes: u64,
-    },
-    /// The ceiling holds and another round would not pay.
+    /// Almost nothing remains.
+    NothingToGain { remaining_bytes: u64 },
+    /// The downtime is within the limit, and another round is not worthwhile.
     NoLongerPays {
-        /// What remains, bytes.
         remaining_bytes: u64,
-        /// What another round would leave, bytes.
+        /// The data that another round would leave.
         expected_bytes: u64,
     },
-    /// The ceiling holds and the bound of rounds or time is reached.
-    BoundReached {
-        /// Rounds done.
-        rounds: u32,
-    },
-    /// The ceiling does not hold and the caller wants the machine moved all the same.
-    StopAndCopy {
-        /// The blackout to expect, microseconds.
-        predicted_blackout_us: u64,
-    },
-    /// The ceiling does not hold, and the rest may follow.
-    PostCopy {
-        /// What follows, bytes.
-        remaining_bytes: u64,
-    },
+    /// The downtime is within the limit, and the round or time limit is reached.
+    BoundReached { rounds: u32 },
+    /// The downtime exceeds the limit, but the caller allows a longer pause.
+    StopAndCopy { predicted_blackout_us: u64 },
+    /// The downtime would exceed the limit, so the rest follows the cutover.
+    PostCopy { remaining_bytes: u64 },
 }
 
 impl fmt::Display for StopReason {
@@ -209,24 +199,18 @@ impl fmt::Display for StopReason {
     }
 }
 
-/// Why a guest cannot be moved within its downtime.
+/// The measurements of a migration that cannot meet its downtime limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GiveUp {
-    /// Rounds done.
     pub rounds: u32,
-    /// The blackout to expect, microseconds.
     pub predicted_blackout_us: u64,
-    /// The ceiling, milliseconds.
     pub downtime_max_ms: u32,
-    /// How fast the guest dirties memory, bytes a second.
     pub dirty_bytes_s: u64,
-    /// How fast memory gets across, bytes a second.
     pub copy_bytes_s: u64,
-    /// What remained, bytes.
     pub remaining_bytes: u64,
-    /// For how much of the time its processors rested, percent.
+    /// The vCPU throttling in the last round.
     pub slowed_percent: u8,
-    /// What the caller did not allow and would help.
+    /// A hint about an option that would help.
     pub remedy: &'static str,
 }
 
@@ -251,24 +235,24 @@ impl fmt::Display for GiveUp {
     }
 }
 
-/// What the figures say, without a verdict: for the status, and for a dry run.
+/// The estimates behind a verdict, for the status and for dry runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Prediction {
     /// Guest memory still to send, bytes.
     pub remaining_bytes: u64,
-    /// How fast memory that is not zero gets across, bytes a second; never 0.
+    /// The throughput of nonzero memory; never 0.
     pub copy_bytes_s: u64,
-    /// How fast the guest dirtied memory in the last round, bytes a second.
+    /// The guest's dirty rate in the last round.
     pub dirty_bytes_s: u64,
-    /// The blackout if the machine were stopped now, microseconds.
+    /// The downtime if the VM were paused now.
     pub blackout_us: u64,
-    /// How long another round would take, microseconds.
+    /// The duration of another round.
     pub next_round_us: u64,
-    /// What it would leave, bytes.
+    /// The data that another round would leave.
     pub expected_bytes: u64,
 }
 
-/// Reads the figures.
+/// Predicts the downtime, and the effect of another round.
 pub fn predict(progress: &Progress<'_>) -> Prediction {
     let copy_bytes_s = throughput(progress);
     let last = progress.rounds.last().copied().unwrap_or_default();
@@ -276,8 +260,8 @@ pub fn predict(progress: &Progress<'_>) -> Prediction {
     let dirty_bytes_s = per_second(remaining_bytes, last.duration_us);
     let copy_us = time_us(remaining_bytes, copy_bytes_s);
     let next_round_us = copy_us.saturating_add(progress.harvest_us);
-    // A guest's working set makes distinct dirty pages grow slower than time, so in a shorter round
-    // a straight line errs to the low side and in a longer one to the high side; the verdict of the round after puts it right.
+    // Distinct dirty pages grow less than linearly, because of the guest's working set. This estimate is therefore low
+    // for a shorter round and high for a longer one. The next verdict corrects it.
     let expected_bytes = bytes_in(dirty_bytes_s, next_round_us);
     let blackout_us = progress
         .fixed_us
@@ -350,8 +334,8 @@ pub fn judge(policy: &Policy, progress: &Progress<'_>) -> Verdict {
     if pays(policy, &now) {
         return Verdict::AnotherRound;
     }
-    // Not paying by the forecast, but well above what earlier rounds reached: this round caught the guest in
-    // a burst. Wait for a calmer moment; the minimum looked for moves on with the rounds, so this ends.
+    // The remainder is well above a recent minimum, so this round hit a burst of writes. Wait for a calmer one. This
+    // terminates, because the minimum covers only the last few rounds.
     if above_minimum(progress.rounds)
         && now.next_round_us <= policy.round_max_ms.saturating_mul(1000)
     {
@@ -363,8 +347,8 @@ pub fn judge(policy: &Policy, progress: &Progress<'_>) -> Verdict {
     })
 }
 
-/// For how much of the time the guest's processors are to rest in the round that comes, percent: more than before where it
-/// does not converge, and never less, so that what was gained stays.
+/// Returns the vCPU throttling for the next round, in percent. It rises while the migration does not converge, and
+/// never falls.
 pub fn slow_down(policy: &Policy, progress: &Progress<'_>) -> u8 {
     let before = slowed(progress.rounds);
     let now = predict(progress);
@@ -374,21 +358,21 @@ pub fn slow_down(policy: &Policy, progress: &Progress<'_>) -> u8 {
     {
         return before;
     }
-    let goes = u64::from(100 - before.min(99));
-    // So much that each round leaves half of what the one before did.
-    let full_speed_bytes_s = now.dirty_bytes_s.saturating_mul(100) / goes;
+    let run_percent = u64::from(100 - before.min(99));
+    // Aim for each round to halve the remaining data.
+    let full_speed_bytes_s = now.dirty_bytes_s.saturating_mul(100) / run_percent;
     let half = saturate(u128::from(now.copy_bytes_s) * 50 / u128::from(full_speed_bytes_s.max(1)));
-    let goes = match shrank_to_percent(progress.rounds) {
+    let run_percent = match shrank_to_percent(progress.rounds) {
         Some(percent) if percent < SATURATED_PERCENT => half,
-        _ => half.min(goes / 3),
+        _ => half.min(run_percent / 3),
     };
-    let rests = 100 - goes.min(100) as u8;
-    rests
+    let throttle_percent = 100 - run_percent.min(100) as u8;
+    throttle_percent
         .max(before.saturating_add(SLOWER_PERCENT))
         .min(policy.slow_max_percent)
 }
 
-/// For how much of the time its processors rested in the last round, percent.
+/// Returns the last round's throttling, in percent.
 fn slowed(rounds: &[RoundStats]) -> u8 {
     rounds.last().map_or(0, |round| round.slowed_percent)
 }
@@ -397,7 +381,7 @@ fn fits(policy: &Policy, now: &Prediction) -> bool {
     now.blackout_us <= u64::from(policy.downtime_max_ms) * 1000
 }
 
-/// What the last round left, in percent of what the one before had left; none after the first.
+/// Returns the last remainder as a percentage of the previous one, or `None` before the second round.
 fn shrank_to_percent(rounds: &[RoundStats]) -> Option<u64> {
     let [.., before, last] = rounds else {
         return None;
@@ -406,7 +390,7 @@ fn shrank_to_percent(rounds: &[RoundStats]) -> Option<u64> {
     Some(saturate(u128::from(last) * 100 / u128::from(before.max(1))))
 }
 
-/// Whether rounds take too little away to go on so: seen in what they did, or in how fast a long first one was undone.
+/// Whether the rounds remove too little, by both the prediction and the last two rounds (or one long first round).
 fn is_stalling(policy: &Policy, progress: &Progress<'_>, now: &Prediction) -> bool {
     let enough = u64::from(100 - policy.gain_min_percent.min(100));
     let did = shrank_to_percent(progress.rounds).map(|percent| percent > enough);
@@ -444,7 +428,7 @@ fn is_stuck(policy: &Policy, rounds: &[RoundStats]) -> bool {
         || (is_throttled && stuck_rounds + 1 >= policy.rounds_max)
 }
 
-/// Whether the next round is expected to take its share of what remains away.
+/// Whether the next round is expected to remove `gain_min_percent` of the remaining data.
 fn takes_its_share(policy: &Policy, now: &Prediction) -> bool {
     let saved = now.remaining_bytes.saturating_sub(now.expected_bytes);
     u128::from(saved) * 100 >= u128::from(now.remaining_bytes) * u128::from(policy.gain_min_percent)
@@ -470,14 +454,14 @@ fn above_minimum(rounds: &[RoundStats]) -> bool {
         > u128::from(least) * u128::from(100 + MINIMUM_SLACK_PERCENT)
 }
 
-/// Bytes a second over the last rounds, weighted by time, never 0 and never above the cap.
+/// Returns the recent time-weighted throughput in bytes per second: never 0, and never above the bandwidth limit.
 fn throughput(progress: &Progress<'_>) -> u64 {
     let (mut bytes, mut duration_us) = (0u64, 0u64);
     for (age, round) in progress.rounds.iter().rev().enumerate() {
         if age >= THROUGHPUT_ROUNDS && bytes >= THROUGHPUT_BYTES_MIN {
             break;
         }
-        // Zero pages cross at the speed of a scan; what is dirty at the end is hardly ever zero.
+        // Exclude zero pages: they cost only a scan, and the last dirty pages are rarely zero.
         let pages = round.pages.saturating_sub(round.zero_pages);
         bytes = bytes.saturating_add(pages.saturating_mul(PAGE_SIZE as u64));
         duration_us = duration_us.saturating_add(round.duration_us);

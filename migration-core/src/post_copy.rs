@@ -1,5 +1,8 @@
 //! Post-copy: the VM resumes on the destination before all of its memory has arrived, and the source serves the rest after *Final*.
 //!
+//! The engine uses this for a guest that dirties memory faster than it can be copied. *Final* is the last frame of the
+//! ordinary transfer, a *channel* is one connection, and *Left* frames list pages.
+//!
 //! ```text
 //!  source                                            destination
 //!  (paused permanently)                              a thread that touches a missing page waits
@@ -19,4 +22,4 @@ mod serve;
 pub(crate) use fetch::Fetch;
 pub use fetch::Fetching;
 pub use serve::Serving;
-pub(crate) use serve::{Served, serve};
+pub(crate) use serve::{ServeContext, serve};

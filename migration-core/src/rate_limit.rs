@@ -1,8 +1,10 @@
 //! Limits the migration bandwidth with a token bucket. The caller supplies the time.
+//!
+//! The source charges each data frame with [`RateLimiter::take`], and sleeps for the returned time.
 
 use crate::options::BandwidthCap;
 
-/// How far sending may run ahead of an even pace, nanoseconds: what a timer's tick can be late by.
+/// The allowed lead over an even pace, which compensates for late timers.
 const BURST_NS: u64 = 20_000_000;
 
 /// A token bucket of bytes.
@@ -12,12 +14,12 @@ const BURST_NS: u64 = 20_000_000;
 #[derive(Debug)]
 pub struct RateLimiter {
     cap: BandwidthCap,
-    /// When the last byte taken would have left at an even pace.
+    /// The time at which the last charged byte would leave at an even pace.
     paid_until_ns: u64,
 }
 
 impl RateLimiter {
-    /// As the cap says, whenever it is asked.
+    /// Creates a limiter that follows later changes of `cap`.
     pub fn new(cap: BandwidthCap, now_ns: u64) -> RateLimiter {
         RateLimiter {
             cap,
@@ -33,7 +35,7 @@ impl RateLimiter {
         }
         let cost_ns = u128::from(bytes) * 1_000_000_000 / u128::from(bytes_s);
         let cost_ns = u64::try_from(cost_ns).unwrap_or(u64::MAX);
-        // Unused time is worth a burst, no more.
+        // Idle time earns at most one burst.
         let from = self.paid_until_ns.max(now_ns.saturating_sub(BURST_NS));
         self.paid_until_ns = from.saturating_add(cost_ns);
         from.saturating_sub(now_ns)
@@ -54,16 +56,16 @@ mod tests {
     }
 
     #[test]
-    fn a_cap_that_is_changed_counts_from_the_next_frame_on() {
+    fn changed_cap_applies_to_the_next_frame() {
         let cap = BandwidthCap::new(1_000);
-        let mut pace = RateLimiter::new(cap.clone(), 1_000_000_000);
-        pace.take(1_000, 1_000_000_000);
-        assert_eq!(pace.take(1_000, 2_000_000_000), 0);
+        let mut limiter = RateLimiter::new(cap.clone(), 1_000_000_000);
+        limiter.take(1_000, 1_000_000_000);
+        assert_eq!(limiter.take(1_000, 2_000_000_000), 0);
         cap.set(10_000);
-        assert_eq!(pace.take(1_000, 2_000_000_000), 980_000_000);
-        assert_eq!(pace.take(1_000, 2_980_000_000), 100_000_000);
+        assert_eq!(limiter.take(1_000, 2_000_000_000), 980_000_000);
+        assert_eq!(limiter.take(1_000, 2_980_000_000), 100_000_000);
         cap.set(0);
-        assert_eq!(pace.take(1_000, 2_980_000_000), 0);
+        assert_eq!(limiter.take(1_000, 2_980_000_000), 0);
     }
 
     proptest! {
@@ -74,10 +76,10 @@ mod tests {
             frames in proptest::collection::vec((1u64..2_000_000, 0u64..50_000_000), 1..200),
         ) {
             let start = 1_000_000_000;
-            let mut pace = RateLimiter::new(BandwidthCap::new(bytes_s), start);
+            let mut limiter = RateLimiter::new(BandwidthCap::new(bytes_s), start);
             let (mut now, mut sent) = (start, 0u128);
             for (bytes, idle_ns) in frames {
-                now += pace.take(bytes, now);
+                now += limiter.take(bytes, now);
                 // `bytes` leave at `now`; what left before is bounded by the rate.
                 let allowed = u128::from(bytes_s) * u128::from(now - start + BURST_NS) / 1_000_000_000 + 200;
                 prop_assert!(sent <= allowed, "{sent} sent, {allowed} allowed");
@@ -86,13 +88,12 @@ mod tests {
             }
         }
 
-        /// And it is not slower than the cap either.
         #[test]
         fn a_busy_sender_gets_the_whole_rate(bytes_s in 100_000u64..1_000_000_000, frame in 1_000u64..1_000_000) {
-            let mut pace = RateLimiter::new(BandwidthCap::new(bytes_s), 0);
+            let mut limiter = RateLimiter::new(BandwidthCap::new(bytes_s), 0);
             let mut now = 0;
             for _ in 0..100 {
-                now += pace.take(frame, now);
+                now += limiter.take(frame, now);
             }
             let even_ns = u128::from(frame) * 99 * 1_000_000_000 / u128::from(bytes_s);
             prop_assert!(u128::from(now) <= even_ns + 100);

@@ -1,5 +1,9 @@
 //! The destination side of a migration: admits the source, receives the VM and reports when it is complete.
 //!
+//! The monitor calls [`receive`] or [`receive_stream`]. Neither starts the guest. The source opens its connections
+//! (*channels*) with a secret *ticket*. *Quiet* is its promise to keep the guest paused, and *Final* carries the totals
+//! that must match the received data.
+//!
 //! ```text
 //!  Waiting ──ticket──► Setup ──regions──► Incoming ──Quiet──► QuietReceived ──Final, verified, loaded──► Complete
 //!     └──────────────────┴───────────────────┴───────────────────┴──── any error, cancel ──► Failed
@@ -10,11 +14,12 @@
 //!
 //! Once *Final* is verified, the destination reaches *Complete* even if the source dies.
 
-pub(crate) mod admission;
 mod channel;
 mod intake;
+mod reconnect;
 mod stream;
 
+use crate::admission::{self, Admitted};
 use crate::capabilities::Capabilities;
 use crate::clock::monotonic_ns;
 use crate::error::ReceiveError;
@@ -28,11 +33,10 @@ use crate::stats::{ReceiveStage, ReceiveStatus};
 use crate::stream::StreamSink;
 use crate::stream::adapters::MemoryStreamSink;
 use crate::stream::inbox::Delivery;
-use admission::Admitted;
 use channel::{Channel, Report};
-use intake::{Arrived, Target, Whole};
+use intake::{ChannelEvent, FinalState, Target};
 pub(crate) use intake::{Intake, Shared};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -41,36 +45,19 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 use tokio_util::sync::CancellationToken;
 
-/// How often the status is published while nothing else happens.
+/// The interval for publishing the status.
 const PUBLISH_EVERY: Duration = Duration::from_millis(100);
 
-/// Reports that wait for the driver at most; then the thread that writes memory waits.
+/// The capacity of the driver's report queue. A full queue blocks the threads that write memory.
 const REPORTS_MAX: usize = 64;
 
-/// How long a closed connection is given to yield the source's own reason.
-const REASON_WAIT: Duration = Duration::from_millis(200);
+/// The time allowed for the source to read *Error* or *Complete*.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// And its word that it comes back, which it says when it has waited as long for ours.
-const AWAY_WAIT: Duration = Duration::from_millis(600);
-
-/// How long the source may take to read why it was refused, or that all is complete.
-const GOODBYE_MAX: Duration = Duration::from_millis(300);
-
-/// A link over which the end of a connection came carries again: whoever lives is back by then.
-const HEALED_WAIT: Duration = Duration::from_secs(5);
-
-/// How long a source is waited for that closed its connections without a word. It may have had no room for one: what waited in a
-/// link that was away comes first.
-const MUTE_WAIT: Duration = Duration::from_secs(1);
-
-/// How long a thread may take to end that still writes what came over a connection that broke.
-const WRITES_MAX: Duration = Duration::from_secs(1);
-
-/// Takes a machine from the source that shows `credentials`.
+/// Receives a VM from the source that presents `credentials`.
 ///
-/// Returns when everything has arrived, was verified and is loaded, the machine not running; or with the
-/// reason why not, and then what arrived must be thrown away. One call takes one migration: the ticket is spent
-/// whatever comes of it.
+/// On success, the VM is verified and loaded, but not running. On failure, the caller must discard it. Either outcome
+/// uses up the ticket.
 pub async fn receive<S: MigrationSink + ?Sized>(
     acceptor: Arc<dyn Acceptor>,
     credentials: Credentials,
@@ -146,15 +133,15 @@ async fn drive<S: MachineSink + ?Sized, P: MemorySink + ?Sized>(
     cancel: CancellationToken,
 ) -> Result<Received, ReceiveError> {
     let mut tasks = JoinSet::new();
-    let (admitted, visitors) = mpsc::channel(1);
-    let door = admission::keep(
+    let (admitted, admissions) = mpsc::channel(1);
+    let admission_task = admission::run(
         Arc::clone(&acceptor),
         credentials,
         options.clone(),
         sink.disks(),
         admitted,
     );
-    tasks.spawn(door);
+    tasks.spawn(admission_task);
     let (sender, reports) = mpsc::channel(REPORTS_MAX);
     let regions = memory.regions;
     status.send_modify(|status| {
@@ -170,23 +157,23 @@ async fn drive<S: MachineSink + ?Sized, P: MemorySink + ?Sized>(
         credentials,
         options,
         status,
-        visitors,
+        admissions,
         sender,
         reports,
         channels: BTreeMap::new(),
         announced: 0,
-        life: 0,
+        generation: 0,
         lost: None,
         bounded: true,
         set_up: false,
         ended: BTreeMap::new(),
         last: None,
-        inside: JoinSet::new(),
+        channel_tasks: JoinSet::new(),
         tasks,
         acceptor,
         fetching: None,
     };
-    // A cancel wins over whatever the driver waits for; what it waits for is never half done.
+    // Cancellation takes priority. Steps that must not be interrupted run in their own tasks.
     let result = tokio::select! {
         biased;
         () = cancel.cancelled() => Err(ReceiveError::Cancelled),
@@ -195,18 +182,16 @@ async fn drive<S: MachineSink + ?Sized, P: MemorySink + ?Sized>(
     driver.close(result).await
 }
 
-/// A machine that arrived and verified, loaded and not running.
+/// A VM that has been received, verified and loaded. It is not running.
 #[derive(Debug)]
 pub struct Received {
-    /// The last status.
     pub status: ReceiveStatus,
-    /// Length of the device state, bytes.
     pub device_state_bytes: u64,
-    /// Where memory was left with the source: what fetches it.
+    /// Fetches the remaining memory after a post-copy cutover.
     pub fetching: Option<Fetching>,
 }
 
-/// The bound of the phase under way.
+/// The timeout of the current stage.
 struct Deadline {
     what: &'static str,
     limit: Duration,
@@ -233,28 +218,27 @@ struct Driver<S: ?Sized, P: ?Sized> {
     options: ReceiveOptions,
     status: watch::Sender<ReceiveStatus>,
     deadline: Deadline,
-    visitors: mpsc::Receiver<Result<Admitted, ReceiveError>>,
+    admissions: mpsc::Receiver<Result<Admitted, ReceiveError>>,
     sender: mpsc::Sender<Report>,
     reports: mpsc::Receiver<Report>,
     channels: BTreeMap<u16, Channel>,
-    /// Channels the source will open.
+    /// The number of channels that the source will open.
     announced: u16,
-    /// How often the source's connections have broken, as it says.
-    life: u32,
-    /// What the last ones broke with, until the source is back.
+    /// The source's number for its current set of connections.
+    generation: u32,
+    /// The error of the last connections, until the source reconnects.
     lost: Option<ReceiveError>,
-    /// Whether the deadline counts. Copying itself is bounded by the source: it answers for each round, or falls silent.
+    /// Whether `deadline` applies. During the copy, the source limits the rounds, and heartbeats detect its failure.
     bounded: bool,
     set_up: bool,
-    /// Per channel that has sent its last page, what it carried.
+    /// The totals of each channel that has ended its last round.
     ended: BTreeMap<u16, ChannelTotals>,
-    last: Option<Whole>,
-    /// What works for the present connections.
-    inside: JoinSet<()>,
-    /// The door.
+    last: Option<FinalState>,
+    /// The tasks and threads of the current connections.
+    channel_tasks: JoinSet<()>,
+    /// The admission task.
     tasks: JoinSet<()>,
     acceptor: Arc<dyn Acceptor>,
-    /// What fetches memory that was left with the source.
     fetching: Option<Fetching>,
 }
 
@@ -263,46 +247,47 @@ impl<S: MachineSink + ?Sized, P: MemorySink + ?Sized> Driver<S, P> {
         let mut tick = interval(PUBLISH_EVERY);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            if let Some(whole) = self.take_whole() {
-                return self.finish(whole).await;
+            if let Some(final_state) = self.take_final_state() {
+                return self.finish(final_state).await;
             }
             let deadline = self.deadline.at;
             tokio::select! {
                 biased;
-                Some(visitor) = self.visitors.recv() => self.admit(visitor?).await?,
+                Some(accepted) = self.admissions.recv() => self.admit(accepted?).await?,
                 Some(error) = stream::failure(&mut self.delivery) => return Err(error),
                 Some((channel, report)) = self.reports.recv() => match report {
-                    Ok(Arrived::Away) => self.lose(channel, ReceiveError::Away).await?,
-                    Ok(arrived) => self.note(channel, arrived),
-                    Err(error) => self.lose(channel, error).await?,
+                    Ok(ChannelEvent::Away) => self.handle_disconnect(channel, ReceiveError::Away).await?,
+                    Ok(arrived) => self.handle_event(channel, arrived),
+                    Err(error) => self.handle_disconnect(channel, error).await?,
                 },
                 _ = tick.tick() => {
                     if self.publish() && self.status.borrow().stage == ReceiveStage::QuietReceived {
-                        // What remains may be much and the link slow: only a standstill ends it.
+                        // Much data may have to cross a slow link, so only a stall times out.
                         self.expect_more();
                     }
                 }
-                () = tokio::time::sleep_until(deadline), if self.bounded => return Err(self.too_late()),
+                () = tokio::time::sleep_until(deadline), if self.bounded => return Err(self.timeout_error()),
             }
         }
     }
 
-    async fn admit(&mut self, visitor: Admitted) -> Result<(), ReceiveError> {
+    async fn admit(&mut self, accepted: Admitted) -> Result<(), ReceiveError> {
         let Admitted {
             channel,
             channels,
-            life,
+            generation,
             agreed,
             reader,
             writer,
-        } = visitor;
-        if life != self.life {
-            // The source may know sooner than this side that the old connections are no good.
-            if life < self.life || self.status.borrow().stage != ReceiveStage::Incoming {
+        } = accepted;
+        if generation != self.generation {
+            // The source may notice before this side that the old connections are broken.
+            if generation < self.generation || self.status.borrow().stage != ReceiveStage::Incoming
+            {
                 return Ok(());
             }
             self.end_channels().await?;
-            (self.life, self.lost) = (life, None);
+            (self.generation, self.lost) = (generation, None);
             self.expect(
                 "setup after the source reconnected",
                 self.options.setup_timeout,
@@ -318,8 +303,8 @@ impl<S: MachineSink + ?Sized, P: MemorySink + ?Sized> Driver<S, P> {
         }
         let target = self.target.clone();
         let mut intake = Intake::of(target, Arc::clone(&self.shared), channel, channels);
-        if life != 0 {
-            intake = intake.rejoined();
+        if generation != 0 {
+            intake = intake.reconnected();
         }
         let opened = channel::start(
             channel,
@@ -330,14 +315,14 @@ impl<S: MachineSink + ?Sized, P: MemorySink + ?Sized> Driver<S, P> {
             intake,
             self.sender.clone(),
             self.options.heartbeat,
-            &mut self.inside,
+            &mut self.channel_tasks,
         );
         self.channels.insert(channel, opened);
         self.begin();
         Ok(())
     }
 
-    /// Lets the source begin, once the regions fit and every channel is open, whichever came last.
+    /// Sends *Ready* once the regions match and every channel is open.
     fn begin(&mut self) {
         if self.set_up && self.channels.len() == usize::from(self.announced) {
             self.answer(0, Frame::new(Kind::Ready, &[]));
@@ -349,13 +334,13 @@ impl<S: MachineSink + ?Sized, P: MemorySink + ?Sized> Driver<S, P> {
         }
     }
 
-    fn note(&mut self, channel: u16, arrived: Arrived) {
+    fn handle_event(&mut self, channel: u16, arrived: ChannelEvent) {
         match arrived {
-            Arrived::Setup => {
+            ChannelEvent::Setup => {
                 self.set_up = true;
                 self.begin();
             }
-            Arrived::RoundEnd(mark, totals) => {
+            ChannelEvent::RoundEnd(mark, totals) => {
                 if mark.last {
                     self.ended.insert(channel, totals);
                 } else {
@@ -365,127 +350,42 @@ impl<S: MachineSink + ?Sized, P: MemorySink + ?Sized> Driver<S, P> {
                         .send_modify(|status| status.round = status.round.max(under_way));
                 }
             }
-            // Taken before.
-            Arrived::Away => {}
-            Arrived::Quiet { at_ns } => {
+            // `run` handles this event.
+            ChannelEvent::Away => {}
+            ChannelEvent::Quiet { at_ns } => {
                 self.expect_more();
                 self.status.send_modify(|status| {
                     status.stage = ReceiveStage::QuietReceived;
                     status.quiet_received_ns = at_ns;
                 });
             }
-            Arrived::Final(whole) => {
+            ChannelEvent::Final(final_state) => {
                 self.status
-                    .send_modify(|status| status.source_timings = whole.last.timings);
-                self.last = Some(whole);
+                    .send_modify(|status| status.source_timings = final_state.last.timings);
+                self.last = Some(final_state);
             }
         }
     }
 
-    /// A connection ended with `error`. A link that fell silent may carry again, and a source may say that it comes back: before
-    /// *Quiet* it is waited for. One whose connections are closed without a word has most likely died, and is waited for briefly.
-    async fn lose(&mut self, channel: u16, error: ReceiveError) -> Result<(), ReceiveError> {
-        let may = {
-            let status = self.status.borrow();
-            let agreed = status.agreed.capabilities.has(Capabilities::REJOIN);
-            agreed && status.stage == ReceiveStage::Incoming
-        };
-        let comes_back = match error {
-            ReceiveError::PeerSilent { .. } | ReceiveError::Away => true,
-            // After *Quiet* the guest stands still for as long as this takes.
-            ReceiveError::Connection { .. } if !may => self.hear_why(channel, REASON_WAIT).await?,
-            ReceiveError::Connection { .. } => self.hear_why(channel, AWAY_WAIT).await?,
-            _ => return Err(error),
-        };
-        if !may {
-            return Err(error);
-        }
-        self.wait_again(error, comes_back).await
-    }
-
-    async fn wait_again(&mut self, lost: ReceiveError, said_so: bool) -> Result<(), ReceiveError> {
-        tracing::warn!(error = %lost, "lost the connection to the source; waiting for it to reconnect");
-        self.end_channels().await?;
-        let bound = match lost {
-            _ if !said_so => self.options.rejoin_timeout.min(MUTE_WAIT),
-            ReceiveError::PeerSilent { silent_ms, .. }
-                if u128::from(silent_ms) < self.options.dead_after.as_millis() =>
-            {
-                self.options.rejoin_timeout.min(HEALED_WAIT)
-            }
-            _ => self.options.rejoin_timeout,
-        };
-        self.expect("waiting for the source to reconnect", bound);
-        self.lost = Some(lost);
-        Ok(())
-    }
-
-    /// Ends the present connections. Nothing that came over them is written to memory after it.
-    async fn end_channels(&mut self) -> Result<(), ReceiveError> {
-        self.channels.clear();
-        // A thread that waits for its report to be taken wakes up.
-        (self.sender, self.reports) = mpsc::channel(REPORTS_MAX);
-        self.inside.abort_all();
-        let inside = &mut self.inside;
-        let ended = async { while inside.join_next().await.is_some() {} };
-        timeout(WRITES_MAX, ended)
-            .await
-            .map_err(|_| ReceiveError::TimedOut {
-                what: "waiting for a thread that writes guest memory",
-                limit_ms: WRITES_MAX.as_millis() as u64,
-            })?;
-        self.ended.clear();
-        self.set_up = false;
-        self.shared.set_up.store(false, Ordering::Release);
-        Ok(())
-    }
-
-    /// Whether the source comes back that closed the connection of `channel`. What it says of that may still be on its way on the
-    /// others; when all are closed there is nothing to wait for.
-    ///
-    /// # Errors
-    /// Its reason, where it gave up.
-    async fn hear_why(&mut self, channel: u16, bound: Duration) -> Result<bool, ReceiveError> {
-        let mut closed = BTreeSet::from([channel]);
-        let (reports, open) = (&mut self.reports, self.channels.len());
-        let word = async {
-            while closed.len() < open {
-                match reports.recv().await {
-                    Some((_, Err(reason @ ReceiveError::Source(_)))) => return Err(reason),
-                    Some((_, Ok(Arrived::Away) | Err(ReceiveError::PeerSilent { .. }))) => {
-                        return Ok(true);
-                    }
-                    Some((other, Err(_))) => {
-                        closed.insert(other);
-                    }
-                    Some((_, Ok(_))) => {}
-                    None => break,
-                }
-            }
-            Ok(false)
-        };
-        timeout(bound, word).await.unwrap_or(Ok(false))
-    }
-
-    /// *Final* and the device state, once every channel has ended too.
-    fn take_whole(&mut self) -> Option<Whole> {
+    /// Takes *Final* and the device state, once every channel has ended its last round.
+    fn take_final_state(&mut self) -> Option<FinalState> {
         if self.announced == 0 || self.ended.len() < usize::from(self.announced) {
             return None;
         }
         self.last.take()
     }
 
-    /// Everything is there: compare, load, and say so. Returns the device state's length.
-    async fn finish(&mut self, whole: Whole) -> Result<u64, ReceiveError> {
-        let Whole {
+    /// Verifies the totals, loads the device state and publishes *Complete*. Returns the state's length.
+    async fn finish(&mut self, final_state: FinalState) -> Result<u64, ReceiveError> {
+        let FinalState {
             last,
             state,
             left,
             stream_end,
             at_ns,
-        } = whole;
+        } = final_state;
         for (&channel, arrived) in &self.ended {
-            // One for each channel: the control channel compared the number.
+            // Channel 0 has checked that there is one entry per channel.
             let sent = last
                 .channels
                 .get(usize::from(channel))
@@ -501,7 +401,7 @@ impl<S: MachineSink + ?Sized, P: MemorySink + ?Sized> Driver<S, P> {
         }
         self.finish_stream(stream_end).await?;
         let sink = Arc::clone(&self.sink);
-        // A task of its own, so that a cancel never leaves it half done.
+        // Load in a separate task, so that cancellation cannot interrupt it.
         let passage = TransferTimes {
             sent_ns: last.timings.final_sent_ns,
             received_ns: at_ns,
@@ -509,7 +409,7 @@ impl<S: MachineSink + ?Sized, P: MemorySink + ?Sized> Driver<S, P> {
         let loading = tokio::spawn(async move { sink.load_device_state(state, passage).await });
         let loaded = tokio::time::timeout_at(self.deadline.at, loading)
             .await
-            .map_err(|_| self.too_late())?;
+            .map_err(|_| self.timeout_error())?;
         loaded
             .unwrap_or_else(|panic| Err(panic.into()))
             .map_err(|source| ReceiveError::Host {
@@ -524,7 +424,7 @@ impl<S: MachineSink + ?Sized, P: MemorySink + ?Sized> Driver<S, P> {
         Ok(bytes)
     }
 
-    /// The source has memory that is missing here. Loading the device state may touch it already, so it is fetched from now on.
+    /// Starts post-copy. This precedes loading the device state, which may touch missing pages.
     async fn fetch(&mut self, left: Vec<Vec<u64>>) -> Result<(), ReceiveError> {
         let what = "prepare guest memory for post-copy";
         let host = |source| ReceiveError::Host { what, source };
@@ -533,13 +433,13 @@ impl<S: MachineSink + ?Sized, P: MemorySink + ?Sized> Driver<S, P> {
             Target::Stream(_) => None,
         };
         let late = late.ok_or_else(|| host("post-copy was not offered".into()))?;
-        // The next connections are of another kind.
+        // Post-copy admits the next connections itself.
         self.tasks.shutdown().await;
         let fetch = Fetch {
             acceptor: Arc::clone(&self.acceptor),
             credentials: self.credentials,
             options: self.options.clone(),
-            late,
+            memory: late,
             regions: self.shared.regions.clone(),
             status: self.status.clone(),
         };
@@ -562,28 +462,28 @@ impl<S: MachineSink + ?Sized, P: MemorySink + ?Sized> Driver<S, P> {
         };
         self.answer(0, goodbye);
         self.delivery = None;
-        // No more visitors, no more reports: readers throw away what still comes, so that the goodbye
-        // is not lost to a reset, until the source closes or the bound has passed.
-        self.visitors.close();
+        // With the queues closed, readers discard input until the source disconnects or the timeout expires. Closing
+        // with unread data would cause a reset, which could lose the last frame.
+        self.admissions.close();
         self.reports.close();
         drop(self.sender);
         self.channels.clear();
-        let (inside, door) = (&mut self.inside, &mut self.tasks);
-        let _ = timeout(GOODBYE_MAX, async {
-            while inside.join_next().await.is_some() {}
-            while door.join_next().await.is_some() {}
+        let (channel_tasks, admission_task) = (&mut self.channel_tasks, &mut self.tasks);
+        let _ = timeout(CLOSE_TIMEOUT, async {
+            while channel_tasks.join_next().await.is_some() {}
+            while admission_task.join_next().await.is_some() {}
         })
         .await;
-        // A thread that is stuck in the monitor's memory cannot be ended from here; it is left behind.
+        // A thread that is stuck writing guest memory cannot be stopped, so it is detached.
         let ended = async {
-            door.shutdown().await;
-            inside.shutdown().await;
+            admission_task.shutdown().await;
+            channel_tasks.shutdown().await;
         };
-        if timeout(GOODBYE_MAX, ended).await.is_err() {
+        if timeout(CLOSE_TIMEOUT, ended).await.is_err() {
             tracing::warn!(
                 "a thread is still writing guest memory: the monitor is responding slowly"
             );
-            self.inside.detach_all();
+            self.channel_tasks.detach_all();
         }
         let status = self.status.borrow().clone();
         result.map(|device_state_bytes| Received {
@@ -595,12 +495,12 @@ impl<S: MachineSink + ?Sized, P: MemorySink + ?Sized> Driver<S, P> {
 
     fn answer(&self, channel: u16, frame: Frame) {
         if let Some(channel) = self.channels.get(&channel) {
-            // Full only when the source does not read; its silence is noticed elsewhere.
+            // The queue fills only if the source stops reading, which a timeout detects.
             let _ = channel.answers.try_send(frame);
         }
     }
 
-    fn too_late(&mut self) -> ReceiveError {
+    fn timeout_error(&mut self) -> ReceiveError {
         if let Some(lost) = self.lost.take() {
             return lost;
         }
@@ -625,7 +525,7 @@ impl<S: MachineSink + ?Sized, P: MemorySink + ?Sized> Driver<S, P> {
         self.bounded = true;
     }
 
-    /// Brings the live figures up to date; answers whether anything had arrived since.
+    /// Publishes the counters, and returns whether data has arrived since the last call.
     fn publish(&self) -> bool {
         let shared = &self.shared;
         let before = self.status.borrow().received_bytes;

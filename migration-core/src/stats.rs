@@ -1,4 +1,8 @@
 //! The progress that each side publishes, and its final statistics.
+//!
+//! The engine updates these records, and the monitor reports them to `clusterd`. Memory is copied in *rounds*. The
+//! source then sends *Quiet*, its promise to keep the guest paused, and *Final*, its last frame. The destination
+//! answers *Complete*, after which the *cutover* transfers ownership in the Raft log.
 
 use crate::capabilities::Agreed;
 use serde::Serialize;
@@ -6,44 +10,44 @@ use serde::Serialize;
 /// One round of copying.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct RoundStats {
-    /// 1 is the bulk copy; the last one is sent while the machine is stopped.
+    /// Round 1 is the bulk copy. The last round is sent while the VM is paused.
     pub number: u32,
-    /// Pages looked at, zero pages included.
+    /// Pages processed, including zero pages.
     pub pages: u64,
-    /// Of them, zero: named, not sent.
+    /// Zero pages, which are sent without contents.
     pub zero_pages: u64,
     /// Bytes put on the wire, headers included.
     pub bytes: u64,
     /// From the first read to the destination's acknowledgement (the last round: to its last byte written), microseconds.
     pub duration_us: u64,
-    /// Pages dirty when it ended; 0 after the last round.
+    /// The pages that were dirty at the end of the round; 0 after the last one.
     pub dirty_pages_after: u64,
-    /// For how much of the time the guest's processors rested meanwhile, percent.
+    /// The vCPU throttling during the round.
     pub slowed_percent: u8,
 }
 
-/// Where the sending side stands; later stages compare greater.
+/// The source's stage. Later stages compare greater.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SendStage {
     /// Connecting, handshakes, *Setup* until *Ready*.
     #[default]
     Setup,
-    /// Disks that come along are copied, before the memory.
+    /// Copying disks, before the memory.
     StorageCopy,
     /// The first round: every page.
     MemoryCopy,
     /// Later rounds: what was dirtied meanwhile.
     ModifiedPages,
-    /// The policy said stop: vCPUs are being stopped, disks drained. Can still be cancelled.
+    /// Stopping the vCPUs and draining the disks. Cancellation is still possible.
     Stopping,
-    /// *Quiet* was said: last pages, device state, *Final*. Cannot be cancelled any more.
+    /// *Quiet* is promised, and the remaining state is being sent. Cancellation is no longer possible.
     Quiet,
     /// *Final* was sent; the destination verifies.
     FinalSent,
-    /// The destination said *Complete*.
+    /// The destination has sent *Complete*.
     Complete,
-    /// It ended otherwise; see `failure`.
+    /// See `failure` in the status.
     Failed,
 }
 
@@ -62,7 +66,7 @@ pub struct SendTimings {
     pub complete_ns: u64,
 }
 
-/// How the memory really travels, after the negotiation with the destination.
+/// The transport that was negotiated with the destination.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct UsedTransport {
     /// The connections that carry memory; 0 until they are open.
@@ -73,14 +77,12 @@ pub struct UsedTransport {
     pub rdma: bool,
 }
 
-/// The sending side, published through a watch channel at each change and some ten times a second.
+/// The source's status, published at each change and about ten times per second.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct SendStatus {
-    /// Where it stands.
     pub stage: SendStage,
-    /// What both sides speak, from the destination's first answer on.
+    /// The negotiated protocol, once the first channel is open.
     pub agreed: Agreed,
-    /// The transport in use.
     pub transport: UsedTransport,
     /// The round under way.
     pub round: u32,
@@ -88,54 +90,52 @@ pub struct SendStatus {
     pub memory_total_bytes: u64,
     /// Guest memory still to send in this round.
     pub remaining_bytes: u64,
-    /// On the wire so far.
+    /// Bytes on the wire so far.
     pub sent_bytes: u64,
-    /// Pages looked at so far, zero pages included.
+    /// Pages processed, including zero pages.
     pub pages: u64,
-    /// Zero pages so far.
     pub zero_pages: u64,
-    /// The most that may be sent, bytes a second; 0: no cap.
+    /// The bandwidth limit; 0 means none.
     pub cap_bytes_s: u64,
-    /// Recent bytes a second on the wire.
+    /// The recent rate on the wire.
     pub rate_bytes_s: u64,
-    /// How fast the guest dirtied memory in the last finished round.
+    /// The guest's dirty rate in the last finished round.
     pub dirty_bytes_s: u64,
-    /// What the blackout would be if copying stopped after the last finished round.
+    /// The downtime if copying stopped after the last finished round.
     pub predicted_blackout_us: u64,
-    /// For how much of the time the guest's processors rest, percent.
+    /// The current vCPU throttling.
     pub slowed_percent: u8,
     /// The first finished round, and up to 39 of the latest.
     pub rounds: Vec<RoundStats>,
-    /// When what was reached.
     pub timings: SendTimings,
-    /// How often the link to the destination was lost before *Quiet*.
+    /// The number of link failures before *Quiet*.
     pub links_lost: u32,
-    /// Whether it is lost now.
+    /// Whether the link is down now.
     pub link_away: bool,
-    /// Why copying stopped, in words; empty before.
+    /// The reason for ending the rounds; empty until then.
     pub why_stopped_copying: String,
     /// True from just before the first attempt to send *Quiet*.
     pub said_quiet: bool,
-    /// Why it failed, in words; empty unless `stage` is `Failed`.
+    /// The error message; empty unless `stage` is `Failed`.
     pub failure: String,
 }
 
-/// Where the receiving side stands; later stages compare greater.
+/// The destination's stage. Later stages compare greater.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ReceiveStage {
     /// No source yet.
     #[default]
     Waiting,
-    /// The ticket was shown; channels and *Setup* are coming.
+    /// The source has presented its ticket, and is opening its channels.
     Setup,
     /// Memory arrives.
     Incoming,
-    /// The source said *Quiet*: the disks may be claimed.
+    /// *Quiet* has arrived, so the disks may be claimed.
     QuietReceived,
     /// Everything arrived, verified, and is loaded: the cutover may be proposed.
     Complete,
-    /// It ended otherwise; see `failure`.
+    /// See `failure` in the status.
     Failed,
 }
 
@@ -143,21 +143,20 @@ pub enum ReceiveStage {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PostCopyStatus {
-    /// All.
+    /// All memory is present.
     #[default]
     Whole,
-    /// What is missing is fetched.
+    /// Missing pages are being fetched.
     Follows,
-    /// What is missing is with the source, and that is not reached.
+    /// Pages are missing, and the source is unreachable.
     CutOff,
 }
 
-/// The receiving side, published through a watch channel.
+/// The destination's status.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct ReceiveStatus {
-    /// Where it stands.
     pub stage: ReceiveStage,
-    /// What both sides speak, from the source's first channel on.
+    /// The negotiated protocol, once the first channel is open.
     pub agreed: Agreed,
     /// The round that is arriving.
     pub round: u32,
@@ -165,20 +164,19 @@ pub struct ReceiveStatus {
     pub memory_total_bytes: u64,
     /// Pages written so far (a page sent twice counts twice).
     pub pages: u64,
-    /// Pages named as zero so far.
     pub zero_pages: u64,
     /// Bytes of payload so far.
     pub received_bytes: u64,
-    /// CLOCK_MONOTONIC here of when *Quiet* came, 0 before.
+    /// The arrival time of *Quiet* (CLOCK_MONOTONIC); 0 until then.
     pub quiet_received_ns: u64,
-    /// CLOCK_MONOTONIC here of when all was verified and loaded, 0 before.
+    /// The time at which the VM was verified and loaded (CLOCK_MONOTONIC); 0 until then.
     pub complete_ns: u64,
-    /// How much of the memory is there, from before `Complete` on.
+    /// The post-copy state. It is set before the stage becomes `Complete`.
     pub rest: PostCopyStatus,
-    /// What is missing, bytes.
+    /// The memory that post-copy has yet to fetch.
     pub missing_bytes: u64,
-    /// The source's stamps, on the source's clock; known from *Final* on (`complete_ns` stays 0).
+    /// The source's timestamps from *Final*, on its own clock. `complete_ns` stays 0.
     pub source_timings: SendTimings,
-    /// Why it failed, in words; empty unless `stage` is `Failed`.
+    /// The error message; empty unless `stage` is `Failed`.
     pub failure: String,
 }

@@ -10,6 +10,9 @@
 //!  lane 2 ─┘     ▲      └─ compress? ─ TLS ─► channel 1 ─┘     │     └─► lane 2
 //!                └───────────────── acknowledgements ──────────┘
 //! ```
+//!
+//! The *switchover* is the moment at which the hypervisor pauses the guest. It may send the rest only with *Quiet*, the
+//! source's promise not to resume the guest unless the Raft log aborts the migration.
 
 pub(crate) mod adapters;
 pub(crate) mod codec;
@@ -26,19 +29,16 @@ use tokio::sync::mpsc;
 use crate::capabilities::Capabilities;
 use crate::error::HostError;
 use crate::net::BoxStream;
-use crate::options::CHANNELS_MAX;
+pub use crate::options::{LANES_MAX, StreamLayout};
 use crate::pages::Region;
 use crate::stats::RoundStats;
-
-/// The main lane, and one more for each channel.
-pub const LANES_MAX: u16 = CHANNELS_MAX + 1;
 
 /// The optional features that a hypervisor supports.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StreamFeatures {
-    /// It can use several lanes.
+    /// The hypervisor can use several lanes.
     pub parallel: bool,
-    /// It can resume the guest before all memory has arrived.
+    /// The guest can resume before all memory has arrived.
     pub post_copy: bool,
 }
 
@@ -56,23 +56,6 @@ impl StreamFeatures {
     }
 }
 
-/// How one migration uses the hypervisor. Both sides get the same layout.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct StreamLayout {
-    /// The number of lanes, from 1 to [`LANES_MAX`].
-    pub lanes: u16,
-    /// Whether the migration may switch to post-copy. Lane 0 then also carries the destination's page requests.
-    pub post_copy: bool,
-}
-
-impl StreamLayout {
-    /// One lane, without post-copy.
-    pub const SINGLE: StreamLayout = StreamLayout {
-        lanes: 1,
-        post_copy: false,
-    };
-}
-
 /// The hypervisor's counters since the start of the migration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StreamProgress {
@@ -84,11 +67,11 @@ pub struct StreamProgress {
     pub remaining_bytes: u64,
     /// The hypervisor's measurement of the dirty rate; 0 if it has none.
     pub dirty_bytes_s: u64,
-    /// How much the vCPUs are throttled.
+    /// The vCPU throttling.
     pub throttle_percent: u8,
 }
 
-/// What the source's hypervisor reports.
+/// A report from the source's hypervisor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StreamEvent {
     /// New counters. They arrive several times per second.
@@ -114,10 +97,10 @@ pub struct Outflow {
     pub events: mpsc::Receiver<Result<StreamEvent, HostError>>,
 }
 
-/// When the hypervisor should pause the guest.
+/// The condition on which the hypervisor pauses the guest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Switchover {
-    /// As soon as it expects to send the rest within this time.
+    /// Once the hypervisor expects to send the rest within this time.
     Within(Duration),
     /// Now, and the rest is sent while the guest is paused.
     Now,
@@ -131,7 +114,6 @@ pub trait StreamSource: Send + Sync + 'static {
     /// The guest's memory; must equal the sink's.
     fn regions(&self) -> Vec<Region>;
 
-    /// What this hypervisor supports.
     fn features(&self) -> StreamFeatures {
         StreamFeatures::default()
     }
@@ -159,7 +141,6 @@ pub trait StreamSink: Send + Sync + 'static {
     /// The guest's memory; must equal the source's.
     fn regions(&self) -> Vec<Region>;
 
-    /// What this hypervisor supports.
     fn features(&self) -> StreamFeatures {
         StreamFeatures::default()
     }

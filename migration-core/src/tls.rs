@@ -28,6 +28,7 @@ pub use identity::{Fingerprint, Identity, IdentityError};
 use crate::net::{Acceptor, BoxStream, Connector};
 use async_trait::async_trait;
 use futures::future::BoxFuture;
+use host_util::lock::MutexExt;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::ServerName;
 use rustls::server::NoServerSessionStorage;
@@ -35,41 +36,37 @@ use rustls::{ClientConfig, ServerConfig, SupportedCipherSuite};
 use std::fmt;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::time::timeout;
 use tokio_rustls::TlsStream;
 use verify::{PinnedDestination, PinnedSource};
 
-// Former name, kept for compatibility.
-#[doc(hidden)]
-pub use self::identity::IdentityError as DrawError;
-
-/// What is spoken inside, so that a TLS port of something else is never taken for this one.
+/// The application protocol name, which prevents confusion with any other TLS service.
 pub const ALPN: &[u8] = b"baton-memory/1";
 
-/// Sealed bytes that wait for the network at most: a whole frame, so that it leaves in few system calls.
-const SEALED_BYTES_MAX: usize = 1 << 20;
+/// The limit of buffered encrypted output. It holds a whole frame, which saves system calls.
+const SEND_BUFFER_BYTES: usize = 1 << 20;
 
 /// Bytes taken from the network at once: the record layer alone would ask for 4 KiB at a time.
 const READ_AHEAD_BYTES: usize = 128 << 10;
 
-/// How long who failed the handshake may take to read the alert.
+/// The time allowed for a rejected peer to read the alert.
 const ALERT_MAX: Duration = Duration::from_millis(300);
 
-/// What who failed the handshake may still send before the connection is dropped.
+/// The most input that is discarded from a rejected peer before closing.
 const ALERT_WASTE_BYTES: u64 = 64 << 10;
 
-/// The stack refuses to be set up as it must be; a fault of the build, not of the peer.
+/// rustls rejected the configuration. This is a fault of the build, not of the peer.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot set up TLS 1.3: {0}")]
 pub struct SetupError(#[from] rustls::Error);
 
-/// The algorithms, the fastest here first; the destination takes the source's order.
+/// Returns the cipher suites, fastest first for this host. The destination follows the source's order.
 ///
-/// With AES instructions AES-128-GCM seals two to three times as fast as ChaCha20-Poly1305, without them it is
-/// the other way round. All three are beyond breaking, so speed decides.
+/// With AES instructions, AES-128-GCM is two to three times as fast as ChaCha20-Poly1305; without them, the reverse
+/// holds. All three suites are secure, so speed decides.
 pub fn provider() -> CryptoProvider {
     CryptoProvider {
         cipher_suites: suites(aes_is_fast()),
@@ -100,13 +97,13 @@ fn aes_is_fast() -> bool {
     }
 }
 
-/// Whether this host's kernel offers to seal TLS records (kTLS). Nothing here depends on it.
+/// Whether this host's kernel supports kTLS. Nothing here depends on it.
 pub fn kernel_seals() -> bool {
     std::fs::read_to_string("/proc/sys/net/ipv4/tcp_available_ulp")
         .is_ok_and(|names| names.split_whitespace().any(|name| name == "tls"))
 }
 
-/// Makes a source's connections and seals them; talks to the announced destination only.
+/// Opens the source's TLS connections, only to the announced destination.
 pub struct TlsConnector<C> {
     inner: C,
     tls: tokio_rustls::TlsConnector,
@@ -115,10 +112,7 @@ pub struct TlsConnector<C> {
 }
 
 impl<C> TlsConnector<C> {
-    /// Over `inner`'s connections, as `identity`, to the monitor whose certificate is `destination`.
-    ///
-    /// # Errors
-    /// See [`SetupError`].
+    /// Wraps `inner`. Authenticates as `identity`, and requires the certificate `destination`.
     pub fn new(
         inner: C,
         identity: &Identity,
@@ -134,7 +128,7 @@ impl<C> TlsConnector<C> {
         config.alpn_protocols = vec![ALPN.to_vec()];
         config.resumption = rustls::client::Resumption::disabled();
         config.enable_early_data = false;
-        // The name below is nobody's.
+        // The server name is only a placeholder.
         config.enable_sni = false;
         Ok(TlsConnector {
             inner,
@@ -144,7 +138,7 @@ impl<C> TlsConnector<C> {
         })
     }
 
-    /// The same, which asks the destination to take the bytes by RDMA.
+    /// Offers RDMA to the destination.
     pub fn by_rdma(mut self, devices: rdma::Devices) -> TlsConnector<C> {
         let mut config = ClientConfig::clone(self.tls.config());
         config.alpn_protocols.insert(0, rdma::ALPN.to_vec());
@@ -169,11 +163,12 @@ impl<C: Connector> Connector for TlsConnector<C> {
         let tls = self
             .tls
             .connect_with(name, stream, |session| {
-                session.set_buffer_limit(Some(SEALED_BYTES_MAX));
+                session.set_buffer_limit(Some(SEND_BUFFER_BYTES));
             })
             .await
-            .map_err(|error| unproved("the destination", error))?;
-        let (stream, by_rdma) = go_on(tls.into(), self.devices.as_ref(), rdma::End::Source).await?;
+            .map_err(|error| authentication_error("the destination", error))?;
+        let (stream, by_rdma) =
+            select_transport(tls.into(), self.devices.as_ref(), rdma::End::Source).await?;
         self.uses_rdma.fetch_or(by_rdma, Ordering::Relaxed);
         Ok(stream)
     }
@@ -187,7 +182,7 @@ impl<C: Connector> Connector for TlsConnector<C> {
     }
 }
 
-/// Takes a destination's connections and seals them; lets in the announced source only.
+/// Accepts the destination's TLS connections, only from the announced source.
 pub struct TlsAcceptor<A> {
     inner: A,
     tls: tokio_rustls::TlsAcceptor,
@@ -197,10 +192,7 @@ pub struct TlsAcceptor<A> {
 }
 
 impl<A> TlsAcceptor<A> {
-    /// Over `inner`'s connections, as `identity`, from the monitor that `expected` is told of.
-    ///
-    /// # Errors
-    /// See [`SetupError`].
+    /// Wraps `inner`. Authenticates as `identity`, and admits the source that is announced to `expected`.
     pub fn new(
         inner: A,
         identity: &Identity,
@@ -225,7 +217,7 @@ impl<A> TlsAcceptor<A> {
         })
     }
 
-    /// The same, which takes the bytes by RDMA from a source that asks for it.
+    /// Accepts RDMA if the source offers it.
     pub fn by_rdma(mut self, devices: rdma::Devices) -> TlsAcceptor<A> {
         let mut config = ServerConfig::clone(self.tls.config());
         config.alpn_protocols.insert(0, rdma::ALPN.to_vec());
@@ -251,7 +243,7 @@ impl<A: Acceptor> Acceptor for TlsAcceptor<A> {
         Ok(Box::pin(async move {
             let secured = secure(securing, &tls, &expected, devices.as_ref()).await;
             if let Err(error) = &secured {
-                // Anybody can make this happen as often as they like: the log grows with its logarithm.
+                // Any client can trigger this at will, so log only at powers of two.
                 let times = refused.fetch_add(1, Ordering::Relaxed) + 1;
                 if times.is_power_of_two() {
                     tracing::warn!(%error, times, "a migration connection was refused");
@@ -270,18 +262,18 @@ async fn secure(
 ) -> io::Result<BoxStream> {
     let stream = securing.await?;
     if !expected.is_announced() {
-        // Before any work is done for a stranger.
+        // Reject before doing any work for an unauthenticated client.
         return Err(refusal("no source has been announced yet"));
     }
     let stream = BufReader::with_capacity(READ_AHEAD_BYTES, stream);
     let accepting = tls.accept_with(stream, |session| {
-        session.set_buffer_limit(Some(SEALED_BYTES_MAX));
+        session.set_buffer_limit(Some(SEND_BUFFER_BYTES));
     });
     let secured = match accepting.into_fallible().await {
         Ok(secured) => secured,
         Err((error, stream)) => {
-            let _ = timeout(ALERT_MAX, let_read(stream)).await;
-            return Err(unproved("the client", error));
+            let _ = timeout(ALERT_MAX, drain_after_alert(stream)).await;
+            return Err(authentication_error("the client", error));
         }
     };
     let session = secured.get_ref().1;
@@ -289,17 +281,19 @@ async fn secure(
         .peer_certificates()
         .and_then(|certificates| certificates.first())
         .map(Fingerprint::of);
-    // Asked again: another source may have been announced during this handshake.
+    // Check again, because another source may have been announced during the handshake.
     if !shown.is_some_and(|shown| expected.prove(&shown)) {
         return Err(refusal("another source was announced during the handshake"));
     }
-    Ok(go_on(secured.into(), devices, rdma::End::Destination)
-        .await?
-        .0)
+    Ok(
+        select_transport(secured.into(), devices, rdma::End::Destination)
+            .await?
+            .0,
+    )
 }
 
-/// Closing with bytes unread would take the alert away from under the peer.
-async fn let_read(mut stream: BufReader<BoxStream>) {
+/// Drains the input, because closing with unread data could destroy the alert.
+async fn drain_after_alert(mut stream: BufReader<BoxStream>) {
     if stream.shutdown().await.is_ok() {
         let mut rest = stream.take(ALERT_WASTE_BYTES);
         let _ = tokio::io::copy(&mut rest, &mut tokio::io::sink()).await;
@@ -310,30 +304,28 @@ fn refusal(why: &str) -> io::Error {
     io::Error::new(io::ErrorKind::PermissionDenied, why)
 }
 
-fn unproved(who: &str, error: io::Error) -> io::Error {
-    let why = format!("{who} did not authenticate as the announced monitor: {error}");
+fn authentication_error(peer: &str, error: io::Error) -> io::Error {
+    let why = format!("{peer} did not authenticate as the announced monitor: {error}");
     io::Error::new(error.kind(), why)
 }
 
-/// What follows the handshake, by the protocol that both know. Also returns whether the stream uses RDMA.
-async fn go_on(
+/// Continues with the negotiated application protocol. Also returns whether the stream uses RDMA.
+async fn select_transport(
     tls: TlsStream<BufReader<BoxStream>>,
     devices: Option<&rdma::Devices>,
     end: rdma::End,
 ) -> io::Result<(BoxStream, bool)> {
     match (tls.get_ref().1.alpn_protocol(), devices) {
         (Some(ALPN), _) => Ok((Box::new(tls), false)),
-        (Some(rdma::ALPN), Some(devices)) => rdma::detour(tls, devices, end).await,
+        (Some(rdma::ALPN), Some(devices)) => rdma::switch_to_rdma(tls, devices, end).await,
         _ => Err(refusal("the peer does not support the migration protocol")),
     }
 }
 
-/// Which source a destination lets in. Clones are the same one.
+/// The source that a destination admits. Clones share the state.
 ///
-/// The last announcement counts until a peer has proved to be the one announced. A source's node announces the
-/// monitor that it will have send; should that monitor have been replaced before it connected, the node's later
-/// word is the right one. Once one has proved its key the attempt is that monitor's, and a second one would mix
-/// two machines' memory: from then on only a repetition is taken.
+/// The latest announcement applies until a peer authenticates, because the source's monitor may be replaced before it
+/// connects. After that the source is fixed: a second one would mix the memory of two VMs.
 #[derive(Clone, Debug, Default)]
 pub struct ExpectedSource(Arc<Mutex<Expectation>>);
 
@@ -345,21 +337,20 @@ enum Expectation {
     Proved(Fingerprint),
 }
 
-/// Another source has proved its key already.
+/// Another source has already authenticated.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a source with certificate {present} is already connected; cannot also accept {announced}")]
 pub struct AlreadyProved {
-    /// The one that is connected, or was.
+    /// The source that has authenticated.
     pub present: Fingerprint,
-    /// The one announced.
     pub announced: Fingerprint,
 }
 
 impl ExpectedSource {
-    /// Expects the monitor whose certificate has this fingerprint. Saying it again changes nothing.
+    /// Expects the monitor with this certificate fingerprint. Idempotent.
     ///
     /// # Errors
-    /// When another one has connected.
+    /// If another one has connected.
     pub fn announce(&self, announced: Fingerprint) -> Result<(), AlreadyProved> {
         let mut expectation = self.lock();
         match *expectation {
@@ -378,7 +369,7 @@ impl ExpectedSource {
         !matches!(*self.lock(), Expectation::Nobody)
     }
 
-    /// Whether that is the one.
+    /// Whether this is the expected certificate.
     fn admits(&self, shown: &Fingerprint) -> bool {
         match *self.lock() {
             Expectation::Nobody => false,
@@ -386,7 +377,7 @@ impl ExpectedSource {
         }
     }
 
-    /// Notes that a peer has proved this certificate; answers whether it is the one that is expected now.
+    /// Fixes an authenticated peer as the source. Returns `false` if it is not the one expected now.
     fn prove(&self, shown: &Fingerprint) -> bool {
         let mut expectation = self.lock();
         match *expectation {
@@ -399,9 +390,13 @@ impl ExpectedSource {
     }
 
     fn lock(&self) -> MutexGuard<'_, Expectation> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.locked()
     }
 }
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use self::identity::IdentityError as DrawError;
 
 #[cfg(test)]
 mod tests;

@@ -1,4 +1,7 @@
 //! Reads and writes frames on a stream, with timeouts.
+//!
+//! Every migration connection uses this layer. Frames are numbered in each direction, so a lost or repeated one is an
+//! error. Idle peers send heartbeats, so silence for `dead_after` means that the link or the peer has failed.
 
 use crate::error::{FrameError, ReceiveError, SendError};
 use crate::frame::{Frame, HEADER_BYTES, Header, Kind, SharedFrame};
@@ -9,14 +12,12 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::time::{Instant, timeout};
 
-/// What can go wrong with a stream of frames, before it is known whose.
+/// A connection error, before it is attributed to a side and a channel.
 #[derive(Debug)]
 pub enum WireError {
-    /// The system's answer.
     Io(io::Error),
-    /// Not a byte for the bound of silence; or for a good part of it, and then the end.
+    /// Nothing arrived for `dead_after`, or the connection ended after over a third of that in silence.
     Silent(Duration),
-    /// Bytes that are no frame.
     Frame(FrameError),
 }
 
@@ -27,7 +28,6 @@ impl From<FrameError> for WireError {
 }
 
 impl WireError {
-    /// As the source reports it.
     pub fn at_source(self, channel: u16) -> SendError {
         match self {
             WireError::Io(source) => SendError::Connection { channel, source },
@@ -39,7 +39,6 @@ impl WireError {
         }
     }
 
-    /// As the destination reports it.
     pub fn at_destination(self, channel: u16) -> ReceiveError {
         match self {
             WireError::Io(source) => ReceiveError::Connection { channel, source },
@@ -52,10 +51,10 @@ impl WireError {
     }
 }
 
-/// Both halves of a stream, each counting its own frames.
+/// Splits a stream into halves, each with its own sequence numbers.
 ///
-/// The halves share a lock, which a TLS stream holds while it seals or opens: they wait for each other. One direction
-/// carries memory and the other an answer now and then, so neither notices.
+/// The halves share a lock, which TLS holds while it encrypts or decrypts. Contention is negligible, because one
+/// direction carries only occasional replies.
 pub fn split(stream: BoxStream, dead_after: Duration) -> (FrameReader, FrameWriter) {
     let (reader, writer) = tokio::io::split(stream);
     (
@@ -79,9 +78,8 @@ pub struct FrameReader {
 }
 
 impl FrameReader {
-    /// The next frame: its header, checked, and its payload in the first `length` bytes of `buffer`,
-    /// which grows to the largest payload seen and no further. The payload's sum is for the
-    /// caller to verify, who may be on another thread by then.
+    /// Reads a frame, and returns its verified header. The payload is in the first `length` bytes of `buffer`, which
+    /// grows as needed. The caller must verify the payload's checksum, and can do that on another thread.
     pub async fn next(&mut self, buffer: &mut Vec<u8>) -> Result<Header, WireError> {
         let mut bytes = [0; HEADER_BYTES];
         self.fill(&mut bytes).await?;
@@ -99,13 +97,13 @@ impl FrameReader {
         Ok(header)
     }
 
-    /// The next frame, which must be of `kind`, or an *Error*, whose reason becomes an `Err(Ok(..))`.
+    /// Reads and verifies a frame of `kind`. If the peer sent *Error* instead, returns its reason as `Err(Ok(..))`.
     pub async fn expect(&mut self, kind: Kind) -> Result<Vec<u8>, Result<String, WireError>> {
         let expected = self.expect_one_of(&[kind]).await;
         expected.map(|(_, payload)| payload)
     }
 
-    /// The same where it may be one of several.
+    /// Like [`expect`](Self::expect), for several kinds.
     pub async fn expect_one_of(
         &mut self,
         kinds: &[Kind],
@@ -125,12 +123,12 @@ impl FrameReader {
         }
     }
 
-    /// Changes the bound of silence, once the handshake is over.
+    /// Changes the silence timeout after the handshake.
     pub fn set_dead_after(&mut self, dead_after: Duration) {
         self.dead_after = dead_after;
     }
 
-    /// Reads and throws away until the peer closes. The caller bounds it.
+    /// Discards input until the peer closes. The caller sets the timeout.
     pub async fn drain(&mut self) {
         let mut waste = vec![0; 64 << 10];
         while matches!(self.stream.read(&mut waste).await, Ok(read) if read > 0) {}
@@ -138,10 +136,10 @@ impl FrameReader {
 
     async fn fill(&mut self, mut rest: &mut [u8]) -> Result<(), WireError> {
         while !rest.is_empty() {
-            // Any byte is a sign of life: a frame may take longer than the bound on a slow link.
+            // Time each read separately, because a whole frame may take longer on a slow link.
             let since = Instant::now();
             let read = timeout(self.dead_after, self.stream.read(rest)).await;
-            // A peer that dies says something until then. What ends after a silence was cut off first.
+            // A peer sends heartbeats until it dies, so a close after silence means that the link failed first.
             let was_silent = since.elapsed() > self.dead_after / 3;
             match read {
                 Err(_) => return Err(WireError::Silent(self.dead_after)),
@@ -168,9 +166,9 @@ pub struct FrameWriter {
 }
 
 impl FrameWriter {
-    /// Writes one frame to its last byte; returns how many there were.
+    /// Writes and flushes a frame, and returns its size.
     ///
-    /// Must not be dropped half done if another frame is to follow.
+    /// Not cancel-safe: no frame may follow an interrupted write.
     pub async fn write(&mut self, frame: &mut Frame) -> io::Result<u64> {
         let bytes = frame.seal(self.sequence);
         self.sequence = self.sequence.wrapping_add(1);
@@ -197,7 +195,7 @@ impl FrameWriter {
         Ok(frame.wire_bytes())
     }
 
-    /// Says that nothing follows: over TLS in its own words (*close_notify*), so that an end is no cut.
+    /// Closes the sending direction. TLS sends *close_notify*, which distinguishes this from truncation.
     pub async fn close(&mut self) {
         let _ = self.stream.shutdown().await;
     }

@@ -3,8 +3,10 @@
 //! Credits travel in each message's immediate data. A side with no data returns credits in an empty message, which itself needs a
 //! credit, so the last one is reserved for that. Both sides can therefore write until the buffers are full, and each continues as
 //! soon as the other reads.
+//!
+//! Each end of an RDMA stream keeps one [`Credits`], so no message ever arrives without a buffer.
 
-/// Fewer buffers cannot be half given back with one to spare.
+/// The fewest buffers with which half can be returned while one credit stays reserved.
 pub const RECEIVES_MIN: u32 = 4;
 
 /// One side's account.
@@ -12,26 +14,24 @@ pub const RECEIVES_MIN: u32 = 4;
 pub struct Credits {
     /// Messages that may still be sent.
     left: u32,
-    /// Buffers that the peer has.
+    /// The peer's total number of receive buffers.
     peer_receives: u32,
-    /// Buffers that were posted again, which the peer does not know yet.
+    /// Reposted buffers that have not been granted to the peer yet.
     owed: u32,
-    /// From so many on it is told without waiting for something to send.
+    /// At this many owed credits, an empty message returns them.
     owed_max: u32,
 }
 
-/// The peer gave back more than it ever had.
+/// The peer granted more credits than it has buffers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the peer granted {promised} buffers but has only {has}")]
-pub struct TooMany {
-    /// With these, so many would be posted.
+pub struct ExcessCredits {
     pub promised: u64,
-    /// What it said at the beginning.
     pub has: u32,
 }
 
 impl Credits {
-    /// When all buffers of both sides are posted; each has [`RECEIVES_MIN`] at least.
+    /// Starts with all buffers posted. Each side needs at least [`RECEIVES_MIN`].
     pub fn new(own_receives: u32, peer_receives: u32) -> Credits {
         Credits {
             left: peer_receives,
@@ -41,41 +41,38 @@ impl Credits {
         }
     }
 
-    /// Whether a message with contents may go.
+    /// Whether a data message may be sent.
     pub fn may_send(&self) -> bool {
         self.left > 1
     }
 
-    /// Whether the peer should be told of its buffers now, and can be.
+    /// Whether an empty message should return credits now, and can.
     pub fn must_grant(&self) -> bool {
         self.owed >= self.owed_max && self.left > 0
     }
 
-    /// The number that goes with the next message.
+    /// Returns the credits to include in the next message.
     pub fn grant(&self) -> u32 {
         self.owed
     }
 
-    /// A message went, with that number.
+    /// Records that a message was sent with those credits.
     pub fn sent(&mut self) {
         self.left = self.left.saturating_sub(1);
         self.owed = 0;
     }
 
-    /// A buffer that had held a message is posted again.
+    /// Records that a receive buffer was reposted.
     pub fn posted(&mut self) {
         self.owed += 1;
     }
 
-    /// A message came with this number.
-    ///
-    /// # Errors
-    /// When the peer does not have so many.
-    pub fn granted(&mut self, count: u32) -> Result<(), TooMany> {
+    /// Adds the credits from a received message.
+    pub fn granted(&mut self, count: u32) -> Result<(), ExcessCredits> {
         let promised = u64::from(self.left) + u64::from(count);
         if promised > u64::from(self.peer_receives) {
             let has = self.peer_receives;
-            return Err(TooMany { promised, has });
+            return Err(ExcessCredits { promised, has });
         }
         self.left += count;
         Ok(())
@@ -88,7 +85,7 @@ mod tests {
     use std::collections::{HashSet, VecDeque};
 
     #[test]
-    fn a_peer_that_promises_more_than_it_has_is_refused() {
+    fn excess_credits_are_rejected() {
         let mut credits = Credits::new(8, 8);
         assert!(credits.granted(1).is_err());
         credits.sent();
@@ -96,11 +93,11 @@ mod tests {
         assert_eq!(credits.granted(1), Ok(()));
     }
 
-    /// Two sides and what is on its way between them.
+    /// Two sides and their messages in transit.
     #[derive(Clone, Debug, PartialEq, Eq, Hash)]
     struct World {
         sides: [Side; 2],
-        /// To each: the numbers, and whether there are contents.
+        /// The messages to each side: the credits, and whether there is data.
         ways: [VecDeque<(u32, bool)>; 2],
     }
 
@@ -108,7 +105,7 @@ mod tests {
     struct Side {
         credits: Credits,
         posted: u32,
-        /// Came, and was not read.
+        /// Messages received but not read.
         unread: u32,
     }
 
@@ -131,7 +128,7 @@ mod tests {
             credits.sent();
         }
 
-        /// What a side does without being asked.
+        /// Returns credits if they are due.
         fn settle(&mut self, side: usize) {
             if self.sides[side].credits.must_grant() {
                 self.send(side, false);
@@ -176,10 +173,10 @@ mod tests {
         }
     }
 
-    /// Every order of writing, arriving and reading. In each state that can be reached no message meets a side without a buffer, and a
-    /// side that wants to write can do so after the other has read what there is, even if it never reads itself.
+    /// Explores every order of writes, arrivals and reads. No message lacks a buffer, and a side can always write once
+    /// its peer has read, even if it never reads itself.
     #[test]
-    fn no_order_of_events_overruns_a_buffer_or_stops_a_writer_whose_peer_reads() {
+    fn no_schedule_overruns_or_deadlocks() {
         for receives in [[4, 4], [4, 6], [5, 4]] {
             let first = World::new(receives);
             let (mut seen, mut open) = (HashSet::from([first.clone()]), vec![first]);

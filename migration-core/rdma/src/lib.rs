@@ -5,7 +5,17 @@
 //! and posted receive buffers ([`credits`]). Neither side can read or write the other's memory directly.
 //!
 //! This crate does not encrypt: TLS runs over the stream, as it does over TCP.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `verbs` | Safe wrappers for libibverbs |
+//! | `credits` | Flow control |
+//! | `offer` | The negotiation message |
+//! | `queue` | Asynchronous completions |
+//! | `path` | Negotiates and tests an RDMA path |
+//! | `stream` | The byte stream |
 
+mod compat;
 mod credits;
 mod offer;
 mod path;
@@ -13,6 +23,7 @@ mod queue;
 mod stream;
 mod verbs;
 
-pub use path::{Devices, Path, Place, Turn, agree};
+pub use compat::*;
+pub use path::{DeviceAddress, Devices, Path, Turn, agree};
 pub use stream::RdmaStream;
-pub use verbs::{Found, Unavailable};
+pub use verbs::{DeviceList, Unavailable};

@@ -1,37 +1,38 @@
 //! The messages that negotiate the switch to RDMA: 20 bytes from each side, then one.
+//!
+//! [`crate::agree`] exchanges these offers over the existing connection. Each describes a *queue pair*, the RDMA
+//! equivalent of a socket. The peer's values are validated before they reach the device.
 
 use std::io;
 
 use crate::credits::RECEIVES_MIN;
 
-/// An offer's length.
 pub const OFFER_BYTES: usize = 20;
-/// `RDMA`, and the version of what follows.
+/// `RDM`, and the handshake version.
 const MAGIC: [u8; 4] = *b"RDM\x01";
 /// Numbers of queue pairs and packets have 24 bits.
 const NUMBER_MAX: u32 = (1 << 24) - 1;
-/// No more buffers are counted on, whatever the peer says.
+/// The most peer buffers that are used, however many it offers.
 const RECEIVES_MAX: u32 = 4_096;
 /// Smaller buffers are not worth a message each.
 const BUFFER_BYTES_MIN: u32 = 4_096;
 
-/// One side's end of the connection to be.
+/// One side's parameters for the RDMA connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Offer {
-    /// Its queue pair.
+    /// The queue pair number.
     pub number: u32,
-    /// Its first packet's number.
+    /// The first packet sequence number.
     pub psn: u32,
-    /// The largest packet of its port: see [`Device::mtu`](crate::verbs::Device::mtu).
+    /// The port's MTU code; see [`Device::mtu`](crate::verbs::Device::mtu).
     pub mtu: u8,
-    /// The buffers that it has posted.
+    /// The number of posted receive buffers.
     pub receives: u32,
-    /// The size of each.
     pub buffer_bytes: u32,
 }
 
 impl Offer {
-    /// As it is sent; without an offer the connection stays as it is.
+    /// Encodes an offer. `None` declines RDMA.
     pub fn encode(offer: Option<&Offer>) -> [u8; OFFER_BYTES] {
         let mut bytes = [0; OFFER_BYTES];
         bytes[..4].copy_from_slice(&MAGIC);
@@ -45,10 +46,7 @@ impl Offer {
         bytes
     }
 
-    /// What the peer said.
-    ///
-    /// # Errors
-    /// When it speaks another language, or says what cannot be.
+    /// Decodes the peer's offer. Rejects other versions and invalid values.
     pub fn decode(bytes: &[u8; OFFER_BYTES]) -> io::Result<Option<Offer>> {
         let word = |at: usize| {
             u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
@@ -95,14 +93,14 @@ mod tests {
     };
 
     #[test]
-    fn an_offer_arrives_as_it_was_made_and_none_as_none() {
+    fn offers_round_trip() {
         let there = |offer| Offer::decode(&Offer::encode(offer)).unwrap();
         assert_eq!(there(Some(&OFFER)), Some(OFFER));
         assert_eq!(there(None), None);
     }
 
     #[test]
-    fn what_cannot_be_is_refused() {
+    fn invalid_offers_are_rejected() {
         let bad = [
             Offer { number: 0, ..OFFER },
             Offer {
@@ -131,7 +129,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_an_offer_within_bounds_or_refused(bytes in any::<[u8; OFFER_BYTES]>(), ours: bool) {
+        fn decoded_offers_are_within_bounds(bytes in any::<[u8; OFFER_BYTES]>(), ours: bool) {
             let mut bytes = bytes;
             if ours {
                 bytes[..4].copy_from_slice(&MAGIC);

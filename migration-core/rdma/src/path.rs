@@ -1,5 +1,8 @@
 //! Tests whether two connected peers can use RDMA, and negotiates the switch.
 //!
+//! The migration engine calls [`agree`] on both sides after the TLS handshake. A *queue pair* is the RDMA equivalent of
+//! a socket.
+//!
 //! ```text
 //!  first                                          second
 //!  Offer (queue pair, buffers)  ───── stream ───►
@@ -23,16 +26,16 @@ use tokio::time::timeout;
 
 use crate::offer::{OFFER_BYTES, Offer};
 use crate::queue::Queue;
-use crate::verbs::{Device, Done, Found, Gid, Peer, QueuePair};
+use crate::verbs::{Device, DeviceList, Gid, Peer, QueuePair, WorkCompletion};
 
-/// A message's contents at most. Larger ones gain nothing: a card has sent this in 5 µs at 100 Gbit/s.
+/// The largest message. It takes 5 µs at 100 Gbit/s, so larger ones gain nothing.
 const BUFFER_BYTES: usize = 64 << 10;
-/// Buffers to send from: 1 MiB is on its way at most, 80 µs at 100 Gbit/s.
+/// The number of send buffers. They allow 1 MiB in flight, or 80 µs at 100 Gbit/s.
 const SENDS: usize = 16;
-/// Buffers to receive into: twice as many, so that half can be given back while the other half fills.
+/// Twice as many receive buffers, so that half can be reposted while the other half fills.
 const RECEIVES: usize = 32;
-/// How long the way is tried: a packet that was lost goes again within a third of it, and a destination gives a handshake three seconds.
-const TRIAL_MAX: Duration = Duration::from_secs(1);
+/// A lost packet is resent within a third of this, and a destination allows three seconds for the whole handshake.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const GO: u8 = 1;
 const STAY: u8 = 0;
 
@@ -40,14 +43,14 @@ const STAY: u8 = 0;
 #[derive(Clone, Debug, Default)]
 pub struct Devices(Vec<Arc<Device>>);
 
-/// A device that has an address of this host.
+/// A local address, with the RDMA device that has it.
 #[derive(Clone, Debug)]
-pub struct Place {
+pub struct DeviceAddress {
     device: Arc<Device>,
     gid: Gid,
 }
 
-/// Which side speaks first.
+/// A side's order in the negotiation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Turn {
     /// The one that connected.
@@ -57,18 +60,18 @@ pub enum Turn {
 }
 
 impl Devices {
-    /// Opens what was found. The kernel lets nobody use a device who has changed user or rights since, so a process that gives
-    /// some up looks before, and opens afterwards.
-    pub fn open(found: Found) -> Devices {
+    /// Opens the devices. The kernel rejects a handle once the process has changed its user or privileges, so list the
+    /// devices before dropping privileges and open them afterwards.
+    pub fn open(found: DeviceList) -> Devices {
         Devices(found.open())
     }
 
-    /// The one that has this address now.
-    pub fn at(&self, address: IpAddr) -> Option<Place> {
+    /// Finds the device that currently has this address.
+    pub fn at(&self, address: IpAddr) -> Option<DeviceAddress> {
         let wanted = gid_of(address);
         self.0.iter().find_map(|device| {
             let gid = device.gids().into_iter().find(|gid| gid.gid == wanted)?;
-            Some(Place {
+            Some(DeviceAddress {
                 device: Arc::clone(device),
                 gid,
             })
@@ -76,7 +79,7 @@ impl Devices {
     }
 }
 
-/// An address as RoCE v2 has it: IPv4 in IPv6's form (RFC 4291, section 2.5.5.2).
+/// Converts an address to a RoCE v2 GID. IPv4 is mapped into IPv6 (RFC 4291, section 2.5.5.2).
 fn gid_of(address: IpAddr) -> [u8; 16] {
     match address {
         IpAddr::V4(address) => address.to_ipv6_mapped().octets(),
@@ -84,46 +87,44 @@ fn gid_of(address: IpAddr) -> [u8; 16] {
     }
 }
 
-/// A way by RDMA that was tried and that both sides have agreed to take.
+/// A tested RDMA connection that both sides have agreed to use.
 #[derive(Debug)]
 pub struct Path {
     pub(crate) queue: Queue,
-    /// What the peer has posted.
     pub(crate) peer: Offer,
     pub(crate) receives: u32,
-    /// A message's contents at most, both ways.
+    /// The largest message in either direction.
     pub(crate) message_bytes: usize,
 }
 
-/// Asks the peer at the other end of `stream` whether bytes can go by RDMA, tries it, and agrees with it on the answer: none, if
-/// one of the two cannot, or nothing gets through. Both sides call this at the same point of the stream; if there is a path,
-/// neither says anything more on it.
+/// Negotiates and tests RDMA with the peer. Returns `None` if either side lacks it or the test fails. Both sides must
+/// call this at the same point of the stream, and send no more data on it if they get a path.
 ///
 /// # Errors
-/// When the stream breaks, or the peer says something else. The caller bounds the wait for its words.
+/// If the stream breaks or the peer violates the protocol. The caller sets the timeout.
 pub async fn agree<S>(
     stream: &mut S,
-    place: Option<Place>,
+    local: Option<DeviceAddress>,
     peer: IpAddr,
     turn: Turn,
 ) -> io::Result<Option<Path>>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    let mut own = place.and_then(|place| said(Own::new(&place)));
+    let mut own = local.and_then(|local| ok_or_warn(LocalEndpoint::new(&local)));
     let mut theirs = None;
     if turn == Turn::Second {
-        theirs = hear(stream).await?;
+        theirs = read_offer(stream).await?;
         own = connect(own, theirs, peer);
     }
     let offer = Offer::encode(own.as_ref().map(|own| &own.offer));
     stream.write_all(&offer).await?;
     stream.flush().await?;
     if turn == Turn::First {
-        theirs = hear(stream).await?;
+        theirs = read_offer(stream).await?;
         own = connect(own, theirs, peer);
     }
-    // Who offered nothing waits for no word.
+    // A peer that declined expects no decision.
     let Some(theirs) = theirs else {
         return Ok(None);
     };
@@ -132,14 +133,14 @@ where
     }
     let message_bytes = BUFFER_BYTES.min(theirs.buffer_bytes as usize);
     if let Some(own) = &mut own {
-        let trial = timeout(TRIAL_MAX, try_out(&mut own.queue, message_bytes, turn)).await;
+        let trial = timeout(PROBE_TIMEOUT, probe(&mut own.queue, message_bytes, turn)).await;
         let tried = trial.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-        own.works = said(tried).is_some();
+        own.works = ok_or_warn(tried).is_some();
     }
-    let goes = own.as_ref().is_some_and(|own| own.works);
-    stream.write_all(&[if goes { GO } else { STAY }]).await?;
+    let accepts = own.as_ref().is_some_and(|own| own.works);
+    stream.write_all(&[if accepts { GO } else { STAY }]).await?;
     stream.flush().await?;
-    let both = stream.read_u8().await? == GO && goes;
+    let both = stream.read_u8().await? == GO && accepts;
     Ok(own.filter(|_| both).map(|own| Path {
         queue: own.queue,
         peer: theirs,
@@ -148,20 +149,19 @@ where
     }))
 }
 
-/// This side's end.
-struct Own {
+struct LocalEndpoint {
     queue: Queue,
     offer: Offer,
     works: bool,
 }
 
-impl Own {
-    fn new(place: &Place) -> io::Result<Own> {
-        let mtu = place.device.mtu(place.gid.port);
+impl LocalEndpoint {
+    fn new(local: &DeviceAddress) -> io::Result<LocalEndpoint> {
+        let mtu = local.device.mtu(local.gid.port);
         let mtu = mtu.ok_or_else(|| io::Error::other("the port went down"))?;
-        let device = Arc::clone(&place.device);
-        let pair = QueuePair::new(device, place.gid, SENDS, RECEIVES, BUFFER_BYTES)?;
-        // Packets of an earlier queue pair with the same number are told by it.
+        let device = Arc::clone(&local.device);
+        let pair = QueuePair::new(device, local.gid, SENDS, RECEIVES, BUFFER_BYTES)?;
+        // A random start distinguishes packets from an earlier queue pair with the same number.
         let psn = getrandom::u32().map_err(|error| io::Error::other(error.to_string()))? >> 8;
         let offer = Offer {
             number: pair.number(),
@@ -170,7 +170,7 @@ impl Own {
             receives: RECEIVES as u32,
             buffer_bytes: BUFFER_BYTES as u32,
         };
-        Ok(Own {
+        Ok(LocalEndpoint {
             queue: Queue::new(pair)?,
             offer,
             works: false,
@@ -178,20 +178,24 @@ impl Own {
     }
 }
 
-/// What fails on the way to a path is no error: the bytes stay where they are.
-fn said<T>(tried: io::Result<T>) -> Option<T> {
+/// Logs a setup failure. It is not an error, because the original connection remains usable.
+fn ok_or_warn<T>(tried: io::Result<T>) -> Option<T> {
     tried
         .inspect_err(|error| tracing::warn!(%error, "cannot use RDMA for a connection"))
         .ok()
 }
 
-async fn hear<S: AsyncRead + Unpin>(stream: &mut S) -> io::Result<Option<Offer>> {
+async fn read_offer<S: AsyncRead + Unpin>(stream: &mut S) -> io::Result<Option<Offer>> {
     let mut bytes = [0; OFFER_BYTES];
     stream.read_exact(&mut bytes).await?;
     Offer::decode(&bytes)
 }
 
-fn connect(own: Option<Own>, theirs: Option<Offer>, peer: IpAddr) -> Option<Own> {
+fn connect(
+    own: Option<LocalEndpoint>,
+    theirs: Option<Offer>,
+    peer: IpAddr,
+) -> Option<LocalEndpoint> {
     let (mut own, theirs) = (own?, theirs?);
     let peer = Peer {
         gid: gid_of(peer),
@@ -199,13 +203,13 @@ fn connect(own: Option<Own>, theirs: Option<Offer>, peer: IpAddr) -> Option<Own>
         psn: theirs.psn,
         mtu: theirs.mtu.min(own.offer.mtu),
     };
-    said(own.queue.pair.connect(&peer, own.offer.psn))?;
+    ok_or_warn(own.queue.pair.connect(&peer, own.offer.psn))?;
     Some(own)
 }
 
-/// One message each way, as large as any, so that a path which loses large packets is not taken. The second side waits for the
-/// first: until then its packets would find nobody.
-async fn try_out(queue: &mut Queue, bytes: usize, turn: Turn) -> io::Result<()> {
+/// Exchanges one message of maximum size, to detect a path that drops large packets. The second side sends only after
+/// receiving, because the first may not be connected before that.
+async fn probe(queue: &mut Queue, bytes: usize, turn: Turn) -> io::Result<()> {
     let (mut sent, mut received) = (false, false);
     if turn == Turn::First {
         queue.pair.send(0, |_| bytes)?;
@@ -215,8 +219,8 @@ async fn try_out(queue: &mut Queue, bytes: usize, turn: Turn) -> io::Result<()> 
         queue.take(cx, &mut done)?;
         for one in done.drain(..) {
             match one {
-                Done::Sent => sent = true,
-                Done::Received { buffer, .. } => {
+                WorkCompletion::Sent => sent = true,
+                WorkCompletion::Received { buffer, .. } => {
                     queue.pair.post_receive(buffer)?;
                     if turn == Turn::Second && !received {
                         queue.pair.send(0, |_| bytes)?;
@@ -228,7 +232,7 @@ async fn try_out(queue: &mut Queue, bytes: usize, turn: Turn) -> io::Result<()> 
         if sent && received {
             return Poll::Ready(Ok(()));
         }
-        // What was sent just now may have ended since.
+        // The send above may already have completed.
         queue.take(cx, &mut done)?;
         if !done.is_empty() {
             cx.waker().wake_by_ref();

@@ -1,4 +1,8 @@
 //! A queue pair whose completions a task can wait for.
+//!
+//! A *queue pair* is the RDMA equivalent of a socket, and a *completion* reports a finished send or receive. The RDMA
+//! stream polls through this type. The device signals only once per request (*arming*), so the queue is polled again
+//! after arming, and no wakeup is lost.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -6,19 +10,19 @@ use std::task::{Context, Poll};
 
 use tokio::io::unix::AsyncFd;
 
-use crate::verbs::{Done, QueuePair};
+use crate::verbs::{QueuePair, WorkCompletion};
 
 /// A queue pair and its events.
 #[derive(Debug)]
 pub struct Queue {
     events: AsyncFd<OwnedFd>,
     pub pair: QueuePair,
-    /// The next completion brings an event.
+    /// Whether the next completion raises an event.
     armed: bool,
 }
 
 impl Queue {
-    /// Within a runtime alone.
+    /// Must be called within a tokio runtime.
     pub fn new(pair: QueuePair) -> io::Result<Queue> {
         let events = pair.events()?;
         Ok(Queue {
@@ -28,12 +32,12 @@ impl Queue {
         })
     }
 
-    /// Adds all that has ended; has the task woken when there is more.
-    pub fn take(&mut self, cx: &mut Context<'_>, done: &mut Vec<Done>) -> io::Result<()> {
+    /// Appends all completions to `done`, and registers the task to be woken for more.
+    pub fn take(&mut self, cx: &mut Context<'_>, done: &mut Vec<WorkCompletion>) -> io::Result<()> {
         loop {
             loop {
                 let before = done.len();
-                self.pair.take_done(done)?;
+                self.pair.poll_completions(done)?;
                 if done.len() == before {
                     break;
                 }
@@ -41,7 +45,7 @@ impl Queue {
             if !self.armed {
                 self.pair.arm()?;
                 self.armed = true;
-                // What ended just before brings no event.
+                // A completion just before arming raises no event.
                 continue;
             }
             let Poll::Ready(ready) = self.events.poll_read_ready(cx) else {

@@ -2,6 +2,10 @@
 //!
 //! The original connection stays open and carries one more message, the final message count, before it closes. A peer's death is
 //! therefore noticed at once, and a clean end can be distinguished from a truncated stream.
+//!
+//! A migration's TLS session runs over this stream. A *queue pair* is the RDMA equivalent of a socket. Each message
+//! needs a *credit*, which guarantees a receive buffer at the peer. The original connection is called the *control*
+//! connection.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -16,28 +20,29 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use crate::credits::Credits;
 use crate::path::Path;
 use crate::queue::Queue;
-use crate::verbs::Done;
+use crate::verbs::WorkCompletion;
 
-/// How long a stream that was dropped goes on until what was written is at the peer, as a socket does.
+/// The time for which a dropped stream keeps delivering written data, as a socket does.
 const LINGER_MAX: Duration = Duration::from_secs(2);
-/// The number of messages, as it is said at the end.
+/// The size of the final message count.
 const TOTAL_BYTES: usize = 8;
 
-/// A two-way byte stream by RDMA. `S` is the connection beside it.
+/// A two-way byte stream over RDMA. `S` is the control connection.
 #[derive(Debug)]
 pub struct RdmaStream<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> {
-    /// There until it is dropped.
-    end: Option<Box<End<S>>>,
+    /// `None` only during `drop`.
+    end: Option<Box<Endpoint<S>>>,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> RdmaStream<S> {
-    /// Over a path that both sides agreed on through `beside`; `heard` is what had been read from that connection and not used.
+    /// Creates a stream on a path that was negotiated over `control`. `control_bytes` is input that was already
+    /// buffered from that connection.
     ///
     /// # Errors
-    /// When that is more than the peer may say there.
-    pub fn new(path: Path, beside: S, heard: &[u8]) -> io::Result<RdmaStream<S>> {
+    /// If that input is longer than the final message count.
+    pub fn new(path: Path, control: S, control_bytes: &[u8]) -> io::Result<RdmaStream<S>> {
         let wakers = Arc::<Wakers>::default();
-        let mut end = End {
+        let mut end = Endpoint {
             credits: Credits::new(path.receives, path.peer.receives),
             queue: path.queue,
             message_bytes: path.message_bytes,
@@ -46,21 +51,21 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> RdmaStream<S> {
             sent: 0,
             arrived: 0,
             failure: None,
-            beside,
-            heard: Vec::new(),
-            peer: Peer::There,
-            told: Told::Nothing,
+            control,
+            control_bytes: Vec::new(),
+            peer: Peer::Open,
+            close_progress: CloseProgress::Nothing,
             waker: Waker::from(Arc::clone(&wakers)),
             wakers,
         };
-        end.hear(heard)?;
+        end.buffer_control(control_bytes)?;
         Ok(RdmaStream {
             end: Some(Box::new(end)),
         })
     }
 
-    fn end(&mut self) -> io::Result<&mut End<S>> {
-        self.end.as_deref_mut().ok_or_else(cut)
+    fn end(&mut self) -> io::Result<&mut Endpoint<S>> {
+        self.end.as_deref_mut().ok_or_else(disconnected)
     }
 }
 
@@ -69,7 +74,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Drop for RdmaStream<S> 
         let Some(mut end) = self.end.take() else {
             return;
         };
-        if end.failure.is_some() || end.told == Told::All {
+        if end.failure.is_some() || end.close_progress == CloseProgress::All {
             return;
         }
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
@@ -81,7 +86,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Drop for RdmaStream<S> 
     }
 }
 
-/// A message that came, as far as it was not read.
+/// The unread part of a received message.
 #[derive(Debug)]
 struct Message {
     buffer: usize,
@@ -89,25 +94,25 @@ struct Message {
     to: usize,
 }
 
-/// What the connection beside says of the peer.
+/// The peer's state, as seen on the control connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Peer {
-    There,
-    /// It will have sent so many messages.
+    Open,
+    /// The peer closed cleanly after this many messages.
     Ended(u64),
-    Cut,
+    Disconnected,
 }
 
-/// What the peer was told of our end.
+/// The progress of sending the final message count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Told {
+enum CloseProgress {
     Nothing,
-    /// So many bytes of the total.
+    /// The encoded count, and the number of its bytes already written.
     Part([u8; TOTAL_BYTES], usize),
     All,
 }
 
-/// Both halves of a stream may be waited for by tasks of their own; whatever happens concerns both.
+/// The reader and the writer may be separate tasks. Every event wakes both.
 #[derive(Debug, Default)]
 struct Wakers {
     reader: AtomicWaker,
@@ -126,39 +131,39 @@ impl Wake for Wakers {
 }
 
 #[derive(Debug)]
-struct End<S> {
+struct Endpoint<S> {
     queue: Queue,
     credits: Credits,
     message_bytes: usize,
-    /// Kept for its memory.
-    done: Vec<Done>,
-    /// Of them there are as many as buffers, no more.
+    /// Reused to avoid allocations.
+    done: Vec<WorkCompletion>,
+    /// Bounded by the number of receive buffers.
     messages: VecDeque<Message>,
-    /// Messages with contents, each way.
+    /// The number of data messages in each direction.
     sent: u64,
     arrived: u64,
     failure: Option<(io::ErrorKind, String)>,
-    beside: S,
-    heard: Vec<u8>,
+    control: S,
+    control_bytes: Vec<u8>,
     peer: Peer,
-    told: Told,
+    close_progress: CloseProgress,
     waker: Waker,
     wakers: Arc<Wakers>,
 }
 
-fn cut() -> io::Error {
+fn disconnected() -> io::Error {
     io::Error::new(io::ErrorKind::ConnectionReset, "the peer has disconnected")
 }
 
-fn wrong(why: &str) -> io::Error {
+fn invalid_data(why: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why)
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> End<S> {
-    /// Takes what has happened; an error stays.
-    fn go_on(&mut self) {
+impl<S: AsyncRead + AsyncWrite + Unpin> Endpoint<S> {
+    /// Processes pending events. A failure is permanent.
+    fn advance(&mut self) {
         if self.failure.is_none()
-            && let Err(error) = self.try_go_on()
+            && let Err(error) = self.try_advance()
         {
             self.fail(&error);
         }
@@ -175,15 +180,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> End<S> {
         Some(io::Error::new(*kind, why.clone()))
     }
 
-    fn try_go_on(&mut self) -> io::Result<()> {
+    fn try_advance(&mut self) -> io::Result<()> {
         let waker = self.waker.clone();
         let mut cx = Context::from_waker(&waker);
-        // First, so that what the peer had sent before it ended is found below.
-        self.listen(&mut cx)?;
+        // Poll this first, so that all messages sent before the peer's close are found below.
+        self.poll_control(&mut cx)?;
         let taken = self.queue.take(&mut cx, &mut self.done);
         let mut done = std::mem::take(&mut self.done);
         for one in done.drain(..) {
-            if let Done::Received {
+            if let WorkCompletion::Received {
                 buffer,
                 bytes,
                 immediate,
@@ -191,9 +196,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> End<S> {
             {
                 self.credits
                     .granted(immediate)
-                    .map_err(|error| wrong(&error.to_string()))?;
+                    .map_err(|error| invalid_data(&error.to_string()))?;
                 if bytes == 0 {
-                    self.give_back(buffer)?;
+                    self.repost(buffer)?;
                     continue;
                 }
                 self.arrived += 1;
@@ -209,42 +214,44 @@ impl<S: AsyncRead + AsyncWrite + Unpin> End<S> {
         self.grant()
     }
 
-    /// Reads the connection beside until it has nothing to say.
-    fn listen(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
-        while self.peer == Peer::There {
+    /// Reads the control connection until it would block or ends.
+    fn poll_control(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        while self.peer == Peer::Open {
             let mut bytes = [0; TOTAL_BYTES + 1];
             let mut buffer = ReadBuf::new(&mut bytes);
-            match Pin::new(&mut self.beside).poll_read(cx, &mut buffer) {
+            match Pin::new(&mut self.control).poll_read(cx, &mut buffer) {
                 Poll::Pending => return Ok(()),
-                Poll::Ready(Err(_)) => self.peer = Peer::Cut,
+                Poll::Ready(Err(_)) => self.peer = Peer::Disconnected,
                 Poll::Ready(Ok(())) if buffer.filled().is_empty() => {
-                    self.peer = match <[u8; TOTAL_BYTES]>::try_from(&self.heard[..]) {
+                    self.peer = match <[u8; TOTAL_BYTES]>::try_from(&self.control_bytes[..]) {
                         Ok(total) => Peer::Ended(u64::from_le_bytes(total)),
-                        Err(_) => Peer::Cut,
+                        Err(_) => Peer::Disconnected,
                     };
                 }
-                Poll::Ready(Ok(())) => self.hear(buffer.filled())?,
+                Poll::Ready(Ok(())) => self.buffer_control(buffer.filled())?,
             }
         }
         Ok(())
     }
 
-    fn hear(&mut self, bytes: &[u8]) -> io::Result<()> {
-        if self.heard.len() + bytes.len() > TOTAL_BYTES {
-            return Err(wrong("the peer sent data over TCP after switching to RDMA"));
+    fn buffer_control(&mut self, bytes: &[u8]) -> io::Result<()> {
+        if self.control_bytes.len() + bytes.len() > TOTAL_BYTES {
+            return Err(invalid_data(
+                "the peer sent data over TCP after switching to RDMA",
+            ));
         }
-        self.heard.extend_from_slice(bytes);
+        self.control_bytes.extend_from_slice(bytes);
         Ok(())
     }
 
     /// Posts a buffer that was read.
-    fn give_back(&mut self, buffer: usize) -> io::Result<()> {
+    fn repost(&mut self, buffer: usize) -> io::Result<()> {
         self.queue.pair.post_receive(buffer)?;
         self.credits.posted();
         Ok(())
     }
 
-    /// Tells the peer of its buffers, where it would wait for them.
+    /// Returns credits in an empty message if the peer could otherwise stall.
     fn grant(&mut self) -> io::Result<()> {
         if self.credits.must_grant() && self.queue.pair.send_empty(self.credits.grant())? {
             self.credits.sent();
@@ -254,7 +261,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> End<S> {
 
     fn poll_read(&mut self, cx: &mut Context<'_>, to: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         self.wakers.reader.register(cx.waker());
-        self.go_on();
+        self.advance();
         let before = to.filled().len();
         while to.remaining() > 0
             && let Some(message) = self.messages.front_mut()
@@ -266,7 +273,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> End<S> {
             if message.from == message.to {
                 let buffer = message.buffer;
                 self.messages.pop_front();
-                if let Err(error) = self.give_back(buffer).and_then(|()| self.grant()) {
+                if let Err(error) = self.repost(buffer).and_then(|()| self.grant()) {
                     self.fail(&error);
                 }
             }
@@ -281,7 +288,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> End<S> {
         }
         match self.failed() {
             Some(error) => Poll::Ready(Err(error)),
-            None if self.peer == Peer::Cut => Poll::Ready(Err(cut())),
+            None if self.peer == Peer::Disconnected => Poll::Ready(Err(disconnected())),
             None => Poll::Pending,
         }
     }
@@ -293,14 +300,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> End<S> {
         fill: impl FnOnce(&mut [u8]) -> usize,
     ) -> Poll<io::Result<usize>> {
         self.wakers.writer.register(cx.waker());
-        self.go_on();
+        self.advance();
         if let Some(error) = self.failed() {
             return Poll::Ready(Err(error));
         }
-        if self.peer == Peer::Cut {
-            return Poll::Ready(Err(cut()));
+        if self.peer == Peer::Disconnected {
+            return Poll::Ready(Err(disconnected()));
         }
-        if self.told != Told::Nothing {
+        if self.close_progress != CloseProgress::Nothing {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }
         if !self.credits.may_send() {
@@ -316,7 +323,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> End<S> {
                 self.sent += 1;
                 Poll::Ready(Ok(bytes))
             }
-            // Until one of those that are on their way has arrived.
+            // No send buffer is free until a message completes.
             Ok(None) => Poll::Pending,
             Err(error) => {
                 self.fail(&error);
@@ -325,36 +332,37 @@ impl<S: AsyncRead + AsyncWrite + Unpin> End<S> {
         }
     }
 
-    /// Ends this direction, once everything is in the peer's memory: with a queue pair all that it has not sent is gone.
+    /// Closes this direction once the peer has all data, because destroying a queue pair discards unsent messages.
     fn poll_close(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.wakers.writer.register(cx.waker());
-        self.go_on();
-        if self.told == Told::All {
+        self.advance();
+        if self.close_progress == CloseProgress::All {
             return Poll::Ready(Ok(()));
         }
         if let Some(error) = self.failed() {
             return Poll::Ready(Err(error));
         }
-        if self.peer == Peer::Cut {
-            return Poll::Ready(Err(cut()));
+        if self.peer == Peer::Disconnected {
+            return Poll::Ready(Err(disconnected()));
         }
-        if self.told == Told::Nothing {
+        if self.close_progress == CloseProgress::Nothing {
             if self.queue.pair.in_flight() > 0 {
                 return Poll::Pending;
             }
-            self.told = Told::Part(self.sent.to_le_bytes(), 0);
+            self.close_progress = CloseProgress::Part(self.sent.to_le_bytes(), 0);
         }
-        while let Told::Part(total, told) = self.told
-            && told < TOTAL_BYTES
+        while let CloseProgress::Part(total, close_progress) = self.close_progress
+            && close_progress < TOTAL_BYTES
         {
-            let written = ready!(Pin::new(&mut self.beside).poll_write(cx, &total[told..]))?;
+            let written =
+                ready!(Pin::new(&mut self.control).poll_write(cx, &total[close_progress..]))?;
             if written == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
-            self.told = Told::Part(total, told + written);
+            self.close_progress = CloseProgress::Part(total, close_progress + written);
         }
-        ready!(Pin::new(&mut self.beside).poll_shutdown(cx))?;
-        self.told = Told::All;
+        ready!(Pin::new(&mut self.control).poll_shutdown(cx))?;
+        self.close_progress = CloseProgress::All;
         Poll::Ready(Ok(()))
     }
 }
@@ -401,7 +409,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> AsyncWrite for RdmaStre
         true
     }
 
-    /// What was written is on its way.
+    /// Writes are posted immediately, so there is nothing to flush.
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }

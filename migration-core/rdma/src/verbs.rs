@@ -18,9 +18,9 @@ use abi::{Context, DeviceEntry, GID_ROCE_V2, GidEntry, Operations, PORT_ACTIVE, 
 use library::Library;
 
 pub use library::Unavailable;
-pub use pair::{Done, Peer, QueuePair};
+pub use pair::{Peer, QueuePair, WorkCompletion};
 
-/// Addresses of one device that are looked at.
+/// The most addresses that are read from one device.
 const GIDS_MAX: usize = 1_024;
 
 /// An open device.
@@ -31,59 +31,57 @@ pub struct Device {
     name: String,
 }
 
-// SAFETY: libibverbs may be called from any thread (ibv_open_device(3) and the others say nothing else, and its own locks are there).
+// SAFETY: libibverbs has its own locks, and ibv_open_device(3) and its other pages do not restrict the calling thread.
 unsafe impl Send for Device {}
 // SAFETY: as above; nothing here changes after the device was opened.
 unsafe impl Sync for Device {}
 
-/// One of a device's addresses that RoCE v2 can be spoken from.
+/// A device address that supports RoCE v2.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Gid {
-    /// The address: an IPv6 one, or an IPv4 one in IPv6's form.
+    /// An IPv6 or IPv4-mapped address.
     pub gid: [u8; 16],
-    /// Its number in the device's table.
+    /// The index in the device's address table.
     pub index: u8,
-    /// The port that has it.
     pub port: u8,
 }
 
-/// The devices that the library has found, none of them open.
+/// The host's RDMA devices, not yet opened.
 #[derive(Debug)]
-pub struct Found {
+pub struct DeviceList {
     library: &'static Library,
-    /// The library's list; null where the kernel has no module for any.
+    /// Null if the kernel has no RDMA support.
     list: *mut *mut DeviceEntry,
     count: usize,
 }
 
 // SAFETY: the list is this object's own, and libibverbs may be called from any thread.
-unsafe impl Send for Found {}
+unsafe impl Send for DeviceList {}
 // SAFETY: as above; nothing here changes it.
-unsafe impl Sync for Found {}
+unsafe impl Sync for DeviceList {}
 
-impl Found {
-    /// Has the library look; it reads the host's files for it, and loads drivers.
+impl DeviceList {
+    /// Lists the devices. The library reads host files and loads drivers for this.
     ///
     /// # Errors
-    /// When there is no library to ask.
-    pub fn look() -> Result<Found, Unavailable> {
+    /// If libibverbs is missing or too old.
+    pub fn look() -> Result<DeviceList, Unavailable> {
         let library = Library::get()?;
         let mut count = 0;
-        // SAFETY: the function writes the number of devices there, and gives a list that is freed when this is dropped.
+        // SAFETY: the function writes the number of devices there, and returns a list that is freed when this is dropped.
         let list = unsafe { (library.get_device_list)(&raw mut count) };
-        Ok(Found {
+        Ok(DeviceList {
             library,
             list,
             count: usize::try_from(count).unwrap_or(0),
         })
     }
 
-    /// Whether there is none.
     pub fn is_empty(&self) -> bool {
         self.list.is_null() || self.count == 0
     }
 
-    /// Opens those that this process may use.
+    /// Opens the devices that this process may use.
     pub fn open(self) -> Vec<Arc<Device>> {
         let places = if self.is_empty() { 0 } else { self.count };
         (0..places).filter_map(|at| self.open_one(at)).collect()
@@ -97,10 +95,10 @@ impl Found {
         let entry = unsafe { entry.read() };
         // SAFETY: a device of that list; the name is a part of it.
         let name = unsafe { (library.get_device_name)(entry) };
-        // SAFETY: a string that ends in a zero, as ibv_get_device_name(3) promises.
+        // SAFETY: ibv_get_device_name(3) returns a NUL-terminated string.
         let name = unsafe { CStr::from_ptr(name) };
         let name = name.to_string_lossy().into_owned();
-        // SAFETY: a device of that list; what is open stays so after the list was freed.
+        // SAFETY: `entry` is in the live list. An open device stays valid after the list is freed.
         let context = unsafe { (library.open_device)(entry) };
         let Some(context) = NonNull::new(context) else {
             let error = io::Error::last_os_error();
@@ -118,7 +116,7 @@ impl Found {
     }
 }
 
-impl Drop for Found {
+impl Drop for DeviceList {
     fn drop(&mut self) {
         if !self.list.is_null() {
             // SAFETY: the library's list, freed once.
@@ -128,10 +126,10 @@ impl Drop for Found {
 }
 
 impl Device {
-    /// Its addresses as they are now, of ports that are up.
+    /// Returns the current addresses of the ports that are up.
     pub fn gids(&self) -> Vec<Gid> {
         let mut entries = vec![GidEntry::default(); GIDS_MAX];
-        // SAFETY: an open device, and room for as many entries of that size as are said.
+        // SAFETY: the device is open, and `entries` has the given length and entry size.
         let found = unsafe {
             (self.library.query_gid_table)(
                 self.context.as_ptr(),
@@ -153,11 +151,10 @@ impl Device {
         entries.iter().filter_map(usable).collect()
     }
 
-    /// The largest packet that a port carries, as the verbs count them: 1 is 256 bytes, each more twice as much. None where
-    /// it is down.
+    /// Returns a port's MTU code (1 is 256 bytes, and each step doubles it), or `None` if the port is down.
     pub fn mtu(&self, port: u8) -> Option<u8> {
         let mut attributes = PortAttributes::default();
-        // SAFETY: an open device, and room for the answer.
+        // SAFETY: the device is open, and `attributes` is valid for writes.
         let failed =
             unsafe { (self.library.query_port)(self.context.as_ptr(), port, &raw mut attributes) };
         let up = failed == 0 && attributes.state == PORT_ACTIVE;

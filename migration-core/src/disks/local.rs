@@ -1,4 +1,7 @@
 //! Copies disks within one process. The two sides run unchanged, over a pipe in memory.
+//!
+//! A monitor uses this to move a running VM's disks to another volume. No socket is involved, so the migration's
+//! credentials are not checked.
 
 use std::io;
 use std::sync::Arc;

@@ -1,4 +1,8 @@
 //! The destination side of a storage migration: writes the received blocks to the disks.
+//!
+//! The monitor runs [`take_disks`]. The source resends blocks that the guest rewrites, so overlapping writes must
+//! complete in arrival order, even across a reconnect. *Flushed* acknowledges a *Flush* only when all earlier data is
+//! durable. *Blank* names a range of zeros.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,29 +21,28 @@ use crate::frame::{
 };
 use crate::wire::{FrameReader, FrameWriter, WireError};
 
-/// Writes under way at once.
+/// The limit of concurrent writes.
 const WRITES_MAX: usize = 16;
-/// What is remembered of a disk as written, bytes at a time; a multiple of what a source names as blank.
+/// The granularity of tracking written ranges. It is a multiple of the source's unit of zero detection.
 const PIECE_BYTES: u64 = 64 << 10;
-/// Zeroes that are written at once.
+/// The size of the buffer of zeros.
 const ZEROES: usize = 1 << 20;
-/// How often this side says that it is there.
 const HEARTBEAT: Duration = Duration::from_millis(200);
-/// A source is silent for so long at most.
+/// The connection counts as broken after this much silence.
 const DEAD_AFTER: Duration = Duration::from_millis(1500);
-/// How long the source may take to read why.
-const GOODBYE_MAX: Duration = Duration::from_millis(300);
+/// The time allowed for the source to read an error.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// Takes the disks from whoever the door lets in, one connection after the other, until nobody comes any more.
+/// Writes the data from successive admitted connections to `disks`, until `streams` closes.
 ///
 /// # Errors
-/// When a disk does not take what comes, or the source sends what is none. A connection that breaks is no error: the source
-/// comes back, or says nothing more on its other ones either.
+/// If a write fails, or the source aborts or violates the protocol. A broken connection is not an error: the source
+/// either reconnects, or its memory channels fail too.
 pub async fn take_disks(
     mut streams: mpsc::Receiver<DiskStream>,
     disks: Vec<Arc<dyn DiskSink>>,
 ) -> Result<(), ReceiveError> {
-    let mut taking = Taking {
+    let mut taking = DiskReceiver {
         writes: Writes::default(),
         written: disks
             .iter()
@@ -51,7 +54,7 @@ pub async fn take_disks(
     while let Some(stream) = next {
         let ended = tokio::select! {
             biased;
-            // It comes back: its old connection is gone, whether that was noticed here or not.
+            // The source has reconnected, so its old connection is dead even if this side has not noticed.
             Some(newer) = streams.recv() => {
                 next = Some(newer);
                 continue;
@@ -69,7 +72,7 @@ pub async fn take_disks(
     Ok(())
 }
 
-/// Which pieces of a disk have been written.
+/// A bitmap of the written pieces of a disk.
 struct Pieces(Vec<u64>);
 
 impl Pieces {
@@ -77,7 +80,7 @@ impl Pieces {
         Pieces(vec![0; size_bytes.div_ceil(PIECE_BYTES * 64) as usize])
     }
 
-    /// Notes a piece; says whether it was noted before.
+    /// Marks a piece, and returns whether it was already marked.
     fn note(&mut self, piece: u64) -> bool {
         let bit = 1 << (piece % 64);
         let word = &mut self.0[(piece / 64) as usize];
@@ -91,17 +94,17 @@ impl Pieces {
     }
 }
 
-/// A part of a disk: which, from where to where.
+/// A disk index, a start offset and an exclusive end offset.
 type Range = (u32, u64, u64);
 
-struct Taking {
+struct DiskReceiver {
     disks: Vec<Arc<dyn DiskSink>>,
-    /// They outlive their connection: what the next one brings must not be overtaken by them.
+    /// Writes outlive their connection, and must finish before the next connection's begin.
     writes: Writes,
     written: Vec<Pieces>,
 }
 
-impl Taking {
+impl DiskReceiver {
     async fn session(&mut self, stream: DiskStream) -> Result<(), ReceiveError> {
         let DiskStream {
             sizes,
@@ -160,7 +163,7 @@ impl Taking {
                 }
             }
         }
-        // Closed without a word: either all is there, or it comes back.
+        // The source has finished or will reconnect.
         self.writes.all().await
     }
 
@@ -179,7 +182,7 @@ impl Taking {
             .await)
     }
 
-    /// What was never written is blank already.
+    /// Zeroes a range. Pieces that were never written are already zero.
     async fn blank(&mut self, payload: &[u8]) -> Result<Result<(), ReceiveError>, FrameError> {
         let sizes: Vec<u64> = self.disks.iter().map(|disk| disk.size_bytes()).collect();
         let Blank {
@@ -204,24 +207,24 @@ impl Taking {
     }
 }
 
-/// Tells the source why, and gives it a moment to read that: closing with bytes unread would take it away.
+/// Sends an error and briefly drains the input, because closing with unread data could destroy the reply.
 async fn refuse(
     answers: &mpsc::Sender<Frame>,
     frames: &mut mpsc::Receiver<Incoming>,
     why: String,
 ) -> ReceiveError {
-    let told = async {
+    let refusal = async {
         let _ = answers.send(encode_error(&why)).await;
         while frames.recv().await.is_some() {}
     };
-    let _ = timeout(GOODBYE_MAX, told).await;
+    let _ = timeout(CLOSE_TIMEOUT, refusal).await;
     ReceiveError::Source(why)
 }
 
-/// What the source sends, checked.
+/// A verified frame from the source.
 type Incoming = Result<(Kind, Vec<u8>), WireError>;
 
-/// Writes under way. Two that touch one place are never under way at once, so the later one stays.
+/// The writes in progress. Overlapping ones never run concurrently, so the later one wins.
 #[derive(Default)]
 struct Writes {
     under_way: FuturesUnordered<BoxFuture<'static, (Range, Result<(), HostError>)>>,
@@ -242,7 +245,7 @@ impl Writes {
         self.ranges.push(range);
         let writing = async move { (range, disk.write(range.1, data).await) };
         self.under_way.push(Box::pin(writing));
-        // It begins now, and not when somebody waits for it.
+        // Poll once, so that the write starts now.
         if let Some(Some(done)) = futures::FutureExt::now_or_never(self.under_way.next()) {
             self.ended(done)?;
         }
@@ -280,9 +283,9 @@ fn host(source: HostError) -> ReceiveError {
     ReceiveError::Host { what, source }
 }
 
-/// Sends answers, and says now and then that this side is there; ends after an error.
+/// Sends replies, and heartbeats while idle. Exits after sending *Error*.
 ///
-/// Its first word is the answer to the source's opening: until that has come, the source takes no heartbeat.
+/// The reply to the opening frame must come first, because the source accepts no heartbeat before it.
 pub(super) async fn answer(mut writer: FrameWriter, mut outgoing: mpsc::Receiver<Frame>) {
     let mut next = outgoing.recv().await;
     while let Some(mut frame) = next {
@@ -297,7 +300,7 @@ pub(super) async fn answer(mut writer: FrameWriter, mut outgoing: mpsc::Receiver
     writer.close().await;
 }
 
-/// Reads and checks what the source sends.
+/// Reads and verifies the source's frames.
 async fn listen(mut reader: FrameReader, frames: mpsc::Sender<Incoming>) {
     loop {
         let mut buffer = Vec::new();

@@ -1,4 +1,8 @@
 //! The source side of a storage migration: reads dirty blocks and sends them.
+//!
+//! The monitor runs [`copy_disks`] while the guest keeps writing. A range counts as copied only when the destination
+//! answers a later *Flush*. If the connection breaks, all unconfirmed ranges become dirty again, so no write is lost.
+//! After the first pass, guest writes are throttled until the copy catches up (*mirrored*).
 
 use std::collections::VecDeque;
 use std::io;
@@ -13,7 +17,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::{CopyStage, CopyStatus, DiskSource, Finish, sum, tell, throttle};
+use super::{CopyStage, CopyStatus, DiskSource, Finish, sum, throttle, update_status};
 use crate::clock::monotonic_ns;
 use crate::error::{FrameError, HostError, SendError};
 use crate::frame::{
@@ -24,29 +28,28 @@ use crate::options::{Credentials, SendOptions};
 use crate::rate_limit::RateLimiter;
 use crate::wire::{FrameReader, FrameWriter, WireError, split};
 
-/// Reads under way at once: storage over a network answers each after a while.
+/// The limit of concurrent reads, which hide the latency of network storage.
 const READS_MAX: usize = 16;
-/// What is looked at for zeroes at a time, bytes.
+/// The unit of zero detection.
 const BLANK_BYTES: usize = 64 << 10;
-/// A flush is asked for after so long, or so much.
+/// A flush is requested after this much time or data.
 const FLUSH_EVERY: (Duration, u64) = (Duration::from_millis(200), 256 << 20);
-/// How often the status is published.
 const PUBLISH_EVERY: Duration = Duration::from_millis(100);
-/// A destination that takes nothing for so long is given up, though it says that it is there.
+/// The copy fails if the destination accepts no data for this long, even if it sends heartbeats.
 const STALL_MAX: Duration = Duration::from_secs(30);
-/// How long a broken connection is given to yield the destination's own reason.
+/// The wait for the destination's own error after the connection breaks.
 const REASON_WAIT: Duration = Duration::from_millis(200);
-/// Between two tries to connect again.
-const PAUSE: Duration = Duration::from_millis(300);
+const RETRY_PAUSE: Duration = Duration::from_millis(300);
 
-/// Which disk, from where on, how much.
+/// A disk index, an offset and a length.
 type Piece = (usize, u64, u64);
 
-/// Sends the disks to a destination that lets them in ([`MachineSink::disks`](crate::MachineSink::disks)), and
-/// what is written on them meanwhile, until `finish` is given and everything is there.
+/// Copies the disks and all concurrent writes to a destination that accepts them
+/// ([`MachineSink::disks`](crate::MachineSink::disks)). Returns once `finish` is cancelled and everything is durable
+/// there.
 ///
 /// # Errors
-/// When a disk cannot be read, the destination gives up, or the link stays away.
+/// If a disk cannot be read, the destination fails, or the link stays down.
 pub async fn copy_disks(
     connector: Arc<dyn Connector>,
     credentials: Credentials,
@@ -56,14 +59,14 @@ pub async fn copy_disks(
     finish: Finish,
 ) -> Result<(), SendError> {
     let total_bytes = sum(&disks, |disk| disk.size_bytes());
-    tell(&status, |status| {
+    update_status(&status, |status| {
         *status = CopyStatus {
             total_bytes,
             left_bytes: total_bytes,
             ..CopyStatus::default()
         };
     });
-    let mut copy = Copy {
+    let mut copy = DiskSender {
         limits: vec![None; disks.len()],
         next: 0,
         reading: VecDeque::new(),
@@ -71,7 +74,7 @@ pub async fn copy_disks(
         confirmed: 0,
         copied_bytes: 0,
         rate: Rate::new(),
-        pace: RateLimiter::new(options.cap.clone(), monotonic_ns()),
+        limiter: RateLimiter::new(options.cap.clone(), monotonic_ns()),
         disks,
         options,
         status,
@@ -80,38 +83,42 @@ pub async fn copy_disks(
     copy.run(&*connector, credentials).await
 }
 
-struct Copy {
+struct DiskSender {
     disks: Vec<Arc<dyn DiskSource>>,
     options: SendOptions,
     status: watch::Sender<CopyStatus>,
     finish: Finish,
-    /// What each disk may have left to go.
+    /// Each disk's limit of dirty bytes.
     limits: Vec<Option<u64>>,
-    /// Whose turn it is.
+    /// The next disk in round-robin order.
     next: usize,
-    /// What is being read, in the order in which it goes.
+    /// The ranges being read, in sending order.
     reading: VecDeque<Piece>,
-    /// What has been sent, and by which flush it is confirmed.
+    /// Sent ranges, each with the number of the flush that will confirm it.
     unconfirmed: VecDeque<(u64, Piece)>,
     /// The last flush that was answered.
     confirmed: u64,
     copied_bytes: u64,
     rate: Rate,
-    pace: RateLimiter,
+    limiter: RateLimiter,
 }
 
-impl Drop for Copy {
-    /// Nobody waits for a copy that has ended, however it did.
+impl Drop for DiskSender {
+    /// Ends the throttling of guest writes, however the copy ended.
     fn drop(&mut self) {
-        self.let_write();
+        self.unthrottle();
     }
 }
 
-impl Copy {
-    async fn run(&mut self, connector: &dyn Connector, who: Credentials) -> Result<(), SendError> {
+impl DiskSender {
+    async fn run(
+        &mut self,
+        connector: &dyn Connector,
+        identity: Credentials,
+    ) -> Result<(), SendError> {
         let mut away_since: Option<Instant> = None;
         loop {
-            let error = match self.connect(connector, who).await {
+            let error = match self.connect(connector, identity).await {
                 Ok(halves) => {
                     away_since = None;
                     match self.session(halves).await {
@@ -133,20 +140,20 @@ impl Copy {
                 self.disks[disk].put_back(offset, length);
             }
             let since = *away_since.get_or_insert_with(Instant::now);
-            // A guest that stands still does not wait for a link.
+            // After `finish`, the guest is paused and must not wait for the link.
             if !broke || self.finish.is_cancelled() || since.elapsed() > self.options.rejoin_timeout
             {
                 return Err(error);
             }
             tracing::warn!(%error, "the storage migration connection broke; reconnecting");
-            // Nothing is gained by waiting while nothing goes.
-            self.let_write();
-            tell(&self.status, |status| status.links_lost += 1);
-            sleep(PAUSE).await;
+            // Throttling is useless while nothing is sent.
+            self.unthrottle();
+            update_status(&self.status, |status| status.links_lost += 1);
+            sleep(RETRY_PAUSE).await;
         }
     }
 
-    fn let_write(&mut self) {
+    fn unthrottle(&mut self) {
         self.limits.fill(None);
         for disk in &self.disks {
             disk.hold_back(None);
@@ -181,22 +188,22 @@ impl Copy {
         timeout(limit, connect).await.unwrap_or(Err(late))
     }
 
-    /// Copies over one connection until everything is there.
+    /// Copies over one connection until the copy is complete or fails.
     async fn session(
         &mut self,
         (reader, writer): (FrameReader, FrameWriter),
     ) -> Result<(), SendError> {
-        let (sender, heard) = mpsc::channel(4);
+        let (sender, replies) = mpsc::channel(4);
         let dead = CancellationToken::new();
         let mut listening = JoinSet::new();
         listening.spawn(listen(reader, sender, dead.clone()));
-        let mut line = Line {
+        let mut connection = DiskConnection {
             writer,
-            heard,
+            replies,
             dead,
         };
         let mut reads: FuturesOrdered<BoxFuture<'static, Read>> = FuturesOrdered::new();
-        let (mut asked, mut asked_at) = (self.confirmed, Instant::now());
+        let (mut last_flush, mut last_flush_at) = (self.confirmed, Instant::now());
         let mut since_flush = 0;
         let mut published = Instant::now();
         loop {
@@ -206,21 +213,21 @@ impl Copy {
                 self.reading.push_back(piece);
                 reads.push_back(read(self.disks[piece.0].clone(), piece));
             }
-            self.judge();
+            self.update_stage();
             let idle = reads.is_empty();
             let over = self.finish.is_cancelled();
-            // One at a time: the destination's disks set the pace.
-            let due = asked_at.elapsed() >= FLUSH_EVERY.0 || since_flush >= FLUSH_EVERY.1;
-            if since_flush > 0 && asked == self.confirmed && (due || (idle && over)) {
-                asked += 1;
-                (asked_at, since_flush) = (Instant::now(), 0);
-                line.write(numbered(Kind::Flush, asked)).await?;
+            // Only one flush is outstanding, so the destination's disks set their pace.
+            let due = last_flush_at.elapsed() >= FLUSH_EVERY.0 || since_flush >= FLUSH_EVERY.1;
+            if since_flush > 0 && last_flush == self.confirmed && (due || (idle && over)) {
+                last_flush += 1;
+                (last_flush_at, since_flush) = (Instant::now(), 0);
+                connection.write(numbered(Kind::Flush, last_flush)).await?;
             }
             if idle && over && self.unconfirmed.is_empty() && self.left_bytes() == 0 {
-                tell(&self.status, |status| {
+                update_status(&self.status, |status| {
                     (status.stage, status.left_bytes) = (CopyStage::Whole, 0);
                 });
-                line.writer.close().await;
+                connection.writer.close().await;
                 return Ok(());
             }
             if published.elapsed() >= PUBLISH_EVERY {
@@ -231,7 +238,7 @@ impl Copy {
             let heartbeat = Instant::now() + self.options.heartbeat.min(FLUSH_EVERY.0);
             tokio::select! {
                 biased;
-                answer = line.heard.recv() => {
+                answer = connection.replies.recv() => {
                     let confirmed = answer.unwrap_or_else(|| Err(ended()))?;
                     self.confirmed = confirmed;
                     self.unconfirmed.retain(|(by, _)| *by > confirmed);
@@ -240,26 +247,26 @@ impl Copy {
                     let what = "read a disk for the storage migration";
                     let data = data.map_err(|source| SendError::Host { what, source })?;
                     self.reading.pop_front();
-                    self.unconfirmed.push_back((asked + 1, piece));
+                    self.unconfirmed.push_back((last_flush + 1, piece));
                     let (disk, offset, length) = piece;
                     since_flush += length;
                     match data {
-                        Some(data) => self.send(&mut line, disk as u32, offset, &data).await?,
+                        Some(data) => self.send(&mut connection, disk as u32, offset, &data).await?,
                         None => {
                             let disk = disk as u32;
-                            line.write(Blank { disk, offset, length }.encode()).await?;
+                            connection.write(Blank { disk, offset, length }.encode()).await?;
                         }
                     }
-                    self.gone(disk, length);
+                    self.record_sent(disk, length);
                 }
                 () = more(disks), if idle => {}
                 () = self.finish.cancelled(), if !over => {}
-                () = sleep_until(heartbeat) => line.write(Frame::new(Kind::Heartbeat, &[])).await?,
+                () = sleep_until(heartbeat) => connection.write(Frame::new(Kind::Heartbeat, &[])).await?,
             }
         }
     }
 
-    /// The next piece, each disk in its turn.
+    /// Takes the next dirty range, rotating among the disks.
     fn take(&mut self) -> Option<Piece> {
         let count = self.disks.len();
         let max = match self.options.cap.bytes_s() {
@@ -280,37 +287,37 @@ impl Copy {
         sum(&self.disks, |disk| disk.left_bytes())
     }
 
-    /// A piece has gone: the guest may have so much less left over.
-    fn gone(&mut self, disk: usize, length: u64) {
+    /// Counts a sent range, and tightens its disk's limit of dirty bytes.
+    fn record_sent(&mut self, disk: usize, length: u64) {
         self.copied_bytes += length;
         self.rate.count(length);
         if self.copied_bytes < self.status.borrow().total_bytes {
             return;
         }
-        // Every piece has gone once; what is left has been written since.
-        let little = throttle::little(self.rate.bytes_s) / self.disks.len() as u64;
+        // The first pass is over, so the rest was written during the copy.
+        let target_backlog = throttle::target_backlog(self.rate.bytes_s) / self.disks.len() as u64;
         let left = self.disks[disk].left_bytes();
-        let limit = throttle::limit(self.limits[disk], left, length, little);
+        let limit = throttle::limit(self.limits[disk], left, length, target_backlog);
         self.limits[disk] = Some(limit);
         self.disks[disk].hold_back(Some(limit));
     }
 
-    /// Says when memory may follow.
-    fn judge(&mut self) {
+    /// Reports `Mirrored` once the backlog is small, which lets the memory copy start.
+    fn update_stage(&mut self) {
         let status = *self.status.borrow();
         let all_gone = self.copied_bytes >= status.total_bytes;
-        let little = throttle::little(self.rate.bytes_s);
-        if status.stage == CopyStage::Copying && all_gone && self.left_bytes() <= little {
+        let target_backlog = throttle::target_backlog(self.rate.bytes_s);
+        if status.stage == CopyStage::Copying && all_gone && self.left_bytes() <= target_backlog {
             self.publish();
-            tell(&self.status, |status| status.stage = CopyStage::Mirrored);
+            update_status(&self.status, |status| status.stage = CopyStage::Mirrored);
         }
     }
 
     fn publish(&mut self) {
         let (left_bytes, copied_bytes) = (self.left_bytes(), self.copied_bytes);
         let held_back_us = sum(&self.disks, |disk| disk.held_back_us());
-        let rate_bytes_s = self.rate.look();
-        tell(&self.status, |status| {
+        let rate_bytes_s = self.rate.measure();
+        update_status(&self.status, |status| {
             status.left_bytes = left_bytes;
             status.copied_bytes = copied_bytes;
             status.held_back_us = held_back_us;
@@ -318,10 +325,10 @@ impl Copy {
         });
     }
 
-    /// Sends a piece: what is blank in it by name.
+    /// Sends a range. Zero parts become *Blank* frames, which carry no data.
     async fn send(
         &mut self,
-        line: &mut Line,
+        connection: &mut DiskConnection,
         disk: u32,
         offset: u64,
         data: &[u8],
@@ -339,17 +346,17 @@ impl Copy {
                 .encode(),
                 false => Blocks { disk, offset, data }.encode(),
             };
-            // Who waits for its turn says that it is there.
-            let mut wait_ns = self.pace.take(frame.wire_bytes(), monotonic_ns());
+            // Keep sending heartbeats while waiting for the bandwidth limit.
+            let mut wait_ns = self.limiter.take(frame.wire_bytes(), monotonic_ns());
             while wait_ns > 0 {
                 let now_ns = wait_ns.min(self.options.heartbeat.as_nanos() as u64);
                 sleep(Duration::from_nanos(now_ns)).await;
                 wait_ns -= now_ns;
                 if wait_ns > 0 {
-                    line.write(Frame::new(Kind::Heartbeat, &[])).await?;
+                    connection.write(Frame::new(Kind::Heartbeat, &[])).await?;
                 }
             }
-            line.write(frame).await?;
+            connection.write(frame).await?;
         }
         Ok(())
     }
@@ -368,7 +375,7 @@ async fn more(disks: &[Arc<dyn DiskSource>]) {
     }
 }
 
-/// The parts of a piece, and whether each is blank.
+/// Splits data into runs of `(start, end, is_zero)`.
 fn runs(data: &[u8]) -> Vec<(usize, usize, bool)> {
     static ZEROES: [u8; BLANK_BYTES] = [0; BLANK_BYTES];
     let mut runs: Vec<(usize, usize, bool)> = Vec::new();
@@ -390,30 +397,30 @@ fn ended() -> SendError {
     SendError::Connection { channel: 0, source }
 }
 
-/// One connection: what is written, and what is heard.
-struct Line {
+/// The source's end of the disk connection.
+struct DiskConnection {
     writer: FrameWriter,
-    /// Which flush has been answered, or why nothing follows.
-    heard: mpsc::Receiver<Result<u64, SendError>>,
-    /// Nothing more is heard.
+    /// The numbers of confirmed flushes, or the error that ended the connection.
+    replies: mpsc::Receiver<Result<u64, SendError>>,
+    /// Cancelled when the reader exits.
     dead: CancellationToken,
 }
 
-impl Line {
-    /// Writes a frame, unless the other side is found to be gone: a dead one takes nothing.
+impl DiskConnection {
+    /// Writes a frame. Gives up if the reader fails, because a write to a dead peer would block.
     async fn write(&mut self, mut frame: Frame) -> Result<(), SendError> {
         tokio::select! {
             biased;
             written = self.writer.write(&mut frame) => match written {
                 Ok(_) => Ok(()),
                 Err(source) => {
-                    // It may have said why before it closed.
+                    // The destination may have sent an error before closing.
                     let broke = SendError::Connection { channel: 0, source };
-                    let word = timeout(REASON_WAIT, self.last_word()).await;
+                    let word = timeout(REASON_WAIT, self.close_reason()).await;
                     Err(word.unwrap_or(broke))
                 }
             },
-            () = self.dead.cancelled() => Err(self.last_word().await),
+            () = self.dead.cancelled() => Err(self.close_reason().await),
             () = sleep(STALL_MAX) => Err(SendError::TimedOut {
                 what: "waiting for the disk copy to make progress",
                 limit_ms: STALL_MAX.as_millis() as u64,
@@ -421,9 +428,9 @@ impl Line {
         }
     }
 
-    async fn last_word(&mut self) -> SendError {
+    async fn close_reason(&mut self) -> SendError {
         loop {
-            match self.heard.recv().await {
+            match self.replies.recv().await {
                 Some(Ok(_)) => {}
                 Some(Err(error)) => return error,
                 None => return ended(),
@@ -432,10 +439,10 @@ impl Line {
     }
 }
 
-/// Hears the destination until it falls silent.
+/// Forwards the destination's replies until an error occurs.
 async fn listen(
     mut reader: FrameReader,
-    heard: mpsc::Sender<Result<u64, SendError>>,
+    replies: mpsc::Sender<Result<u64, SendError>>,
     dead: CancellationToken,
 ) {
     let _dead = dead.drop_guard();
@@ -447,7 +454,7 @@ async fn listen(
             Err(error) => Err(error.at_source(0)),
         };
         let over = answer.is_err();
-        if heard.send(answer).await.is_err() || over {
+        if replies.send(answer).await.is_err() || over {
             return;
         }
     }
@@ -471,7 +478,7 @@ async fn next_answer(
     }
 }
 
-/// Bytes a second, over the last second or so.
+/// The throughput over about the last second.
 struct Rate {
     since: Instant,
     bytes: u64,
@@ -491,7 +498,7 @@ impl Rate {
         self.bytes += bytes;
     }
 
-    fn look(&mut self) -> u64 {
+    fn measure(&mut self) -> u64 {
         let took_ms = self.since.elapsed().as_millis() as u64;
         if took_ms >= 1_000 {
             self.bytes_s = self.bytes.saturating_mul(1_000) / took_ms;

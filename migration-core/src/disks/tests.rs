@@ -10,11 +10,11 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
 use super::*;
+use crate::admission;
 use crate::error::{ReceiveError, SendError};
 use crate::frame::{Frame, Kind};
 use crate::net::{BoxStream, Connector, TcpAcceptor, TcpConnector};
 use crate::options::{Credentials, ReceiveOptions, SendOptions, Ticket};
-use crate::receive::admission;
 use crate::wire::split;
 
 const PIECE: usize = 64 << 10;
@@ -24,7 +24,7 @@ const CREDENTIALS: Credentials = Credentials {
     ticket: Ticket([5; 32]),
 };
 
-/// A disk in memory, with what has to go.
+/// An in-memory disk with dirty tracking.
 struct Disk {
     bytes: Mutex<Vec<u8>>,
     left: Mutex<BTreeSet<usize>>,
@@ -48,7 +48,7 @@ impl Disk {
         self.bytes.lock().unwrap()
     }
 
-    /// The guest writes, unless it is to wait.
+    /// Simulates a guest write, unless the guest is throttled.
     fn change(&self, piece: usize, value: u8) {
         if DiskSource::left_bytes(self) > self.limit.load(Ordering::SeqCst) {
             return;
@@ -94,7 +94,7 @@ impl DiskSource for Disk {
     }
 
     async fn read(&self, offset: u64, length: u32) -> Result<Option<Bytes>, HostError> {
-        // What is read may be old by the time it goes.
+        // The data may be stale by the time it is sent.
         let data = Bytes::copy_from_slice(&self.bytes()[offset as usize..][..length as usize]);
         tokio::task::yield_now().await;
         let blank = offset == 0 && data.iter().all(|byte| *byte == 0);
@@ -122,7 +122,7 @@ impl DiskSink for Disk {
     }
 }
 
-/// Its first connections break after a while.
+/// A connector whose first connections break after a while.
 struct Breaking {
     inner: TcpConnector,
     breaks: AtomicUsize,
@@ -146,7 +146,7 @@ impl Connector for Breaking {
     }
 }
 
-/// A destination with these disks, and where it is.
+/// Starts a destination with these disks.
 async fn destination(
     disks: Vec<Arc<dyn DiskSink>>,
 ) -> (TcpConnector, JoinHandle<Result<(), ReceiveError>>) {
@@ -158,7 +158,7 @@ async fn destination(
         let (admitted, _visitors) = mpsc::channel(1);
         let acceptor = Arc::new(TcpAcceptor { listener });
         tokio::select! {
-            () = admission::keep(acceptor, CREDENTIALS, options, Some(streams), admitted) => panic!("the door is shut"),
+            () = admission::run(acceptor, CREDENTIALS, options, Some(streams), admitted) => panic!("the door is shut"),
             taken = take_disks(taken, disks) => taken,
         }
     });
@@ -166,7 +166,7 @@ async fn destination(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn disks_arrive_as_they_are_when_the_guest_stops_though_it_writes_and_links_break() {
+async fn copy_survives_writes_and_broken_links() {
     // Every third piece is blank at first.
     let here = [
         Disk::new(|piece| if piece % 3 == 0 { 0 } else { piece as u8 }),
@@ -212,7 +212,7 @@ async fn disks_arrive_as_they_are_when_the_guest_stops_though_it_writes_and_link
 }
 
 #[tokio::test]
-async fn a_source_hears_why_its_disks_are_not_taken() {
+async fn source_receives_the_rejection_reason() {
     let full = Arc::new(Disk {
         full: true,
         ..Arc::into_inner(Disk::new(|_| 0)).unwrap()
@@ -249,13 +249,13 @@ async fn a_source_hears_why_its_disks_are_not_taken() {
 }
 
 #[tokio::test]
-async fn the_first_word_to_a_source_is_the_answer_to_its_opening() {
+async fn no_heartbeat_precedes_the_first_reply() {
     let (near, far) = tokio::io::duplex(1 << 10);
     let (_, writer) = split(Box::new(near), Duration::from_secs(9));
     let (mut reader, _writer) = split(Box::new(far), Duration::from_secs(9));
     let (answers, outgoing) = mpsc::channel(1);
     let answering = tokio::spawn(receive::answer(writer, outgoing));
-    // It had every chance to say something else before.
+    // Give the task a chance to send something else first.
     tokio::task::yield_now().await;
     answers.send(Frame::new(Kind::Ready, &[])).await.unwrap();
     assert!(reader.expect(Kind::Ready).await.is_ok());

@@ -1,18 +1,21 @@
 //! Limits the dirty backlog of a storage migration. The limit shrinks as the copy proceeds, so the copy catches up with any guest,
 //! and the guest still gets half of the connection's throughput.
+//!
+//! The disk sender recomputes the limit after each range. Guest writes wait while more than that is dirty.
 
-/// What may be left at the least, bytes.
+/// The bounds of the target backlog.
 const FLOOR_BYTES: (u64, u64) = (1 << 20, 16 << 20);
 
-/// So little is left that it goes while the guest stands still: what a connection of that speed carries in 10 ms.
-pub fn little(rate_bytes_s: u64) -> u64 {
+/// Returns a backlog that is small enough to send while the guest is paused: 10 ms of data at this rate.
+pub fn target_backlog(rate_bytes_s: u64) -> u64 {
     (rate_bytes_s / 100).clamp(FLOOR_BYTES.0, FLOOR_BYTES.1)
 }
 
-/// The limit after `sent` more bytes have gone and `left` are left.
-pub fn limit(before: Option<u64>, left: u64, sent: u64, little: u64) -> u64 {
-    let before = before.unwrap_or(u64::MAX).min(left.max(little));
-    before.saturating_sub(sent / 2).max(little)
+/// Returns the new limit after `sent` more bytes, with `left` still dirty. It drops by half of `sent`, down to the
+/// target.
+pub fn limit(before: Option<u64>, left: u64, sent: u64, target_backlog: u64) -> u64 {
+    let before = before.unwrap_or(u64::MAX).min(left.max(target_backlog));
+    before.saturating_sub(sent / 2).max(target_backlog)
 }
 
 #[cfg(test)]
@@ -20,14 +23,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_guest_that_always_writes_as_much_as_it_may_is_caught_up_with() {
-        let little = little(100 << 20);
+    fn copy_catches_up_with_any_guest() {
+        let target_backlog = target_backlog(100 << 20);
         let (mut left, mut now, mut sent) = (1_u64 << 30, None, 0);
-        while left > little {
-            // 1 MiB goes, and the guest fills whatever it may.
+        while left > target_backlog {
+            // 1 MiB is sent, and the guest dirties as much as it may.
             (left, sent) = (left - (1 << 20), sent + (1 << 20));
-            let limit = limit(now, left, 1 << 20, little);
-            assert!(limit >= little);
+            let limit = limit(now, left, 1 << 20, target_backlog);
+            assert!(limit >= target_backlog);
             left = left.max(limit);
             now = Some(limit);
             assert!(sent <= 3_u64 << 30, "{left} left");

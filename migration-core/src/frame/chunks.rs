@@ -1,9 +1,12 @@
 //! Encodes and decodes the payloads that carry a hypervisor's stream.
+//!
+//! A hypervisor such as QEMU serializes the VM into byte streams (*lanes*), which the source cuts into numbered
+//! *chunks*. The destination validates each lane number and length before it uses them.
 
 use super::payload::malformed;
 use super::{Frame, Kind, Reader};
 use crate::error::FrameError;
-use crate::stream::{LANES_MAX, StreamLayout};
+use crate::options::{LANES_MAX, StreamLayout};
 
 /// The most data in a chunk. Every stage handles a chunk while it is in the CPU's cache.
 pub const CHUNK_BYTES_MAX: usize = 256 << 10;
@@ -56,7 +59,7 @@ impl ChunkPrefix {
     }
 }
 
-/// What the destination needs to prepare its hypervisor.
+/// The information that the destination needs to prepare its hypervisor.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StreamOpen {
     pub layout: StreamLayout,
@@ -84,7 +87,7 @@ impl StreamOpen {
     }
 }
 
-/// How the stream ends.
+/// Marks the end of the stream, or its switch to post-copy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StreamEnd {
     /// Each lane has this many chunks, and all were sent.

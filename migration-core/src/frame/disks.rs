@@ -1,4 +1,7 @@
 //! The payloads of the storage migration connection.
+//!
+//! The source opens with *Disks*, then sends *Blocks* (data), *Blank* (zeros) and numbered *Flush* requests. The
+//! destination's decoders reject any range outside a disk.
 
 use super::payload::malformed;
 use super::{BLOCKS_BYTES_MAX, DISKS_MAX, Frame, HEADER_BYTES, Kind, Reader};
@@ -8,14 +11,12 @@ use crate::options::{Credentials, Ticket};
 /// Opens the connection.
 #[derive(Clone, Debug)]
 pub struct Disks {
-    /// What the destination was told out of band.
     pub credentials: Credentials,
-    /// How large each disk is that comes along, bytes, in the machine's order.
+    /// The size in bytes of each disk to be copied, in the VM's order.
     pub sizes: Vec<u64>,
 }
 
 impl Disks {
-    /// As a frame.
     pub fn encode(&self) -> Frame {
         let mut out = self.credentials.migration_id.to_le_bytes().to_vec();
         out.extend_from_slice(&self.credentials.ticket.0);
@@ -26,7 +27,6 @@ impl Disks {
         Frame::new(Kind::Disks, &out)
     }
 
-    /// From a payload.
     pub fn decode(payload: &[u8]) -> Result<Disks, FrameError> {
         let mut reader = Reader::new(Kind::Disks.label(), payload);
         let credentials = Credentials {
@@ -39,24 +39,21 @@ impl Disks {
         }
         let sizes = (0..count).map(|_| reader.u64());
         let sizes = sizes.collect::<Result<_, _>>()?;
-        // What follows is a newer release's.
+        // Ignore trailing bytes from a newer release.
         Ok(Disks { credentials, sizes })
     }
 }
 
-/// What is on a disk.
+/// Disk data at a byte offset.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Blocks<'a> {
-    /// Which disk, of those that come along.
+    /// An index into [`Disks::sizes`].
     pub disk: u32,
-    /// From which byte on.
     pub offset: u64,
-    /// What is there.
     pub data: &'a [u8],
 }
 
 impl<'a> Blocks<'a> {
-    /// As a frame.
     pub fn encode(&self) -> Frame {
         debug_assert!(self.data.len() <= BLOCKS_BYTES_MAX);
         let mut bytes = Vec::with_capacity(HEADER_BYTES + 12 + self.data.len());
@@ -67,7 +64,7 @@ impl<'a> Blocks<'a> {
         Frame::around(Kind::Blocks, bytes)
     }
 
-    /// From a payload; it lies on one of these disks.
+    /// Decodes the payload, and checks its range against the disk sizes.
     pub fn decode(payload: &'a [u8], sizes: &[u64]) -> Result<Blocks<'a>, FrameError> {
         let mut reader = Reader::new(Kind::Blocks.label(), payload);
         let (disk, offset) = (reader.u32()?, reader.u64()?);
@@ -80,16 +77,13 @@ impl<'a> Blocks<'a> {
 /// A piece of a disk that is zero.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Blank {
-    /// Which disk, of those that come along.
+    /// An index into [`Disks::sizes`].
     pub disk: u32,
-    /// From which byte on.
     pub offset: u64,
-    /// How many bytes.
     pub length: u64,
 }
 
 impl Blank {
-    /// As a frame.
     pub fn encode(&self) -> Frame {
         let mut out = self.disk.to_le_bytes().to_vec();
         out.extend_from_slice(&self.offset.to_le_bytes());
@@ -97,7 +91,7 @@ impl Blank {
         Frame::new(Kind::Blank, &out)
     }
 
-    /// From a payload; it lies on one of these disks.
+    /// Decodes the payload, and checks its range against the disk sizes.
     pub fn decode(payload: &[u8], sizes: &[u64]) -> Result<Blank, FrameError> {
         let mut reader = Reader::new(Kind::Blank.label(), payload);
         let (disk, offset, length) = (reader.u32()?, reader.u64()?, reader.u64()?);
@@ -120,12 +114,12 @@ fn check(kind: Kind, sizes: &[u64], disk: u32, offset: u64, length: u64) -> Resu
     }
 }
 
-/// A *Flush* or *Flushed*, by its number.
+/// Encodes a *Flush* or *Flushed*.
 pub fn numbered(kind: Kind, number: u64) -> Frame {
     Frame::new(kind, &number.to_le_bytes())
 }
 
-/// The number of a *Flush* or *Flushed*.
+/// Decodes a *Flush* or *Flushed*.
 pub fn flush_number(kind: Kind, payload: &[u8]) -> Result<u64, FrameError> {
     let mut reader = Reader::new(kind.label(), payload);
     let number = reader.u64()?;
@@ -144,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn what_goes_in_comes_out() {
+    fn disk_frames_round_trip() {
         let credentials = Credentials {
             migration_id: 7,
             ticket: Ticket([5; 32]),
@@ -175,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn what_lies_on_no_disk_is_refused() {
+    fn range_outside_a_disk_is_rejected() {
         for (disk, offset, length) in [
             (2, 0, 1),
             (1, 512, 1),

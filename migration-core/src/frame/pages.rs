@@ -1,4 +1,9 @@
 //! The payloads that carry memory: page runs, their contents, and the batch builder.
+//!
+//! A *run* is a range of consecutive pages. A *Pages* payload holds the contents, then the runs, then their count. A
+//! *Zero* payload omits the contents. The destination checks that each run lies within guest memory, and within one 2
+//! MiB *chunk* that belongs to this connection (*channel*). A page thus always uses the same channel, and an old copy
+//! cannot overtake a newer one.
 
 use super::payload::malformed;
 use super::{BATCH_PAGES_MAX, Frame, HEADER_BYTES, Kind, RUN_BYTES, RUNS_MAX, Reader};
@@ -10,9 +15,8 @@ use crate::pages::{CHUNK_PAGES, PAGE_SIZE, Region, channel_of};
 pub struct PageRun {
     /// Region index.
     pub region: u32,
-    /// How many pages; never 0.
+    /// The number of pages; never 0.
     pub count: u32,
-    /// The first one.
     pub first_page: u64,
 }
 
@@ -23,7 +27,7 @@ impl PageRun {
         out.extend_from_slice(&self.first_page.to_le_bytes());
     }
 
-    /// Checks it against the machine's memory, and that this channel is the one to carry it.
+    /// Checks that the run lies in guest memory and belongs to this channel.
     fn check(&self, regions: &[Region], channel: u16, channels: u16) -> Result<(), FrameError> {
         let refused = |what| FrameError::Pages {
             region: self.region,
@@ -69,7 +73,7 @@ fn decode_runs(
     Ok(runs)
 }
 
-/// Splits a payload into what stands before its runs, and the runs' bytes.
+/// Splits a payload into the page contents and the encoded runs.
 fn split_runs(kind: Kind, payload: &[u8]) -> Result<(&[u8], &[u8]), FrameError> {
     let (body, count) = payload
         .split_last_chunk()
@@ -82,7 +86,7 @@ fn split_runs(kind: Kind, payload: &[u8]) -> Result<(&[u8], &[u8]), FrameError> 
         .ok_or(malformed(kind, "too short for its runs"))
 }
 
-/// The runs of a *Pages* payload, each checked, and the page contents in their order.
+/// Returns the validated runs of a *Pages* payload, and their contents in the same order.
 pub fn decode_pages<'a>(
     payload: &'a [u8],
     regions: &[Region],
@@ -98,7 +102,7 @@ pub fn decode_pages<'a>(
     Ok((runs, data))
 }
 
-/// The runs of a *Zero* payload, each checked.
+/// Returns the validated runs of a *Zero* payload.
 pub fn decode_zero(
     payload: &[u8],
     regions: &[Region],
@@ -112,7 +116,7 @@ pub fn decode_zero(
     decode_runs(Kind::Zero, runs, regions, channel, channels)
 }
 
-/// Names pages that are zero; at most [`RUNS_MAX`] runs.
+/// Encodes up to [`RUNS_MAX`] runs of zero pages.
 pub fn encode_zero(runs: &[PageRun]) -> Frame {
     let mut out = Vec::with_capacity(HEADER_BYTES + runs.len() * RUN_BYTES + 4);
     out.resize(HEADER_BYTES, 0);
@@ -149,7 +153,7 @@ pub struct BatchBuilder {
 }
 
 impl BatchBuilder {
-    /// A builder of batches of up to `pages_max` pages, in `bytes` (reused: it only grows once).
+    /// Starts a batch of up to `pages_max` pages in a reused buffer.
     pub fn new(mut bytes: Vec<u8>, pages_max: usize) -> BatchBuilder {
         let pages_max = pages_max.clamp(1, BATCH_PAGES_MAX);
         // The buffer keeps its length between batches, so that it is zeroed once, not for each.
@@ -167,18 +171,17 @@ impl BatchBuilder {
         self.pages_max - self.pages
     }
 
-    /// Pages in it.
     pub fn pages(&self) -> usize {
         self.pages
     }
 
-    /// Room for the next `count` pages; `count` is at most [`room`](Self::room).
+    /// Returns the space for the next `count` pages, at most [`room`](Self::room).
     pub fn tail(&mut self, count: usize) -> &mut [u8] {
         let start = HEADER_BYTES + self.pages * PAGE_SIZE;
         &mut self.bytes[start..start + count * PAGE_SIZE]
     }
 
-    /// Keeps the page that stands `from` pages into the tail as the next one.
+    /// Adds the page at index `from` of the tail to the batch.
     pub fn keep(&mut self, from: usize, region: u32, page: u64) {
         if from != 0 {
             let start = HEADER_BYTES + self.pages * PAGE_SIZE;
@@ -189,18 +192,16 @@ impl BatchBuilder {
         push_run(&mut self.runs, region, page, 1);
     }
 
-    /// Where its pages belong.
     pub fn runs(&self) -> &[PageRun] {
         &self.runs
     }
 
-    /// The finished frame.
     #[cfg(test)]
     pub fn finish(self) -> Frame {
         Frame::around(Kind::Pages, self.into_bytes())
     }
 
-    /// The payload of the finished frame, behind room for the header.
+    /// Returns the finished payload, preceded by space for the header.
     pub fn into_bytes(mut self) -> Vec<u8> {
         self.bytes.truncate(HEADER_BYTES + self.pages * PAGE_SIZE);
         self.runs.iter().for_each(|run| run.encode(&mut self.bytes));

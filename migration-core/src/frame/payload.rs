@@ -1,4 +1,8 @@
 //! Encodes and decodes the control payloads. Every number is validated before it is used.
+//!
+//! The source opens each connection (*channel*) with *Hello*, and the destination answers *Accepted*. These two
+//! payloads only grow at their end, so that different releases can negotiate. *Setup*, round marks and the device state
+//! follow. Either side aborts with *Error*.
 
 use super::{
     DEVICE_STATE_BYTES_MAX, Frame, Kind, REASON_BYTES_MAX, REGIONS_MAX, Reader, VERSION_MAX,
@@ -21,36 +25,32 @@ pub(super) fn malformed(kind: Kind, what: &'static str) -> FrameError {
     }
 }
 
-/// How a connection introduces itself.
+/// The first frame on a channel.
 #[derive(Clone, Copy, Debug)]
 pub struct Hello {
-    /// The oldest version the source speaks.
+    /// The oldest version that the source supports.
     pub version_min: u16,
-    /// The newest.
     pub version_max: u16,
-    /// Which channel this is.
     pub channel: u16,
-    /// How many there will be.
+    /// The total number of channels.
     pub channels: u16,
-    /// Which migration, and the right to it.
+    /// The migration's ID and secret ticket.
     pub credentials: Credentials,
-    /// What the source can do.
     pub offer: Offer,
-    /// How often the source's connections have broken before.
-    pub life: u32,
+    /// Numbers the set of connections: 0 at first, and higher for each attempt to reconnect.
+    pub generation: u32,
 }
 
-/// What a source can do, and what of it the destination must be able to do too.
+/// The source's side of the capability negotiation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Offer {
-    /// What it can do.
+    /// The capabilities that the source supports.
     pub capabilities: Capabilities,
-    /// What it cannot do without.
+    /// The capabilities that the destination must support.
     pub required: Capabilities,
 }
 
 impl Hello {
-    /// The introduction of one of this side's channels.
     pub fn new(channel: u16, channels: u16, credentials: Credentials, offer: Offer) -> Hello {
         Hello {
             version_min: VERSION_MIN,
@@ -59,11 +59,10 @@ impl Hello {
             channels,
             credentials,
             offer,
-            life: 0,
+            generation: 0,
         }
     }
 
-    /// As a frame.
     pub fn encode(&self) -> Frame {
         let mut out = vec![
             if self.channel == 0 {
@@ -83,20 +82,20 @@ impl Hello {
         }
         out.extend_from_slice(&self.credentials.migration_id.to_le_bytes());
         out.extend_from_slice(&self.credentials.ticket.0);
-        // Left out is none.
+        // Omitted capabilities mean none.
         if self.offer != Offer::default() {
             for bits in [self.offer.capabilities, self.offer.required] {
                 out.extend_from_slice(&bits.0.to_le_bytes());
             }
-            // Said only to who has agreed to it.
-            if self.life != 0 {
-                out.extend_from_slice(&self.life.to_le_bytes());
+            // This is nonzero only if the destination has agreed to reconnects.
+            if self.generation != 0 {
+                out.extend_from_slice(&self.generation.to_le_bytes());
             }
         }
         Frame::new(Kind::Hello, &out)
     }
 
-    /// From a payload; the role must be that of the channel.
+    /// Decodes the payload. The role must match the channel.
     pub fn decode(payload: &[u8]) -> Result<Hello, FrameError> {
         let mut reader = Reader::new(Kind::Hello.label(), payload);
         let [role, zero] = reader.array()?;
@@ -117,8 +116,8 @@ impl Hello {
                     required: Capabilities(reader.u32()?),
                 }
             },
-            // What is behind it is a newer release's.
-            life: if reader.rest.is_empty() {
+            // Any bytes after this field come from a newer release.
+            generation: if reader.rest.is_empty() {
                 0
             } else {
                 reader.u32()?
@@ -145,7 +144,7 @@ impl Hello {
         Ok(hello)
     }
 
-    /// The newest version that both sides speak, and what both can do; `ours` is what this side can.
+    /// Selects the newest common version and the common capabilities.
     pub fn agree(&self, ours: Capabilities) -> Result<Agreed, FrameError> {
         let version = pick(self.version_min, self.version_max, VERSION_MIN, VERSION_MAX)?;
         Ok(Agreed {
@@ -175,7 +174,7 @@ pub(super) fn pick(
 }
 
 impl Offer {
-    /// What both sides can do, if that is all that is required.
+    /// Returns the common capabilities, or fails if a required one is missing.
     fn meet(&self, theirs: Capabilities) -> Result<Capabilities, FrameError> {
         let lacking = self.required.except(theirs);
         if !lacking.is_empty() {
@@ -189,15 +188,14 @@ impl Offer {
 /// The answer to Hello.
 pub fn accepted(agreed: Agreed) -> Frame {
     let mut out = agreed.version.to_le_bytes().to_vec();
-    // Left out is none.
+    // Omitted capabilities mean none.
     if !agreed.capabilities.is_empty() {
         out.extend_from_slice(&agreed.capabilities.0.to_le_bytes());
     }
     Frame::new(Kind::Accepted, &out)
 }
 
-/// What the destination picked: a version that was offered, and of the capabilities those that were, all that are
-/// required among them.
+/// Decodes the destination's choice, which must have a supported version and all required capabilities.
 pub fn decode_accepted(payload: &[u8], offer: Offer) -> Result<Agreed, FrameError> {
     let mut reader = Reader::new(Kind::Accepted.label(), payload);
     let version = reader.u16()?;
@@ -212,15 +210,13 @@ pub fn decode_accepted(payload: &[u8], offer: Offer) -> Result<Agreed, FrameErro
     })
 }
 
-/// The memory that will be sent.
+/// The source's memory layout.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Setup {
-    /// In order.
     pub regions: Vec<Region>,
 }
 
 impl Setup {
-    /// As a frame.
     pub fn encode(&self) -> Frame {
         let mut out = Vec::with_capacity(8 + self.regions.len() * 16);
         out.extend_from_slice(&(PAGE_SIZE as u32).to_le_bytes());
@@ -232,7 +228,7 @@ impl Setup {
         Frame::new(Kind::Setup, &out)
     }
 
-    /// From a payload. That the regions are the machine's own is for the caller to compare.
+    /// Decodes the payload. The caller compares the regions with its own.
     pub fn decode(payload: &[u8]) -> Result<Setup, FrameError> {
         let mut reader = Reader::new(Kind::Setup.label(), payload);
         if reader.u32()? as usize != PAGE_SIZE {
@@ -255,20 +251,19 @@ impl Setup {
     }
 }
 
-/// The end of a round, or of a portion of it, on one channel, and its acknowledgement.
+/// Marks or acknowledges the end of a copy round, or of a portion of it, on one channel.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RoundMark {
-    /// The round.
     pub round: u32,
     /// Nothing but the device state and *Final* follows.
     pub last: bool,
-    /// So many portions of it have ended, and more of it follows; 0 at the end of the round itself. Said only to who lets a
-    /// source come back.
+    /// The number of completed portions if the round continues, or 0 at its end. Portions are used only if the
+    /// destination supports reconnects.
     pub portion: u32,
 }
 
 impl RoundMark {
-    /// The end of that round; others follow.
+    /// Marks the end of a round that is not the last.
     pub fn end(round: u32) -> RoundMark {
         RoundMark {
             round,
@@ -276,7 +271,7 @@ impl RoundMark {
         }
     }
 
-    /// As a frame of `kind` RoundEnd or RoundAck.
+    /// Encodes a *RoundEnd* or *RoundAck*.
     pub fn encode(&self, kind: Kind) -> Frame {
         let mut out = [0; 8];
         out[..4].copy_from_slice(&self.round.to_le_bytes());
@@ -284,7 +279,7 @@ impl RoundMark {
         Frame::new(kind, &out)
     }
 
-    /// From a payload of RoundEnd or RoundAck.
+    /// Decodes a *RoundEnd* or *RoundAck*.
     pub fn decode(kind: Kind, payload: &[u8]) -> Result<RoundMark, FrameError> {
         let mut reader = Reader::new(kind.label(), payload);
         let (round, rest) = (reader.u32()?, reader.u32()?);
@@ -304,16 +299,15 @@ impl RoundMark {
 /// A piece of the device state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DeviceStateChunk<'a> {
-    /// Length of the whole.
+    /// The length of the whole state.
     pub total: u64,
-    /// Where this piece begins; pieces come in order.
+    /// The position of this piece. Pieces arrive in order.
     pub offset: u64,
-    /// Its bytes; never empty.
+    /// Never empty.
     pub bytes: &'a [u8],
 }
 
 impl<'a> DeviceStateChunk<'a> {
-    /// As a frame.
     pub fn encode(&self) -> Frame {
         let mut out = Vec::with_capacity(16 + self.bytes.len());
         out.extend_from_slice(&self.total.to_le_bytes());
@@ -322,7 +316,7 @@ impl<'a> DeviceStateChunk<'a> {
         Frame::new(Kind::DeviceState, &out)
     }
 
-    /// From a payload; `arrived` bytes came before.
+    /// Decodes the piece that follows the first `arrived` bytes.
     pub fn decode(payload: &'a [u8], arrived: usize) -> Result<DeviceStateChunk<'a>, FrameError> {
         let kind = Kind::DeviceState;
         let mut reader = Reader::new(kind.label(), payload);
@@ -342,7 +336,7 @@ impl<'a> DeviceStateChunk<'a> {
     }
 }
 
-/// Says why this side gives up; a long reason is cut at a character.
+/// Encodes an *Error*. A long reason is truncated at a character boundary.
 pub fn encode_error(reason: &str) -> Frame {
     let mut end = reason.len().min(REASON_BYTES_MAX);
     while !reason.is_char_boundary(end) {

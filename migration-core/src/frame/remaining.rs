@@ -1,11 +1,15 @@
 //! The pages that remain to be sent after a post-copy cutover, as pieces of the regions' bitmaps.
+//!
+//! In post-copy, the guest resumes on the destination before all memory is there. The source sends these *Left* frames
+//! to list the missing pages, and the destination sends them to request pages. Decoding rejects pages outside guest
+//! memory.
 
 use super::payload::malformed;
 use super::{Frame, Kind, Reader};
 use crate::error::FrameError;
 use crate::pages::Region;
 
-/// Words of one piece at most: 2 GiB of memory, in 64 KiB.
+/// The most words per piece: 64 KiB, which cover 2 GiB of memory.
 pub const LEFT_WORDS_MAX: usize = 8192;
 
 /// A piece of one region's bitmap. It starts at a word boundary.
@@ -13,14 +17,14 @@ pub const LEFT_WORDS_MAX: usize = 8192;
 pub struct RemainingPages {
     /// Region index.
     pub region: u32,
-    /// The first of its words.
+    /// The index of the first word in the region's bitmap.
     pub first_word: u32,
     /// The words: bit `p % 64` of word `p / 64` is page `p`.
     pub words: Vec<u64>,
 }
 
 impl RemainingPages {
-    /// All of the bitmaps that is not zero, in pieces.
+    /// Splits the bitmaps into pieces, and omits the empty ones.
     pub fn pieces(bitmaps: &[Vec<u64>]) -> impl Iterator<Item = RemainingPages> + '_ {
         bitmaps.iter().enumerate().flat_map(|(region, words)| {
             let pieces = words.chunks(LEFT_WORDS_MAX).enumerate();
@@ -33,7 +37,7 @@ impl RemainingPages {
         })
     }
 
-    /// That one page.
+    /// Creates a piece for a single page.
     pub fn page(region: usize, page: u64) -> RemainingPages {
         RemainingPages {
             region: region as u32,
@@ -42,7 +46,6 @@ impl RemainingPages {
         }
     }
 
-    /// As a frame.
     pub fn encode(&self) -> Frame {
         let mut out = Vec::with_capacity(8 + self.words.len() * 8);
         out.extend_from_slice(&self.region.to_le_bytes());
@@ -53,7 +56,7 @@ impl RemainingPages {
         Frame::new(Kind::Left, &out)
     }
 
-    /// From a payload; every page lies in its region.
+    /// Decodes the payload, and checks that every page lies in its region.
     pub fn decode(payload: &[u8], regions: &[Region]) -> Result<RemainingPages, FrameError> {
         let bad = |what| malformed(Kind::Left, what);
         let mut reader = Reader::new(Kind::Left.label(), payload);
@@ -80,7 +83,7 @@ impl RemainingPages {
         })
     }
 
-    /// Sets its pages in the bitmaps, which are those of the regions that it was decoded for.
+    /// Sets these pages in `bitmaps`, which must match the regions used for decoding.
     pub fn add_to(&self, bitmaps: &mut [Vec<u64>]) {
         let region = bitmaps.get_mut(self.region as usize);
         let words = region.and_then(|words| words.get_mut(self.first_word as usize..));
@@ -128,7 +131,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_taken_apart_comes_together_again(pages in proptest::collection::btree_set(0..REGIONS[1].pages, 0..9)) {
+        fn bitmaps_round_trip_in_pieces(pages in proptest::collection::btree_set(0..REGIONS[1].pages, 0..9)) {
             let mut bitmaps = vec![vec![0; 2], vec![0; LEFT_WORDS_MAX + 3]];
             for page in &pages {
                 bitmaps[1][(page / 64) as usize] |= 1 << (page % 64);

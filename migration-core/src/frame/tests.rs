@@ -1,4 +1,4 @@
-//! Frames that come back as they were, and everything else that must not come in.
+//! Tests that frames round-trip and that invalid ones are rejected.
 
 use super::payload::pick;
 use super::*;
@@ -26,7 +26,7 @@ fn credentials() -> Credentials {
     }
 }
 
-/// The payload of a frame, through its header.
+/// Seals and verifies a frame, and returns its payload.
 fn payload(mut frame: Frame) -> Vec<u8> {
     let bytes = frame.seal(3).to_vec();
     let header = Header::decode(bytes.first_chunk().unwrap()).unwrap();
@@ -49,7 +49,7 @@ fn batch(runs: &[(u32, u64, usize)]) -> Frame {
 }
 
 #[test]
-fn every_payload_comes_back_as_it_was() {
+fn payloads_round_trip() {
     let hello = Hello::decode(&payload(
         Hello::new(2, 4, credentials(), Offer::default()).encode(),
     ))
@@ -132,7 +132,7 @@ fn every_payload_comes_back_as_it_was() {
 }
 
 #[test]
-fn a_peer_that_can_do_nothing_more_than_its_version_says_so_by_silence() {
+fn empty_capabilities_are_omitted() {
     let silent = payload(Hello::new(0, 1, credentials(), Offer::default()).encode());
     assert_eq!(silent.len(), 50, "as before there were capabilities");
     let ours = Capabilities(0b0110);
@@ -180,7 +180,7 @@ fn bits_and_bytes_of_a_newer_release_are_ignored() {
 }
 
 #[test]
-fn the_largest_frame_of_each_kind_is_within_its_limit() {
+fn largest_frames_fit_their_limits() {
     let singles = (0..BATCH_PAGES_MAX as u64)
         .map(|n| (1, n * 2, 1))
         .collect::<Vec<_>>();
@@ -211,7 +211,7 @@ fn the_largest_frame_of_each_kind_is_within_its_limit() {
 }
 
 #[test]
-fn a_long_reason_is_cut_at_a_character_and_printed_without_control_characters() {
+fn error_text_is_truncated_and_sanitized() {
     let reason = format!("{}é\u{1b}[2J", "x".repeat(REASON_BYTES_MAX - 1));
     let told = decode_error(&payload(encode_error(&reason)));
     assert_eq!(told, "x".repeat(REASON_BYTES_MAX - 1));
@@ -219,7 +219,7 @@ fn a_long_reason_is_cut_at_a_character_and_printed_without_control_characters() 
 }
 
 #[test]
-fn runs_outside_the_machine_are_refused() {
+fn runs_outside_memory_are_rejected() {
     let cases = [
         (
             "no such region",
@@ -281,7 +281,7 @@ fn runs_outside_the_machine_are_refused() {
 }
 
 #[test]
-fn a_page_on_another_page_s_channel_is_refused() {
+fn page_on_the_wrong_channel_is_rejected() {
     let coded = payload(batch(&[(0, 0, 1)]));
     assert!(decode_pages(&coded, REGIONS, 0, 2).is_ok());
     assert!(matches!(
@@ -291,7 +291,7 @@ fn a_page_on_another_page_s_channel_is_refused() {
 }
 
 #[test]
-fn the_newest_common_version_is_picked_and_none_is_refused() {
+fn newest_common_version_is_selected() {
     assert_eq!(pick(1, 1, 1, 2), Ok(1), "an older source");
     assert_eq!(
         pick(2, 3, 1, 2),
@@ -307,7 +307,7 @@ fn the_newest_common_version_is_picked_and_none_is_refused() {
 }
 
 #[test]
-fn a_hello_with_impossible_numbers_is_refused() {
+fn invalid_hello_is_rejected() {
     for (channel, channels) in [(0, 0), (4, 4), (0, 17), (9, 2)] {
         let coded =
             payload(Hello::new(channel, channels, credentials(), Offer::default()).encode());
@@ -325,7 +325,7 @@ fn a_hello_with_impossible_numbers_is_refused() {
 }
 
 #[test]
-fn device_state_out_of_order_or_too_large_is_refused() {
+fn invalid_device_state_is_rejected() {
     let chunk = |total, offset| {
         let bytes = [0; 8];
         payload(

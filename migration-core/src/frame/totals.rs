@@ -1,4 +1,7 @@
 //! The counts and digests with which both sides verify the transfer, and the *Final* frame that carries them.
+//!
+//! Each side keeps totals for every connection (*channel*). The source sends its own in *Final*, its last frame. The
+//! destination loads the VM only if they match, which detects lost, repeated and reordered memory frames.
 
 use super::payload::malformed;
 use super::{Frame, Kind, Reader};
@@ -6,21 +9,20 @@ use crate::error::FrameError;
 use crate::options::CHANNELS_MAX;
 use crate::stats::SendTimings;
 
-/// What one channel carried: counted alike on both sides.
+/// The memory traffic of one channel, counted identically on both sides.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ChannelTotals {
     /// Frames of pages and of zero runs.
     pub frames: u64,
     /// Pages with contents.
     pub pages: u64,
-    /// Pages named as zero.
     pub zero_pages: u64,
-    /// The sums of those frames, chained in order.
+    /// The frames' checksums, chained in order.
     pub digest: u64,
 }
 
 impl ChannelTotals {
-    /// Takes account of a frame.
+    /// Counts a frame.
     pub fn add(&mut self, pages: u64, zero_pages: u64, payload_sum: u64) {
         self.frames += 1;
         self.pages += pages;
@@ -51,7 +53,7 @@ impl ChannelTotals {
     }
 }
 
-/// What must have arrived for the machine to be whole.
+/// The totals that the destination must have received.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Final {
     /// The last round.
@@ -60,14 +62,13 @@ pub struct Final {
     pub channels: Vec<ChannelTotals>,
     /// Length of the device state.
     pub device_state_bytes: u64,
-    /// Its xxh3-64.
+    /// The xxh3-64 checksum of the device state.
     pub device_state_sum: u64,
-    /// The source's stamps so far.
+    /// The source's timestamps so far.
     pub timings: SendTimings,
 }
 
 impl Final {
-    /// As a frame.
     pub fn encode(&self) -> Frame {
         let mut out = Vec::with_capacity(Kind::Final.limit());
         out.extend_from_slice(&self.round.to_le_bytes());
@@ -89,7 +90,6 @@ impl Final {
         Frame::new(Kind::Final, &out)
     }
 
-    /// From a payload.
     pub fn decode(payload: &[u8]) -> Result<Final, FrameError> {
         let mut reader = Reader::new(Kind::Final.label(), payload);
         let round = reader.u32()?;

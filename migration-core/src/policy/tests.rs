@@ -1,4 +1,4 @@
-//! The policy against tables, and against a simulated guest whose whole future the oracle knows.
+//! Tests the policy against tables, and against a simulated guest whose future the oracle knows.
 
 use super::*;
 use proptest::prelude::*;
@@ -49,7 +49,7 @@ impl Guest {
         let writes = self.writes_s * goes * duration_us as f64 / 1e6;
         (hot * (1.0 - (-writes / hot).exp())).round() as u64
     }
-    /// The round after the last of `rounds`, for part of which it rests.
+    /// Simulates the next round with this throttling.
     fn next_round(&self, rounds: &[RoundStats], slowed_percent: u8) -> RoundStats {
         let pages = rounds
             .last()
@@ -65,7 +65,7 @@ impl Guest {
             slowed_percent,
         }
     }
-    /// Every round that could ever be run with it left alone, however many.
+    /// Simulates rounds without throttling.
     fn trajectory(&self, rounds: u32) -> Vec<RoundStats> {
         let mut done = Vec::new();
         for _ in 0..rounds {
@@ -73,7 +73,7 @@ impl Guest {
         }
         done
     }
-    /// Copies it as the driver does: the rounds done, and the verdict.
+    /// Runs the policy as the sender does. Returns the rounds and the verdict.
     fn copy(&self, policy: &Policy) -> (Vec<RoundStats>, Verdict) {
         let mut rounds = Vec::new();
         loop {
@@ -86,7 +86,7 @@ impl Guest {
             }
         }
     }
-    /// What stopping after `last` really costs.
+    /// Returns the true downtime of stopping after `last`.
     fn blackout_us(&self, last: &RoundStats) -> u64 {
         FIXED_US + 100 + self.duration_us(last.dirty_pages_after)
     }
@@ -156,7 +156,7 @@ fn verdicts_follow_the_table() {
 }
 
 #[test]
-fn a_guest_faster_than_the_link_is_given_up_with_its_figures() {
+fn guest_faster_than_the_link_is_given_up() {
     let policy = Policy::default();
     let guest = Guest {
         memory_pages: 1 << 18,
@@ -182,7 +182,7 @@ fn a_guest_faster_than_the_link_is_given_up_with_its_figures() {
     assert!(why.to_string().contains("hot_guest=slow"));
 }
 
-/// What is 700 MiB hot, written at 190 MiB/s, while 30 MiB/s get across.
+/// A 700 MiB working set, written at 190 MiB/s, on a 30 MiB/s link.
 const HOT: Guest = Guest {
     memory_pages: 1 << 18,
     hot_pages: 700 * MIB / PAGE,
@@ -192,7 +192,7 @@ const HOT: Guest = Guest {
 };
 
 #[test]
-fn a_hot_guest_is_slowed_down_from_its_third_round_on_until_it_converges() {
+fn throttling_starts_in_the_third_round() {
     let policy = Policy {
         slow_max_percent: 95,
         ..Policy::default()
@@ -204,7 +204,7 @@ fn a_hot_guest_is_slowed_down_from_its_third_round_on_until_it_converges() {
     assert_eq!(slowed[..2], [0, 0], "it may have been a burst");
     assert!(slowed[2] >= 50, "{slowed:?}");
     assert!(slowed.is_sorted(), "{slowed:?}");
-    // What little a long first round sent beside zero pages says nothing of the link.
+    // A long first round of mostly zero pages does not measure the link.
     let first = RoundStats {
         pages: 100 << 18,
         zero_pages: 99 << 18,
@@ -212,7 +212,7 @@ fn a_hot_guest_is_slowed_down_from_its_third_round_on_until_it_converges() {
         ..round(1, 0, 20_000_000, 0)
     };
     assert_eq!(slow_down(&policy, &progress(&[first])), 0);
-    // A link of 1 GiB/s is not reached by the same guest: it is left alone.
+    // The same guest needs no throttling on a 1 GiB/s link.
     let quick = Guest {
         bytes_s: 1024.0 * MIB as f64,
         ..HOT
@@ -222,8 +222,8 @@ fn a_hot_guest_is_slowed_down_from_its_third_round_on_until_it_converges() {
 }
 
 #[test]
-fn what_slowing_down_does_not_help_is_stopped_or_given_up_after_a_while() {
-    // So fast that a twentieth of its speed is still too much.
+fn failed_throttling_stops_or_gives_up() {
+    // Even 5 % of this rate is too fast.
     let hotter = Guest {
         writes_s: HOT.writes_s * 20.0,
         ..HOT
@@ -251,7 +251,7 @@ fn what_slowing_down_does_not_help_is_stopped_or_given_up_after_a_while() {
 }
 
 #[test]
-fn stop_and_copy_moves_what_does_not_converge() {
+fn stop_and_copy_ends_a_stuck_migration() {
     let policy = Policy {
         stop_max_ms: 60_000,
         rounds_max: 3,
@@ -270,7 +270,7 @@ fn stop_and_copy_moves_what_does_not_converge() {
 }
 
 #[test]
-fn the_time_bound_ends_copying_only_within_the_downtime_limit() {
+fn time_limit_respects_the_downtime_limit() {
     let policy = Policy {
         copy_max_ms: 10_000,
         ..Policy::default()
@@ -284,7 +284,7 @@ fn the_time_bound_ends_copying_only_within_the_downtime_limit() {
 }
 
 #[test]
-fn large_guests_that_converge_slowly_are_not_given_up() {
+fn slow_convergence_is_not_given_up() {
     for (gib, link_mib_s, load) in [(256, 1_024, 0.45), (256, 118, 0.9), (1_024, 1_180, 0.9)] {
         let bytes_s = (link_mib_s * MIB) as f64;
         let guest = Guest {
@@ -323,7 +323,7 @@ fn short_rounds_leave_a_hypervisor_time_to_throttle() {
 }
 
 #[test]
-fn an_idle_guest_is_stopped_with_next_to_nothing_left() {
+fn idle_guest_stops_with_little_left() {
     let guest = Guest {
         memory_pages: 1 << 18,
         hot_pages: 500,
@@ -339,7 +339,7 @@ fn an_idle_guest_is_stopped_with_next_to_nothing_left() {
 }
 
 #[test]
-fn the_cap_bounds_the_throughput_believed_in() {
+fn bandwidth_limit_caps_the_prediction() {
     let rounds = [round(1, 100, 100_000, 10)];
     let capped = Progress {
         bandwidth_max_bytes_s: 10 * MIB,
@@ -350,7 +350,7 @@ fn the_cap_bounds_the_throughput_believed_in() {
 }
 
 proptest! {
-    /// Whatever the figures, even absurd ones: no panic.
+    /// No input causes a panic.
     #[test]
     fn any_figures_get_a_verdict(
         figures in proptest::collection::vec((any::<u64>(), any::<u64>(), any::<u64>(), any::<u64>()), 0..35),
@@ -369,11 +369,10 @@ proptest! {
         prop_assert!(verdict == Verdict::AnotherRound || !rounds.is_empty());
     }
 
-    /// Against the oracle: a stop within the ceiling keeps the ceiling in truth; giving up happens
-    /// only where no round would have kept it; and where the guest is steady the stop is near the
-    /// best that any number of rounds could have reached.
+    /// A stop really meets the downtime limit, the policy gives up only if no round would have met it, and a steady
+    /// guest is stopped near the optimum.
     #[test]
-    fn a_steady_guest_is_stopped_near_the_best_possible_moment(
+    fn steady_guest_stops_near_the_optimum(
         memory_pages in 1_000u64..500_000,
         hot_share in 0.001f64..1.0,
         load in 0.0f64..1.5,
@@ -394,12 +393,12 @@ proptest! {
         let ceiling_us = u64::from(policy.downtime_max_ms) * 1000;
         let real_us = guest.blackout_us(&trajectory[rounds - 1]);
         let best_us = trajectory.iter().map(|r| guest.blackout_us(r)).min().unwrap();
-        // What a prediction cannot know: one latency, and 1 % of rounding.
+        // Allow for latency and 1 % of rounding, which the prediction ignores.
         let slack_us = 2 * latency_us + ceiling_us / 100;
         match verdict {
             Verdict::Stop(_) => {
                 prop_assert!(real_us <= ceiling_us + slack_us, "{real_us} us after {rounds}");
-                // Where each round takes a quarter at least, only the last few are left on the table.
+                // If each round removes at least a quarter, only the last small gains are missed.
                 if load <= 0.7 {
                     prop_assert!(real_us <= best_us * 2 + slack_us + 2_000,
                         "stopped at {real_us} us where {best_us} us could be had");

@@ -1,5 +1,13 @@
 //! The destination side of post-copy: requests the missing pages, faulting ones first.
+//!
+//! The destination's driver starts this before it loads the device state. The guest may then run, and blocks when it
+//! touches a missing page. Channel 0, the first connection, carries the requests; the source pushes other pages on the
+//! rest.
+//!
+//! A page that is present is never overwritten, because the guest may have changed it. Each new set of connections (a
+//! *generation*) gets the full list of missing pages, so link failures lose nothing.
 
+use crate::admission::{self, Admitted};
 use crate::error::{FrameError, HostError, ReceiveError};
 use crate::frame::{
     Frame, Header, Kind, PageRun, RemainingPages, decode_error, decode_pages, decode_zero,
@@ -8,31 +16,29 @@ use crate::machine::PostCopyPages;
 use crate::net::Acceptor;
 use crate::options::{Credentials, ReceiveOptions};
 use crate::pages::{PAGE_SIZE, Region, count_set};
-use crate::receive::admission::{self, Admitted};
 use crate::stats::{PostCopyStatus, ReceiveStatus};
 use crate::wire::{FrameReader, FrameWriter};
+use host_util::lock::MutexExt;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, timeout};
 
-/// For so long without a connection a machine runs on, as long as it touches nothing that is missing. A short one is not worth
-/// stopping for.
+/// An outage of this length is reported as a cut-off. A shorter one is not worth pausing the guest for.
 const LOST_AFTER: Duration = Duration::from_millis(300);
 
-/// How long one look for pages that are waited for lasts.
+/// The duration of one poll for page faults.
 const TOUCHED_WAIT: Duration = Duration::from_millis(100);
 
-/// How often the status is published.
 const PUBLISH_EVERY: Duration = Duration::from_millis(100);
 
-/// How long the source may take to read that everything is there; it asks again otherwise.
-const GOODBYE_MAX: Duration = Duration::from_millis(500);
+/// The time allowed for the source to read *Complete*. If it misses that, it tries to reconnect.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// What still has to come for a machine that arrived; it ends when this is dropped.
+/// The task that fetches a VM's remaining memory. Dropping this stops it.
 #[derive(Debug)]
 pub struct Fetching(JoinHandle<Result<(), ReceiveError>>);
 
@@ -43,10 +49,10 @@ impl Fetching {
         Fetching(tokio::spawn(work))
     }
 
-    /// When everything is there.
+    /// Waits until all memory has arrived.
     ///
     /// # Errors
-    /// When it will never be: then the machine has to begin anew.
+    /// If fetching has failed permanently. The VM must then be restarted.
     pub async fn whole(&mut self) -> Result<(), ReceiveError> {
         let whole = (&mut self.0).await;
         whole.unwrap_or_else(|panic| {
@@ -63,16 +69,16 @@ impl Drop for Fetching {
     }
 }
 
-/// What is missing, and who waits for it.
+/// The missing pages and their pending faults.
 #[derive(Debug)]
 struct Missing {
     regions: Vec<Region>,
-    /// Of each region a bitmap. A page's bit goes when the page is there, never before.
+    /// One bitmap per region. A bit is cleared only after its page is installed.
     bits: Vec<Vec<AtomicU64>>,
     pages: AtomicU64,
-    /// Pages that somebody has touched.
+    /// Pages on which a thread has faulted.
     touched: Mutex<BTreeSet<(usize, u64)>>,
-    /// Somebody waits, or nothing is missing any more.
+    /// Signals a new fault, or that no page is missing.
     changed: Notify,
 }
 
@@ -98,7 +104,7 @@ impl Missing {
         self.pages.load(Ordering::Acquire)
     }
 
-    /// Those are there now.
+    /// Marks a run as installed.
     fn arrived(&self, run: &PageRun) {
         for page in run.first_page..run.first_page + u64::from(run.count) {
             let bit = 1 << (page % 64);
@@ -120,10 +126,10 @@ impl Missing {
     }
 
     fn touched(&self) -> MutexGuard<'_, BTreeSet<(usize, u64)>> {
-        self.touched.lock().unwrap_or_else(PoisonError::into_inner)
+        self.touched.locked()
     }
 
-    /// Pages that somebody waits for.
+    /// Returns the faulted pages that are still missing.
     fn waited_for(&self) -> Vec<(usize, u64)> {
         let mut touched = self.touched();
         touched.retain(|&(region, page)| self.has(region, page));
@@ -131,25 +137,25 @@ impl Missing {
     }
 }
 
-/// What it is fetched with.
+/// The inputs for fetching.
 pub struct Fetch {
     pub acceptor: Arc<dyn Acceptor>,
     pub credentials: Credentials,
     pub options: ReceiveOptions,
-    pub late: Arc<dyn PostCopyPages>,
+    pub memory: Arc<dyn PostCopyPages>,
     pub regions: Vec<Region>,
     pub status: watch::Sender<ReceiveStatus>,
 }
 
-/// Of which life: that something has come, or why nothing will.
+/// A generation, and either that its connection works or why it failed.
 type Report = (u32, Result<(), ReceiveError>);
 
 impl Fetch {
-    /// Has whoever touches a missing page wait, and begins to fetch them.
+    /// Makes accesses to the missing pages block, and starts fetching them.
     pub async fn begin(self, mut bitmaps: Vec<Vec<u64>>) -> Result<Fetching, HostError> {
-        let late = Arc::clone(&self.late);
+        let memory = Arc::clone(&self.memory);
         let bitmaps = tokio::task::spawn_blocking(move || {
-            late.await_pages(&mut bitmaps)?;
+            memory.await_pages(&mut bitmaps)?;
             Ok::<_, HostError>(bitmaps)
         });
         let missing = Arc::new(Missing::new(self.regions.clone(), bitmaps.await??));
@@ -168,19 +174,19 @@ impl Fetch {
 
     async fn run(self, missing: Arc<Missing>) -> Result<(), ReceiveError> {
         let mut tasks = JoinSet::new();
-        let mut visitors = self.open_door(&mut tasks);
+        let mut admissions = self.start_admission(&mut tasks);
         let (touched, mut failed) = mpsc::channel(1);
-        let (late, of_faults) = (Arc::clone(&self.late), Arc::clone(&missing));
+        let (memory, of_faults) = (Arc::clone(&self.memory), Arc::clone(&missing));
         tokio::task::spawn_blocking(move || {
             while of_faults.count() != 0 && !touched.is_closed() {
-                if let Err(error) = note_touched(&*late, &of_faults) {
+                if let Err(error) = note_touched(&*memory, &of_faults) {
                     let _ = touched.blocking_send(error);
                     return;
                 }
             }
         });
         let (sender, mut reports) = mpsc::channel::<Report>(16);
-        let mut life: Option<u32> = None;
+        let mut generation: Option<u32> = None;
         let mut connected = JoinSet::new();
         let mut lost_at = Some(Instant::now());
         let mut tick = tokio::time::interval(PUBLISH_EVERY);
@@ -191,23 +197,23 @@ impl Fetch {
         while missing.count() != 0 {
             tokio::select! {
                 biased;
-                Some(visitor) = visitors.recv() => {
-                    let visitor: Admitted = match visitor {
-                        Ok(visitor) => visitor,
+                Some(accepted) = admissions.recv() => {
+                    let accepted: Admitted = match accepted {
+                        Ok(accepted) => accepted,
                         Err(error) => {
                             tracing::warn!(%error, "waiting for the source to reconnect");
-                            visitors = self.open_door(&mut tasks);
+                            admissions = self.start_admission(&mut tasks);
                             continue;
                         }
                     };
-                    if life != Some(visitor.life) {
+                    if generation != Some(accepted.generation) {
                         connected.shutdown().await;
-                        life = Some(visitor.life);
+                        generation = Some(accepted.generation);
                     }
-                    self.attend(visitor, &missing, &sender, &mut connected);
+                    self.spawn_channel(accepted, &missing, &sender, &mut connected);
                 }
                 Some((of, report)) = reports.recv() => {
-                    if life != Some(of) {
+                    if generation != Some(of) {
                         continue;
                     }
                     let Err(error) = report else {
@@ -219,8 +225,8 @@ impl Fetch {
                     }
                     tracing::warn!(%error, "cannot fetch the remaining memory");
                     connected.shutdown().await;
-                    // What was still to be heard of them is of no interest.
-                    life = None;
+                    // Ignore any further reports from these connections.
+                    generation = None;
                     lost_at.get_or_insert_with(Instant::now);
                 }
                 Some(error) = failed.recv() => return Err(host(error)),
@@ -231,51 +237,54 @@ impl Fetch {
                 }
             }
         }
-        // Before anything else: a guest that touches a page for the first time need not wait any more.
-        let late = Arc::clone(&self.late);
-        let ended = tokio::task::spawn_blocking(move || late.all_there()).await;
+        // End fault handling first, so that the guest no longer waits on untouched pages.
+        let memory = Arc::clone(&self.memory);
+        let ended = tokio::task::spawn_blocking(move || memory.all_there()).await;
         ended
             .unwrap_or_else(|panic| Err(panic.into()))
             .map_err(host)?;
         self.publish(&missing, PostCopyStatus::Whole);
-        // Told to the source by the task that talks to it.
-        let told = async { while connected.join_next().await.is_some() {} };
-        let _ = timeout(GOODBYE_MAX, told).await;
+        // The task of channel 0 sends *Complete* to the source.
+        let closed = async { while connected.join_next().await.is_some() {} };
+        let _ = timeout(CLOSE_TIMEOUT, closed).await;
         Ok(())
     }
 
-    fn open_door(&self, tasks: &mut JoinSet<()>) -> mpsc::Receiver<Result<Admitted, ReceiveError>> {
-        let (admitted, visitors) = mpsc::channel(1);
+    fn start_admission(
+        &self,
+        tasks: &mut JoinSet<()>,
+    ) -> mpsc::Receiver<Result<Admitted, ReceiveError>> {
+        let (admitted, admissions) = mpsc::channel(1);
         let (acceptor, options) = (Arc::clone(&self.acceptor), self.options.clone());
-        tasks.spawn(admission::keep(
+        tasks.spawn(admission::run(
             acceptor,
             self.credentials,
             options,
             None,
             admitted,
         ));
-        visitors
+        admissions
     }
 
-    /// Takes what comes over one connection; on channel 0 it is said what should.
-    fn attend(
+    /// Starts receiving pages on a connection. Channel 0 also sends the requests.
+    fn spawn_channel(
         &self,
-        visitor: Admitted,
+        accepted: Admitted,
         missing: &Arc<Missing>,
         reports: &mpsc::Sender<Report>,
         connected: &mut JoinSet<()>,
     ) {
         let Admitted {
             channel,
-            life,
+            generation,
             mut reader,
             writer,
             ..
-        } = visitor;
-        // The source opens the others first, and then reads the whole list.
+        } = accepted;
+        // Allow time for the source to open the other channels and read the whole list.
         reader.set_dead_after(self.options.setup_timeout);
         let dead_after = self.options.dead_after;
-        let (late, here) = (Arc::clone(&self.late), Arc::clone(missing));
+        let (memory, here) = (Arc::clone(&self.memory), Arc::clone(missing));
         let reports = reports.clone();
         let heartbeat = self.options.heartbeat;
         connected.spawn(async move {
@@ -286,31 +295,31 @@ impl Fetch {
                     Err(Err(error)) => return Err(error.at_destination(channel)),
                 }
                 reader.set_dead_after(dead_after);
-                let _ = reports.send((life, Ok(()))).await;
-                take(channel, reader, late, Arc::clone(&here)).await
+                let _ = reports.send((generation, Ok(()))).await;
+                take(channel, reader, memory, Arc::clone(&here)).await
             };
             let ended = match channel {
                 0 => tokio::select! {
                     taken = taking => taken,
-                    asked = ask(writer, &here, heartbeat) => asked,
+                    asked = request_pages(writer, &here, heartbeat) => asked,
                 },
                 _ => {
-                    // Nothing is said there, and it is closed with the other half.
+                    // Data channels send nothing. Keep the writer until the reader ends.
                     let _writer = writer;
                     tokio::select! {
                         taken = taking => taken,
-                        () = until_whole(&here) => Ok(()),
+                        () = until_complete(&here) => Ok(()),
                     }
                 }
             };
             if let Err(error) = ended {
-                let _ = reports.send((life, Err(error))).await;
+                let _ = reports.send((generation, Err(error))).await;
             }
         });
     }
 }
 
-async fn until_whole(missing: &Missing) {
+async fn until_complete(missing: &Missing) {
     loop {
         let changed = missing.changed.notified();
         if missing.count() == 0 {
@@ -320,22 +329,22 @@ async fn until_whole(missing: &Missing) {
     }
 }
 
-/// Looks for a moment who waits for what.
-fn note_touched(late: &dyn PostCopyPages, missing: &Missing) -> Result<(), HostError> {
-    for (region, page) in late.touched(TOUCHED_WAIT)? {
+/// Polls for page faults, and records those that need a request.
+fn note_touched(memory: &dyn PostCopyPages, missing: &Missing) -> Result<(), HostError> {
+    for (region, page) in memory.touched(TOUCHED_WAIT)? {
         if missing.has(region, page) {
             missing.touched().insert((region, page));
             missing.changed.notify_waiters();
         } else {
-            // It came meanwhile; or it was zero when the memory was first sent, and never written since.
-            late.put_zeroes(region, page, 1)?;
+            // The page has just arrived, or it is a zero page that was never written.
+            memory.put_zeroes(region, page, 1)?;
         }
     }
     Ok(())
 }
 
-/// Says what is missing, then what is waited for, then that nothing is missing.
-async fn ask(
+/// Sends the list of missing pages, then a request for each fault, and finally *Complete*.
+async fn request_pages(
     mut writer: FrameWriter,
     missing: &Missing,
     heartbeat: Duration,
@@ -346,7 +355,7 @@ async fn ask(
     for mut frame in list.chain([Frame::new(Kind::Ready, &[])]) {
         writer.write(&mut frame).await.map_err(broke)?;
     }
-    // In this life; whoever waited in an earlier one still does.
+    // The requests on this connection. Faults from earlier connections are requested again.
     let mut asked = BTreeSet::new();
     loop {
         let changed = missing.changed.notified();
@@ -357,36 +366,36 @@ async fn ask(
             return Ok(());
         }
         let waited_for = missing.waited_for();
-        let mut said = false;
+        let mut requested_any = false;
         for (region, page) in waited_for {
             if asked.insert((region, page)) {
-                said = true;
+                requested_any = true;
                 let mut left = RemainingPages::page(region, page).encode();
                 writer.write(&mut left).await.map_err(broke)?;
             }
         }
-        if !said && timeout(heartbeat, changed).await.is_err() {
+        if !requested_any && timeout(heartbeat, changed).await.is_err() {
             let mut beat = Frame::new(Kind::Heartbeat, &[]);
             writer.write(&mut beat).await.map_err(broke)?;
         }
     }
 }
 
-/// Takes what comes over one connection.
+/// Receives and installs pages until an error occurs.
 async fn take(
     channel: u16,
     mut reader: FrameReader,
-    late: Arc<dyn PostCopyPages>,
+    memory: Arc<dyn PostCopyPages>,
     missing: Arc<Missing>,
 ) -> Result<(), ReceiveError> {
     let mut buffer = Vec::new();
     loop {
         let next = reader.next(&mut buffer).await;
         let header = next.map_err(|error| error.at_destination(channel))?;
-        let (late, here) = (Arc::clone(&late), Arc::clone(&missing));
+        let (memory, here) = (Arc::clone(&memory), Arc::clone(&missing));
         let putting = tokio::task::spawn_blocking(move || {
             let payload = &buffer[..header.length as usize];
-            (put(channel, &header, payload, &*late, &here), buffer)
+            (put(channel, &header, payload, &*memory, &here), buffer)
         });
         let host = |source| ReceiveError::Host {
             what: "write fetched pages to guest memory",
@@ -398,12 +407,12 @@ async fn take(
     }
 }
 
-/// Puts the pages of a frame where they belong.
+/// Verifies a frame and installs its pages.
 fn put(
     channel: u16,
     header: &Header,
     payload: &[u8],
-    late: &dyn PostCopyPages,
+    memory: &dyn PostCopyPages,
     missing: &Missing,
 ) -> Result<(), ReceiveError> {
     let bad = |source| ReceiveError::Protocol { channel, source };
@@ -421,7 +430,7 @@ fn put(
             for run in &runs {
                 let (these, rest) = data.split_at(run.count as usize * PAGE_SIZE);
                 data = rest;
-                let put = late.put_pages(run.region as usize, run.first_page, these);
+                let put = memory.put_pages(run.region as usize, run.first_page, these);
                 put.map_err(host)?;
                 missing.arrived(run);
             }
@@ -430,7 +439,7 @@ fn put(
         Kind::Zero => {
             for run in &decode_zero(payload, regions, 0, 1).map_err(bad)? {
                 let count = u64::from(run.count);
-                let put = late.put_zeroes(run.region as usize, run.first_page, count);
+                let put = memory.put_zeroes(run.region as usize, run.first_page, count);
                 put.map_err(host)?;
                 missing.arrived(run);
             }

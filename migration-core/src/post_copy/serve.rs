@@ -1,38 +1,43 @@
 //! The source side of post-copy: serves the pages that the destination still lacks.
+//!
+//! The source's driver starts this once the guest may be running on the destination. The guest stays paused here, so
+//! its memory no longer changes. Channel 0, the first connection, answers page faults, and the others push the rest.
+//! After any failure, the source opens a new set of connections (a *generation*) and receives the list of missing pages
+//! again. It never gives up, because it holds the only copy.
 
 use crate::clock::monotonic_ns;
 use crate::error::{FrameError, HostError, SendError};
 use crate::frame::{
     BATCH_PAGES_MAX, BatchBuilder, Frame, Kind, RemainingPages, decode_error, encode_zero, push_run,
 };
+use crate::handshake::open;
 use crate::machine::MemorySource;
 use crate::net::Connector;
 use crate::options::{CHANNELS_MAX, Credentials, SendOptions};
 use crate::pages::{Region, is_zero, runs};
 use crate::rate_limit::RateLimiter;
-use crate::send::open;
 use crate::wire::{FrameReader, FrameWriter};
+use host_util::lock::MutexExt;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
-/// Between two tries to reach the destination.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// How long a broken connection is given to yield the destination's word that it has everything.
-const WORD_WAIT: Duration = Duration::from_millis(200);
+/// The wait for the destination's *Complete* after a connection breaks.
+const COMPLETE_WAIT: Duration = Duration::from_millis(200);
 
-/// What lies around a page that somebody waits for goes with it, pages: the next one is waited for soon, and to be asked costs more
-/// than to send them.
+/// The aligned block that is sent with a faulting page. Its neighbors will probably fault next, and sending them costs
+/// less than more requests.
 const AROUND_PAGES: u64 = 16;
 
-/// Requests that are read ahead: each of them is of somebody who waits.
-const WANTS_MAX: usize = 64;
+/// The capacity of the request queue. Each request stands for a blocked thread.
+const REQUESTS_MAX: usize = 64;
 
-/// What the source serves until the destination has everything; it ends when this is dropped.
+/// The task that serves a VM's remaining memory. Dropping this stops it.
 #[derive(Debug)]
 pub struct Serving(JoinHandle<()>);
 
@@ -41,9 +46,9 @@ impl Serving {
         Serving(tokio::spawn(work))
     }
 
-    /// When the destination has everything.
+    /// Waits until the destination has all memory.
     pub async fn over(&mut self) {
-        // A panic has been told of by then, and ends it too.
+        // A panic also ends the task, and has already been reported.
         let _ = (&mut self.0).await;
     }
 }
@@ -54,8 +59,8 @@ impl Drop for Serving {
     }
 }
 
-/// What it is served with.
-pub struct Served<S: ?Sized> {
+/// The inputs for serving.
+pub struct ServeContext<S: ?Sized> {
     pub connector: Arc<dyn Connector>,
     pub credentials: Credentials,
     pub source: Arc<S>,
@@ -63,41 +68,41 @@ pub struct Served<S: ?Sized> {
     pub regions: Arc<[Region]>,
 }
 
-/// Serves the rest of a stopped machine's memory, over as many lives of the connections as it takes.
-pub fn serve<S: MemorySource + ?Sized>(served: Served<S>) -> Serving {
+/// Starts serving a paused VM's remaining memory, and reconnects as often as necessary.
+pub fn serve<S: MemorySource + ?Sized>(served: ServeContext<S>) -> Serving {
     let server = Server {
-        pace: Mutex::new(RateLimiter::new(served.options.cap.clone(), monotonic_ns())),
-        due: Mutex::default(),
+        limiter: Mutex::new(RateLimiter::new(served.options.cap.clone(), monotonic_ns())),
+        pending: Mutex::default(),
         served,
     };
     Serving(tokio::spawn(async move {
         let server = Arc::new(server);
-        for life in 0.. {
-            match server.life(life).await {
+        for generation in 0.. {
+            match server.serve_connections(generation).await {
                 Ok(()) => return,
                 Err(error) => tracing::warn!(%error, "cannot serve the remaining memory"),
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_PAUSE).await;
         }
     }))
 }
 
 struct Server<S: ?Sized> {
-    pace: Mutex<RateLimiter>,
-    due: Mutex<Due>,
-    served: Served<S>,
+    limiter: Mutex<RateLimiter>,
+    pending: Mutex<PendingPages>,
+    served: ServeContext<S>,
 }
 
-/// What the destination lacks and has not been sent in this life.
+/// The missing pages that have not been sent on the current connections.
 #[derive(Debug, Default)]
-struct Due {
+struct PendingPages {
     bitmaps: Vec<Vec<u64>>,
-    /// Where the next batch begins: behind what was waited for last.
+    /// The region and page at which the next batch starts. It follows the latest fault.
     at: (usize, u64),
 }
 
-impl Due {
-    /// Takes up to `pages_max` pages out, in at most one run.
+impl PendingPages {
+    /// Takes the next run of up to `pages_max` pages, as `(region, first page, count)`.
     fn next(&mut self, pages_max: u64) -> Option<(usize, u64, u64)> {
         let (region, page) = self.at;
         let from = |(index, words): (usize, &Vec<u64>), first: u64| {
@@ -131,7 +136,7 @@ impl Due {
         Some((region, start, end - start))
     }
 
-    /// Takes out what is still due around a page, which is in it in any case; the next batches follow from there.
+    /// Takes a page, even if it was already sent, with its pending neighbors. Later batches continue from there.
     fn around(&mut self, region: usize, page: u64) -> Vec<(usize, u64, u64)> {
         self.at = (region, page);
         let Some(words) = self.bitmaps.get_mut(region) else {
@@ -148,19 +153,19 @@ impl Due {
     }
 }
 
-/// What the destination says on channel 0.
-enum Said {
-    Lacks(RemainingPages),
-    Whole,
+/// A message from the destination on channel 0.
+enum Request {
+    Pages(RemainingPages),
+    Complete,
 }
 
 impl<S: MemorySource + ?Sized> Server<S> {
-    fn due(&self) -> MutexGuard<'_, Due> {
-        self.due.lock().unwrap_or_else(PoisonError::into_inner)
+    fn pending(&self) -> MutexGuard<'_, PendingPages> {
+        self.pending.locked()
     }
 
-    /// One set of connections, until the destination has everything or they break.
-    async fn life(self: &Arc<Self>, life: u32) -> Result<(), SendError> {
+    /// Serves one generation, until the destination has everything or a connection breaks.
+    async fn serve_connections(self: &Arc<Self>, generation: u32) -> Result<(), SendError> {
         let mut options = self.served.options.clone();
         options.channels = options.channels.clamp(1, CHANNELS_MAX - 1) + 1;
         let what = "post-copy setup";
@@ -169,8 +174,8 @@ impl<S: MemorySource + ?Sized> Server<S> {
         let setting_up = async {
             let mut halves = Vec::new();
             for channel in 0..options.channels {
-                let who = (self.served.credentials, life);
-                let opened = open(&*self.served.connector, channel, who, &options).await?;
+                let identity = (self.served.credentials, generation);
+                let opened = open(&*self.served.connector, channel, identity, &options).await?;
                 halves.push(opened.0);
             }
             Ok::<_, SendError>(halves)
@@ -184,41 +189,41 @@ impl<S: MemorySource + ?Sized> Server<S> {
         };
         let words = |region: &Region| vec![0; region.bitmap_words()];
         let mut bitmaps: Vec<_> = self.served.regions.iter().map(words).collect();
-        while let Some(said) = self.hear(&mut reader, true).await? {
-            match said {
-                Said::Lacks(left) => left.add_to(&mut bitmaps),
-                Said::Whole => return Ok(()),
+        while let Some(request) = self.read_request(&mut reader, true).await? {
+            match request {
+                Request::Pages(left) => left.add_to(&mut bitmaps),
+                Request::Complete => return Ok(()),
             }
         }
-        self.due().bitmaps = bitmaps;
-        // The first thing on each connection: this life serves.
+        self.pending().bitmaps = bitmaps;
+        // A first heartbeat shows the destination that each connection works.
         let beat = || vec![Frame::new(Kind::Heartbeat, &[])];
         self.write(0, &mut writer, beat()).await?;
         let mut tasks = JoinSet::new();
         for (number, (_, mut writer)) in halves.enumerate() {
             let server = Arc::clone(self);
             self.write(number as u16 + 1, &mut writer, beat()).await?;
-            // Its other half says nothing, and is closed with this one.
+            // Data channels receive nothing, so only the writer is kept.
             tasks.spawn(async move { server.push(number as u16 + 1, writer).await });
         }
-        let (said, wants) = mpsc::channel(WANTS_MAX);
+        let (request, requests) = mpsc::channel(REQUESTS_MAX);
         let server = Arc::clone(self);
         tasks.spawn(async move {
             loop {
-                let heard = server.hear(&mut reader, false).await;
-                let over = heard.is_err();
-                if said.send(heard).await.is_err() || over {
+                let received = server.read_request(&mut reader, false).await;
+                let over = received.is_err();
+                if request.send(received).await.is_err() || over {
                     return Ok(());
                 }
             }
         });
-        let mut answering = pin!(self.answer(writer, wants));
+        let mut answering = pin!(self.answer(writer, requests));
         let ended = tokio::select! {
             answered = &mut answering => return answered,
             Some(ended) = tasks.join_next() => ended,
         };
-        // A destination that has everything closes all connections, and says so on this one.
-        if let Ok(answered) = timeout(WORD_WAIT, answering).await {
+        // A destination that has everything closes all connections, and sends *Complete* on channel 0.
+        if let Ok(answered) = timeout(COMPLETE_WAIT, answering).await {
             return answered;
         }
         match ended {
@@ -227,8 +232,12 @@ impl<S: MemorySource + ?Sized> Server<S> {
         }
     }
 
-    /// The destination's next word; none at the end of its list.
-    async fn hear(&self, reader: &mut FrameReader, list: bool) -> Result<Option<Said>, SendError> {
+    /// Reads the next request. With `list`, returns `None` at the end of the initial list.
+    async fn read_request(
+        &self,
+        reader: &mut FrameReader,
+        list: bool,
+    ) -> Result<Option<Request>, SendError> {
         let protocol = |source| SendError::Protocol { channel: 0, source };
         let mut buffer = Vec::new();
         loop {
@@ -241,10 +250,10 @@ impl<S: MemorySource + ?Sized> Server<S> {
                 Kind::Left => {
                     let left =
                         RemainingPages::decode(payload, &self.served.regions).map_err(protocol)?;
-                    Ok(Some(Said::Lacks(left)))
+                    Ok(Some(Request::Pages(left)))
                 }
                 Kind::Ready if list => Ok(None),
-                Kind::Complete => Ok(Some(Said::Whole)),
+                Kind::Complete => Ok(Some(Request::Complete)),
                 Kind::Error => Err(SendError::Destination(decode_error(payload))),
                 other => Err(protocol(FrameError::Unexpected {
                     kind: other.label(),
@@ -254,52 +263,53 @@ impl<S: MemorySource + ?Sized> Server<S> {
         }
     }
 
-    /// Answers until the destination has everything. It closes when it has said so, which a write may notice before the word is read.
+    /// Answers requests until *Complete*. The destination closes right after that frame, so a write may fail before it
+    /// is read.
     async fn answer(
         self: &Arc<Self>,
         writer: FrameWriter,
-        mut wants: mpsc::Receiver<Result<Option<Said>, SendError>>,
+        mut requests: mpsc::Receiver<Result<Option<Request>, SendError>>,
     ) -> Result<(), SendError> {
-        let answered = self.answer_wants(writer, &mut wants).await;
+        let answered = self.answer_requests(writer, &mut requests).await;
         if !matches!(answered, Err(SendError::Connection { .. })) {
             return answered;
         }
         let word = async {
-            while let Some(Ok(said)) = wants.recv().await {
-                if matches!(said, Some(Said::Whole)) {
+            while let Some(Ok(request)) = requests.recv().await {
+                if matches!(request, Some(Request::Complete)) {
                     return Ok(());
                 }
             }
             answered
         };
         let silent = SendError::Refused("channel 0 was closed".into());
-        timeout(WORD_WAIT, word).await.unwrap_or(Err(silent))
+        timeout(COMPLETE_WAIT, word).await.unwrap_or(Err(silent))
     }
 
-    /// Sends what somebody waits for, as soon as it is asked for.
-    async fn answer_wants(
+    /// Sends faulting pages as soon as they are requested.
+    async fn answer_requests(
         self: &Arc<Self>,
         mut writer: FrameWriter,
-        wants: &mut mpsc::Receiver<Result<Option<Said>, SendError>>,
+        requests: &mut mpsc::Receiver<Result<Option<Request>, SendError>>,
     ) -> Result<(), SendError> {
         loop {
-            let heard = timeout(self.served.options.heartbeat, wants.recv()).await;
-            match heard {
+            let received = timeout(self.served.options.heartbeat, requests.recv()).await;
+            match received {
                 Err(_) => {
                     let beat = Frame::new(Kind::Heartbeat, &[]);
                     self.write(0, &mut writer, vec![beat]).await?;
                 }
                 Ok(None) => return Err(SendError::Refused("channel 0 was closed".into())),
-                Ok(Some(said)) => match said? {
+                Ok(Some(request)) => match request? {
                     None => {}
-                    Some(Said::Whole) => return Ok(()),
-                    Some(Said::Lacks(left)) => {
+                    Some(Request::Complete) => return Ok(()),
+                    Some(Request::Pages(left)) => {
                         for (start, count) in runs(&left.words) {
                             for page in start..start + count {
                                 let page = u64::from(left.first_word) * 64 + page;
-                                let pages = self.due().around(left.region as usize, page);
+                                let pages = self.pending().around(left.region as usize, page);
                                 let frames = self.read(pages).await?;
-                                // It does not wait for its turn, and the others wait longer for it.
+                                // Faults count towards the bandwidth limit, but only background pages wait for it.
                                 self.take_turn(&frames);
                                 self.write(0, &mut writer, frames).await?;
                             }
@@ -310,7 +320,7 @@ impl<S: MemorySource + ?Sized> Server<S> {
         }
     }
 
-    /// Sends the rest, one batch after the other.
+    /// Sends the pending pages in the background.
     async fn push(
         self: &Arc<Self>,
         channel: u16,
@@ -318,7 +328,7 @@ impl<S: MemorySource + ?Sized> Server<S> {
     ) -> Result<(), SendError> {
         let heartbeat = self.served.options.heartbeat;
         loop {
-            let next = self.due().next(BATCH_PAGES_MAX as u64 / 2);
+            let next = self.pending().next(BATCH_PAGES_MAX as u64 / 2);
             let Some(pages) = next else {
                 sleep(heartbeat).await;
                 let beat = Frame::new(Kind::Heartbeat, &[]);
@@ -338,11 +348,11 @@ impl<S: MemorySource + ?Sized> Server<S> {
         }
     }
 
-    /// How long these have to wait under the cap.
+    /// Charges the frames to the bandwidth limit, and returns the required delay.
     fn take_turn(&self, frames: &[Frame]) -> Duration {
         let bytes = frames.iter().map(Frame::wire_bytes).sum();
-        let mut pace = self.pace.lock().unwrap_or_else(PoisonError::into_inner);
-        Duration::from_nanos(pace.take(bytes, monotonic_ns()))
+        let mut limiter = self.limiter.locked();
+        Duration::from_nanos(limiter.take(bytes, monotonic_ns()))
     }
 
     async fn write(
@@ -358,7 +368,7 @@ impl<S: MemorySource + ?Sized> Server<S> {
         Ok(())
     }
 
-    /// Those pages as frames, on a thread that may wait for them.
+    /// Reads page runs into frames on a blocking thread.
     async fn read(
         self: &Arc<Self>,
         pages: Vec<(usize, u64, u64)>,
@@ -398,22 +408,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_page_goes_once_and_what_is_waited_for_goes_first() {
-        let mut due = Due {
+    fn pages_are_sent_once_and_faults_first() {
+        let mut pending = PendingPages {
             bitmaps: vec![vec![u64::MAX; 3], vec![0b101, 0]],
             at: (0, 0),
         };
-        assert_eq!(due.next(10), Some((0, 0, 10)));
-        assert_eq!(due.around(0, 70), [(0, 64, 16)]);
-        // A second one who waits for it: it may have been lost on the way.
-        assert_eq!(due.around(0, 70), [(0, 70, 1)]);
-        assert_eq!(due.next(50), Some((0, 80, 50)));
+        assert_eq!(pending.next(10), Some((0, 0, 10)));
+        assert_eq!(pending.around(0, 70), [(0, 64, 16)]);
+        // A repeated request is answered, because the page may have been lost.
+        assert_eq!(pending.around(0, 70), [(0, 70, 1)]);
+        assert_eq!(pending.next(50), Some((0, 80, 50)));
         let mut rest = Vec::new();
-        while let Some((region, first, count)) = due.next(100) {
+        while let Some((region, first, count)) = pending.next(100) {
             rest.extend((first..first + count).map(|page| (region, page)));
         }
         rest.sort_unstable();
-        let due = (10..64).chain(130..192).map(|page| (0, page));
-        assert_eq!(rest, due.chain([(1, 0), (1, 2)]).collect::<Vec<_>>());
+        let pending = (10..64).chain(130..192).map(|page| (0, page));
+        assert_eq!(rest, pending.chain([(1, 0), (1, 2)]).collect::<Vec<_>>());
     }
 }

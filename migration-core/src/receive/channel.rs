@@ -1,6 +1,10 @@
 //! One connection on the destination: a reader task, a thread that writes guest memory, and a task that replies.
+//!
+//! The destination's driver starts one such *channel* per admitted connection. Frames pass through [`Intake`] strictly
+//! in order, so the newest copy of a page wins. Writing memory may block on page faults, and has its own thread so that
+//! heartbeats continue.
 
-use super::intake::{Arrived, Intake};
+use super::intake::{ChannelEvent, Intake};
 use crate::error::ReceiveError;
 use crate::frame::{Frame, Header, Kind, encode_numbers};
 use crate::machine::MemorySink;
@@ -12,13 +16,13 @@ use tokio::task::JoinSet;
 /// Frames read ahead of the thread that writes memory.
 const READ_AHEAD: usize = 2;
 
-/// Answers that wait to be sent at most: a round has one.
+/// The capacity of the reply queue. A round needs one reply.
 const ANSWERS_MAX: usize = 8;
 
-/// What a channel reports, and which channel it is.
-pub type Report = (u16, Result<Arrived, ReceiveError>);
+/// A channel's number, and its event or error.
+pub type Report = (u16, Result<ChannelEvent, ReceiveError>);
 
-/// The driver's end of a channel; dropping it ends the answers with a close.
+/// The driver's end of a channel. Dropping it closes the sending direction.
 pub struct Channel {
     pub answers: mpsc::Sender<Frame>,
 }
@@ -78,8 +82,8 @@ async fn read(
             .map(|header| (header, buffer));
         let over = item.is_err();
         if frames.send(item).await.is_err() {
-            // The thread has ended for an error. The source is being told why; closing now, with its bytes
-            // unread, would take the reason away. Whoever ends the attempt ends this task.
+            // The thread has failed. Keep reading, because a close with unread data could destroy the error reply to
+            // the source. The driver aborts this task when the attempt ends.
             return reader.drain().await;
         }
         if over {
@@ -115,7 +119,7 @@ async fn answer(
             Some(frame) = acknowledgement => frame,
             () = tokio::time::sleep(heartbeat) => Frame::new(Kind::Heartbeat, &[]),
         };
-        // A source that is gone is noticed by the reader.
+        // The reader detects a lost source.
         if writer.write(&mut frame).await.is_err() {
             return;
         }

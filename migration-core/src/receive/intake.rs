@@ -2,6 +2,11 @@
 //!
 //! This code is synchronous and has no socket. The receiver runs it on a blocking thread, because a new page costs a fault, and
 //! tests feed it bytes.
+//!
+//! A *channel* is one of a migration's parallel connections. All carry pages, in passes called *rounds*. Channel 0 also
+//! carries the control frames, whose order is enforced here: *Setup* (the memory layout), *Quiet* (the source's promise
+//! to keep the guest paused), the device state, and *Final* (the totals to verify). Any invalid frame fails the
+//! migration.
 
 use crate::clock::monotonic_ns;
 use crate::compression::BatchDecompressor;
@@ -18,51 +23,51 @@ use crate::stream::inbox::Inbox;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// Something the driver must know.
+/// An event that a channel reports to the destination's driver.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Arrived {
-    /// The source's regions are ours.
+pub enum ChannelEvent {
+    /// The source's memory layout matches.
     Setup,
-    /// A round, or a portion of it, is in memory, as far as this channel goes; what it carried so far.
+    /// This channel's part of a round or portion is in memory. Includes the channel's totals so far.
     RoundEnd(RoundMark, ChannelTotals),
-    /// The source closes its connections and comes back.
+    /// The source is closing its connections and will reconnect.
     Away,
-    /// The source's promise, and when it was read.
+    /// The source's promise arrived at this time.
     Quiet { at_ns: u64 },
-    /// What must have arrived, and the device state, whose sum was compared.
-    Final(Whole),
+    /// *Final* arrived, and the device state matches its checksum.
+    Final(FinalState),
 }
 
-/// *Final*, and what was to come before it.
+/// *Final*, with the state that preceded it on channel 0.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Whole {
+pub struct FinalState {
     pub last: Final,
     pub state: Vec<u8>,
-    /// Pages that stay with the source until they are asked for; none where no memory was left there.
+    /// Bitmaps of the pages that post-copy must fetch. Empty without post-copy.
     pub left: Vec<Vec<u64>>,
-    /// How a hypervisor's stream ends, if it came in chunks.
+    /// The end of a hypervisor's stream, if it came in chunks.
     pub stream_end: Option<StreamEnd>,
-    /// When it had come, CLOCK_MONOTONIC ns.
+    /// The arrival time of *Final* (CLOCK_MONOTONIC ns).
     pub at_ns: u64,
 }
 
-/// What the channels of one migration share.
+/// The state that all channels of a migration share.
 #[derive(Debug)]
 pub struct Shared {
     /// The sink's memory.
     pub regions: Vec<Region>,
-    /// Pages that were written, one bitmap a region: a zero page that was not needs no writing.
+    /// One bitmap of written pages per region. All other pages are still zero.
     touched: Vec<Vec<AtomicU64>>,
-    /// Whether *Setup* came on the present connections.
+    /// Whether *Setup* has arrived on the current connections.
     pub set_up: AtomicBool,
-    /// Figures for the status.
+    /// Counters for the status.
     pub pages: AtomicU64,
     pub zero_pages: AtomicU64,
     pub bytes: AtomicU64,
 }
 
 impl Shared {
-    /// For a sink whose memory is fresh.
+    /// Creates the state for a sink whose memory is all zeros.
     pub fn new(regions: Vec<Region>) -> Shared {
         let words = |region: &Region| {
             (0..region.bitmap_words())
@@ -85,7 +90,7 @@ impl Shared {
         word.load(Ordering::Relaxed) >> (page % 64) & 1 == 1
     }
 
-    /// Notes pages as written. Only the channel of their chunk looks at them, so no order is needed.
+    /// Marks pages as written. Relaxed ordering suffices, because each page belongs to one channel.
     fn touch(&self, run: &PageRun) {
         for page in run.first_page..run.first_page + u64::from(run.count) {
             let word = &self.touched[run.region as usize][(page / 64) as usize];
@@ -94,7 +99,7 @@ impl Shared {
     }
 }
 
-/// Where received memory goes.
+/// The recipient of incoming memory.
 pub enum Target<S: ?Sized> {
     Pages(Arc<S>),
     Stream(Arc<Inbox>),
@@ -113,16 +118,16 @@ impl<S: ?Sized> Clone for Target<S> {
 pub struct Intake<S: ?Sized> {
     target: Target<S>,
     /// Whether the source has reconnected, and may repeat chunks.
-    rejoined: bool,
+    reconnected: bool,
     decoder: Decoder,
     stream_end: Option<StreamEnd>,
     shared: Arc<Shared>,
     channel: u16,
     channels: u16,
     totals: ChannelTotals,
-    /// The last round that has ended here; `None` until one has, where the source came back in the middle.
+    /// The last completed round. After a reconnect, `None` until a round ends.
     round: Option<u32>,
-    /// Portions of the present round that have ended.
+    /// The number of completed portions of the current round.
     portion: u32,
     /// The last round has ended here: no memory follows.
     ended: bool,
@@ -130,21 +135,19 @@ pub struct Intake<S: ?Sized> {
     finished: bool,
     device_state: Vec<u8>,
     left: Vec<Vec<u64>>,
-    /// From the first packed frame on.
-    unpacker: Option<BatchDecompressor>,
+    /// Created for the first compressed frame.
+    decompressor: Option<BatchDecompressor>,
 }
 
 impl<S: MemorySink + ?Sized> Intake<S> {
-    /// A channel that has just been admitted.
     pub fn new(sink: Arc<S>, shared: Arc<Shared>, channel: u16, channels: u16) -> Intake<S> {
         Intake::of(Target::Pages(sink), shared, channel, channels)
     }
 
-    /// The same for any target.
     pub fn of(target: Target<S>, shared: Arc<Shared>, channel: u16, channels: u16) -> Intake<S> {
         Intake {
             target,
-            rejoined: false,
+            reconnected: false,
             decoder: Decoder::default(),
             stream_end: None,
             shared,
@@ -158,15 +161,15 @@ impl<S: MemorySink + ?Sized> Intake<S> {
             finished: false,
             device_state: Vec::new(),
             left: Vec::new(),
-            unpacker: None,
+            decompressor: None,
         }
     }
 
-    /// One of a source that came back: it goes on where it was.
-    pub fn rejoined(self) -> Intake<S> {
+    /// Marks the channel as reconnected, so that it accepts the source's current round.
+    pub fn reconnected(self) -> Intake<S> {
         Intake {
             round: None,
-            rejoined: true,
+            reconnected: true,
             ..self
         }
     }
@@ -179,7 +182,7 @@ impl<S: MemorySink + ?Sized> Intake<S> {
         }
     }
 
-    /// Whether this channel has brought all it had to: then it may break.
+    /// Whether the channel has delivered everything, so that a disconnect is harmless.
     pub fn is_finished(&self) -> bool {
         if self.channel == 0 {
             self.finished
@@ -188,14 +191,14 @@ impl<S: MemorySink + ?Sized> Intake<S> {
         }
     }
 
-    /// Takes one frame.
+    /// Verifies and applies one frame.
     pub fn take(
         &mut self,
         header: &Header,
         payload: &[u8],
-    ) -> Result<Option<Arrived>, ReceiveError> {
+    ) -> Result<Option<ChannelEvent>, ReceiveError> {
         let arrived = header.verify(payload).map_err(|error| self.bad(error));
-        arrived.and_then(|()| self.understand(header, payload))
+        arrived.and_then(|()| self.dispatch(header, payload))
     }
 
     fn bad(&self, source: FrameError) -> ReceiveError {
@@ -212,7 +215,7 @@ impl<S: MemorySink + ?Sized> Intake<S> {
         }
     }
 
-    /// Takes a frame of a hypervisor's stream.
+    /// Handles a frame of a hypervisor's stream.
     fn stream(&mut self, header: &Header, payload: &[u8]) -> Result<(), ReceiveError> {
         let channel = self.channel;
         let bad = |source| ReceiveError::Protocol { channel, source };
@@ -233,7 +236,7 @@ impl<S: MemorySink + ?Sized> Intake<S> {
             }
             Kind::Chunk => {
                 let (prefix, data) = self.decoder.decode(payload).map_err(bad)?;
-                inbox.put(prefix, data, self.rejoined).map_err(bad)?;
+                inbox.put(prefix, data, self.reconnected).map_err(bad)?;
             }
             _ => inbox.put_unnumbered(payload).map_err(failed)?,
         }
@@ -241,13 +244,13 @@ impl<S: MemorySink + ?Sized> Intake<S> {
         Ok(())
     }
 
-    fn understand(
+    fn dispatch(
         &mut self,
         header: &Header,
         payload: &[u8],
-    ) -> Result<Option<Arrived>, ReceiveError> {
+    ) -> Result<Option<ChannelEvent>, ReceiveError> {
         let kind = header.kind;
-        self.place(kind).map_err(|what| {
+        self.check_order(kind).map_err(|what| {
             self.bad(FrameError::Unexpected {
                 kind: kind.label(),
                 what,
@@ -264,7 +267,7 @@ impl<S: MemorySink + ?Sized> Intake<S> {
                 self.stream(header, payload).map(|()| None)
             }
             Kind::Heartbeat => Ok(None),
-            Kind::Away => Ok(Some(Arrived::Away)),
+            Kind::Away => Ok(Some(ChannelEvent::Away)),
             Kind::Error => Err(ReceiveError::Source(decode_error(payload))),
             Kind::RoundEnd => {
                 let mark = RoundMark::decode(kind, payload).map_err(bad)?;
@@ -285,7 +288,7 @@ impl<S: MemorySink + ?Sized> Intake<S> {
                 }
                 self.portion = mark.portion;
                 if mark.portion != 0 {
-                    return Ok(Some(Arrived::RoundEnd(mark, self.totals)));
+                    return Ok(Some(ChannelEvent::RoundEnd(mark, self.totals)));
                 }
                 self.round = Some(mark.round);
                 self.ended = mark.last;
@@ -293,17 +296,17 @@ impl<S: MemorySink + ?Sized> Intake<S> {
                     let arrived = sink.round_arrived(mark.round);
                     arrived.map_err(host("finish a round"))?;
                 }
-                Ok(Some(Arrived::RoundEnd(mark, self.totals)))
+                Ok(Some(ChannelEvent::RoundEnd(mark, self.totals)))
             }
             Kind::Setup => {
                 let setup = Setup::decode(payload).map_err(bad)?;
-                compare(&setup.regions, &self.shared.regions).map_err(ReceiveError::Regions)?;
+                compare(&setup.regions, &self.shared.regions)?;
                 self.shared.set_up.store(true, Ordering::Release);
-                Ok(Some(Arrived::Setup))
+                Ok(Some(ChannelEvent::Setup))
             }
             Kind::Quiet => {
                 self.quiet = true;
-                Ok(Some(Arrived::Quiet {
+                Ok(Some(ChannelEvent::Quiet {
                     at_ns: monotonic_ns(),
                 }))
             }
@@ -327,7 +330,7 @@ impl<S: MemorySink + ?Sized> Intake<S> {
                 let last = Final::decode(payload).map_err(bad)?;
                 self.check_final(&last).map_err(bad)?;
                 self.finished = true;
-                Ok(Some(Arrived::Final(Whole {
+                Ok(Some(ChannelEvent::Final(FinalState {
                     last,
                     state: std::mem::take(&mut self.device_state),
                     left: std::mem::take(&mut self.left),
@@ -356,8 +359,8 @@ impl<S: MemorySink + ?Sized> Intake<S> {
         }
     }
 
-    /// Whether a frame of this kind may come now.
-    fn place(&self, kind: Kind) -> Result<(), &'static str> {
+    /// Checks that this kind of frame is valid on this channel at this stage.
+    fn check_order(&self, kind: Kind) -> Result<(), &'static str> {
         let set_up = self.shared.set_up.load(Ordering::Acquire);
         let control = self.channel == 0;
         match kind {
@@ -398,19 +401,19 @@ impl<S: MemorySink + ?Sized> Intake<S> {
         }
     }
 
-    fn unpacker(&mut self) -> Result<BatchDecompressor, ReceiveError> {
-        match self.unpacker.take() {
-            Some(unpacker) => Ok(unpacker),
+    fn decompressor(&mut self) -> Result<BatchDecompressor, ReceiveError> {
+        match self.decompressor.take() {
+            Some(decompressor) => Ok(decompressor),
             None => {
                 BatchDecompressor::new().map_err(|error| host("decompress memory")(error.into()))
             }
         }
     }
 
-    /// Puts the pages together from what is there and what has changed; the sum tells whether both sides meant the same.
+    /// Applies deltas to the pages in memory. The checksum proves that both sides used the same base.
     fn changes(&mut self, header: &Header, payload: &[u8]) -> Result<(), ReceiveError> {
-        let mut unpacker = self.unpacker()?;
-        let unpacked = unpacker.unpack_changes(payload);
+        let mut decompressor = self.decompressor()?;
+        let unpacked = decompressor.decompress_changes(payload);
         let (raw, changed, due) = unpacked.map_err(|error| self.bad(error))?;
         let regions = &self.shared.regions;
         let (runs, _) = decode_pages(raw, regions, self.channel, self.channels)
@@ -439,15 +442,17 @@ impl<S: MemorySink + ?Sized> Intake<S> {
             }));
         }
         self.pages(header, raw)?;
-        self.unpacker = Some(unpacker);
+        self.decompressor = Some(decompressor);
         Ok(())
     }
 
     fn packed(&mut self, header: &Header, payload: &[u8]) -> Result<(), ReceiveError> {
-        let mut unpacker = self.unpacker()?;
-        let unpacked = unpacker.unpack(payload).map_err(|error| self.bad(error));
+        let mut decompressor = self.decompressor()?;
+        let unpacked = decompressor
+            .decompress(payload)
+            .map_err(|error| self.bad(error));
         unpacked.and_then(|payload| self.pages(header, payload))?;
-        self.unpacker = Some(unpacker);
+        self.decompressor = Some(decompressor);
         Ok(())
     }
 
@@ -482,7 +487,7 @@ impl<S: MemorySink + ?Sized> Intake<S> {
         Ok(())
     }
 
-    /// Zeroes what was written before; fresh memory is zero as it is, and stays unallocated.
+    /// Zeroes only pages that were written before. The others are already zero and stay unallocated.
     fn zero_run(&self, run: &PageRun) -> Result<(), HostError> {
         let region = run.region as usize;
         let end = run.first_page + u64::from(run.count);
@@ -512,7 +517,7 @@ impl<S: MemorySink + ?Sized> Intake<S> {
             .fetch_add(u64::from(header.length), Ordering::Relaxed);
     }
 
-    /// The parts of *Final* that this channel knows; the driver compares the channels' totals.
+    /// Verifies the parts of *Final* that this channel knows. The driver compares the totals of all channels.
     fn check_final(&self, last: &Final) -> Result<(), FrameError> {
         let sum = xxhash_rust::xxh3::xxh3_64(&self.device_state);
         let figures = [
@@ -551,14 +556,14 @@ fn host(what: &'static str) -> impl Fn(HostError) -> ReceiveError {
     move |source| ReceiveError::Host { what, source }
 }
 
-/// Whether the two layouts are the same; the first difference, in words.
-fn compare(theirs: &[Region], ours: &[Region]) -> Result<(), String> {
+/// Compares two memory layouts, and reports the first difference.
+fn compare(theirs: &[Region], ours: &[Region]) -> Result<(), ReceiveError> {
     if theirs.len() != ours.len() {
-        return Err(format!(
+        return Err(ReceiveError::Regions(format!(
             "{} regions on the source, {} on the destination",
             theirs.len(),
             ours.len()
-        ));
+        )));
     }
     match theirs
         .iter()
@@ -567,10 +572,10 @@ fn compare(theirs: &[Region], ours: &[Region]) -> Result<(), String> {
         .find(|(_, (theirs, ours))| theirs != ours)
     {
         None => Ok(()),
-        Some((index, (theirs, ours))) => Err(format!(
+        Some((index, (theirs, ours))) => Err(ReceiveError::Regions(format!(
             "region {index} is {} pages at {:#x} on the source, {} pages at {:#x} on the destination",
             theirs.pages, theirs.guest_address, ours.pages, ours.guest_address
-        )),
+        ))),
     }
 }
 

@@ -1,4 +1,8 @@
 //! Ends a hypervisor's stream on the destination: checks that it is complete, or continues it as post-copy.
+//!
+//! The destination's driver calls this after the source's last frame, *Final*. The stream consists of byte streams
+//! (*lanes*) cut into numbered chunks, which a [`Delivery`] feeds to the hypervisor. The hypervisor must accept every
+//! chunk before the VM counts as received. The exception is *post-copy*, where the rest follows while the guest runs.
 
 use super::Driver;
 use crate::capabilities::Capabilities;
@@ -51,7 +55,9 @@ impl<S: MachineSink + ?Sized, P: MemorySink + ?Sized> Driver<S, P> {
         }
         let completed =
             tokio::time::timeout_at(self.deadline.at, delivery.completed(&counts)).await;
-        completed.map_err(|_| self.too_late())?.map_err(refused)?;
+        completed
+            .map_err(|_| self.timeout_error())?
+            .map_err(refused)?;
         // The lanes stay open until the hypervisor has loaded the VM.
         self.delivery = Some(delivery);
         Ok(())

@@ -1,40 +1,41 @@
 //! One connection on the source: a writer task and a reader task.
+//!
+//! The source's driver starts one such *channel* per connection. The writer sends queued frames in order within the
+//! bandwidth limit, and heartbeats while idle. It counts every memory frame in totals that the destination verifies at
+//! the end. The reader passes replies and errors to the driver.
 
-use crate::capabilities::Agreed;
 use crate::clock::monotonic_ns;
 use crate::compression::{BatchCompressor, Link};
 use crate::error::{FrameError, SendError};
 use crate::frame::{
-    ChannelTotals, Frame, Hello, Kind, Offer, RoundMark, SharedFrame, decode_accepted,
-    decode_error, decode_numbers,
+    ChannelTotals, Frame, Kind, RoundMark, SharedFrame, decode_error, decode_numbers,
 };
-use crate::net::Connector;
-use crate::options::{Credentials, SendOptions};
 use crate::pages::PAGE_SIZE;
 use crate::rate_limit::RateLimiter;
 use crate::stream::outbox::Outbox;
-use crate::wire::{FrameReader, FrameWriter, split};
+use crate::wire::{FrameReader, FrameWriter};
+use host_util::lock::MutexExt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
-/// Batches that wait for the network at most: one is being written, one is ready.
+/// The most batches that wait for the network.
 const QUEUE_FRAMES: usize = 2;
 
 /// Buffers of a channel: those in the queue, the one being filled, the one being written.
 const BUFFERS: usize = QUEUE_FRAMES + 2;
 
-/// How long a writer that waits for its turn does not look up.
+/// The longest sleep of a rate-limited writer before it checks for a stop.
 const NAP_MAX: Duration = Duration::from_millis(20);
 
-/// What may wait for the driver at most; it listens always, so this is never reached but by a mad peer, who then waits.
+/// The capacity of the driver's reply queue. Only a misbehaving peer can fill it, and is then blocked.
 pub const EVENTS_MAX: usize = 64;
 
-/// What the writer is asked to do, in order.
+/// A request to the writer. Requests are handled in order.
 pub enum Outgoing {
-    /// Send this; it tells of so many pages with contents, and so many zero ones.
+    /// Send this frame, which covers the given numbers of data pages and zero pages.
     Frame {
         frame: Frame,
         pages: u64,
@@ -42,7 +43,7 @@ pub enum Outgoing {
     },
     /// Send this part of a hypervisor's stream.
     Shared(SharedFrame),
-    /// Say what was sent, once everything before was handed to the network.
+    /// Report the channel's totals once all earlier frames are written.
     Flush(oneshot::Sender<ChannelTotals>),
 }
 
@@ -56,36 +57,35 @@ impl From<Frame> for Outgoing {
     }
 }
 
-/// What the destination said.
+/// A reply from the destination.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Heard {
-    /// The regions fit.
+pub enum Reply {
+    /// The destination is ready for memory, or for post-copy.
     Ready,
-    /// A round is in memory, as far as this channel goes.
+    /// This channel's part of a round is in the destination's memory.
     RoundAck(u16, RoundMark),
-    /// Verified and loaded.
+    /// The VM is verified and loaded.
     Complete,
 }
 
-/// Figures of all channels, for the status.
+/// The totals of all channels, for the status.
 #[derive(Debug, Default)]
 pub struct Counters {
-    /// On the wire.
+    /// Bytes on the wire.
     pub bytes: AtomicU64,
-    /// Pages done, zero ones included.
+    /// Pages sent, including zero pages.
     pub pages: AtomicU64,
-    /// Of them zero.
     pub zero_pages: AtomicU64,
 }
 
-/// What all channels of one migration share.
+/// The state that all channels of a migration share.
 #[derive(Clone)]
 pub struct Common {
-    pub pace: Arc<Mutex<RateLimiter>>,
+    pub limiter: Arc<Mutex<RateLimiter>>,
     pub counters: Arc<Counters>,
-    pub heard: mpsc::Sender<Result<Heard, SendError>>,
+    pub replies: mpsc::Sender<Result<Reply, SendError>>,
     pub heartbeat: Duration,
-    /// Set when the attempt is over: memory that still waits is not worth sending.
+    /// Set when the connections are ending, so that queued memory is discarded.
     pub stop: Arc<AtomicBool>,
     /// Takes the acknowledgements, once a hypervisor's stream has begun.
     pub outbox: Arc<OnceLock<Arc<Outbox>>>,
@@ -93,52 +93,13 @@ pub struct Common {
 
 /// The driver's end of a channel.
 pub struct Channel {
-    /// To the writer.
     pub outgoing: mpsc::Sender<Outgoing>,
-    /// Buffers that came back from the writer; taken by the thread that fills them.
+    /// Buffers that the writer returns for reuse. The scan thread takes this receiver while it runs.
     pub buffers: Option<mpsc::Receiver<Vec<u8>>>,
-    /// Packs its memory, where the destination can unpack it; taken by that thread too.
-    pub packer: Option<BatchCompressor>,
-    /// What the writer spends on the link.
+    /// Present if the destination supports compression. The scan thread takes it too.
+    pub compressor: Option<BatchCompressor>,
+    /// The writer's measurements of the link.
     pub link: Arc<Link>,
-}
-
-/// Connects a channel and introduces it, `life` as in [`Hello`]; answers what both sides speak on it. The caller bounds the wait.
-pub async fn open(
-    connector: &dyn Connector,
-    channel: u16,
-    (credentials, life): (Credentials, u32),
-    options: &SendOptions,
-) -> Result<((FrameReader, FrameWriter), Agreed), SendError> {
-    let stream = connector
-        .connect(channel)
-        .await
-        .map_err(|source| SendError::Connect { channel, source })?;
-    let (mut reader, mut writer) = split(stream, options.setup_timeout);
-    let offer = Offer {
-        capabilities: options.capabilities,
-        required: options.required,
-    };
-    let hello = Hello {
-        life,
-        ..Hello::new(channel, options.channels.max(1), credentials, offer)
-    };
-    let connection = |source| SendError::Connection { channel, source };
-    writer
-        .write(&mut hello.encode())
-        .await
-        .map_err(connection)?;
-    let answer = reader
-        .expect(Kind::Accepted)
-        .await
-        .map_err(|error| match error {
-            Ok(reason) => SendError::Destination(reason),
-            Err(error) => error.at_source(channel),
-        })?;
-    let protocol = |source| SendError::Protocol { channel, source };
-    let agreed = decode_accepted(&answer, offer).map_err(protocol)?;
-    reader.set_dead_after(options.dead_after);
-    Ok(((reader, writer), agreed))
 }
 
 /// Starts the tasks of a connected channel.
@@ -146,14 +107,14 @@ pub fn start(
     channel: u16,
     halves: (FrameReader, FrameWriter),
     common: &Common,
-    packer: Option<BatchCompressor>,
+    compressor: Option<BatchCompressor>,
     tasks: &mut JoinSet<()>,
 ) -> Channel {
     let link = Arc::new(Link::default());
     let (outgoing, orders) = mpsc::channel(QUEUE_FRAMES);
     let (give_back, buffers) = mpsc::channel(BUFFERS);
     let (reader, writer) = halves;
-    let writing = Writing {
+    let writing = ChannelWriter {
         channel,
         writer,
         common: common.clone(),
@@ -166,12 +127,12 @@ pub fn start(
     Channel {
         outgoing,
         buffers: Some(buffers),
-        packer,
+        compressor,
         link,
     }
 }
 
-struct Writing {
+struct ChannelWriter {
     channel: u16,
     writer: FrameWriter,
     common: Common,
@@ -180,7 +141,7 @@ struct Writing {
     totals: ChannelTotals,
 }
 
-impl Writing {
+impl ChannelWriter {
     async fn run(mut self, mut orders: mpsc::Receiver<Outgoing>) {
         loop {
             let order = tokio::time::timeout(self.common.heartbeat, orders.recv()).await;
@@ -203,7 +164,7 @@ impl Writing {
                     channel: self.channel,
                     source,
                 };
-                let _ = self.common.heard.send(Err(error)).await;
+                let _ = self.common.replies.send(Err(error)).await;
                 return;
             }
         }
@@ -236,9 +197,9 @@ impl Writing {
             .fetch_add(pages + zero_pages, Ordering::Relaxed);
         counters.zero_pages.fetch_add(zero_pages, Ordering::Relaxed);
         if contents {
-            // With its turn under a cap, which is as good as a slow link.
+            // Include the wait for the bandwidth limit, which acts like a slow link.
             self.link.add(monotonic_ns() - began_ns, written);
-            // The thread that fills them may be gone; then the buffer goes too.
+            // If the scan thread is gone, the buffer is dropped.
             let _ = self.give_back.try_send(frame.into_bytes());
         }
         Ok(())
@@ -256,15 +217,11 @@ impl Writing {
         Ok(())
     }
 
-    /// Waits until the cap allows `bytes`, and stays audible meanwhile.
+    /// Waits until the bandwidth limit allows `bytes`, and sends heartbeats meanwhile.
     async fn wait_turn(&mut self, bytes: u64) -> std::io::Result<()> {
         let wait_ns = {
-            let mut pace = self
-                .common
-                .pace
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner);
-            pace.take(bytes, monotonic_ns())
+            let mut limiter = self.common.limiter.locked();
+            limiter.take(bytes, monotonic_ns())
         };
         let mut rest = Duration::from_nanos(wait_ns);
         let mut silent = Duration::ZERO;
@@ -285,7 +242,7 @@ impl Writing {
 async fn listen(channel: u16, mut reader: FrameReader, common: Common) {
     let mut buffer = Vec::new();
     loop {
-        let said = match reader.next(&mut buffer).await {
+        let reply = match reader.next(&mut buffer).await {
             Ok(header) => {
                 let payload = &buffer[..header.length as usize];
                 header
@@ -295,31 +252,31 @@ async fn listen(channel: u16, mut reader: FrameReader, common: Common) {
                             let counts = decode_numbers(Kind::ChunkAck, payload)?;
                             outbox.acknowledge(&counts).map(|()| None)
                         }
-                        (kind, _) => understand(channel, kind, payload),
+                        (kind, _) => decode_reply(channel, kind, payload),
                     })
                     .unwrap_or_else(|source| Some(Err(SendError::Protocol { channel, source })))
             }
             Err(error) => Some(Err(error.at_source(channel))),
         };
-        if let Some(said) = said {
-            let over = said.is_err();
-            if common.heard.send(said).await.is_err() || over {
+        if let Some(reply) = reply {
+            let over = reply.is_err();
+            if common.replies.send(reply).await.is_err() || over {
                 return;
             }
         }
     }
 }
 
-fn understand(
+fn decode_reply(
     channel: u16,
     kind: Kind,
     payload: &[u8],
-) -> Result<Option<Result<Heard, SendError>>, FrameError> {
-    let said = match kind {
+) -> Result<Option<Result<Reply, SendError>>, FrameError> {
+    let reply = match kind {
         Kind::Heartbeat => return Ok(None),
-        Kind::Ready if channel == 0 => Ok(Heard::Ready),
-        Kind::Complete if channel == 0 => Ok(Heard::Complete),
-        Kind::RoundAck => Ok(Heard::RoundAck(channel, RoundMark::decode(kind, payload)?)),
+        Kind::Ready if channel == 0 => Ok(Reply::Ready),
+        Kind::Complete if channel == 0 => Ok(Reply::Complete),
+        Kind::RoundAck => Ok(Reply::RoundAck(channel, RoundMark::decode(kind, payload)?)),
         Kind::Error => Err(SendError::Destination(decode_error(payload))),
         other => {
             let what = "not valid from a destination on this channel";
@@ -329,5 +286,5 @@ fn understand(
             });
         }
     };
-    Ok(Some(said))
+    Ok(Some(reply))
 }

@@ -1,7 +1,11 @@
 //! The sender's basic steps: copy the pages in a bitmap, read the dirty log, and send a control frame.
+//!
+//! The source's driver calls these in each *round*, one pass over the dirty pages. Reading a page clears its dirty bit,
+//! so a round keeps its bitmap until the destination acknowledges it. Long rounds are acknowledged in *portions*, and a
+//! reconnect resends only those that some connection (*channel*) has not acknowledged.
 
 use super::channel::Outgoing;
-use super::portions::{Place, forget_before, portion_end};
+use super::portions::{ChunkPosition, forget_before, portion_end};
 use super::scan::{Interrupted, Scan};
 use super::{Driver, flatten, micros};
 use crate::capabilities::Capabilities;
@@ -17,17 +21,17 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-/// How often zero pages are told of: much more often than a standstill is bounded.
+/// The interval for reporting zero pages, well below the stall timeout.
 const ZEROS_EVERY: Duration = Duration::from_millis(500);
 
-/// From the first chunk to behind the last.
-pub const WHOLE: Range<Place> = Place {
+pub const ALL_CHUNKS: Range<ChunkPosition> = ChunkPosition {
     region: 0,
     chunk: 0,
-}..Place::END;
+}..ChunkPosition::END;
 
 impl<S: MigrationSource + ?Sized> Driver<S> {
-    /// Copies what the bitmaps name and waits until it has arrived, over new connections if need be. Answers how long there were none.
+    /// Copies the pages in the bitmaps and waits for their acknowledgement, reconnecting if necessary. Returns the time
+    /// spent disconnected.
     pub(super) async fn copy_round(
         &mut self,
         round: u32,
@@ -41,12 +45,12 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
             };
             let broke_at = Instant::now();
             let arrived = self.arrived(round, ends.len());
-            self.rejoin(lost).await?;
+            self.reconnect(lost).await?;
             away += broke_at.elapsed();
-            // Cleared in the dirty log already, so nobody else knows that it has to go.
+            // The dirty log has already been cleared, so only these bitmaps record the pages to resend.
             bitmaps = Arc::unwrap_or_clone(due);
-            if let Some(&place) = arrived.checked_sub(1).and_then(|last| ends.get(last)) {
-                forget_before(&mut bitmaps, place);
+            if let Some(&position) = arrived.checked_sub(1).and_then(|last| ends.get(last)) {
+                forget_before(&mut bitmaps, position);
             }
             let pages = bitmaps.iter().map(|bits| count_set(bits)).sum();
             let before = self.common.counters.pages.load(Ordering::Relaxed);
@@ -54,23 +58,23 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
         }
     }
 
-    /// Adds to `ends` where each portion ended that was not the last.
+    /// Sends a round in portions, and appends the end of each one except the last to `ends`.
     async fn copy_portions(
         &mut self,
         round: u32,
         bitmaps: &Arc<Vec<Vec<u64>>>,
-        ends: &mut Vec<Place>,
+        ends: &mut Vec<ChunkPosition>,
     ) -> Result<(), SendError> {
         let agreed = self.status.borrow().agreed.capabilities;
-        let mut from = Place::default();
+        let mut from = ChunkPosition::default();
         loop {
             let end = if agreed.has(Capabilities::REJOIN) {
                 portion_end(bitmaps, from, self.options.portion_pages)
             } else {
-                Place::END
+                ChunkPosition::END
             };
             self.copy(bitmaps, from..end).await?;
-            if end == Place::END {
+            if end == ChunkPosition::END {
                 break;
             }
             ends.push(end);
@@ -87,7 +91,7 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
             .await
     }
 
-    /// How many portions of the round, of `portions` that were ended, have arrived on every channel.
+    /// Returns how many of the round's `portions` are acknowledged on every channel.
     fn arrived(&self, round: u32, portions: usize) -> usize {
         let on_channel = |acked: &RoundMark| match acked.portion as usize {
             _ if acked.round != round => 0,
@@ -98,14 +102,14 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
         channels.min().unwrap_or(0)
     }
 
-    /// Copies what the bitmaps name in those chunks, over all channels at once.
+    /// Copies the marked pages within `chunks`, over all channels in parallel.
     pub(super) async fn copy(
         &mut self,
         bitmaps: &Arc<Vec<Vec<u64>>>,
-        chunks: Range<Place>,
+        chunks: Range<ChunkPosition>,
     ) -> Result<(), SendError> {
         let batch_pages = self.batch_pages();
-        // What goes once only is worth no memory.
+        // Skip the delta cache in the first round, because most pages are sent only once.
         let agreed = self.status.borrow().agreed.capabilities;
         let changes = !self.rounds.is_empty() && agreed.has(Capabilities::CHANGES);
         let mut scans = JoinSet::new();
@@ -114,9 +118,9 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
             let Some(buffers) = channel.buffers.take() else {
                 continue;
             };
-            let mut packer = channel.packer.take();
-            if changes && let Some(packer) = &mut packer {
-                packer.remember(self.options.channels);
+            let mut compressor = channel.compressor.take();
+            if changes && let Some(compressor) = &mut compressor {
+                compressor.remember(self.options.channels);
             }
             let scan = Scan {
                 source: Arc::clone(&self.source),
@@ -127,13 +131,13 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
                 batch_pages,
                 outgoing: channel.outgoing.clone(),
                 buffers,
-                packer,
+                compressor,
                 link: Arc::clone(&channel.link),
                 spare: None,
                 filled_ns: 0,
                 stop: Arc::clone(&self.common.stop),
-                tells_every: ZEROS_EVERY,
-                told_at: std::time::Instant::now(),
+                zeros_interval: ZEROS_EVERY,
+                sent_at: std::time::Instant::now(),
             };
             let alive = self.alive.clone();
             scans.spawn_blocking(move || {
@@ -141,25 +145,25 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
                 (number, scan.run())
             });
         }
-        while let Some(joined) = self.attend(scans.join_next()).await? {
+        while let Some(joined) = self.supervise(scans.join_next()).await? {
             let what = "read guest memory";
             match joined.map_err(|panic| SendError::Host {
                 what,
                 source: panic.into(),
             })? {
-                (number, Ok((buffers, packer))) => {
+                (number, Ok((buffers, compressor))) => {
                     self.channels[number].buffers = Some(buffers);
-                    self.channels[number].packer = packer;
+                    self.channels[number].compressor = compressor;
                 }
                 (_, Err(Interrupted::Host(error))) => return Err(error),
-                // The channel's own error is on its way.
+                // Wait for the channel to report its own error.
                 (_, Err(Interrupted::Gone)) => return self.wait_until(|_| false).await,
             }
         }
         Ok(())
     }
 
-    /// Pages of a batch: under a cap, no more than some 20 ms of it.
+    /// Returns the batch size. Under a bandwidth limit, a batch holds about 20 ms of data.
     fn batch_pages(&self) -> usize {
         match self.options.cap.bytes_s() {
             0 => BATCH_PAGES_MAX / 2,
@@ -198,18 +202,18 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
 impl<S: MachineSource + ?Sized> Driver<S> {
     pub(super) async fn mark_round(&mut self, mark: RoundMark) -> Result<(), SendError> {
         for number in 0..self.channels.len() {
-            self.say(number, mark.encode(Kind::RoundEnd)).await?;
+            self.send_frame(number, mark.encode(Kind::RoundEnd)).await?;
         }
         Ok(())
     }
 
-    /// Waits until everything said was handed to the network; what each channel carried.
+    /// Waits until all queued frames are written, and returns each channel's totals.
     pub(super) async fn flush(&mut self) -> Result<Vec<ChannelTotals>, SendError> {
         let mut totals = Vec::with_capacity(self.channels.len());
         for number in 0..self.channels.len() {
             let (done, flushed) = oneshot::channel();
             self.order(number, Outgoing::Flush(done)).await?;
-            match self.attend(flushed).await? {
+            match self.supervise(flushed).await? {
                 Ok(channel) => totals.push(channel),
                 Err(_) => self.wait_until(|_| false).await?,
             }
@@ -217,26 +221,30 @@ impl<S: MachineSource + ?Sized> Driver<S> {
         Ok(totals)
     }
 
-    pub(super) async fn say(&mut self, channel: usize, frame: Frame) -> Result<(), SendError> {
+    pub(super) async fn send_frame(
+        &mut self,
+        channel: usize,
+        frame: Frame,
+    ) -> Result<(), SendError> {
         self.order(channel, frame.into()).await
     }
 
     pub(super) async fn order(&mut self, channel: usize, order: Outgoing) -> Result<(), SendError> {
         let outgoing = self.channels[channel].outgoing.clone();
-        match self.attend(outgoing.send(order)).await? {
+        match self.supervise(outgoing.send(order)).await? {
             Ok(()) => Ok(()),
-            // The writer has ended, and left its error for us to hear.
+            // The writer has exited. Wait for its error.
             Err(_) => self.wait_until(|_| false).await,
         }
     }
 
-    /// Runs a blocking part of the monitor.
+    /// Runs blocking monitor code.
     pub(super) async fn host<T: Send + 'static>(
         &mut self,
         what: &'static str,
         work: impl FnOnce() -> Result<T, HostError> + Send + 'static,
     ) -> Result<T, SendError> {
-        let done = self.attend(tokio::task::spawn_blocking(work)).await?;
+        let done = self.supervise(tokio::task::spawn_blocking(work)).await?;
         flatten(what, done)
     }
 }

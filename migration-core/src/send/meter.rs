@@ -1,12 +1,14 @@
 //! Measures the send rate and detects stalls. The caller supplies the time.
+//!
+//! The source's driver feeds in its byte and page counters. It publishes the results, and fails a migration that
+//! stalls.
 
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A rate over less is noise.
+/// The shortest measurement period. Shorter ones are too noisy.
 const SPAN_MIN: Duration = Duration::from_millis(90);
 
-/// What was seen when.
 pub struct Meter {
     span_began: Instant,
     span_bytes: u64,
@@ -18,7 +20,6 @@ pub struct Meter {
 }
 
 impl Meter {
-    /// Nothing sent yet.
     pub fn new(now: Instant) -> Meter {
         Meter {
             span_began: now,
@@ -31,24 +32,24 @@ impl Meter {
         }
     }
 
-    /// A round of `pages` begins after `pages_before` pages in all.
+    /// Starts a round of `pages`, after a total of `pages_before` were sent.
     pub fn begin_round(&mut self, pages: u64, pages_before: u64) {
         self.round_pages = pages;
         self.pages_before = pages_before;
     }
 
-    /// The round turned out longer.
+    /// Adds pages to the current round.
     pub fn more_pages(&mut self, pages: u64) {
         self.round_pages += pages;
     }
 
-    /// Pages of this round that are not done, when `pages` are in all.
+    /// Returns the pages left in this round, given the total sent.
     pub fn remaining_pages(&self, pages: u64) -> u64 {
         self.round_pages
             .saturating_sub(pages.saturating_sub(self.pages_before))
     }
 
-    /// Bytes sent in all so far.
+    /// Records the total bytes sent.
     pub fn observe(&mut self, now: Instant, bytes: u64) {
         if bytes != self.bytes {
             self.bytes = bytes;
@@ -63,17 +64,16 @@ impl Meter {
         }
     }
 
-    /// Something other than bytes moved on.
+    /// Resets the stall timer.
     pub fn moved(&mut self, now: Instant) {
         self.moved_at = now;
     }
 
-    /// How long nothing has moved.
-    pub fn still_for(&self, now: Instant) -> Duration {
+    pub fn stalled_for(&self, now: Instant) -> Duration {
         now - self.moved_at
     }
 
-    /// Bytes a second, smoothed over a few spans.
+    /// Returns the rate, smoothed over a few periods.
     pub fn rate_bytes_s(&self) -> u64 {
         self.rate_bytes_s
     }
@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_steady_rate_is_found_and_a_standstill_noticed() {
+    fn measures_rate_and_detects_stalls() {
         let start = Instant::now();
         let mut meter = Meter::new(start);
         for tick in 1..=20u64 {
@@ -94,11 +94,11 @@ mod tests {
         assert!((9_900_000..=10_000_000).contains(&rate), "{rate}");
         let later = start + Duration::from_secs(12);
         meter.observe(later, 20_000_000);
-        assert_eq!(meter.still_for(later), Duration::from_secs(10));
+        assert_eq!(meter.stalled_for(later), Duration::from_secs(10));
     }
 
     #[test]
-    fn what_remains_is_of_this_round() {
+    fn remaining_pages_are_per_round() {
         let mut meter = Meter::new(Instant::now());
         meter.begin_round(100, 1000);
         assert_eq!(meter.remaining_pages(1030), 70);

@@ -1,15 +1,18 @@
 //! Detects network paths that accept connections but drop data, usually MTU black holes (RFC 2923, section 2.1).
+//!
+//! The migration source consults [`PathHealth`] before each reconnect. If successive connections deliver nothing, it
+//! tries small packets and eventually gives up.
 
-/// What the buffers of one connection take without an answer from the other side (Linux's usual `tcp_wmem`).
+/// The data that one connection buffers without any acknowledgement (Linux's default `tcp_wmem`).
 const BUFFERED_BYTES: u64 = 4 << 20;
 
-/// One may end for any reason; after a second one in a row it is the path.
-const BARREN_SUSPICIOUS: u32 = 2;
+/// One attempt may fail for any reason. Two in a row indicate a problem with the path.
+const ATTEMPTS_SUSPICIOUS: u32 = 2;
 
-/// After so many in a row nothing helps: each had to begin anew.
-const BARREN_MAX: u32 = 6;
+/// The migration fails after this many consecutive attempts without progress.
+const ATTEMPTS_MAX: u32 = 6;
 
-/// What to do about a path whose connections broke.
+/// The next step after the connections broke.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Advice {
     AsBefore,
@@ -17,35 +20,42 @@ pub enum Advice {
     GiveUp,
 }
 
-/// What the connections of a migration have carried, life by life.
+/// Tracks whether successive sets of connections deliver data.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Path {
+pub struct PathHealth {
     sent_bytes: u64,
-    /// Lives in a row of which no part of the memory was acknowledged.
-    barren: u32,
+    /// Consecutive sets of connections on which no memory was acknowledged.
+    attempts_without_progress: u32,
     small_packets: bool,
 }
 
-impl Path {
-    /// All connections broke, `channels` of them, when `sent_bytes` had been handed to the network in all. `arrived`: part of the memory
-    /// was acknowledged since they were made.
+impl PathHealth {
+    /// Records that all `channels` connections broke. `sent_bytes` is the migration's total, and `arrived` is whether
+    /// any memory was acknowledged on these connections.
     pub fn broke(&mut self, arrived: bool, sent_bytes: u64, channels: u16) -> Advice {
         let sent = sent_bytes.saturating_sub(self.sent_bytes);
         self.sent_bytes = sent_bytes;
-        self.barren = if arrived { 0 } else { self.barren + 1 };
-        if self.barren >= BARREN_MAX {
+        self.attempts_without_progress = if arrived {
+            0
+        } else {
+            self.attempts_without_progress + 1
+        };
+        if self.attempts_without_progress >= ATTEMPTS_MAX {
             return Advice::GiveUp;
         }
-        // More than that went somewhere.
-        let all_waits = sent <= BUFFERED_BYTES * u64::from(channels);
-        if self.barren >= BARREN_SUSPICIOUS && all_waits && !self.small_packets {
+        // If more was sent than the buffers hold, the path does carry data.
+        let fits_in_buffers = sent <= BUFFERED_BYTES * u64::from(channels);
+        if self.attempts_without_progress >= ATTEMPTS_SUSPICIOUS
+            && fits_in_buffers
+            && !self.small_packets
+        {
             self.small_packets = true;
             return Advice::SmallPackets;
         }
         Advice::AsBefore
     }
 
-    /// Whether nothing got over it before packets were small.
+    /// Whether the source had to switch to small packets.
     pub fn takes_small_packets_only(&self) -> bool {
         self.small_packets
     }
@@ -58,14 +68,14 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     #[test]
-    fn a_path_is_suspected_when_two_lives_in_a_row_brought_nothing_and_given_up_after_six() {
-        let mut path = Path::default();
+    fn two_failures_shrink_packets_and_six_give_up() {
+        let mut path = PathHealth::default();
         let mut sent = 0;
         let mut broke = |arrived, mib| {
             sent += mib * MIB;
             path.broke(arrived, sent, 2)
         };
-        // Much of it, or all that there was to say, had arrived.
+        // An acknowledgement resets the count.
         assert_eq!(
             [broke(false, 0), broke(true, 0), broke(false, 1)],
             [Advice::AsBefore; 3]
@@ -77,8 +87,8 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_link_that_breaks_is_no_narrow_one() {
-        let mut path = Path::default();
+    fn slow_link_is_not_an_mtu_black_hole() {
+        let mut path = PathHealth::default();
         let lives = [9, 18, 27].map(|mib| path.broke(false, mib * MIB, 2));
         assert_eq!(lives, [Advice::AsBefore; 3]);
         assert!(!path.takes_small_packets_only());

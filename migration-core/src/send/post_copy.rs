@@ -1,4 +1,8 @@
 //! The source's post-copy cutover, which leaves memory for the destination to fetch ([`crate::post_copy`]).
+//!
+//! The source's driver uses this if the guest dirties memory too fast to be copied. After pausing the guest, it sends
+//! only the list of dirty pages. Once the closing frame, *Final*, may have arrived, the guest may run on the
+//! destination, so the source must serve those pages even if the migration appears to have failed.
 
 use super::Driver;
 use crate::capabilities::Capabilities;
@@ -7,12 +11,13 @@ use crate::frame::RemainingPages;
 use crate::machine::{MachineSource, MigrationSource};
 use crate::pages::{PAGE_SIZE, count_set};
 use crate::policy::PostCopy;
-use crate::post_copy::{Served, Serving, serve};
-use std::sync::{Arc, Mutex, PoisonError};
+use crate::post_copy::{ServeContext, Serving, serve};
+use host_util::lock::LockResultExt;
+use std::sync::{Arc, Mutex};
 
 impl<S: MachineSource + ?Sized> Driver<S> {
-    /// A destination whose memory cannot be waited for gets all of it before it runs.
-    pub(super) fn forget_what_it_cannot(&mut self) {
+    /// Disables post-copy if the destination does not support it.
+    pub(super) fn check_post_copy_support(&mut self) {
         let agreed = self.status.borrow().agreed.capabilities;
         let allowed = self.options.policy.post_copy == PostCopy::Allowed;
         if allowed && !agreed.has(Capabilities::POST_COPY) {
@@ -24,7 +29,7 @@ impl<S: MachineSource + ?Sized> Driver<S> {
     pub(super) fn leave_remainder(&mut self, serve: impl FnOnce() -> Serving + Send + 'static) {
         // The mutex only makes the driver `Sync`.
         let serve = Mutex::new(serve);
-        let take = move || serve.into_inner().unwrap_or_else(PoisonError::into_inner);
+        let take = move || serve.into_inner().ignore_poison();
         self.serve = Some(Box::new(move || take()()));
         // The destination sends *Ready* again when it is prepared for post-copy.
         self.ready = false;
@@ -32,8 +37,8 @@ impl<S: MachineSource + ?Sized> Driver<S> {
 }
 
 impl<S: MigrationSource + ?Sized> Driver<S> {
-    /// Names the pages that the destination does not have as they are: all that were written since they went last.
-    pub(super) async fn name_what_is_left(&mut self) -> Result<(), SendError> {
+    /// Sends the list of pages that were written since they were last sent, and prepares to serve them.
+    pub(super) async fn send_remaining_list(&mut self) -> Result<(), SendError> {
         let bitmaps = self.harvest().await?;
         let pages: u64 = bitmaps.iter().map(|bits| count_set(bits)).sum();
         let left_bytes = pages * PAGE_SIZE as u64;
@@ -42,9 +47,9 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
             "switching to post-copy: the destination will fetch the remaining memory"
         );
         for left in RemainingPages::pieces(&bitmaps) {
-            self.say(0, left.encode()).await?;
+            self.send_frame(0, left.encode()).await?;
         }
-        let served = Served {
+        let served = ServeContext {
             connector: Arc::clone(&self.connector),
             credentials: self.credentials,
             source: Arc::clone(&self.source),

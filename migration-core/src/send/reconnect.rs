@@ -1,5 +1,9 @@
 //! Reconnects to the destination after the connections broke. Before *Quiet* this costs only time: the VM keeps running, and
 //! unacknowledged pages are resent.
+//!
+//! The source's driver calls this when a copy round fails. *Quiet* is its promise to keep the guest paused for the
+//! cutover, and it never reconnects after that. *Away* asks the destination to wait. Each attempt has a new
+//! *generation* number, by which the destination rejects older connections.
 
 use super::path::Advice;
 use super::{Driver, SCANS_MAX, within};
@@ -16,18 +20,17 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
-/// How long the destination may take to be told on the connections that are left: behind a piece of memory that is on its way.
+/// The timeout for sending *Away* on the remaining connections, where it queues behind memory.
 const AWAY_MAX: Duration = Duration::from_millis(300);
 
 /// A path that drops large packets still delivers a stream's first short chunks.
 const ARRIVED_BYTES: u64 = 16 << 10;
 
-/// Between two tries.
-const PAUSE: Duration = Duration::from_millis(300);
+const RETRY_PAUSE: Duration = Duration::from_millis(300);
 
 impl<S: MachineSource + ?Sized> Driver<S> {
     /// Whether new connections may overcome this error.
-    pub(super) fn may_rejoin(&self, lost: &SendError) -> bool {
+    pub(super) fn may_reconnect(&self, lost: &SendError) -> bool {
         let broke = matches!(
             lost,
             SendError::Connection { .. } | SendError::PeerSilent { .. }
@@ -36,9 +39,9 @@ impl<S: MachineSource + ?Sized> Driver<S> {
         broke && !self.said_quiet && agreed.has(Capabilities::REJOIN)
     }
 
-    /// Makes new connections instead of those that broke with `lost`; that error, where there is no coming back.
-    pub(super) async fn rejoin(&mut self, lost: SendError) -> Result<(), SendError> {
-        if !self.may_rejoin(&lost) {
+    /// Replaces the connections that failed with `lost`. Usually returns that error if reconnecting is impossible.
+    pub(super) async fn reconnect(&mut self, lost: SendError) -> Result<(), SendError> {
+        if !self.may_reconnect(&lost) {
             return Err(lost);
         }
         let sent_bytes = self.common.counters.bytes.load(Ordering::Relaxed);
@@ -64,14 +67,15 @@ impl<S: MachineSource + ?Sized> Driver<S> {
             status.link_away = lost != 0;
         };
         self.status.send_modify(|status| note(status, 1));
-        // Nothing is gained by it while nothing is sent.
+        // Throttling is useless while nothing is sent.
         self.source.slow_down(0);
         let began = Instant::now();
         let away = || Frame::new(Kind::Away, &[]);
-        self.tell(self.channels.len(), away, AWAY_MAX).await;
+        self.send_closing_frame(self.channels.len(), away, AWAY_MAX)
+            .await;
         loop {
             self.end_channels().await?;
-            self.life += 1;
+            self.generation += 1;
             let bound = self.options.setup_timeout;
             let error = match within("reconnecting", bound, self.connect()).await {
                 Ok(()) => break,
@@ -81,7 +85,7 @@ impl<S: MachineSource + ?Sized> Driver<S> {
                 SendError::Connect { ref source, .. }
                     if source.kind() == io::ErrorKind::ConnectionRefused =>
                 {
-                    // The host is there, and nobody waits on it any more.
+                    // The host is reachable, but the destination no longer listens.
                     return Err(lost);
                 }
                 SendError::Connect { .. }
@@ -93,7 +97,7 @@ impl<S: MachineSource + ?Sized> Driver<S> {
                 _ => return Err(lost),
             }
             self.end_channels().await?;
-            self.attend(sleep(PAUSE)).await?;
+            self.supervise(sleep(RETRY_PAUSE)).await?;
         }
         let away_ms = began.elapsed().as_millis() as u64;
         self.source.slow_down(self.slowed_percent);
@@ -102,14 +106,14 @@ impl<S: MachineSource + ?Sized> Driver<S> {
         Ok(())
     }
 
-    /// Ends all connections and whatever works for them; what they still had to say is forgotten.
+    /// Closes all connections, stops their tasks and threads, and discards pending replies.
     pub(super) async fn end_channels(&mut self) -> Result<(), SendError> {
         self.common.stop.store(true, Ordering::Relaxed);
-        // Writers first, so that a thread that waits for room in a queue wakes up.
+        // Stop the writers first, which wakes threads that are blocked on a full queue.
         self.channels.clear();
         self.tasks.shutdown().await;
         self.alive = None;
-        // A thread that still clears the dirty log would take away what the next ones have to see.
+        // An old thread that still clears the dirty log would hide pages from its successors.
         if timeout(SCANS_MAX, self.ended.recv()).await.is_err() {
             return Err(SendError::TimedOut {
                 what: "waiting for a thread that reads guest memory",
@@ -118,7 +122,7 @@ impl<S: MachineSource + ?Sized> Driver<S> {
         }
         let (alive, ended) = mpsc::channel(1);
         (self.alive, self.ended) = (Some(alive), ended);
-        (self.common.heard, self.heard) = mpsc::channel(EVENTS_MAX);
+        (self.common.replies, self.replies) = mpsc::channel(EVENTS_MAX);
         self.common.stop = Arc::new(AtomicBool::new(false));
         self.ready = false;
         Ok(())

@@ -1,10 +1,15 @@
 //! The source side for a VM whose pages the engine reads itself: pre-copy rounds, then the last pages.
+//!
+//! [`super::send`] runs this. The first round copies every page while the guest runs, and each later one copies the
+//! pages dirtied meanwhile. When the policy stops the rounds, the source pauses the guest and promises with *Quiet* to
+//! keep it paused. It finishes only once no page is dirty, or once the dirty pages are listed for the destination to
+//! fetch later (*post-copy*).
 
 use std::sync::Arc;
 
 use tokio::time::Instant;
 
-use super::copy::WHOLE;
+use super::copy::ALL_CHUNKS;
 use super::{Driver, flatten, micros};
 use crate::error::SendError;
 use crate::machine::MigrationSource;
@@ -12,19 +17,19 @@ use crate::pages::{Region, count_set};
 use crate::policy::{StopReason, Verdict, slow_down};
 use crate::stats::SendStage;
 
-/// Looks at a stopped machine's dirty bitmap at most; one that needs more is not stopped.
+/// The most reads of a paused VM's dirty log. If pages are still dirty then, a device has not stopped.
 const FINAL_PASSES_MAX: u32 = 4;
 
 impl<S: MigrationSource + ?Sized> Driver<S> {
     pub(super) async fn run(&mut self) -> Result<(), SendError> {
         self.prepare().await?;
         let reason = self.copy_rounds().await?;
-        self.stop_machine(reason).await?;
+        self.pause_and_drain(reason).await?;
         self.hand_over(matches!(reason, StopReason::PostCopy { .. }))
             .await
     }
 
-    /// Rounds until the policy says stop.
+    /// Copies rounds until the policy stops or gives up.
     async fn copy_rounds(&mut self) -> Result<StopReason, SendError> {
         self.set_stage(SendStage::MemoryCopy);
         let source = Arc::clone(&self.source);
@@ -32,7 +37,7 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
         let source = Arc::clone(&self.source);
         self.host("start the dirty log", move || source.start_dirty_log())
             .await?;
-        self.forget_what_it_cannot();
+        self.check_post_copy_support();
         let began = Instant::now();
         let mut bitmaps = self
             .regions
@@ -60,7 +65,7 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
         }
     }
 
-    /// Has the guest rest for so much of the time while it is copied.
+    /// Throttles the vCPUs by `percent`.
     fn slow_down(&mut self, percent: u8) {
         if percent == self.slowed_percent {
             return;
@@ -75,28 +80,28 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
             .send_modify(|status| status.slowed_percent = percent);
     }
 
-    /// From *Quiet* to *Complete*; what is dirty is sent, or left here to be served later.
-    async fn hand_over(&mut self, leaves: bool) -> Result<(), SendError> {
-        self.promise()?;
-        self.say_quiet().await?;
+    /// Runs from *Quiet* until the destination confirms. Dirty pages are sent, or left for post-copy.
+    async fn hand_over(&mut self, uses_post_copy: bool) -> Result<(), SendError> {
+        self.promise_quiet()?;
+        self.send_quiet().await?;
         let source = Arc::clone(&self.source);
         let saving = tokio::spawn(async move { source.save_device_state().await });
         let number = self.rounds.len() as u32 + 1;
         let round_began = Instant::now();
-        let mut round = if leaves {
+        let mut round = if uses_post_copy {
             self.begin_round(number, &[])
         } else {
             let bitmaps = self.harvest().await?;
             let round = self.begin_round(number, &bitmaps);
-            self.copy(&Arc::new(bitmaps), WHOLE).await?;
+            self.copy(&Arc::new(bitmaps), ALL_CHUNKS).await?;
             round
         };
-        let saved = self.attend(saving).await?;
+        let saved = self.supervise(saving).await?;
         let state = flatten("save the device state", saved)?;
-        // Draining and saving touch memory, so look again until nothing is dirty.
+        // Draining and saving write to memory, so repeat until no page is dirty.
         for pass in 1.. {
-            if leaves {
-                self.name_what_is_left().await?;
+            if uses_post_copy {
+                self.send_remaining_list().await?;
                 break;
             }
             let bitmaps = self.harvest().await?;
@@ -109,8 +114,8 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
             }
             self.meter.more_pages(pages);
             round.pages += pages;
-            self.copy(&Arc::new(bitmaps), WHOLE).await?;
+            self.copy(&Arc::new(bitmaps), ALL_CHUNKS).await?;
         }
-        self.conclude(number, (round, round_began), &state).await
+        self.send_final(number, (round, round_began), &state).await
     }
 }

@@ -1,4 +1,8 @@
 //! Turns one channel's share of a round's dirty bitmap into frames.
+//!
+//! The migration source runs one scan per connection (*channel*). Each 2 MiB chunk belongs to one channel, so an old
+//! copy of a page cannot overtake a newer one. Dirty bits are cleared before the pages are read, so no guest write is
+//! missed. Zero pages are listed without their contents.
 
 use crate::clock::monotonic_ns;
 use crate::compression::{BatchCompressor, BatchOutcome, Link};
@@ -7,7 +11,7 @@ use crate::frame::{BatchBuilder, Frame, Kind, PageRun, RUNS_MAX, encode_zero, pu
 use crate::machine::MemorySource;
 use crate::pages::{CHUNK_PAGES, PAGE_SIZE, channel_of, is_zero, runs};
 use crate::send::channel::Outgoing;
-use crate::send::portions::{CHUNK_WORDS, Place};
+use crate::send::portions::{CHUNK_WORDS, ChunkPosition};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,38 +21,35 @@ use tokio::sync::mpsc;
 /// Pages read at a time: small enough that the zero scan and the checksum find them in the cache.
 const READ_PAGES: usize = 32;
 
-/// What a scan needs; runs on a blocking thread of its own, so that page faults and ioctls of the
-/// monitor hold up no one's heartbeat, and so that reading and sending overlap.
+/// One channel's scan. It runs on its own blocking thread, so that page faults and ioctls delay no heartbeat, and
+/// reading overlaps with sending.
 pub struct Scan<S: ?Sized> {
     pub source: Arc<S>,
     pub bitmaps: Arc<Vec<Vec<u64>>>,
-    /// Which of its chunks.
-    pub chunks: Range<Place>,
+    pub chunks: Range<ChunkPosition>,
     pub channel: u16,
     pub channels: u16,
-    /// Pages of a batch.
     pub batch_pages: usize,
     pub outgoing: mpsc::Sender<Outgoing>,
     pub buffers: mpsc::Receiver<Vec<u8>>,
-    /// Packs batches, where the destination can unpack them.
-    pub packer: Option<BatchCompressor>,
+    /// Present if the destination supports compression.
+    pub compressor: Option<BatchCompressor>,
     pub link: Arc<Link>,
-    /// A batch's buffer that was packed into another.
+    /// A batch buffer that is free again after compression.
     pub spare: Option<Vec<u8>>,
-    /// When the last batch was handed on, CLOCK_MONOTONIC ns; 0 before.
+    /// The time at which the last batch was queued (CLOCK_MONOTONIC ns).
     pub filled_ns: u64,
     /// Set when the attempt is over.
     pub stop: Arc<AtomicBool>,
-    /// Zero pages that were found are told of at least so often: a memory without content is no standstill, however
-    /// large it is and however long its pages take to be touched first.
-    pub tells_every: Duration,
-    /// When something was last sent.
-    pub told_at: Instant,
+    /// Zero pages are reported at least this often, so that scanning a large empty memory does not look like a stall.
+    pub zeros_interval: Duration,
+    /// The time of the last frame.
+    pub sent_at: Instant,
 }
 
-/// Why a scan ended early.
+/// The reason why a scan ended early.
 pub enum Interrupted {
-    /// The channel or the attempt is gone; its own error says why.
+    /// The channel or the attempt has ended, and reports its own error.
     Gone,
     /// The monitor failed.
     Host(SendError),
@@ -59,7 +60,7 @@ fn host(what: &'static str) -> impl Fn(HostError) -> Interrupted {
 }
 
 impl<S: MemorySource + ?Sized> Scan<S> {
-    /// Sends all that this channel carries of the bitmaps; gives the buffers and the packer back for the next round.
+    /// Sends this channel's share of the bitmaps. Returns the buffers and the compressor for reuse.
     pub fn run(
         mut self,
     ) -> Result<(mpsc::Receiver<Vec<u8>>, Option<BatchCompressor>), Interrupted> {
@@ -70,11 +71,11 @@ impl<S: MemorySource + ?Sized> Scan<S> {
         for (index, bits) in bitmaps.iter().enumerate() {
             for (chunk, bits) in bits.chunks(CHUNK_WORDS).enumerate() {
                 let first_page = chunk as u64 * CHUNK_PAGES;
-                let place = Place {
+                let position = ChunkPosition {
                     region: index,
                     chunk,
                 };
-                let ours = self.chunks.contains(&place)
+                let ours = self.chunks.contains(&position)
                     && channel_of(index, first_page, self.channels) == self.channel;
                 if !ours || bits.iter().all(|&word| word == 0) {
                     continue;
@@ -82,7 +83,7 @@ impl<S: MemorySource + ?Sized> Scan<S> {
                 if self.stop.load(Ordering::Relaxed) {
                     return Err(Interrupted::Gone);
                 }
-                // Cleared before it is read: a write in between is read now, and sent again.
+                // Clear before reading: a concurrent write then marks the page again, and it is resent.
                 self.source
                     .clear_dirty(index, first_page, bits)
                     .map_err(host("clear the dirty log"))?;
@@ -96,7 +97,7 @@ impl<S: MemorySource + ?Sized> Scan<S> {
             self.send_batch(batch)?;
         }
         self.send_zeros(&mut zeros)?;
-        Ok((self.buffers, self.packer))
+        Ok((self.buffers, self.compressor))
     }
 
     fn read_run(
@@ -110,7 +111,7 @@ impl<S: MemorySource + ?Sized> Scan<S> {
         while page < end {
             let mut builder = match batch.take() {
                 Some(builder) => builder,
-                // The queue bounds how many there are; one that has not come back yet is replaced.
+                // Allocate if no buffer has been returned yet. The queue bounds their number.
                 None => {
                     let spare = self.spare.take().or_else(|| self.buffers.try_recv().ok());
                     BatchBuilder::new(spare.unwrap_or_default(), self.batch_pages)
@@ -121,14 +122,14 @@ impl<S: MemorySource + ?Sized> Scan<S> {
             self.source
                 .read_pages(region, page, tail)
                 .map_err(host("read guest memory"))?;
-            // The copy is scanned, not guest memory: what is judged zero is what would be sent.
+            // Test the copy for zeros, because guest memory may change at any time.
             let mut kept = 0;
             for at in 0..count {
                 let number = page + at as u64;
                 if is_zero(&builder.tail(at - kept + 1)[(at - kept) * PAGE_SIZE..]) {
                     push_run(zeros, region as u32, number, 1);
-                    if let Some(packer) = &mut self.packer {
-                        packer.zeroed(region as u32, number);
+                    if let Some(compressor) = &mut self.compressor {
+                        compressor.zeroed(region as u32, number);
                     }
                 } else {
                     builder.keep(at - kept, region as u32, number);
@@ -136,7 +137,8 @@ impl<S: MemorySource + ?Sized> Scan<S> {
                 }
             }
             page += count as u64;
-            if zeros.len() >= RUNS_MAX - READ_PAGES || self.told_at.elapsed() >= self.tells_every {
+            if zeros.len() >= RUNS_MAX - READ_PAGES || self.sent_at.elapsed() >= self.zeros_interval
+            {
                 self.send_zeros(zeros)?;
             }
             if builder.room() == 0 {
@@ -153,24 +155,24 @@ impl<S: MemorySource + ?Sized> Scan<S> {
             return Ok(());
         }
         let pages = batch.pages();
-        let Some(packer) = &mut self.packer else {
+        let Some(compressor) = &mut self.compressor else {
             let frame = Frame::around(Kind::Pages, batch.into_bytes());
             return self.send(frame, pages as u64, 0);
         };
         let began_ns = self.filled_ns;
         let read_ns = monotonic_ns();
-        let (frame, spare) = packer.frame(batch);
+        let (frame, spare) = compressor.frame(batch);
         self.spare = spare;
         let packed_ns = monotonic_ns();
         self.send(frame, pages as u64, 0)?;
         self.filled_ns = monotonic_ns();
-        let handed = BatchOutcome {
+        let outcome = BatchOutcome {
             read_ns: read_ns - began_ns,
             waited_ns: self.filled_ns - packed_ns,
             bytes: pages * PAGE_SIZE,
         };
-        if let Some(packer) = &mut self.packer {
-            packer.handed(handed, &self.link);
+        if let Some(compressor) = &mut self.compressor {
+            compressor.record_outcome(outcome, &self.link);
         }
         Ok(())
     }
@@ -186,7 +188,7 @@ impl<S: MemorySource + ?Sized> Scan<S> {
     }
 
     fn send(&mut self, frame: Frame, pages: u64, zero_pages: u64) -> Result<(), Interrupted> {
-        self.told_at = Instant::now();
+        self.sent_at = Instant::now();
         self.outgoing
             .blocking_send(Outgoing::Frame {
                 frame,
@@ -202,7 +204,7 @@ mod tests {
     use super::*;
     use crate::pages::Region;
 
-    /// Memory without content.
+    /// Memory that is all zeros.
     struct Empty;
 
     impl MemorySource for Empty {
@@ -232,26 +234,26 @@ mod tests {
         }
     }
 
-    /// How many frames tell of 640 zero pages.
-    fn frames(tells_every: Duration) -> usize {
+    /// Counts the frames that report 640 zero pages.
+    fn frames(zeros_interval: Duration) -> usize {
         let (outgoing, mut sent) = mpsc::channel(64);
         let (_give_back, buffers) = mpsc::channel(1);
         let scan = Scan {
             source: Arc::new(Empty),
             bitmaps: Arc::new(vec![vec![u64::MAX; 10]]),
-            chunks: Place::default()..Place::END,
+            chunks: ChunkPosition::default()..ChunkPosition::END,
             channel: 0,
             channels: 1,
             batch_pages: 64,
             outgoing,
             buffers,
-            packer: None,
+            compressor: None,
             link: Arc::default(),
             spare: None,
             filled_ns: 0,
             stop: Arc::default(),
-            tells_every,
-            told_at: Instant::now(),
+            zeros_interval,
+            sent_at: Instant::now(),
         };
         assert!(scan.run().is_ok());
         let (mut frames, mut told) = (0, 0);
@@ -264,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn a_memory_without_content_is_told_of_while_it_is_read() {
+    fn zero_pages_are_reported_during_the_scan() {
         assert_eq!(frames(Duration::MAX), 1);
         assert_eq!(frames(Duration::ZERO), 640 / READ_PAGES);
     }

@@ -1,4 +1,9 @@
 //! The source side for a hypervisor's own [stream](crate::stream). The cutover follows the same steps as for any other VM.
+//!
+//! [`super::send_stream`] runs this. The hypervisor writes opaque byte streams (*lanes*), which the *outbox* cuts into
+//! chunks and keeps until they are acknowledged. After each round, the policy may request the *switchover*, at which
+//! the hypervisor pauses the guest. The hypervisor may send the rest only after the source has promised, with *Quiet*,
+//! not to resume the guest unless the Raft log aborts the migration.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -30,7 +35,7 @@ const ROUND: u32 = 1;
 /// If the hypervisor has not paused the guest this long after a request, it is allowed twice the time for the rest.
 const RELAX_EVERY: Duration = Duration::from_millis(250);
 
-/// How long the hypervisor may take to slow down when the link fails.
+/// The time allowed for the hypervisor to slow down when the link fails.
 const SLOW_DOWN_MAX: Duration = Duration::from_millis(200);
 
 /// A stream in progress.
@@ -68,7 +73,7 @@ impl<S: MachineSource + ?Sized> Driver<S> {
         self.prepare().await?;
         let mut transfer = self.begin_stream(hypervisor).await?;
         let reason = self.stream_rounds(&mut transfer).await?;
-        self.stop_machine(reason).await?;
+        self.pause_and_drain(reason).await?;
         self.stream_rest(transfer).await
     }
 
@@ -80,7 +85,7 @@ impl<S: MachineSource + ?Sized> Driver<S> {
         &mut self,
         hypervisor: Arc<dyn StreamSource>,
     ) -> Result<Transfer, SendError> {
-        self.forget_what_it_cannot();
+        self.check_post_copy_support();
         let post_copy = self.options.policy.post_copy == PostCopy::Allowed;
         let channels = self.options.channels;
         // QEMU does not combine several lanes with post-copy.
@@ -93,7 +98,7 @@ impl<S: MachineSource + ?Sized> Driver<S> {
         let what = "start the hypervisor's migration";
         let host = |source| SendError::Host { what, source };
         let begun = hypervisor.begin(layout, self.options.policy.slow_max_percent);
-        let outflow = self.attend(begun).await?.map_err(host)?;
+        let outflow = self.supervise(begun).await?.map_err(host)?;
         let backlog_bytes = pages * PAGE_SIZE as u64;
         let outbox = Arc::new(Outbox::new(lanes, Phase::PreCopy { backlog_bytes }));
         let is_valid = outflow.lanes.len() == usize::from(lanes)
@@ -135,7 +140,7 @@ impl<S: MachineSource + ?Sized> Driver<S> {
             transfer.feeders.spawn(feed_unnumbered(outbox, queue));
             return Ok(());
         }
-        self.say(0, transfer.opening.encode()).await?;
+        self.send_frame(0, transfer.opening.encode()).await?;
         for channel in &self.channels {
             let encoder = Encoder::new(self.agreed(Capabilities::PACKED), self.options.channels);
             let (outbox, queue) = (transfer.outbox.clone(), channel.outgoing.clone());
@@ -183,7 +188,7 @@ impl<S: MachineSource + ?Sized> Driver<S> {
         transfer: &mut Transfer,
         lost: SendError,
     ) -> Result<(), SendError> {
-        if !self.may_rejoin(&lost) || !self.agreed(Capabilities::CHUNKS) {
+        if !self.may_reconnect(&lost) || !self.agreed(Capabilities::CHUNKS) {
             return Err(lost);
         }
         transfer.feeders.shutdown().await;
@@ -207,7 +212,7 @@ impl<S: MachineSource + ?Sized> Driver<S> {
             }
         };
         tokio::select! {
-            rejoined = self.rejoin(lost) => rejoined?,
+            reconnected = self.reconnect(lost) => reconnected?,
             error = ended => return Err(error),
         }
         self.note_progress(transfer, transfer.progress);
@@ -289,7 +294,7 @@ impl<S: MachineSource + ?Sized> Driver<S> {
         let at = Instant::now();
         transfer.requested = Some(Request { reason, when, at });
         let what = "pause the VM in the hypervisor";
-        let requested = self.attend(transfer.hypervisor.request_switchover(when));
+        let requested = self.supervise(transfer.hypervisor.request_switchover(when));
         (requested.await?).map_err(|source| SendError::Host { what, source })
     }
 
@@ -297,9 +302,9 @@ impl<S: MachineSource + ?Sized> Driver<S> {
     async fn stream_rest(&mut self, mut transfer: Transfer) -> Result<(), SendError> {
         let requested = transfer.requested.map(|request| request.when);
         let follows = requested == Some(Switchover::PostCopy);
-        self.promise()?;
+        self.promise_quiet()?;
         transfer.hypervisor.send_rest();
-        self.say_quiet().await?;
+        self.send_quiet().await?;
         let source = Arc::clone(&self.source);
         let saving = tokio::spawn(async move { source.save_device_state().await });
         let (began, read_before) = (Instant::now(), transfer.outbox.read_bytes());
@@ -313,15 +318,15 @@ impl<S: MachineSource + ?Sized> Driver<S> {
             self.await_finished(&mut transfer, round.bytes).await?;
             round.number = self.rounds.len() as u32 + 1;
             round.zero_pages = self.common.counters.zero_pages.load(Ordering::Relaxed);
-            let counts = self.attend(transfer.outbox.drained()).await?;
+            let counts = self.supervise(transfer.outbox.drained()).await?;
             round.pages = (transfer.outbox.read_bytes() - read_before) / PAGE_SIZE as u64;
             (self.common.counters.pages).fetch_add(round.pages, Ordering::Relaxed);
             StreamEnd::Complete(counts)
         };
         if self.agreed(Capabilities::CHUNKS) {
-            self.say(0, end.encode()).await?;
+            self.send_frame(0, end.encode()).await?;
         }
-        let state = flatten("save the device state", self.attend(saving).await?)?;
+        let state = flatten("save the device state", self.supervise(saving).await?)?;
         if follows {
             let remainder = Remainder {
                 connector: self.connector.clone(),
@@ -334,7 +339,7 @@ impl<S: MachineSource + ?Sized> Driver<S> {
             };
             self.leave_remainder(move || remainder.serve());
         }
-        self.conclude(ROUND, (round, began), &state).await
+        self.send_final(ROUND, (round, began), &state).await
     }
 
     /// Waits until the hypervisor has written everything. It may still report the round that ended with the pause.
@@ -361,8 +366,8 @@ impl<S: MachineSource + ?Sized> Driver<S> {
     }
 
     async fn next_event(&mut self, transfer: &mut Transfer) -> Result<StreamEvent, SendError> {
-        let event = event_or_error(self.attend(transfer.events.recv()).await?)?;
-        // Events keep arriving while the stream is stuck, so `attend` cannot notice that.
+        let event = event_or_error(self.supervise(transfer.events.recv()).await?)?;
+        // Events keep arriving while the stream is stuck, so `supervise` cannot notice that.
         let limit = self.options.final_timeout;
         if transfer.outbox.stalled_for() > limit {
             return Err(SendError::TimedOut {

@@ -1,7 +1,11 @@
 //! Waits for work on the source while watching for destination messages, cancellation and stalls.
+//!
+//! The source's driver wraps its waits in these methods, so that a failed destination interrupts them. Cancellation is
+//! ignored after *Quiet*, the promise to keep the guest paused: from then on, only the Raft log can abort. The
+//! destination's confirmation, *Complete*, is valid only after the source's last frame, *Final*.
 
 use super::Driver;
-use super::channel::Heard;
+use super::channel::Reply;
 use crate::clock::monotonic_ns;
 use crate::error::{FrameError, SendError};
 use crate::frame::Kind;
@@ -14,18 +18,18 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
-/// How often the status is published while nothing else happens.
+/// The interval for publishing the status and checking for stalls.
 const PUBLISH_EVERY: Duration = Duration::from_millis(100);
 
-/// Memory that does not move for so long is stuck, though the peer still answers.
+/// The transfer fails after this long without progress, even if the peer still responds.
 const STALL_MAX: Duration = Duration::from_secs(30);
 
-/// How long a broken connection is given to yield the destination's own reason.
+/// The wait for the destination's own error after a connection breaks.
 const REASON_WAIT: Duration = Duration::from_millis(200);
 
 impl<S: MachineSource + ?Sized> Driver<S> {
-    /// Waits for `work` while listening to the destination, the caller and the clock.
-    pub(super) async fn attend<F: Future>(&mut self, work: F) -> Result<F::Output, SendError> {
+    /// Awaits `work`, and fails on a channel error, cancellation or stall.
+    pub(super) async fn supervise<F: Future>(&mut self, work: F) -> Result<F::Output, SendError> {
         let mut work = pin!(work);
         let cancel = self.cancel.clone();
         self.meter.moved(Instant::now());
@@ -35,14 +39,14 @@ impl<S: MachineSource + ?Sized> Driver<S> {
             tokio::select! {
                 biased;
                 () = cancel.cancelled(), if !self.said_quiet => return Err(SendError::Cancelled),
-                heard = self.heard.recv() => self.take(heard).await?,
+                reply = self.replies.recv() => self.take(reply).await?,
                 output = &mut work => return Ok(output),
                 _ = tick.tick() => self.check_progress()?,
             }
         }
     }
 
-    /// Listens until `done`.
+    /// Handles replies until `done` holds.
     pub(super) async fn wait_until(
         &mut self,
         done: impl Fn(&Self) -> bool,
@@ -55,30 +59,30 @@ impl<S: MachineSource + ?Sized> Driver<S> {
             tokio::select! {
                 biased;
                 () = cancel.cancelled(), if !self.said_quiet => return Err(SendError::Cancelled),
-                heard = self.heard.recv() => self.take(heard).await?,
+                reply = self.replies.recv() => self.take(reply).await?,
                 _ = tick.tick() => self.check_progress()?,
             }
         }
         Ok(())
     }
 
-    /// Takes account of what a channel reports.
-    async fn take(&mut self, heard: Option<Result<Heard, SendError>>) -> Result<(), SendError> {
-        match heard {
-            // After *Complete* the destination may close as it likes.
+    /// Handles a channel's reply or error.
+    async fn take(&mut self, reply: Option<Result<Reply, SendError>>) -> Result<(), SendError> {
+        match reply {
+            // After *Complete*, the destination may close its connections.
             _ if self.complete => Ok(()),
-            Some(Ok(Heard::Ready)) => {
+            Some(Ok(Reply::Ready)) => {
                 self.ready = true;
                 Ok(())
             }
-            Some(Ok(Heard::RoundAck(channel, mark))) => {
+            Some(Ok(Reply::RoundAck(channel, mark))) => {
                 if let Some(acked) = self.acknowledged.get_mut(usize::from(channel)) {
                     *acked = mark;
                 }
                 Ok(())
             }
-            Some(Ok(Heard::Complete)) => self.note_complete(),
-            Some(Err(error)) => self.weigh(error).await,
+            Some(Ok(Reply::Complete)) => self.note_complete(),
+            Some(Err(error)) => self.resolve_disconnect(error).await,
             // This side holds a sender itself, so the queue cannot end.
             None => Ok(()),
         }
@@ -101,22 +105,22 @@ impl<S: MachineSource + ?Sized> Driver<S> {
         Ok(())
     }
 
-    /// A connection often breaks because the destination is done, for better or worse, and closes them
-    /// all; its own word for it may still be on its way on channel 0.
-    async fn weigh(&mut self, error: SendError) -> Result<(), SendError> {
+    /// Looks for the cause of a broken connection. The destination closes all of them when it finishes or fails, and
+    /// its *Complete* or *Error* may still be in transit on channel 0.
+    async fn resolve_disconnect(&mut self, error: SendError) -> Result<(), SendError> {
         if !matches!(error, SendError::Connection { .. }) {
             return Err(error);
         }
-        let word = async {
+        let outcome = async {
             loop {
-                match self.heard.recv().await {
+                match self.replies.recv().await {
                     Some(Err(better @ SendError::Destination(_))) => return Err(better),
-                    Some(Ok(Heard::Complete)) => return Ok(()),
+                    Some(Ok(Reply::Complete)) => return Ok(()),
                     _ => {}
                 }
             }
         };
-        match timeout(REASON_WAIT, word).await {
+        match timeout(REASON_WAIT, outcome).await {
             Ok(Ok(())) => self.note_complete(),
             Ok(Err(better)) => Err(better),
             Err(_) => Err(error),
@@ -125,7 +129,7 @@ impl<S: MachineSource + ?Sized> Driver<S> {
 
     fn check_progress(&mut self) -> Result<(), SendError> {
         self.publish();
-        if self.meter.still_for(Instant::now()) > STALL_MAX {
+        if self.meter.stalled_for(Instant::now()) > STALL_MAX {
             let limit_ms = STALL_MAX.as_millis() as u64;
             return Err(SendError::TimedOut {
                 what: "waiting for the transfer to make progress",
@@ -135,7 +139,7 @@ impl<S: MachineSource + ?Sized> Driver<S> {
         Ok(())
     }
 
-    /// Brings the live figures of the status up to date.
+    /// Publishes the current counters.
     pub(super) fn publish(&mut self) {
         let counters = &self.common.counters;
         let bytes = counters.bytes.load(Ordering::Relaxed);

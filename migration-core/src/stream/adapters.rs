@@ -1,4 +1,7 @@
 //! Adapts the stream methods of [`MemorySource`](crate::MemorySource) and [`MemorySink`] to the stream interface.
+//!
+//! Those methods are the older interface for hypervisors that serialize memory themselves. `send` and `receive` wrap
+//! such a driver here, as a single byte stream (*lane*) without post-copy.
 
 use std::io;
 use std::pin::Pin;

@@ -1,4 +1,7 @@
 //! Turns chunks into frames and back, and compresses them when that is faster.
+//!
+//! A *chunk* is a numbered piece of a hypervisor's migration stream. Each connection (*channel*) has its own encoder
+//! and decoder. The decoder never expands a chunk beyond its declared size, which is limited.
 
 use std::time::Instant;
 
@@ -27,10 +30,10 @@ pub struct Encoder {
 
 struct Compression {
     zstd: Compressor<'static>,
-    /// How many compressors can run at the same time.
+    /// The number of compressors that can run at the same time.
     threads: u64,
     cost: Cost,
-    /// A moving average; 0 until measured.
+    /// The average compressed size in thousandths; 0 until measured.
     ratio: u64,
     chunks: u32,
 }
@@ -85,7 +88,7 @@ impl Encoder {
 
     async fn compress(&mut self, chunk: &Chunk, outbox: &Outbox) -> Option<Bytes> {
         let (compression, data) = (self.compression.as_mut()?, chunk.data());
-        // Short chunks hold protocol messages, which say nothing about the guest's memory.
+        // Short chunks hold protocol messages, which are not typical of guest memory.
         if data.len() < SAMPLE_BYTES {
             return None;
         }
@@ -189,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cold_start_or_a_preemption_does_not_keep_compression_off() {
+    fn slow_outliers_do_not_disable_compression() {
         let mut cost = Cost::default();
         for ns_per_kib in [341_000, 24_000, 3_000, 5_000] {
             assert!(!cost.is_known());
@@ -202,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chunk_must_have_its_declared_size_which_is_limited() {
+    fn chunk_must_match_its_bounded_size() {
         let (mut decoder, bomb) = (Decoder::default(), vec![7; 8 * CHUNK_BYTES_MAX]);
         for compressed in [false, true] {
             let good = decoder.decode(&payload(compressed, 100, &bomb[..100]));

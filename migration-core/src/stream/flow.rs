@@ -2,6 +2,9 @@
 //!
 //! The hypervisor does not know about the engine's queues, and may pause the guest as soon as it has written its last dirty
 //! page. Whatever is still in flight then adds to the downtime, so the window shrinks towards the end of the copy.
+//!
+//! The *window* is the limit of unacknowledged bytes. The source's outbox consults it before reading more of the
+//! hypervisor's migration stream.
 
 use crate::frame::CHUNK_BYTES_MAX;
 
@@ -24,7 +27,7 @@ const SPAN_NS: u64 = 25_000_000;
 /// Compression must be this much faster than the link, because it takes CPU time from the other stages.
 const COMPRESSION_MARGIN_PERCENT: u64 = 125;
 
-/// What the window is chosen for.
+/// The situation that the window is sized for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
     /// The guest runs, and may be paused after about this many more bytes.
@@ -46,7 +49,7 @@ pub struct Flow {
     link_bytes_s: u64,
     round_trip_ns: u64,
     span: Span,
-    /// When the last acknowledgement arrived, or data was sent after a pause.
+    /// The time of the last acknowledgement, or of the first send after an idle period.
     since_ns: u64,
 }
 
@@ -82,7 +85,7 @@ impl Flow {
         }
     }
 
-    /// Records that data is in flight again. The idle time before it says nothing about the link.
+    /// Records that data is in flight again. The idle time before it does not measure the link.
     pub fn resume(&mut self, now_ns: u64) {
         self.since_ns = now_ns;
     }
@@ -111,7 +114,7 @@ impl Flow {
         self.link_bytes_s = decayed.max(self.wire_bytes_s);
     }
 
-    /// How many uncompressed bytes may be unacknowledged.
+    /// Returns the limit of unacknowledged uncompressed bytes.
     pub fn window_bytes(&self) -> u64 {
         let sent_in = |ns| scaled(self.stream_bytes_s, ns, 1_000_000_000);
         let queue_bytes = match self.phase {
@@ -181,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn about_a_millisecond_is_queued_when_the_guest_may_pause() {
+    fn window_shrinks_before_the_pause() {
         let (mut flow, _) = after_a_second(1_000 * MIB, 200_000);
         assert!(flow.window_bytes() > 20 * MIB);
         flow.read(1 << 40);
@@ -189,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_link_that_is_slower_than_the_compressors_is_worth_compressing_for() {
+    fn compression_needs_a_slower_link() {
         assert!(!Flow::new(BULK).is_slower_than(400 * MIB), "not measured");
         let is_slower = |link| after_a_second(link, 200_000).0.is_slower_than(400 * MIB);
         assert!(is_slower(118 * MIB));

@@ -1,10 +1,16 @@
 //! Puts received chunks in order and writes them to the hypervisor.
+//!
+//! A hypervisor's migration stream consists of byte streams (*lanes*), cut into numbered chunks. The destination's
+//! connections add them here in any order, and may repeat them after a reconnect. Each chunk is delivered exactly once,
+//! and acknowledged only when the hypervisor has accepted it. Buffering is bounded even if the source misbehaves. Older
+//! sources send unnumbered *Stream* frames instead.
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::Duration;
 
+use host_util::lock::{LockResultExt, MutexExt};
 use tokio::io::{AsyncWrite, AsyncWriteExt, ReadHalf};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
@@ -23,7 +29,7 @@ const BUFFERED_BYTES_MAX: usize = WINDOW_BYTES_MAX as usize + 2 * LANES * CHUNK_
 
 /// A source without acknowledgements is slowed down once this much is buffered.
 const UNNUMBERED_BYTES_MAX: usize = 1 << 20;
-/// How long the hypervisor may refuse to read such a source's stream.
+/// The time for which the hypervisor may refuse to read such a source's stream.
 const UNNUMBERED_STALL_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
@@ -34,7 +40,7 @@ struct Lane {
 }
 
 impl Lane {
-    /// How many chunks have arrived; `None` if there is a gap.
+    /// Returns the number of received chunks, or `None` if there is a gap.
     fn count(&self) -> Option<u64> {
         let count = self.next + self.waiting.len() as u64;
         let last = self.waiting.last_key_value();
@@ -70,7 +76,7 @@ fn unexpected(kind: Kind, what: &'static str) -> FrameError {
 
 impl Inbox {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.locked()
     }
 
     /// Records the layout and header. A source that reconnects repeats them.
@@ -125,11 +131,11 @@ impl Inbox {
         };
         let waited =
             (self.has_room).wait_timeout_while(self.state(), UNNUMBERED_STALL_MAX, is_full);
-        let (mut state, waited) = waited.unwrap_or_else(PoisonError::into_inner);
+        let (mut state, waited) = waited.ignore_poison();
         if waited.timed_out() {
             return Err("the hypervisor has stopped reading".into());
         }
-        // Whoever closed the inbox reports the reason.
+        // The code that closed the inbox reports the reason.
         if !state.closed {
             state.buffered_bytes += data.len();
             let lane = &mut state.lanes[0];
@@ -207,7 +213,7 @@ pub struct Delivery {
     pub sink: Arc<dyn StreamSink>,
     /// Ends only with a failure.
     task: JoinSet<HostError>,
-    /// What the hypervisor writes on lane 0, once that is open.
+    /// The hypervisor's output on lane 0, which carries post-copy page requests.
     pub requests: tokio::sync::oneshot::Receiver<ReadHalf<BoxStream>>,
 }
 
@@ -326,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn a_source_that_withholds_a_chunk_cannot_fill_the_memory() {
+    fn withheld_chunk_cannot_exhaust_memory() {
         let inbox = opened();
         assert!(inbox.put(at(1, 0), vec![0], false).is_err(), "no such lane");
         assert!(inbox.put(at(0, u64::MAX), vec![0], false).is_err());

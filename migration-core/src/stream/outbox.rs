@@ -1,10 +1,15 @@
 //! Cuts lanes into chunks, hands them to the channels, and keeps them until they are acknowledged.
+//!
+//! A *lane* is one byte stream of a hypervisor's migration data, and a *channel* is one connection to the peer. The
+//! sender runs one reader per lane and one feeder per channel. Unacknowledged chunks are resent after a reconnect, so
+//! the hypervisor never sees a link failure. Reading pauses while the [`Flow`] window is full.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use host_util::lock::MutexExt;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::Notify;
 
@@ -66,7 +71,7 @@ struct State {
     in_flight_wire_bytes: u64,
     read_bytes: u64,
     acknowledged_bytes: u64,
-    /// When a chunk was last read or acknowledged.
+    /// The time at which a chunk was last read or acknowledged.
     moved_ns: u64,
     flow: Flow,
 }
@@ -101,7 +106,7 @@ impl Outbox {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.locked()
     }
 
     async fn wait<T>(&self, on: &Notify, mut find: impl FnMut(&mut State) -> Option<T>) -> T {
@@ -221,7 +226,7 @@ impl Outbox {
         self.state().acknowledged_bytes
     }
 
-    /// How long nothing has been read or acknowledged.
+    /// Returns the time since a chunk was last read or acknowledged.
     pub fn stalled_for(&self) -> Duration {
         let moved_ns = self.state().moved_ns;
         Duration::from_nanos(monotonic_ns().saturating_sub(moved_ns))

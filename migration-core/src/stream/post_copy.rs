@@ -1,5 +1,9 @@
 //! Continues a hypervisor's stream after *Final*, and carries the destination's page requests back.
 //!
+//! This is post-copy for hypervisors such as QEMU: after *Final*, the last frame of the ordinary transfer, the guest
+//! runs on the destination while its remaining memory follows. The source's driver calls [`Remainder::serve`], and the
+//! destination's calls [`Fetch::begin`].
+//!
 //! Both directions are chunked streams on one connection. Neither side gives up when the connection breaks: the source
 //! reconnects, and both resend their unacknowledged chunks.
 
@@ -16,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 use super::codec::{Decoder, Encoder};
 use super::inbox::{Delivery, Inbox};
 use super::outbox::{Outbox, Phase};
+use crate::admission;
 use crate::clock::monotonic_ns;
 use crate::error::{FrameError, ReceiveError};
 use crate::frame::{Frame, Kind, decode_numbers, encode_numbers};
@@ -23,7 +28,6 @@ use crate::net::{Acceptor, BoxStream, Connector};
 use crate::options::{BandwidthCap, Credentials, ReceiveOptions, SendOptions};
 use crate::post_copy::{Fetching, Serving};
 use crate::rate_limit::RateLimiter;
-use crate::receive::admission;
 use crate::stats::{PostCopyStatus, ReceiveStatus};
 use crate::wire::{FrameReader, FrameWriter, WireError};
 
@@ -32,8 +36,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// A shorter outage is not worth pausing the guest for.
 const LOST_AFTER: Duration = Duration::from_millis(300);
 const PUBLISH_EVERY: Duration = Duration::from_millis(100);
-/// How long the source may take to read *Complete*.
-const GOODBYE_MAX: Duration = Duration::from_millis(500);
+/// The time allowed for the source to read *Complete*.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// One side of the two streams.
 #[derive(Clone)]
@@ -84,7 +88,7 @@ impl Endpoint {
 
     async fn write(&self, mut writer: FrameWriter) -> std::io::Result<Infallible> {
         let mut encoder = Encoder::new(self.compresses, 1);
-        let mut pace = RateLimiter::new(self.cap.clone(), monotonic_ns());
+        let mut limiter = RateLimiter::new(self.cap.clone(), monotonic_ns());
         let mut delivered = self.inbox.watch_delivered();
         delivered.mark_changed();
         let mut may_send_at = Instant::now();
@@ -104,7 +108,7 @@ impl Endpoint {
                 chunk = next => {
                     let frame = encoder.encode(&chunk, &self.outbox).await;
                     self.outbox.sent(chunk.prefix, frame.wire_bytes());
-                    let wait_ns = pace.take(writer.write_shared(&frame).await?, monotonic_ns());
+                    let wait_ns = limiter.take(writer.write_shared(&frame).await?, monotonic_ns());
                     may_send_at = Instant::now() + Duration::from_nanos(wait_ns);
                     continue;
                 }
@@ -118,7 +122,7 @@ impl Endpoint {
     }
 }
 
-/// What the source needs to continue its stream.
+/// The source's state for continuing its stream.
 pub struct Remainder {
     pub connector: Arc<dyn Connector>,
     pub credentials: Credentials,
@@ -147,9 +151,9 @@ impl Remainder {
         tasks.spawn(async move { drop(inbox.write_lane(0, self.requests).await) });
         Serving::spawn(async move {
             let _tasks = tasks;
-            for life in 0.. {
-                let who = (self.credentials, life);
-                let opening = crate::send::open(&*self.connector, 0, who, &self.options);
+            for generation in 0.. {
+                let identity = (self.credentials, generation);
+                let opening = crate::handshake::open(&*self.connector, 0, identity, &self.options);
                 let error = match timeout(self.options.setup_timeout, opening).await {
                     Ok(Ok(((reader, writer), _))) => {
                         match endpoint.clone().exchange(reader, writer).await {
@@ -167,7 +171,7 @@ impl Remainder {
     }
 }
 
-/// What the destination needs to receive the rest of a stream.
+/// The destination's state for receiving the rest of a stream.
 pub struct Fetch {
     pub acceptor: Arc<dyn Acceptor>,
     pub credentials: Credentials,
@@ -207,22 +211,22 @@ impl Fetch {
         let (mut tasks, mut connection) = (JoinSet::new(), JoinSet::new());
         let outbox = endpoint.outbox.clone();
         tasks.spawn(async move { outbox.read_lane(0, requests).await });
-        let mut visitors = self.listen(&mut tasks);
+        let mut admissions = self.listen(&mut tasks);
         let sink = self.delivery.sink.clone();
         let mut finished = sink.finished();
         let (mut lost_at, mut tick) = (Some(Instant::now()), interval(PUBLISH_EVERY));
         loop {
             tokio::select! {
                 finished = &mut finished => break finished.map_err(host)?,
-                Some(visitor) = visitors.recv() => match visitor {
-                    Ok(visitor) => {
+                Some(accepted) = admissions.recv() => match accepted {
+                    Ok(accepted) => {
                         connection.shutdown().await;
-                        connection.spawn(endpoint.clone().exchange(visitor.reader, visitor.writer));
+                        connection.spawn(endpoint.clone().exchange(accepted.reader, accepted.writer));
                         lost_at = None;
                     }
                     Err(error) => {
                         tracing::warn!(%error, "waiting for the source to reconnect");
-                        visitors = self.listen(&mut tasks);
+                        admissions = self.listen(&mut tasks);
                     }
                 },
                 Some(ended) = connection.join_next() => {
@@ -243,7 +247,7 @@ impl Fetch {
         }
         self.publish(PostCopyStatus::Whole, 0);
         endpoint.complete.cancel();
-        let _ = timeout(GOODBYE_MAX, connection.join_next()).await;
+        let _ = timeout(CLOSE_TIMEOUT, connection.join_next()).await;
         Ok(())
     }
 
@@ -251,10 +255,10 @@ impl Fetch {
         &self,
         tasks: &mut JoinSet<()>,
     ) -> mpsc::Receiver<Result<admission::Admitted, ReceiveError>> {
-        let (admitted, visitors) = mpsc::channel(1);
+        let (admitted, admissions) = mpsc::channel(1);
         let (acceptor, options) = (self.acceptor.clone(), self.options.clone());
-        let keep = admission::keep(acceptor, self.credentials, options, None, admitted);
+        let keep = admission::run(acceptor, self.credentials, options, None, admitted);
         tasks.spawn(keep);
-        visitors
+        admissions
     }
 }

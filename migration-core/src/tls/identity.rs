@@ -1,4 +1,7 @@
 //! A monitor's identity on migration connections: a key and a certificate that last as long as the process.
+//!
+//! The monitor generates it at startup, so a guest that escapes gains no key of the node. Peers trust the certificate
+//! only by its fingerprint, which their daemons exchange.
 
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair};
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
@@ -6,12 +9,11 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use std::fmt;
 use std::sync::Arc;
 
-/// SHA-256 of a certificate (DER), by which the other side knows it. No secret.
+/// The SHA-256 of a DER certificate, by which the peer recognizes it. Not a secret.
 #[derive(Clone, Copy)]
 pub struct Fingerprint(pub [u8; 32]);
 
 impl Fingerprint {
-    /// That of this certificate.
     pub fn of(certificate: &CertificateDer<'_>) -> Fingerprint {
         let digest = ring::digest::digest(&ring::digest::SHA256, certificate);
         let mut bytes = [0; 32];
@@ -21,7 +23,7 @@ impl Fingerprint {
     }
 }
 
-/// Compares without telling by its duration where the first difference is.
+/// Compares in constant time.
 impl PartialEq for Fingerprint {
     fn eq(&self, other: &Fingerprint) -> bool {
         let difference = self
@@ -44,7 +46,7 @@ impl TryFrom<&[u8]> for Fingerprint {
 
 impl fmt::Display for Fingerprint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        f.write_str(&hex::encode(self.0))
     }
 }
 
@@ -59,7 +61,7 @@ impl fmt::Debug for Fingerprint {
 #[error("cannot generate a key for the migration channels: {0}")]
 pub struct IdentityError(String);
 
-/// A key and its self-signed certificate. Clones are the same one; the key leaves the process on no path.
+/// A key and its self-signed certificate. Clones share the key, which never leaves the process.
 #[derive(Clone)]
 pub struct Identity {
     pub(super) key: Arc<CertifiedKey>,
@@ -67,11 +69,11 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// Draws a new one: ECDSA over P-256. The certificate is a wrapping for the public key: nobody
-    /// looks at its name or its dates.
+    /// Generates an ECDSA P-256 identity. The certificate only carries the public key: its name and dates are never
+    /// checked.
     ///
     /// # Errors
-    /// When the system has no random numbers.
+    /// If the system has no random numbers.
     pub fn draw() -> Result<Identity, IdentityError> {
         let failed = |error: &dyn fmt::Display| IdentityError(error.to_string());
         let pair = KeyPair::generate().map_err(|error| failed(&error))?;
@@ -93,12 +95,11 @@ impl Identity {
         })
     }
 
-    /// By which the other side knows it.
     pub fn fingerprint(&self) -> Fingerprint {
         self.fingerprint
     }
 
-    /// Shows this certificate, and no other, in handshakes.
+    /// Returns a resolver that always presents this certificate.
     pub(super) fn resolver(&self) -> Arc<SingleCertAndKey> {
         Arc::new(SingleCertAndKey::from(Arc::clone(&self.key)))
     }
@@ -115,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_identities_differ_and_neither_shows_its_key() {
+    fn identities_are_unique_and_hide_their_keys() {
         let (one, other) = (Identity::draw().unwrap(), Identity::draw().unwrap());
         assert_ne!(one.fingerprint(), other.fingerprint());
         assert_eq!(one.clone().fingerprint(), one.fingerprint());
@@ -125,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fingerprint_is_the_sha_256_of_the_certificate() {
+    fn fingerprint_is_the_certificate_sha_256() {
         // FIPS 180-2, appendix B.1: the digest of "abc".
         let known = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
         let abc = CertificateDer::from_slice(b"abc");

@@ -12,23 +12,23 @@ use tokio_rustls::TlsStream;
 use crate::net::BoxStream;
 
 #[cfg(feature = "rdma")]
-pub use ::rdma::{Devices, Found};
+pub use ::rdma::{DeviceList, Devices};
 
-/// The protocol's name where its bytes may go by RDMA.
+/// The protocol name that offers RDMA.
 pub(super) const ALPN: &[u8] = b"baton-memory-rdma/1";
 
-/// Why memory goes over TCP alone.
+/// The reason why this host can only use TCP.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("RDMA is unavailable: {0}")]
 pub struct NoRdma(String);
 
-/// Looks for this host's RDMA devices; to be done before this process gives up its rights, and [`Devices::open`] after it.
+/// Finds this host's RDMA devices. Call it before dropping privileges, and [`Devices::open`] afterwards.
 ///
 /// # Errors
-/// When there is none, or this program was built without the feature `rdma`.
+/// If there is none, or this program was built without the feature `rdma`.
 #[cfg(feature = "rdma")]
-pub fn look() -> Result<Found, NoRdma> {
-    let found = Found::look().map_err(|error| NoRdma(error.to_string()))?;
+pub fn look() -> Result<DeviceList, NoRdma> {
+    let found = DeviceList::look().map_err(|error| NoRdma(error.to_string()))?;
     if found.is_empty() {
         return Err(NoRdma(
             "this host has no RDMA device (see `rdma link`)".into(),
@@ -37,43 +37,39 @@ pub fn look() -> Result<Found, NoRdma> {
     Ok(found)
 }
 
-/// What a build without the feature `rdma` can have of devices: nothing.
+/// An uninhabited placeholder for builds without the `rdma` feature.
 #[cfg(not(feature = "rdma"))]
 #[derive(Clone, Debug)]
 pub struct Devices(std::convert::Infallible);
 
-/// What it can find.
+/// An uninhabited placeholder for builds without the `rdma` feature.
 #[cfg(not(feature = "rdma"))]
 #[derive(Debug)]
-pub struct Found(std::convert::Infallible);
+pub struct DeviceList(std::convert::Infallible);
 
 #[cfg(not(feature = "rdma"))]
 impl Devices {
-    /// Never called, as nothing is found.
-    pub fn open(found: Found) -> Devices {
+    /// Unreachable without the `rdma` feature.
+    pub fn open(found: DeviceList) -> Devices {
         match found.0 {}
     }
 }
 
-/// Says that there can be none.
-///
-/// # Errors
-/// Always.
+/// Always fails, because this build has no RDMA support.
 #[cfg(not(feature = "rdma"))]
-pub fn look() -> Result<Found, NoRdma> {
+pub fn look() -> Result<DeviceList, NoRdma> {
     Err(NoRdma("this program was built without RDMA support".into()))
 }
 
-/// Which end of a connection this is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum End {
     Source,
     Destination,
 }
 
-/// Leaves TCP, if both sides can; otherwise the stream stays as it is.
+/// Switches to RDMA if both sides can, and otherwise keeps TCP. Also returns whether it switched.
 #[cfg(feature = "rdma")]
-pub(super) async fn detour(
+pub(super) async fn switch_to_rdma(
     mut tls: TlsStream<BufReader<BoxStream>>,
     devices: &Devices,
     end: End,
@@ -89,16 +85,16 @@ pub(super) async fn detour(
         End::Source => Turn::First,
         End::Destination => Turn::Second,
     };
-    let place = devices.at(own);
-    if place.is_none() {
+    let local = devices.at(own);
+    if local.is_none() {
         tracing::warn!(%own, "no RDMA device has this address");
     }
-    let Some(path) = agree(&mut tls, place, peer, turn).await? else {
+    let Some(path) = agree(&mut tls, local, peer, turn).await? else {
         tracing::warn!(%own, %peer, "migrating over TCP: RDMA is not available on both hosts");
         return Ok((Box::new(tls), false));
     };
     let under = tls.get_mut().0;
-    // What the peer says on the old connection after this may have been read already.
+    // The peer's next bytes on the TCP connection may already be buffered.
     let heard = under.buffer().to_vec();
     let nothing: BoxStream = Box::new(tokio::io::empty());
     let tcp = std::mem::replace(under.get_mut(), nothing);
@@ -108,12 +104,16 @@ pub(super) async fn detour(
     Ok((Box::new(tls), true))
 }
 
-/// Never called, as there are no devices.
+/// Unreachable without the `rdma` feature.
 #[cfg(not(feature = "rdma"))]
-pub(super) async fn detour(
+pub(super) async fn switch_to_rdma(
     _: TlsStream<BufReader<BoxStream>>,
     devices: &Devices,
     _: End,
 ) -> io::Result<(BoxStream, bool)> {
     match devices.0 {}
 }
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use self::DeviceList as Found;

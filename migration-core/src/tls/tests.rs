@@ -8,7 +8,7 @@ fn fingerprint(byte: u8) -> Fingerprint {
 }
 
 #[test]
-fn the_last_announcement_counts_until_one_has_proved_its_key() {
+fn authentication_fixes_the_source() {
     let expected = ExpectedSource::default();
     let (one, other) = (fingerprint(1), fingerprint(2));
     assert!(
@@ -26,7 +26,7 @@ fn the_last_announcement_counts_until_one_has_proved_its_key() {
 }
 
 #[test]
-fn a_processor_without_aes_prefers_chacha20_and_both_know_all_three() {
+fn chacha20_is_preferred_without_aes() {
     use rustls::CipherSuite::{TLS13_AES_128_GCM_SHA256, TLS13_CHACHA20_POLY1305_SHA256};
     let names = |fast| {
         suites(fast)
@@ -40,7 +40,7 @@ fn a_processor_without_aes_prefers_chacha20_and_both_know_all_three() {
     assert_eq!((names(true).len(), names(false).len()), (3, 3));
 }
 
-/// One connection between these two, who were told of each other's fingerprints.
+/// Connects two peers that know each other's fingerprints.
 async fn connection(
     source: &Identity,
     destination: &Identity,
@@ -56,7 +56,7 @@ async fn connection(
     tokio::join!(connector.connect(0), accept)
 }
 
-/// Who shows somebody's certificate without having its key.
+/// Creates an identity with the victim's certificate and a different key.
 fn thief_of(victim: &Identity) -> Identity {
     let own = Identity::draw().unwrap();
     let key = CertifiedKey::new(victim.key.cert.clone(), Arc::clone(&own.key.key));
@@ -67,7 +67,7 @@ fn thief_of(victim: &Identity) -> Identity {
 }
 
 #[tokio::test]
-async fn an_announced_certificate_without_its_key_is_worth_nothing() {
+async fn certificate_without_its_key_is_rejected() {
     let (source, destination) = (Identity::draw().unwrap(), Identity::draw().unwrap());
     let (_, accepted) = connection(&thief_of(&source), &destination).await;
     let why = accepted.err().expect("a thief came in").to_string();
@@ -80,7 +80,7 @@ async fn an_announced_certificate_without_its_key_is_worth_nothing() {
 }
 
 #[tokio::test]
-async fn a_close_is_an_end_and_the_other_direction_goes_on() {
+async fn half_close_keeps_the_other_direction() {
     let (source, destination) = (Identity::draw().unwrap(), Identity::draw().unwrap());
     let (ours, theirs) = connection(&source, &destination).await;
     let (mut ours, mut theirs) = (ours.unwrap(), theirs.unwrap());
@@ -106,7 +106,7 @@ async fn a_close_is_an_end_and_the_other_direction_goes_on() {
 }
 
 #[tokio::test]
-async fn a_cut_is_no_end() {
+async fn truncation_is_not_a_clean_close() {
     let (source, destination) = (Identity::draw().unwrap(), Identity::draw().unwrap());
     let (ours, theirs) = connection(&source, &destination).await;
     let (mut ours, mut theirs) = (ours.unwrap(), theirs.unwrap());
@@ -119,7 +119,7 @@ async fn a_cut_is_no_end() {
 }
 
 #[tokio::test]
-async fn the_two_agree_on_the_protocol_inside_and_on_the_fastest_suite_here() {
+async fn negotiates_alpn_and_the_fastest_suite() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (source, destination) = (Identity::draw().unwrap(), Identity::draw().unwrap());
@@ -144,7 +144,7 @@ async fn the_two_agree_on_the_protocol_inside_and_on_the_fastest_suite_here() {
 }
 
 #[tokio::test]
-async fn who_speaks_another_protocol_inside_is_refused() {
+async fn other_alpn_is_rejected() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (source, destination) = (Identity::draw().unwrap(), Identity::draw().unwrap());

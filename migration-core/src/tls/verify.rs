@@ -1,5 +1,8 @@
 //! Verifies that a peer presents the announced certificate and signs this handshake with its key.
 //!
+//! rustls calls these verifiers on migration connections. The daemons announce each monitor's certificate fingerprint
+//! to the other in advance, so no certificate authority, name or date is involved.
+//!
 //! The fingerprint identifies the key, and the signature proves that the peer has it. A certificate is public, so both checks are
 //! always needed.
 
@@ -13,17 +16,17 @@ use rustls::{
     SignatureScheme,
 };
 
-/// The source's view of the destination.
+/// Verifies the destination, on the source.
 #[derive(Debug)]
 pub struct PinnedDestination {
-    due: Fingerprint,
+    pinned: Fingerprint,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl PinnedDestination {
-    pub fn new(due: Fingerprint, provider: &CryptoProvider) -> PinnedDestination {
+    pub fn new(pinned: Fingerprint, provider: &CryptoProvider) -> PinnedDestination {
         PinnedDestination {
-            due,
+            pinned,
             algorithms: provider.signature_verification_algorithms,
         }
     }
@@ -38,9 +41,9 @@ impl ServerCertVerifier for PinnedDestination {
         _: &[u8],
         _: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        alone(intermediates)?;
-        if Fingerprint::of(end_entity) != self.due {
-            return Err(another());
+        reject_chain(intermediates)?;
+        if Fingerprint::of(end_entity) != self.pinned {
+            return Err(wrong_certificate());
         }
         Ok(ServerCertVerified::assertion())
     }
@@ -68,7 +71,7 @@ impl ServerCertVerifier for PinnedDestination {
     }
 }
 
-/// The destination's view of the source.
+/// Verifies the source, on the destination.
 #[derive(Debug)]
 pub struct PinnedSource {
     expected: ExpectedSource,
@@ -99,9 +102,9 @@ impl ClientCertVerifier for PinnedSource {
         intermediates: &[CertificateDer<'_>],
         _: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        alone(intermediates)?;
+        reject_chain(intermediates)?;
         if !self.expected.admits(&Fingerprint::of(end_entity)) {
-            return Err(another());
+            return Err(wrong_certificate());
         }
         Ok(ClientCertVerified::assertion())
     }
@@ -129,20 +132,20 @@ impl ClientCertVerifier for PinnedSource {
     }
 }
 
-/// A pinned certificate is alone: a chain would be somebody's idea of an authority.
-fn alone(intermediates: &[CertificateDer<'_>]) -> Result<(), Error> {
+/// Rejects intermediate certificates, because a pinned certificate has no authority.
+fn reject_chain(intermediates: &[CertificateDer<'_>]) -> Result<(), Error> {
     if intermediates.is_empty() {
         return Ok(());
     }
-    Err(another())
+    Err(wrong_certificate())
 }
 
 /// The peer reads the alert *access denied* (RFC 8446, section 6.2).
-fn another() -> Error {
+fn wrong_certificate() -> Error {
     CertificateError::ApplicationVerificationFailure.into()
 }
 
-/// Never asked: TLS 1.2 is not offered. Should it ever be, it is refused here too.
+/// TLS 1.2 is never offered. This rejects it in case that changes.
 fn too_old() -> Error {
     PeerIncompatible::Tls12NotOfferedOrEnabled.into()
 }

@@ -1,4 +1,4 @@
-//! Who may connect: wrong tickets, garbage, slow callers, and a relay that falls silent.
+//! Tests admission with wrong tickets, garbage and idle clients.
 
 use crate::fake::{Fake, Guest};
 use crate::rig::{Attempt, Cut, credentials, network};
@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{Notify, watch};
 
-/// Passes bytes on in both directions until told to stall; then it holds the connections and passes nothing.
+/// Relays both directions until `stall`, then keeps the connections open without forwarding.
 pub struct Relay {
     pub to: Arc<dyn Connector>,
     pub stall: Arc<Notify>,
@@ -35,7 +35,7 @@ impl Connector for Relay {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn strangers_are_turned_away_and_the_right_source_does_not_notice() {
+async fn rejected_clients_do_not_disturb_the_source() {
     let (source, sink) = (Fake::filled(21), Fake::new());
     let _guest = Guest::start(&source, 100, Duration::from_micros(500));
     let (caller, port, _) = network(0, Cut::Never);
@@ -72,7 +72,7 @@ async fn strangers_are_turned_away_and_the_right_source_does_not_notice() {
             garbage.read_to_end(&mut answer).await.unwrap();
             assert_eq!(&answer[..4], b"BTNM", "a reason, and then the end");
         }
-        // One who connects and says nothing is only a handshake that runs out.
+        // An idle client only causes a handshake timeout.
         caller.connect(0).await.unwrap()
     });
     let outcome = attempt.run(&source, &sink).await;
@@ -82,7 +82,7 @@ async fn strangers_are_turned_away_and_the_right_source_does_not_notice() {
     assert_eq!(source.difference(&sink), None);
 }
 
-/// Someone else's attempt; it fails without touching the machine it has.
+/// Runs an unauthorized attempt, which must fail without pausing its VM.
 async fn stranger(caller: &Arc<crate::rig::Caller>, credentials: Credentials) -> SendError {
     let machine = Fake::new();
     let (status, _) = watch::channel(Default::default());
@@ -105,7 +105,7 @@ async fn stranger(caller: &Arc<crate::rig::Caller>, credentials: Credentials) ->
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_destination_whose_source_never_comes_ends() {
+async fn destination_times_out_without_a_source() {
     let (_caller, port, _) = network(0, Cut::Never);
     let (status, _) = watch::channel(Default::default());
     let options = migration_core::ReceiveOptions {

@@ -1,10 +1,10 @@
-//! What both sides find that they can do, over a whole migration.
+//! Tests capability negotiation in complete migrations.
 
 use crate::fake::Fake;
 use crate::rig::{Attempt, Cut, Outcome, network};
 use migration_core::{Agreed, Capabilities, SendError};
 
-/// A source that can do `offered` and needs `required`, and a destination that can do `theirs`.
+/// Migrates from a source with `offered` and `required` to a destination with `theirs`.
 async fn migrate(offered: u32, required: u32, theirs: u32) -> (Outcome, bool) {
     let (source, sink) = (Fake::filled(3), Fake::new());
     let (caller, port, _) = network(0, Cut::Never);
@@ -13,7 +13,7 @@ async fn migrate(offered: u32, required: u32, theirs: u32) -> (Outcome, bool) {
     attempt.send_options.required = Capabilities(required);
     attempt.receive_options.capabilities = Capabilities(theirs);
     if required & !theirs != 0 {
-        // Nobody else will come to it.
+        // No other source will connect.
         let cancel = attempt.cancel_receive.clone();
         let mut status = attempt.source_status.subscribe();
         tokio::spawn(async move {
@@ -28,7 +28,7 @@ async fn migrate(offered: u32, required: u32, theirs: u32) -> (Outcome, bool) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn both_sides_keep_what_both_can_do_and_ignore_what_they_do_not_know() {
+async fn both_sides_use_the_common_capabilities() {
     for (offered, required, theirs) in [
         (0b0110, 0b0010, 0b0011),
         (u32::MAX, 0, 0b0011),
@@ -49,8 +49,7 @@ async fn both_sides_keep_what_both_can_do_and_ignore_what_they_do_not_know() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_source_requires_and_its_destination_lacks_ends_it_in_words_before_anything_is_sent()
-{
+async fn missing_required_capability_fails_early() {
     let (outcome, _) = migrate(0b0111, 0b0101, 0b0011).await;
     let failed = outcome.source.unwrap_err();
     assert!(!failed.machine_stopped && !failed.said_quiet);

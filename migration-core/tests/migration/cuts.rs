@@ -1,4 +1,4 @@
-//! The connection is cut at every frame boundary, both ways: what each side may believe afterwards.
+//! Cuts a connection at every frame boundary, in both directions, and checks each side's guarantees.
 
 use crate::fake::Fake;
 use crate::rig::{Attempt, Cut, Outcome, Record, frame_ends, network};
@@ -11,8 +11,8 @@ const QUIET: u8 = 6;
 const FINAL: u8 = 8;
 const COMPLETE: u8 = 19;
 
-/// What is noticed by a bound is noticed within so many times the bound, however busy this machine is. The other
-/// bounds of a migration are ten seconds and more: none of them can have been what noticed it.
+/// The factor by which a timeout may be late on a busy host. The other timeouts are at least ten seconds, so they
+/// cannot be the cause.
 const LATE_MAX: u32 = 4;
 
 struct Run {
@@ -23,7 +23,7 @@ struct Run {
     took: Duration,
 }
 
-/// A guest that does not write by itself, so that every run has the same frames.
+/// Migrates an idle guest, so that every run has the same frames.
 async fn run(channels: u16, cut_channel: u16, cut: Cut) -> Run {
     let (source, sink) = (Fake::filled(11), Fake::new());
     let (caller, port, record) = network(cut_channel, cut);
@@ -41,7 +41,7 @@ async fn run(channels: u16, cut_channel: u16, cut: Cut) -> Run {
     ] {
         *bound = Duration::from_secs(30);
     }
-    // So would packing, which is decided by what takes how long.
+    // Compression also depends on timing.
     attempt.send_options.capabilities = Capabilities::NONE;
     // A cut may come before the source could show its ticket.
     attempt.receive_options.source_timeout = Duration::from_millis(500);
@@ -58,7 +58,7 @@ async fn run(channels: u16, cut_channel: u16, cut: Cut) -> Run {
     }
 }
 
-/// What must hold of every run, cut or not.
+/// Checks the invariants of every run.
 fn check_promises(name: &str, run: &Run) {
     let Run {
         outcome,
@@ -128,7 +128,7 @@ fn check_promises(name: &str, run: &Run) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cut_of_what_the_source_sends_has_the_promised_outcome_at_every_frame() {
+async fn cut_at_any_source_frame_is_safe() {
     let whole = run(1, 0, Cut::Never).await;
     assert!(whole.outcome.source.is_ok());
     let ends = frame_ends(&whole.record.lock().unwrap().sent);
@@ -161,8 +161,8 @@ async fn a_cut_of_what_the_source_sends_has_the_promised_outcome_at_every_frame(
         );
         let heard = done.outcome.destination_status.quiet_received_ns != 0;
         assert_eq!(heard, at >= quiet_end, "{name}");
-        // The pages after quiet come in one frame or in two, as saving the state falls before or
-        // after the first look at the log: so what arrived is read off this run's own record.
+        // The pages after *Quiet* take one frame or two, depending on whether the state is saved before the dirty log
+        // is read. Use this run's own record.
         let sent = frame_ends(&done.record.lock().unwrap().sent);
         let all = sent.iter().any(|(kind, _)| *kind == FINAL);
         let (source, destination) = (&done.outcome.source, &done.outcome.destination);
@@ -174,7 +174,7 @@ async fn a_cut_of_what_the_source_sends_has_the_promised_outcome_at_every_frame(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cut_of_what_the_destination_answers_has_the_promised_outcome_at_every_frame() {
+async fn cut_at_any_reply_is_safe() {
     let whole = run(1, 0, Cut::Never).await;
     let ends = frame_ends(&whole.record.lock().unwrap().heard);
     let complete_end = ends.iter().find(|(kind, _)| *kind == COMPLETE).unwrap().1;
@@ -194,7 +194,7 @@ async fn a_cut_of_what_the_destination_answers_has_the_promised_outcome_at_every
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cut_of_a_second_channel_has_the_promised_outcome_at_every_frame() {
+async fn cut_of_a_data_channel_is_safe() {
     let whole = run(3, 1, Cut::Never).await;
     assert!(whole.outcome.source.is_ok());
     let ends = frame_ends(&whole.record.lock().unwrap().sent);
@@ -209,9 +209,9 @@ async fn a_cut_of_a_second_channel_has_the_promised_outcome_at_every_frame() {
     }
 }
 
-/// The destination is there and says nothing any more: its process is frozen.
+/// The destination's process is frozen.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_silent_destination_is_noticed_before_quiet_by_the_bound_of_setting_up() {
+async fn silent_destination_times_out_in_setup() {
     let source = Fake::filled(12);
     let (caller, port, _record) = network(0, Cut::Never);
     let (status, _) = tokio::sync::watch::channel(Default::default());
@@ -227,7 +227,7 @@ async fn a_silent_destination_is_noticed_before_quiet_by_the_bound_of_setting_up
     });
     let options = migration_core::SendOptions {
         setup_timeout: Duration::from_millis(1500),
-        // Silence is another bound, looked at below.
+        // The next test covers the silence timeout.
         dead_after: Duration::from_secs(60),
         ..Default::default()
     };
@@ -247,7 +247,7 @@ async fn a_silent_destination_is_noticed_before_quiet_by_the_bound_of_setting_up
     let failed = result.unwrap_err();
     assert!(!failed.said_quiet && source.is_running());
     let limit_ms = match failed.cause {
-        // Until it has answered once, its silence is bounded by the time for setting up.
+        // The setup timeout applies until the first reply.
         SendError::TimedOut { limit_ms, .. } => limit_ms,
         SendError::PeerSilent { silent_ms, .. } => silent_ms,
         ref other => panic!("{other}"),
@@ -258,7 +258,7 @@ async fn a_silent_destination_is_noticed_before_quiet_by_the_bound_of_setting_up
 
 /// A relay that stops passing anything on, both ways, once the copying is under way.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_link_that_goes_silent_is_noticed_by_both_sides_by_their_bound_of_silence() {
+async fn silent_link_times_out_on_both_sides() {
     let (source, sink) = (Fake::filled(12), Fake::new());
     let (caller, port, _record) = network(0, Cut::Never);
     let stall = Arc::new(tokio::sync::Notify::new());
@@ -268,7 +268,7 @@ async fn a_link_that_goes_silent_is_noticed_by_both_sides_by_their_bound_of_sile
     });
     let mut attempt = Attempt::new(relay, port, 1);
     attempt.send_options.cap = BandwidthCap::new(4 << 20);
-    // Nor does it try to come back: `rejoin` has that.
+    // Disable reconnects, which have their own tests.
     attempt.send_options.capabilities = Capabilities::NONE;
     let bound = attempt.send_options.dead_after;
     let mut status = attempt.source_status.subscribe();

@@ -1,4 +1,4 @@
-//! A machine without a hypervisor: memory of atomics, a dirty log with KVM's semantics, a guest thread.
+//! A fake VM: atomic memory, a dirty log with KVM's semantics, and a guest thread.
 
 use crate::missing_pages::Late;
 use crate::stream::{Handle, Hypervisor};
@@ -19,9 +19,9 @@ const WORDS: u64 = (PAGE_SIZE / 8) as u64;
 pub struct Fake {
     regions: Vec<Region>,
     memory: Vec<Vec<AtomicU64>>,
-    /// As KVM's: set by vCPU writes, read without being cleared.
+    /// Like KVM's log: set by vCPU writes, and not cleared by reading.
     log: Vec<Vec<AtomicU64>>,
-    /// As the monitor's own: set by device writes, cleared when read.
+    /// Like the monitor's log: set by device writes, and cleared by reading.
     device_log: Vec<Vec<AtomicU64>>,
     pub logging: AtomicBool,
     running: Mutex<bool>,
@@ -29,19 +29,18 @@ pub struct Fake {
     pub quiet: AtomicBool,
     pub loaded: Mutex<Option<Vec<u8>>>,
     pub refuse_to_load: AtomicBool,
-    /// It runs again by the time it should say quiet.
+    /// Makes the VM resume just before the *Quiet* promise.
     pub goes_on: AtomicBool,
     /// A device that never stops writing.
     pub never_still: AtomicBool,
     pub zeroed_pages: AtomicU64,
-    /// For how much of the time its guest rests.
     pub slowed_percent: AtomicU8,
     state_bytes: usize,
-    /// Where its memory can be waited for.
+    /// Set if the VM supports post-copy.
     pub late: OnceLock<Arc<Late>>,
-    /// Where its hypervisor sends the memory itself.
+    /// Set if the hypervisor serializes the memory.
     pub stream: OnceLock<Arc<Hypervisor>>,
-    /// What came of such a stream, where one is taken.
+    /// The received stream, if the VM accepts one.
     pub taken: Mutex<Option<Vec<u8>>>,
 }
 
@@ -94,7 +93,7 @@ impl Fake {
         Fake::with(regions())
     }
 
-    /// A machine with contents: a third of the pages zero, in patches.
+    /// Creates a VM with random contents. A third of its pages are zero.
     pub fn filled(seed: u64) -> Arc<Fake> {
         let fake = Fake::new();
         let mut random = StdRng::seed_from_u64(seed);
@@ -148,13 +147,13 @@ impl Fake {
         *self.running.lock().unwrap()
     }
 
-    /// The monitor lets the machine go on: never the engine.
+    /// Resumes the VM, as only a monitor may.
     pub fn resume(&self) {
         *self.running.lock().unwrap() = true;
         self.run_again.notify_all();
     }
 
-    /// The first place where two machines' memory differs.
+    /// Describes the first difference between two VMs' memory.
     pub fn difference(&self, other: &Fake) -> Option<String> {
         for (region, (ours, theirs)) in self.memory.iter().zip(&other.memory).enumerate() {
             for (at, (a, b)) in ours.iter().zip(theirs).enumerate() {
@@ -183,7 +182,7 @@ impl Guest {
         Guest::within(WORDS, machine, hot_pages, pause)
     }
 
-    /// The same, to so many `words` of each page: the rest stays as it is, however long a busy host takes.
+    /// Like `start`, but writes only the first `words` of each page, so the rest never changes.
     pub fn within(words: u64, machine: &Arc<Fake>, hot_pages: u64, pause: Duration) -> Guest {
         let over = Arc::new(AtomicBool::new(false));
         let writes = Arc::new(AtomicU64::new(0));
@@ -332,7 +331,7 @@ impl MachineSource for Fake {
 
     async fn save_device_state(&self) -> Result<Vec<u8>, HostError> {
         assert!(self.quiet.load(SeqCst));
-        // As a clock page that is written when the vCPU's state is saved.
+        // Like a clock page that is written when a vCPU's state is saved.
         self.device_write(1, 2998, 0xc10c);
         Ok((0..self.state_bytes).map(|n| n as u8).collect())
     }

@@ -235,7 +235,7 @@ pub async fn migrate(attempt: Attempt, pair: &Arc<Pair>) -> Outcome {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_lane_arrives_in_order_although_channels_break() {
+async fn lanes_stay_ordered_across_reconnects() {
     for (channels, cut_channel, cuts) in [(1, 0, 0), (4, 0, 0), (1, 0, 2), (3, 2, 1), (3, 0, 1)] {
         let (caller, port, _) = network_cut(cut_channel, Cut::Sent(600_000), cuts);
         let mut attempt = Attempt::new(caller, port, channels);
@@ -257,7 +257,7 @@ async fn every_lane_arrives_in_order_although_channels_break() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_slow_link_gets_compressed_chunks_within_its_limit() {
+async fn slow_link_gets_compressed_chunks() {
     let (caller, port, _) = network(0, Cut::Never);
     let (mut attempt, pair) = (Attempt::new(caller, port, 2), Arc::<Pair>::default());
     attempt.send_options.cap = BandwidthCap::new(2 * MIB as u64);
@@ -272,7 +272,7 @@ async fn a_slow_link_gets_compressed_chunks_within_its_limit() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_peer_without_chunks_gets_one_plain_stream_in_either_direction() {
+async fn old_peer_gets_one_plain_stream() {
     let released = Capabilities(0b1_1111).except(Capabilities::POST_COPY);
     for is_source in [false, true] {
         let (caller, port, _) = network(0, Cut::Never);
@@ -294,7 +294,7 @@ async fn a_peer_without_chunks_gets_one_plain_stream_in_either_direction() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn post_copy_carries_requests_back_and_survives_broken_connections() {
+async fn post_copy_requests_survive_reconnects() {
     for cuts in [0, 3] {
         let (caller, port) = network_cut_later(0, Cut::Sent(600_000), 1, cuts);
         let (mut attempt, pair) = (Attempt::new(caller, port, 2), Arc::<Pair>::default());
@@ -310,7 +310,7 @@ async fn post_copy_carries_requests_back_and_survives_broken_connections() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_destination_that_stops_reading_ends_the_attempt_before_the_pause() {
+async fn stuck_destination_fails_before_the_pause() {
     let (caller, port, _) = network(0, Cut::Never);
     let mut attempt = Attempt::new(caller, port, 2);
     attempt.send_options.final_timeout = Duration::from_millis(500);

@@ -1,4 +1,4 @@
-//! Whole migrations between two machines without a hypervisor.
+//! Tests complete migrations between fake VMs.
 
 mod admission;
 mod capabilities;
@@ -6,6 +6,7 @@ mod cuts;
 mod fake;
 mod lanes;
 mod missing_pages;
+mod outcomes;
 mod post_copy;
 #[cfg(feature = "rdma")]
 mod rdma;
@@ -14,4 +15,3 @@ mod recorded;
 mod rig;
 mod stream;
 mod tls;
-mod whole;

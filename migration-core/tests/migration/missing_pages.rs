@@ -1,4 +1,4 @@
-//! Memory that can be waited for, as userfaultfd has it: whoever touches a page that is absent stands until it is put there.
+//! Simulates userfaultfd: an access to a missing page blocks until the page is installed.
 
 use crate::fake::Fake;
 use migration_core::{HostError, MemorySink, PAGE_SIZE, PostCopyPages};
@@ -20,7 +20,7 @@ struct State {
 }
 
 impl Late {
-    /// Lets that machine run before its memory is there.
+    /// Enables post-copy for this VM.
     pub fn on(machine: &Arc<Fake>) -> Arc<Late> {
         let late = Arc::new(Late {
             machine: Arc::downgrade(machine),
@@ -31,7 +31,7 @@ impl Late {
         late
     }
 
-    /// What a guest finds at the beginning of a page; it waits where there is none.
+    /// Reads a page's first word as a guest would, and blocks while the page is missing.
     pub fn read(&self, region: usize, page: u64) -> u64 {
         let mut state = self.state.lock().unwrap();
         if state.absent.contains(&(region, page)) {
@@ -91,7 +91,7 @@ impl PostCopyPages for Late {
         let machine = self.machine.upgrade().unwrap();
         let mut state = self.state.lock().unwrap();
         for (page, contents) in (first_page..).zip(data.chunks(PAGE_SIZE)) {
-            // What is there may have been written since.
+            // The guest may have changed a page that is already present.
             if state.absent.remove(&(region, page)) {
                 machine.write_pages(region, page, contents)?;
             }

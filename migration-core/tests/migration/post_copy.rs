@@ -1,4 +1,4 @@
-//! Machines that run before all of their memory is there.
+//! Tests post-copy, in which a VM runs before all of its memory has arrived.
 
 use crate::fake::{Fake, Guest};
 use crate::missing_pages::Late;
@@ -10,7 +10,7 @@ use std::time::Duration;
 /// Kinds of frames.
 const COMPLETE: u8 = 19;
 
-/// No blackout is short enough, so that it never converges.
+/// Allows no downtime, so that the migration never converges.
 fn post_copy() -> Policy {
     Policy {
         downtime_max_ms: 0,
@@ -20,7 +20,7 @@ fn post_copy() -> Policy {
     }
 }
 
-/// Touches pages as a guest would while they come, and waits until all have; then both machines are the same.
+/// Touches pages during post-copy, waits for its end, and compares both VMs.
 async fn assert_completes(
     outcome: Outcome,
     source: &Arc<Fake>,
@@ -65,7 +65,7 @@ async fn assert_completes(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_machine_that_does_not_converge_runs_at_once_and_gets_what_it_touches_first() {
+async fn non_converging_guest_uses_post_copy() {
     for channels in [1, 3] {
         let (source, sink) = (Fake::filled(u64::from(channels)), Fake::new());
         let late = Late::on(&sink);
@@ -80,11 +80,11 @@ async fn a_machine_that_does_not_converge_runs_at_once_and_gets_what_it_touches_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn connections_that_break_while_memory_follows_are_made_again_and_nothing_is_lost() {
+async fn post_copy_survives_reconnects() {
     for cut in [Cut::Sent(50_000), Cut::Heard(400), Cut::Sent(300)] {
         for channel in [0, 1] {
             if channel == 1 && matches!(cut, Cut::Heard(_)) {
-                // The destination says next to nothing there.
+                // The destination sends almost nothing on a data channel.
                 continue;
             }
             let (source, sink) = (Fake::filled(7), Fake::new());
@@ -106,7 +106,7 @@ async fn connections_that_break_while_memory_follows_are_made_again_and_nothing_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_destination_is_cut_off_while_its_source_is_not_reached_and_no_longer() {
+async fn cut_off_lasts_until_the_source_returns() {
     let (source, sink) = (Fake::filled(9), Fake::new());
     let late = Late::on(&sink);
     // Nothing gets through, a few times over.
@@ -131,7 +131,7 @@ async fn a_destination_is_cut_off_while_its_source_is_not_reached_and_no_longer(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn where_memory_cannot_be_waited_for_nothing_is_left_behind() {
+async fn post_copy_needs_destination_support() {
     let (source, sink) = (Fake::filled(3), Fake::new());
     let (caller, port, _) = network(0, Cut::Never);
     let mut attempt = Attempt::new(caller, port, 1);
@@ -146,9 +146,9 @@ async fn where_memory_cannot_be_waited_for_nothing_is_left_behind() {
     assert!(!failed.said_quiet && source.is_running());
 }
 
-/// The destination may have all that it needs to run, and its word for it may be lost: then too it gets the rest.
+/// The destination may be able to run although its *Complete* was lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_source_that_never_hears_that_its_machine_arrived_serves_it_all_the_same() {
+async fn source_serves_without_confirmation() {
     let (source, sink) = (Fake::filled(5), Fake::new());
     let _late = Late::on(&sink);
     let (caller, port, _) = network_cut(0, Cut::HeardIn(COMPLETE), 1);

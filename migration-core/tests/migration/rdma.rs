@@ -1,4 +1,4 @@
-//! Migrations by RDMA between two addresses of this host, each a device's own: `cargo xtask rdma` makes them, of software.
+//! Tests RDMA migrations between two local software devices, which `cargo xtask rdma` creates.
 
 use crate::fake::{Fake, Guest};
 use crate::rig::Attempt;
@@ -19,7 +19,7 @@ const SOURCE: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 9, 0, 1));
 const DESTINATION: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 9, 0, 2));
 const MIB: u64 = 1 << 20;
 
-/// Who of the two can do it.
+/// The sides that support RDMA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Able {
     Both,
@@ -68,7 +68,7 @@ fn packets() -> u64 {
     devices.map(|device| sent(device.unwrap())).sum()
 }
 
-/// Packets that arrive and are thrown away, until this is dropped.
+/// Drops matching packets while it exists.
 struct Lost;
 
 impl Lost {
@@ -91,12 +91,12 @@ fn nft(rules: &str) {
     assert!(ran.unwrap().success(), "nft {rules}");
 }
 
-/// All that the source sends: what arrives from the destination is an answer to nothing.
+/// Matches all packets from the source.
 const SOURCE_SENDS: &str = "ip saddr 10.9.0.1";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs RDMA devices: cargo xtask rdma"]
-async fn a_running_machine_moves_by_rdma_and_its_memory_is_equal() {
+async fn running_vm_migrates_intact() {
     for channels in [1, 3] {
         let (caller, port) = ends(Able::Both, SOURCE, DESTINATION).await;
         let (source, sink) = (Fake::filled(40 + u64::from(channels)), Fake::new());
@@ -129,7 +129,7 @@ async fn the_lanes_of_a_stream_arrive_intact_by_rdma() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs RDMA devices: cargo xtask rdma"]
-async fn a_link_that_goes_away_half_way_and_comes_back_costs_no_migration() {
+async fn migration_survives_a_link_outage() {
     let (caller, port) = ends(Able::Both, SOURCE, DESTINATION).await;
     let (source, sink) = (Fake::filled(51), Fake::new());
     let _guest = Guest::start(&source, u64::MAX, Duration::from_millis(30));
@@ -154,7 +154,7 @@ async fn a_link_that_goes_away_half_way_and_comes_back_costs_no_migration() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs RDMA devices: cargo xtask rdma"]
-async fn a_link_that_stays_away_ends_both_sides_and_the_machine_runs_on() {
+async fn permanent_outage_leaves_the_vm_running() {
     let (caller, port) = ends(Able::Both, SOURCE, DESTINATION).await;
     let (source, sink) = (Fake::filled(52), Fake::new());
     let mut attempt = Attempt::new(caller, port, 2);
@@ -179,7 +179,7 @@ async fn a_link_that_stays_away_ends_both_sides_and_the_machine_runs_on() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs RDMA devices: cargo xtask rdma"]
-async fn who_cannot_take_it_by_rdma_gets_it_over_tcp() {
+async fn falls_back_to_tcp() {
     const LOCAL: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
     // RoCE v2's port.
     let lost = "udp dport 4791";
@@ -223,7 +223,7 @@ async fn who_cannot_take_it_by_rdma_gets_it_over_tcp() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs RDMA devices: cargo xtask rdma"]
-async fn both_sides_write_more_than_fits_at_the_same_time_and_a_close_is_an_end() {
+async fn full_duplex_transfer_closes_cleanly() {
     const BYTES: usize = 5_000_001;
     let words = |seed: usize| -> Vec<u8> { (0..BYTES).map(|n| ((n * seed) >> 7) as u8).collect() };
     let (ours, theirs) = connection(Able::Both).await;
@@ -251,7 +251,7 @@ async fn both_sides_write_more_than_fits_at_the_same_time_and_a_close_is_an_end(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs RDMA devices: cargo xtask rdma"]
-async fn what_was_written_arrives_though_the_writer_is_gone_and_a_cut_is_no_end() {
+async fn dropped_writer_delivers_then_fails() {
     let (mut ours, mut theirs) = connection(Able::Both).await;
     let words = vec![7; 600_000];
     let writing = words.clone();

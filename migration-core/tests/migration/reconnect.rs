@@ -1,4 +1,4 @@
-//! Connections that break while memory is copied: the source comes back, or gives up in bounded time.
+//! Tests link failures during the memory copy: the source reconnects, or gives up in bounded time.
 
 use crate::admission::Relay;
 use crate::fake::{Fake, Guest};
@@ -16,30 +16,31 @@ use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, watch};
 
-/// Of 4,299 pages two thirds have contents: 11 MiB.
+/// Two thirds of the 4,299 pages have contents: 11 MiB.
 const CONTENTS: u64 = 4_299 * 2 / 3 * 4_096;
 const MIB: u64 = 1 << 20;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn memory_arrives_whole_over_links_that_break_and_what_had_arrived_does_not_go_again() {
-    // What a connection carries that is cut, how many are, and what may go again: 7 MiB were under way in the first three.
+async fn reconnect_resends_only_unacknowledged_pages() {
+    // Each case sets the bytes before a cut, the number of cuts, and the most that may be resent. The single cuts come
+    // after about 7 MiB.
     for (channels, cut_channel, life, cuts, again_max) in [
         (2, 0, 7 * MIB / 2, 1, 4 * MIB),
-        // Nobody can say on another one that the source comes back.
+        // No other channel can carry *Away*.
         (1, 0, 7 * MIB, 1, 4 * MIB),
         (3, 0, 5 * MIB / 2, 1, 4 * MIB),
         (3, 2, 5 * MIB / 2, 1, 4 * MIB),
         (2, 1, 2 * MIB, 3, 12 * MIB),
     ] {
         let (source, sink) = (Fake::filled(31), Fake::new());
-        // It writes everywhere: a page that is lost, or overtaken by its older copy, is seen.
+        // The guest writes everywhere, which exposes lost or reordered pages.
         let _guest = Guest::start(&source, u64::MAX, Duration::from_millis(30));
         let (caller, port, _) = network_cut(cut_channel, Cut::Sent(life), cuts);
         let mut attempt = Attempt::new(caller, port, channels);
         attempt.send_options.portion_pages = 256;
-        // Packed it would be over before the cut.
+        // With compression, the copy would end before the cut.
         attempt.send_options.capabilities = Capabilities::REJOIN;
-        // So that little waits in queues.
+        // Keep the queues short.
         attempt.send_options.cap = BandwidthCap::new(16 * MIB);
         let outcome = attempt.run(&source, &sink).await;
         let name = format!("{channels} channels, {cut_channel} cut");
@@ -55,7 +56,7 @@ async fn memory_arrives_whole_over_links_that_break_and_what_had_arrived_does_no
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_link_that_was_silent_for_a_while_costs_no_migration() {
+async fn migration_survives_a_silent_link() {
     let (source, sink) = (Fake::filled(32), Fake::new());
     let _guest = Guest::start(&source, 500, Duration::from_millis(1));
     let (caller, port, _) = network(0, Cut::Never);
@@ -79,7 +80,7 @@ async fn a_link_that_was_silent_for_a_while_costs_no_migration() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_destination_that_is_gone_is_not_waited_for() {
+async fn dead_destination_is_not_awaited() {
     let source = Fake::filled(33);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addresses = vec![listener.local_addr().unwrap()];
@@ -122,11 +123,11 @@ async fn a_destination_that_is_gone_is_not_waited_for() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_migration_over_a_link_that_breaks_again_and_again_can_be_cancelled() {
+async fn reconnecting_migration_can_be_cancelled() {
     let (source, sink) = (Fake::filled(34), Fake::new());
     let (caller, port, _) = network(1, Cut::Sent(3 * MIB));
     let mut attempt = Attempt::new(caller, port, 2);
-    // Each life of its connections is as long, and too short for the one portion that there is.
+    // Every connection breaks before the only portion is complete.
     attempt.send_options.capabilities = Capabilities::REJOIN;
     attempt.receive_options.rejoin_timeout = Duration::from_millis(300);
     let cancel = attempt.cancel.clone();
@@ -143,7 +144,7 @@ async fn a_migration_over_a_link_that_breaks_again_and_again_can_be_cancelled() 
     assert!(outcome.destination.is_err());
 }
 
-/// Loses what is sent behind the first words, until packets are small.
+/// Drops everything after the handshake, until packets are small.
 struct Narrow {
     to: Arc<dyn Connector>,
     helps: bool,
@@ -153,7 +154,7 @@ struct Narrow {
 #[async_trait]
 impl Connector for Narrow {
     async fn connect(&self, channel: u16) -> io::Result<BoxStream> {
-        /// The handshake, and what says which memory there is.
+        /// Enough for *Hello* and *Setup*.
         const FIRST_WORDS: u64 = 512;
         if self.small.load(SeqCst) && self.helps {
             return self.to.connect(channel).await;
@@ -167,7 +168,7 @@ impl Connector for Narrow {
                 tokio::io::copy(&mut first, &mut sent).await?;
                 std::future::pending::<io::Result<u64>>().await
             };
-            // The destination's words come back, until it closes.
+            // Forward replies until the destination closes.
             tokio::select! {
                 _ = passed => {}
                 _ = tokio::io::copy(&mut heard, &mut to_near) => {}
@@ -182,7 +183,7 @@ impl Connector for Narrow {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_path_that_loses_large_packets_is_crossed_with_small_ones_or_named() {
+async fn mtu_black_hole_is_bypassed_or_reported() {
     for helps in [true, false] {
         let (source, sink) = (Fake::filled(35), Fake::new());
         let (to, port, _) = network(0, Cut::Never);

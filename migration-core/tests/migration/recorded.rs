@@ -1,5 +1,5 @@
-//! What sources of earlier levels sent, byte for byte, is still taken: `tests/levels/N.stream.zst` is one connection of a source of
-//! level N, packed.
+//! Tests that recorded streams of earlier levels are still accepted. `tests/levels/N.stream.zst` is one compressed
+//! connection from a level N source.
 
 use crate::fake::Fake;
 use crate::rig::{credentials, network};
@@ -8,11 +8,11 @@ use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
 
-/// What the machine held that was recorded: these pages of its two regions are full, and all others zero.
+/// The nonzero pages of the recorded VM.
 const FULL: [(usize, u64); 6] = [(0, 0), (0, 3), (0, 11), (1, 5), (1, 6), (1, 19)];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_memory_stream_of_every_earlier_level_arrives_whole() {
+async fn streams_of_earlier_levels_are_accepted() {
     for packed in [&include_bytes!("../levels/1.stream.zst")[..]] {
         let bytes = zstd::decode_all(packed).unwrap();
         let sink = Fake::new();
@@ -41,7 +41,7 @@ async fn the_memory_stream_of_every_earlier_level_arrives_whole() {
                 as_it_was.guest_write(region, page, word, (page + 1) * 1_000 + word);
             }
         }
-        // Its disks and its devices wrote a word each as it stopped.
+        // Draining and saving each wrote one word.
         as_it_was.device_write(0, 3, 0xd15c);
         as_it_was.device_write(1, 2998, 0xc10c);
         assert_eq!(as_it_was.difference(&sink), None);

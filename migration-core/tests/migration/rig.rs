@@ -24,13 +24,13 @@ pub fn credentials() -> Credentials {
     }
 }
 
-/// Where the source's connection of one channel breaks.
+/// The point at which a channel's connection breaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cut {
     Never,
-    /// After so many bytes from the source; these arrive, and the attempt to write more fails.
+    /// After this many bytes from the source; these arrive, and the attempt to write more fails.
     Sent(u64),
-    /// After so many bytes from the destination; these arrive.
+    /// After this many bytes from the destination; these arrive.
     Heard(u64),
     /// In the destination's first frame of this kind; all before it arrives.
     HeardIn(u8),
@@ -45,7 +45,7 @@ struct Wire {
     record: Arc<Mutex<Record>>,
 }
 
-/// All that passed, each way, on the channel watched.
+/// The traffic of the watched channel in each direction.
 #[derive(Default)]
 pub struct Record {
     pub sent: Vec<u8>,
@@ -128,9 +128,9 @@ pub struct Caller {
     to: mpsc::Sender<DuplexStream>,
     cut_channel: u16,
     cut: Cut,
-    /// How many connections of that channel are left whole before the first is cut.
+    /// The number of that channel's connections to leave intact first.
     whole: AtomicU32,
-    /// How many connections of that channel are still cut.
+    /// The number of that channel's connections that remain to be cut.
     cuts: AtomicU32,
     record: Arc<Mutex<Record>>,
 }
@@ -167,18 +167,18 @@ impl Acceptor for Port {
     async fn accept(&self) -> io::Result<BoxFuture<'static, io::Result<BoxStream>>> {
         match self.from.lock().await.recv().await {
             Some(stream) => Ok(Box::pin(async move { Ok(Box::new(stream) as BoxStream) })),
-            // Nobody will come any more; a port that is open waits.
+            // Like a real listener, keep waiting although no client is left.
             None => std::future::pending().await,
         }
     }
 }
 
-/// A network with a port, and one who calls it.
+/// Creates a network that cuts every connection of `cut_channel`.
 pub fn network(cut_channel: u16, cut: Cut) -> (Arc<Caller>, Arc<Port>, Arc<Mutex<Record>>) {
     network_cut(cut_channel, cut, u32::MAX)
 }
 
-/// One that cuts the first so many connections of that channel and no more.
+/// Creates a network that cuts only the first `cuts` connections of that channel.
 pub fn network_cut(
     cut_channel: u16,
     cut: Cut,
@@ -203,7 +203,7 @@ pub fn network_cut(
     )
 }
 
-/// One that cuts so many connections of that channel, after the first few.
+/// Like `network_cut`, after `whole` intact connections.
 pub fn network_cut_later(
     cut_channel: u16,
     cut: Cut,
@@ -215,7 +215,7 @@ pub fn network_cut_later(
     (caller, port)
 }
 
-/// One attempt, and what each side came to.
+/// Both sides' results of one attempt.
 pub struct Outcome {
     pub source: Result<Sent, SendFailed>,
     pub destination: Result<Received, ReceiveError>,
@@ -282,7 +282,7 @@ impl Attempt {
     }
 }
 
-/// How much may be read after those bytes, if no frame of that kind is to arrive whole: nothing within one.
+/// Returns how many bytes may be read after `heard` without completing a frame of `kind`.
 fn until(kind: u8, heard: &[u8]) -> u64 {
     let whole = frame_ends(heard).last().map_or(0, |&(_, end)| end as usize);
     let begun = &heard[whole..];

@@ -1,4 +1,4 @@
-//! Machines whose hypervisor sends the memory itself.
+//! Tests hypervisors that serialize memory through the older single-stream interface.
 
 use crate::fake::Fake;
 use crate::rig::{Attempt, Cut, network};
@@ -8,18 +8,18 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use tokio::sync::{mpsc, watch};
 
-/// What goes before the machine is stopped, and after.
+/// The pieces sent before and after the pause.
 const RUNNING: usize = 40;
 const STOPPED: usize = 7;
 
-/// A hypervisor that ends its machine's stream as one does that must never fail.
+/// A fake hypervisor that follows the rules of `OwnStream`.
 #[derive(Default)]
 pub struct Hypervisor {
-    /// All that it said.
+    /// All bytes that it has written.
     said: Mutex<Vec<u8>>,
     stops: watch::Sender<bool>,
     rest: watch::Sender<bool>,
-    /// Nobody listened any more before the rest was let go.
+    /// The engine dropped the stream before allowing the rest.
     gave_up: AtomicBool,
     /// The first pass never ends, so a cut lands before the stop however much is buffered.
     endless: AtomicBool,
@@ -39,7 +39,7 @@ impl Hypervisor {
         while self.endless.load(SeqCst) {
             says.send(Ok(self.piece(RUNNING))).await.ok()?;
         }
-        // It writes faster than it is copied, round after round, until it is stopped.
+        // The guest never converges, so rounds continue until it is paused.
         let mut stops = self.stops.subscribe();
         for number in 1.. {
             let round = RoundStats {
@@ -71,7 +71,7 @@ impl Hypervisor {
     }
 }
 
-/// The end that the engine has.
+/// The engine's handle to the hypervisor.
 pub struct Handle(pub Arc<Hypervisor>);
 
 #[async_trait]
@@ -97,7 +97,7 @@ impl OwnStream for Handle {
     }
 }
 
-/// Both sides of a machine whose hypervisor does it.
+/// Creates a hypervisor, a source and a sink.
 fn machines() -> (Arc<Hypervisor>, Arc<Fake>, Arc<Fake>) {
     let hypervisor = Arc::<Hypervisor>::default();
     let (source, sink) = (Fake::new(), Fake::new());
@@ -107,10 +107,10 @@ fn machines() -> (Arc<Hypervisor>, Arc<Fake>, Arc<Fake>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_hypervisors_own_stream_arrives_whole_and_its_rest_goes_after_quiet() {
+async fn stream_finishes_after_quiet() {
     let (hypervisor, source, sink) = machines();
     let (caller, port, _) = network(0, Cut::Never);
-    // It asks for more channels than there can be, and for a machine that never stops there would be none.
+    // Request more channels than the stream has lanes.
     let done = Attempt::new(caller, port, 4).run(&source, &sink).await;
     let sent = done.source.unwrap();
     done.destination.unwrap();
@@ -126,7 +126,7 @@ async fn a_hypervisors_own_stream_arrives_whole_and_its_rest_goes_after_quiet() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_hypervisor_gives_up_what_breaks_before_quiet_and_nothing_after_it() {
+async fn rest_is_released_only_with_quiet() {
     let whole = {
         let (_, source, sink) = machines();
         let (caller, port, record) = network(0, Cut::Never);
@@ -156,11 +156,11 @@ async fn a_hypervisor_gives_up_what_breaks_before_quiet_and_nothing_after_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_destination_that_takes_no_such_stream_says_so_before_anything_is_sent() {
+async fn unsupported_stream_fails_early() {
     let (hypervisor, source, _) = machines();
     let (caller, port, _) = network(0, Cut::Never);
     let attempt = Attempt::new(caller, port, 1);
-    // Nobody else will come to it.
+    // No other source will connect.
     let cancel = attempt.cancel_receive.clone();
     let mut status = attempt.source_status.subscribe();
     tokio::spawn(async move {

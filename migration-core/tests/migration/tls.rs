@@ -1,4 +1,4 @@
-//! Migrations over TLS on real sockets, and who is kept out of them.
+//! Tests migrations and authentication over TLS on real sockets.
 
 use crate::fake::{Fake, Guest};
 use crate::rig::{Attempt, credentials};
@@ -15,7 +15,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-/// A destination that waits on a port of this host, and who may come.
+/// A destination on a local port, and the identity of its source.
 struct Scene {
     address: SocketAddr,
     source: Identity,
@@ -40,7 +40,7 @@ impl Scene {
         }
     }
 
-    /// One whose destination was told of its source.
+    /// Creates a scene whose source is announced.
     async fn arranged() -> Scene {
         let scene = Scene::new().await;
         scene.expected.announce(scene.source.fingerprint()).unwrap();
@@ -58,7 +58,7 @@ impl Scene {
     }
 }
 
-/// Someone else's attempt; it fails without touching the machine it has.
+/// Runs an unauthorized attempt, which must fail without pausing its VM.
 async fn fails(caller: Arc<dyn Connector>, credentials: Credentials) -> SendError {
     let machine = Fake::new();
     let (status, _) = watch::channel(Default::default());
@@ -127,7 +127,7 @@ fn record_types(bytes: &[u8]) -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn memory_is_equal_after_a_move_over_tls() {
+async fn vm_migrates_intact_over_tls() {
     for channels in [1, 3] {
         let scene = Scene::arranged().await;
         let (source, sink) = (Fake::filled(40 + u64::from(channels)), Fake::new());
@@ -140,7 +140,7 @@ async fn memory_is_equal_after_a_move_over_tls() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_listens_on_the_wire_sees_one_hello_each_way_and_sealed_records() {
+async fn wire_shows_no_plaintext() {
     let scene = Scene::arranged().await;
     let (address, sent, heard) = eavesdropper(scene.address).await;
     let (source, sink) = (Fake::filled(50), Fake::new());
@@ -193,7 +193,7 @@ fn tls_1_2_hello() -> Vec<u8> {
     record
 }
 
-/// Says this and gives what comes back until the end.
+/// Sends these bytes, and returns the whole response.
 async fn say(address: SocketAddr, words: &[u8]) -> Vec<u8> {
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(words).await.unwrap();
@@ -209,12 +209,12 @@ async fn without_a_certificate(address: SocketAddr) -> io::Result<usize> {
     let stream = TcpStream::connect(address).await?;
     let name = rustls::pki_types::ServerName::try_from("monitor").map_err(io::Error::other)?;
     let mut stream = tls.connect(name, stream).await?;
-    // A client is done before the destination has looked at it.
+    // The client's handshake ends before the destination verifies it.
     stream.read(&mut [0; 16]).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn everybody_else_is_refused_and_the_right_source_does_not_notice() {
+async fn rejected_tls_clients_do_not_disturb() {
     let scene = Arc::new(Scene::arranged().await);
     let (source, sink) = (Fake::filled(60), Fake::new());
     let _guest = Guest::start(&source, 100, Duration::from_micros(500));
@@ -281,7 +281,7 @@ async fn everybody_else_is_refused_and_the_right_source_does_not_notice() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nobody_comes_in_before_a_source_was_announced() {
+async fn unannounced_source_is_rejected() {
     let scene = Scene::new().await;
     let (source, sink) = (Fake::filled(70), Fake::new());
     let mut attempt = scene.attempt(1);
@@ -303,7 +303,7 @@ async fn nobody_comes_in_before_a_source_was_announced() {
     assert!(scene.expected.announce(scene.source.fingerprint()).is_ok());
 }
 
-/// Tries in vain, has itself announced, and then connects.
+/// Fails once, announces itself, and connects again.
 struct Later {
     early: Arc<dyn Connector>,
     announce: Fingerprint,
@@ -321,11 +321,11 @@ impl Connector for Later {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_source_says_nothing_to_a_destination_with_another_certificate() {
+async fn source_rejects_a_wrong_certificate() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (scene, impostor) = (Scene::new().await, Identity::draw().unwrap());
-    // It would take anybody's word for being the source.
+    // The impostor would accept this source.
     let expected = ExpectedSource::default();
     expected.announce(scene.source.fingerprint()).unwrap();
     let port = TlsAcceptor::new(TcpAcceptor { listener }, &impostor, expected).unwrap();
@@ -340,16 +340,16 @@ async fn a_source_says_nothing_to_a_destination_with_another_certificate() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_hundred_silent_connections_do_not_keep_the_source_out() {
+async fn idle_connections_do_not_block_the_source() {
     let scene = Scene::arranged().await;
-    // More than the door's handshakes, fewer than a listener's backlog: nobody accepts yet.
+    // More than the handshake limit, but within the listener's backlog, because nothing accepts yet.
     let mut silent = Vec::new();
     for _ in 0..100 {
         silent.push(TcpStream::connect(scene.address).await.unwrap());
     }
     let (source, sink) = (Fake::filled(80), Fake::new());
     let mut attempt = scene.attempt(2);
-    // Longer than the whole migration may take: only being first out helps.
+    // This outlasts the migration, so only evicting the oldest handshakes helps.
     attempt.receive_options.handshake_timeout = Duration::from_secs(60);
     let outcome = attempt.run(&source, &sink).await;
     assert!(outcome.source.is_ok(), "{:?}", outcome.source.err());

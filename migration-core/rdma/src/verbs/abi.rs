@@ -5,11 +5,11 @@
 
 use std::ffi::{c_int, c_uint, c_void};
 
-/// `struct ibv_device`; never looked into.
+/// `struct ibv_device`; opaque.
 pub enum DeviceEntry {}
-/// `struct ibv_pd`; never looked into.
+/// `struct ibv_pd`; opaque.
 pub enum Domain {}
-/// `struct ibv_cq`; never looked into.
+/// `struct ibv_cq`; opaque.
 pub enum CompletionQueue {}
 
 /// The beginning of `struct ibv_context`.
@@ -20,7 +20,7 @@ pub struct Context {
     pub operations: Operations,
 }
 
-/// `struct ibv_context_ops`: what a device's own driver does without a system call. The places between are of old versions.
+/// `struct ibv_context_ops`: the driver's user-space operations. The unnamed slots are obsolete.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct Operations {
@@ -172,7 +172,7 @@ pub struct PairAttributes {
     pub rate_limit: u32,
 }
 
-/// `enum ibv_qp_state`, as far as it is asked for.
+/// The values of `enum ibv_qp_state` that this crate uses.
 pub mod state {
     pub const INIT: u32 = 1;
     pub const READY_TO_RECEIVE: u32 = 2;
@@ -218,13 +218,13 @@ pub struct SendRequest {
     pub flags: c_uint,
     /// In network byte order.
     pub immediate: u32,
-    /// What other operations than SEND need.
+    /// Fields for operations other than SEND.
     pub others: [u64; 11],
 }
 
 /// `IBV_WR_SEND_WITH_IMM`.
 pub const SEND_WITH_IMMEDIATE: c_uint = 3;
-/// `IBV_SEND_SIGNALED`: its end is a completion.
+/// `IBV_SEND_SIGNALED`: the send generates a completion.
 pub const SIGNALED: c_uint = 2;
 
 /// `struct ibv_recv_wr`.
@@ -267,7 +267,7 @@ mod tests {
     use std::mem::{offset_of, size_of};
 
     #[test]
-    fn layouts_are_those_of_the_c_header_on_a_64_bit_host() {
+    fn layouts_match_the_64_bit_c_header() {
         let sizes = [
             (size_of::<SendRequest>(), 128),
             (size_of::<ReceiveRequest>(), 32),

@@ -18,7 +18,7 @@ impl fmt::Debug for Library {
     }
 }
 
-/// Why no device can be used.
+/// The reason why libibverbs cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unavailable {
     /// Not installed.
@@ -31,7 +31,7 @@ pub enum Unavailable {
 
 macro_rules! functions {
     ($($field:ident = $symbol:literal: fn($($argument:ty),*) $(-> $result:ty)?;)*) => {
-        /// Its functions, by their names there without `ibv_`.
+        /// The library's functions, named without the `ibv_` prefix.
         pub struct Library {
             $(pub $field: unsafe extern "C" fn($($argument),*) $(-> $result)?,)*
         }
@@ -42,8 +42,8 @@ macro_rules! functions {
                     $($field: {
                         let found = address(library, $symbol)
                             .ok_or(Unavailable::TooOld($symbol.to_str().unwrap_or_default()))?;
-                        // SAFETY: what has this name in libibverbs has this signature, by `infiniband/verbs.h`; a
-                        // function's pointer is as large as another.
+                        // SAFETY: `infiniband/verbs.h` declares this symbol with this signature, and function and data
+                        // pointers have the same size.
                         unsafe {
                             std::mem::transmute::<
                                 *mut c_void,
@@ -81,17 +81,18 @@ functions! {
 }
 
 fn address(library: *mut c_void, name: &CStr) -> Option<*mut c_void> {
-    // SAFETY: the library stays open, and the name ends in a zero. Of several versions this gives the default one, as a linker does.
+    // SAFETY: the library stays loaded, and the name is NUL-terminated. Like a linker, dlsym selects the default symbol
+    // version.
     let found = unsafe { libc::dlsym(library, name.as_ptr()) };
     (!found.is_null()).then_some(found)
 }
 
 impl Library {
-    /// The one of this process; it stays open until its end, as its functions are handed out.
+    /// Loads the library once. It is never unloaded, because callers keep its function pointers.
     pub fn get() -> Result<&'static Library, Unavailable> {
         static LIBRARY: OnceLock<Result<Library, Unavailable>> = OnceLock::new();
         let opened = LIBRARY.get_or_init(|| {
-            // SAFETY: the name ends in a zero; what the library does when it is loaded any program may have done to it.
+            // SAFETY: the name is NUL-terminated, and the library's initializers are safe to run in any program.
             let library = unsafe { libc::dlopen(NAME.as_ptr(), libc::RTLD_NOW) };
             if library.is_null() {
                 return Err(Unavailable::NoLibrary);

@@ -1,4 +1,8 @@
 //! A reliable-connected queue pair with its send and receive buffers.
+//!
+//! A *queue pair* is the RDMA equivalent of a socket; the RDMA stream is built on it. *Posting* a buffer hands it to
+//! the network card, and a *completion* hands it back. [`Owner`] tracks this, so no slice ever refers to a buffer that
+//! the card is using.
 
 mod connect;
 
@@ -24,38 +28,37 @@ pub use connect::Peer;
 
 /// Registered memory begins at a page, so that nothing else is pinned with it.
 const PAGE_BYTES: usize = 4_096;
-/// Messages without contents that may be on their way beside those of the buffers.
+/// The most empty messages in flight, in addition to those with buffers.
 const EMPTY_SENDS_MAX: usize = 4;
-/// What a request's number has more than its buffer's.
+/// Flags in a request ID, above the buffer index.
 const RECEIVE: u64 = 1 << 32;
 const EMPTY: u64 = 1 << 33;
 /// Completions that are taken at once.
 const BATCH: usize = 16;
 
-/// Something that was posted has ended.
+/// A finished send or receive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Done {
+pub enum WorkCompletion {
     /// A message is in the peer's memory; its buffer is free again.
     Sent,
     /// A message has come. Its buffer stays the caller's until it is posted again.
     Received {
         buffer: usize,
         bytes: usize,
-        /// The number that came with it.
+        /// The message's immediate data.
         immediate: u32,
     },
 }
 
-/// Why a connection is over.
+/// The cause of a broken connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
-    /// Packets were sent again and again, and none was acknowledged.
+    /// No retransmission was acknowledged.
     #[error("the peer stopped responding")]
     Silent,
-    /// Its credits promised a buffer.
     #[error("the peer had no buffer for a message although it had granted a credit")]
     NotReady,
-    /// Any other, by its number in `enum ibv_wc_status`.
+    /// Another value of `enum ibv_wc_status`.
     #[error("the queue pair failed with status {0}")]
     Status(u32),
 }
@@ -70,21 +73,21 @@ impl Failure {
     }
 }
 
-/// Whose a buffer is.
+/// The party that may access a buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Owner {
     Card,
     Caller,
 }
 
-/// A queue pair. What was not made yet, or is gone, is null.
+/// A queue pair with its resources. Pointers are null until their object is created.
 pub struct QueuePair {
     device: Arc<Device>,
     at: Gid,
     memory: NonNull<u8>,
     layout: Layout,
     buffer_bytes: usize,
-    /// The first buffers are sent from, the others received into.
+    /// In `memory`, the send buffers precede the receive buffers.
     sends: Vec<Owner>,
     receives: Vec<Owner>,
     empty_sends: usize,
@@ -100,8 +103,8 @@ pub struct QueuePair {
 // SAFETY: the pointers are this object's own, and libibverbs may be called from any thread.
 unsafe impl Send for QueuePair {}
 
-/// What the library made, or why not.
-fn made<T>(what: &str, pointer: *mut T) -> io::Result<*mut T> {
+/// Converts a null pointer from the library into the last OS error.
+fn check_created<T>(what: &str, pointer: *mut T) -> io::Result<*mut T> {
     if !pointer.is_null() {
         return Ok(pointer);
     }
@@ -112,7 +115,7 @@ fn made<T>(what: &str, pointer: *mut T) -> io::Result<*mut T> {
     ))
 }
 
-/// The verbs give an error's number back.
+/// Converts the errno that a verbs call returns.
 fn done(what: &str, result: c_int) -> io::Result<()> {
     if result == 0 {
         return Ok(());
@@ -125,10 +128,10 @@ fn done(what: &str, result: c_int) -> io::Result<()> {
 }
 
 impl QueuePair {
-    /// One at this address of the device, with so many buffers of `buffer_bytes` each way; all to receive are posted.
+    /// Creates a queue pair at this device address, and posts all its receive buffers.
     ///
     /// # Errors
-    /// When the device or the host has no room, mostly for locked memory (`RLIMIT_MEMLOCK`).
+    /// If the device or host lacks resources, typically locked memory (`RLIMIT_MEMLOCK`).
     pub fn new(
         device: Arc<Device>,
         at: Gid,
@@ -141,7 +144,7 @@ impl QueuePair {
         if layout.size() == 0 {
             return Err(io::ErrorKind::InvalidInput.into());
         }
-        // SAFETY: not of size zero.
+        // SAFETY: the layout's size is not zero.
         let memory = unsafe { alloc_zeroed(layout) };
         let memory = NonNull::new(memory).unwrap_or_else(|| handle_alloc_error(layout));
         let mut pair = QueuePair {
@@ -174,24 +177,24 @@ impl QueuePair {
         let context = self.device.context.as_ptr();
         // SAFETY: an open device.
         let domain = unsafe { (library.alloc_pd)(context) };
-        self.domain = made("a protection domain", domain)?;
+        self.domain = check_created("a protection domain", domain)?;
         let memory = self.memory.as_ptr().cast::<c_void>();
         // SAFETY: memory of this object, which is freed after the region is gone.
         let region = unsafe { (library.reg_mr)(domain, memory, self.layout.size(), LOCAL_WRITE) };
-        self.region = made(
+        self.region = check_created(
             "a region of locked memory (see `ulimit -l`, LimitMEMLOCK=)",
             region,
         )?;
-        // SAFETY: made just now; its key does not change.
+        // SAFETY: the region was just created, and its key does not change.
         self.local_key = unsafe { region.read() }.local_key;
         // SAFETY: an open device.
         let channel = unsafe { (library.create_comp_channel)(context) };
-        self.channel = made("a completion channel", channel)?;
+        self.channel = check_created("a completion channel", channel)?;
         let requests = self.sends.len() + EMPTY_SENDS_MAX + self.receives.len();
         // SAFETY: an open device and a channel of it; no user's pointer.
         let queue =
             unsafe { (library.create_cq)(context, requests as c_int, null_mut(), channel, 0) };
-        self.queue = made("a completion queue", queue)?;
+        self.queue = check_created("a completion queue", queue)?;
         let mut wanted = PairInit {
             user: null_mut(),
             send_queue: queue,
@@ -209,21 +212,18 @@ impl QueuePair {
         };
         // SAFETY: domain and queue are of the same device; the library writes into `wanted` what it grants.
         let pair = unsafe { (library.create_qp)(domain, &raw mut wanted) };
-        self.pair = made("a queue pair", pair)?;
-        // SAFETY: made just now; its number does not change.
+        self.pair = check_created("a queue pair", pair)?;
+        // SAFETY: the queue pair was just created, and its number does not change.
         self.number = unsafe { pair.read() }.number;
         Ok(())
     }
 
-    /// Its number, for the peer.
     pub fn number(&self) -> u32 {
         self.number
     }
 
-    /// Becomes readable when there is an event to take. Called on a tokio runtime; it may outlive this object.
-    ///
-    /// # Errors
-    /// When there are no more descriptors, or this one cannot be made not to block.
+    /// Returns a descriptor that is readable when an event is pending. It needs a tokio runtime, and may outlive this
+    /// object.
     pub fn events(&self) -> io::Result<AsyncFd<OwnedFd>> {
         // SAFETY: this object's channel; its descriptor does not change.
         let descriptor = unsafe { self.channel.read() }.descriptor;
@@ -235,18 +235,15 @@ impl QueuePair {
         if failed != 0 {
             return Err(io::Error::last_os_error());
         }
-        // SAFETY: an `OwnedFd` answers the same number until it is dropped.
+        // SAFETY: an `OwnedFd` keeps the same descriptor until it is dropped.
         let events = unsafe { AsyncFd::register_with_interest(owned, Interest::READABLE) };
         Ok(events?)
     }
 
     /// Takes one event, if there is one; [`arm`](Self::arm) asks for the next.
-    ///
-    /// # Errors
-    /// When the device is gone.
     pub fn take_event(&mut self) -> io::Result<bool> {
         let (mut queue, mut user) = (null_mut(), null_mut());
-        // SAFETY: this object's channel, which does not block, and room for both answers.
+        // SAFETY: this object owns the non-blocking channel, and both outputs are valid for writes.
         let failed = unsafe {
             (self.device.library.get_cq_event)(self.channel, &raw mut queue, &raw mut user)
         };
@@ -255,15 +252,12 @@ impl QueuePair {
             let none = error.kind() == io::ErrorKind::WouldBlock;
             return if none { Ok(false) } else { Err(error) };
         }
-        // SAFETY: the queue that the event was of; it could not be destroyed with one that is not acknowledged.
+        // SAFETY: `queue` raised this event, and cannot be destroyed while the event is unacknowledged.
         unsafe { (self.device.library.ack_cq_events)(queue, 1) };
         Ok(true)
     }
 
-    /// Asks for an event at the next completion. What came before has none: look once more.
-    ///
-    /// # Errors
-    /// When the device is gone.
+    /// Requests an event for the next completion. Earlier completions raise none, so poll again afterwards.
     pub fn arm(&mut self) -> io::Result<()> {
         // SAFETY: this object's queue; any completion counts.
         let failed = unsafe { (self.device.operations.notify)(self.queue, 0) };
@@ -272,7 +266,7 @@ impl QueuePair {
 
     fn buffer(&self, number: usize) -> NonNull<u8> {
         debug_assert!(number < self.sends.len() + self.receives.len());
-        // SAFETY: inside the memory, which has as many buffers.
+        // SAFETY: `number` is a valid buffer index, so the offset is within the allocation.
         unsafe { self.memory.add(number * self.buffer_bytes) }
     }
 
@@ -284,10 +278,7 @@ impl QueuePair {
         }
     }
 
-    /// Sends what `fill` writes into a free buffer, with a number beside it. Answers how many bytes; none if no buffer is free.
-    ///
-    /// # Errors
-    /// When the queue pair takes nothing more.
+    /// Sends the bytes that `fill` writes, with immediate data. Returns their count, or `None` if no buffer is free.
     pub fn send(
         &mut self,
         immediate: u32,
@@ -297,8 +288,8 @@ impl QueuePair {
             return Ok(None);
         };
         let start = self.buffer(free).as_ptr();
-        // SAFETY: a whole buffer of this object's, initialised when it was allocated. The card has it not, since its send has
-        // ended, and `self` is borrowed for as long as the slice is there.
+        // SAFETY: this is one whole buffer of the zero-initialized allocation. The card does not own it, and `self` is
+        // mutably borrowed for the slice's lifetime.
         let buffer = unsafe { std::slice::from_raw_parts_mut(start, self.buffer_bytes) };
         let bytes = fill(buffer).min(self.buffer_bytes);
         self.post_send(free as u64, immediate, &mut [self.part(free, bytes)])?;
@@ -306,10 +297,7 @@ impl QueuePair {
         Ok(Some(bytes))
     }
 
-    /// Sends a number alone. Answers whether there was room.
-    ///
-    /// # Errors
-    /// When the queue pair takes nothing more.
+    /// Sends only immediate data. Returns `false` if too many such messages are in flight.
     pub fn send_empty(&mut self, immediate: u32) -> io::Result<bool> {
         if self.empty_sends == EMPTY_SENDS_MAX {
             return Ok(false);
@@ -338,27 +326,24 @@ impl QueuePair {
         done("send on a queue pair", failed)
     }
 
-    /// How many messages with contents are not in the peer's memory yet.
+    /// Returns the number of data messages that have not reached the peer's memory.
     pub fn in_flight(&self) -> usize {
         let sends = self.sends.iter();
         sends.filter(|owner| **owner == Owner::Card).count()
     }
 
-    /// What came in that buffer; nothing if it is the card's.
+    /// Returns a receive buffer, or an empty slice while the card owns it.
     pub fn received(&self, buffer: usize) -> &[u8] {
         if self.receives.get(buffer) != Some(&Owner::Caller) {
             return &[];
         }
         let start = self.buffer(self.sends.len() + buffer).as_ptr();
-        // SAFETY: a whole buffer of this object's, initialised when it was allocated. The card has it not, and gets it by
-        // `post_receive` alone, which needs `self` for itself.
+        // SAFETY: this is one whole buffer of the zero-initialized allocation. The card does not own it, and gets it
+        // only through `post_receive`, which needs `&mut self`.
         unsafe { std::slice::from_raw_parts(start, self.buffer_bytes) }
     }
 
     /// Gives a buffer to the card, for the next message.
-    ///
-    /// # Errors
-    /// When the queue pair takes nothing more.
     pub fn post_receive(&mut self, buffer: usize) -> io::Result<()> {
         if self.receives.get(buffer) != Some(&Owner::Caller) {
             return Err(io::ErrorKind::InvalidInput.into());
@@ -380,13 +365,13 @@ impl QueuePair {
         Ok(())
     }
 
-    /// Adds what has ended since, in order, a few at a time; nothing when there is nothing more.
+    /// Appends up to [`BATCH`] completions, in order.
     ///
     /// # Errors
-    /// When the connection broke, after what ended before; it stays so.
-    pub fn take_done(&mut self, done: &mut Vec<Done>) -> io::Result<()> {
+    /// If the connection has broken, which is permanent. Earlier completions are still appended.
+    pub fn poll_completions(&mut self, done: &mut Vec<WorkCompletion>) -> io::Result<()> {
         let mut batch = [Completion::default(); BATCH];
-        // SAFETY: this object's queue, and room for as many as are said.
+        // SAFETY: this object owns the queue, and `batch` has `BATCH` entries.
         let count = unsafe {
             (self.device.operations.poll)(self.queue, BATCH as c_int, batch.as_mut_ptr())
         };
@@ -398,7 +383,7 @@ impl QueuePair {
         Ok(())
     }
 
-    fn end(&mut self, one: &Completion) -> io::Result<Done> {
+    fn end(&mut self, one: &Completion) -> io::Result<WorkCompletion> {
         if one.status != 0 {
             let failure = Failure::of(one.status);
             return Err(io::Error::new(io::ErrorKind::ConnectionReset, failure));
@@ -406,18 +391,18 @@ impl QueuePair {
         let number = (one.id & u64::from(u32::MAX)) as usize;
         if one.id & EMPTY != 0 {
             self.empty_sends -= 1;
-            return Ok(Done::Sent);
+            return Ok(WorkCompletion::Sent);
         }
         if one.id & RECEIVE == 0 {
             self.sends[number] = Owner::Caller;
-            return Ok(Done::Sent);
+            return Ok(WorkCompletion::Sent);
         }
         self.receives[number] = Owner::Caller;
         if one.flags & WITH_IMMEDIATE == 0 {
             let said = "the peer sent a message without immediate data";
             return Err(io::Error::new(io::ErrorKind::InvalidData, said));
         }
-        Ok(Done::Received {
+        Ok(WorkCompletion::Received {
             buffer: number,
             bytes: (one.bytes as usize).min(self.buffer_bytes),
             immediate: u32::from_be(one.immediate),
@@ -456,11 +441,11 @@ impl Drop for QueuePair {
             kept |= unsafe { (library.dealloc_pd)(self.domain) };
         }
         if kept != 0 {
-            // Whatever refused to go may still be written to by the card.
+            // Leak the memory, because the card may still write to it.
             tracing::warn!(device = ?self.device, "cannot destroy a queue pair; its memory stays allocated");
             return;
         }
-        // SAFETY: allocated with this layout, and nothing has it any more.
+        // SAFETY: the memory was allocated with this layout, and nothing refers to it any more.
         unsafe { dealloc(self.memory.as_ptr(), self.layout) };
     }
 }

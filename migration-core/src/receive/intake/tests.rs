@@ -1,10 +1,10 @@
-//! One channel's rules, fed with frames instead of a socket.
+//! Tests one channel's protocol rules without a socket.
 
 use super::*;
 use crate::frame::{BatchBuilder, Frame, HEADER_BYTES, Header, encode_zero};
 use std::sync::Mutex;
 
-/// Remembers what was asked of it.
+/// Records the calls that it receives.
 #[derive(Default)]
 struct Sink {
     log: Mutex<Vec<String>>,
@@ -61,11 +61,14 @@ impl Bench {
 
     fn set_up() -> Bench {
         let mut bench = Bench::new(0, 1);
-        assert_eq!(bench.take(setup(REGIONS)).unwrap(), Some(Arrived::Setup));
+        assert_eq!(
+            bench.take(setup(REGIONS)).unwrap(),
+            Some(ChannelEvent::Setup)
+        );
         bench
     }
 
-    fn take(&mut self, mut frame: Frame) -> Result<Option<Arrived>, ReceiveError> {
+    fn take(&mut self, mut frame: Frame) -> Result<Option<ChannelEvent>, ReceiveError> {
         let bytes = frame.seal(0).to_vec();
         let header = Header::decode(bytes.first_chunk().unwrap()).unwrap();
         self.intake.take(&header, &bytes[HEADER_BYTES..])
@@ -131,7 +134,7 @@ fn last(round: u32, state: &[u8]) -> Frame {
 }
 
 #[test]
-fn zero_pages_of_fresh_memory_are_not_touched_and_later_ones_are() {
+fn only_written_pages_are_zeroed() {
     let mut bench = Bench::set_up();
     bench.take(zero(0, 100)).unwrap();
     assert!(bench.log().is_empty());
@@ -142,26 +145,26 @@ fn zero_pages_of_fresh_memory_are_not_touched_and_later_ones_are() {
 }
 
 #[test]
-fn a_whole_migration_in_order_is_accepted() {
+fn frames_in_order_are_accepted() {
     let mut bench = Bench::set_up();
     bench.take(page(1)).unwrap();
     let reported = bench.take(end(1, false)).unwrap();
     assert!(
-        matches!(reported, Some(Arrived::RoundEnd(RoundMark { round: 1, last: false, portion: 0 }, totals))
+        matches!(reported, Some(ChannelEvent::RoundEnd(RoundMark { round: 1, last: false, portion: 0 }, totals))
         if totals.pages == 1 && totals.frames == 1)
     );
-    assert!(matches!(bench.take(quiet()), Ok(Some(Arrived::Quiet { at_ns })) if at_ns > 0));
+    assert!(matches!(bench.take(quiet()), Ok(Some(ChannelEvent::Quiet { at_ns })) if at_ns > 0));
     bench.take(page(2)).unwrap();
     bench.take(state(b"abc")).unwrap();
     bench.take(end(2, true)).unwrap();
     assert!(!bench.intake.is_finished());
     let done = bench.take(last(2, b"abc")).unwrap();
-    assert!(matches!(done, Some(Arrived::Final(whole)) if whole.state == b"abc"));
+    assert!(matches!(done, Some(ChannelEvent::Final(final_state)) if final_state.state == b"abc"));
     assert!(bench.intake.is_finished());
 }
 
 #[test]
-fn the_monitor_is_told_of_each_round_but_the_last() {
+fn sink_sees_every_round_but_the_last() {
     let mut bench = Bench::set_up();
     for frame in [end(1, false), end(2, false), quiet(), end(3, true)] {
         bench.take(frame).unwrap();
@@ -224,7 +227,7 @@ fn frames_out_of_place_are_refused() {
 }
 
 #[test]
-fn a_data_channel_takes_memory_and_nothing_else() {
+fn data_channel_accepts_only_memory() {
     for wrong in [quiet(), setup(REGIONS), state(b"x"), last(1, b"")] {
         let mut bench = Bench::new(1, 2);
         bench.intake.shared.set_up.store(true, Ordering::Relaxed);
@@ -238,7 +241,7 @@ fn a_data_channel_takes_memory_and_nothing_else() {
 }
 
 #[test]
-fn regions_that_differ_are_refused_with_the_difference() {
+fn region_mismatch_is_reported() {
     let theirs = [Region {
         guest_address: 0,
         pages: 4096,
@@ -251,7 +254,7 @@ fn regions_that_differ_are_refused_with_the_difference() {
 }
 
 #[test]
-fn what_the_source_says_on_giving_up_is_passed_on() {
+fn source_error_is_passed_on() {
     let refused = Bench::set_up().take(crate::frame::encode_error("cancelled"));
     assert!(matches!(refused, Err(ReceiveError::Source(why)) if why == "cancelled"));
 }

@@ -1,4 +1,7 @@
 //! Connects a queue pair to its peer: the state transitions, timeouts and retry counts.
+//!
+//! A *queue pair* is the RDMA equivalent of a socket. It enters `INIT` on creation, then `READY_TO_RECEIVE` and
+//! `READY_TO_SEND` once the peers have exchanged their parameters. It never grants remote access to memory.
 
 use std::ffi::c_int;
 use std::io;
@@ -8,24 +11,24 @@ use super::{QueuePair, done};
 
 /// Routers that a packet may pass.
 const HOPS_MAX: u8 = 64;
-/// How long no acknowledgement is waited for: 4.096 µs × 2^14, 67 ms; cards may take up to four times that.
+/// The acknowledgement timeout: 4.096 µs × 2^14, or 67 ms. Cards may take up to four times as long.
 const TIMEOUT: u8 = 14;
-/// How often a packet is sent again before the connection counts as broken: the most there is, half a second and more.
+/// Retransmissions before the connection fails. This maximum lasts at least half a second.
 const RETRIES: u8 = 7;
-/// How long a peer without a posted buffer is given, as the verbs count it: 0.64 ms. Credits see to it that it does not happen.
+/// The retry delay if the receiver has no buffer: code 12 is 0.64 ms. Flow control prevents this case.
 const NOT_READY_TIMER: u8 = 12;
 const NOT_READY_RETRIES: u8 = 6;
 
-/// The other side's end, as it said itself.
+/// The peer's connection parameters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Peer {
-    /// Its address.
+    /// The peer's address.
     pub gid: [u8; 16],
-    /// The number of its queue pair.
+    /// The peer's queue pair number.
     pub number: u32,
-    /// The number of the first packet that it sends.
+    /// The peer's first packet sequence number.
     pub psn: u32,
-    /// The largest packet that both can: see [`Device::mtu`](crate::verbs::Device::mtu).
+    /// The MTU code that both sides support; see [`Device::mtu`](crate::verbs::Device::mtu).
     pub mtu: u8,
 }
 
@@ -36,7 +39,7 @@ impl QueuePair {
         done(what, failed)
     }
 
-    /// From here on buffers can be posted. Nobody may read or write this host's memory from afar.
+    /// Enters `INIT`, in which buffers can be posted. The empty access flags forbid remote reads and writes.
     pub(super) fn set_up(&mut self) -> io::Result<()> {
         let to = PairAttributes {
             state: state::INIT,
@@ -47,10 +50,10 @@ impl QueuePair {
         self.modify("initialize a queue pair", to, fields)
     }
 
-    /// Connects it to the peer's; `psn` is the number of the first packet from here, which the peer was told.
+    /// Connects to the peer. `psn` is the first packet sequence number that this side announced.
     ///
     /// # Errors
-    /// When the address cannot be reached from this device, or the peer said what cannot be.
+    /// If the peer is unreachable from this device, or its parameters are invalid.
     pub fn connect(&mut self, peer: &Peer, psn: u32) -> io::Result<()> {
         let to = PairAttributes {
             state: state::READY_TO_RECEIVE,

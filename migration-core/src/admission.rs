@@ -3,6 +3,10 @@
 //! A connection must present the migration's ticket in its first frame, within the handshake timeout. The ticket opens each channel
 //! once, starting with channel 0, and once more each time the source reconnects. Other connections get a reason and are closed,
 //! without affecting the admitted ones.
+//!
+//! The destination runs this during the memory copy and again for post-copy. The *ticket* is a secret that both
+//! monitors get from their daemons. A *channel* is one of a migration's parallel connections, and a *generation* is one
+//! set of them.
 
 use crate::capabilities::{Agreed, Capabilities};
 use crate::disks::{DiskStream, DiskStreams};
@@ -20,55 +24,54 @@ use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 
-/// Handshakes at a time. One more ends the oldest: a source is through within milliseconds, who still has not
-/// said who he is after 64 others came hardly will. Refusing the newest instead would let 64 silent
-/// connections shut the door for as long as a handshake may take. A migration opens at most 16 channels.
+/// The limit of concurrent handshakes. One more aborts the oldest: a real source opens at most 16 channels and needs
+/// only milliseconds. Rejecting the newest instead would let 64 idle connections block the port until they time out.
 const HANDSHAKES_MAX: usize = 64;
 
-/// Failures of `accept` in a row before the port counts as broken (it may be short of descriptors for a moment).
+/// Consecutive `accept` failures after which the listener counts as broken. A shortage of descriptors may be brief.
 const ACCEPT_FAILURES_MAX: u32 = 20;
 
-/// The pause after one.
+/// The delay after a failed `accept`.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// How long someone who is turned away may take to read why.
+/// The time allowed for a peer to read its acceptance or rejection.
 const REFUSAL_MAX: Duration = Duration::from_millis(500);
 
-/// A connection that showed the ticket.
+/// A connection that presented the ticket.
 pub struct Admitted {
     pub channel: u16,
     pub channels: u16,
-    /// How often the source's connections have broken before.
-    pub life: u32,
+    /// Grows each time the source reconnects.
+    pub generation: u32,
     /// The same for each channel.
     pub agreed: Agreed,
     pub reader: FrameReader,
     pub writer: FrameWriter,
 }
 
-/// How somebody introduces himself.
+/// The first frame of a connection.
 enum Opening {
-    /// With a channel for the machine.
+    /// Opens a channel for memory and device state.
     Machine(Hello),
-    /// With a connection for disks that come along.
+    /// Opens the storage migration connection.
     Disks(Disks),
 }
 
-type Introduced = (Result<Opening, FrameError>, FrameReader, FrameWriter);
+type Handshake = (Result<Opening, FrameError>, FrameReader, FrameWriter);
 
-/// Keeps the door until the engine has gone; sends it whoever is admitted.
-pub async fn keep(
+/// Accepts connections, and sends the valid ones to `admitted` until its receiver is dropped.
+pub async fn run(
     acceptor: Arc<dyn Acceptor>,
     credentials: Credentials,
     options: ReceiveOptions,
     disks: Option<DiskStreams>,
     admitted: mpsc::Sender<Result<Admitted, ReceiveError>>,
 ) {
-    let mut handshakes: JoinSet<Option<Introduced>> = JoinSet::new();
-    // Oldest first; those that are over are let go of when the next one comes.
+    let mut handshakes: JoinSet<Option<Handshake>> = JoinSet::new();
+    // Oldest first. Finished handshakes are removed when the next connection arrives.
     let mut under_way: VecDeque<AbortHandle> = VecDeque::new();
     let mut refusals: JoinSet<()> = JoinSet::new();
-    let mut opened = Opened::default();
+    let mut opened = OpenChannels::default();
     let mut failures = 0;
     loop {
         tokio::select! {
@@ -80,7 +83,7 @@ pub async fn keep(
                     if under_way.len() == HANDSHAKES_MAX && let Some(oldest) = under_way.pop_front() {
                         oldest.abort();
                     }
-                    under_way.push_back(handshakes.spawn(introduce(securing, options.handshake_timeout)));
+                    under_way.push_back(handshakes.spawn(read_opening(securing, options.handshake_timeout)));
                 }
                 Err(error) => {
                     failures += 1;
@@ -97,11 +100,11 @@ pub async fn keep(
                 let hello = match opening {
                     Ok(Opening::Machine(hello)) => Ok(hello),
                     Ok(Opening::Disks(opening)) => {
-                        match disks.as_ref().filter(|_| is_due(&opening.credentials, &credentials)) {
+                        match disks.as_ref().filter(|_| credentials_match(&opening.credentials, &credentials)) {
                             Some(streams) => {
                                 let sizes = opening.sizes;
                                 let stream = DiskStream { sizes, reader, writer };
-                                // Whoever takes them has room for the next one, or has gone.
+                                // If the disk receiver is busy or gone, the connection is dropped.
                                 let _ = streams.try_send(stream);
                             }
                             None if refusals.len() < HANDSHAKES_MAX => {
@@ -113,25 +116,25 @@ pub async fn keep(
                     }
                     Err(error) => Err(error),
                 };
-                match hello.map_err(|error| error.to_string())
+                match hello.map_err(AdmitError::Protocol)
                     .and_then(|hello| {
                         let agreed = admit(&hello, &credentials, options.capabilities, &mut opened)?;
                         Ok((hello, agreed))
                     })
                 {
                     Ok((hello, agreed)) => {
-                        let Some(pair) = welcome(agreed, reader, writer, &options).await else { continue };
+                        let Some(pair) = send_accepted(agreed, reader, writer, &options).await else { continue };
                         let (reader, writer) = pair;
-                        let Hello { channel, channels, life, .. } = hello;
-                        let guest = Admitted { channel, channels, life, agreed, reader, writer };
-                        if admitted.send(Ok(guest)).await.is_err() {
+                        let Hello { channel, channels, generation, .. } = hello;
+                        let connection = Admitted { channel, channels, generation, agreed, reader, writer };
+                        if admitted.send(Ok(connection)).await.is_err() {
                             return;
                         }
                     }
                     Err(reason) => {
                         tracing::warn!(%reason, "rejected a migration connection");
                         if refusals.len() < HANDSHAKES_MAX {
-                            refusals.spawn(refuse(reason, reader, writer));
+                            refusals.spawn(refuse(reason.to_string(), reader, writer));
                         }
                     }
                 }
@@ -141,17 +144,17 @@ pub async fn keep(
     }
 }
 
-async fn introduce(
+async fn read_opening(
     securing: BoxFuture<'static, io::Result<BoxStream>>,
     bound: Duration,
-) -> Option<Introduced> {
+) -> Option<Handshake> {
     let shaken = timeout(bound, async {
         let (mut reader, writer) = split(securing.await.ok()?, bound);
         let opening = match reader.expect_one_of(&[Kind::Hello, Kind::Disks]).await {
             Ok((Kind::Disks, payload)) => Disks::decode(&payload).map(Opening::Disks),
             Ok((_, payload)) => Hello::decode(&payload).map(Opening::Machine),
             Err(Err(crate::wire::WireError::Frame(error))) => Err(error),
-            // Gone, or silent, or came to say that it gives up: no one to answer.
+            // The peer disconnected, timed out or sent *Error*, and needs no reply.
             Err(_) => return None,
         };
         Some((opening, reader, writer))
@@ -159,71 +162,86 @@ async fn introduce(
     shaken.await.ok().flatten()
 }
 
-/// One answer for every reason, so that a guesser learns nothing.
+/// The one message for all invalid credentials, so that guessing reveals nothing.
 const NOT_EXPECTED: &str = "the ticket does not match an expected migration";
 
-fn is_due(shown: &Credentials, due: &Credentials) -> bool {
-    shown.ticket.matches(&due.ticket) && shown.migration_id == due.migration_id
+#[derive(Debug, PartialEq, thiserror::Error)]
+enum AdmitError {
+    #[error("{NOT_EXPECTED}")]
+    WrongCredentials,
+    #[error(transparent)]
+    Protocol(#[from] FrameError),
+    #[error("channel 0 must connect first")]
+    ControlChannelFirst,
+    #[error("the number of channels differs from the one announced")]
+    ChannelCount,
+    #[error("the version or capabilities differ from those of channel 0")]
+    DifferentProtocol,
+    #[error("the connection belongs to another connection attempt of this migration")]
+    OtherAttempt,
+    #[error("the ticket has already been used")]
+    TicketUsed,
 }
 
-/// What the first channel of the source has fixed for the others.
+fn credentials_match(presented: &Credentials, expected: &Credentials) -> bool {
+    presented.ticket.matches(&expected.ticket) && presented.migration_id == expected.migration_id
+}
+
+/// The parameters that channel 0 has set for the other channels.
 #[derive(Debug, Default)]
-struct Opened {
-    /// Of the source's connections.
-    life: u32,
-    /// For each channel whether it is open; empty before the first.
+struct OpenChannels {
+    generation: u32,
+    /// Whether each channel is open. Empty until channel 0 connects.
     taken: Vec<bool>,
     agreed: Agreed,
 }
 
-/// Whether this introduction opens a channel; what both sides speak on it, or why not.
+/// Validates a *Hello*, marks its channel as open, and returns the negotiated protocol.
 fn admit(
     hello: &Hello,
-    due: &Credentials,
+    expected: &Credentials,
     ours: Capabilities,
-    opened: &mut Opened,
-) -> Result<Agreed, String> {
-    if !is_due(&hello.credentials, due) {
-        return Err(NOT_EXPECTED.into());
+    opened: &mut OpenChannels,
+) -> Result<Agreed, AdmitError> {
+    if !credentials_match(&hello.credentials, expected) {
+        return Err(AdmitError::WrongCredentials);
     }
-    let agreed = hello.agree(ours).map_err(|error| error.to_string())?;
+    let agreed = hello.agree(ours)?;
     if opened.taken.is_empty() {
         if hello.channel != 0 {
-            return Err("channel 0 must connect first".into());
+            return Err(AdmitError::ControlChannelFirst);
         }
         opened.taken = vec![false; usize::from(hello.channels)];
-        (opened.agreed, opened.life) = (agreed, hello.life);
+        (opened.agreed, opened.generation) = (agreed, hello.generation);
     }
     if opened.taken.len() != usize::from(hello.channels) {
-        return Err("the number of channels differs from the one announced".into());
+        return Err(AdmitError::ChannelCount);
     }
     if opened.agreed != agreed {
-        return Err("the version or capabilities differ from those of channel 0".into());
+        return Err(AdmitError::DifferentProtocol);
     }
-    if hello.life > opened.life
+    if hello.generation > opened.generation
         && hello.channel == 0
         && agreed.capabilities.has(Capabilities::REJOIN)
     {
-        // It comes back: its old connections are gone, whether that was noticed here or not.
+        // The source is reconnecting, so its old connections are dead even if this side has not noticed.
         opened.taken.fill(false);
-        opened.life = hello.life;
+        opened.generation = hello.generation;
     }
-    if hello.life != opened.life {
-        return Err(
-            "the connection belongs to another connection attempt of this migration".into(),
-        );
+    if hello.generation != opened.generation {
+        return Err(AdmitError::OtherAttempt);
     }
     match opened.taken.get_mut(usize::from(hello.channel)) {
         Some(slot) if !*slot => {
             *slot = true;
             Ok(agreed)
         }
-        _ => Err("the ticket has already been used".into()),
+        _ => Err(AdmitError::TicketUsed),
     }
 }
 
-/// Answers; `None` when the source is gone, which the engine notices by its own bound.
-async fn welcome(
+/// Sends *Accepted*. Returns `None` if the source is gone, which the engine's own timeout detects.
+async fn send_accepted(
     agreed: Agreed,
     mut reader: FrameReader,
     mut writer: FrameWriter,
@@ -236,14 +254,14 @@ async fn welcome(
 }
 
 async fn refuse(reason: String, mut reader: FrameReader, mut writer: FrameWriter) {
-    let told = async {
+    let refusal = async {
         if writer.write(&mut encode_error(&reason)).await.is_ok() {
             writer.close().await;
-            // Closing with bytes unread would take the reason away from under the peer.
+            // Closing with unread data would reset the connection before the peer reads the reason.
             reader.drain().await;
         }
     };
-    let _ = timeout(REFUSAL_MAX, told).await;
+    let _ = timeout(REFUSAL_MAX, refusal).await;
 }
 
 #[cfg(test)]
@@ -252,7 +270,7 @@ mod tests {
     use crate::frame::Offer;
     use crate::options::Ticket;
 
-    const DUE: Credentials = Credentials {
+    const EXPECTED: Credentials = Credentials {
         migration_id: 7,
         ticket: Ticket([5; 32]),
     };
@@ -263,55 +281,60 @@ mod tests {
     };
 
     #[test]
-    fn a_ticket_opens_each_channel_once_and_channel_0_first() {
+    fn ticket_opens_each_channel_once_in_order() {
         let hello = |channel, channels, credentials| {
             Hello::new(channel, channels, credentials, Offer::default())
         };
-        let mut opened = Opened::default();
-        let mut admit =
-            |hello: Hello| admit(&hello, &DUE, Capabilities::NONE, &mut opened).map_err(|_| ());
-        let mut wrong = DUE;
+        let mut opened = OpenChannels::default();
+        let mut admit = |hello: Hello| {
+            admit(&hello, &EXPECTED, Capabilities::NONE, &mut opened).map_err(|_| ())
+        };
+        let mut wrong = EXPECTED;
         wrong.ticket.0[31] ^= 1;
         assert_eq!(admit(hello(0, 2, wrong)), Err(()), "wrong ticket");
         let other = Credentials {
             migration_id: 8,
-            ..DUE
+            ..EXPECTED
         };
         assert_eq!(admit(hello(0, 2, other)), Err(()), "another migration");
-        assert_eq!(admit(hello(1, 2, DUE)), Err(()), "data before control");
-        assert_eq!(admit(hello(0, 2, DUE)), Ok(VERSION_1));
+        assert_eq!(admit(hello(1, 2, EXPECTED)), Err(()), "data before control");
+        assert_eq!(admit(hello(0, 2, EXPECTED)), Ok(VERSION_1));
         assert_eq!(
-            admit(hello(0, 2, DUE)),
+            admit(hello(0, 2, EXPECTED)),
             Err(()),
             "the control channel again"
         );
         assert_eq!(
-            admit(hello(1, 3, DUE)),
+            admit(hello(1, 3, EXPECTED)),
             Err(()),
             "another number of channels"
         );
-        assert_eq!(admit(hello(1, 2, DUE)), Ok(VERSION_1));
-        assert_eq!(admit(hello(1, 2, DUE)), Err(()), "a data channel again");
+        assert_eq!(admit(hello(1, 2, EXPECTED)), Ok(VERSION_1));
+        assert_eq!(
+            admit(hello(1, 2, EXPECTED)),
+            Err(()),
+            "a data channel again"
+        );
     }
 
     #[test]
-    fn a_source_that_comes_back_opens_its_channels_again_and_its_old_connections_nothing() {
+    fn reconnect_invalidates_older_generations() {
         for (can, again) in [(Capabilities::REJOIN, true), (Capabilities::NONE, false)] {
             let offer = Offer {
                 capabilities: can,
                 required: Capabilities::NONE,
             };
-            let mut opened = Opened::default();
-            let mut admits = |channel, life| {
+            let mut opened = OpenChannels::default();
+            let mut admits = |channel, generation| {
                 let hello = Hello {
-                    life,
-                    ..Hello::new(channel, 2, DUE, offer)
+                    generation,
+                    ..Hello::new(channel, 2, EXPECTED, offer)
                 };
-                admit(&hello, &DUE, Capabilities::OURS, &mut opened).is_ok()
+                admit(&hello, &EXPECTED, Capabilities::OURS, &mut opened).is_ok()
             };
             assert!(admits(0, 0));
             assert!(!admits(1, 1), "data before control");
-            // The second channel of the first life never came.
+            // Channel 1 of generation 0 never connected.
             assert_eq!(admits(0, 2), again);
             assert_eq!(admits(1, 2), again);
             assert!(!admits(0, 2) && !admits(0, 1));
@@ -320,26 +343,31 @@ mod tests {
     }
 
     #[test]
-    fn a_version_that_is_not_spoken_here_is_refused_and_named() {
+    fn unsupported_version_is_rejected() {
         let hello = Hello {
             version_min: 8,
             version_max: 9,
-            ..Hello::new(0, 1, DUE, Offer::default())
+            ..Hello::new(0, 1, EXPECTED, Offer::default())
         };
-        let refused = admit(&hello, &DUE, Capabilities::NONE, &mut Opened::default());
-        let reason = refused.unwrap_err();
+        let refused = admit(
+            &hello,
+            &EXPECTED,
+            Capabilities::NONE,
+            &mut OpenChannels::default(),
+        );
+        let reason = refused.unwrap_err().to_string();
         assert!(reason.contains("8 to 9"), "{reason}");
     }
 
     #[test]
-    fn what_both_can_do_is_agreed_and_one_migration_agrees_on_one_thing() {
+    fn all_channels_share_common_capabilities() {
         let ours = Capabilities(0b0110);
         let hello = |channel, bits, required| {
             let offer = Offer {
                 capabilities: Capabilities(bits),
                 required: Capabilities(required),
             };
-            Hello::new(channel, 2, DUE, offer)
+            Hello::new(channel, 2, EXPECTED, offer)
         };
         let agreed = |bits| Agreed {
             version: 1,
@@ -349,20 +377,20 @@ mod tests {
             (0, 0, 0),
             (0b0110, 0b0110, 0b0110),
             (0b0011, 0b0010, 0b0010),
-            // Bits that nobody here knows.
+            // Unknown bits.
             (u32::MAX, 0, 0b0110),
         ] {
-            let mut opened = Opened::default();
-            let admitted = admit(&hello(0, offered, required), &DUE, ours, &mut opened);
+            let mut opened = OpenChannels::default();
+            let admitted = admit(&hello(0, offered, required), &EXPECTED, ours, &mut opened);
             assert_eq!(admitted, Ok(agreed(both)), "{offered:b}");
-            let other = admit(&hello(1, offered ^ 0b0110, 0), &DUE, ours, &mut opened);
-            assert!(other.unwrap_err().contains("channel 0"));
-            let same = admit(&hello(1, offered, required), &DUE, ours, &mut opened);
+            let other = admit(&hello(1, offered ^ 0b0110, 0), &EXPECTED, ours, &mut opened);
+            assert!(other.unwrap_err().to_string().contains("channel 0"));
+            let same = admit(&hello(1, offered, required), &EXPECTED, ours, &mut opened);
             assert_eq!(same, Ok(agreed(both)));
         }
-        let mut opened = Opened::default();
-        let refused = admit(&hello(0, 0b1111, 0b1010), &DUE, ours, &mut opened);
-        let reason = refused.unwrap_err();
+        let mut opened = OpenChannels::default();
+        let refused = admit(&hello(0, 0b1111, 0b1010), &EXPECTED, ours, &mut opened);
+        let reason = refused.unwrap_err().to_string();
         assert!(
             reason.contains("requires capabilities 1,3") && reason.contains("lacks 3"),
             "{reason}"

@@ -61,7 +61,7 @@ fn assert_moved(outcome: &Outcome, source: &Fake, sink: &Fake) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn memory_is_equal_after_a_move_of_a_machine_that_keeps_writing() {
+async fn writing_guest_migrates_intact() {
     for channels in [1, 2, 3, 4] {
         let (source, sink) = (Fake::filled(u64::from(channels)), Fake::new());
         let guest = Guest::start(&source, 200, Duration::from_micros(300));
@@ -69,7 +69,7 @@ async fn memory_is_equal_after_a_move_of_a_machine_that_keeps_writing() {
         assert_moved(&outcome, &source, &sink);
         let written = guest.writes.load(SeqCst);
         assert!(written > 0, "the guest ran meanwhile");
-        // What drain and save touch is two pages; the rest was dirtied by the guest.
+        // Draining and saving dirty two pages, and the guest dirties the rest.
         let again: u64 = outcome.source_status.rounds[1..]
             .iter()
             .map(|r| r.pages)
@@ -106,7 +106,7 @@ async fn zero_pages_are_named_and_not_sent() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cancel_before_quiet_leaves_the_machine_running() {
+async fn cancel_before_quiet_keeps_the_vm_running() {
     let (source, sink) = (Fake::filled(2), Fake::new());
     let guest = Guest::start(&source, 4000, Duration::from_micros(100));
     let mut attempt = in_process(2);
@@ -141,7 +141,7 @@ async fn a_cancel_before_quiet_leaves_the_machine_running() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_second_migration_after_an_aborted_one_moves_everything() {
+async fn retry_after_cancel_sends_everything() {
     let source = Fake::filled(3);
     let _guest = Guest::start(&source, 300, Duration::from_micros(300));
     for pages in [1, 800, 4000] {
@@ -167,7 +167,7 @@ async fn a_second_migration_after_an_aborted_one_moves_everything() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_source_that_cannot_say_quiet_any_more_has_promised_nothing() {
+async fn refused_quiet_promises_nothing() {
     let (source, sink) = (Fake::filled(5), Fake::new());
     source.goes_on.store(true, SeqCst);
     let attempt = in_process(1);
@@ -188,13 +188,13 @@ async fn a_source_that_cannot_say_quiet_any_more_has_promised_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_machine_sent_after_a_failure_past_quiet_arrives_whole() {
+async fn retry_after_quiet_sends_everything() {
     let source = Fake::filled(13);
     let refusing = Fake::new();
     refusing.refuse_to_load.store(true, SeqCst);
     let outcome = in_process(1).run(&source, &refusing).await;
     assert!(outcome.source.unwrap_err().said_quiet);
-    // The log said abort, the monitor was re-keyed, the machine runs and writes again.
+    // The log aborted the migration, the monitor was re-keyed, and the guest writes again.
     source.resume();
     source.guest_write(0, 1000, 0, 0x5eed);
     source.quiet.store(false, SeqCst);
@@ -204,7 +204,7 @@ async fn a_machine_sent_after_a_failure_past_quiet_arrives_whole() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_destination_with_other_memory_is_refused_and_the_source_learns_why() {
+async fn different_memory_layout_is_rejected() {
     let source = Fake::filled(4);
     let sink = Fake::with(vec![Region {
         guest_address: 0,
@@ -221,7 +221,7 @@ async fn a_destination_with_other_memory_is_refused_and_the_source_learns_why() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_device_state_that_does_not_load_is_never_complete() {
+async fn failed_load_is_never_complete() {
     let (source, sink) = (Fake::filled(4), Fake::new());
     sink.refuse_to_load.store(true, SeqCst);
     let outcome = in_process(1).run(&source, &sink).await;
@@ -240,7 +240,7 @@ async fn a_device_state_that_does_not_load_is_never_complete() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_guest_that_does_not_converge_is_given_up_with_the_reason() {
+async fn non_converging_guest_is_given_up() {
     let (source, sink) = (Fake::filled(6), Fake::new());
     let _guest = Guest::start(&source, 3000, Duration::from_micros(50));
     let mut attempt = in_process(1);
@@ -266,7 +266,7 @@ async fn a_guest_that_does_not_converge_is_given_up_with_the_reason() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_guest_that_writes_too_fast_is_slowed_down_until_it_converges() {
+async fn fast_writer_is_throttled() {
     let (source, sink) = (Fake::filled(6), Fake::new());
     let _guest = Guest::start(&source, 3000, Duration::from_millis(1));
     let mut attempt = in_process(1);
@@ -291,14 +291,14 @@ async fn a_guest_that_writes_too_fast_is_slowed_down_until_it_converges() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_same_guest_moves_by_stop_and_copy_when_that_is_allowed() {
+async fn fast_writer_migrates_by_stop_and_copy() {
     let (source, sink) = (Fake::filled(6), Fake::new());
     let _guest = Guest::start(&source, 3000, Duration::from_micros(50));
     let mut attempt = in_process(1);
     attempt.send_options.cap = BandwidthCap::new(6 << 20);
-    // Packed they would fit.
+    // With compression, the migration would converge.
     attempt.send_options.capabilities = Capabilities::NONE;
-    // The last pages take longer than either side's bound of the hand-over: only a standstill ends it.
+    // The last pages outlast both sides' `final_timeout`, which applies only to stalls.
     attempt.send_options.final_timeout = Duration::from_secs(1);
     attempt.receive_options.final_timeout = Duration::from_secs(1);
     attempt.send_options.policy = Policy {
@@ -324,7 +324,7 @@ async fn the_same_guest_moves_by_stop_and_copy_when_that_is_allowed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn memory_that_repeats_itself_crosses_a_slow_link_packed() {
+async fn slow_link_gets_compressed_pages() {
     let mut sent = Vec::new();
     for capabilities in [Capabilities::NONE, Capabilities::OURS] {
         let (source, sink) = (Fake::filled(7), Fake::new());
@@ -339,7 +339,7 @@ async fn memory_that_repeats_itself_crosses_a_slow_link_packed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pages_in_which_few_words_change_go_again_as_these_words() {
+async fn small_changes_are_sent_as_deltas() {
     let mut bytes_a_page = Vec::new();
     for capabilities in [Capabilities::PACKED, Capabilities::OURS] {
         let (source, sink) = (Fake::filled(36), Fake::new());
@@ -347,7 +347,7 @@ async fn pages_in_which_few_words_change_go_again_as_these_words() {
         let mut attempt = in_process(2);
         attempt.send_options.cap = BandwidthCap::new(8 << 20);
         attempt.send_options.capabilities = capabilities;
-        // Neither gets through before the last round.
+        // Neither case converges before the last round.
         attempt.send_options.policy = Policy {
             downtime_max_ms: 12,
             rounds_max: 6,
@@ -356,7 +356,7 @@ async fn pages_in_which_few_words_change_go_again_as_these_words() {
         };
         let outcome = attempt.run(&source, &sink).await;
         assert_moved(&outcome, &source, &sink);
-        // What went in the second round is what later ones are told from.
+        // The second round fills the delta cache.
         let later = outcome.source_status.rounds.iter().skip(2);
         let (bytes, pages) = later.fold((0, 0), |(bytes, pages), round| {
             (bytes + round.bytes, pages + round.pages)
@@ -385,7 +385,7 @@ async fn the_cap_on_bandwidth_is_honoured() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_machine_whose_devices_still_write_is_not_sent() {
+async fn write_after_the_pause_fails_the_migration() {
     let (source, sink) = (Fake::filled(8), Fake::new());
     source.never_still.store(true, SeqCst);
     let outcome = in_process(1).run(&source, &sink).await;
@@ -399,7 +399,7 @@ async fn a_machine_whose_devices_still_write_is_not_sent() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_destination_can_cancel_and_the_source_runs_on() {
+async fn destination_cancel_keeps_the_vm_running() {
     let (source, sink) = (Fake::filled(9), Fake::new());
     let mut attempt = in_process(1);
     attempt.send_options.cap = BandwidthCap::new(8 << 20);
