@@ -6,36 +6,33 @@ use cluster_model::ids::{MigrationId, Token, VmId};
 use cluster_model::replicated::state::{OnEnd, Wishes};
 use migration_core::Ticket;
 
-// Former name, kept for compatibility.
-#[doc(hidden)]
-pub use self::MonitorConfig as Told;
-
 /// The hypervisor-independent part of a monitor's configuration.
 #[derive(Clone, Debug)]
 pub struct MonitorConfig {
-    /// The machine.
     pub vm: VmId,
-    /// Its name.
     pub vm_name: String,
     /// The token that its disks were opened under.
     pub token: Token,
-    /// What follows when its guest resets itself.
+    /// The action to take when the guest resets itself.
     pub on_reboot: OnEnd,
-    /// What is wanted of it as it begins.
+    /// The power actions in effect at startup.
     pub wishes: Wishes,
     /// Set on a migration's destination.
     pub incoming: Option<Incoming>,
 }
 
-/// What a destination waits for.
+/// The migration that a destination expects.
 #[derive(Clone, Debug)]
 pub struct Incoming {
-    /// The migration.
     pub migration: MigrationId,
     /// The number that the source presents. It differs if the source is in another cluster.
     pub source_migration: MigrationId,
-    /// Who shows it is let in, once.
+    /// The single-use secret that admits the source.
     pub ticket: Ticket,
-    /// Where the memory stream is accepted; port 0 takes a free one.
+    /// The addresses for migration connections. Port 0 selects a free port.
     pub listen: Vec<SocketAddr>,
 }
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use self::MonitorConfig as Told;

@@ -2,21 +2,18 @@
 
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 
+use host_util::lock::MutexExt;
 use tokio::sync::watch;
 
-// Former name, kept for compatibility.
-#[doc(hidden)]
-pub use self::ConsoleWriter as Typist;
-
-/// Output kept for those who look later, in bytes.
+/// The amount of output kept for clients that attach later.
 pub const CONSOLE_RING_BYTES: usize = 64 << 10;
 
-/// Input typed and not yet taken by the serial port, in bytes; whoever types more waits.
+/// The limit of input that the serial port has not consumed. Further input waits.
 pub const CONSOLE_INPUT_BYTES_MAX: usize = 4096;
 
-/// The console of one machine. The serial device writes and reads one end, the control service the other.
+/// A VM's console. The serial device uses one end, and the control service the other.
 #[derive(Debug)]
 pub struct Console {
     ring: Mutex<Ring>,
@@ -29,14 +26,14 @@ pub struct Console {
 #[derive(Debug, Default)]
 struct Input {
     bytes: VecDeque<u8>,
-    /// How many bytes were typed in all.
+    /// The total number of input bytes.
     end: u64,
 }
 
 #[derive(Debug, Default)]
 struct Ring {
     bytes: VecDeque<u8>,
-    /// How many bytes the guest has written in all.
+    /// The total number of output bytes.
     end: u64,
 }
 
@@ -52,16 +49,10 @@ impl Default for Console {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex
-        .lock()
-        .unwrap_or_else(|poisoned| poisoned.into_inner())
-}
-
 impl Console {
-    /// Appends what the guest wrote; the oldest bytes make room.
+    /// Appends guest output, and discards the oldest bytes if necessary.
     pub fn write_output(&self, data: &[u8]) {
-        let mut ring = lock(&self.ring);
+        let mut ring = self.ring.locked();
         ring.bytes.extend(data);
         let excess = ring.bytes.len().saturating_sub(CONSOLE_RING_BYTES);
         ring.bytes.drain(..excess);
@@ -69,9 +60,9 @@ impl Console {
         self.written.send_replace(ring.end);
     }
 
-    /// What the guest wrote from position `from` on, as far as it is still kept, and the position after it.
+    /// Returns the retained output from position `from`, and its end position.
     pub fn output_from(&self, from: u64) -> (Vec<u8>, u64) {
-        let ring = lock(&self.ring);
+        let ring = self.ring.locked();
         let start = ring.end - ring.bytes.len() as u64;
         let skip = from.max(start).min(ring.end) - start;
         (
@@ -80,14 +71,14 @@ impl Console {
         )
     }
 
-    /// Tells of output: the position after the last byte written.
+    /// Watches the end position of the output.
     pub fn watch_output(&self) -> watch::Receiver<u64> {
         self.written.subscribe()
     }
 
-    /// Types as much of `data` as finds room; answers which of all bytes ever typed these are.
+    /// Queues as much of `data` as fits, and returns its positions in the overall input.
     pub fn type_input(&self, data: &[u8]) -> Range<u64> {
-        let mut input = lock(&self.input);
+        let mut input = self.input.locked();
         let room = CONSOLE_INPUT_BYTES_MAX - input.bytes.len();
         let begin = input.end;
         let fits = &data[..data.len().min(room)];
@@ -101,7 +92,7 @@ impl Console {
 
     /// Takes up to `max` typed bytes, for the serial device's receive buffer.
     pub fn take_input(&self, max: usize) -> Vec<u8> {
-        let mut input = lock(&self.input);
+        let mut input = self.input.locked();
         let count = max.min(input.bytes.len());
         let bytes = input.bytes.drain(..count).collect();
         let taken = input.end - input.bytes.len() as u64;
@@ -111,12 +102,12 @@ impl Console {
         bytes
     }
 
-    /// Tells of input: how many bytes were typed in all.
+    /// Watches the total number of input bytes.
     pub fn watch_input(&self) -> watch::Receiver<u64> {
         self.typed.subscribe()
     }
 
-    /// Tells of room: how many typed bytes the port has taken in all.
+    /// Watches the total number of bytes that the serial port has consumed.
     pub fn watch_taken(&self) -> watch::Receiver<u64> {
         self.taken.subscribe()
     }
@@ -126,15 +117,14 @@ impl Console {
 #[derive(Debug)]
 pub struct ConsoleWriter {
     console: Arc<Console>,
-    /// What found no room yet.
+    /// Input that did not fit yet.
     waiting: VecDeque<u8>,
-    /// What found room, by its place in all that was typed.
+    /// The positions of this client's queued input.
     typed: VecDeque<Range<u64>>,
     taken: u64,
 }
 
 impl ConsoleWriter {
-    /// Somebody who has typed nothing yet.
     pub fn new(console: Arc<Console>) -> ConsoleWriter {
         ConsoleWriter {
             console,
@@ -144,13 +134,13 @@ impl ConsoleWriter {
         }
     }
 
-    /// Types on. What finds no room waits for the next [`Self::go_on`].
+    /// Queues input. Bytes that do not fit wait for [`Self::go_on`].
     pub fn press(&mut self, data: &[u8]) {
         self.waiting.extend(data);
         self.go_on();
     }
 
-    /// Types what waits, as far as there is room by now.
+    /// Queues as much waiting input as now fits.
     pub fn go_on(&mut self) {
         let typed = self.console.type_input(self.waiting.make_contiguous());
         if !typed.is_empty() {
@@ -159,12 +149,12 @@ impl ConsoleWriter {
         }
     }
 
-    /// Whether something waits: then nothing more is to be asked of who types.
+    /// Whether input is waiting. If so, the caller should stop reading from the client.
     pub fn waits(&self) -> bool {
         !self.waiting.is_empty()
     }
 
-    /// How many of the bytes that it typed the port has taken, when it has taken `all` of everybody's.
+    /// Returns how many of this client's bytes are among the first `all` that the port has consumed.
     pub fn taken(&mut self, all: u64) -> u64 {
         while let Some(first) = self.typed.front_mut() {
             let upto = first.end.min(all);
@@ -181,12 +171,16 @@ impl ConsoleWriter {
     }
 }
 
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use self::ConsoleWriter as Typist;
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn the_ring_keeps_the_last_bytes_and_counts_all() {
+    fn ring_keeps_the_latest_output() {
         let console = Console::default();
         console.write_output(&vec![b'a'; CONSOLE_RING_BYTES]);
         console.write_output(b"end");
@@ -199,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn what_finds_no_room_waits_and_each_hears_of_its_own_bytes() {
+    fn input_waits_and_is_counted_per_client() {
         let console = Arc::new(Console::default());
         let mut typists = [
             ConsoleWriter::new(console.clone()),

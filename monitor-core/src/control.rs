@@ -1,17 +1,23 @@
 //! The gRPC service through which `clusterd` controls this monitor, on the monitor's Unix socket.
 //!
-//! No state belongs to a connection, so a client's death does not affect the VM.
+//! No state belongs to a connection, so a client's death does not affect the VM. Handlers only convert requests.
+//! [`Monitor`] validates their fencing token, which identifies the VM's owner, and their nonce, which identifies this
+//! process.
+
+mod errors;
+mod send_request;
 
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::errors::refused;
+use self::send_request::moved_file;
 use cluster_model::Keeps;
 use cluster_model::ids::{LogIndex, MigrationId, SnapshotId, Token, VmId};
 use cluster_model::storage::snapshots::SNAPSHOTS_MAX;
 use futures::{Stream, StreamExt};
-use migration_core::tls::Fingerprint;
-use migration_core::{BandwidthCap, Capabilities, PostCopy, SendOptions, Ticket};
+use migration_core::BandwidthCap;
 use proto::monitor as wire;
 use proto::monitor::monitor_server;
 use storage_disk::relay::Relay;
@@ -22,44 +28,31 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::console::ConsoleWriter;
-use crate::gate::GateRefused;
 use crate::monitor::{
-    ActionError, ActiveSnapshot, CallRejected, CancelError, CopyRequest, DeviceError, ExpectError,
-    FINGERPRINT_BYTES, Monitor, MonitorRekeyError, MovedSnapshotFile, NewDeadline, RunError,
-    SendRefused, SendRequest, SnapshotError, StopError, WatchedState,
+    ActiveSnapshot, CopyRequest, DeviceError, Monitor, NewDeadline, SendRequest, WatchedState,
 };
-use crate::permit::{Offered, PermitRefused};
+use crate::permit::Offered;
 
-/// A watcher hears at least so often.
+/// The longest interval between two statuses.
 const WATCH_EVERY: Duration = Duration::from_secs(1);
 
-/// The shortest time between two statuses that tell of nothing but progress. What a node acts upon ([`WatchedState`]) is told at
-/// once: in a cutover two such turns may lie closer together than this, and the guest stands still meanwhile.
+/// The shortest interval between statuses that only report progress. Changes to [`WatchedState`] are sent at once,
+/// because several can occur within this time during a cutover, while the guest is paused.
 const WATCH_LEAST: Duration = Duration::from_millis(5);
 
-/// Messages on their way to a slow client; then it misses the states between.
+/// The queue length per client. A slow client misses intermediate states.
 const STREAM_MAX: usize = 4;
 
 /// Console output in one message.
 const CONSOLE_CHUNK_BYTES: usize = 16 << 10;
 
-/// The bytes of a migration's ticket.
-const TICKET_BYTES: usize = size_of::<Ticket>();
-
-/// A guest that is slowed down goes on for a hundredth of the time at least.
-const SLOW_MAX_PERCENT: u32 = 99;
-
-/// Addresses of a destination that are tried.
-const ADDRESSES_MAX: usize = 16;
-
-/// The service.
+/// The gRPC service of one monitor.
 #[derive(Clone, Debug)]
 pub struct Control {
     monitor: Arc<Monitor>,
 }
 
 impl Control {
-    /// The service of `monitor`.
     pub fn new(monitor: Arc<Monitor>) -> monitor_server::MonitorServer<Control> {
         monitor_server::MonitorServer::new(Control { monitor })
     }
@@ -94,7 +87,7 @@ impl monitor_server::Monitor for Control {
         &self,
         request: Request<wire::RunPermit>,
     ) -> Result<Response<wire::RunReply>, Status> {
-        // In a task of its own: a client that hangs up in the middle leaves no half-done step.
+        // Use a separate task, so that a client's disconnect cannot interrupt the step.
         let monitor = self.monitor.clone();
         let permit = offered(request.get_ref());
         let running_since_ns = finish(async move { monitor.run(&permit).await }).await??;
@@ -383,7 +376,7 @@ impl monitor_server::Monitor for Control {
     }
 }
 
-/// Runs a step to its end, whatever becomes of the client.
+/// Runs a step to completion, even if the client disconnects.
 async fn finish<T: Send + 'static>(
     step: impl Future<Output = T> + Send + 'static,
 ) -> Result<T, Status> {
@@ -396,7 +389,7 @@ async fn watch(monitor: Arc<Monitor>, send: mpsc::Sender<Result<wire::MonitorSta
     let mut changes = monitor.watch();
     loop {
         changes.borrow_and_update();
-        // Before the status, so that a turn between the two is told twice rather than late.
+        // Read this before the status, so that a change in between is reported twice rather than late.
         let reported = monitor.watched_state();
         if send.send(Ok(monitor.status())).await.is_err() {
             return;
@@ -408,16 +401,16 @@ async fn watch(monitor: Arc<Monitor>, send: mpsc::Sender<Result<wire::MonitorSta
     }
 }
 
-/// Waits until a watcher that was told of `reported` just now is to hear again.
+/// Waits until the next status is due, after `reported` was just sent.
 async fn due(monitor: &Monitor, changes: &mut watch::Receiver<u64>, reported: WatchedState) {
-    let told_at = Instant::now();
-    let mut due_at = told_at + WATCH_EVERY;
+    let reported_at = Instant::now();
+    let mut due_at = reported_at + WATCH_EVERY;
     while monitor.watched_state() == reported {
         tokio::select! {
             biased;
             () = tokio::time::sleep_until(due_at) => return,
             changed = changes.changed() => match changed {
-                Ok(()) => due_at = told_at + WATCH_LEAST,
+                Ok(()) => due_at = reported_at + WATCH_LEAST,
                 Err(_) => return,
             },
         }
@@ -430,19 +423,19 @@ async fn console(
     send: mpsc::Sender<Result<wire::ConsoleOutput, Status>>,
 ) {
     let console = monitor.console().clone();
-    let mut typist = ConsoleWriter::new(console.clone());
+    let mut writer = ConsoleWriter::new(console.clone());
     let (mut written, mut taken) = (console.watch_output(), console.watch_taken());
     let (mut position, mut reported) = (0, None);
     let mut typing = true;
     loop {
         written.borrow_and_update();
-        typist.go_on();
-        let reached = Some(typist.taken(*taken.borrow_and_update()));
-        // Seen before what is left to say, so that nothing is written after it.
+        writer.go_on();
+        let reached = Some(writer.taken(*taken.borrow_and_update()));
+        // Check this before reading the output, so that the last output is not lost.
         let ends = monitor.ended().is_cancelled();
         let (data, end) = console.output_from(position);
         position = end - data.len() as u64;
-        // The first message also says that this monitor counts.
+        // The first message also shows the client that this monitor reports consumed input.
         let count = (reached != reported && data.is_empty()).then_some(&[][..]);
         for chunk in data.chunks(CONSOLE_CHUNK_BYTES).chain(count) {
             let output = wire::ConsoleOutput {
@@ -462,9 +455,9 @@ async fn console(
         tokio::select! {
             changed = written.changed() => if changed.is_err() { return },
             changed = taken.changed() => if changed.is_err() { return },
-            typed = input.message(), if typing && !typist.waits() => match typed {
-                Ok(Some(typed)) => typist.press(&typed.data),
-                // The client only listens from here on, or is gone, which the send notices.
+            typed = input.message(), if typing && !writer.waits() => match typed {
+                Ok(Some(typed)) => writer.press(&typed.data),
+                // The client has closed its input or disconnected. Sending detects the latter.
                 Ok(None) | Err(_) => typing = false,
             },
             () = monitor.ended().cancelled() => {}
@@ -473,105 +466,11 @@ async fn console(
     }
 }
 
-impl TryFrom<&wire::SendMigrationRequest> for SendRequest {
-    type Error = SendRefused;
-
-    fn try_from(request: &wire::SendMigrationRequest) -> Result<SendRequest, SendRefused> {
-        let malformed = |what: String| SendRefused::Malformed(what);
-        if request.addresses.is_empty() || request.addresses.len() > ADDRESSES_MAX {
-            return Err(malformed(format!(
-                "specify 1 to {ADDRESSES_MAX} destination addresses"
-            )));
-        }
-        let address = |text: &String| {
-            text.parse()
-                .map_err(|_| malformed(format!("`{text}` is not ip:port")))
-        };
-        let addresses = request
-            .addresses
-            .iter()
-            .map(address)
-            .collect::<Result<_, _>>()?;
-        let own_address = |text: &String| {
-            text.parse()
-                .map_err(|_| malformed(format!("`{text}` is not an IP address of this host")))
-        };
-        let from: Vec<_> = request
-            .from_addresses
-            .iter()
-            .map(own_address)
-            .collect::<Result<_, _>>()?;
-        if !from.is_empty() && from.len() != request.addresses.len() {
-            return Err(malformed(format!(
-                "got {} source addresses for {} destination addresses",
-                from.len(),
-                request.addresses.len()
-            )));
-        }
-        let ticket = Ticket::try_from(request.ticket.as_slice())
-            .map_err(|_| malformed(format!("the ticket must have {TICKET_BYTES} bytes")))?;
-        let destination = request.destination_fingerprint.as_slice();
-        let destination = Fingerprint::try_from(destination).map_err(|_| {
-            malformed(format!(
-                "the fingerprint of the destination's certificate must have {} bytes",
-                FINGERPRINT_BYTES
-            ))
-        })?;
-        let asked = request.options.unwrap_or_default();
-        let mut options = SendOptions {
-            channels: u16::try_from(asked.channels.max(1))
-                .map_err(|_| malformed(format!("too many channels: {}", asked.channels)))?,
-            cap: BandwidthCap::new(asked.bandwidth_max_bytes_s),
-            ..SendOptions::default()
-        };
-        if asked.downtime_max_ms != 0 {
-            options.policy.downtime_max_ms = asked.downtime_max_ms;
-        }
-        options.policy.slow_max_percent = asked.slow_max_percent.min(SLOW_MAX_PERCENT) as u8;
-        options.policy.stop_max_ms = asked.stop_max_ms;
-        if asked.post_copy {
-            options.policy.post_copy = PostCopy::Allowed;
-        }
-        if asked.plain {
-            options.capabilities = options.capabilities.except(Capabilities::PACKED);
-        }
-        if asked.fixed_us != 0 {
-            // What earlier moves cost, some of them in bad moments, keeps no machine where it is: no copying would change it.
-            let ceiling_us = u64::from(options.policy.downtime_max_ms) * 1_000;
-            options.fixed_us = asked.fixed_us.min(ceiling_us / 2);
-        }
-        if asked.rounds_max != 0 {
-            options.policy.rounds_max = asked.rounds_max;
-        }
-        Ok(SendRequest {
-            id: MigrationId(request.migration_id),
-            addresses,
-            from,
-            ticket,
-            destination,
-            options,
-            disks: request.disks.clone(),
-            snapshot_files: request.snapshot_files.iter().map(moved_file).collect(),
-            by_rdma: asked.rdma,
-            traceparent: request.traceparent.clone(),
-        })
-    }
-}
-
-fn moved_file(file: &wire::MovedSnapshotFile) -> MovedSnapshotFile {
-    MovedSnapshotFile {
-        disk: file.disk as usize,
-        snapshot: SnapshotId(file.snapshot),
-        path: file.path.clone(),
-        token: Token(file.token),
-    }
-}
-
 fn from_json<T: serde::de::DeserializeOwned>(json: &[u8]) -> Result<T, Status> {
     serde_json::from_slice(json).map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
-/// A run permit as it came.
+/// Converts a run permit from its wire form, without validating it.
 pub fn offered(permit: &wire::RunPermit) -> Offered {
     Offered {
         vm: VmId(permit.vm_id),
@@ -583,117 +482,15 @@ pub fn offered(permit: &wire::RunPermit) -> Offered {
     }
 }
 
-fn refused(error: impl std::error::Error) -> Status {
-    Status::failed_precondition(error.to_string())
-}
-
-impl From<RunError> for Status {
-    fn from(error: RunError) -> Status {
-        match &error {
-            RunError::Permit(PermitRefused::OlderToken { .. })
-            | RunError::Gate(GateRefused::EarlierLife(_)) => {
-                Status::permission_denied(error.to_string())
-            }
-            RunError::Permit(_)
-            | RunError::NotNow(_)
-            | RunError::Gate(GateRefused::TooLate(_))
-            | RunError::Tripped(_) => refused(error),
-        }
-    }
-}
-
-impl From<CallRejected> for Status {
-    fn from(error: CallRejected) -> Status {
-        match &error {
-            CallRejected::OlderToken { .. } | CallRejected::EarlierLife(_) => {
-                Status::permission_denied(error.to_string())
-            }
-            CallRejected::OtherMonitor | CallRejected::NotRekeyed { .. } => refused(error),
-        }
-    }
-}
-
-impl From<MonitorRekeyError> for Status {
-    fn from(error: MonitorRekeyError) -> Status {
-        match error {
-            MonitorRekeyError::NotForUs(error) => error.into(),
-            MonitorRekeyError::NotNow(_) | MonitorRekeyError::Pause(_) => refused(error),
-            MonitorRekeyError::Disk { .. } => Status::aborted(error.to_string()),
-        }
-    }
-}
-
-impl From<ActionError> for Status {
-    fn from(error: ActionError) -> Status {
-        match error {
-            ActionError::NotForUs(error) => error.into(),
-            ActionError::NotRunning(_) | ActionError::Pause(_) => refused(error),
-        }
-    }
-}
-
-impl From<SnapshotError> for Status {
-    fn from(error: SnapshotError) -> Status {
-        match error {
-            SnapshotError::NotForUs(error) => error.into(),
-            SnapshotError::Open { .. }
-            | SnapshotError::Size { .. }
-            | SnapshotError::Late
-            | SnapshotError::Saving
-            | SnapshotError::Growth(_)
-            | SnapshotError::NotRunning(_) => refused(error),
-            SnapshotError::StorageWaits => Status::aborted(error.to_string()),
-        }
-    }
-}
-
-impl From<SendRefused> for Status {
-    fn from(error: SendRefused) -> Status {
-        match &error {
-            SendRefused::Malformed(_) => Status::invalid_argument(error.to_string()),
-            SendRefused::Busy(_) | SendRefused::NotRunning(_) => refused(error),
-        }
-    }
-}
-
-impl From<ExpectError> for Status {
-    fn from(error: ExpectError) -> Status {
-        match &error {
-            ExpectError::Malformed(_) => Status::invalid_argument(error.to_string()),
-            ExpectError::Unknown(_) => Status::not_found(error.to_string()),
-            ExpectError::AlreadyProved(_) => refused(error),
-        }
-    }
-}
-
-impl From<CancelError> for Status {
-    fn from(error: CancelError) -> Status {
-        match &error {
-            CancelError::Unknown(_) => Status::not_found(error.to_string()),
-            CancelError::TimedOut => Status::deadline_exceeded(error.to_string()),
-        }
-    }
-}
-
-impl From<StopError> for Status {
-    fn from(error: StopError) -> Status {
-        match error {
-            StopError::NotForUs(error) => error.into(),
-            StopError::NotNow(_) => refused(error),
-            StopError::Pause(_) | StopError::Drain(_) => Status::aborted(error.to_string()),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::phase::Event;
     use crate::testing::{self, config};
 
-    /// The clock stands still but for waiting, so that what is told without waiting is told at the same instant.
+    /// The paused clock advances only during waits, so an immediate report takes no time.
     #[tokio::test(start_paused = true)]
-    async fn what_a_node_acts_upon_is_told_at_once_and_progress_now_and_then() {
+    async fn only_progress_reports_are_rate_limited() {
         let (monitor, _machine) = testing::monitor(config(None));
         let (send, mut statuses) = mpsc::channel(64);
         tokio::spawn(super::watch(monitor.clone(), send));

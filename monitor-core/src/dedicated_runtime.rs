@@ -7,20 +7,17 @@ use std::io;
 
 use tokio::runtime::{Builder, Handle};
 
-/// Threads of one kind of work: with one of them waiting there is another.
+/// One thread stays available while the other blocks.
 const THREADS: usize = 2;
 
-/// Threads of their own for one kind of work, until the process ends.
-///
-/// # Errors
-/// When the host has none left.
+/// Starts a runtime that lasts until the process exits.
 pub fn threads(name: &str) -> io::Result<Handle> {
     let runtime = Builder::new_multi_thread()
         .worker_threads(THREADS)
         .thread_name(name)
         .enable_all()
         .build()?;
-    // What runs there may wait for ever, and nobody could wait for its end.
+    // Tasks may block forever, so dropping the runtime could hang.
     let runtime = Box::leak(Box::new(runtime));
     Ok(runtime.handle().clone())
 }

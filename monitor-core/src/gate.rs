@@ -1,5 +1,10 @@
 //! The gate: the only place that starts and stops the guest, and the holder of its lease deadline.
 //!
+//! The gate keeps two hosts from running one VM: it freezes the guest when this node's lease expires, before the
+//! cluster may restart the VM elsewhere. A driver creates the gate, and the monitor calls it. A *run permit* proves
+//! that this node owns the VM under its current fencing token. A *held* disk starts no I/O. A `session` identifies an
+//! *incarnation*, which is one run of `clusterd`.
+//!
 //! [`Gate::run`] takes a [`RunPermit`] by value, and nothing else can start vCPUs. A dedicated thread watches the deadline on
 //! CLOCK_BOOTTIME and closes the gate without the async runtime: it stops the vCPUs and holds the disks. Drivers whose vCPUs can
 //! check the deadline themselves also receive it.
@@ -11,9 +16,9 @@
 //!     └──────────────────────┴────────────────────────────────┘
 //! ```
 //!
-//! A draining gate still writes to its disks, so the deadline applies as it does to an open gate: if only time protects a disk
-//! (a `dir:` volume with a watchdog), another node may own it as soon as the lease ends. [`Fuse`] defines how deadlines, extensions
-//! and permits interact.
+//! A draining gate still writes to its disks, so the deadline applies as it does to an open gate: if only time protects
+//! a disk (a `dir:` volume with a watchdog), another node may own it as soon as the lease ends. [`LeaseDeadline`]
+//! defines how deadlines, extensions and permits interact.
 
 use std::fmt;
 use std::io;
@@ -21,11 +26,10 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
-#[doc(hidden)]
-pub use cluster_model::ownership::lease_deadline::EarlierLife;
 use cluster_model::ownership::lease_deadline::LeaseDeadline;
 pub use cluster_model::ownership::lease_deadline::{GateRefused, StaleIncarnation, TooLate};
 use cluster_model::replicated::settings::MARGIN_MS_MIN;
+use host_util::lock::MutexExt;
 use nix::sys::time::TimeSpec;
 use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
 
@@ -33,70 +37,63 @@ use crate::clock;
 use crate::guest::{Disk, Guest, PauseTimedOut};
 use crate::permit::RunPermit;
 
-// Former name, kept for compatibility.
-#[doc(hidden)]
-pub use self::PauseReason as Standstill;
-
-/// How long vCPUs may take to stop: hundreds of times what is usual, and less than the smallest margin between a freeze
-/// and a loss, so that a monitor that cannot stop its guest says so before another node may run it.
+/// The timeout for stopping the vCPUs. It is hundreds of times the typical duration, but less than the smallest margin
+/// between lease expiry and failover, so a monitor reports an unstoppable guest before another node may run it.
 pub const PAUSE_TIMEOUT: Duration = Duration::from_millis(400);
 
 const _: () = assert!(PAUSE_TIMEOUT.as_millis() < MARGIN_MS_MIN as u128);
 
-/// How late a step of a clock that a test shifts is seen: the kernel's timers know nothing of it.
-const STEP_LOOK: Duration = Duration::from_millis(10);
+/// The polling interval while a test shifts the clock, because kernel timers do not see such a step.
+const CLOCK_STEP_POLL: Duration = Duration::from_millis(10);
 
-/// What follows when the lease runs out.
+/// The response to lease expiry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OnLapse {
     /// The gate closes.
     #[default]
     Freeze,
-    /// The guest runs on until the storage server refuses it.
+    /// The guest keeps running until the storage server rejects its fencing token.
     RunUntilFenced,
 }
 
-/// Why a guest is paused although its gate is open. Leases and migrations treat it as running.
+/// A reason to keep the guest paused although its gate is open. Leases and migrations treat it as running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PauseReason {
-    /// Somebody has paused it.
+    /// A user has paused the guest.
     Paused = 1,
-    /// Its memory is being saved.
+    /// The guest's memory is being saved for a snapshot.
     Saving = 2,
 }
 
-/// The gate of one machine.
+/// Allows or blocks the execution and disk I/O of one VM.
 pub struct Gate {
     guest: Arc<dyn Guest>,
-    /// Locked only with the fuse.
+    /// Locked only while `lease` is locked.
     disks: Mutex<Vec<Arc<dyn Disk>>>,
     on_lapse: OnLapse,
-    fuse: Mutex<LeaseDeadline>,
-    /// A bit for each [`PauseReason`]; changed with the fuse locked.
-    standstills: AtomicU8,
+    lease: Mutex<LeaseDeadline>,
+    /// One bit per [`PauseReason`], changed only while `lease` is locked.
+    pause_reasons: AtomicU8,
     timer: Arc<TimerFd>,
 }
 
-/// The lease ran out and the gate closed by itself.
+/// Reports that the lease expired and the gate closed itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lapsed {
-    /// When the last vCPU stopped (CLOCK_MONOTONIC ns), or why not all did.
+    /// The time at which the last vCPU stopped (CLOCK_MONOTONIC ns).
     pub stopped: Result<u64, PauseTimedOut>,
 }
 
 impl fmt::Debug for Gate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Gate")
-            .field("fuse", &self.fuse)
+            .field("fuse", &self.lease)
             .finish_non_exhaustive()
     }
 }
 
 impl Gate {
-    /// A closed gate; `lapsed` is called, from the deadline's thread, after the gate closed by itself.
-    ///
-    /// # Errors
-    /// When the host has no timer or no thread left.
+    /// Creates a closed gate and starts its deadline thread, which calls `lapsed` after closing the gate on expiry.
     pub fn new(
         guest: Arc<dyn Guest>,
         disks: Vec<Arc<dyn Disk>>,
@@ -114,8 +111,8 @@ impl Gate {
             guest: guest.clone(),
             disks: Mutex::new(disks),
             on_lapse,
-            fuse: Mutex::default(),
-            standstills: AtomicU8::new(0),
+            lease: Mutex::default(),
+            pause_reasons: AtomicU8::new(0),
             timer: timer.clone(),
         });
         let watched = Arc::downgrade(&gate);
@@ -130,44 +127,37 @@ impl Gate {
     }
 
     fn lock(&self) -> MutexGuard<'_, LeaseDeadline> {
-        self.fuse
-            .lock()
-            .unwrap_or_else(|poisoned| poisoned.into_inner())
+        self.lease.locked()
     }
 
     fn disks(&self) -> MutexGuard<'_, Vec<Arc<dyn Disk>>> {
-        self.disks
-            .lock()
-            .unwrap_or_else(|poisoned| poisoned.into_inner())
+        self.disks.locked()
     }
 
     /// Puts one more disk under the gate's control, before the guest can reach it.
     pub(crate) fn add_disk(&self, disk: Arc<dyn Disk>) {
-        let fuse = self.lock();
-        if !fuse.is_open() {
+        let lease = self.lock();
+        if !lease.is_open() {
             disk.hold();
         }
         self.disks().push(disk);
     }
 
-    /// Holds a disk for good, and forgets it.
+    /// Holds a disk permanently and removes it from the gate.
     pub(crate) fn remove_disk(&self, disk: &Arc<dyn Disk>) {
-        let _fuse = self.lock();
+        let _lease = self.lock();
         disk.hold();
         self.disks().retain(|known| !Arc::ptr_eq(known, disk));
     }
 
-    /// Lets the guest run, and uses the permit up; answers when (CLOCK_MONOTONIC ns). With the gate
-    /// open already it moves the deadline.
-    ///
-    /// # Errors
-    /// See [`GateRefused`].
+    /// Consumes the permit and opens the gate, or only updates the deadline if the gate is open. The guest runs unless
+    /// a [`PauseReason`] applies. Returns the start time (CLOCK_MONOTONIC ns).
     pub fn run(&self, permit: RunPermit) -> Result<u64, GateRefused> {
-        let mut fuse = self.lock();
-        let was_open = fuse.is_open();
-        fuse.admit(permit, clock::boottime_ns())?;
-        self.show_deadline(&fuse);
-        let Some(permit) = fuse.permit().filter(|_| !was_open) else {
+        let mut lease = self.lock();
+        let was_open = lease.is_open();
+        lease.admit(permit, clock::boottime_ns())?;
+        self.publish_deadline(&lease);
+        let Some(permit) = lease.permit().filter(|_| !was_open) else {
             return Ok(clock::monotonic_ns());
         };
         for disk in self.disks().iter() {
@@ -182,31 +172,29 @@ impl Gate {
         Ok(clock::monotonic_ns())
     }
 
-    /// Whether the guest is not let go when the gate is open.
+    /// Whether any [`PauseReason`] applies.
     pub fn stands_still(&self) -> bool {
-        self.standstills.load(Ordering::SeqCst) != 0
+        self.pause_reasons.load(Ordering::SeqCst) != 0
     }
 
     /// Whether a user has paused the guest.
     pub fn is_paused(&self) -> bool {
-        self.standstills.load(Ordering::SeqCst) & PauseReason::Paused as u8 != 0
+        self.pause_reasons.load(Ordering::SeqCst) & PauseReason::Paused as u8 != 0
     }
 
-    /// Has the guest stand still for that reason, or no longer. It goes on under the permit of an open gate, or with the next.
-    ///
-    /// # Errors
-    /// When a vCPU does not stop in time.
+    /// Sets or clears a pause reason. Once none is left, the guest resumes under the open gate's permit, or else with
+    /// the next permit.
     pub fn set_standstill(&self, why: PauseReason, holds: bool) -> Result<(), PauseTimedOut> {
-        let fuse = self.lock();
-        let stood = self.stands_still();
+        let lease = self.lock();
+        let was_paused = self.stands_still();
         match holds {
-            true => self.standstills.fetch_or(why as u8, Ordering::SeqCst),
-            false => self.standstills.fetch_and(!(why as u8), Ordering::SeqCst),
+            true => self.pause_reasons.fetch_or(why as u8, Ordering::SeqCst),
+            false => self.pause_reasons.fetch_and(!(why as u8), Ordering::SeqCst),
         };
-        let lapsed = self.on_lapse == OnLapse::Freeze && fuse.is_due(clock::boottime_ns());
+        let lapsed = self.on_lapse == OnLapse::Freeze && lease.is_due(clock::boottime_ns());
         match (
-            fuse.permit().filter(|_| !lapsed),
-            stood,
+            lease.permit().filter(|_| !lapsed),
+            was_paused,
             self.stands_still(),
         ) {
             (Some(permit), false, true) => self.guest.stand(permit, PAUSE_TIMEOUT)?,
@@ -216,9 +204,9 @@ impl Gate {
         Ok(())
     }
 
-    /// Shows the deadline to the timer and to the vCPUs.
-    fn show_deadline(&self, fuse: &LeaseDeadline) {
-        let deadline_ns = fuse.deadline_ns();
+    /// Passes the deadline to the vCPUs and the timer.
+    fn publish_deadline(&self, lease: &LeaseDeadline) {
+        let deadline_ns = lease.deadline_ns();
         self.guest.set_deadline(match self.on_lapse {
             OnLapse::Freeze => deadline_ns,
             OnLapse::RunUntilFenced => u64::MAX,
@@ -226,66 +214,60 @@ impl Gate {
         self.arm(deadline_ns);
     }
 
-    /// Moves the deadline; never lets a stopped guest run, and never moves it back.
-    ///
-    /// # Errors
-    /// When a later life of `clusterd` than `session` has moved the deadline back.
+    /// Extends the deadline. Never shortens it, and never resumes a stopped guest. Fails if an incarnation newer than
+    /// `session` has called [`Gate::shorten`].
     pub fn extend(&self, deadline_ns: u64, session: u64) -> Result<(), StaleIncarnation> {
-        let mut fuse = self.lock();
+        let mut lease = self.lock();
         let outlasts = self.on_lapse == OnLapse::RunUntilFenced;
         let now_ns = clock::boottime_ns();
-        fuse.extend(deadline_ns, session, now_ns, outlasts)?;
-        self.show_deadline(&fuse);
+        lease.extend(deadline_ns, session, now_ns, outlasts)?;
+        self.publish_deadline(&lease);
         Ok(())
     }
 
-    /// Moves the deadline back to `deadline_ns`, if it is later, and from now on obeys no earlier life of
-    /// `clusterd` than `session`: one that has ended may have more time for the guest on its way.
-    ///
-    /// # Errors
-    /// When it obeys a later one already.
+    /// Limits the deadline to `deadline_ns`, and rejects incarnations older than `session` from now on, because an
+    /// extension from a dead daemon may still be in transit. Fails if `session` is itself stale.
     pub fn shorten(&self, deadline_ns: u64, session: u64) -> Result<(), StaleIncarnation> {
-        let mut fuse = self.lock();
-        fuse.shorten(deadline_ns, session, clock::boottime_ns())?;
-        self.show_deadline(&fuse);
+        let mut lease = self.lock();
+        lease.shorten(deadline_ns, session, clock::boottime_ns())?;
+        self.publish_deadline(&lease);
         Ok(())
     }
 
-    /// The deadline, CLOCK_BOOTTIME nanoseconds; 0 before the first.
+    /// Returns the deadline (CLOCK_BOOTTIME ns), or 0 if none was set.
     pub fn deadline_ns(&self) -> u64 {
         self.lock().deadline_ns()
     }
 
-    /// Whether the guest is let go.
+    /// Whether the guest is permitted to run.
     pub fn is_open(&self) -> bool {
         self.lock().is_open()
     }
 
-    /// Stops the vCPUs and leaves the disks as they are, so that they can drain; [`Gate::hold`] follows.
+    /// Stops the vCPUs but lets the disks drain. The caller follows with [`Gate::hold`].
     ///
-    /// The permit comes back, so that who gives up what it stopped the guest for can use it again,
-    /// while the gate's lease lasts without a gap; with the time when the last vCPU stopped (CLOCK_MONOTONIC ns).
-    /// `None`: the gate was closed already.
+    /// Returns the permit, or `None` if the gate was not open, and the time at which the last vCPU stopped
+    /// (CLOCK_MONOTONIC ns). The caller can resume the guest with that permit as long as the lease has had no gap.
     ///
     /// # Errors
-    /// When a vCPU does not stop in time; the permit is gone then.
+    /// If a vCPU does not stop in time. The permit is then lost.
     pub fn stop_vcpus(&self) -> Result<(Option<RunPermit>, u64), PauseTimedOut> {
-        let mut fuse = self.lock();
-        let permit = fuse.stop();
+        let mut lease = self.lock();
+        let permit = lease.stop();
         let stopped_ns = self.guest.pause(PAUSE_TIMEOUT)?;
-        // For how long somebody had paused it is no part of a blackout.
+        // Time that the guest had already spent paused does not count as downtime.
         Ok(match self.stands_still() {
             true => (permit, clock::monotonic_ns()),
             false => (permit, stopped_ns),
         })
     }
 
-    /// Holds the disks of a closed gate; answers whether it is. Those of an open one are the guest's.
+    /// Holds the disks and returns `true`, unless the gate is open: the guest is then using them again.
     pub fn hold(&self) -> bool {
-        let mut fuse = self.lock();
-        let closed = !fuse.is_open();
+        let mut lease = self.lock();
+        let closed = !lease.is_open();
         if closed {
-            fuse.rest();
+            lease.rest();
             self.hold_disks();
         }
         closed
@@ -297,17 +279,17 @@ impl Gate {
         }
     }
 
-    /// Stops vCPUs and holds disks: a freeze.
+    /// Freezes the VM: holds the disks and stops the vCPUs.
     ///
     /// # Errors
-    /// When a vCPU does not stop in time; the disks are held even so.
+    /// If a vCPU does not stop in time; the disks are held even so.
     pub fn close(&self) -> Result<u64, PauseTimedOut> {
         self.close_locked(&mut self.lock())
     }
 
-    fn close_locked(&self, fuse: &mut LeaseDeadline) -> Result<u64, PauseTimedOut> {
-        fuse.close();
-        // The disks first: a vCPU that is slow to stop writes no more.
+    fn close_locked(&self, lease: &mut LeaseDeadline) -> Result<u64, PauseTimedOut> {
+        lease.close();
+        // Hold the disks first, so that a vCPU that is slow to stop cannot write.
         self.hold_disks();
         self.guest.freeze(PAUSE_TIMEOUT)
     }
@@ -315,8 +297,8 @@ impl Gate {
     fn arm(&self, deadline_ns: u64) {
         let mut at_ns = clock::kernel_boottime_ns(deadline_ns);
         if clock::may_step() {
-            let look_ns = clock::boottime_ns() + STEP_LOOK.as_nanos() as u64;
-            at_ns = at_ns.min(clock::kernel_boottime_ns(look_ns));
+            let poll_ns = clock::boottime_ns() + CLOCK_STEP_POLL.as_nanos() as u64;
+            at_ns = at_ns.min(clock::kernel_boottime_ns(poll_ns));
         }
         let at = TimeSpec::from_duration(Duration::from_nanos(at_ns.max(1)));
         let armed = self.timer.set(
@@ -324,32 +306,32 @@ impl Gate {
             TimerSetTimeFlags::TFD_TIMER_ABSTIME,
         );
         if let Err(error) = armed {
-            // Cannot happen with a valid time; without a timer there is no lease.
+            // A valid time cannot fail. Without the timer, nothing would enforce the lease.
             tracing::error!(%error, "cannot set the lease timer; exiting");
             std::process::abort();
         }
     }
 
-    /// Closes the gate if the deadline has passed and it is open or drains.
+    /// Closes an open or draining gate if the deadline has passed.
     fn lapse(&self) -> Option<Lapsed> {
-        let mut fuse = self.lock();
+        let mut lease = self.lock();
         if self.on_lapse == OnLapse::RunUntilFenced {
             return None;
         }
-        if !fuse.is_due(clock::boottime_ns()) {
-            if fuse.is_used() {
-                // The timer came early, to look for a step of the clock.
-                self.arm(fuse.deadline_ns());
+        if !lease.is_due(clock::boottime_ns()) {
+            if lease.is_used() {
+                // The timer fired early, to check for a clock step.
+                self.arm(lease.deadline_ns());
             }
             return None;
         }
         Some(Lapsed {
-            stopped: self.close_locked(&mut fuse),
+            stopped: self.close_locked(&mut lease),
         })
     }
 }
 
-/// The deadline's thread: ends with its gate, whose `Drop` fires the timer.
+/// Runs the deadline thread. It exits when the gate's `Drop` fires the timer.
 fn watch(gate: &Weak<Gate>, timer: &TimerFd, lapsed: impl Fn(Lapsed)) {
     loop {
         match timer.wait() {
@@ -373,3 +355,9 @@ impl Drop for Gate {
         self.arm(1);
     }
 }
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use self::PauseReason as Standstill;
+#[doc(hidden)]
+pub use cluster_model::ownership::lease_deadline::EarlierLife;

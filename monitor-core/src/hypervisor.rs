@@ -32,22 +32,19 @@ pub use crate::guest::{
     Disk, DiskState, DrainError, Guest, PauseTimedOut, RekeyError, WatchedDisk,
 };
 
-// Former name, kept for compatibility.
-#[doc(hidden)]
-pub use self::HypervisorReport as Tidings;
-
-/// One machine, built, that does not run until its gate is given a permit.
+/// A fully built VM, which does not run until its gate receives a permit.
 #[async_trait]
 pub trait Hypervisor: fmt::Debug + Send + Sync + 'static {
-    /// Its gate; always the same one.
+    /// Returns the VM's gate, which never changes.
     fn gate(&self) -> &Arc<Gate>;
 
-    /// Its disks, if they never change. A driver implements either this or [`current_disks`](Self::current_disks).
+    /// Returns the disks, if they never change. A driver implements either this or
+    /// [`current_disks`](Self::current_disks).
     fn disks(&self) -> &[Arc<WatchedDisk>] {
         &[]
     }
 
-    /// The disks that its gate holds and releases.
+    /// Returns the disks that the gate holds and releases.
     fn current_disks(&self) -> Vec<Arc<WatchedDisk>> {
         self.disks().to_vec()
     }
@@ -62,16 +59,13 @@ pub trait Hypervisor: fmt::Debug + Send + Sync + 'static {
         None
     }
 
-    /// Other handles of those of its disks that come along with it, which its gate does not hold; once.
+    /// Takes separate handles to the target disks of a storage migration. The gate does not hold them. Works only once.
     fn take_copies(&self) -> Vec<Arc<dyn Disk>> {
         Vec::new()
     }
 
-    /// Opens a snapshot's file on the volume of that disk, under a token that is claimed. `ways`: how servers are reached, if that
-    /// has changed since the machine was made.
-    ///
-    /// # Errors
-    /// When it cannot be had.
+    /// Opens a snapshot file on the disk's volume, under a claimed token. `ways` gives the storage routes if they have
+    /// changed since startup.
     async fn open_snapshot(
         &self,
         disk: usize,
@@ -80,34 +74,25 @@ pub trait Hypervisor: fmt::Debug + Send + Sync + 'static {
         ways: Option<&StorageRoutes>,
     ) -> Result<Arc<dyn Disk>, HostError>;
 
-    /// Tells the guest that one of its disks is larger than it was.
-    ///
-    /// # Errors
-    /// When it does not know of it yet.
+    /// Notifies the guest that a disk has grown.
     async fn disk_has_grown(&self, _disk: usize) -> Result<(), HostError> {
         Ok(())
     }
 
-    /// From now on the servers of what it reads beside its disks are reached so.
+    /// Updates the storage routes for files other than the disks.
     fn take_ways(&self, _ways: &StorageRoutes) {}
 
-    /// Has its CD drives and its balloon be as they are wanted, where it has any.
-    ///
-    /// # Errors
-    /// What is not so, and why.
+    /// Applies the requested state of the CD drives and the balloon, if the VM has any.
     async fn attend(&self, _wanted: &MachineWishes) -> Result<(), HostError> {
         Ok(())
     }
 
     /// Asks the guest to shut down, and does not wait for it.
-    ///
-    /// # Errors
-    /// When it cannot be asked.
     async fn press_power_button(&self) -> Result<(), HostError> {
         Err("the VM has no power button".into())
     }
 
-    /// Has the guest write out its file systems and keep them still, where it can be asked; within seconds, or not at all.
+    /// Asks the guest to flush and freeze its file systems, if it supports that. Gives up within seconds.
     async fn freeze_file_systems(&self) {}
 
     /// Freezes the guest's file systems within `timeout`. Returns whether they are known to be frozen.
@@ -116,27 +101,21 @@ pub trait Hypervisor: fmt::Debug + Send + Sync + 'static {
         false
     }
 
-    /// Sees to it that the guest goes on with its file systems, however long that takes and wherever it runs by then.
+    /// Ensures that the guest's file systems are eventually thawed, even if the VM migrates first.
     fn thaw_file_systems(&self) {}
 
-    /// Writes the memory and the devices of a machine that stands still into a file, on stable storage. [`Hypervisor::settled`]
-    /// follows, also where this is dropped half way.
-    ///
-    /// # Errors
-    /// When the file is of no use.
+    /// Durably writes the memory and device state of a paused VM to a file. The caller follows with
+    /// [`Hypervisor::settled`], even if it drops this future.
     async fn save_memory(&self, _file: &dyn Disk) -> Result<(), HostError> {
         Err("this monitor cannot save memory".into())
     }
 
-    /// Shows its screen to one more viewer, which speaks RFB (RFC 6143).
-    ///
-    /// # Errors
-    /// When it has none, or none now.
+    /// Connects another RFB (RFC 6143) viewer to the screen.
     async fn show_screen(&self, _viewer: DuplexStream) -> Result<(), HostError> {
         Err("a VM without firmware has no screen; try: clusterctl vm console".into())
     }
 
-    /// What was last heard from its hypervisor and from the agent in its guest.
+    /// Returns the latest information from the hypervisor and the guest agent.
     fn tidings(&self) -> HypervisorReport {
         HypervisorReport::default()
     }
@@ -146,49 +125,42 @@ pub trait Hypervisor: fmt::Debug + Send + Sync + 'static {
         Vec::new()
     }
 
-    /// Its disks, where programs have them and there is no guest.
+    /// Returns the NBD exports, if this monitor exports disks instead of running a guest.
     fn exports(&self) -> Option<Arc<[Export]>> {
         None
     }
 
-    /// Its serial console.
     fn console(&self) -> &Arc<Console>;
 
-    /// Asks the guest to shut down by itself, where it can be asked, and waits until it has. The caller limits the wait.
+    /// Asks the guest to shut down, if it supports that, and waits until it has. The caller limits the wait.
     async fn power_down(&self) {}
 
-    /// With the processors stopped: devices take no new work and complete what they took, the disks complete all I/O and
-    /// commit it. The caller then holds them, if the machine is still stopped.
-    ///
-    /// # Errors
-    /// When a disk does not drain.
+    /// Completes all device work and commits all disk I/O, with the vCPUs stopped. Devices accept no new work. The
+    /// caller then holds the disks, unless the VM has resumed.
     async fn drain(&self, timeout: Duration) -> Result<(), DrainError>;
 
-    /// Everything but the memory, of a machine that is stopped and drained, in the driver's own form. May block.
-    ///
-    /// # Errors
-    /// When it cannot be had.
+    /// Serializes all state except memory, in the driver's own format. The VM must be stopped and drained. May block.
     fn save(&self) -> Result<Vec<u8>, HostError>;
 
-    /// Takes up what the same kind of driver saved, in a machine that never ran. May block. It must check everything that
-    /// it can, and must not let the guest run. The guest's clocks go on by as much as `passage` says, and by no host's wall
+    /// Loads state from the same kind of driver into a VM that has never run. May block. Must validate as much as
+    /// possible and must not start the guest. Guest clocks advance according to `passage`, never by a host's wall
     /// clock.
     ///
     /// # Errors
-    /// When it is not this machine's, or damaged. The machine is of no use then.
+    /// If the state is damaged or belongs to another VM. This VM is then unusable.
     fn restore(&self, state: &[u8], passage: &TransferTimes) -> Result<(), HostError>;
 
-    /// Waits until the machine can be let go again after an attempt to send it: a hypervisor that sends it by itself may still be about that.
+    /// Waits until the VM can resume after a migration attempt, which the hypervisor may still be finishing.
     async fn settled(&self) {}
 
-    /// What the guest has asked of the machine since it was last reset, the first of it: [`Guest::let_go`] says it again.
+    /// Returns the guest's first request since the last reset. [`Guest::let_go`] reports it again.
     fn asked(&self) -> Option<MachineEvent>;
 
-    /// Resets a machine whose processors are stopped: memory, processors and devices are as before the guest's first
-    /// instruction, with what it boots loaded anew; disks and networks stay open. May block, and waits for no disk.
+    /// Resets the memory, vCPUs and devices of a stopped VM, and reloads its boot image. Disks and networks stay open.
+    /// May block, but never waits for a disk.
     ///
     /// # Errors
-    /// When what it boots is not to be had here any more. The machine is of no use then.
+    /// If the boot image is no longer available on this host. The VM is then unusable.
     fn reset(&self) -> Result<(), HostError>;
 
     /// The guest's memory, for one attempt to send it. By default these are the pages of [`source`](Self::source).
@@ -196,7 +168,7 @@ pub trait Hypervisor: fmt::Debug + Send + Sync + 'static {
         OutgoingMemory::Pages(self.source())
     }
 
-    /// Where the guest's memory arrives. By default these are the pages of [`sink`](Self::sink).
+    /// Returns the target for incoming memory. By default these are the pages of [`sink`](Self::sink).
     fn incoming(&self) -> IncomingMemory {
         IncomingMemory::Pages(self.sink())
     }
@@ -211,30 +183,29 @@ pub trait Hypervisor: fmt::Debug + Send + Sync + 'static {
         NO_PAGES.sink()
     }
 
-    /// Has the processors rest for so much of the time, percent; 0: none. While they rest they can be stopped as ever.
+    /// Throttles the vCPUs by `percent`; 0 ends throttling. Throttled vCPUs must remain stoppable.
     fn slow_down(&self, percent: u8);
 
-    /// Tells the networks once where the machine is.
+    /// Announces the VM's location on its networks once.
     async fn announce(&self);
 
-    /// What the self-checking guest reported, where that is what runs and it has.
+    /// Returns the latest report of the self-checking test guest, if any.
     fn guest_report(&self) -> Option<GuestReport>;
 
-    /// What the machine costs its host.
     fn usage(&self) -> HostUsage;
 
-    /// The network cards that put memory into another host's by themselves, where this process has opened them.
+    /// Returns the RDMA devices that this process has opened.
     fn rdma(&self) -> Option<&Devices> {
         None
     }
 
-    /// What confines the processes of the machine, as it holds now.
+    /// Lists the sandboxing measures in effect for the VM's processes.
     fn measures(&self) -> Vec<Measure>;
 }
 
 const NO_PAGES: NoMemory = NoMemory("this hypervisor gives no access to guest pages");
 
-/// How the migration engine gets a guest's memory.
+/// The migration engine's access to guest memory on the source.
 pub enum OutgoingMemory {
     /// The engine reads the pages.
     Pages(Arc<dyn MemorySource>),
@@ -242,7 +213,7 @@ pub enum OutgoingMemory {
     Stream(Arc<dyn StreamSource>),
 }
 
-/// How the migration engine delivers a guest's memory.
+/// The migration engine's access to guest memory on the destination.
 pub enum IncomingMemory {
     /// The engine writes the pages.
     Pages(Arc<dyn MemorySink>),
@@ -250,15 +221,15 @@ pub enum IncomingMemory {
     Stream(Arc<dyn StreamSink>),
 }
 
-/// What the guest or a device wants of the machine.
+/// A request or failure that the guest or a device reports.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum MachineEvent {
-    /// The guest has switched itself off.
+    /// The guest has powered off.
     ShutDown,
     /// The guest asked for a reset: it reboots.
     Reset,
-    /// The guest or a device cannot go on, and how.
+    /// The guest or a device has failed, for this reason.
     Failed(String),
 }
 
@@ -271,36 +242,35 @@ pub const SENT_WHILE_PAUSED: &str =
 pub struct HypervisorReport {
     /// The guest's IP addresses; `None`: no agent answers.
     pub addresses: Option<Vec<std::net::IpAddr>>,
-    /// Why the machine would not be sent.
+    /// The reason why the VM cannot migrate.
     pub move_blocked: Option<String>,
 }
 
-/// What the machine costs its host.
+/// The VM's use of host resources.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HostUsage {
-    /// Processor time of its processes, ns.
+    /// The CPU time of all of the VM's processes.
     pub cpu_ns: u64,
-    /// Memory that is there.
     pub memory_resident_bytes: u64,
 }
 
-/// What the self-checking guest last reported.
+/// The latest report of the self-checking test guest.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GuestReport {
-    /// Steps made.
     pub steps: u64,
-    /// The highest number that it knows to be on stable storage.
+    /// The highest sequence number that the guest knows to be durable.
     pub flushed: u64,
-    /// Checks of memory.
     pub memory_checks: u64,
-    /// Checks of the disk.
     pub disk_checks: u64,
-    /// Failed checks.
     pub errors: u64,
-    /// The first of them in words; empty without one.
+    /// The first failed check, or an empty string.
     pub error: String,
-    /// The longest gap between two steps that it ever saw, ns.
+    /// The longest gap between two steps.
     pub longest_gap_ns: u64,
-    /// The highest valid number on its disk when it booted.
+    /// The highest valid sequence number on the disk at boot.
     pub found_at_boot: u64,
 }
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use self::HypervisorReport as Tidings;

@@ -13,13 +13,30 @@
 //! [`hypervisor::Hypervisor`] for it. It passes the VM to [`monitor::Monitor::start`], and the monitor to [`control::Control`].
 //! Every decision about whether a guest runs is made in this crate. A driver cannot bypass it, because starting a guest requires
 //! a permit that this monitor has validated.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `clock` | Host clocks |
+//! | `config` | The monitor's configuration |
+//! | `console` | Serial console buffers |
+//! | `dedicated_runtime` | Threads for post-copy |
+//! | `no_memory` | Placeholder memory for monitors without a guest |
+//! | `run_log` | Records guest execution for tests |
+//! | `telemetry` | Logging and tracing |
+//! | `guest` | The gate's interface to the vCPUs |
+//! | `gate` | Starts and stops the guest, and enforces the lease deadline |
+//! | `hypervisor` | The driver interface |
+//! | `monitor` | Phases and operations, including migration |
+//! | `control` | The gRPC service |
 
 #![forbid(unsafe_code)]
 
 pub use cluster_model::node::phase;
 pub use cluster_model::ownership::lease_deadline::permit;
+pub use compat::*;
 
 pub mod clock;
+mod compat;
 pub mod config;
 pub mod console;
 pub mod control;
@@ -33,7 +50,3 @@ pub mod run_log;
 pub mod telemetry;
 #[cfg(test)]
 mod testing;
-
-// Former names, kept for compatibility.
-#[doc(hidden)]
-pub use self::{config as told, dedicated_runtime as apart};

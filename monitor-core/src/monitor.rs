@@ -1,5 +1,9 @@
 //! The state of one VM's monitor. The submodules implement its operations.
 //!
+//! `clusterd` calls the operations through the control service. The guest runs only under a *run permit* for the VM's
+//! current *fencing token*, a number that grows with each change of ownership. A *re-key* switches the disks to a newer
+//! token. *Quiet* is a migration source's promise not to resume the guest unless the cluster aborts the migration.
+//!
 //! ```text
 //!  control socket ─► run · extend · rekey · send · cancel · stop · quit ─┐
 //!  deadline thread ─► lease expired ───┐                                 ├─► phase, gate, status
@@ -38,6 +42,7 @@ use std::time::{Duration, Instant};
 
 use cluster_model::ids::{LogIndex, MigrationId, SnapshotId, Token};
 use cluster_model::replicated::state::Quiesce;
+use host_util::lock::MutexExt;
 use migration_core::Serving;
 use migration_core::tls::{Identity, IdentityError};
 use storage_disk::disk::StorageRoutes;
@@ -54,26 +59,18 @@ use crate::hypervisor::{Disk, DiskState, Hypervisor};
 use crate::permit::RunPermit;
 use crate::phase::{Event, InvalidTransition, Phase};
 
-// Former names, kept for compatibility.
-#[doc(hidden)]
-pub use self::{
-    actions::ActionError as WishError, events::EventChannels as Happenings,
-    lease::CallRejected as NotForUs, snapshots::ActiveSnapshot as KeptSnapshot,
-    snapshots::SnapshotError as KeepError,
-};
-
-/// One machine's monitor.
+/// Controls one VM: tracks its phase and validates every request to run it.
 #[derive(Debug)]
 pub struct Monitor {
     config: MonitorConfig,
     machine: Arc<dyn Hypervisor>,
     nonce: u64,
-    /// Who it is on memory channels: of this process alone, and of no use to anybody once it has ended.
+    /// The TLS identity for migration connections. It exists only in this process.
     identity: Identity,
     state: Mutex<State>,
     operation: tokio::sync::Mutex<()>,
-    /// Held while wishes are carried out.
-    wishing: tokio::sync::Mutex<()>,
+    /// Serializes power actions and device changes.
+    actions: tokio::sync::Mutex<()>,
     events: events::EventSender,
     changed: watch::Sender<u64>,
     ended: CancellationToken,
@@ -83,50 +80,49 @@ pub struct Monitor {
 struct State {
     phase: Phase,
     failure: String,
-    /// The highest token that any call has shown.
+    /// The highest token that any call has presented.
     highest_token: Token,
     /// The token that the disks are under.
     disk_token: Token,
-    /// From the promise until a re-key and a permit.
+    /// Set from the *quiet* promise until the guest runs again, after a re-key and a permit.
     said_quiet: bool,
-    /// Handed back by the gate; kept exactly while the machine stops for its cutover.
+    /// The permit that the gate returned. It is kept only while the VM is stopping for a cutover.
     cutover_permit: Option<RunPermit>,
     incoming_addresses: Vec<String>,
     migration: Option<migration::Migration>,
-    /// Serves memory that was left here, until the machine runs here again or this process ends.
+    /// Serves post-copy memory until the migration is aborted or this process exits.
     serving: Option<Serving>,
-    /// Puts disks in their place that come along.
-    taking: Option<JoinHandle<()>>,
+    /// Writes the disks of an incoming storage migration.
+    disk_receiver: Option<JoinHandle<()>>,
     /// The complete copies of a move in place, from *quiet* until the guest runs again.
     disk_copies: Vec<migration::DiskCopy>,
     /// The log entry of the last device that could not be added, and why.
     refused_device: Option<(LogIndex, String)>,
-    /// How the servers of its disks are reached, if anybody has said so.
+    /// The storage routes, once `clusterd` has sent any.
     ways: Option<StorageRoutes>,
-    /// What the log had when it was decided which snapshots its disks keep up.
-    snapshots_by: u64,
-    /// The snapshot for which its memory is being saved, and the last for which it was.
+    /// The log index behind the latest snapshot or device request. Older requests are rejected.
+    disk_config_entry: u64,
+    /// The snapshot whose memory is being saved. `saved` is the last one that succeeded.
     saving: Option<SnapshotId>,
     saved: Option<SnapshotId>,
-    /// The last for which that was tried: once is all.
-    tried: Option<SnapshotId>,
-    /// The entry of the last wishes that it has carried out.
-    wishes_heard: LogIndex,
-    /// What it could not do of what people wanted last.
+    /// The last snapshot for which a memory save was attempted. There is only one attempt.
+    save_attempted: Option<SnapshotId>,
+    /// The log index of the last power actions that were applied.
+    actions_applied: LogIndex,
+    /// The error of the last requested action, or an empty string.
     could_not: String,
-    /// It was told to stop.
     stop_asked: bool,
-    /// It stopped without its disks drained.
+    /// The VM stopped without draining its disks.
     undrained: bool,
     shutdown: Shutdown,
-    /// How long the guest may take to freeze its file systems, and the result of the latest attempt.
+    /// The time allowed for the guest to freeze its file systems. `quiesce` is the latest result.
     freeze_timeout: Duration,
     quiesce: Option<Quiesce>,
-    /// How often the guest has rebooted here.
+    /// The number of guest reboots in this monitor.
     reboots: u32,
-    /// When it did, of late.
+    /// The times of recent reboots.
     rebooted_at: VecDeque<Instant>,
-    /// It stopped for a reboot that was not possible here.
+    /// The VM stopped because it could not reboot in place, and must be restarted.
     to_restart: bool,
 }
 
@@ -143,10 +139,7 @@ pub(crate) struct WatchedState {
 }
 
 impl Monitor {
-    /// Starts to watch over `machine`, which tells `events` what happens to it.
-    ///
-    /// # Errors
-    /// When it would have nobody to be on its memory channels.
+    /// Starts supervising `machine`, which reports to `events`. Fails if no TLS identity can be generated.
     pub fn start(
         config: MonitorConfig,
         machine: Arc<dyn Hypervisor>,
@@ -167,15 +160,15 @@ impl Monitor {
             incoming_addresses: Vec::new(),
             migration: None,
             serving: None,
-            taking: None,
+            disk_receiver: None,
             disk_copies: Vec::new(),
             refused_device: None,
             ways: None,
-            snapshots_by: 0,
+            disk_config_entry: 0,
             saving: None,
             saved: None,
-            tried: None,
-            wishes_heard: config.wishes.since,
+            save_attempted: None,
+            actions_applied: config.wishes.since,
             could_not: String::new(),
             stop_asked: false,
             undrained: false,
@@ -186,18 +179,18 @@ impl Monitor {
             rebooted_at: VecDeque::new(),
             to_restart: false,
         };
-        // Its gate is closed: there is nothing that could fail to stop.
+        // This cannot fail, because the gate is closed and no vCPU has to stop.
         let _ = machine
             .gate()
             .set_standstill(PauseReason::Paused, config.wishes.paused);
         let monitor = Arc::new(Monitor {
-            nonce: draw_nonce(),
+            nonce: random_nonce(),
             identity: Identity::draw()?,
             machine,
             config,
             state: Mutex::new(state),
             operation: tokio::sync::Mutex::default(),
-            wishing: tokio::sync::Mutex::default(),
+            actions: tokio::sync::Mutex::default(),
             events: events.sender(),
             changed: watch::Sender::new(0),
             ended: CancellationToken::new(),
@@ -207,32 +200,28 @@ impl Monitor {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state
-            .lock()
-            .unwrap_or_else(|poisoned| poisoned.into_inner())
+        self.state.locked()
     }
 
-    /// Its disks, where programs have them and there is no guest.
+    /// Returns the NBD exports, if this monitor exports disks instead of running a guest.
     pub fn exports(&self) -> Option<Arc<[nbd::Export]>> {
         self.machine.exports()
     }
 
-    /// The serial console.
     pub fn console(&self) -> &Arc<Console> {
         self.machine.console()
     }
 
-    /// Tells of every change of the status.
+    /// Subscribes to status changes.
     pub fn watch(&self) -> watch::Receiver<u64> {
         self.changed.subscribe()
     }
 
-    /// Ends when the process should.
+    /// Returns a token that is cancelled when the process should exit.
     pub fn ended(&self) -> &CancellationToken {
         &self.ended
     }
 
-    /// Returns the current [`WatchedState`].
     pub(crate) fn watched_state(&self) -> WatchedState {
         let state = self.lock();
         let migration = state.migration.as_ref();
@@ -251,14 +240,14 @@ impl Monitor {
         self.changed.send_modify(|count| *count += 1);
     }
 
-    /// Applies an event to the phase, and tells of it.
+    /// Applies an event to the phase, and notifies watchers.
     pub(crate) fn step(&self, event: Event) -> Result<Phase, InvalidTransition> {
         let mut state = self.lock();
         let before = state.phase;
         state.phase = before.after(event)?;
         let after = state.phase;
         if after != Phase::Stopping {
-            // It was good for going on where the cutover is given up, and for nothing later.
+            // The permit may only resume a guest whose cutover is abandoned while it is stopping.
             state.cutover_permit = None;
         }
         drop(state);
@@ -278,10 +267,7 @@ impl Monitor {
         }
     }
 
-    /// From now on the servers of its disks are reached so.
-    ///
-    /// # Errors
-    /// When the call is not for this monitor.
+    /// Updates the routes to the storage servers. Fails if the nonce is another monitor's.
     pub fn take_ways(&self, nonce: u64, ways: &StorageRoutes) -> Result<(), CallRejected> {
         if nonce != self.nonce {
             return Err(CallRejected::OtherMonitor);
@@ -294,7 +280,7 @@ impl Monitor {
         Ok(())
     }
 
-    /// Closes the gate and steps; for what cannot wait for anything.
+    /// Closes the gate and applies `event` immediately, without taking the `operation` lock.
     fn freeze(&self, event: Event) {
         if let Err(error) = self.machine.gate().close() {
             self.fail(&error.to_string());
@@ -304,7 +290,7 @@ impl Monitor {
         }
     }
 
-    /// The migration under way or last, if it is `id`.
+    /// Whether `id` is the current or latest migration.
     fn is_migration(&self, id: MigrationId) -> bool {
         self.lock()
             .migration
@@ -314,7 +300,7 @@ impl Monitor {
 }
 
 impl State {
-    /// Whether a part of the guest's memory has not come yet.
+    /// Whether post-copy has yet to deliver some guest memory.
     fn misses_memory(&self) -> bool {
         let migration = self.migration.as_ref();
         migration.is_some_and(migration::Migration::misses_memory)
@@ -325,7 +311,7 @@ fn wants_rekey(state: &DiskState) -> bool {
     matches!(state, DiskState::NeedsRekey { .. })
 }
 
-/// Runs what waits for threads where it holds up no task.
+/// Runs blocking work off the async threads.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     match tokio::task::spawn_blocking(work).await {
         Ok(value) => value,
@@ -333,11 +319,20 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
     }
 }
 
-fn draw_nonce() -> u64 {
-    // The standard hasher's keys are the system's random numbers. A nonce tells lives of a monitor apart, it is no secret.
+fn random_nonce() -> u64 {
+    // The standard hasher has random keys. That suffices, because a nonce distinguishes monitor processes and is not a
+    // secret.
     use std::hash::{BuildHasher, RandomState};
     RandomState::new().hash_one((std::process::id(), clock::boottime_ns())) | 1
 }
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use self::{
+    actions::ActionError as WishError, events::EventChannels as Happenings,
+    lease::CallRejected as NotForUs, snapshots::ActiveSnapshot as KeptSnapshot,
+    snapshots::SnapshotError as KeepError,
+};
 
 #[cfg(test)]
 mod tests;

@@ -4,25 +4,19 @@ use std::sync::Arc;
 
 use migration_core::{HostError, MemorySink, MemorySource, Region};
 
-/// Stands where a machine's memory would be, and says why there is none to be had.
+/// A placeholder for guest memory, whose operations fail with this reason.
 #[derive(Clone, Copy, Debug)]
 pub struct NoMemory(pub &'static str);
 
 impl NoMemory {
-    /// What is said.
-    ///
-    /// # Errors
-    /// Always.
     pub fn refuse<T>(self) -> Result<T, HostError> {
         Err(self.0.into())
     }
 
-    /// As what is sent.
     pub fn source(self) -> Arc<dyn MemorySource> {
         Arc::new(self)
     }
 
-    /// As what arrives.
     pub fn sink(self) -> Arc<dyn MemorySink> {
         Arc::new(self)
     }

@@ -23,20 +23,16 @@ use std::time::Duration;
 
 use cluster_model::ids::VmId;
 
-// Former name, kept for compatibility.
-#[doc(hidden)]
-pub use self::RunInterval as Spell;
-
-/// The variable that asks for it; any value will do.
+/// Enables the run log if set to any value.
 pub const VARIABLE: &str = "BATON_RUN_LOG";
 
 /// The extension of a monitor's file; the rest of the name is its control socket's.
 pub const EXTENSION: &str = "runs";
 
-/// A gap that ends no spell.
+/// The longest gap within an interval.
 pub const MERGED: Duration = Duration::from_millis(10);
 
-/// Spells of a vCPU that are kept: with gaps of more than [`MERGED`] between them, those of 160 s at least.
+/// The intervals kept per vCPU. With gaps over [`MERGED`], they cover at least 160 s.
 pub const SPELLS: u64 = 16_384;
 
 const MAGIC: u64 = u64::from_le_bytes(*b"batonrun");
@@ -45,8 +41,8 @@ const HEADER_WORDS: u64 = 4;
 /// One count, and the ring.
 const VCPU_WORDS: u64 = 1 + SPELLS * SPELL_WORDS;
 
-/// The words of a spell, in the order in which a reader has to meet them: who sees when the guest was left also
-/// sees the deadline of that moment, or a later one.
+/// The word offsets of an interval, in reading order: a reader that sees an exit time also sees the deadline from that
+/// moment, or a later one.
 const BEGAN: u64 = 0;
 const ENTERED: u64 = 1;
 const LEFT: u64 = 2;
@@ -54,19 +50,18 @@ const DEADLINE: u64 = 3;
 const FLAGS: u64 = 4;
 const SPELL_WORDS: u64 = 5;
 
-/// The last exit was for a signal: so it is after a SIGSTOP, which ends execution when it comes and is told of only
-/// after the SIGCONT.
+/// A signal caused the last exit. SIGSTOP ends execution at once, but that exit is recorded only after SIGCONT.
 const INTERRUPTED: u64 = 1;
-/// The vCPU stood outside because its deadline had passed.
+/// The vCPU did not enter the guest because its deadline had passed.
 const AT_DEADLINE: u64 = 2;
 
-/// The file's words, in a form in which they are stored at once and in their order.
+/// The file as an array of words, with atomic and ordered stores.
 pub trait Words: std::fmt::Debug + Send + Sync {
-    /// Stores one; a reader that sees it sees those that were stored before. One beyond the file's end is left out.
+    /// Stores a word with release ordering. Ignores an index beyond the end.
     fn set(&self, word: u64, value: u64);
 }
 
-/// Makes a file's bytes, as many as the number says, words.
+/// Maps a file of the given size in bytes.
 pub type Map = fn(File, u64) -> io::Result<Box<dyn Words>>;
 
 /// The file of one monitor.
@@ -75,11 +70,11 @@ pub struct RunLog {
     words: Box<dyn Words>,
 }
 
-/// What one vCPU's thread writes.
+/// The part of the log that one vCPU thread writes.
 #[derive(Debug)]
 pub struct VcpuRunLog {
     log: Arc<RunLog>,
-    /// Where this vCPU's words begin.
+    /// The index of this vCPU's first word.
     base: u64,
     begun: Cell<u64>,
     left_ns: Cell<u64>,
@@ -87,7 +82,6 @@ pub struct VcpuRunLog {
     anew: Cell<bool>,
 }
 
-/// The file cannot be kept.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot write the run log {}: {source}", path.display())]
 pub struct RunLogError {
@@ -96,10 +90,7 @@ pub struct RunLogError {
 }
 
 impl RunLog {
-    /// Makes the file for a monitor that listens on `control`, if a test asks for it.
-    ///
-    /// # Errors
-    /// See [`RunLogError`].
+    /// Creates the file next to the socket `control`, if [`VARIABLE`] is set.
     pub fn asked(
         control: &Path,
         vm: VmId,
@@ -116,10 +107,7 @@ impl RunLog {
         }
     }
 
-    /// Makes the file at `path`, anew where there is one.
-    ///
-    /// # Errors
-    /// When it cannot be made or mapped.
+    /// Creates or truncates the file at `path`.
     pub fn create(path: &Path, vm: VmId, vcpus: u32, map: Map) -> io::Result<Arc<RunLog>> {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(true);
@@ -136,7 +124,6 @@ impl RunLog {
         Ok(Arc::new(log))
     }
 
-    /// The part of vCPU `index`, for its thread.
     pub fn of_vcpu(self: &Arc<Self>, index: u32) -> VcpuRunLog {
         VcpuRunLog {
             log: self.clone(),
@@ -161,12 +148,12 @@ impl VcpuRunLog {
             .set(self.base + 1 + spell * SPELL_WORDS + word, value);
     }
 
-    /// What follows is a spell of its own, however small the gap.
+    /// Makes the next entry start a new interval, however short the gap.
     pub fn begin_anew(&self) {
         self.anew.set(true);
     }
 
-    /// The guest is entered.
+    /// Records a guest entry.
     pub fn enter(&self, now_ns: u64, deadline_ns: u64) {
         let gap_ns = now_ns.saturating_sub(self.left_ns.get());
         if self.anew.replace(false) || u128::from(gap_ns) > MERGED.as_nanos() {
@@ -183,7 +170,7 @@ impl VcpuRunLog {
         }
     }
 
-    /// The guest was left, for a signal or for something that it did itself.
+    /// Records a guest exit. `interrupted` means that a signal caused it.
     pub fn leave(&self, now_ns: u64, deadline_ns: u64, interrupted: bool) {
         self.flags.set(if interrupted { INTERRUPTED } else { 0 });
         self.set(DEADLINE, deadline_ns);
@@ -192,7 +179,7 @@ impl VcpuRunLog {
         self.left_ns.set(now_ns);
     }
 
-    /// The guest is not entered again: its deadline has passed.
+    /// Records that the deadline prevented a guest entry.
     pub fn stand(&self, deadline_ns: u64) {
         if self.begun.get() > 0 && !self.anew.replace(true) {
             self.set(DEADLINE, deadline_ns);
@@ -204,17 +191,16 @@ impl VcpuRunLog {
 /// A period of execution without a gap longer than [`MERGED`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RunInterval {
-    /// Counts the spells of its vCPU, from 0.
+    /// The interval's number on its vCPU, from 0.
     pub number: u64,
-    /// When it began.
     pub began_ns: u64,
-    /// When the guest was entered last.
+    /// The time of the last guest entry.
     pub entered_ns: u64,
-    /// When the guest was left last; before `entered_ns` while it executes.
+    /// The time of the last guest exit. It precedes `entered_ns` while the guest executes.
     pub left_ns: u64,
-    /// The deadline when it was left, or entered if it has not been left since, CLOCK_BOOTTIME; `u64::MAX` for a machine that needs no lease.
+    /// The deadline at the last entry or exit (CLOCK_BOOTTIME); `u64::MAX` if the VM needs no lease.
     pub deadline_ns: u64,
-    /// Whether it was left for a signal.
+    /// Whether a signal caused the last exit.
     pub interrupted: bool,
     /// Whether it ended because the deadline had passed.
     pub at_deadline: bool,
@@ -227,19 +213,15 @@ impl RunInterval {
     }
 }
 
-/// What a file says.
+/// The contents of a run log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Runs {
-    /// Which machine's.
     pub vm: u64,
-    /// For each vCPU the spells that are still there, in their order.
+    /// The retained intervals of each vCPU, oldest first.
     pub vcpus: Vec<Vec<RunInterval>>,
 }
 
 /// Reads a file, which its monitor may be writing.
-///
-/// # Errors
-/// When it cannot be read or is none.
 pub fn read(path: &Path) -> io::Result<Runs> {
     let file = File::open(path)?;
     let header = words(&file, 0, HEADER_WORDS)?;
@@ -262,7 +244,7 @@ fn spells(file: &File, vcpu: u32) -> io::Result<Vec<RunInterval>> {
     let count = |file| Ok::<u64, io::Error>(words(file, base, 1)?[0]);
     let begun = count(file)?;
     let ring = words(file, base + 1, begun.min(SPELLS) * SPELL_WORDS)?;
-    // What was begun meanwhile lies where the oldest did.
+    // Intervals that began during the read have overwritten the oldest ones.
     let first = (count(file)? + 1).saturating_sub(SPELLS).min(begun);
     let spell = |number: u64| {
         let at = (number % SPELLS * SPELL_WORDS) as usize;
@@ -292,6 +274,10 @@ fn words(file: &File, first: u64, count: u64) -> io::Result<Vec<u64>> {
         .collect())
 }
 
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use self::RunInterval as Spell;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -309,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_read_is_what_was_written_with_small_gaps_merged() {
+    fn short_gaps_are_merged() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("ctl.runs");
         let log = RunLog::create(&path, VmId(7), 2, written).unwrap();
@@ -348,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ring_that_is_full_keeps_the_newest() {
+    fn full_ring_keeps_the_newest() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("ctl.runs");
         let log = RunLog::create(&path, VmId(7), 1, written).unwrap();

@@ -3,9 +3,10 @@
 use std::collections::HashMap;
 use std::hash::Hash;
 use std::io::IsTerminal;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use host_util::lock::MutexExt;
 use opentelemetry::propagation::TextMapPropagator;
 use opentelemetry::trace::TracerProvider;
 use opentelemetry_sdk::Resource;
@@ -20,30 +21,28 @@ use tracing_subscriber::layer::{Context, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer};
 
-/// Set to a collector's address, it turns traces on (OpenTelemetry's own variable).
+/// OpenTelemetry's variable for the collector address. Setting it enables tracing.
 const ENDPOINT: &str = "OTEL_EXPORTER_OTLP_ENDPOINT";
 
-/// `json` makes the log one JSON object a line.
+/// The value `json` selects one JSON object per line.
 const LOG_FORMAT: &str = "BATON_LOG_FORMAT";
 
-/// How long the end of the process waits for others: a dead collector would hold it for seconds.
+/// The timeout for peers at exit. A dead collector would otherwise delay it by seconds.
 pub const GOODBYE_MAX: Duration = Duration::from_millis(300);
 
-/// What is logged where neither the machine file nor the environment says.
+/// The log level if neither the machine file nor the environment sets one.
 const LOG_DEFAULT: &str = "info";
 
-/// Lines that one place in the program writes in a minute at most: a guest can bring some about as often as it likes, and
-/// they lie on the disk that its node needs for the cluster's log.
+/// The limit per call site. A guest can trigger some messages at will, and the log shares a disk with the Raft log.
 const LINES_A_MINUTE: u32 = 30;
 
-/// Lines that places in the program have written lately.
+/// The lines that each call site has logged in its current minute.
 #[derive(Debug, Default)]
-struct Written<P>(HashMap<P, (Instant, u32)>);
+struct LineCounts<P>(HashMap<P, (Instant, u32)>);
 
-impl<P: Eq + Hash> Written<P> {
-    /// Whether that place may write another line.
-    fn may_write(&mut self, place: P, now: Instant) -> bool {
-        let (since, lines) = self.0.entry(place).or_insert((now, 0));
+impl<P: Eq + Hash> LineCounts<P> {
+    fn may_write(&mut self, site: P, now: Instant) -> bool {
+        let (since, lines) = self.0.entry(site).or_insert((now, 0));
         if now.saturating_duration_since(*since) >= Duration::from_secs(60) {
             (*since, *lines) = (now, 0);
         }
@@ -52,12 +51,12 @@ impl<P: Eq + Hash> Written<P> {
     }
 }
 
-/// Lets so much through of each place in the program, and no more.
-fn sparing<S>() -> DynFilterFn<S, impl Fn(&Metadata<'_>, &Context<'_, S>) -> bool> {
-    let written = Mutex::new(Written::<Identifier>(HashMap::new()));
-    dynamic_filter_fn(move |place: &Metadata<'_>, _: &Context<'_, S>| {
-        let mut written = written.lock().unwrap_or_else(PoisonError::into_inner);
-        place.is_span() || written.may_write(place.callsite(), Instant::now())
+/// Limits each call site to [`LINES_A_MINUTE`].
+fn rate_limit_filter<S>() -> DynFilterFn<S, impl Fn(&Metadata<'_>, &Context<'_, S>) -> bool> {
+    let written = Mutex::new(LineCounts::<Identifier>(HashMap::new()));
+    dynamic_filter_fn(move |site: &Metadata<'_>, _: &Context<'_, S>| {
+        let mut written = written.locked();
+        site.is_span() || written.may_write(site.callsite(), Instant::now())
     })
 }
 
@@ -72,7 +71,7 @@ pub fn exports() -> bool {
     std::env::var_os(ENDPOINT).is_some()
 }
 
-/// Starts to log, and to trace, in the name of the driver `program`, if a collector is configured. Called once.
+/// Starts logging, and tracing as the service `program` if a collector is configured. Call it once.
 pub fn start(program: &'static str, file: &MachineFile) -> Telemetry {
     let level = file.log.as_deref().unwrap_or(LOG_DEFAULT);
     let filter = EnvFilter::try_from_default_env().or_else(|_| EnvFilter::try_new(level));
@@ -93,7 +92,7 @@ pub fn start(program: &'static str, file: &MachineFile) -> Telemetry {
             .with_filter(EnvFilter::new(LOG_DEFAULT))
     });
     tracing_subscriber::registry()
-        .with(log.with_filter(filter.and(sparing())))
+        .with(log.with_filter(filter.and(rate_limit_filter())))
         .with(spans)
         .init();
     Telemetry { traces }
@@ -119,7 +118,7 @@ fn exporter(program: &'static str, file: &MachineFile) -> Option<SdkTracerProvid
     {
         Ok(exporter) => exporter,
         Err(error) => {
-            // Logging has not begun, and stderr is where it goes.
+            // Logging is not set up yet.
             eprintln!("{program}: tracing is disabled: {error}");
             return None;
         }
@@ -144,7 +143,7 @@ fn exporter(program: &'static str, file: &MachineFile) -> Option<SdkTracerProvid
 }
 
 impl Telemetry {
-    /// Sends what is left, for a moment at most.
+    /// Flushes pending traces, for at most [`GOODBYE_MAX`].
     pub fn stop(self) {
         let Some(traces) = self.traces else {
             return;
@@ -160,14 +159,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_guest_brings_about_ten_thousand_times_is_written_thirty_times_a_minute() {
-        let mut written = Written(HashMap::new());
+    fn log_lines_are_limited_per_call_site() {
+        let mut written = LineCounts(HashMap::new());
         let began = Instant::now();
-        let mut lines = |place: &'static str, after_s: u64| {
+        let mut lines = |site: &'static str, after_s: u64| {
             let now = began + Duration::from_secs(after_s);
-            (0..10_000)
-                .filter(|_| written.may_write(place, now))
-                .count()
+            (0..10_000).filter(|_| written.may_write(site, now)).count()
         };
         assert_eq!(lines("bad chain", 0), 30);
         assert_eq!(lines("bad chain", 59), 0);

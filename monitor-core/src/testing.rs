@@ -1,4 +1,4 @@
-//! A machine without a hypervisor, for this crate's own tests: its guest is a flag, its memory a vector.
+//! A fake VM for this crate's tests. Its guest is a flag, and its memory is a vector.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -26,29 +26,26 @@ use crate::hypervisor::{
 use crate::monitor::{EventChannels, Monitor};
 use crate::permit::RunPermit;
 
-/// The machine's number.
 pub const VM: VmId = VmId(1);
 
-/// The token that a machine starts under.
+/// The VM's initial token.
 pub const TOKEN: Token = Token(5);
 
-/// Pages of a machine.
 const PAGES: usize = 40;
 
 /// A guest that does nothing but run.
 #[derive(Debug)]
 pub struct FakeGuest {
-    /// Whether it is let go.
     pub runs: AtomicBool,
-    /// How often it was let go.
+    /// The number of starts.
     pub let_go: AtomicU64,
     says: mpsc::Sender<MachineEvent>,
-    /// What it has asked for.
+    /// The guest's pending request.
     pub said: Mutex<Option<MachineEvent>>,
 }
 
 impl FakeGuest {
-    /// Asks something of its machine.
+    /// Reports a guest request.
     pub fn say(&self, event: MachineEvent) {
         self.said.lock().unwrap().get_or_insert(event.clone());
         self.says.try_send(event).unwrap();
@@ -76,7 +73,6 @@ impl Guest for FakeGuest {
 #[derive(Debug)]
 pub struct FakeDisk {
     held: AtomicBool,
-    /// What it says of itself.
     pub status: watch::Sender<DiskStatus>,
     /// While it is set, draining waits.
     pub busy: watch::Sender<bool>,
@@ -229,21 +225,17 @@ impl MemorySink for FakeMemory {
     }
 }
 
-/// A machine with one disk.
 #[derive(Debug)]
 pub struct FakeMachine {
     gate: Arc<Gate>,
     disks: Vec<Arc<WatchedDisk>>,
     console: Arc<Console>,
-    /// Its guest.
     pub guest: Arc<FakeGuest>,
-    /// Its only disk.
     pub disk: Arc<FakeDisk>,
-    /// Its memory.
     pub memory: FakeMemory,
-    /// How often it told the networks where it is.
+    /// The number of network announcements.
     pub announced: watch::Sender<u32>,
-    /// What it boots is not there any more.
+    /// Simulates a missing boot image.
     pub cannot_reset: AtomicBool,
 }
 
@@ -330,7 +322,7 @@ impl Hypervisor for FakeMachine {
     }
 }
 
-/// What a machine is told to be; `incoming` is the migration that it is to arrive by.
+/// Builds a configuration. `incoming` makes the monitor a migration destination.
 pub fn config(incoming: Option<(MigrationId, Ticket)>) -> MonitorConfig {
     MonitorConfig {
         vm: VM,
@@ -347,7 +339,7 @@ pub fn config(incoming: Option<(MigrationId, Ticket)>) -> MonitorConfig {
     }
 }
 
-/// A monitor of a fake machine, whose guest has not run yet.
+/// Starts a monitor whose guest has not run yet.
 pub fn monitor(config: MonitorConfig) -> (Arc<Monitor>, Arc<FakeMachine>) {
     let events = EventChannels::default();
     let guest = Arc::new(FakeGuest {

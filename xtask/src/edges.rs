@@ -66,6 +66,7 @@ const EDGES: &[&str] = &[
     "clusterd/src/trust/exchange.rs",
     "clusterd/src/trust/renewal.rs", // asks those that sign
     "monitor-core/src/control.rs",
+    "monitor-core/src/control/send_request.rs",
     "monitor-core/src/monitor/status.rs",
     "storage-broker/src/daemon.rs",
     "storage-broker/src/files.rs",

@@ -16,7 +16,7 @@ pub trait DiskFiles: Send + Sync {
     /// Opens a file that is under `token`.
     ///
     /// # Errors
-    /// When it cannot be opened, or has another size.
+    /// If it cannot be opened, or has another size.
     async fn open(&self, file: &MachineDisk, token: Token) -> Result<Arc<dyn Disk>, HostError>;
 
     /// Records a disk's new volume, where its later snapshots will be.
@@ -26,18 +26,16 @@ pub trait DiskFiles: Send + Sync {
 /// Whether the guest has a device whose file or tap is open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PlugState {
-    /// It does.
     Plugged,
-    /// It does, and was asked to release it.
+    /// The guest has the device and was asked to release it.
     Unplugging,
-    /// It does not, and all its writes are on stable storage.
+    /// The guest does not have the device, and all its writes are durable.
     Unplugged,
 }
 
-/// Why a device was not plugged in.
 #[derive(Debug, thiserror::Error)]
 pub enum PlugError {
-    /// The guest does not have it.
+    /// The guest does not have the device.
     #[error(transparent)]
     Refused(HostError),
     /// The hypervisor did not respond, and may still plug it in.
@@ -54,7 +52,7 @@ pub trait Hotplug: Send + Sync {
     /// Adds an unplugged disk, as disk number `number`.
     ///
     /// # Errors
-    /// When its configuration is invalid.
+    /// If its configuration is invalid.
     fn insert_disk(
         &self,
         number: usize,
@@ -65,13 +63,10 @@ pub trait Hotplug: Send + Sync {
     /// Adds an unplugged NIC.
     ///
     /// # Errors
-    /// When its tap has not been passed to the monitor.
+    /// If its tap has not been passed to the monitor.
     fn insert_nic(&self, config: &MachineNic) -> Result<(), HostError>;
 
     /// Gives an unplugged device to the guest.
-    ///
-    /// # Errors
-    /// See [`PlugError`].
     async fn plug(&self, device: Device) -> Result<(), PlugError>;
 
     /// Keeps asking the guest to release these devices, and no others.

@@ -12,48 +12,42 @@ use crate::gate::PauseReason;
 use crate::hypervisor::PauseTimedOut;
 use crate::phase::Phase;
 
-/// Why the requested actions must be sent again.
+/// A failure after which the requested actions must be sent again.
 #[derive(Debug, thiserror::Error)]
 pub enum ActionError {
-    /// Not this monitor's token or nonce.
     #[error(transparent)]
     NotForUs(#[from] CallRejected),
-    /// Its guest does not run.
     #[error("the VM is {0}; the action will be applied when it runs")]
     NotRunning(Phase),
-    /// A vCPU does not stop.
     #[error(transparent)]
     Pause(#[from] PauseTimedOut),
 }
 
 impl Monitor {
-    /// Carries out wishes that are newer than the last. What its hypervisor refuses of them is told in its status, and not tried
-    /// for ever: the machine could not move meanwhile.
-    ///
-    /// # Errors
-    /// See [`ActionError`].
+    /// Applies actions that are newer than the last ones. If the hypervisor rejects one, the status reports it. It is
+    /// not retried, because a pending action blocks migration.
     pub async fn take_wishes(
         &self,
         (token, nonce): (Token, u64),
         wanted: &MachineWishes,
     ) -> Result<(), ActionError> {
         self.check_call(token, Some(nonce), true)?;
-        let _one_at_a_time = self.wishing.lock().await;
-        let (heard, wishes) = (self.lock().wishes_heard, wanted.wishes);
+        let _one_at_a_time = self.actions.lock().await;
+        let (heard, wishes) = (self.lock().actions_applied, wanted.wishes);
         if wishes.since <= heard {
             return Ok(());
         }
-        self.is_to_run()?;
-        // It may wait for a server; a thaw does not wait for it.
+        self.require_running()?;
+        // This may wait for a server, so it runs outside the `operation` lock, which a thaw needs.
         let mut done = self.machine.attend(wanted).await;
         let pressed = wishes.pressed_after(heard);
         {
             let _operation = self.operation.lock().await;
-            self.is_to_run()?;
+            self.require_running()?;
             self.set_standstill(PauseReason::Paused, wishes.paused)
                 .await?;
             if pressed == Some(Wish::Reset) {
-                // Who is asked to reboot does not do so because it never comes up.
+                // A requested reset does not indicate a reboot loop.
                 self.lock().rebooted_at.clear();
                 self.guest_reset(Phase::Running).await;
             }
@@ -62,19 +56,19 @@ impl Monitor {
             done = done.and(self.machine.press_power_button().await);
         }
         self.note_outcome(done);
-        self.lock().wishes_heard = wishes.since;
+        self.lock().actions_applied = wishes.since;
         self.notify();
         Ok(())
     }
 
-    fn is_to_run(&self) -> Result<(), ActionError> {
+    fn require_running(&self) -> Result<(), ActionError> {
         match self.lock().phase {
             Phase::Running => Ok(()),
             other => Err(ActionError::NotRunning(other)),
         }
     }
 
-    /// The status says what came of the last thing that people wanted.
+    /// Records the outcome of the last requested action for the status.
     pub(super) fn note_outcome(&self, done: Result<(), HostError>) {
         let why = done.err().map(|error| error.to_string());
         if let Some(why) = &why {
@@ -89,20 +83,17 @@ impl Monitor {
         holds: bool,
     ) -> Result<(), PauseTimedOut> {
         let gate = self.machine.gate().clone();
-        let stood = gate.stands_still();
+        let was_paused = gate.stands_still();
         blocking(move || gate.set_standstill(why, holds)).await?;
-        if stood {
+        if was_paused {
             self.announce();
         }
         Ok(())
     }
 
-    /// Shows the machine's screen to a viewer.
-    ///
-    /// # Errors
-    /// When it has none, or does not run.
+    /// Connects a viewer to the screen of a running VM.
     pub async fn show_screen(&self, viewer: DuplexStream) -> Result<(), HostError> {
-        self.is_to_run()?;
+        self.require_running()?;
         self.machine.show_screen(viewer).await
     }
 }

@@ -14,7 +14,6 @@ use super::{CallRejected, Monitor};
 use crate::hypervisor::{Disk, Hotplug, PlugError, PlugState, WatchedDisk};
 use crate::phase::Phase;
 
-/// Why the devices do not match the request.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DeviceError {
     #[error(transparent)]
@@ -42,7 +41,7 @@ impl Monitor {
         wanted: &MachineDevices,
     ) -> Result<(), DeviceError> {
         let hotplug = self.machine.hotplug().ok_or(DeviceError::Unsupported)?;
-        let _one_at_a_time = self.wishing.lock().await;
+        let _one_at_a_time = self.actions.lock().await;
         {
             let _operation = self.operation.lock().await;
             self.may_change_devices(call, entry)?;
@@ -61,10 +60,10 @@ impl Monitor {
             return Err(DeviceError::NotRunning(state.phase));
         }
         // Shared with the snapshot calls, so that a late one cannot use outdated disk numbers.
-        if entry < state.snapshots_by {
+        if entry < state.disk_config_entry {
             return Err(DeviceError::Late);
         }
-        state.snapshots_by = entry;
+        state.disk_config_entry = entry;
         Ok(())
     }
 

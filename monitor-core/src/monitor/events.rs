@@ -1,6 +1,9 @@
-//! Handles the events that nobody requested: lease expiry, guest shutdown or reset, and disk state changes.
+//! Handles unsolicited events: lease expiry, guest shutdown or reset, and disk state changes.
 //!
 //! One task handles them in order, and holds the monitor's `operation` lock for each.
+//!
+//! On lease expiry, the gate has already frozen the guest from its own thread, and this task only records the phase. If
+//! a disk needs a new fencing token, this task freezes the guest, because another node may own the VM by now.
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -13,11 +16,10 @@ use crate::gate::Lapsed;
 use crate::hypervisor::{Disk, DiskState, MachineEvent, WatchedDisk};
 use crate::phase::{Event, GuestEnd, Phase};
 
-/// Events of the guest, the disks and the deadline not looked at yet; a sender beyond it has said enough.
+/// The capacity of each event queue.
 const EVENTS_MAX: usize = 64;
 
-/// Reboots within [`REBOOTS_WITHIN`] that an installation may need; a guest that does more of them never comes up, and
-/// counts as crashed.
+/// The most reboots within [`REBOOTS_WITHIN`] that an installation may need. A guest with more counts as crashed.
 pub(super) const REBOOTS_MAX: usize = 10;
 const REBOOTS_WITHIN: Duration = Duration::from_secs(60);
 
@@ -36,30 +38,30 @@ pub(super) type EventSender = mpsc::Sender<MonitorEvent>;
 pub struct EventChannels {
     happened: mpsc::Sender<MonitorEvent>,
     events: mpsc::Receiver<MonitorEvent>,
-    guest_says: mpsc::Sender<MachineEvent>,
+    guest_sender: mpsc::Sender<MachineEvent>,
     guest: mpsc::Receiver<MachineEvent>,
 }
 
 impl Default for EventChannels {
     fn default() -> EventChannels {
         let (happened, events) = mpsc::channel(EVENTS_MAX);
-        let (guest_says, guest) = mpsc::channel(EVENTS_MAX);
+        let (guest_sender, guest) = mpsc::channel(EVENTS_MAX);
         EventChannels {
             happened,
             events,
-            guest_says,
+            guest_sender,
             guest,
         }
     }
 }
 
 impl EventChannels {
-    /// Where the guest and the devices say what they want of the machine.
+    /// Returns the sender for guest and device events.
     pub fn guest(&self) -> mpsc::Sender<MachineEvent> {
-        self.guest_says.clone()
+        self.guest_sender.clone()
     }
 
-    /// What the gate calls, from its own thread, when it has closed by itself.
+    /// Returns the callback that the gate's thread invokes after closing the gate on lease expiry.
     pub fn lapsed(&self) -> impl Fn(Lapsed) + Send + 'static {
         let happened = self.happened.clone();
         move |lapsed| {
@@ -81,7 +83,7 @@ impl EventChannels {
         let EventChannels {
             happened,
             events,
-            guest_says: _,
+            guest_sender: _,
             mut guest,
         } = self;
         for disk in monitor.machine.current_disks() {
@@ -125,7 +127,7 @@ impl Monitor {
                         self.fail(&format!("the lease expired and {error}"));
                         return;
                     }
-                    // It waits for a page, in the kernel or in a device, and finds the deadline when that has come.
+                    // The vCPU is blocked on a missing page. It sees the expired deadline as soon as the page arrives.
                     tracing::warn!(%error, "a vCPU is waiting for post-copy memory");
                 }
                 tracing::warn!("the lease expired; the VM is frozen");
@@ -133,7 +135,7 @@ impl Monitor {
                     tracing::error!(%error, "cannot record the lease expiry in this phase");
                 }
             }
-            // What was said may be of a life that is over by now: only what the guest still asks for is acted on.
+            // The event may predate a reset, so act only on a request that is still pending.
             MonitorEvent::Guest => {
                 if let Some(event) = self.machine.asked() {
                     self.guest_ended(event).await;
@@ -147,7 +149,7 @@ impl Monitor {
         let phase = self.lock().phase;
         match (phase.guest_end(), event) {
             (GuestEnd::Over, _) => {}
-            // The machine remembers it, saves it, and says it again when the guest is let go.
+            // The driver keeps the request in the VM's saved state, and repeats it wherever the guest resumes.
             (GuestEnd::WhereItRunsNext, event) => {
                 tracing::info!(?event, %phase, "deferring the guest's request until the cutover ends");
             }
@@ -164,7 +166,7 @@ impl Monitor {
         }
     }
 
-    /// The guest begins anew where it is, under the permit that it has; one that is frozen begins when it thaws.
+    /// Reboots the guest in place under its current permit. A frozen guest boots when it thaws.
     pub(super) async fn guest_reset(&self, phase: Phase) {
         if self.lock().reboots_too_often() {
             self.freeze(Event::Failed);
@@ -181,7 +183,7 @@ impl Monitor {
             Err(error) => return self.fail(&format!("the guest requested a reset, but {error}")),
         };
         let machine = self.machine.clone();
-        // What is still on its way belongs to the guest as it was.
+        // Pages that are still in transit belong to the guest before the reset.
         let reset = match misses_memory {
             true => Err("post-copy has not finished".into()),
             false => blocking(move || machine.reset()).await,
@@ -262,7 +264,7 @@ impl Monitor {
 }
 
 impl State {
-    /// Counts a reboot, and answers whether it is one too many for a guest that works.
+    /// Records a reboot, and returns whether the guest is in a reboot loop.
     fn reboots_too_often(&mut self) -> bool {
         let now = Instant::now();
         self.rebooted_at

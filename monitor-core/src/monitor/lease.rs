@@ -1,4 +1,14 @@
 //! Maintains the VM's lease deadline and fencing token, and rejects calls from former owners.
+//!
+//! `clusterd` makes these calls through the control service. Any of them may arrive late, so they identify their
+//! origin:
+//!
+//! - The *fencing token* grows with each change of ownership. After seeing one, the monitor rejects all older ones.
+//! - The *nonce* identifies this monitor process.
+//! - The *session* identifies the incarnation (one run) of `clusterd`.
+//!
+//! The gate freezes the guest at the lease deadline. A *re-key* switches the disks to a newer token. Nothing here
+//! resumes a guest: that requires a run permit.
 
 use std::time::Duration;
 
@@ -11,74 +21,50 @@ use crate::gate::StaleIncarnation;
 use crate::hypervisor::{Disk, PauseTimedOut, RekeyError};
 use crate::phase::{Event, InvalidTransition, Phase};
 
-/// For how long a server may take nothing of what is sent again when the disks are re-keyed.
+/// The time for which a server may make no progress on the writes that a re-key resends.
 const REKEY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A deadline as a life of `clusterd` moves it.
+/// A lease deadline from one incarnation of `clusterd`.
 #[derive(Clone, Copy, Debug)]
 pub struct NewDeadline {
-    /// For which monitor.
+    /// Identifies the monitor process that the call is for.
     pub nonce: u64,
     /// CLOCK_BOOTTIME nanoseconds.
     pub deadline_ns: u64,
-    /// Which life, by the entry that it registered by.
+    /// The log index at which the incarnation registered.
     pub session: u64,
 }
 
 /// A call's fencing token, nonce or incarnation is not the current one.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallRejected {
-    /// Another life of the monitor.
     #[error("the call has another monitor's nonce: get this monitor's nonce with Describe")]
     OtherMonitor,
-    /// An older token.
     #[error("the call has fencing token {offered}, but this monitor has already seen {highest}")]
-    OlderToken {
-        /// The call's.
-        offered: Token,
-        /// The highest seen.
-        highest: Token,
-    },
-    /// A newer token than the disks'.
+    OlderToken { offered: Token, highest: Token },
     #[error("the call has fencing token {offered}, but the disks use {disks}: re-key first")]
-    NotRekeyed {
-        /// The call's.
-        offered: Token,
-        /// The disks'.
-        disks: Token,
-    },
-    /// A life of `clusterd` that has ended.
+    NotRekeyed { offered: Token, disks: Token },
+    /// The call comes from an earlier incarnation of `clusterd`.
     #[error(transparent)]
     EarlierLife(#[from] StaleIncarnation),
 }
 
-/// Why a re-key did not complete.
 #[derive(Debug, thiserror::Error)]
 pub enum MonitorRekeyError {
-    /// Not this monitor's token or nonce.
     #[error(transparent)]
     NotForUs(#[from] CallRejected),
-    /// The phase does not allow it.
+    /// The current phase does not allow a re-key.
     #[error(transparent)]
     NotNow(#[from] InvalidTransition),
-    /// The machine ran, and its vCPUs did not stop.
+    /// The VM was running, and its vCPUs did not stop.
     #[error(transparent)]
     Pause(#[from] PauseTimedOut),
-    /// A disk did not take it up.
     #[error("disk {index}: {source}")]
-    Disk {
-        /// Which.
-        index: usize,
-        /// Why.
-        source: RekeyError,
-    },
+    Disk { index: usize, source: RekeyError },
 }
 
 impl Monitor {
-    /// Moves the lease's deadline; answers the phase.
-    ///
-    /// # Errors
-    /// When the call is not for this monitor or its token.
+    /// Extends the lease deadline and returns the phase. A frozen guest stays frozen.
     pub fn extend(&self, token: Token, moved: NewDeadline) -> Result<Phase, CallRejected> {
         self.check_call(token, Some(moved.nonce), true)?;
         let gate = self.machine.gate();
@@ -86,10 +72,7 @@ impl Monitor {
         Ok(self.lock().phase)
     }
 
-    /// Moves the lease's deadline back, and obeys no earlier life of `clusterd` from now on.
-    ///
-    /// # Errors
-    /// When the call is not for this monitor, or of an earlier life itself.
+    /// Shortens the lease deadline, and rejects earlier incarnations of `clusterd` from now on.
     pub fn shorten(&self, moved: NewDeadline) -> Result<(), CallRejected> {
         if moved.nonce != self.nonce {
             return Err(CallRejected::OtherMonitor);
@@ -99,12 +82,13 @@ impl Monitor {
         Ok(())
     }
 
-    /// Compares a call's token and nonce with this monitor's, and notes a higher token.
+    /// Validates a call's nonce and token, and records a higher token even if the disks are not under it yet. With
+    /// `must_match_disks`, the call is then rejected.
     pub(super) fn check_call(
         &self,
         token: Token,
         nonce: Option<u64>,
-        under_disks: bool,
+        must_match_disks: bool,
     ) -> Result<(), CallRejected> {
         if nonce.is_some_and(|nonce| nonce != self.nonce) {
             return Err(CallRejected::OtherMonitor);
@@ -117,7 +101,7 @@ impl Monitor {
             });
         }
         state.highest_token = token;
-        if under_disks && token != state.disk_token {
+        if must_match_disks && token != state.disk_token {
             return Err(CallRejected::NotRekeyed {
                 offered: token,
                 disks: state.disk_token,
@@ -126,11 +110,8 @@ impl Monitor {
         Ok(())
     }
 
-    /// Puts the disks under a newer token, already claimed and confirmed. A permit for it may follow. A machine
-    /// that runs under the older one is frozen first.
-    ///
-    /// # Errors
-    /// See [`MonitorRekeyError`].
+    /// Switches the disks to a newer token, which the caller has claimed on the storage server and confirmed with a
+    /// quorum. A VM that runs under an older token is frozen first, and needs a new permit.
     pub async fn rekey(&self, token: Token, nonce: u64) -> Result<(), MonitorRekeyError> {
         self.rekey_devices((token, nonce), None).await
     }
@@ -163,7 +144,7 @@ impl Monitor {
             let under = disk.watch().borrow().token;
             let settled = under == token && !wants_rekey(&disk.watch().borrow().state);
             if settled {
-                // A repeated call, or one that another disk's failure cut short.
+                // An earlier call has already re-keyed this disk.
                 return Ok(());
             }
             disk.rekey(token, REKEY_TIMEOUT)

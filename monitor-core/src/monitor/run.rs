@@ -1,4 +1,9 @@
 //! Starts or resumes the guest under a run permit, and announces it on the network.
+//!
+//! `clusterd` offers a permit once this node owns the VM and has claimed its disks. The monitor accepts it only if it
+//! names this VM and this process (the *nonce*), has an unexpired lease, and carries the disks' fencing token, with no
+//! newer token seen. A delayed permit therefore cannot start a VM that another node owns. The gate then starts the
+//! vCPUs and enforces the lease deadline.
 
 use std::time::Duration;
 
@@ -11,8 +16,8 @@ use crate::hypervisor::Disk;
 use crate::permit::{Expected, Offered, PermitRefused, RunPermit};
 use crate::phase::{Event, InvalidTransition, Phase};
 
-/// The pauses between announcements where a guest begins to run: a port whose link has just come up forwards nothing for a
-/// moment, and a frame may be lost.
+/// The delays before each network announcement. They repeat because frames may be lost, and a port forwards nothing
+/// just after its link comes up.
 const ANNOUNCED_AFTER: [Duration; 6] = [
     Duration::ZERO,
     Duration::from_millis(2),
@@ -22,32 +27,27 @@ const ANNOUNCED_AFTER: [Duration; 6] = [
     Duration::from_millis(350),
 ];
 
-/// Why the guest was not let go.
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
-    /// The permit is not for this monitor now.
     #[error(transparent)]
     Permit(#[from] PermitRefused),
-    /// The phase does not allow it.
+    /// The current phase does not allow the guest to run.
     #[error(transparent)]
     NotNow(#[from] InvalidTransition),
-    /// The permit's lease ended on its way, or its life of `clusterd` has.
+    /// The lease expired in transit, or the permit comes from an earlier incarnation of `clusterd`.
     #[error(transparent)]
     Gate(#[from] GateRefused),
-    /// A test asked for it.
+    /// A test injected a failure.
     #[error(transparent)]
     Tripped(#[from] Tripped),
 }
 
 impl Monitor {
-    /// Lets the guest run: start, resume, thaw, go on after a cancel. Answers since when (CLOCK_MONOTONIC ns).
-    ///
-    /// # Errors
-    /// See [`RunError`].
+    /// Starts, resumes or thaws the guest. Returns the start time (CLOCK_MONOTONIC ns).
     pub async fn run(&self, offered: &Offered) -> Result<u64, RunError> {
         let _operation = self.operation.lock().await;
         failpoint::reach("run.before").await?;
-        // Its disks rest then. A frozen one's are held until it is let go, and its hypervisor may wait for them.
+        // Wait only after *quiet*, when the disks are idle. A frozen VM's hypervisor may be blocked on its held disks.
         if matches!(self.lock().phase, Phase::Quiet { .. }) {
             self.machine.settled().await;
         }
@@ -87,8 +87,8 @@ impl Monitor {
         Ok(running_ns)
     }
 
-    /// Tells the networks where the machine is now, as long as it is here: it came, or its links were down while it stood still, and
-    /// bridges have forgotten it.
+    /// Announces the VM's location while it runs here. Bridges need this after a migration, and after a pause that took
+    /// the links down.
     pub(super) fn announce(&self) {
         let machine = self.machine.clone();
         tokio::spawn(async move {
@@ -102,7 +102,7 @@ impl Monitor {
         });
     }
 
-    /// A disk may have wanted a re-key before the machine ran, when that did not count yet.
+    /// Freezes the VM if a disk needs a new token. That event is ignored while the VM is still incoming.
     fn check_disks(&self) {
         let refused = self
             .machine

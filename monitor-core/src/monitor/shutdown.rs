@@ -18,22 +18,18 @@ use crate::gate::PauseReason;
 use crate::hypervisor::{DrainError, PauseTimedOut};
 use crate::phase::{Event, InvalidTransition, Phase};
 
-/// How long a stop waits for the disks.
+/// The timeout for draining the disks.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Why a stop did not complete.
 #[derive(Debug, thiserror::Error)]
 pub enum StopError {
-    /// An older token.
     #[error(transparent)]
     NotForUs(#[from] CallRejected),
-    /// The phase does not allow it.
+    /// The current phase does not allow a stop.
     #[error(transparent)]
     NotNow(#[from] InvalidTransition),
-    /// A vCPU does not stop.
     #[error(transparent)]
     Pause(#[from] PauseTimedOut),
-    /// The disks do not complete their I/O.
     #[error(
         "the vCPUs are stopped, but the disks cannot be flushed: {0}; force the stop to discard unflushed writes"
     )]
@@ -60,9 +56,6 @@ impl Shutdown {
 impl Monitor {
     /// Stops the VM and waits until it has stopped. Unless `force` is set, the guest gets the default time to shut down and the
     /// disks are drained.
-    ///
-    /// # Errors
-    /// See [`StopError`].
     pub async fn stop(&self, token: Option<Token>, force: bool) -> Result<(), StopError> {
         if self.prepare_stop(token, force).await? {
             let in_force = self.lock().shutdown.timeout_s();
@@ -73,9 +66,6 @@ impl Monitor {
     }
 
     /// Starts a graceful stop, or changes the timeout of the one in progress. Does not wait for the guest.
-    ///
-    /// # Errors
-    /// See [`StopError`].
     pub async fn begin_stop(
         self: Arc<Self>,
         token: Token,
@@ -175,7 +165,7 @@ impl Monitor {
         Ok(())
     }
 
-    /// Stops vCPUs; drains where the lease still lets the machine write.
+    /// Stops the vCPUs. Drains the disks only if the VM may still write and `force` is not set.
     pub(super) async fn shut_down(&self, phase: Phase, force: bool) -> Result<(), StopError> {
         let gate = self.machine.gate().clone();
         let drains = phase.is_running() && !force;
@@ -190,10 +180,7 @@ impl Monitor {
         Ok(drained?)
     }
 
-    /// Ends the process, unless the caller's token is older than any seen.
-    ///
-    /// # Errors
-    /// When it is.
+    /// Ends the process, unless a newer token than the caller's has been seen.
     pub fn quit(&self, token: Token, reason: &str) -> Result<(), CallRejected> {
         self.check_call(token, None, false)?;
         tracing::info!(%token, reason, "exiting on request");
@@ -201,7 +188,7 @@ impl Monitor {
         Ok(())
     }
 
-    /// Closes the gate for good, at the end of the process.
+    /// Closes the gate before the process exits.
     pub async fn end(&self) {
         let gate = self.machine.gate().clone();
         if let Err(error) = blocking(move || gate.close()).await {

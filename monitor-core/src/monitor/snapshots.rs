@@ -1,4 +1,7 @@
 //! Takes snapshots of a running VM: from one instant on, all of its disks preserve the blocks that they overwrite.
+//!
+//! `clusterd` sends the wanted set of snapshots with the Raft log index at which it was decided, so that a delayed
+//! request cannot undo a newer one. A *retired* snapshot has been deleted and is being merged into an older one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,10 +18,10 @@ use crate::gate::PauseReason;
 use crate::hypervisor::{Disk, DiskState, WatchedDisk};
 use crate::phase::Phase;
 
-/// Writes that are under way may take so long to arrive; the guest's newer ones wait for as long.
-const STILL_MAX: Duration = Duration::from_secs(3);
+/// The timeout for in-flight writes to finish. New guest writes wait meanwhile.
+const WRITE_BARRIER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How often the last writes to a retired snapshot are checked for their end.
+/// The polling interval for the last writes to a retired snapshot.
 const SEAL_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The freeze timeout under an older `clusterd`, which sends none and waits 15 s for the whole call.
@@ -27,53 +30,34 @@ pub(super) const FREEZE_TIMEOUT_UNSET: Duration = Duration::from_secs(10);
 /// A snapshot whose files the VM's disks must keep up to date.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ActiveSnapshot {
-    /// Which.
     pub id: SnapshotId,
-    /// What it keeps.
     pub keeps: Keeps,
     /// A file for each disk, on the disk's volume.
     pub files: Vec<String>,
-    /// Whether the machine's memory is saved for it first, into one more file behind these.
+    /// Whether to save the VM's memory first, into an additional last entry of `files`.
     pub memory: bool,
 }
 
-/// Why the disks' active snapshots could not be changed.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
-    /// Not this monitor's token or nonce.
     #[error(transparent)]
     NotForUs(#[from] CallRejected),
-    /// A file cannot be had.
     #[error("cannot open the snapshot file {path}: {source}")]
-    Open {
-        /// Which.
-        path: String,
-        /// Why.
-        source: HostError,
-    },
-    /// It is none of a snapshot of that disk.
+    Open { path: String, source: HostError },
     #[error("the snapshot file {path} has {found} bytes, expected {expected}")]
     Size {
-        /// Which.
         path: String,
-        /// What it has.
         found: u64,
-        /// What one of that disk has.
         expected: u64,
     },
-    /// Something newer was decided, and is done.
     #[error("the request is older than the disks' current snapshot configuration")]
     Late,
-    /// Its guest neither runs nor is about to.
     #[error("the VM is {0}; the snapshot will be taken when it runs")]
     NotRunning(Phase),
-    /// Its storage does not do what is asked.
     #[error("the storage is not responding; the snapshot will be taken when it recovers")]
     StorageWaits,
-    /// It is busy with another snapshot.
     #[error("the VM's memory is being saved for another snapshot")]
     Saving,
-    /// The guest was not told of a larger disk.
     #[error("the guest has not been notified of the new disk size yet: {0}")]
     Growth(#[source] HostError),
 }
@@ -98,12 +82,9 @@ impl Monitor {
         })
     }
 
-    /// From one moment on all disks keep up these snapshots, and no others; the guest hears of those that have grown, and to what
-    /// size. `entry`: what the log had when that was decided; what
-    /// was decided earlier and comes later is refused.
-    ///
-    /// # Errors
-    /// See [`SnapshotError`]; nothing has changed then.
+    /// Makes `wanted` the active snapshots of all disks at one instant, and notifies the guest of the sizes of `grown`
+    /// disks. Rejects a request whose log index `entry` is older than the last one. An error leaves the active
+    /// snapshots unchanged.
     pub async fn keep_snapshots(
         self: &Arc<Self>,
         call: (Token, u64),
@@ -118,11 +99,11 @@ impl Monitor {
             let mut state = self.lock();
             let with_memory = new
                 .clone()
-                .find(|new| new.memory && Some(new.id) != state.tried);
+                .find(|new| new.memory && Some(new.id) != state.save_attempted);
             match (state.saving, with_memory) {
                 (Some(saving), Some(snapshot)) if saving == snapshot.id => return Ok(()),
                 (Some(_), _) => return Err(SnapshotError::Saving),
-                (None, _) if entry < state.snapshots_by => return Err(SnapshotError::Late),
+                (None, _) if entry < state.disk_config_entry => return Err(SnapshotError::Late),
                 (None, Some(_)) if !self.disks_are_ready() => {
                     return Err(SnapshotError::StorageWaits);
                 }
@@ -149,9 +130,6 @@ impl Monitor {
 
     /// Stops writing the `retired` snapshots: the older one of `wanted` takes their place. Closes those that have been merged.
     /// Refuses if the snapshot `before` or a newer one has been taken. No guest write is waited for, so a full volume is no obstacle.
-    ///
-    /// # Errors
-    /// See [`SnapshotError`].
     pub async fn retire_snapshots(
         &self,
         (token, nonce): (Token, u64),
@@ -182,13 +160,13 @@ impl Monitor {
         let has_taken = |before: SnapshotId| self.snapshots().iter().any(|id| *id >= before.0);
         let ways = {
             let mut state = self.lock();
-            if entry < state.snapshots_by
+            if entry < state.disk_config_entry
                 || before.is_some_and(has_taken)
                 || current() != opened_for
             {
                 return Err(SnapshotError::Late);
             }
-            state.snapshots_by = entry;
+            state.disk_config_entry = entry;
             state.ways.clone()
         };
         for (disk, (older, retired)) in disks.iter().zip(resumed) {
@@ -211,12 +189,12 @@ impl Monitor {
                 tokio::time::sleep(SEAL_POLL_INTERVAL).await;
             }
         };
-        let sealed = tokio::time::timeout(STILL_MAX, sealed).await;
+        let sealed = tokio::time::timeout(WRITE_BARRIER_TIMEOUT, sealed).await;
         sealed.map_err(|_| SnapshotError::StorageWaits)
     }
 
-    /// The guest stands still from before its memory is saved until its disks are kept, so both are of one moment. Memory that
-    /// cannot be saved is done without: whoever tried again and again would have the guest stand still for ever.
+    /// Saves the memory and snapshots the disks during one pause, so that they are consistent. If the save fails, the
+    /// snapshot has no memory, because retries could pause the guest forever.
     async fn keep_with_memory(
         self: Arc<Self>,
         call: (Token, u64),
@@ -238,7 +216,7 @@ impl Monitor {
         self.note_outcome(done.and(went_on.map_err(Into::into)));
         {
             let mut state = self.lock();
-            (state.saving, state.saved, state.tried) = (None, saved, Some(snapshot.id));
+            (state.saving, state.saved, state.save_attempted) = (None, saved, Some(snapshot.id));
         }
         self.notify();
     }
@@ -280,7 +258,7 @@ impl Monitor {
     ) -> Result<(), SnapshotError> {
         self.check_call(token, Some(nonce), true)?;
         let disks = &self.machine.current_disks();
-        // Opened before anything waits for it.
+        // Open the files before the guest has to wait.
         let mut new = Vec::new();
         for (index, disk) in disks.iter().enumerate() {
             let known = disk.keeping().ids();
@@ -300,10 +278,10 @@ impl Monitor {
         self.check_call(token, Some(nonce), true)?;
         let phase = {
             let mut state = self.lock();
-            if entry < state.snapshots_by {
+            if entry < state.disk_config_entry {
                 return Err(SnapshotError::Late);
             }
-            state.snapshots_by = entry;
+            state.disk_config_entry = entry;
             state.phase
         };
         for (index, size_bytes) in grown {
@@ -311,7 +289,7 @@ impl Monitor {
                 continue;
             };
             if disk.is_watched() {
-                // Whoever copies it knows it as it was.
+                // A running copy relies on the old size.
                 return Err(SnapshotError::Late);
             }
             disk.has_grown(*size_bytes);
@@ -329,18 +307,18 @@ impl Monitor {
             tracing::info!(?ids, "updated the active snapshots");
             return Ok(());
         }
-        // Another way may have been named since they were opened.
+        // The storage routes may have changed since the files were opened.
         if let Some(ways) = &self.lock().ways {
             new.iter().flatten().for_each(|file| file.take_ways(ways));
         }
         match phase {
-            // It has arrived, and nothing of it runs yet.
+            // The VM has migrated here and does not run yet.
             Phase::Complete => {
                 for (disk, new) in disks.iter().zip(new) {
                     disk.keeping().keep_up_at_rest(&ids, new);
                 }
             }
-            Phase::Running => self.keep_from_now_on(&ids, new).await?,
+            Phase::Running => self.activate_snapshots(&ids, new).await?,
             _ => return Err(SnapshotError::NotRunning(phase)),
         }
         self.lock().quiesce = quiesce;
@@ -348,7 +326,7 @@ impl Monitor {
         Ok(())
     }
 
-    async fn keep_from_now_on(
+    async fn activate_snapshots(
         &self,
         ids: &[SnapshotId],
         new: Vec<Vec<SnapshotWriter>>,
@@ -358,7 +336,7 @@ impl Monitor {
             return Err(SnapshotError::StorageWaits);
         }
         let still = try_join_all(disks.iter().map(|disk| disk.keeping().stand_still()));
-        let still = tokio::time::timeout(STILL_MAX, still).await;
+        let still = tokio::time::timeout(WRITE_BARRIER_TIMEOUT, still).await;
         let Ok(Ok(still)) = still else {
             return Err(SnapshotError::StorageWaits);
         };

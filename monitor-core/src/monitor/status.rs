@@ -13,7 +13,6 @@ use super::migration::{Migration, Side};
 use super::shutdown::Shutdown;
 use crate::hypervisor::{Disk, DiskState, GuestReport, Hotplug, PlugState};
 
-/// The wire's form of a phase.
 pub fn wire_phase(phase: Phase) -> wire::Phase {
     match phase.seen() {
         MonitorPhase::Ready => wire::Phase::Ready,
@@ -35,7 +34,6 @@ fn migration_blocker(reported: Option<String>, is_paused: bool) -> String {
 }
 
 impl Monitor {
-    /// How the monitor stands now.
     pub fn status(&self) -> wire::MonitorStatus {
         let machine = &self.machine;
         let usage = self.usage();
@@ -82,7 +80,7 @@ impl Monitor {
             watches_agent: true,
             warnings,
             reboots: state.reboots,
-            wishes: Some(state.wishes_heard.0),
+            wishes: Some(state.actions_applied.0),
             could_not: state.could_not.clone(),
             saving: state.saving.is_some(),
             saved: state.saved.map(|id| id.0),
@@ -102,14 +100,14 @@ impl Monitor {
         }
     }
 
-    /// Those that all its disks keep up.
+    /// Returns the IDs of the active snapshots, which are the same for all disks.
     pub(super) fn snapshots(&self) -> Vec<u64> {
         let disks = self.machine.current_disks();
         let first = disks.first().map(|disk| disk.keeping().ids());
         first.into_iter().flatten().map(|id| id.0).collect()
     }
 
-    /// Why a disk's server does not do what is asked, if one does not.
+    /// Returns the reason if a disk's storage server has stalled.
     pub(super) fn storage_says(&self) -> Option<String> {
         let disks = self.machine.current_disks().into_iter();
         disks
@@ -166,7 +164,7 @@ fn guest(report: GuestReport) -> wire::GuestReport {
     }
 }
 
-/// How a migration stands, in the wire's form.
+/// Converts a migration's progress to its wire form.
 fn progress(migration: &Migration) -> wire::MigrationProgress {
     match &migration.side {
         Side::Sending {
@@ -310,7 +308,7 @@ mod tests {
     use crate::hypervisor::SENT_WHILE_PAUSED;
 
     #[test]
-    fn saved_memory_blocks_a_migration_only_while_a_user_keeps_the_vm_paused() {
+    fn saved_memory_blocks_only_while_paused() {
         let blocker = |why: &str, is_paused| migration_blocker(Some(why.into()), is_paused);
         assert_eq!(blocker(SENT_WHILE_PAUSED, false), "");
         assert_eq!(blocker(SENT_WHILE_PAUSED, true), SENT_WHILE_PAUSED);

@@ -1,4 +1,4 @@
-//! What a monitor obeys, on a machine without a hypervisor.
+//! Tests permits, leases and guest events on a fake VM.
 
 use std::sync::atomic::Ordering;
 
@@ -17,7 +17,6 @@ use super::*;
 /// A lease that no test outlives.
 pub(super) const LEASE_NS: u64 = 600_000_000_000;
 
-/// A permit under `token`.
 pub(super) fn permit(monitor: &Monitor, token: u32) -> Offered {
     Offered {
         vm: VM,
@@ -29,7 +28,7 @@ pub(super) fn permit(monitor: &Monitor, token: u32) -> Offered {
     }
 }
 
-/// A deadline of the life that registered by entry `session`.
+/// Builds a deadline from the incarnation `session`.
 pub(super) fn deadline(monitor: &Monitor, deadline_ns: u64, session: u64) -> NewDeadline {
     NewDeadline {
         nonce: monitor.nonce,
@@ -38,7 +37,7 @@ pub(super) fn deadline(monitor: &Monitor, deadline_ns: u64, session: u64) -> New
     }
 }
 
-/// A monitor whose guest runs until then.
+/// Starts a guest whose lease ends at `deadline_ns`.
 pub(super) async fn running_until(deadline_ns: u64) -> (Arc<Monitor>, Arc<FakeMachine>) {
     let (monitor, machine) = testing::monitor(config(None));
     let permit = Offered {
@@ -49,7 +48,6 @@ pub(super) async fn running_until(deadline_ns: u64) -> (Arc<Monitor>, Arc<FakeMa
     (monitor, machine)
 }
 
-/// A monitor whose guest runs.
 pub(super) async fn running() -> (Arc<Monitor>, Arc<FakeMachine>) {
     running_until(clock::boottime_ns() + LEASE_NS).await
 }
@@ -72,7 +70,7 @@ fn runs(machine: &FakeMachine) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_guest_is_let_go_by_no_permit_but_the_right_one() {
+async fn only_a_valid_permit_starts_the_guest() {
     let (monitor, machine) = testing::monitor(config(None));
     let good = permit(&monitor, TOKEN.0);
     let wrong = [
@@ -103,7 +101,7 @@ async fn a_guest_is_let_go_by_no_permit_but_the_right_one() {
     }
     monitor.run(&good).await.unwrap();
     assert!(runs(&machine));
-    // A newer token was seen: the older one is no permit any more, though the disks are still under it.
+    // Seeing a newer token invalidates the older one, although the disks still use it.
     let newer = Offered {
         token: Token(TOKEN.0 + 1),
         ..good
@@ -116,7 +114,7 @@ async fn a_guest_is_let_go_by_no_permit_but_the_right_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_guest_freezes_at_its_deadline_without_being_told_and_only_a_permit_thaws_it() {
+async fn expired_lease_freezes_until_a_permit() {
     let (monitor, machine) = running_until(clock::boottime_ns() + 100_000_000).await;
     until(&monitor, Phase::Frozen).await;
     assert!(!runs(&machine));
@@ -129,7 +127,7 @@ async fn a_guest_freezes_at_its_deadline_without_being_told_and_only_a_permit_th
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_permit_of_an_earlier_life_of_clusterd_than_the_one_that_shortened_is_refused() {
+async fn stale_incarnation_permit_is_rejected() {
     let (monitor, machine) = running().await;
     let moved = deadline(&monitor, clock::boottime_ns() + 2 * LEASE_NS, 7);
     monitor.shorten(moved).unwrap();
@@ -151,7 +149,7 @@ async fn a_permit_of_an_earlier_life_of_clusterd_than_the_one_that_shortened_is_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_machine_that_said_quiet_runs_after_a_re_key_and_a_permit_and_after_nothing_less() {
+async fn quiet_vm_needs_a_rekey_and_a_permit() {
     let (monitor, machine) = running().await;
     monitor.step(Event::StopForCutover).unwrap();
     machine.gate().stop_vcpus().unwrap();
@@ -183,7 +181,6 @@ async fn a_machine_that_said_quiet_runs_after_a_re_key_and_a_permit_and_after_no
     monitor.end().await;
 }
 
-/// Waits until the guest has rebooted so often.
 pub(super) async fn rebooted(monitor: &Monitor, times: u32) {
     let mut changes = monitor.watch();
     let there = async {
@@ -196,7 +193,7 @@ pub(super) async fn rebooted(monitor: &Monitor, times: u32) {
 }
 
 #[tokio::test]
-async fn a_guest_that_reboots_goes_on_under_its_permit_and_one_that_switches_itself_off_does_not() {
+async fn reboot_keeps_running_and_poweroff_stops() {
     let (monitor, machine) = running().await;
     for times in 1..=3 {
         machine.guest.say(MachineEvent::Reset);
@@ -211,7 +208,7 @@ async fn a_guest_that_reboots_goes_on_under_its_permit_and_one_that_switches_its
 }
 
 #[tokio::test]
-async fn a_guest_that_cannot_reboot_where_it_is_stops_to_be_started_anew() {
+async fn failed_reset_requests_a_restart() {
     let (monitor, machine) = running().await;
     machine.cannot_reset.store(true, Ordering::SeqCst);
     machine.guest.say(MachineEvent::Reset);
@@ -222,7 +219,7 @@ async fn a_guest_that_cannot_reboot_where_it_is_stops_to_be_started_anew() {
 }
 
 #[tokio::test]
-async fn a_guest_that_only_reboots_has_crashed() {
+async fn reboot_loop_counts_as_a_crash() {
     let (monitor, machine) = running().await;
     for times in 1..=REBOOTS_MAX {
         machine.guest.say(MachineEvent::Reset);
@@ -235,7 +232,7 @@ async fn a_guest_that_only_reboots_has_crashed() {
 }
 
 #[tokio::test]
-async fn a_machine_that_is_to_stay_off_after_a_reboot_does() {
+async fn on_reboot_stop_keeps_the_vm_off() {
     let config = MonitorConfig {
         on_reboot: OnEnd::Stop,
         ..config(None)
@@ -266,7 +263,7 @@ async fn tell(monitor: &Monitor, wanted: MachineWishes) -> Result<(), ActionErro
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_wish_that_is_told_twice_or_late_is_carried_out_once() {
+async fn repeated_or_late_actions_apply_once() {
     let (monitor, machine) = running().await;
     for (what, entry) in [(Wish::Reset, 5), (Wish::Reset, 5), (Wish::Pause, 4)] {
         tell(&monitor, wish(what, entry)).await.expect("heard");
@@ -275,7 +272,7 @@ async fn a_wish_that_is_told_twice_or_late_is_carried_out_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_wish_lets_a_frozen_guest_go_and_no_permit_a_paused_one() {
+async fn pause_and_freeze_are_independent() {
     let (monitor, machine) = running_until(clock::boottime_ns() + 1_000_000_000).await;
     tell(&monitor, wish(Wish::Pause, 1)).await.expect("heard");
     until(&monitor, Phase::Frozen).await;

@@ -14,28 +14,21 @@ use super::super::Monitor;
 use super::listeners::Listeners;
 use super::{Migration, SendRequest, Side};
 
-/// Bytes of a fingerprint.
+/// The size of a SHA-256 digest.
 pub(crate) const FINGERPRINT_BYTES: usize = 32;
 
-/// Why a destination does not expect that source.
 #[derive(Debug, thiserror::Error)]
 pub enum ExpectError {
-    /// Not a SHA-256.
     #[error("the source's certificate fingerprint has {0} bytes, expected {FINGERPRINT_BYTES}")]
     Malformed(usize),
-    /// It receives another migration, or none.
     #[error("this monitor is not the destination of migration {0}")]
     Unknown(MigrationId),
-    /// Another source is there already.
     #[error("cannot accept another source for this migration: {0}")]
     AlreadyProved(#[from] AlreadyProved),
 }
 
 impl Monitor {
-    /// Lets in the source with that certificate, and no other. Saying it again changes nothing.
-    ///
-    /// # Errors
-    /// See [`ExpectError`].
+    /// Admits only the source with this certificate. Idempotent.
     pub fn expect_source(&self, id: MigrationId, fingerprint: &[u8]) -> Result<(), ExpectError> {
         let announced = Fingerprint::try_from(fingerprint)
             .map_err(|_| ExpectError::Malformed(fingerprint.len()))?;
@@ -51,36 +44,36 @@ impl Monitor {
         Ok(())
     }
 
-    /// Makes sealed connections to the monitor that a request names.
+    /// Creates a TLS connector to the request's destination.
     pub(super) fn connector(
         &self,
         request: &SendRequest,
     ) -> Result<Arc<dyn Connector>, SetupError> {
         let tcp = TcpConnector::new(request.addresses.clone()).calling_from(request.from.clone());
-        let sealed = TlsConnector::new(tcp, &self.identity, request.destination)?;
+        let tls = TlsConnector::new(tcp, &self.identity, request.destination)?;
         Ok(match self.machine.rdma() {
-            Some(devices) if request.by_rdma => Arc::new(sealed.by_rdma(devices.clone())),
+            Some(devices) if request.by_rdma => Arc::new(tls.by_rdma(devices.clone())),
             None if request.by_rdma => {
                 tracing::warn!(
                     "migrating over TCP: this host has no RDMA device, or `vmm` was built without the `rdma` feature"
                 );
-                Arc::new(sealed)
+                Arc::new(tls)
             }
-            _ => Arc::new(sealed),
+            _ => Arc::new(tls),
         })
     }
 
-    /// Takes sealed connections from the source that `expected` is told of.
+    /// Creates a TLS acceptor for the source that is announced to `expected`.
     pub(super) fn acceptor(
         &self,
         listeners: Listeners,
         expected: ExpectedSource,
     ) -> Result<Arc<dyn Acceptor>, SetupError> {
-        let sealed = TlsAcceptor::new(listeners, &self.identity, expected)?;
+        let tls = TlsAcceptor::new(listeners, &self.identity, expected)?;
         Ok(match self.machine.rdma() {
-            // By RDMA where the source asks for it.
-            Some(devices) => Arc::new(sealed.by_rdma(devices.clone())),
-            None => Arc::new(sealed),
+            // RDMA is used only if the source requests it.
+            Some(devices) => Arc::new(tls.by_rdma(devices.clone())),
+            None => Arc::new(tls),
         })
     }
 }

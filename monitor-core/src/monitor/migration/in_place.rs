@@ -4,6 +4,9 @@
 //!  copy ─► pause, drain, copy the rest ─► quiet ─► the log switches or aborts ─► the re-key names the files to use
 //! ```
 //! Both sets of files are complete and unwritten from *quiet* until the re-key, so either outcome loses nothing.
+//!
+//! *Quiet* is the monitor's promise to keep the guest paused until the Raft log decides. `clusterd` requests the copy,
+//! and later delivers that decision with a *re-key*, which gives the disks a new fencing token.
 
 use std::sync::Arc;
 
@@ -90,7 +93,9 @@ impl Monitor {
         let copies = cancel.run_until_cancelled(self.open_copies(&request)).await;
         let copies = copies.ok_or(CANCELLED)??;
         let numbers: Vec<u32> = request.targets.iter().map(|(number, _)| *number).collect();
-        let sources = self.open_leaving(&numbers, &request.snapshot_files).await?;
+        let sources = self
+            .open_outgoing_disks(&numbers, &request.snapshot_files)
+            .await?;
         let snapshots = copies.iter().flat_map(|copy| &copy.snapshots);
         let files = (copies.iter().map(|copy| &copy.file)).chain(snapshots.map(|(_, file)| file));
         let sinks = files.map(|file| Arc::new(IncomingDisk(file.clone())) as Arc<dyn DiskSink>);
@@ -114,7 +119,7 @@ impl Monitor {
         };
         let mirrored = async { progress.wait_for(is_mirrored).await.is_ok() };
         if cancel.run_until_cancelled(mirrored).await != Some(true) {
-            return Err(copy.why().await.unwrap_or(CANCELLED.into()).into());
+            return Err(copy.failure().await.unwrap_or_else(|| CANCELLED.into()));
         }
 
         let source = Source::new(self.clone(), (), Some(copy));

@@ -1,4 +1,7 @@
 //! The sockets on which a destination accepts migration connections.
+//!
+//! These are plain TCP listeners, one per configured address. The caller wraps them in TLS, which authenticates the
+//! source.
 
 use std::io;
 use std::net::SocketAddr;
@@ -15,7 +18,6 @@ use super::IncomingError;
 pub(super) struct Listeners(Vec<(SocketAddr, TcpListener)>);
 
 impl Listeners {
-    /// Listens on all of `addresses`.
     pub(super) async fn bind(addresses: &[SocketAddr]) -> Result<Listeners, IncomingError> {
         let mut listeners = Vec::with_capacity(addresses.len());
         for &address in addresses {
@@ -26,7 +28,7 @@ impl Listeners {
         Ok(Listeners(listeners))
     }
 
-    /// Where, with the ports that the host chose.
+    /// Returns the bound addresses, including ports that the kernel chose.
     pub(super) fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
         self.0.iter().map(|(address, _)| *address)
     }

@@ -1,4 +1,8 @@
 //! Tracks post-copy on the destination, and freezes the VM while the source is unreachable.
+//!
+//! In post-copy, the guest already runs here while the engine fetches its remaining memory from the source. Freezing
+//! closes the gate, which stops the vCPUs and holds the disks until `clusterd` sends a new run permit. If fetching
+//! fails permanently, the VM fails.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,12 +13,13 @@ use tokio::sync::watch;
 use super::super::{Monitor, blocking};
 use crate::phase::Event;
 
-/// How often it is looked whether a guest runs that should not: a re-key may have let it go.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// The interval for checking that the guest is still frozen, because a re-key and its permit may resume it.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Monitor {
-    /// Fetches the rest. While the source is not reached the guest stands still, as a whole and not one processor after the other.
-    pub(super) async fn fetch_rest(
+    /// Waits for the remaining memory. Without the source, freezes the whole guest instead of letting vCPUs stall one
+    /// by one.
+    pub(super) async fn supervise_post_copy(
         self: Arc<Self>,
         mut fetching: Fetching,
         mut status: watch::Receiver<ReceiveStatus>,
@@ -32,19 +37,19 @@ impl Monitor {
                     return;
                 }
                 _ = status.changed() => {}
-                () = tokio::time::sleep(LOOK_EVERY) => {}
+                () = tokio::time::sleep(CHECK_INTERVAL) => {}
             }
             let cut_off = status.borrow_and_update().rest == PostCopyStatus::CutOff;
             if cut_off && self.machine.gate().is_open() {
-                self.stand_without_memory().await;
+                self.freeze_for_missing_memory().await;
             }
         }
     }
 
-    async fn stand_without_memory(&self) {
+    async fn freeze_for_missing_memory(&self) {
         let _operation = self.operation.lock().await;
         let gate = self.machine.gate().clone();
-        // One that waits inside a device for a page leaves that when the page comes, and does not go on then.
+        // A vCPU that is blocked on a missing page stops as soon as the page arrives.
         match blocking(move || gate.close()).await {
             Ok(_) => tracing::warn!("the post-copy source is unreachable; the VM is frozen"),
             Err(error) => {

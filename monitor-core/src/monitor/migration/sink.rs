@@ -1,4 +1,8 @@
 //! The destination side: receives memory into the driver and loads the device state.
+//!
+//! The migration engine calls [`Sink`]. Loading the state moves the monitor to the phase *complete*, in which
+//! `clusterd` may propose the cutover: the Raft entry that transfers ownership. The guest stays paused until a run
+//! permit follows.
 
 use std::sync::Arc;
 
@@ -64,7 +68,7 @@ impl MemorySink for Sink<Arc<dyn MemorySink>> {
 
     fn round_arrived(&self, round: u32) -> Result<(), HostError> {
         self.memory.round_arrived(round)?;
-        // A blocking thread of the engine's: waiting on the runtime is allowed here.
+        // The engine calls this on a blocking thread, so `block_on` is allowed.
         Ok(tokio::runtime::Handle::current().block_on(failpoint::reach("sink.round"))?)
     }
 }
@@ -81,10 +85,10 @@ impl<M: Send + Sync + 'static> MachineSink for Sink<M> {
         passage: TransferTimes,
     ) -> Result<(), HostError> {
         failpoint::reach("sink.before_complete").await?;
-        self.monitor.disks_are_here().await;
+        self.monitor.stop_disk_receiver().await;
         let monitor = self.monitor.clone();
         blocking(move || monitor.machine.restore(&state, &passage)).await?;
-        // Memory has verified before this is called: now the cutover may be proposed.
+        // The engine has already verified the memory, so the cutover may now be proposed.
         let _operation = self.monitor.operation.lock().await;
         self.monitor.step(Event::Arrived)?;
         Ok(())

@@ -1,4 +1,9 @@
 //! The source side: provides the driver's memory, pauses the VM for the cutover, makes the *quiet* promise and saves the state.
+//!
+//! The migration engine calls `pause`, `drain_disks`, `mark_quiet` and `save_device_state`, in that order. *Quiet*
+//! promises that the guest is paused, its writes are durable, and it will not resume unless the Raft log aborts the
+//! migration. The destination then takes over the disks. The promise therefore fails if a lease expiry or a re-key (a
+//! new fencing token) has changed the phase since the pause.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,11 +21,11 @@ use super::storage::StorageCopy;
 use crate::hypervisor::{Disk, DiskState, WatchedDisk};
 use crate::phase::{Event, InvalidTransition, Phase};
 
-/// How long the disks may take to complete and commit: beyond it the blackout is worth less than the migration.
+/// The timeout for draining the disks. A migration is not worth a longer downtime.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// Why a disk's server does not take what the guest was told is written, if one does not.
-fn refuses_promised(disks: &[Arc<WatchedDisk>]) -> Option<String> {
+/// Returns the reason if a storage server is refusing a write that was already acknowledged to the guest.
+fn stalled_acknowledged_write(disks: &[Arc<WatchedDisk>]) -> Option<String> {
     let mut states = disks.iter().map(|disk| disk.watch().borrow().state.clone());
     states.find_map(|state| match state {
         DiskState::Stalled {
@@ -31,17 +36,18 @@ fn refuses_promised(disks: &[Arc<WatchedDisk>]) -> Option<String> {
     })
 }
 
-/// While it is there, a write that a server refuses does not hold up the drain: the machine takes the guest's request along.
-struct TakenAlong<'a>(&'a [Arc<WatchedDisk>]);
+/// Makes the disks hand refused writes back until this is dropped. Those requests migrate with the VM instead of
+/// blocking the drain.
+struct ReturnRefusedWrites<'a>(&'a [Arc<WatchedDisk>]);
 
-impl TakenAlong<'_> {
-    fn new(disks: &[Arc<WatchedDisk>]) -> TakenAlong<'_> {
+impl ReturnRefusedWrites<'_> {
+    fn new(disks: &[Arc<WatchedDisk>]) -> ReturnRefusedWrites<'_> {
         disks.iter().for_each(|disk| disk.give_back(true));
-        TakenAlong(disks)
+        ReturnRefusedWrites(disks)
     }
 }
 
-impl Drop for TakenAlong<'_> {
+impl Drop for ReturnRefusedWrites<'_> {
     fn drop(&mut self) {
         self.0.iter().for_each(|disk| disk.give_back(false));
     }
@@ -51,33 +57,36 @@ impl Drop for TakenAlong<'_> {
 pub(super) struct Source<M> {
     monitor: Arc<Monitor>,
     memory: M,
-    /// Whether it has slowed the guest down, and nobody has let it go again.
+    /// Whether this attempt is throttling the guest.
     slowed: AtomicBool,
-    /// Disks that go along, where some do.
-    along: Option<Arc<StorageCopy>>,
+    storage_copy: Option<Arc<StorageCopy>>,
 }
 
 impl<M> Source<M> {
-    pub(super) fn new(monitor: Arc<Monitor>, memory: M, along: Option<Arc<StorageCopy>>) -> Self {
+    pub(super) fn new(
+        monitor: Arc<Monitor>,
+        memory: M,
+        storage_copy: Option<Arc<StorageCopy>>,
+    ) -> Self {
         let slowed = AtomicBool::new(false);
         Source {
             monitor,
             memory,
             slowed,
-            along,
+            storage_copy,
         }
     }
 
-    /// Everything written is on the machine's disks, and on those that go along.
-    async fn rest_disks(&self) -> Result<(), HostError> {
+    /// Waits until all writes are durable on the VM's disks and on their copies.
+    async fn drain_and_finish_copy(&self) -> Result<(), HostError> {
         self.monitor.machine.drain(DRAIN_TIMEOUT).await?;
-        match &self.along {
-            Some(along) => along.finish().await,
+        match &self.storage_copy {
+            Some(storage_copy) => storage_copy.finish().await,
             None => Ok(()),
         }
     }
 
-    /// Waits until something else than the attempt has moved the machine on since it was stopped.
+    /// Waits until something other than this attempt changes the phase from `Stopping`.
     async fn left_stopping(&self) -> InvalidTransition {
         let mut changes = self.monitor.watch();
         loop {
@@ -95,7 +104,7 @@ impl<M> Source<M> {
 }
 
 impl<M> Drop for Source<M> {
-    /// An attempt that was dropped half way leaves no guest slow.
+    /// Ends throttling if the attempt is dropped early.
     fn drop(&mut self) {
         if *self.slowed.get_mut() {
             self.monitor.machine.slow_down(0);
@@ -114,7 +123,7 @@ impl MemorySource for Source<Arc<dyn MemorySource>> {
 
     fn harvest_dirty(&self, region: usize) -> Result<Vec<u64>, HostError> {
         if region == 0 {
-            // A blocking thread of the engine's: waiting on the runtime is allowed here.
+            // The engine calls this on a blocking thread, so `block_on` is allowed.
             tokio::runtime::Handle::current().block_on(failpoint::reach("source.round"))?;
         }
         self.memory.harvest_dirty(region)
@@ -155,19 +164,21 @@ impl<M: Send + Sync + 'static> MachineSource for Source<M> {
             ..CopyStatus::default()
         };
         let none = || watch::Sender::new(whole).subscribe();
-        self.along
+        self.storage_copy
             .as_ref()
-            .map_or_else(none, |along| along.status())
+            .map_or_else(none, |storage_copy| storage_copy.status())
     }
 
     async fn pause(&self) -> Result<u64, HostError> {
         let monitor = &self.monitor;
         let _operation = monitor.operation.lock().await;
-        // What was promised to the guest is written from here or nowhere, and as long as that is refused it stood still.
-        if let Some(says) = refuses_promised(&monitor.machine.current_disks()) {
-            return Err(
-                format!("the guest is waiting for storage, so it was not paused: {says}").into(),
-            );
+        // Only this host can complete an acknowledged write, so the guest would stay paused for as long as the server
+        // refuses it.
+        if let Some(reason) = stalled_acknowledged_write(&monitor.machine.current_disks()) {
+            return Err(format!(
+                "the guest is waiting for storage, so it was not paused: {reason}"
+            )
+            .into());
         }
         monitor.step(Event::StopForCutover)?;
         let gate = monitor.machine.gate().clone();
@@ -176,7 +187,7 @@ impl<M: Send + Sync + 'static> MachineSource for Source<M> {
                 monitor.lock().cutover_permit = Some(permit);
                 Ok(stopped_ns)
             }
-            // The caller gives the cutover up, and that leaves the machine frozen, as it should be.
+            // The caller abandons the cutover, which correctly leaves the VM frozen.
             Ok((None, _)) => Err("the lease expired while the VM was being paused".into()),
             Err(error) => Err(error.into()),
         }
@@ -185,12 +196,12 @@ impl<M: Send + Sync + 'static> MachineSource for Source<M> {
     async fn drain_disks(&self) -> Result<(), HostError> {
         let machine = &self.monitor.machine;
         let disks = machine.current_disks();
-        let _taken_along = TakenAlong::new(&disks);
+        let _return_refused = ReturnRefusedWrites::new(&disks);
         tokio::select! {
             biased;
-            // A re-key lets the machine go on while its disks drain: they are the guest's again.
+            // A re-key and permit can resume the VM during the drain. The guest then uses its disks again.
             left = self.left_stopping() => return Err(left.into()),
-            rested = self.rest_disks() => rested?,
+            rested = self.drain_and_finish_copy() => rested?,
         }
         if !machine.gate().hold() {
             return Err("the VM is still running".into());

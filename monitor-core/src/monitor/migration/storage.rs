@@ -1,14 +1,19 @@
 //! Connects the VM's disks to the engine's storage migration, and runs the copy.
+//!
+//! The guest keeps writing during the copy. [`OutgoingDisk`] tracks the dirty ranges, which the engine resends. Before
+//! the source hands over the VM, it pauses the guest and calls [`StorageCopy::finish`], so the copies contain every
+//! write.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use cluster_model::ids::{SnapshotId, Token};
+use host_util::lock::MutexExt;
 use migration_core::{
-    Connector, CopyStatus, Credentials, DiskSink, DiskSource, Finish, HostError, SendOptions,
-    copy_disks,
+    Connector, CopyStatus, Credentials, DiskSink, DiskSource, Finish, HostError, SendError,
+    SendOptions, copy_disks,
 };
 use storage_disk::disk::DiskStatus;
 use storage_disk::disk::watched::Written;
@@ -19,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::hypervisor::{Disk, DiskState, WatchedDisk};
 
-/// How long the last of what was written may take to arrive while the guest stands still.
+/// The timeout for copying the last writes while the guest is paused.
 const LAST_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// A snapshot's file that follows its disk.
@@ -48,14 +53,14 @@ impl OutgoingDisk {
         }
     }
 
-    /// A snapshot's file of `disk`, read through a second handle.
+    /// Wraps a snapshot file of `disk`, which is read through a second handle.
     pub(super) fn snapshot(
         disk: &WatchedDisk,
         id: SnapshotId,
         file: Arc<dyn Disk>,
     ) -> OutgoingDisk {
-        let mut leaving = OutgoingDisk::disk(Arc::new(WatchedDisk::new(file.clone(), Vec::new())));
-        let written = Arc::downgrade(&leaving.written);
+        let mut outgoing = OutgoingDisk::disk(Arc::new(WatchedDisk::new(file.clone(), Vec::new())));
+        let written = Arc::downgrade(&outgoing.written);
         let observer = move |offset, length| {
             if let Some(written) = written.upgrade() {
                 written.note(offset, length);
@@ -63,8 +68,8 @@ impl OutgoingDisk {
         };
         disk.keeping().observe(id, Box::new(observer));
         let disk_bytes = disk.size_bytes();
-        leaving.snapshot = Some(SnapshotLayer { file, disk_bytes });
-        leaving
+        outgoing.snapshot = Some(SnapshotLayer { file, disk_bytes });
+        outgoing
     }
 }
 
@@ -148,7 +153,7 @@ impl DiskSink for IncomingDisk {
 }
 
 impl IncomingDisk {
-    /// Waits until its server takes nothing more by itself. A guest would wait for that; a copy is given up.
+    /// Waits until the disk stalls, fails or needs a new token. A guest would wait for recovery, but a copy fails.
     async fn stuck(&self) -> HostError {
         let mut status = self.0.watch();
         let is_stuck = |status: &DiskStatus| {
@@ -171,7 +176,7 @@ pub(super) struct StorageCopy {
     disks: Vec<Arc<OutgoingDisk>>,
     finish: Finish,
     status: watch::Receiver<CopyStatus>,
-    copying: Mutex<Option<JoinHandle<Result<(), String>>>>,
+    copying: Mutex<Option<JoinHandle<Result<(), SendError>>>>,
 }
 
 impl Drop for StorageCopy {
@@ -183,7 +188,7 @@ impl Drop for StorageCopy {
 }
 
 impl StorageCopy {
-    /// Begins to copy; `failed` is cancelled where that ends otherwise than by [`StorageCopy::finish`].
+    /// Starts the copy, and cancels `failed` if it fails.
     pub(super) fn begin(
         disks: Vec<OutgoingDisk>,
         connector: Arc<dyn Connector>,
@@ -204,9 +209,9 @@ impl StorageCopy {
             finish.clone(),
         );
         let copying = tokio::spawn(async move {
-            let ended = copy.await.map_err(|error| error.to_string());
+            let ended = copy.await;
             if let Err(error) = &ended {
-                tracing::warn!(error, "the disk copy failed");
+                tracing::warn!(error = error.to_string(), "the disk copy failed");
                 failed.cancel();
             }
             ended
@@ -219,17 +224,16 @@ impl StorageCopy {
         }
     }
 
-    fn take(&self) -> Option<JoinHandle<Result<(), String>>> {
-        let mut copying = self.copying.lock().unwrap_or_else(PoisonError::into_inner);
+    fn take(&self) -> Option<JoinHandle<Result<(), SendError>>> {
+        let mut copying = self.copying.locked();
         copying.take()
     }
 
-    /// How it stands.
     pub(super) fn status(&self) -> watch::Receiver<CopyStatus> {
         self.status.clone()
     }
 
-    /// The guest stands still and the disks are drained, not held: waits until everything has arrived, on stable storage.
+    /// Waits until the copies are complete and durable. The guest must be paused, and its disks drained but not held.
     pub(super) async fn finish(&self) -> Result<(), HostError> {
         for disk in &self.disks {
             disk.written.drained();
@@ -238,10 +242,9 @@ impl StorageCopy {
         self.end(LAST_TIMEOUT).await
     }
 
-    /// Why it has ended, after it failed.
-    pub(super) async fn why(&self) -> Option<String> {
-        let ended = self.end(Duration::ZERO).await;
-        ended.err().map(|error| error.to_string())
+    /// Returns the error of a failed copy. A copy that is still running is aborted and reports a timeout.
+    pub(super) async fn failure(&self) -> Option<HostError> {
+        self.end(Duration::ZERO).await.err()
     }
 
     async fn end(&self, within: Duration) -> Result<(), HostError> {

@@ -1,4 +1,4 @@
-//! What a source may still promise once something else has moved its machine on, and a whole migration.
+//! Tests the source's *quiet* promise against concurrent phase changes, and one complete migration.
 
 use std::sync::atomic::Ordering;
 
@@ -13,13 +13,13 @@ use crate::hypervisor::{Disk, MachineEvent};
 use crate::testing;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_reset_after_quiet_is_saved_and_takes_effect_here_once_the_log_has_said_abort() {
+async fn reset_after_quiet_applies_after_abort() {
     let (monitor, machine) = running().await;
     let source = Source::new(monitor.clone(), (), None);
     source.pause().await.unwrap();
     source.drain_disks().await.unwrap();
     source.mark_quiet().unwrap();
-    // Said just before the vCPUs stopped, heard just now.
+    // The guest requested this just before the pause, and the event arrives now.
     machine.guest.say(MachineEvent::Reset);
     let saved = source.save_device_state().await.unwrap();
     assert_eq!(saved, b"Some(Reset)");
@@ -34,12 +34,12 @@ async fn a_reset_after_quiet_is_saved_and_takes_effect_here_once_the_log_has_sai
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_shutdown_as_the_machine_stops_for_its_cutover_takes_effect_when_that_is_given_up() {
+async fn shutdown_during_cutover_applies_after_abort() {
     let (monitor, machine) = running().await;
     let source = Source::new(monitor.clone(), (), None);
     source.pause().await.unwrap();
     machine.guest.say(MachineEvent::ShutDown);
-    // Its disks drain and nothing disturbs the attempt, which then fails.
+    // The request does not disturb the drain. The attempt fails afterwards.
     source.drain_disks().await.unwrap();
     assert_eq!(monitor.lock().phase, Phase::Stopping);
     monitor.give_up_cutover().await;
@@ -49,7 +49,7 @@ async fn a_shutdown_as_the_machine_stops_for_its_cutover_takes_effect_when_that_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_machine_that_stays_after_all_tells_the_network_that_it_is_still_there() {
+async fn aborted_cutover_announces_the_vm() {
     let (monitor, machine) = running().await;
     let source = Source::new(monitor.clone(), (), None);
     source.pause().await.unwrap();
@@ -61,7 +61,7 @@ async fn a_machine_that_stays_after_all_tells_the_network_that_it_is_still_there
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_machine_whose_promised_writes_are_refused_is_not_stopped_for_a_move() {
+async fn stalled_acknowledged_write_prevents_pause() {
     let (monitor, machine) = running().await;
     let source = Source::new(monitor.clone(), (), None);
     let says = |unpromised| {
@@ -74,7 +74,7 @@ async fn a_machine_whose_promised_writes_are_refused_is_not_stopped_for_a_move()
     let refused = source.pause().await.unwrap_err();
     assert!(refused.to_string().contains("was not paused"), "{refused}");
     assert_eq!(monitor.lock().phase, Phase::Running);
-    // What nobody was told of travels with the machine.
+    // Unacknowledged writes migrate with the VM.
     says(true);
     source.pause().await.unwrap();
     source.drain_disks().await.unwrap();
@@ -82,7 +82,7 @@ async fn a_machine_whose_promised_writes_are_refused_is_not_stopped_for_a_move()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lease_that_runs_out_while_the_disks_drain_holds_them_and_no_quiet_is_said() {
+async fn lease_expiry_during_drain_prevents_quiet() {
     let deadline_ns = clock::boottime_ns() + 500_000_000;
     let (monitor, machine) = running_until(deadline_ns).await;
     let source = Source::new(monitor.clone(), (), None);
@@ -92,20 +92,20 @@ async fn a_lease_that_runs_out_while_the_disks_drain_holds_them_and_no_quiet_is_
     assert!(disks.iter().all(|disk| disk.is_held()));
     assert!(source.drain_disks().await.is_err());
     assert!(source.mark_quiet().is_err());
-    // Frozen, as by any lapse: a permit is enough.
+    // A permit is enough to thaw the VM, as after any lease expiry.
     monitor.run(&permit(&monitor, 5)).await.unwrap();
     assert!(disks.iter().all(|disk| !disk.is_held()));
     monitor.end().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_drain_that_outlives_its_stop_leaves_the_disks_to_the_guest_and_no_quiet_is_said() {
+async fn resume_during_drain_prevents_quiet() {
     let (monitor, machine) = running().await;
     let source = Source::new(monitor.clone(), (), None);
     source.pause().await.unwrap();
     assert_eq!(monitor.lock().phase, Phase::Stopping);
 
-    // Its storage wants a re-key and its node gives it one, before the drain has looked again.
+    // The VM is re-keyed and resumed before the drain checks the phase.
     monitor.freeze(Event::DiskRefused);
     monitor.rekey(Token(7), monitor.nonce).await.unwrap();
     monitor.run(&permit(&monitor, 7)).await.unwrap();
@@ -120,7 +120,7 @@ async fn a_drain_that_outlives_its_stop_leaves_the_disks_to_the_guest_and_no_qui
         assert!(state.cutover_permit.is_none());
     }
 
-    // The next attempt is not held up by what became of this one.
+    // The failure does not affect the next attempt.
     let source = Source::new(monitor.clone(), (), None);
     source.pause().await.unwrap();
     source.drain_disks().await.unwrap();
@@ -135,7 +135,7 @@ async fn a_drain_that_outlives_its_stop_leaves_the_disks_to_the_guest_and_no_qui
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cutover_that_is_given_up_goes_on_by_a_lease_that_was_extended_while_the_disks_drained() {
+async fn aborted_cutover_uses_the_extended_lease() {
     let deadline_ns = clock::boottime_ns() + 2_000_000_000;
     let (monitor, machine) = running_until(deadline_ns).await;
     let source = Source::new(monitor.clone(), (), None);
@@ -144,7 +144,7 @@ async fn a_cutover_that_is_given_up_goes_on_by_a_lease_that_was_extended_while_t
     let later = deadline(&monitor, extended_ns, 1);
     monitor.extend(Token(5), later).unwrap();
     assert_eq!(machine.gate().deadline_ns(), extended_ns);
-    // Beyond all that the permit was made for.
+    // Wait past the permit's original deadline.
     while clock::boottime_ns() < deadline_ns {
         tokio::time::sleep(Duration::from_nanos(
             deadline_ns - clock::boottime_ns().min(deadline_ns),
@@ -158,8 +158,7 @@ async fn a_cutover_that_is_given_up_goes_on_by_a_lease_that_was_extended_while_t
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cutover_that_is_given_up_leaves_a_machine_frozen_whose_deadline_was_moved_back_meanwhile()
- {
+async fn aborted_cutover_obeys_a_shortened_lease() {
     let (monitor, machine) = running().await;
     let source = Source::new(monitor.clone(), (), None);
     source.pause().await.unwrap();
@@ -173,7 +172,7 @@ async fn a_cutover_that_is_given_up_leaves_a_machine_frozen_whose_deadline_was_m
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_machine_goes_whole_from_one_monitor_to_another_and_runs_there_by_a_permit_alone() {
+async fn migrated_vm_runs_only_with_a_permit() {
     let (source, machine) = running().await;
     let pattern = |at: usize| (at / 4096 % 7 * 31) as u8;
     {
