@@ -3,7 +3,7 @@
 use anyhow::ensure;
 
 use crate::cluster::TestCluster;
-use crate::ctl::Said;
+use crate::ctl::CommandOutput;
 
 /// Returns the metadata for a mutating request.
 pub fn change() -> Option<proto::admin::Change> {
@@ -11,19 +11,22 @@ pub fn change() -> Option<proto::admin::Change> {
 }
 
 /// Checks that a command failed with all of `words` and did not panic.
-pub fn refused(what: &str, said: &Said, words: &[&str]) -> anyhow::Result<()> {
+pub fn refused(what: &str, output: &CommandOutput, words: &[&str]) -> anyhow::Result<()> {
     ensure!(
-        said.refuses_with(words) && !said.err.contains("panicked"),
+        output.refuses_with(words) && !output.err.contains("panicked"),
         "{what} should be refused with {words:?}; code {}: {} {}",
-        said.code,
-        said.out,
-        said.err
+        output.code,
+        output.out,
+        output.err
     );
     Ok(())
 }
 
 /// Checks that the VM still runs on the same node, with the same token and without a reboot.
-pub async fn unhurt(cluster: &TestCluster, before: &proto::admin::VmView) -> anyhow::Result<()> {
+pub async fn ensure_undisturbed(
+    cluster: &TestCluster,
+    before: &proto::admin::VmView,
+) -> anyhow::Result<()> {
     let guest = cluster.wait_progress(&before.name).await?;
     let now = cluster.vm(&before.name).await?;
     ensure!(

@@ -5,6 +5,7 @@
 
 pub mod faults;
 mod report;
+mod vms;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr, TcpListener};
@@ -13,26 +14,20 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail, ensure};
-use clusterctl::client::{Connection, change};
+use anyhow::{Context, bail};
+use clusterctl::client::Connection;
 use clusterctl::local::relay::Relay;
 use clusterctl::local::{LocalCluster, Plan};
 use host_util::lock::MutexExt;
-use proto::admin::{
-    EventView, EventsRequest, GuestView, MigrationListRequest, MigrationState, MigrationView,
-    NodeListRequest, NodeView, VmCreateRequest, VmListRequest, VmMigrateRequest, VmStartRequest,
-    VmState, VmStopRequest, VmView,
-};
-use serde_json::json;
-use vmm::builtin::devices::selfcheck::witness;
+use proto::admin::{EventView, EventsRequest, NodeListRequest, NodeView};
 
 use self::faults::{Links, Processes};
 pub use self::report::wrong_data;
-use crate::ensure_data;
+pub use self::vms::TestVm;
 
 /// The timeout of every wait.
 pub const PATIENCE: Duration = Duration::from_secs(90);
-const LOOK: Duration = Duration::from_millis(25);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// If this variable is set, every cluster's directory is kept, with its logs.
 const KEEP_LOGS: &str = "BATON_TEST_KEEP";
@@ -74,36 +69,6 @@ impl Default for Setup {
     }
 }
 
-/// A VM that runs the self-checking guest.
-#[derive(Clone, Debug)]
-pub struct Machine {
-    pub name: String,
-    pub memory_mib: u64,
-    /// The memory that the guest rewrites and verifies.
-    pub working_set_mib: u32,
-    pub dirty_mib_s: u32,
-    /// 0 means no disk.
-    pub disk_bytes: u64,
-    pub volume: String,
-    /// VMs with a higher priority start first.
-    pub priority: u16,
-}
-
-impl Machine {
-    /// A small VM with one disk.
-    pub fn small(name: &str) -> Machine {
-        Machine {
-            name: name.into(),
-            memory_mib: 128,
-            working_set_mib: 32,
-            dirty_mib_s: 10,
-            disk_bytes: 16 << 20,
-            volume: "vol-a".into(),
-            priority: 500,
-        }
-    }
-}
-
 /// A running cluster. Dropping it kills every process and removes its directory.
 pub struct TestCluster {
     pub local: Processes,
@@ -120,7 +85,7 @@ static NEXT: AtomicU8 = AtomicU8::new(0);
 const CLAIM_PORT: u16 = 7439;
 
 /// Reserves a third address octet for this process's lifetime, so that tests can run clusters in parallel.
-fn own_third() -> anyhow::Result<u8> {
+fn reserve_third_octet() -> anyhow::Result<u8> {
     static OWN: Mutex<Option<(u8, TcpListener)>> = Mutex::new(None);
     let mut own = OWN.locked();
     if let Some((third, _)) = &*own {
@@ -141,7 +106,7 @@ impl TestCluster {
     /// Starts a cluster. On failure, the error names the directory with the logs.
     pub async fn start(setup: Setup) -> anyhow::Result<TestCluster> {
         let folder = tempfile::Builder::new().prefix("baton-test-").tempdir()?;
-        let third = own_third()?;
+        let third = reserve_third_octet()?;
         let second = 100 + NEXT.fetch_add(1, Ordering::Relaxed) % 64 * 2;
         let plan = Plan {
             folder: folder.path().join("cluster"),
@@ -260,100 +225,6 @@ impl TestCluster {
         )?)
     }
 
-    pub fn witness_path(&self, vm: &str) -> PathBuf {
-        self.witnesses.join(vm)
-    }
-
-    /// Returns the highest block number that the guest has flushed.
-    pub fn witness(&self, vm: &str) -> anyhow::Result<u64> {
-        let path = self.witness_path(vm);
-        if !path.exists() {
-            return Ok(0);
-        }
-        let text = std::fs::read_to_string(path)?;
-        Ok(text
-            .lines()
-            .filter_map(|line| {
-                line.strip_prefix("flushed ")?
-                    .split(' ')
-                    .next()?
-                    .parse()
-                    .ok()
-            })
-            .max()
-            .unwrap_or(0))
-    }
-
-    /// Checks that every boot of the VM found all blocks that were flushed before it.
-    pub fn no_loss(&self, vm: &str) -> anyhow::Result<()> {
-        let events = witness::read(&self.witness_path(vm))?;
-        let losses = witness::losses(&events);
-        ensure_data!(losses.is_empty(), "{vm}: {losses:?}");
-        Ok(())
-    }
-
-    /// Creates a VM and waits until its guest makes progress.
-    pub async fn create(&self, machine: &Machine) -> anyhow::Result<VmView> {
-        self.create_on(machine, None).await
-    }
-
-    /// Like [`TestCluster::create`], then migrates the VM to `node` if necessary.
-    pub async fn create_on(&self, machine: &Machine, node: Option<&str>) -> anyhow::Result<VmView> {
-        let mut api = self.api().await?;
-        let disks = if machine.disk_bytes == 0 {
-            json!([])
-        } else {
-            json!([{ "volume": machine.volume, "path": format!("{}.raw", machine.name), "size_bytes": machine.disk_bytes }])
-        };
-        let spec = json!({
-            "vcpus": 1,
-            "memory_mib": machine.memory_mib,
-            "boot": { "self-check": { "working_set_mib": machine.working_set_mib, "dirty_mib_s": machine.dirty_mib_s } },
-            "disks": disks,
-            "priority": machine.priority,
-            "witness": self.witnesses.join(&machine.name),
-        });
-        let request = VmCreateRequest {
-            change: Some(change(None, "test")),
-            name: machine.name.clone(),
-            spec: Some(serde_json::from_value(spec)?),
-            start: true,
-        };
-        api.api.vm_create(request).await?;
-        self.wait_running(&machine.name).await?;
-        self.wait_progress(&machine.name).await?;
-        if let Some(node) = node
-            && self.vm(&machine.name).await?.node != node
-        {
-            let end = self.migrate(&machine.name, node).await?;
-            ensure!(
-                end.state() == MigrationState::CutOver,
-                "placing {} on {node}: {}",
-                machine.name,
-                end.reason
-            );
-            self.wait_progress(&machine.name).await?;
-        }
-        self.vm(&machine.name).await
-    }
-
-    pub async fn vm(&self, name: &str) -> anyhow::Result<VmView> {
-        let mut api = self.api().await?;
-        let list = api
-            .api
-            .vm_list(VmListRequest {
-                name: name.into(),
-                ..Default::default()
-            })
-            .await?
-            .into_inner()
-            .vms;
-        list.into_iter()
-            .next()
-            .inspect(report_guest_errors)
-            .with_context(|| format!("no machine {name}"))
-    }
-
     pub async fn nodes(&self) -> anyhow::Result<Vec<NodeView>> {
         Ok(self
             .api()
@@ -375,147 +246,6 @@ impl TestCluster {
                 .map(|node| node.name))
         })
         .await
-    }
-
-    /// Migrates a VM and returns the result, which may be an abort.
-    pub async fn migrate(&self, vm: &str, to: &str) -> anyhow::Result<MigrationView> {
-        let id = self.begin_migration(vm, to).await?;
-        self.wait_migration(&id).await
-    }
-
-    /// Requests a migration and returns its ID.
-    pub async fn begin_migration(&self, vm: &str, to: &str) -> anyhow::Result<String> {
-        let request = VmMigrateRequest {
-            change: Some(change(None, "test")),
-            name: vm.into(),
-            to: to.into(),
-            ..VmMigrateRequest::default()
-        };
-        let reply = self
-            .api()
-            .await?
-            .api
-            .vm_migrate(request)
-            .await?
-            .into_inner();
-        Ok(reply.migration.context("the migration has no id")?.id)
-    }
-
-    /// Waits until a migration is aborted, or has cut over and reported its downtime.
-    pub async fn wait_migration(&self, id: &str) -> anyhow::Result<MigrationView> {
-        self.wait(&format!("the end of {id}"), async || {
-            let list = self
-                .api()
-                .await?
-                .api
-                .migration_list(MigrationListRequest {
-                    all: true,
-                    vm: String::new(),
-                    ..Default::default()
-                })
-                .await?
-                .into_inner()
-                .migrations;
-            let view = list
-                .into_iter()
-                .find(|view| view.id == id)
-                .context("it is gone")?;
-            let ended = view.state() == MigrationState::Aborted
-                || (view.state() == MigrationState::CutOver && view.blackout_us > 0);
-            Ok(ended.then_some(view))
-        })
-        .await
-    }
-
-    pub async fn wait_running(&self, name: &str) -> anyhow::Result<VmView> {
-        self.wait(&format!("{name} running"), async || {
-            let vm = self.vm(name).await?;
-            Ok((vm.state() == VmState::Running).then_some(vm))
-        })
-        .await
-    }
-
-    /// Returns one node's view of a VM. Uses the node's Unix socket, which cut links do not affect.
-    pub async fn seen_by(&self, vm: &str, node: &str) -> anyhow::Result<VmView> {
-        let mut api = self
-            .local
-            .connect_socket(self.local.index_of(node)?)
-            .await?;
-        let list = api
-            .api
-            .vm_list(VmListRequest {
-                name: vm.into(),
-                ..Default::default()
-            })
-            .await?
-            .into_inner()
-            .vms;
-        list.into_iter()
-            .next()
-            .inspect(report_guest_errors)
-            .with_context(|| format!("{node} knows no machine {vm}"))
-    }
-
-    /// Waits until `node` itself reports the VM as frozen.
-    pub async fn wait_frozen(&self, vm: &str, node: &str) -> anyhow::Result<VmView> {
-        self.wait(&format!("{vm} frozen on {node}"), async || {
-            let seen = self.seen_by(vm, node).await?;
-            Ok((seen.state() == VmState::Frozen).then_some(seen))
-        })
-        .await
-    }
-
-    /// Waits until the guest has verified more memory and flushed more blocks. Fails if it reports an error.
-    pub async fn wait_progress(&self, name: &str) -> anyhow::Result<GuestView> {
-        let mut first: Option<GuestView> = None;
-        let guest = self
-            .wait(&format!("progress of {name}'s guest"), async || {
-                let vm = self.vm(name).await?;
-                let Some(guest) = vm.guest else {
-                    return Ok(None);
-                };
-                if guest.errors > 0 {
-                    return Ok(Some(guest));
-                }
-                let base = first.get_or_insert_with(|| guest.clone());
-                // A restarted guest counts from the beginning again.
-                if guest.steps < base.steps {
-                    *base = guest.clone();
-                }
-                let flushed = vm.disks.is_empty() || guest.flushed > base.flushed;
-                let went_on =
-                    guest.steps > base.steps && guest.memory_checks > base.memory_checks && flushed;
-                Ok(went_on.then_some(guest))
-            })
-            .await?;
-        ensure_data!(guest.errors == 0, "{name}'s guest reports: {}", guest.error);
-        Ok(guest)
-    }
-
-    /// Stops a VM and waits until it has stopped.
-    pub async fn stop(&self, name: &str) -> anyhow::Result<()> {
-        let request = VmStopRequest {
-            change: Some(change(None, "test")),
-            name: name.into(),
-            force: false,
-            timeout_s: None,
-        };
-        self.api().await?.api.vm_stop(request).await?;
-        self.wait(&format!("{name} stopped"), async || {
-            Ok((self.vm(name).await?.state() == VmState::Stopped).then_some(()))
-        })
-        .await
-    }
-
-    pub async fn start_vm(&self, name: &str) -> anyhow::Result<VmView> {
-        let request = VmStartRequest {
-            skip_admission: false,
-            change: Some(change(None, "test")),
-            name: name.into(),
-            node: String::new(),
-        };
-        self.api().await?.api.vm_start(request).await?;
-        self.wait_running(name).await
     }
 
     pub async fn events(&self) -> anyhow::Result<Vec<EventView>> {
@@ -553,7 +283,7 @@ impl TestCluster {
                         error.context(format!("{what}: not within {} s", PATIENCE.as_secs()))
                     );
                 }
-                _ => tokio::time::sleep(LOOK).await,
+                _ => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }
     }
@@ -561,12 +291,6 @@ impl TestCluster {
     /// Keeps the cluster's directory after the drop, and returns its path.
     pub fn keep_logs(&mut self) -> Option<PathBuf> {
         self.folder.take().map(tempfile::TempDir::keep)
-    }
-}
-
-fn report_guest_errors(vm: &VmView) {
-    if let Some(guest) = vm.guest.as_ref().filter(|guest| guest.errors > 0) {
-        report::print_wrong_data(format!("{}'s guest reports: {}", vm.name, guest.error));
     }
 }
 

@@ -10,7 +10,7 @@ use crate::cluster::TestCluster;
 
 /// The counters on the guest's disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Counted {
+pub struct Counters {
     /// Never decreases, even across reboots and failovers.
     pub number: u32,
     pub boots: u32,
@@ -18,7 +18,7 @@ pub struct Counted {
 
 pub fn has_qemu() -> bool {
     let version = Command::new("qemu-system-x86_64").arg("--version").output();
-    version.is_ok_and(|said| said.status.success())
+    version.is_ok_and(|response| response.status.success())
 }
 
 /// Assembles a boot sector into a 1 MiB disk image in `folder`. Needs binutils.
@@ -39,8 +39,8 @@ pub fn boot_disk(folder: &Path, source: &str) -> anyhow::Result<PathBuf> {
     ];
     for tool in tools {
         let done = Command::new(tool[0]).args(&tool[1..]).output()?;
-        let said = String::from_utf8_lossy(&done.stderr);
-        ensure!(done.status.success(), "{tool:?}: {said}");
+        let response = String::from_utf8_lossy(&done.stderr);
+        ensure!(done.status.success(), "{tool:?}: {response}");
     }
     let image = folder.join("counter.img");
     let file = std::fs::File::options().write(true).open(&image)?;
@@ -80,15 +80,15 @@ pub fn children(cluster: &TestCluster, node: &str, program: &str) -> anyhow::Res
 }
 
 /// Reads the counters directly from the NFS server's directory.
-pub async fn counted(cluster: &TestCluster, name: &str) -> anyhow::Result<Counted> {
+pub async fn counted(cluster: &TestCluster, name: &str) -> anyhow::Result<Counters> {
     let disk = cluster.vm(name).await?.disks[0].path.clone();
     read_counted(&cluster.local.nfs_root().join(disk))
 }
 
-pub fn read_counted(disk: &Path) -> anyhow::Result<Counted> {
+pub fn read_counted(disk: &Path) -> anyhow::Result<Counters> {
     let content = std::fs::read(disk)?;
     let number = |at: usize| content.get(at..)?.first_chunk().copied();
-    Ok(Counted {
+    Ok(Counters {
         number: u32::from_le_bytes(number(512).context("a disk")?),
         boots: u32::from_le_bytes(number(516).context("a disk")?),
     })
@@ -98,7 +98,7 @@ pub async fn counts_beyond(
     cluster: &TestCluster,
     name: &str,
     number: u32,
-) -> anyhow::Result<Counted> {
+) -> anyhow::Result<Counters> {
     cluster
         .wait(&format!("the guest to count beyond {number}"), async || {
             let now = counted(cluster, name).await?;

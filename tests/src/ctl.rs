@@ -13,14 +13,14 @@ use crate::cluster::TestCluster;
 const PATIENCE: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Debug)]
-pub struct Said {
+pub struct CommandOutput {
     /// The exit code, or -1 after a signal.
     pub code: i32,
     pub out: String,
     pub err: String,
 }
 
-impl Said {
+impl CommandOutput {
     /// Whether the command failed and its standard error contains all of `words`.
     pub fn refuses_with(&self, words: &[&str]) -> bool {
         self.code != 0 && words.iter().all(|word| self.err.contains(word))
@@ -28,7 +28,7 @@ impl Said {
 }
 
 /// Runs one of Baton's programs and waits for its exit.
-pub async fn run(name: &str, arguments: &[&str]) -> anyhow::Result<Said> {
+pub async fn run(name: &str, arguments: &[&str]) -> anyhow::Result<CommandOutput> {
     run_with(name, arguments, &[]).await
 }
 
@@ -57,33 +57,33 @@ pub async fn run_with(
     name: &str,
     arguments: &[&str],
     variables: &[(&str, &str)],
-) -> anyhow::Result<Said> {
+) -> anyhow::Result<CommandOutput> {
     let mut command = command(name, arguments, variables)?;
     let output = tokio::time::timeout(PATIENCE, command.stdin(Stdio::null()).output())
         .await
         .with_context(|| format!("{name} {arguments:?} does not end"))??;
-    let said = Said {
+    let response = CommandOutput {
         code: output.status.code().unwrap_or(-1),
         out: String::from_utf8_lossy(&output.stdout).into_owned(),
         err: String::from_utf8_lossy(&output.stderr).into_owned(),
     };
-    for text in [&said.out, &said.err] {
+    for text in [&response.out, &response.err] {
         anyhow::ensure!(
             cluster_model::worded(text) == *text,
             "{name} {arguments:?} printed a message in its stored form: {text}"
         );
     }
-    Ok(said)
+    Ok(response)
 }
 
-impl Said {
+impl CommandOutput {
     /// Parses the standard output.
     pub fn json(&self) -> anyhow::Result<serde_json::Value> {
         serde_json::from_str(&self.out).with_context(|| format!("no JSON: {self:?}"))
     }
 
     /// Checks the exit code.
-    pub fn ended(self, code: i32) -> anyhow::Result<Said> {
+    pub fn ended(self, code: i32) -> anyhow::Result<CommandOutput> {
         crate::ensure_data!(
             self.code == code || !self.err.contains("checksum"),
             "{self:?}"
@@ -99,15 +99,15 @@ impl Said {
 
 impl TestCluster {
     /// Runs `clusterctl` against a node's Unix socket.
-    pub async fn ctl_at(&self, node: &str, arguments: &[&str]) -> anyhow::Result<Said> {
+    pub async fn ctl_at(&self, node: &str, arguments: &[&str]) -> anyhow::Result<CommandOutput> {
         let node = &self.local.nodes[self.local.index_of(node)?];
         let socket = node.folder.join("clusterd.sock").display().to_string();
         run_with("clusterctl", arguments, &[("CLUSTERCTL_SERVER", &socket)]).await
     }
 
     /// Runs `clusterctl` against the first node that has not been killed.
-    pub async fn ctl(&self, arguments: &[&str]) -> anyhow::Result<Said> {
-        let (server, token) = self.way_in()?;
+    pub async fn ctl(&self, arguments: &[&str]) -> anyhow::Result<CommandOutput> {
+        let (server, token) = self.credentials()?;
         let variables = [
             ("CLUSTERCTL_SERVER", &*server),
             ("CLUSTERCTL_TOKEN", &*token),
@@ -117,23 +117,23 @@ impl TestCluster {
 
     /// Runs a space-separated command line that must succeed, and returns its standard output.
     pub async fn does(&self, line: &str) -> anyhow::Result<String> {
-        let said = self.ctl(&line.split(' ').collect::<Vec<_>>()).await?;
-        Ok(said.ended(0).with_context(|| line.to_owned())?.out)
+        let response = self.ctl(&line.split(' ').collect::<Vec<_>>()).await?;
+        Ok(response.ended(0).with_context(|| line.to_owned())?.out)
     }
 
     /// Runs a space-separated command line that must fail with `words` in its message.
     pub async fn refuses(&self, line: &str, words: &str) -> anyhow::Result<()> {
-        let said = self.ctl(&line.split(' ').collect::<Vec<_>>()).await?;
+        let response = self.ctl(&line.split(' ').collect::<Vec<_>>()).await?;
         anyhow::ensure!(
-            said.refuses_with(&[words]),
-            "{line}: no `{words}` in {said:?}"
+            response.refuses_with(&[words]),
+            "{line}: no `{words}` in {response:?}"
         );
         Ok(())
     }
 
     /// Starts `clusterctl` with piped standard input and output.
     pub fn ctl_open(&self, arguments: &[&str]) -> anyhow::Result<Child> {
-        let (server, token) = self.way_in()?;
+        let (server, token) = self.credentials()?;
         let variables = [
             ("CLUSTERCTL_SERVER", &*server),
             ("CLUSTERCTL_TOKEN", &*token),
@@ -144,7 +144,7 @@ impl TestCluster {
     }
 
     /// Returns the first running node's address and the administrator's token.
-    fn way_in(&self) -> anyhow::Result<(String, String)> {
+    fn credentials(&self) -> anyhow::Result<(String, String)> {
         let living = self.local.nodes.iter().find(|node| node.pid != 0);
         let server = living.context("no node lives")?.address.to_string();
         Ok((server, self.local.token()?.line()))

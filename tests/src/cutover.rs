@@ -19,16 +19,16 @@ use anyhow::ensure;
 
 pub mod children;
 pub mod matrix;
-mod scene;
+mod runner;
 mod table;
 
 use matrix::{Fault, Step};
-pub use scene::Guest;
-use scene::Stage;
+pub use runner::Guest;
+use runner::Runner;
 
 /// A node's role in a migration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Party {
+pub enum Role {
     Source,
     Destination,
     /// The uninvolved node.
@@ -41,48 +41,48 @@ pub enum Point {
     /// Memory is being copied.
     Copying,
     /// All of these failpoints are holding.
-    Held(&'static [(Party, &'static str)]),
+    Held(&'static [(Role, &'static str)]),
     /// The first failpoint is holding; the others are armed and hold when reached.
-    HeldThen((Party, &'static str), &'static [(Party, &'static str)]),
+    HeldThen((Role, &'static str), &'static [(Role, &'static str)]),
 }
 
 /// One step of a row: a fault, a repair or a wait.
 #[derive(Clone, Copy, Debug)]
-pub enum Deed {
+pub enum Action {
     /// Kills all processes of the node, like a power failure.
-    KillHost(Party),
+    KillHost(Role),
     /// Kills only `clusterd`.
-    KillDaemon(Party),
-    StartDaemon(Party),
-    KillMonitor(Party),
+    KillDaemon(Role),
+    StartDaemon(Role),
+    KillMonitor(Role),
     /// Kills the named child process of the monitor.
-    KillChild(Party, &'static str),
+    KillChild(Role, &'static str),
     /// Sends SIGSTOP to `clusterd`.
-    StopDaemon(Party),
+    StopDaemon(Role),
     /// Cuts both directions.
-    Cut(Party, Party),
+    Cut(Role, Role),
     /// Cuts only the direction from the first node to the second.
-    CutOneWay(Party, Party),
+    CutOneWay(Role, Role),
     /// Cuts the node off from the other nodes and the storage.
-    Isolate(Party),
+    Isolate(Role),
     /// Cuts the node off from the other nodes only.
-    IsolateFromNodes(Party),
+    IsolateFromNodes(Role),
     /// Restores all links.
     Heal,
     /// Disarms all failpoints.
     Release,
     /// Waits until the failpoint holds.
-    Reached(Party, &'static str),
+    Reached(Role, &'static str),
     /// Waits until the node has applied the cutover.
-    Applied(Party),
+    Applied(Role),
     /// Waits until the node is declared lost.
-    Lost(Party),
+    Lost(Role),
     /// Checks that the node's guest stays paused until the other nodes have decided the migration.
-    StaysStopped(Party),
+    StaysStopped(Role),
     /// Checks that the node's guest stays paused for one second.
-    WaitsStopped(Party),
+    WaitsStopped(Role),
     /// Waits until the guest is paused for the cutover. Its disks need not be drained yet.
-    Stops(Party),
+    Stops(Role),
     StopStorage,
     StartStorage,
 }
@@ -102,29 +102,29 @@ pub enum Outcome {
 
 /// The event that delays the log's decision after the last fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Doubt {
+pub enum DecisionDelay {
     /// No delay: the proposer learns of the fault at once.
     Prompt,
     /// The timeout of a silent channel or storage server, or a daemon's restart.
-    Hears,
+    ChannelTimeout,
     /// The election of another leader.
-    Elects,
+    Election,
     /// The loss of a node.
-    Loses,
+    NodeLoss,
     /// The destination's wait for the source to connect, or the source's equally long attempt to reconnect.
-    Calls,
+    ConnectTimeout,
 }
 
-impl Doubt {
+impl DecisionDelay {
     /// Returns the time limit. Each includes the 3 s that the simulation allows when both sides reach the log. A node
     /// is lost after 2.8 s (fast leases) or 6.5 s. A channel times out after 1.5 s of silence or 10 s of connecting,
     /// and a destination waits 30 s for its source. The remainder allows for a busy host.
     pub fn at_most(self) -> Duration {
         Duration::from_secs(match self {
-            Doubt::Prompt => 6,
-            Doubt::Elects => 10,
-            Doubt::Loses | Doubt::Hears => 20,
-            Doubt::Calls => 45,
+            DecisionDelay::Prompt => 6,
+            DecisionDelay::Election => 10,
+            DecisionDelay::NodeLoss | DecisionDelay::ChannelTimeout => 20,
+            DecisionDelay::ConnectTimeout => 45,
         })
     }
 }
@@ -133,15 +133,15 @@ impl Doubt {
 #[derive(Clone, Copy, Debug)]
 pub struct Row {
     pub name: &'static str,
-    pub leader: Party,
+    pub leader: Role,
     pub point: Point,
-    pub deeds: &'static [Deed],
+    pub actions: &'static [Action],
     /// The allowed outcomes. If a cutover races with an abort, the first log entry wins.
     pub outcomes: &'static [Outcome],
-    pub doubt: Doubt,
+    pub delay: DecisionDelay,
     pub cell: Option<(Step, Fault)>,
     /// Whether pre-merge CI runs the row. The long tier runs all rows.
-    pub landing: bool,
+    pub pre_merge: bool,
 }
 
 /// Returns the rows of the failure table, then the additional rows of the crash matrix.
@@ -152,20 +152,20 @@ pub fn rows() -> impl Iterator<Item = &'static Row> {
 /// Creates a long-tier row that expects a prompt decision.
 const fn row(
     name: &'static str,
-    leader: Party,
+    leader: Role,
     point: Point,
-    deeds: &'static [Deed],
+    actions: &'static [Action],
     outcomes: &'static [Outcome],
 ) -> Row {
     Row {
         name,
         leader,
         point,
-        deeds,
+        actions,
         outcomes,
-        doubt: Doubt::Prompt,
+        delay: DecisionDelay::Prompt,
         cell: None,
-        landing: false,
+        pre_merge: false,
     }
 }
 
@@ -178,8 +178,8 @@ impl Row {
         }
     }
 
-    const fn decided(self, doubt: Doubt) -> Row {
-        Row { doubt, ..self }
+    const fn decided(self, delay: DecisionDelay) -> Row {
+        Row { delay, ..self }
     }
 
     pub fn title(&self) -> String {
@@ -190,7 +190,7 @@ impl Row {
     }
 
     pub fn failpoints(&self) -> Vec<&'static str> {
-        let names = |held: &[(Party, &'static str)]| held.iter().map(|(_, name)| *name).collect();
+        let names = |held: &[(Role, &'static str)]| held.iter().map(|(_, name)| *name).collect();
         match self.point {
             Point::Copying => Vec::new(),
             Point::Held(held) => names(held),
@@ -203,9 +203,9 @@ impl Row {
     }
 
     /// Whether the row restarts a daemon, which must return before its node is declared lost.
-    fn is_patient(&self) -> bool {
-        let starts = |deed: &Deed| matches!(deed, Deed::StartDaemon(_));
-        self.deeds.iter().any(starts)
+    fn restarts_a_daemon(&self) -> bool {
+        let starts = |action: &Action| matches!(action, Action::StartDaemon(_));
+        self.actions.iter().any(starts)
     }
 }
 
@@ -218,19 +218,22 @@ pub async fn play(guest: Guest, rows: &[&Row]) -> anyhow::Result<()> {
 /// Like [`play`], with that value of `migration_transport`.
 pub async fn play_over(transport: Option<&str>, guest: Guest, rows: &[&Row]) -> anyhow::Result<()> {
     let mut wrong = Vec::new();
-    for patient in [false, true] {
-        let mut stage: Option<Stage> = None;
-        for row in rows.iter().filter(|row| row.is_patient() == patient) {
+    for default_leases in [false, true] {
+        let mut current: Option<Runner> = None;
+        for row in rows
+            .iter()
+            .filter(|row| row.restarts_a_daemon() == default_leases)
+        {
             let begun = std::time::Instant::now();
-            let mut here = match stage.take() {
-                Some(stage) => stage,
-                None => Stage::set(guest, patient, transport).await?,
+            let mut here = match current.take() {
+                Some(current) => current,
+                None => Runner::set(guest, default_leases, transport).await?,
             };
             match here.play(row).await {
                 Ok(outcome) => {
                     let took = begun.elapsed();
                     println!("{}: {outcome}, {took:.1?} in all", row.title());
-                    stage = Some(here);
+                    current = Some(here);
                 }
                 Err(error) => {
                     let kept = here.cluster.keep_logs();

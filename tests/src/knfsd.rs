@@ -12,7 +12,7 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
-use crate::built;
+use crate::guest_files;
 
 /// The timeout for booting and for each command, sized for emulation on a busy host.
 const TIMEOUT: Duration = Duration::from_secs(240);
@@ -40,7 +40,7 @@ impl Knfsd {
         tap: &str,
         address: &str,
     ) -> anyhow::Result<Knfsd> {
-        let kernel = built::file("knfsd", "BATON_KNFSD_GUEST", "vmlinuz")?.canonicalize()?;
+        let kernel = guest_files::file("knfsd", "BATON_KNFSD_GUEST", "vmlinuz")?.canonicalize()?;
         let directory = tempfile::tempdir()?;
         format_disk(&directory.path().join("disk")).await?;
         let serial = UnixListener::bind(directory.path().join("serial"))?;

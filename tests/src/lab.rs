@@ -80,8 +80,8 @@ pub fn enter() -> anyhow::Result<()> {
 fn ip(arguments: &str) -> anyhow::Result<()> {
     let output = Command::new("ip").args(arguments.split(' ')).output();
     let output = output.context("cannot run ip; install iproute2")?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "ip {arguments}: {said}");
+    let response = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "ip {arguments}: {response}");
     Ok(())
 }
 
@@ -125,16 +125,16 @@ pub fn taps() -> anyhow::Result<Vec<(String, bool)>> {
 }
 
 /// Receives the RARP frames that reach the switch.
-pub struct RarpEar {
+pub struct RarpListener {
     socket: Socket,
 }
 
-impl RarpEar {
-    pub fn open() -> anyhow::Result<RarpEar> {
+impl RarpListener {
+    pub fn open() -> anyhow::Result<RarpListener> {
         let protocol = Protocol::from(i32::from(ETHERTYPE_RARP.to_be()));
         let socket = Socket::new(Domain::PACKET, Type::RAW, Some(protocol))?;
         socket.set_nonblocking(true)?;
-        Ok(RarpEar { socket })
+        Ok(RarpListener { socket })
     }
 
     /// Whether the guest's MAC address was announced since the last call.

@@ -3,13 +3,13 @@
 #![forbid(unsafe_code)]
 
 pub mod bad_input;
-mod built;
 pub mod chaos;
 pub mod cluster;
 pub mod counter;
 pub mod ctl;
 pub mod cutover;
 pub mod figures;
+mod guest_files;
 pub mod knfsd;
 pub mod lab;
 pub mod lifecycle;
@@ -20,8 +20,8 @@ pub mod pair;
 pub mod pc;
 pub mod qemu;
 pub mod scrape;
-pub mod served;
-pub mod synced;
+pub mod storage_bench;
+pub mod sync_latency;
 pub mod tiny;
 pub mod wire;
 pub mod writer;

@@ -10,9 +10,9 @@ use serde_json::json;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::built;
 use crate::cluster::TestCluster;
 use crate::ensure_data;
+use crate::guest_files;
 
 /// The timeout for booting and for each command. With emulated kernel mode, a boot takes 7 s, or 75 s on a busy host.
 pub const PATIENCE: Duration = Duration::from_secs(180);
@@ -46,7 +46,7 @@ pub struct Nic<'a> {
 impl LinuxGuest {
     /// Finds the guest in the directory `BATON_LINUX_GUEST`, or builds it with `cargo xtask guest linux`.
     pub fn find() -> anyhow::Result<LinuxGuest> {
-        let kernel = built::file("linux", "BATON_LINUX_GUEST", "vmlinux")?;
+        let kernel = guest_files::file("linux", "BATON_LINUX_GUEST", "vmlinux")?;
         let initrd = kernel.with_file_name("initramfs.cpio");
         Ok(LinuxGuest { kernel, initrd })
     }

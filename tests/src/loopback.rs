@@ -207,7 +207,7 @@ impl Contents {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Took {
+pub struct Timings {
     /// From the first connection to *Complete*.
     pub whole: Duration,
     /// From the VM's pause to *Complete*.
@@ -292,7 +292,7 @@ pub async fn migrate(
     sink: &Arc<Memory>,
     sealed: bool,
     options: SendOptions,
-) -> Result<Took, HostError> {
+) -> Result<Timings, HostError> {
     let credentials = Credentials {
         migration_id: 1,
         ticket: Ticket([1; 32]),
@@ -335,7 +335,7 @@ pub async fn migrate(
     let whole = began.elapsed();
     let received = receiving.await??;
     let stopped_ns = received.status.source_timings.vcpus_stopped_ns;
-    Ok(Took {
+    Ok(Timings {
         whole,
         stopped: Duration::from_nanos(received.status.complete_ns.saturating_sub(stopped_ns)),
         sent_bytes: sent.status.sent_bytes,

@@ -9,7 +9,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::cluster::TestCluster;
 use crate::ensure_data;
 use crate::linux::{PATIENCE, Terminal};
-use crate::{built, counter};
+use crate::{counter, guest_files};
 
 /// The `--disk` value for a VM that boots the imported worker image.
 pub const WORKER_DISK: &str = "vol-a:40MiB:worker";
@@ -27,7 +27,7 @@ const FORGET_LINE: char = '\x15';
 
 /// Finds the worker's disk in the directory `BATON_PC_GUEST`, or builds it with `cargo xtask guest pc`.
 pub fn worker_image() -> anyhow::Result<PathBuf> {
-    built::file("pc", "BATON_PC_GUEST", "worker.qcow2")
+    guest_files::file("pc", "BATON_PC_GUEST", "worker.qcow2")
 }
 
 /// The same guest as a CD.
@@ -37,13 +37,13 @@ pub fn worker_iso() -> anyhow::Result<PathBuf> {
 
 /// Finds the Debian cloud image in the directory `BATON_CLOUD_GUEST`, or builds it with `cargo xtask guest cloud`.
 pub fn cloud_image() -> anyhow::Result<PathBuf> {
-    built::file("cloud", "BATON_CLOUD_GUEST", "cloud.qcow2")
+    guest_files::file("cloud", "BATON_CLOUD_GUEST", "cloud.qcow2")
 }
 
 /// Finds QEMU 7.2 below the directory `BATON_OLD_QEMU`, or unpacks it with `cargo xtask guest qemu-7.2`. The program
 /// locates its modules and BIOS relative to itself.
 pub fn old_qemu() -> anyhow::Result<PathBuf> {
-    built::file("qemu-7.2", "BATON_OLD_QEMU", "usr/bin/qemu-system-x86_64")
+    guest_files::file("qemu-7.2", "BATON_OLD_QEMU", "usr/bin/qemu-system-x86_64")
 }
 
 /// Whether QEMU and the worker image are available; reports a skip if not.

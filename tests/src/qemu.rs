@@ -18,13 +18,13 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::process::{Child, Command};
 
 const PATIENCE: Duration = Duration::from_secs(120);
-const LOOK: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The destination's listening address. Replies go to 127.0.0.1, so a benchmark can shape one direction.
 pub const DESTINATION: &str = "127.0.0.2";
 const PROGRAM: &str = "qemu-system-x86_64";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Way {
+pub struct MigrationOptions {
     /// The number of `multifd` connections; 0 uses a single stream.
     pub multifd: u32,
     /// Compress with zstd at its default level. Needs `multifd`.
@@ -35,7 +35,7 @@ pub struct Way {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Moved {
+pub struct MigrationResult {
     /// From the command to its end.
     pub total: Duration,
     /// QEMU's definition of downtime: from the source's pause to its last byte.
@@ -71,10 +71,10 @@ pub async fn version() -> Result<String, String> {
 }
 
 /// A VM on plain QEMU. Each migration replaces its process.
-pub struct Machine {
+pub struct QemuVm {
     folder: PathBuf,
     arguments: Vec<String>,
-    lives: u32,
+    process_count: u32,
     process: Process,
 }
 
@@ -87,17 +87,17 @@ struct Process {
     switched: Duration,
 }
 
-impl Machine {
+impl QemuVm {
     /// Starts a VM with a serial port. `arguments` define its hardware and disks.
-    pub async fn start(folder: &Path, arguments: Vec<String>) -> anyhow::Result<Machine> {
+    pub async fn start(folder: &Path, arguments: Vec<String>) -> anyhow::Result<QemuVm> {
         certificates(folder)?;
         // Start paused, so that no serial output is lost before the connection.
         let mut process = Process::start(folder, &arguments, 0, &["-S"]).await?;
         process.ask("cont", json!({})).await?;
-        Ok(Machine {
+        Ok(QemuVm {
             folder: folder.to_owned(),
             arguments,
-            lives: 1,
+            process_count: 1,
             process,
         })
     }
@@ -109,20 +109,20 @@ impl Machine {
 
     /// Reads the serial port up to `wanted`, and returns the text.
     pub async fn wait_for(&mut self, wanted: &str) -> anyhow::Result<String> {
-        let mut said = Vec::new();
+        let mut response = Vec::new();
         let reading = async {
-            while !said.ends_with(wanted.as_bytes()) {
-                said.push(self.process.serial.read_u8().await?);
+            while !response.ends_with(wanted.as_bytes()) {
+                response.push(self.process.serial.read_u8().await?);
             }
             anyhow::Ok(())
         };
         let read = tokio::time::timeout(PATIENCE, reading).await;
         read.with_context(|| format!("the guest under QEMU does not say `{wanted}`"))??;
-        Ok(String::from_utf8_lossy(&said).into_owned())
+        Ok(String::from_utf8_lossy(&response).into_owned())
     }
 
     /// Migrates the VM to a new process.
-    pub async fn migrate(&mut self, way: Way) -> anyhow::Result<Moved> {
+    pub async fn migrate(&mut self, way: MigrationOptions) -> anyhow::Result<MigrationResult> {
         let moved = self.try_migrate(way, PATIENCE).await?;
         moved.context("QEMU's migration does not converge")
     }
@@ -136,17 +136,17 @@ impl Machine {
     /// Like [`migrate`](Self::migrate), but cancels after `patience` and returns `None`.
     pub async fn try_migrate(
         &mut self,
-        way: Way,
+        way: MigrationOptions,
         patience: Duration,
-    ) -> anyhow::Result<Option<Moved>> {
+    ) -> anyhow::Result<Option<MigrationResult>> {
         let mut there = Process::start(
             &self.folder,
             &self.arguments,
-            self.lives,
+            self.process_count,
             &["-incoming", "defer"],
         )
         .await?;
-        self.lives += 1;
+        self.process_count += 1;
         for process in [&mut self.process, &mut there] {
             process.prepare(way).await?;
         }
@@ -156,31 +156,31 @@ impl Machine {
         let began = Instant::now();
         self.process.ask("migrate", json!({ "uri": uri })).await?;
         let mut is_cancelled = false;
-        let said = loop {
-            let said = self.process.ask("query-migrate", json!({})).await?;
-            match said["status"].as_str() {
-                Some("completed") => break said,
+        let response = loop {
+            let response = self.process.ask("query-migrate", json!({})).await?;
+            match response["status"].as_str() {
+                Some("completed") => break response,
                 Some("cancelled") if is_cancelled => return Ok(None),
-                Some("failed" | "cancelled") => bail!("QEMU's migration: {said}"),
+                Some("failed" | "cancelled") => bail!("QEMU's migration: {response}"),
                 _ if began.elapsed() > patience && !is_cancelled => {
                     is_cancelled = true;
                     self.process.ask("migrate_cancel", json!({})).await?;
                 }
                 _ => {}
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         };
         // The source can report completion before the destination runs.
         while there.ask("query-status", json!({})).await?["status"] != "running" {
             ensure!(began.elapsed() < PATIENCE, "the destination does not run");
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         let number = |at: &Value| at.as_u64().context("a number in query-migrate");
-        let moved = Moved {
-            total: Duration::from_millis(number(&said["total-time"])?),
-            downtime: Duration::from_millis(number(&said["downtime"])?),
+        let moved = MigrationResult {
+            total: Duration::from_millis(number(&response["total-time"])?),
+            downtime: Duration::from_millis(number(&response["downtime"])?),
             blackout: there.switched.saturating_sub(self.process.switched),
-            sent_bytes: number(&said["ram"]["transferred"])?,
+            sent_bytes: number(&response["ram"]["transferred"])?,
         };
         let mut old = std::mem::replace(&mut self.process, there);
         old.child.kill().await?;
@@ -226,7 +226,7 @@ impl Process {
     }
 
     /// Sets the migration parameters, which must match on both sides.
-    async fn prepare(&mut self, way: Way) -> anyhow::Result<()> {
+    async fn prepare(&mut self, way: MigrationOptions) -> anyhow::Result<()> {
         let capabilities = json!([{ "capability": "multifd", "state": way.multifd > 0 }]);
         self.ask(
             "migrate-set-capabilities",
@@ -257,17 +257,18 @@ impl Process {
         self.output.write_all(line.as_bytes()).await?;
         let answer = async {
             while let Some(line) = self.input.next_line().await? {
-                let mut said: Value = serde_json::from_str(&line)?;
-                if let Some(error) = said.get("error") {
+                let mut response: Value = serde_json::from_str(&line)?;
+                if let Some(error) = response.get("error") {
                     bail!("QEMU refuses {command}: {error}");
                 }
-                if said["event"] == "STOP" || said["event"] == "RESUME" {
-                    let part = |unit: &str| said["timestamp"][unit].as_u64().unwrap_or_default();
+                if response["event"] == "STOP" || response["event"] == "RESUME" {
+                    let part =
+                        |unit: &str| response["timestamp"][unit].as_u64().unwrap_or_default();
                     self.switched = Duration::from_secs(part("seconds"))
                         + Duration::from_micros(part("microseconds"));
                 }
                 // Skip the greeting and asynchronous events.
-                if let Some(answer) = said.get_mut("return") {
+                if let Some(answer) = response.get_mut("return") {
                     return Ok(answer.take());
                 }
             }
@@ -290,7 +291,7 @@ async fn connect(child: &mut Child, socket: &Path) -> anyhow::Result<UnixStream>
                 ensure!(Instant::now() < deadline, "QEMU does not answer: {error}");
             }
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

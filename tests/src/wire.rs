@@ -33,8 +33,8 @@ pub fn enter_network_of_its_own() -> anyhow::Result<()> {
         .args(["link", "set", "lo", "up"])
         .output()
         .context("cannot run ip; install iproute2")?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "ip link set lo up: {said}");
+    let response = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "ip link set lo up: {response}");
     Ok(())
 }
 

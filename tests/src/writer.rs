@@ -16,7 +16,7 @@ const SPARE_BYTES: u64 = 1 << 20;
 const PAGE_BYTES: u64 = 4096;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Under {
+pub enum Hypervisor {
     /// Loads the guest as a kernel.
     Baton,
     /// Loads the guest as a boot sector.
@@ -44,11 +44,11 @@ impl Writer {
     }
 
     /// Builds the guest and returns its path. Needs a C compiler, and KVM to calibrate a nonzero dirty rate.
-    pub fn build(&self, folder: &Path, under: Under) -> anyhow::Result<PathBuf> {
+    pub fn build(&self, folder: &Path, under: Hypervisor) -> anyhow::Result<PathBuf> {
         let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("guests/writer/writer.S");
         let (object, program) = match under {
-            Under::Baton => (folder.join("writer.o"), folder.join("writer.elf")),
-            Under::Qemu => (folder.join("sector.o"), folder.join("sector.bin")),
+            Hypervisor::Baton => (folder.join("writer.o"), folder.join("writer.elf")),
+            Hypervisor::Qemu => (folder.join("sector.o"), folder.join("sector.bin")),
         };
         let ticks = match self.dirty_mib_s {
             0 => 0,
@@ -68,7 +68,7 @@ impl Writer {
             .arg(format!("-DCONTENT={contents}"));
         let mut link = Command::new("ld");
         link.args(["-m", "elf_x86_64", "-o"]).arg(&program);
-        if under == Under::Qemu {
+        if under == Hypervisor::Qemu {
             compile.arg("-DSECTOR");
             link.args(["-Ttext", "0x7c00", "--oformat", "binary"]);
         } else {
@@ -84,8 +84,8 @@ fn run(command: &mut Command) -> anyhow::Result<()> {
     let output = command
         .output()
         .with_context(|| format!("cannot run {command:?}; install gcc"))?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{command:?}: {said}");
+    let response = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{command:?}: {response}");
     Ok(())
 }
 

@@ -134,11 +134,8 @@ fn part(name: &str) -> anyhow::Result<Vec<Trial>> {
                 &["is_tls_13", "no_secret", "stolen_disk"],
                 20,
             ),
-            some(
-                "cluster::bad_input",
-                &["garbage_on", "bad_input::invalid_"],
-                12,
-            ),
+            some("cluster::bad_input", &["bad_input::invalid_"], 6),
+            all("cluster::garbage", 6),
             some("cluster::bad_volumes", &["loses_nothing"], 8),
             some(
                 "cluster::observability",

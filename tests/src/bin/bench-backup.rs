@@ -20,7 +20,7 @@ use tests::lifecycle::client::{items, text};
 use tests::lifecycle::cluster::Cluster;
 use tests::lifecycle::export::Export;
 use tests::measure::{Samples, evict, run_watched};
-use tests::served::at_once;
+use tests::storage_bench::at_once;
 
 const MIB: u64 = 1 << 20;
 /// The unit of snapshots and incremental backups.

@@ -5,7 +5,7 @@ use std::time::Instant;
 use anyhow::ensure;
 use clap::Parser;
 use proto::admin::{MigrationState, NodeState, Settings, VmState};
-use tests::cluster::{Machine, Setup, TestCluster};
+use tests::cluster::{Setup, TestCluster, TestVm};
 use tests::figures::{self, percentile};
 
 #[derive(Parser)]
@@ -42,7 +42,7 @@ async fn main() -> anyhow::Result<()> {
         }),
     };
     api.api.settings_set(request).await?;
-    cluster.create(&Machine::small("vm-a")).await?;
+    cluster.create(&TestVm::small("vm-a")).await?;
     for (figure, leader_dies) in [("failover", false), ("failover_leader", true)] {
         let mut times = Vec::new();
         for round in 0..args.rounds {

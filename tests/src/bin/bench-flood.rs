@@ -17,7 +17,7 @@ const HALF_OPEN: usize = 1_000;
 /// The pause between two connection attempts.
 const PAUSE: Duration = Duration::from_millis(2);
 /// The pause between two commits, because this measures latency and not throughput.
-const BREATH: Duration = Duration::from_millis(10);
+const COMMIT_PAUSE: Duration = Duration::from_millis(10);
 
 /// Short, so that a run has enough lease renewals for a p99.
 const HEARTBEAT_MS: u32 = 100;
@@ -122,7 +122,7 @@ impl Work {
             let begun = Instant::now();
             api.api.settings_set(request).await?;
             self.commits_ms.push(begun.elapsed().as_secs_f64() * 1e3);
-            tokio::time::sleep(BREATH).await;
+            tokio::time::sleep(COMMIT_PAUSE).await;
         }
         let after = renewals(cluster).await?;
         scrape::add(&mut self.renewals, &scrape::since(&before, &after));

@@ -20,7 +20,7 @@ use storage_disk::dialer::Dialer;
 use storage_disk::disk::{Disk, DiskSpec, open_disk};
 use storage_disk::volume::VolumeUrl;
 use tests::figures::{self, percentile};
-use tests::served::{Process, at_once};
+use tests::storage_bench::{Process, at_once};
 use tokio::net::UnixStream;
 
 const NAME: &str = "disk.raw";
@@ -102,26 +102,26 @@ async fn connect(command: &mut Command, socket: &Path) -> anyhow::Result<(Proces
     Ok((server, disk.context("the server does not begin")??))
 }
 
-enum Way {
+enum AccessPath {
     Direct(Arc<dyn Disk>),
     Nbd(NbdDisk),
 }
 
-impl Way {
+impl AccessPath {
     async fn go(&self, write: Option<&Bytes>, offset: u64, length: u64) -> anyhow::Result<()> {
         match (self, write) {
-            (Way::Direct(disk), None) => drop(disk.read(offset, length as u32).await?),
-            (Way::Nbd(disk), None) => drop(disk.read(offset, length as u32).await?),
-            (Way::Direct(disk), Some(data)) => disk.write(offset, data.clone()).await?,
-            (Way::Nbd(disk), Some(data)) => disk.write(offset, data.clone()).await?,
+            (AccessPath::Direct(disk), None) => drop(disk.read(offset, length as u32).await?),
+            (AccessPath::Nbd(disk), None) => drop(disk.read(offset, length as u32).await?),
+            (AccessPath::Direct(disk), Some(data)) => disk.write(offset, data.clone()).await?,
+            (AccessPath::Nbd(disk), Some(data)) => disk.write(offset, data.clone()).await?,
         }
         Ok(())
     }
 
     async fn flush(&self) -> anyhow::Result<()> {
         match self {
-            Way::Direct(disk) => disk.flush().await?,
-            Way::Nbd(disk) => disk.flush().await?,
+            AccessPath::Direct(disk) => disk.flush().await?,
+            AccessPath::Nbd(disk) => disk.flush().await?,
         }
         Ok(())
     }
@@ -183,7 +183,7 @@ async fn measure(args: &Args) -> anyhow::Result<()> {
     let folder = folder.path();
     let file = File::create(folder.join(NAME))?;
     file.set_len(FILE_BYTES)?;
-    let direct = Way::Direct(open(folder).await?);
+    let direct = AccessPath::Direct(open(folder).await?);
     for offset in (0..FILE_BYTES).step_by(LARGE as usize) {
         direct
             .go(Some(&Bytes::from(vec![1; LARGE as usize])), offset, LARGE)
@@ -193,7 +193,7 @@ async fn measure(args: &Args) -> anyhow::Result<()> {
     let mut command = Command::new(std::env::current_exe()?);
     command.arg("--serve").arg(folder);
     let (_server, ours) = connect(&mut command, &folder.join("nbd.sock")).await?;
-    let mut ways = vec![("direct", direct), ("nbd", Way::Nbd(ours))];
+    let mut ways = vec![("direct", direct), ("nbd", AccessPath::Nbd(ours))];
     let socket = folder.join("qemu.sock");
     let mut command = Command::new("qemu-nbd");
     command.args([
@@ -207,7 +207,7 @@ async fn measure(args: &Args) -> anyhow::Result<()> {
     let qemu = connect(&mut command, &socket).await;
     let _theirs = match qemu {
         Ok((server, disk)) => {
-            ways.push(("qemu-nbd", Way::Nbd(disk)));
+            ways.push(("qemu-nbd", AccessPath::Nbd(disk)));
             Some(server)
         }
         Err(error) => {

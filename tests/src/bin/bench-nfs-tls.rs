@@ -21,7 +21,7 @@ use storage_disk::relay::Relay;
 use storage_disk::tls::ClientTls;
 use storage_disk::volume::VolumeUrl;
 use tests::figures::{self, percentile};
-use tests::served::{NfsServer, Process, at_once, program};
+use tests::storage_bench::{NfsServer, Process, at_once, program};
 
 const BROKER_UID: u32 = 50_000;
 const NODE_UID: u32 = 60_001;
@@ -64,14 +64,14 @@ fn main() -> anyhow::Result<()> {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Way {
+enum AccessPath {
     Plain,
     Tls,
     /// TLS to another node, and plaintext from there to the server.
     Redirected,
 }
 
-const WAYS: [Way; 3] = [Way::Plain, Way::Tls, Way::Redirected];
+const ACCESS_PATHS: [AccessPath; 3] = [AccessPath::Plain, AccessPath::Tls, AccessPath::Redirected];
 
 /// `storage-broker serve-nfs`, and the broker of a node that reaches it.
 struct Server {
@@ -124,15 +124,15 @@ impl Server {
         })
     }
 
-    async fn connect(&self, way: Way) -> anyhow::Result<NfsClient> {
-        let (query, authority) = if way == Way::Tls {
+    async fn connect(&self, way: AccessPath) -> anyhow::Result<NfsClient> {
+        let (query, authority) = if way == AccessPath::Tls {
             ("?tls=require", self.nfs.authority.as_str())
         } else {
             ("", "")
         };
         let volume: VolumeUrl = format!("{}{query}", self.nfs.url).parse()?;
         let dialer = Dialer::default().with_tls(ClientTls::of_volume(&volume, authority)?);
-        let dialer = dialer.through((way == Way::Redirected).then(|| self.relay.clone()));
+        let dialer = dialer.through((way == AccessPath::Redirected).then(|| self.relay.clone()));
         let VolumeUrl::Nfs(url) = volume else {
             bail!("not an NFS volume: {}", self.nfs.url)
         };
@@ -142,18 +142,21 @@ impl Server {
 
 /// One measurement's samples, by path.
 #[derive(Default)]
-struct Values([Vec<f64>; WAYS.len()]);
+struct Values([Vec<f64>; ACCESS_PATHS.len()]);
 
 impl Values {
-    fn add(&mut self, way: Way, value: f64) {
+    fn add(&mut self, way: AccessPath, value: f64) {
         self.0[way as usize].push(value);
     }
 
     fn print(&self, result: &mut figures::Result, name: &str, unit: &str) {
-        let median = |way: Way| percentile(&self.0[way as usize], 0.5);
-        for (way, prefix) in [(Way::Tls, "tls"), (Way::Redirected, "redirected")] {
+        let median = |way: AccessPath| percentile(&self.0[way as usize], 0.5);
+        for (way, prefix) in [
+            (AccessPath::Tls, "tls"),
+            (AccessPath::Redirected, "redirected"),
+        ] {
             let name = format!("{prefix}_{name}");
-            result.add_beside(&name, median(way), unit, "plain", median(Way::Plain));
+            result.add_beside(&name, median(way), unit, "plain", median(AccessPath::Plain));
         }
     }
 }
@@ -165,7 +168,7 @@ async fn measure(args: &Args) -> anyhow::Result<()> {
     };
     let server = Server::start(folder.path()).await?;
     let mut clients = Vec::new();
-    for way in WAYS {
+    for way in ACCESS_PATHS {
         clients.push(server.connect(way).await?);
     }
     let file = prepare(&clients[0]).await?;
@@ -175,8 +178,8 @@ async fn measure(args: &Args) -> anyhow::Result<()> {
     let (mut sequential_writes, mut sequential_reads) = (Values::default(), Values::default());
     for round in 0..args.rounds {
         // Rotate the order in each round.
-        let mut order = WAYS;
-        order.rotate_left(round % WAYS.len());
+        let mut order = ACCESS_PATHS;
+        order.rotate_left(round % ACCESS_PATHS.len());
         for way in order {
             let begun = Instant::now();
             drop(server.connect(way).await?);

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use clap::Parser;
 use proto::admin::{MigrationView, VmState};
-use tests::cluster::{Machine, Setup};
+use tests::cluster::{Setup, TestVm};
 use tests::figures::{self, percentile};
 use tests::pair::Pair;
 
@@ -57,10 +57,10 @@ async fn compare(result: &mut figures::Result, rounds: u32) -> anyhow::Result<()
         ..Setup::default()
     };
     let pair = Pair::start(setup, "").await?;
-    let machine = Machine {
+    let machine = TestVm {
         memory_mib: 512,
         working_set_mib: 384,
-        ..Machine::small(VM)
+        ..TestVm::small(VM)
     };
     pair.0[0].create(&machine).await?;
     pair.share().await?;
@@ -102,7 +102,7 @@ async fn delayed(result: &mut figures::Result, rounds: u32) -> anyhow::Result<()
     };
     let pair = Pair::start(setup, "").await?;
     let east = &pair.0[0];
-    east.create(&Machine::small(VM)).await?;
+    east.create(&TestVm::small(VM)).await?;
     pair.share().await?;
     let one_way = Duration::from_millis((ROUND_TRIP_MS / 2).into());
     let (mut local, mut remote) = (Vec::new(), Vec::new());
@@ -142,7 +142,7 @@ async fn reconnect(result: &mut figures::Result, rounds: u32) -> anyhow::Result<
         ..Setup::default()
     };
     let pair = Pair::start(setup, "").await?;
-    pair.0[0].create(&Machine::small(VM)).await?;
+    pair.0[0].create(&TestVm::small(VM)).await?;
     pair.share().await?;
     let mut times_s = Vec::new();
     for from in (0..rounds as usize).map(|round| round % 2) {

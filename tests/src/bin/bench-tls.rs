@@ -13,7 +13,7 @@ use ring::aead::{
     UnboundKey,
 };
 use tests::figures::{self, percentile};
-use tests::loopback::{self, Memory, Took};
+use tests::loopback::{self, Memory, Timings};
 use vmm::clock::process_cpu_ns;
 
 /// Plaintext of a full TLS record (RFC 8446, section 5.1).
@@ -69,7 +69,7 @@ struct Runs {
 }
 
 impl Runs {
-    fn add(&mut self, gib: f64, took: Took, cpu_s: f64) {
+    fn add(&mut self, gib: f64, took: Timings, cpu_s: f64) {
         self.gib_s.push(gib / took.whole.as_secs_f64());
         self.cpu_s_gib.push(cpu_s / gib);
         self.stopped_ms.push(took.stopped.as_secs_f64() * 1e3);

@@ -7,7 +7,7 @@ use std::time::Instant;
 use anyhow::ensure;
 use clap::Parser;
 use proto::admin::{MigrationState, NodeState, Settings, VmState};
-use tests::cluster::{Machine, Setup, TestCluster};
+use tests::cluster::{Setup, TestCluster, TestVm};
 use tests::figures::percentile;
 
 #[derive(Parser)]
@@ -24,7 +24,7 @@ struct Args {
 }
 
 /// Each VM's name, memory (MiB), working set (MiB) and dirty rate (MiB/s).
-const MACHINES: [(&str, u64, u32, u32); 2] = [("vm-a", 256, 128, 60), ("vm-b", 128, 32, 10)];
+const VMS: [(&str, u64, u32, u32); 2] = [("vm-a", 256, 128, 60), ("vm-b", 128, 32, 10)];
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() -> anyhow::Result<()> {
@@ -58,19 +58,19 @@ async fn soak(cluster: &mut TestCluster, args: &Args) -> anyhow::Result<String> 
         }),
     };
     cluster.api().await?.api.settings_set(request).await?;
-    for (name, memory_mib, working_set_mib, dirty_mib_s) in MACHINES {
-        let machine = Machine {
+    for (name, memory_mib, working_set_mib, dirty_mib_s) in VMS {
+        let machine = TestVm {
             memory_mib,
             working_set_mib,
             dirty_mib_s,
-            ..Machine::small(name)
+            ..TestVm::small(name)
         };
         cluster.create(&machine).await?;
     }
     let mut blackouts = Vec::new();
     let mut failovers = 0;
     for number in 0..args.migrations {
-        let (name, ..) = MACHINES[number as usize % MACHINES.len()];
+        let (name, ..) = VMS[number as usize % VMS.len()];
         let vm = cluster.wait_running(name).await?;
         let targets: Vec<String> = cluster
             .local
@@ -105,7 +105,7 @@ async fn soak(cluster: &mut TestCluster, args: &Args) -> anyhow::Result<String> 
             fail_over(cluster, name, failovers).await?;
         }
     }
-    for (name, ..) in MACHINES {
+    for (name, ..) in VMS {
         let guest = cluster.wait_progress(name).await?;
         ensure!(guest.errors == 0, "{name}: {}", guest.error);
     }
@@ -121,7 +121,7 @@ async fn fail_over(cluster: &mut TestCluster, name: &str, number: u64) -> anyhow
     let victim = cluster.wait_running(name).await?.node;
     let at = cluster.local.index_of(&victim)?;
     let mut victims = Vec::new();
-    for (name, ..) in MACHINES {
+    for (name, ..) in VMS {
         if cluster.vm(name).await?.node == victim {
             victims.push(name);
         }

@@ -20,7 +20,7 @@ use super::World;
 use super::copies::Copies;
 use super::logs::Logs;
 use super::qemu_guest;
-use crate::counter::Counted;
+use crate::counter::Counters;
 
 /// The guest writes at most this many blocks of a disk.
 const BLOCKS_MAX: u64 = vmm::builtin::guest::DISK_BLOCKS;
@@ -41,7 +41,7 @@ pub struct Checker {
     pub copies: Copies,
     logs: Logs,
     /// The QEMU guest's disk at the last check.
-    counted: Counted,
+    counted: Counters,
 }
 
 impl Checker {
@@ -56,12 +56,12 @@ impl Checker {
 
     /// Checks a settled cluster: all nodes are up, every VM is running or stopped, and no migration is active.
     pub async fn check(&mut self, world: &World, vms: &[VmView]) -> anyhow::Result<()> {
-        self.copies.look(
+        self.copies.check(
             &world.cluster.local.nodes,
-            &world.ledger,
+            &world.fault_log,
             Settings::fast().margin_ms(),
         )?;
-        self.logs.look(&world.cluster.local.plan.folder)?;
+        self.logs.check(&world.cluster.local.plan.folder)?;
         for vm in vms {
             if let Some(guest) = &vm.guest {
                 ensure!(

@@ -24,7 +24,7 @@ use vmm::run_log::{self, RunInterval};
 
 /// The faults that the harness injected, keyed by each monitor's run log. Times are CLOCK_MONOTONIC.
 #[derive(Debug, Default)]
-pub struct Ledger {
+pub struct FaultLog {
     kills: BTreeMap<PathBuf, u64>,
     stops: BTreeMap<PathBuf, Vec<(u64, u64)>>,
     /// For each node, the time of each boot clock step and the total offset after it.
@@ -40,7 +40,7 @@ pub fn run_log_of(pid: Pid) -> Option<PathBuf> {
     Some(Path::new(control).with_extension(run_log::EXTENSION))
 }
 
-impl Ledger {
+impl FaultLog {
     /// Call this just after SIGKILL.
     pub fn killed(&mut self, monitors: impl IntoIterator<Item = PathBuf>) {
         let now_ns = clock::monotonic_ns();
@@ -56,7 +56,7 @@ impl Ledger {
     }
 
     /// Call this just before SIGCONT.
-    pub fn goes_on(&mut self, monitor: &Path) {
+    pub fn resumed(&mut self, monitor: &Path) {
         if let Some((_, until_ns)) = self
             .stops
             .get_mut(monitor)
@@ -77,24 +77,24 @@ impl Ledger {
 #[derive(Clone, Debug, Default)]
 struct Monitor {
     /// The node and directory, for messages.
-    who: String,
+    label: String,
     vm: u64,
     /// Set only if the harness killed the process.
     killed_ns: Option<u64>,
     /// Whether the process has exited.
     gone: bool,
     stops: Vec<(u64, u64)>,
-    /// The node's clock steps; see [`Ledger`].
+    /// The node's clock steps; see [`FaultLog`].
     steps: Vec<(u64, i64)>,
 }
 
 /// A period in which a guest executed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Stretch {
+struct Period {
     vm: u64,
     from_ns: u64,
     to_ns: u64,
-    who: String,
+    label: String,
 }
 
 /// Two copies of one VM executed at once.
@@ -120,23 +120,25 @@ impl fmt::Display for Overlap {
 
 impl Monitor {
     /// Returns the parts of a recorded interval in which the guest executed, up to `now_ns`.
-    fn executed(&self, spell: &RunInterval, now_ns: u64) -> Vec<(u64, u64)> {
-        let end_ns = if !spell.is_inside() {
+    fn executed(&self, interval: &RunInterval, now_ns: u64) -> Vec<(u64, u64)> {
+        let end_ns = if !interval.is_inside() {
             let stopped = |(from_ns, _): &&(u64, u64)| {
-                spell.interrupted && *from_ns >= spell.entered_ns && *from_ns < spell.left_ns
+                interval.interrupted
+                    && *from_ns >= interval.entered_ns
+                    && *from_ns < interval.left_ns
             };
             let stop = self.stops.iter().find(stopped);
-            stop.map_or(spell.left_ns, |(from_ns, _)| *from_ns)
+            stop.map_or(interval.left_ns, |(from_ns, _)| *from_ns)
         } else {
             match self.killed_ns {
-                Some(killed_ns) => killed_ns.max(spell.entered_ns),
+                Some(killed_ns) => killed_ns.max(interval.entered_ns),
                 // The exit time is unknown, so use the last time at which the guest certainly ran.
-                None if self.gone => spell.entered_ns,
+                None if self.gone => interval.entered_ns,
                 None => now_ns,
             }
         };
         let mut pieces = Vec::new();
-        let mut from_ns = spell.began_ns;
+        let mut from_ns = interval.began_ns;
         for (stopped_ns, until_ns) in &self.stops {
             if *until_ns <= from_ns || *stopped_ns >= end_ns {
                 continue;
@@ -168,14 +170,14 @@ impl Monitor {
     }
 
     /// Returns how long the guest executed past its deadline, or `None` if the deadline did not affect this interval.
-    fn late_ns(&self, spell: &RunInterval, now_ns: u64, apart_ns: u64) -> Option<u64> {
-        if spell.deadline_ns == u64::MAX {
+    fn late_ns(&self, interval: &RunInterval, now_ns: u64, apart_ns: u64) -> Option<u64> {
+        if interval.deadline_ns == u64::MAX {
             return None;
         }
-        let passed_ns = self.passed_at(spell.deadline_ns, apart_ns);
+        let passed_ns = self.passed_at(interval.deadline_ns, apart_ns);
         let after = |(from_ns, to_ns): (u64, u64)| to_ns.saturating_sub(from_ns.max(passed_ns));
-        let late_ns = self.executed(spell, now_ns).into_iter().map(after).sum();
-        (late_ns > 0 || spell.at_deadline).then_some(late_ns)
+        let late_ns = self.executed(interval, now_ns).into_iter().map(after).sum();
+        (late_ns > 0 || interval.at_deadline).then_some(late_ns)
     }
 }
 
@@ -186,20 +188,20 @@ fn unshifted(deadline_ns: u64, ahead_ns: i64, apart_ns: u64) -> u64 {
 }
 
 /// Returns every overlap of two copies, longest first. Periods that only touch do not overlap.
-fn overlaps(mut stretches: Vec<Stretch>) -> Vec<Overlap> {
-    stretches.sort_by_key(|stretch| (stretch.vm, stretch.from_ns));
+fn overlaps(mut periods: Vec<Period>) -> Vec<Overlap> {
+    periods.sort_by_key(|period| (period.vm, period.from_ns));
     let mut found = Vec::new();
-    let mut open: Vec<&Stretch> = Vec::new();
-    for next in &stretches {
+    let mut open: Vec<&Period> = Vec::new();
+    for next in &periods {
         open.retain(|open| open.vm == next.vm && open.to_ns > next.from_ns);
-        for first in open.iter().filter(|open| open.who != next.who) {
+        for first in open.iter().filter(|open| open.label != next.label) {
             let length_ns = first.to_ns.min(next.to_ns).saturating_sub(next.from_ns);
             if length_ns > 0 {
                 found.push(Overlap {
                     vm: next.vm,
                     length_ns,
-                    first: first.who.clone(),
-                    second: next.who.clone(),
+                    first: first.label.clone(),
+                    second: next.label.clone(),
                 });
             }
         }
@@ -217,7 +219,7 @@ pub struct Copies {
     /// The first interval whose lateness is not counted yet, by run log and vCPU.
     uncounted: BTreeMap<(PathBuf, usize), u64>,
     /// The previous check's periods, which may overlap new ones.
-    before: Vec<Stretch>,
+    before: Vec<Period>,
     late_ns: Vec<u64>,
     monitors: BTreeSet<PathBuf>,
 }
@@ -225,14 +227,14 @@ pub struct Copies {
 impl Copies {
     /// Reads the new intervals of all monitors. Fails on an overlap, on a freeze that was at least `margin_ms` late, or
     /// if unread intervals were overwritten.
-    pub fn look(
+    pub fn check(
         &mut self,
         nodes: &[Member],
-        ledger: &Ledger,
+        fault_log: &FaultLog,
         margin_ms: u32,
     ) -> anyhow::Result<()> {
         let apart_ns = clock::boottime_ns().saturating_sub(clock::monotonic_ns());
-        let mut stretches = Vec::new();
+        let mut periods = Vec::new();
         for node in nodes {
             let alive: BTreeSet<PathBuf> = processes_of(&node.folder)
                 .into_iter()
@@ -244,23 +246,23 @@ impl Copies {
                 let runs =
                     run_log::read(&path).with_context(|| format!("reading {}", path.display()))?;
                 let monitor = Monitor {
-                    who: format!("{} {}", node.name, folder.display()),
+                    label: format!("{} {}", node.name, folder.display()),
                     vm: runs.vm,
-                    killed_ns: ledger.kills.get(&path).copied(),
+                    killed_ns: fault_log.kills.get(&path).copied(),
                     gone,
-                    stops: ledger.stops.get(&path).cloned().unwrap_or_default(),
-                    steps: ledger.steps.get(&node.name).cloned().unwrap_or_default(),
+                    stops: fault_log.stops.get(&path).cloned().unwrap_or_default(),
+                    steps: fault_log.steps.get(&node.name).cloned().unwrap_or_default(),
                 };
-                for (vcpu, spells) in runs.vcpus.iter().enumerate() {
+                for (vcpu, intervals) in runs.vcpus.iter().enumerate() {
                     let key = (path.clone(), vcpu);
-                    self.take(&key, &monitor, spells, apart_ns, &mut stretches)?;
+                    self.take(&key, &monitor, intervals, apart_ns, &mut periods)?;
                 }
                 self.monitors.insert(path);
             }
         }
         let mut both = std::mem::take(&mut self.before);
-        both.extend(stretches.iter().cloned());
-        self.before = stretches;
+        both.extend(periods.iter().cloned());
+        self.before = periods;
         let found = overlaps(both);
         if let Some(longest) = found.first() {
             bail!("{longest}; overlaps in all: {}", found.len());
@@ -277,13 +279,13 @@ impl Copies {
         &mut self,
         key: &(PathBuf, usize),
         monitor: &Monitor,
-        spells: &[RunInterval],
+        intervals: &[RunInterval],
         apart_ns: u64,
-        stretches: &mut Vec<Stretch>,
+        periods: &mut Vec<Period>,
     ) -> anyhow::Result<()> {
         let now_ns = clock::monotonic_ns();
         let next = self.next.entry(key.clone()).or_default();
-        if let Some(first) = spells.first() {
+        if let Some(first) = intervals.first() {
             ensure!(
                 first.number <= *next,
                 "{}: spells {next} to {} were overwritten before anybody looked",
@@ -292,24 +294,24 @@ impl Copies {
             );
         }
         let uncounted = self.uncounted.entry(key.clone()).or_default();
-        for spell in spells.iter().filter(|spell| spell.number >= *next) {
-            for (from_ns, to_ns) in monitor.executed(spell, now_ns) {
-                stretches.push(Stretch {
+        for interval in intervals.iter().filter(|interval| interval.number >= *next) {
+            for (from_ns, to_ns) in monitor.executed(interval, now_ns) {
+                periods.push(Period {
                     vm: monitor.vm,
                     from_ns,
                     to_ns,
-                    who: monitor.who.clone(),
+                    label: monitor.label.clone(),
                 });
             }
-            if spell.number >= *uncounted
-                && let Some(late_ns) = monitor.late_ns(spell, now_ns, apart_ns)
+            if interval.number >= *uncounted
+                && let Some(late_ns) = monitor.late_ns(interval, now_ns, apart_ns)
             {
                 self.late_ns.push(late_ns);
-                *uncounted = spell.number + 1;
+                *uncounted = interval.number + 1;
             }
         }
         // The last interval may still be open.
-        *next = spells.last().map_or(0, |spell| spell.number);
+        *next = intervals.last().map_or(0, |interval| interval.number);
         Ok(())
     }
 
@@ -353,7 +355,7 @@ mod tests {
 
     const MS: u64 = 1_000_000;
 
-    fn spell(began_ms: u64, entered_ms: u64, left_ms: u64, deadline_ms: u64) -> RunInterval {
+    fn interval(began_ms: u64, entered_ms: u64, left_ms: u64, deadline_ms: u64) -> RunInterval {
         RunInterval {
             number: 0,
             began_ns: began_ms * MS,
@@ -365,12 +367,12 @@ mod tests {
         }
     }
 
-    fn stretch(who: &str, from_ms: u64, to_ms: u64) -> Stretch {
-        Stretch {
+    fn period(label: &str, from_ms: u64, to_ms: u64) -> Period {
+        Period {
             vm: 1,
             from_ns: from_ms * MS,
             to_ns: to_ms * MS,
-            who: who.into(),
+            label: label.into(),
         }
     }
 
@@ -385,14 +387,14 @@ mod tests {
     #[test]
     fn overlap_names_both_copies() {
         let found = overlaps(vec![
-            stretch("n2 b", 15, 40),
-            stretch("n1 a", 10, 20),
-            stretch("n3 c", 39, 39),
-            Stretch {
+            period("n2 b", 15, 40),
+            period("n1 a", 10, 20),
+            period("n3 c", 39, 39),
+            Period {
                 vm: 2,
-                ..stretch("n1 x", 0, 100)
+                ..period("n1 x", 0, 100)
             },
-            stretch("n1 a", 5, 12),
+            period("n1 a", 5, 12),
         ]);
         assert_eq!(
             found,
@@ -412,9 +414,9 @@ mod tests {
     #[test]
     fn long_period_overlaps_all_later_ones() {
         let found = overlaps(vec![
-            stretch("n1 a", 0, 100),
-            stretch("n2 b", 10, 20),
-            stretch("n2 b", 50, 80),
+            period("n1 a", 0, 100),
+            period("n2 b", 10, 20),
+            period("n2 b", 50, 80),
         ]);
         let lengths: Vec<u64> = found.iter().map(|found| found.length_ns / MS).collect();
         assert_eq!(lengths, [30, 10]);
@@ -423,9 +425,9 @@ mod tests {
     #[test]
     fn adjacent_periods_and_own_vcpus_do_not_overlap() {
         let found = overlaps(vec![
-            stretch("n1 a", 0, 10),
-            stretch("n1 a", 5, 20),
-            stretch("n2 b", 20, 30),
+            period("n1 a", 0, 10),
+            period("n1 a", 5, 20),
+            period("n2 b", 20, 30),
         ]);
         assert_eq!(found, []);
     }
@@ -434,7 +436,7 @@ mod tests {
     fn suspended_time_is_not_execution() {
         // The monitor resumed within the same interval.
         let monitor = stopped(&[(20, 60)]);
-        let on = spell(10, 80, 90, 100);
+        let on = interval(10, 80, 90, 100);
         assert_eq!(
             monitor.executed(&on, 0),
             [(10 * MS, 20 * MS), (60 * MS, 90 * MS)]
@@ -442,20 +444,20 @@ mod tests {
         // The stop interrupted the last KVM_RUN, which returned only after the resumption.
         let over = RunInterval {
             interrupted: true,
-            ..spell(10, 15, 65, 30)
+            ..interval(10, 15, 65, 30)
         };
         assert_eq!(monitor.executed(&over, 0), [(10 * MS, 20 * MS)]);
         // The monitor is still suspended.
         let still = stopped(&[(20, u64::MAX)]);
         assert_eq!(
-            still.executed(&spell(10, 15, 0, 30), 500 * MS),
+            still.executed(&interval(10, 15, 0, 30), 500 * MS),
             [(10 * MS, 20 * MS)]
         );
     }
 
     #[test]
     fn open_interval_ends_with_its_monitor() {
-        let inside = spell(10, 30, 20, 100);
+        let inside = interval(10, 30, 20, 100);
         let killed = Monitor {
             killed_ns: Some(50 * MS),
             gone: true,
@@ -473,30 +475,30 @@ mod tests {
 
     #[test]
     fn lateness_is_execution_past_the_deadline() {
-        let late = |monitor: &Monitor, spell: &RunInterval| monitor.late_ns(spell, 0, 0);
+        let late = |monitor: &Monitor, interval: &RunInterval| monitor.late_ns(interval, 0, 0);
         let monitor = Monitor::default();
-        assert_eq!(late(&monitor, &spell(10, 20, 30, 40)), None);
-        assert_eq!(late(&monitor, &spell(10, 20, 47, 40)), Some(7 * MS));
+        assert_eq!(late(&monitor, &interval(10, 20, 30, 40)), None);
+        assert_eq!(late(&monitor, &interval(10, 20, 47, 40)), Some(7 * MS));
         let stood = RunInterval {
             at_deadline: true,
-            ..spell(10, 20, 30, 40)
+            ..interval(10, 20, 30, 40)
         };
         assert_eq!(late(&monitor, &stood), Some(0), "a freeze in time");
         // A stop that interrupts the last KVM_RUN before the deadline causes no lateness.
         let interrupted = RunInterval {
             interrupted: true,
-            ..spell(10, 20, 95, 40)
+            ..interval(10, 20, 95, 40)
         };
         assert_eq!(late(&stopped(&[(30, 90)]), &interrupted), None);
         // Entering the guest again after the stop is late.
         assert_eq!(
-            late(&stopped(&[(30, 90)]), &spell(10, 92, 95, 40)),
+            late(&stopped(&[(30, 90)]), &interval(10, 92, 95, 40)),
             Some(5 * MS)
         );
         // No lease, no deadline.
         let unleased = RunInterval {
             deadline_ns: u64::MAX,
-            ..spell(10, 20, 47, 0)
+            ..interval(10, 20, 47, 0)
         };
         assert_eq!(late(&monitor, &unleased), None);
     }

@@ -144,7 +144,7 @@ impl Faults {
     }
 
     /// Injects a fault, unless it conflicts with an active one.
-    pub fn put_in(
+    pub fn inject(
         &mut self,
         world: &mut World,
         fault: Fault,
@@ -174,7 +174,7 @@ impl Faults {
                     .filter_map(run_log_of)
                     .collect();
                 world.cluster.local.kill_node(*node);
-                world.ledger.killed(monitors);
+                world.fault_log.killed(monitors);
             }
             Fault::Kill(node, Part::Daemon) => world.cluster.local.kill_clusterd(*node),
             Fault::Kill(node, part) => {
@@ -182,7 +182,7 @@ impl Faults {
                     let monitor = run_log_of(pid);
                     // The process may have exited already.
                     let _ = kill(pid, Signal::SIGKILL);
-                    world.ledger.killed(monitor);
+                    world.fault_log.killed(monitor);
                 }
             }
             Fault::Stop(node, part) => stopped = world.processes(*node, *part, rng),
@@ -209,7 +209,7 @@ impl Faults {
                 let path = world.cluster.local.nodes[*node].folder.join("clock");
                 host_util::clock::write_shifts(&path, shift.0, shift.1)?;
                 let name = &world.cluster.local.nodes[*node].name;
-                world.ledger.stepped(name, shift.0);
+                world.fault_log.stepped(name, shift.0);
                 return Ok(());
             }
         }
@@ -217,7 +217,7 @@ impl Faults {
             // The process may have exited already.
             let _ = kill(*pid, Signal::SIGSTOP);
             if let Some(monitor) = run_log_of(*pid) {
-                world.ledger.stopped(monitor);
+                world.fault_log.stopped(monitor);
             }
         }
         self.active.push(Active {
@@ -250,7 +250,7 @@ impl Faults {
                 Fault::Stop(..) | Fault::StopServer => {
                     for pid in &active.stopped {
                         if let Some(monitor) = run_log_of(*pid) {
-                            world.ledger.goes_on(&monitor);
+                            world.fault_log.resumed(&monitor);
                         }
                         // The process may have exited already.
                         let _ = kill(*pid, Signal::SIGCONT);

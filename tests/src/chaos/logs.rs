@@ -27,12 +27,12 @@ pub struct Logs {
 
 impl Logs {
     /// Checks the new lines of every log below `folder`.
-    pub fn look(&mut self, folder: &Path) -> anyhow::Result<()> {
+    pub fn check(&mut self, folder: &Path) -> anyhow::Result<()> {
         let mut logs = Vec::new();
         find(folder, DEPTH_MAX, &mut logs)?;
         for path in logs {
             let known = self.read.entry(path.clone()).or_default();
-            read_on(&path, known).with_context(|| path.display().to_string())?;
+            check_new_lines(&path, known).with_context(|| path.display().to_string())?;
         }
         Ok(())
     }
@@ -62,7 +62,7 @@ fn find(folder: &Path, depth: usize, logs: &mut Vec<PathBuf>) -> anyhow::Result<
 }
 
 /// Checks the complete lines after the offset `known`, and advances it.
-fn read_on(path: &Path, known: &mut u64) -> anyhow::Result<()> {
+fn check_new_lines(path: &Path, known: &mut u64) -> anyhow::Result<()> {
     let file = match File::open(path) {
         Ok(file) => file,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
@@ -75,8 +75,8 @@ fn read_on(path: &Path, known: &mut u64) -> anyhow::Result<()> {
     let whole = &bytes[..whole.map_or(0, |at| at + 1)];
     *known += whole.len() as u64;
     let text = String::from_utf8_lossy(whole);
-    let said = |line: &&str| FORBIDDEN.iter().any(|forbidden| line.contains(forbidden));
-    match text.lines().find(said) {
+    let output = |line: &&str| FORBIDDEN.iter().any(|forbidden| line.contains(forbidden));
+    match text.lines().find(output) {
         Some(line) => bail!("a process says: {line}"),
         None => Ok(()),
     }
@@ -89,20 +89,20 @@ mod tests {
 
     #[test]
     fn errors_are_found_after_a_reboot() {
-        for said in FORBIDDEN {
+        for output in FORBIDDEN {
             let folder = tempfile::tempdir().unwrap();
             let monitor = folder.path().join("n1/vms/vm-1-t5");
             std::fs::create_dir_all(&monitor).unwrap();
             let mut log = File::create(monitor.join("log")).unwrap();
             writeln!(log, "INFO ready").unwrap();
             let mut logs = Logs::default();
-            logs.look(folder.path()).unwrap();
+            logs.check(folder.path()).unwrap();
             // A partial line is checked once it is complete.
-            write!(log, "ERROR {said}").unwrap();
-            logs.look(folder.path()).unwrap();
+            write!(log, "ERROR {output}").unwrap();
+            logs.check(folder.path()).unwrap();
             writeln!(log, ": page 7\nINFO booted again").unwrap();
-            let found = logs.look(folder.path()).unwrap_err();
-            assert!(format!("{found:#}").contains(said), "{found:#}");
+            let found = logs.check(folder.path()).unwrap_err();
+            assert!(format!("{found:#}").contains(output), "{found:#}");
         }
     }
 
@@ -113,10 +113,10 @@ mod tests {
             let path = folder.path().join(name);
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();
             std::fs::write(&path, "thread 'main' panicked at src/main.rs:1:1:\n").unwrap();
-            assert!(Logs::default().look(folder.path()).is_err(), "{name}");
+            assert!(Logs::default().check(folder.path()).is_err(), "{name}");
             std::fs::remove_file(&path).unwrap();
         }
         std::fs::write(folder.path().join("nfs/vm-a.raw"), "panicked at\n").unwrap();
-        Logs::default().look(folder.path()).unwrap();
+        Logs::default().check(folder.path()).unwrap();
     }
 }

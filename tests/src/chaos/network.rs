@@ -22,7 +22,7 @@ pub const SUBNET: [u8; 3] = [10, 78, 0];
 const BRIDGE: &str = "chaos";
 /// The timeout for creating a namespace.
 const PATIENCE: Duration = Duration::from_secs(10);
-const LOOK: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Moves this thread and its future children into a new network namespace with the bridge. Needs root.
 pub fn enter() -> anyhow::Result<()> {
@@ -85,7 +85,7 @@ impl Namespace {
         let deadline = Instant::now() + PATIENCE;
         while std::fs::read_link(&path)? == own {
             ensure!(Instant::now() < deadline, "{name} got no namespace");
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
         let this = Namespace {
             address,

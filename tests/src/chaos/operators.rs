@@ -23,14 +23,14 @@ use super::timeline::Timeline;
 const PATIENCE: Duration = Duration::from_secs(8);
 
 /// The state that the administrators share.
-pub struct Workplace {
+pub struct Operators {
     /// Every node's name and address.
     pub nodes: Vec<(String, SocketAddr)>,
     pub token: AccessToken,
     /// The VMs to migrate.
     pub machines: Vec<String>,
     /// The VM to stop and start.
-    pub restless: String,
+    pub power_cycled: String,
     /// Enables storage migrations.
     pub has_two_volumes: bool,
     /// Each job holds a read lock, so the write lock pauses all administrators.
@@ -50,7 +50,7 @@ enum Job {
 }
 
 /// Starts the administrators. Dropping the set stops them.
-pub fn start(workplace: &Arc<Workplace>, seed: u64) -> JoinSet<()> {
+pub fn start(shared: &Arc<Operators>, seed: u64) -> JoinSet<()> {
     let mut set = JoinSet::new();
     let jobs = [
         (Job::Migrate, 400..1_200),
@@ -61,32 +61,32 @@ pub fn start(workplace: &Arc<Workplace>, seed: u64) -> JoinSet<()> {
         (Job::Balance, 5_000..15_000),
         (Job::MoveDisks, 3_000..9_000),
     ];
-    let possible = |job: &Job| workplace.has_two_volumes || !matches!(job, Job::MoveDisks);
+    let possible = |job: &Job| shared.has_two_volumes || !matches!(job, Job::MoveDisks);
     for (nth, (job, pause_ms)) in jobs.into_iter().enumerate() {
         if !possible(&job) {
             continue;
         }
-        let workplace = Arc::clone(workplace);
+        let shared = Arc::clone(shared);
         let mut rng = StdRng::seed_from_u64(seed ^ (nth as u64 + 1) << 40);
         set.spawn(async move {
             loop {
                 tokio::time::sleep(Duration::from_millis(rng.random_range(pause_ms.clone()))).await;
-                let _working = workplace.gate.read().await;
-                let work = workplace.work(job, &mut rng);
+                let _working = shared.gate.read().await;
+                let work = shared.work(job, &mut rng);
                 let outcome = tokio::time::timeout(PATIENCE * 2, work).await;
-                let (kind, said) = match outcome {
+                let (kind, output) = match outcome {
                     Ok(Ok(done)) => ("asked", done),
                     Ok(Err(error)) => ("refused", format!("{job:?}: {error:#}")),
                     Err(_) => ("refused", format!("{job:?}: no answer")),
                 };
-                workplace.timeline.note(kind, said);
+                shared.timeline.note(kind, output);
             }
         });
     }
     set
 }
 
-impl Workplace {
+impl Operators {
     async fn connect(&self, rng: &mut StdRng) -> anyhow::Result<Connection> {
         let (name, address) = &self.nodes[rng.random_range(0..self.nodes.len())];
         let endpoint = Endpoint {
@@ -112,7 +112,7 @@ impl Workplace {
                 let to = self.node(rng);
                 // No migration meets a downtime limit of 1 ms, so many switch to post-copy.
                 let post_copy = rng.random_bool(0.3);
-                let said = match post_copy {
+                let output = match post_copy {
                     true => format!("migrate {name} to {to}, post-copy"),
                     false => format!("migrate {name} to {to}"),
                 };
@@ -129,7 +129,7 @@ impl Workplace {
                 };
                 let reply = api.vm_migrate(request).await?.into_inner();
                 let id = reply.migration.map(|migration| migration.id);
-                Ok(format!("{said}: {}", id.unwrap_or_default()))
+                Ok(format!("{output}: {}", id.unwrap_or_default()))
             }
             Job::Cancel => {
                 let list = api
@@ -152,7 +152,7 @@ impl Workplace {
                 Ok(format!("cancel {}", some.id))
             }
             Job::StopAndStart => {
-                let name = self.restless.clone();
+                let name = self.power_cycled.clone();
                 if rng.random_bool(0.5) {
                     let request = VmStopRequest {
                         change: change(),

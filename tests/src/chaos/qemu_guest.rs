@@ -4,12 +4,12 @@ use anyhow::{Context, ensure};
 use proto::admin::VmView;
 
 use super::World;
-use crate::counter::{Counted, read_counted};
+use crate::counter::{Counters, read_counted};
 
 /// The guest's name.
 pub const NAME: &str = "vm-q";
 
-async fn read(world: &World) -> anyhow::Result<Counted> {
+async fn read(world: &World) -> anyhow::Result<Counters> {
     let vm = world.cluster.vm(NAME).await?;
     let disk = vm.disks.first().context("no disk")?;
     let root = world.server.root(&world.cluster.local, &disk.volume);
@@ -27,7 +27,7 @@ pub async fn wait_progress(world: &World) -> anyhow::Result<()> {
 }
 
 /// Checks that the disk has not gone back since `last`, as it would after a write by a stale owner.
-pub async fn check(world: &World, vms: &[VmView], last: &mut Counted) -> anyhow::Result<()> {
+pub async fn check(world: &World, vms: &[VmView], last: &mut Counters) -> anyhow::Result<()> {
     if vms.iter().any(|vm| vm.name == NAME) {
         let now = read(world).await?;
         ensure!(

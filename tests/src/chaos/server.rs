@@ -30,7 +30,7 @@ const NFS_PORT: u16 = 2049;
 const MOUNT_PORT: u16 = 20048;
 /// The startup timeout. Startup takes two seconds on an idle host.
 const READY: Duration = Duration::from_secs(60);
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// An nfs-ganesha process in the storage network namespace and its own mount namespace.
 pub struct Ganesha {
@@ -112,7 +112,7 @@ impl Ganesha {
     /// second. This function therefore waits for the next second.
     pub fn start(&mut self) -> anyhow::Result<()> {
         while second()? == self.began_in {
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
         let folder = self.folder.display();
         // The portmapper and ganesha keep sockets, locks and state at fixed places.
@@ -149,12 +149,12 @@ impl Ganesha {
         for port in [NFS_PORT, MOUNT_PORT] {
             let address = SocketAddr::new(self.address.ip(), port);
             let begun = Instant::now();
-            while std::net::TcpStream::connect_timeout(&address, LOOK * 50).is_err() {
+            while std::net::TcpStream::connect_timeout(&address, POLL_INTERVAL * 50).is_err() {
                 ensure!(
                     begun.elapsed() < READY,
                     "nfs-ganesha does not answer at {address}: see {folder}"
                 );
-                std::thread::sleep(LOOK);
+                std::thread::sleep(POLL_INTERVAL);
             }
         }
         self.began_in = second()?;

@@ -61,7 +61,7 @@ impl TestCluster {
 
     /// Checks the monitors' logs and every witness file, because the test may have failed before its own check.
     fn report_wrong_data(&self) {
-        if let Err(error) = Logs::default().look(&self.local.plan.folder) {
+        if let Err(error) = Logs::default().check(&self.local.plan.folder) {
             print_wrong_data(format!("{error:#}"));
         }
         for file in std::fs::read_dir(&self.witnesses)

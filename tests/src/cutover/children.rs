@@ -1,9 +1,9 @@
 //! Cutover failures that only QEMU VMs have: a child process dies while its monitor survives.
 
-use super::Deed::{KillChild, Release};
+use super::Action::{KillChild, Release};
 use super::Outcome::{Continues, ContinuesRekeyed, Moves, Restarts};
-use super::Party::{Destination, Source, Third};
 use super::Point::Copying;
+use super::Role::{Destination, Source, Third};
 use super::table::{CLAIMING, COMMITTED, IN_DOUBT};
 use super::{Row, row};
 

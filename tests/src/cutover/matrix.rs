@@ -8,14 +8,14 @@
 //! The migration is held at the step when the fault occurs. To distinguish *claim* from *complete*, the claim is held
 //! before the source has sent everything.
 
-use super::Deed::{
+use super::Action::{
     Applied as AppliedBy, Cut, CutOneWay, Heal, IsolateFromNodes, KillHost, Lost, Reached, Release,
     StartStorage, StaysStopped, StopStorage, Stops, WaitsStopped,
 };
-use super::Doubt::{Calls, Elects, Hears, Loses};
+use super::DecisionDelay::{ChannelTimeout, ConnectTimeout, Election, NodeLoss};
 use super::Outcome::{Continues, ContinuesRekeyed, Moves, Restarts};
-use super::Party::{Destination, Source, Third};
 use super::Point::{Copying, Held, HeldThen};
+use super::Role::{Destination, Source, Third};
 use super::table::{CLAIMING, COMMITTED, IN_DOUBT, PERMITTED};
 use super::{Point, Row, row};
 
@@ -81,7 +81,7 @@ pub const FAULTS: [Fault; 8] = [
 ];
 
 /// Cells without a row, each with its reason.
-pub const UNPLAYED: &[(Step, Fault, &str)] = &[];
+pub const UNTESTED: &[(Step, Fault, &str)] = &[];
 
 const SENDING: Point = Held(&[(Source, "agent.before_send")]);
 /// The guest is paused and its disks are drained, but the source has not reported *quiet*.
@@ -92,7 +92,7 @@ const EARLY_CLAIM: Point = HeldThen(
     (Source, "source.after_quiet"),
     &[(Destination, "agent.before_claim")],
 );
-const CLAIM_REACHED: super::Deed = Reached(Destination, "agent.before_claim");
+const CLAIM_REACHED: super::Action = Reached(Destination, "agent.before_claim");
 const ARRIVED: Point = Held(&[(Destination, "sink.before_complete")]);
 
 pub(super) const ROWS: &[Row] = &[
@@ -105,7 +105,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Moves],
     )
     .at(Setup, LeaderDies)
-    .decided(Hears),
+    .decided(ChannelTimeout),
     row(
         "the link is cut before the source sends",
         Third,
@@ -114,7 +114,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Continues],
     )
     .at(Setup, LinkCut)
-    .decided(Hears),
+    .decided(ChannelTimeout),
     row(
         "what the source sends does not arrive from the beginning",
         Third,
@@ -123,7 +123,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Continues],
     )
     .at(Setup, LinkCutOneWay)
-    .decided(Hears),
+    .decided(ChannelTimeout),
     row(
         "a source cut off before it sends freezes and the machine restarts",
         Third,
@@ -138,7 +138,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Restarts],
     )
     .at(Setup, SourceWithoutQuorum)
-    .decided(Loses),
+    .decided(NodeLoss),
     row(
         "a destination cut off before the source sends",
         Third,
@@ -147,7 +147,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Continues],
     )
     .at(Setup, DestinationWithoutQuorum)
-    .decided(Hears),
+    .decided(ChannelTimeout),
     row(
         "the storage restarts before the source sends",
         Third,
@@ -157,7 +157,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Moves, ContinuesRekeyed],
     )
     .at(Setup, StorageRestarts)
-    .decided(Hears),
+    .decided(ChannelTimeout),
     // Memory is being copied.
     row(
         "what the source sends does not arrive any more while memory is copied",
@@ -167,7 +167,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Continues],
     )
     .at(Rounds, LinkCutOneWay)
-    .decided(Calls),
+    .decided(ConnectTimeout),
     row(
         "the storage restarts while memory is copied",
         Third,
@@ -176,7 +176,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Moves, ContinuesRekeyed],
     )
     .at(Rounds, StorageRestarts)
-    .decided(Hears),
+    .decided(ChannelTimeout),
     // The source has paused the guest.
     row(
         "the source dies after quiet, before its state is sent",
@@ -186,7 +186,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Restarts],
     )
     .at(Quiet, SourceDies)
-    .decided(Loses),
+    .decided(NodeLoss),
     row(
         "the destination dies as the source is about to say quiet",
         Third,
@@ -211,7 +211,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Moves],
     )
     .at(Quiet, LeaderDies)
-    .decided(Elects),
+    .decided(Election),
     row(
         "the link is cut as the source is about to say quiet",
         Third,
@@ -220,7 +220,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Continues, ContinuesRekeyed],
     )
     .at(Quiet, LinkCut)
-    .decided(Hears),
+    .decided(ChannelTimeout),
     row(
         "what the source sends does not arrive after quiet",
         Third,
@@ -229,7 +229,7 @@ pub(super) const ROWS: &[Row] = &[
         &[ContinuesRekeyed],
     )
     .at(Quiet, LinkCutOneWay)
-    .decided(Hears),
+    .decided(ChannelTimeout),
     row(
         "a source cut off after quiet stays stopped until it is lost and the machine restarts",
         Third,
@@ -244,7 +244,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Restarts],
     )
     .at(Quiet, SourceWithoutQuorum)
-    .decided(Loses),
+    .decided(NodeLoss),
     row(
         "a destination cut off after the source's quiet stays stopped while the abort is decided",
         Third,
@@ -258,7 +258,7 @@ pub(super) const ROWS: &[Row] = &[
         &[ContinuesRekeyed],
     )
     .at(Quiet, DestinationWithoutQuorum)
-    .decided(Hears),
+    .decided(ChannelTimeout),
     row(
         "the storage is away while the source drains its disks",
         Third,
@@ -267,7 +267,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Moves, Continues, ContinuesRekeyed],
     )
     .at(Quiet, StorageRestarts)
-    .decided(Hears),
+    .decided(ChannelTimeout),
     // The destination claims while the source has not sent everything.
     row(
         "the source dies while the destination claims, and the claim lands later",
@@ -277,7 +277,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Restarts],
     )
     .at(Claim, SourceDies)
-    .decided(Loses),
+    .decided(NodeLoss),
     row(
         "the leader dies while the destination claims",
         Third,
@@ -286,7 +286,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Moves],
     )
     .at(Claim, LeaderDies)
-    .decided(Elects),
+    .decided(Election),
     row(
         "the link is cut while the destination claims",
         Third,
@@ -295,7 +295,7 @@ pub(super) const ROWS: &[Row] = &[
         &[ContinuesRekeyed],
     )
     .at(Claim, LinkCut)
-    .decided(Hears),
+    .decided(ChannelTimeout),
     row(
         "what the source sends does not arrive while the destination claims",
         Third,
@@ -304,7 +304,7 @@ pub(super) const ROWS: &[Row] = &[
         &[ContinuesRekeyed],
     )
     .at(Claim, LinkCutOneWay)
-    .decided(Hears),
+    .decided(ChannelTimeout),
     row(
         "a source cut off while the destination claims stays stopped and the machine restarts",
         Third,
@@ -320,7 +320,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Restarts],
     )
     .at(Claim, SourceWithoutQuorum)
-    .decided(Loses),
+    .decided(NodeLoss),
     row(
         "a destination cut off while it claims stays stopped, though its claim lands",
         Third,
@@ -334,7 +334,7 @@ pub(super) const ROWS: &[Row] = &[
         &[ContinuesRekeyed],
     )
     .at(Claim, DestinationWithoutQuorum)
-    .decided(Hears),
+    .decided(ChannelTimeout),
     row(
         "the storage is away when the destination claims",
         Third,
@@ -343,7 +343,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Moves, ContinuesRekeyed],
     )
     .at(Claim, StorageRestarts)
-    .decided(Hears),
+    .decided(ChannelTimeout),
     // Everything has arrived.
     row(
         "the destination dies when everything arrived, before it says so",
@@ -361,7 +361,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Moves],
     )
     .at(Complete, LeaderDies)
-    .decided(Elects),
+    .decided(Election),
     row(
         "the link is cut when everything arrived, and the log decides without it",
         Third,
@@ -370,7 +370,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Moves, ContinuesRekeyed],
     )
     .at(Complete, LinkCut)
-    .decided(Hears),
+    .decided(ChannelTimeout),
     row(
         "the source does not hear that everything arrived",
         Third,
@@ -379,7 +379,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Moves, ContinuesRekeyed],
     )
     .at(Complete, LinkCutOneWay)
-    .decided(Hears),
+    .decided(ChannelTimeout),
     row(
         "a source cut off when everything arrived stays stopped while the destination cuts over",
         Third,
@@ -410,7 +410,7 @@ pub(super) const ROWS: &[Row] = &[
         &[ContinuesRekeyed],
     )
     .at(Complete, DestinationWithoutQuorum)
-    .decided(Hears),
+    .decided(ChannelTimeout),
     row(
         "the storage restarts when everything arrived",
         Third,
@@ -419,7 +419,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Moves, ContinuesRekeyed],
     )
     .at(Complete, StorageRestarts)
-    .decided(Hears),
+    .decided(ChannelTimeout),
     // In doubt.
     row(
         "what the destination sends does not reach the source in doubt",
@@ -429,7 +429,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Moves, ContinuesRekeyed],
     )
     .at(Proposed, LinkCutOneWay)
-    .decided(Hears),
+    .decided(ChannelTimeout),
     row(
         "the storage restarts in doubt and the destination holds its files all the same",
         Third,
@@ -453,7 +453,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Restarts],
     )
     .at(Proposed, DestinationWithoutQuorum)
-    .decided(Loses),
+    .decided(NodeLoss),
     // The log has the cutover.
     row(
         "the source dies after the cutover",

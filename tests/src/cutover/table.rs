@@ -1,16 +1,16 @@
 //! The rows of ARCHITECTURE.md's cutover failure table, in its order. Each failure is tested at every point of the
 //! migration where its effect differs. The parent module defines the terms.
 
-use super::Deed::{
+use super::Action::{
     Applied, Cut, CutOneWay, Heal, Isolate, IsolateFromNodes, KillDaemon, KillHost, KillMonitor,
     Lost, Reached, Release, StartDaemon, StaysStopped, StopDaemon, WaitsStopped,
 };
-use super::Doubt::{Calls, Elects, Hears, Loses};
+use super::DecisionDelay::{ChannelTimeout, ConnectTimeout, Election, NodeLoss};
 use super::Outcome::{Continues, ContinuesRekeyed, Moves, Restarts};
-use super::Party::{Destination, Source, Third};
 use super::Point::{Copying, Held, HeldThen};
+use super::Role::{Destination, Source, Third};
 use super::matrix::{Fault, Step};
-use super::{Deed, Point, Row, row};
+use super::{Action, Point, Row, row};
 
 use Fault::{
     DestinationDies, DestinationWithoutQuorum, LeaderDies, LinkCut, SourceDies, SourceWithoutQuorum,
@@ -18,9 +18,9 @@ use Fault::{
 use Step::{Claim, Cleanup, Complete, Proposed, Rounds, Setup};
 
 /// Marks a row for pre-merge CI.
-const fn landing(row: Row) -> Row {
+const fn pre_merge(row: Row) -> Row {
     Row {
-        landing: true,
+        pre_merge: true,
         ..row
     }
 }
@@ -32,11 +32,12 @@ pub(super) const IN_DOUBT: Point = Held(&[(Destination, "agent.before_cutover")]
 pub(super) const COMMITTED: Point = Held(&[(Destination, "agent.after_cutover")]);
 const PERMITTING: Point = Held(&[(Destination, "agent.before_permit")]);
 pub(super) const PERMITTED: Point = Held(&[(Destination, "agent.after_permit")]);
-const REBORN: &[Deed] = &[KillDaemon(Destination), Release, StartDaemon(Destination)];
+const RESTART_DESTINATION: &[Action] =
+    &[KillDaemon(Destination), Release, StartDaemon(Destination)];
 
 pub(super) const ROWS: &[Row] = &[
     // The destination or the link fails before the commit: the migration aborts and the source continues.
-    landing(row(
+    pre_merge(row(
         "the destination's monitor dies while memory arrives",
         Third,
         Copying,
@@ -57,7 +58,7 @@ pub(super) const ROWS: &[Row] = &[
         &[KillMonitor(Destination), Release],
         &[Continues],
     ),
-    landing(row(
+    pre_merge(row(
         "the destination's monitor dies when all but everything arrived",
         Third,
         Held(&[(Destination, "sink.before_complete")]),
@@ -96,7 +97,7 @@ pub(super) const ROWS: &[Row] = &[
         &[ContinuesRekeyed],
     )
     .at(Claim, DestinationDies),
-    landing(
+    pre_merge(
         row(
             "the destination dies in doubt",
             Third,
@@ -114,7 +115,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Continues],
     )
     .at(Rounds, LinkCut)
-    .decided(Calls),
+    .decided(ConnectTimeout),
     row(
         "the link is cut in doubt, and the log decides without it",
         Third,
@@ -123,7 +124,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Moves, ContinuesRekeyed],
     )
     .at(Proposed, LinkCut)
-    .decided(Hears),
+    .decided(ChannelTimeout),
     row(
         "nobody proposes the abort for a while and the source waits for it",
         Third,
@@ -161,7 +162,7 @@ pub(super) const ROWS: &[Row] = &[
         ],
         &[ContinuesRekeyed],
     )
-    .decided(Hears),
+    .decided(ChannelTimeout),
     row(
         "the source's daemon dies after its abort and comes back",
         Third,
@@ -181,34 +182,34 @@ pub(super) const ROWS: &[Row] = &[
         ],
         &[ContinuesRekeyed],
     )
-    .decided(Hears),
+    .decided(ChannelTimeout),
     // Only the destination's daemon restarts: its monitor keeps the received state, and the log decides.
     row(
         "the destination's daemon dies before it claims and comes back",
         Third,
         CLAIMING,
-        REBORN,
+        RESTART_DESTINATION,
         &[Moves, ContinuesRekeyed],
     )
-    .decided(Hears),
+    .decided(ChannelTimeout),
     row(
         "the destination's daemon dies when it has claimed and comes back",
         Third,
         CLAIMED,
-        REBORN,
+        RESTART_DESTINATION,
         &[Moves, ContinuesRekeyed],
     )
-    .decided(Hears),
+    .decided(ChannelTimeout),
     row(
         "the destination's daemon dies in doubt and comes back",
         Third,
         IN_DOUBT,
-        REBORN,
+        RESTART_DESTINATION,
         &[Moves, ContinuesRekeyed],
     )
-    .decided(Hears),
+    .decided(ChannelTimeout),
     // The source fails before the commit, and the destination is complete: the cutover proceeds.
-    landing(
+    pre_merge(
         row(
             "the source dies in doubt and the machine survives it",
             Third,
@@ -248,7 +249,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Restarts],
     )
     .at(Proposed, SourceDies)
-    .decided(Loses),
+    .decided(NodeLoss),
     // The source fails before the commit, and the destination is incomplete: failover restarts the VM.
     row(
         "the source dies while memory is copied",
@@ -258,7 +259,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Restarts],
     )
     .at(Rounds, SourceDies)
-    .decided(Loses),
+    .decided(NodeLoss),
     row(
         "the source dies before it sends",
         Third,
@@ -267,7 +268,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Restarts],
     )
     .at(Setup, SourceDies)
-    .decided(Loses),
+    .decided(NodeLoss),
     row(
         "the source's monitor dies as it begins to send",
         Third,
@@ -275,7 +276,7 @@ pub(super) const ROWS: &[Row] = &[
         &[KillMonitor(Source), Release],
         &[Restarts],
     )
-    .decided(Calls),
+    .decided(ConnectTimeout),
     row(
         "the source's monitor dies between two rounds",
         Third,
@@ -290,7 +291,7 @@ pub(super) const ROWS: &[Row] = &[
         &[KillMonitor(Source), Release],
         &[Restarts],
     ),
-    landing(row(
+    pre_merge(row(
         "the source's monitor dies after quiet, before its state is sent",
         Third,
         Held(&[(Source, "source.after_quiet")]),
@@ -315,7 +316,7 @@ pub(super) const ROWS: &[Row] = &[
         ],
         &[Restarts],
     )
-    .decided(Loses),
+    .decided(NodeLoss),
     // The leader fails: the new leader has the log, and proposals are repeated.
     row(
         "the leader dies while memory is copied",
@@ -325,7 +326,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Moves],
     )
     .at(Rounds, LeaderDies)
-    .decided(Hears),
+    .decided(ChannelTimeout),
     row(
         "the leader dies in doubt",
         Third,
@@ -334,7 +335,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Moves],
     )
     .at(Proposed, LeaderDies)
-    .decided(Elects),
+    .decided(Election),
     row(
         "the leader dies with the cutover in its hands, before it is written",
         Third,
@@ -348,8 +349,8 @@ pub(super) const ROWS: &[Row] = &[
         &[Moves],
     )
     .at(Proposed, LeaderDies)
-    .decided(Elects),
-    landing(
+    .decided(Election),
+    pre_merge(
         row(
             "the leader dies after the cutover is written, before its answer is heard",
             Third,
@@ -364,9 +365,9 @@ pub(super) const ROWS: &[Row] = &[
             &[Moves],
         )
         .at(Proposed, LeaderDies)
-        .decided(Elects),
+        .decided(Election),
     ),
-    landing(
+    pre_merge(
         row(
             "the leader dies in doubt and was the source",
             Source,
@@ -375,7 +376,7 @@ pub(super) const ROWS: &[Row] = &[
             &[Moves],
         )
         .at(Proposed, LeaderDies)
-        .decided(Elects),
+        .decided(Election),
     ),
     row(
         "the leader dies in doubt and was the destination",
@@ -385,7 +386,7 @@ pub(super) const ROWS: &[Row] = &[
         &[ContinuesRekeyed],
     )
     .at(Proposed, LeaderDies)
-    .decided(Elects),
+    .decided(Election),
     row(
         "the leader dies after the cutover and was the destination",
         Destination,
@@ -394,7 +395,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Restarts],
     )
     .at(Step::Applied, LeaderDies)
-    .decided(Elects),
+    .decided(Election),
     row(
         "the leader dies while memory is copied and was the source",
         Source,
@@ -403,7 +404,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Restarts],
     )
     .at(Rounds, LeaderDies)
-    .decided(Loses),
+    .decided(NodeLoss),
     row(
         "the leader dies while memory is copied and was the destination",
         Destination,
@@ -412,7 +413,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Continues],
     )
     .at(Rounds, LeaderDies)
-    .decided(Elects),
+    .decided(Election),
     // The destination fails after the commit, when it already owns the VM.
     row(
         "the destination dies after the cutover",
@@ -422,7 +423,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Restarts],
     )
     .at(Step::Applied, DestinationDies),
-    landing(
+    pre_merge(
         row(
             "the destination dies before its permit",
             Third,
@@ -465,25 +466,25 @@ pub(super) const ROWS: &[Row] = &[
         "the destination's daemon dies after the cutover and comes back",
         Third,
         COMMITTED,
-        REBORN,
+        RESTART_DESTINATION,
         &[Moves],
     ),
     row(
         "the destination's daemon dies before its permit and comes back",
         Third,
         PERMITTING,
-        REBORN,
+        RESTART_DESTINATION,
         &[Moves],
     ),
     row(
         "the destination's daemon dies after its permit and comes back",
         Third,
         PERMITTED,
-        REBORN,
+        RESTART_DESTINATION,
         &[Moves],
     ),
     // One side loses the quorum: its guest stays paused, and the other side's command decides.
-    landing(
+    pre_merge(
         row(
             "a source cut off in doubt stays stopped while the destination cuts over",
             Third,
@@ -493,7 +494,7 @@ pub(super) const ROWS: &[Row] = &[
         )
         .at(Proposed, SourceWithoutQuorum),
     ),
-    landing(
+    pre_merge(
         row(
             "a destination cut off in doubt stays stopped while the abort is decided",
             Third,
@@ -507,7 +508,7 @@ pub(super) const ROWS: &[Row] = &[
             &[ContinuesRekeyed],
         )
         .at(Proposed, DestinationWithoutQuorum)
-        .decided(Hears),
+        .decided(ChannelTimeout),
     ),
     row(
         "a source cut off in doubt stays stopped until it is lost and the machine restarts",
@@ -517,7 +518,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Restarts],
     )
     .at(Proposed, SourceWithoutQuorum)
-    .decided(Loses),
+    .decided(NodeLoss),
     row(
         "a source cut off while memory is copied freezes and the machine restarts",
         Third,
@@ -526,7 +527,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Restarts],
     )
     .at(Rounds, SourceWithoutQuorum)
-    .decided(Loses),
+    .decided(NodeLoss),
     row(
         "a destination cut off while memory is copied",
         Third,
@@ -539,7 +540,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Continues],
     )
     .at(Rounds, DestinationWithoutQuorum)
-    .decided(Hears),
+    .decided(ChannelTimeout),
     row(
         "a destination cut off after the cutover is lost and the machine restarts",
         Third,

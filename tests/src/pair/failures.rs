@@ -7,7 +7,7 @@ use nix::unistd::Pid;
 use proto::admin::VmState;
 
 use super::{NAMES, Pair};
-use crate::cluster::{Machine, Setup, TestCluster};
+use crate::cluster::{Setup, TestCluster, TestVm};
 
 const VM: &str = "vm-a";
 
@@ -75,12 +75,12 @@ async fn play_all(pair: &mut Pair, is_shared: bool, rows: &[(usize, Fault)]) -> 
             .does("cluster set losses_max=200 crashes_max=200 balance_auto=false")
             .await?;
     }
-    let machine = Machine {
+    let machine = TestVm {
         memory_mib: 32,
         working_set_mib: 4,
         dirty_mib_s: 1,
         disk_bytes: 4 << 20,
-        ..Machine::small(VM)
+        ..TestVm::small(VM)
     };
     pair.0[0].create(&machine).await?;
     if is_shared {

@@ -12,7 +12,7 @@ use proto::admin::{NodeListRequest, NodeState, NodeView};
 use proto::monitor::monitor_client::MonitorClient;
 use proto::monitor::{DescribeRequest, MonitorStatus, Phase};
 use tests::cluster::faults::kill;
-use tests::cluster::{Machine, PATIENCE, Setup, TestCluster};
+use tests::cluster::{PATIENCE, Setup, TestCluster, TestVm};
 
 const DESCRIBE: Duration = Duration::from_secs(2);
 
@@ -72,9 +72,9 @@ async fn no_second_copy_after_a_planned_restart() -> anyhow::Result<()> {
     let away = nodes.iter().find(|node| node.name != leader);
     let away = away.context("three nodes")?.name.clone();
     // Without a disk, only the leases prevent a second copy.
-    let machine = Machine {
+    let machine = TestVm {
         disk_bytes: 0,
-        ..Machine::small("vm-a")
+        ..TestVm::small("vm-a")
     };
     cluster.create_on(&machine, Some(&away)).await?;
 

@@ -9,7 +9,7 @@ use proto::peer::peer_client::PeerClient;
 use proto::peer::{HeartbeatRequest, ReadIndexRequest};
 use proto::tls::{self, Credentials, Expect};
 use tests::all_or_skip;
-use tests::cluster::{Machine, Setup, TestCluster};
+use tests::cluster::{Setup, TestCluster, TestVm};
 use tests::wire::{self, Tap};
 
 fn setup() -> Setup {
@@ -47,7 +47,7 @@ async fn everything_is_tls_13() -> anyhow::Result<()> {
         ..setup()
     })
     .await?;
-    cluster.create(&Machine::small("vm-a")).await?;
+    cluster.create(&TestVm::small("vm-a")).await?;
     let from = cluster.vm("vm-a").await?.node;
     for to in ["n1", "n2", "n3"] {
         if to != from && cluster.vm("vm-a").await?.node != to {
@@ -149,7 +149,7 @@ async fn no_secret_leaks_into_files_or_processes() -> anyhow::Result<()> {
         secrets.push(("a node's key", body));
     }
     // Exercise a VM's whole lifecycle.
-    cluster.create(&Machine::small("vm-a")).await?;
+    cluster.create(&TestVm::small("vm-a")).await?;
     let from = cluster.vm("vm-a").await?.node;
     let to = if from == "n1" { "n2" } else { "n1" };
     cluster.migrate("vm-a", to).await?;

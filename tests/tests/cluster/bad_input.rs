@@ -1,21 +1,14 @@
 //! Invalid flags, files, VMs and migrations produce a clear error and change nothing. `bad_volumes` covers volumes.
 
-use std::collections::BTreeMap;
-use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
-use std::time::Duration;
-
 use anyhow::{Context, ensure};
 use proto::admin::vm_spec::Boot;
 use proto::admin::{
-    DiskSpec, MigrationState, NodeState, SelfCheckBoot, VmCreateRequest, VmMigrateRequest, VmSpec,
+    DiskSpec, MigrationState, SelfCheckBoot, VmCreateRequest, VmMigrateRequest, VmSpec,
 };
 use proto::token::{AccessToken, Secret};
-use tests::bad_input::{change, refused, unhurt};
-use tests::cluster::{Machine, Setup, TestCluster};
+use tests::bad_input::{change, ensure_undisturbed, refused};
+use tests::cluster::{Setup, TestCluster, TestVm};
 use tests::ctl::{run, run_with};
-use tokio::io::AsyncWriteExt;
-use tokio::net::{TcpStream, UnixStream};
 use tonic::Status;
 
 /// Checks that a request failed with all of `words`.
@@ -65,9 +58,9 @@ async fn invalid_flags_and_files_are_refused() -> anyhow::Result<()> {
         ),
     ];
     for (arguments, words) in cases {
-        let said = run("clusterctl", arguments).await?;
-        refused(&format!("clusterctl {arguments:?}"), &said, words)?;
-        ensure!(said.out.is_empty(), "errors are no data: {}", said.out);
+        let output = run("clusterctl", arguments).await?;
+        refused(&format!("clusterctl {arguments:?}"), &output, words)?;
+        ensure!(output.out.is_empty(), "errors are no data: {}", output.out);
     }
     let token = AccessToken {
         ca_sha256: "ab".repeat(32),
@@ -82,9 +75,13 @@ async fn invalid_flags_and_files_are_refused() -> anyhow::Result<()> {
         ),
         ("BT1.hidden".to_owned(), &["E-TOKEN", "BT1."]),
     ] {
-        let said = run_with("clusterctl", nobody, &[("CLUSTERCTL_TOKEN", &token)]).await?;
-        refused("a token and nobody there", &said, words)?;
-        ensure!(!said.err.contains(&token), "a token is shown: {}", said.err);
+        let output = run_with("clusterctl", nobody, &[("CLUSTERCTL_TOKEN", &token)]).await?;
+        refused("a token and nobody there", &output, words)?;
+        ensure!(
+            !output.err.contains(&token),
+            "a token is shown: {}",
+            output.err
+        );
     }
 
     let folder = tempfile::tempdir()?;
@@ -130,19 +127,19 @@ async fn invalid_flags_and_files_are_refused() -> anyhow::Result<()> {
         ),
     ];
     for (arguments, words) in cases {
-        let said = run("clusterd", arguments).await?;
-        refused(&format!("clusterd {arguments:?}"), &said, words)?;
+        let output = run("clusterd", arguments).await?;
+        refused(&format!("clusterd {arguments:?}"), &output, words)?;
     }
     let garbage = file("machine.json", b"{\"vm_id\": }")?;
     let socket = folder.path().join("s").display().to_string();
-    let said = run("vmm", &["--config", &garbage, "--control", &socket]).await?;
-    refused("vmm with a broken file", &said, &["machine.json"])?;
-    let said = run(
+    let output = run("vmm", &["--config", &garbage, "--control", &socket]).await?;
+    refused("vmm with a broken file", &output, &["machine.json"])?;
+    let output = run(
         "storage-broker",
         &["serve-nfs", "--listen", "127.0.0.1:0", "--root", "/nowhere"],
     )
     .await?;
-    refused("an NFS server of nothing", &said, &["/nowhere"])
+    refused("an NFS server of nothing", &output, &["/nowhere"])
 }
 
 fn spec() -> VmSpec {
@@ -165,19 +162,19 @@ async fn invalid_vms_and_migrations_are_refused() -> anyhow::Result<()> {
         ..Setup::default()
     })
     .await?;
-    let vm = cluster.create(&Machine::small("vm-a")).await?;
-    machines_that_cannot_be(&cluster).await?;
+    let vm = cluster.create(&TestVm::small("vm-a")).await?;
+    invalid_vms(&cluster).await?;
     let known = cluster.ctl(&["-o", "json", "vm", "list"]).await?;
     let known: Vec<serde_json::Value> = serde_json::from_str(&known.out)?;
     ensure!(
         known.len() == 1,
         "refused machines were recorded: {known:?}"
     );
-    unhurt(&cluster, &vm).await?;
-    moves_that_cannot_be(&cluster, &vm).await
+    ensure_undisturbed(&cluster, &vm).await?;
+    invalid_migrations(&cluster, &vm).await
 }
 
-async fn machines_that_cannot_be(cluster: &TestCluster) -> anyhow::Result<()> {
+async fn invalid_vms(cluster: &TestCluster) -> anyhow::Result<()> {
     let long = "n".repeat(64);
     let cases: [(&[&str], &[&str]); 15] = [
         (
@@ -227,10 +224,10 @@ async fn machines_that_cannot_be(cluster: &TestCluster) -> anyhow::Result<()> {
         (&[&long], &["E-NAME", "63"]),
     ];
     for (arguments, words) in cases {
-        let said = cluster
+        let output = cluster
             .ctl(&[&["vm", "create"], arguments].concat())
             .await?;
-        refused(&format!("vm create {arguments:?}"), &said, words)?;
+        refused(&format!("vm create {arguments:?}"), &output, words)?;
     }
     let good = spec();
     let nobody = None;
@@ -284,7 +281,7 @@ async fn machines_that_cannot_be(cluster: &TestCluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn moves_that_cannot_be(
+async fn invalid_migrations(
     cluster: &TestCluster,
     vm: &proto::admin::VmView,
 ) -> anyhow::Result<()> {
@@ -297,11 +294,11 @@ async fn moves_that_cannot_be(
         .collect();
     let (full, free) = (&others[0], &others[1]);
     // Drain one node, so that the large VM fills the other.
-    let said = cluster.ctl(&["drain", free, "--yes"]).await?;
-    ensure!(said.code == 0, "{}", said.err);
-    let big = Machine {
+    let output = cluster.ctl(&["drain", free, "--yes"]).await?;
+    ensure!(output.code == 0, "{}", output.err);
+    let big = TestVm {
         memory_mib: 448,
-        ..Machine::small("big")
+        ..TestVm::small("big")
     };
     ensure!(cluster.create(&big).await?.node == *full);
     let cases: [(&[&str], &[&str]); 6] = [
@@ -325,20 +322,20 @@ async fn moves_that_cannot_be(
         (&["vm-a"], &["E-NOPLACE", "vm-a"]),
     ];
     for (arguments, words) in cases {
-        let said = cluster.ctl(&[&["migrate"], arguments].concat()).await?;
-        refused(&format!("migrate {arguments:?}"), &said, words)?;
+        let output = cluster.ctl(&[&["migrate"], arguments].concat()).await?;
+        refused(&format!("migrate {arguments:?}"), &output, words)?;
     }
-    let said = cluster.ctl(&["uncordon", free]).await?;
-    ensure!(said.code == 0, "{}", said.err);
+    let output = cluster.ctl(&["uncordon", free]).await?;
+    ensure!(output.code == 0, "{}", output.err);
 
     // The destination lacks this VM's volume.
     let folder = tempfile::tempdir()?;
     let url = format!("dir:{}", folder.path().display());
-    let said = cluster
+    let output = cluster
         .ctl(&["volume", "add", "here", &url, "--nodes", &vm.node])
         .await?;
-    ensure!(said.code == 0, "{}", said.err);
-    let said = cluster
+    ensure!(output.code == 0, "{}", output.err);
+    let output = cluster
         .ctl(&[
             "vm",
             "create",
@@ -351,18 +348,18 @@ async fn moves_that_cannot_be(
             "here:1MiB",
         ])
         .await?;
-    ensure!(said.code == 0, "{}", said.err);
-    let said = cluster.ctl(&["migrate", "local", "--to", free]).await?;
+    ensure!(output.code == 0, "{}", output.err);
+    let output = cluster.ctl(&["migrate", "local", "--to", free]).await?;
     refused(
         "a node without the volume",
-        &said,
+        &output,
         &["E-VOLUME", "`here`", "volume list"],
     )?;
-    let said = cluster.ctl(&["vm", "stop", "local"]).await?;
-    ensure!(said.code == 0, "{}", said.err);
-    let said = cluster.ctl(&["migrate", "local", "--to", free]).await?;
-    refused("a stopped machine", &said, &["E-STOPPED", "vm start"])?;
-    unhurt(cluster, vm).await?;
+    let output = cluster.ctl(&["vm", "stop", "local"]).await?;
+    ensure!(output.code == 0, "{}", output.err);
+    let output = cluster.ctl(&["migrate", "local", "--to", free]).await?;
+    refused("a stopped machine", &output, &["E-STOPPED", "vm start"])?;
+    ensure_undisturbed(cluster, vm).await?;
 
     // A second migration is refused, and the first still completes.
     let request = VmMigrateRequest {
@@ -374,228 +371,18 @@ async fn moves_that_cannot_be(
     };
     let first = cluster.api().await?.api.vm_migrate(request).await?;
     let id = first.into_inner().migration.context("no id")?.id;
-    let said = cluster.ctl(&["migrate", "vm-a", "--to", free]).await?;
+    let output = cluster.ctl(&["migrate", "vm-a", "--to", free]).await?;
     refused(
         "a second migration",
-        &said,
+        &output,
         &["E-MIGRATING", "already migrating", &id, "cancel"],
     )?;
     let end = cluster.wait_migration(&id).await?;
     ensure!(end.state() == MigrationState::CutOver, "{}", end.reason);
-    let said = cluster.ctl(&["migration", "cancel", &id]).await?;
-    refused("a cancel after the end", &said, &["E-MIGRATION", &id])?;
-    let said = cluster.ctl(&["migration", "show", "m-what"]).await?;
-    refused("no migration", &said, &["E-NOTFOUND", "migration list"])?;
+    let output = cluster.ctl(&["migration", "cancel", &id]).await?;
+    refused("a cancel after the end", &output, &["E-MIGRATION", &id])?;
+    let output = cluster.ctl(&["migration", "show", "m-what"]).await?;
+    refused("no migration", &output, &["E-NOTFOUND", "migration list"])?;
     ensure!(cluster.wait_progress("vm-a").await?.found_at_boot == 0);
-    Ok(())
-}
-
-/// Returns malformed input: noise, other protocols, truncated messages and false lengths.
-fn garbage() -> Vec<Vec<u8>> {
-    let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-    let settings = [0, 0, 0, 4, 0, 0, 0, 0, 0];
-    // HEADERS, stream 1, in literals: POST, http, a path of the API, grpc.
-    let mut headers = vec![0x83, 0x86];
-    for (index, text) in [
-        (vec![0x04], "/baton.admin.v1.Admin/Version"),
-        (vec![0x01], "node"),
-        (vec![0x0f, 0x10], "application/grpc"),
-    ] {
-        headers.extend(index);
-        headers.push(u8::try_from(text.len()).unwrap_or(0));
-        headers.extend(text.as_bytes());
-    }
-    let mut call = [preface.as_slice(), &settings].concat();
-    call.extend([
-        0,
-        0,
-        u8::try_from(headers.len()).unwrap_or(0),
-        1,
-        4,
-        0,
-        0,
-        0,
-        1,
-    ]);
-    call.extend(headers);
-    // A DATA frame with the first 3 bytes of a 4 GiB message.
-    call.extend([0, 0, 8, 0, 0, 0, 0, 0, 1]);
-    call.extend([0, 0xff, 0xff, 0xff, 0xff, 1, 2, 3]);
-    let noise: Vec<u8> = (0..64 << 10).map(|_| rand::random()).collect();
-    let mut frame_header = [preface.as_slice(), &settings].concat();
-    frame_header.extend([0xff, 0xff, 0xff, 0, 0, 0, 0, 0, 1]);
-    frame_header.extend(&noise[..4096]);
-    vec![
-        noise.clone(),
-        vec![0; 64 << 10],
-        vec![0xff; 64 << 10],
-        b"GET / HTTP/1.1\r\nHost: node\r\n\r\n".to_vec(),
-        [b"GET /".as_slice(), &[b'a'; 60_000], b" HTTP/1.1\r\n\r\n"].concat(),
-        b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03".to_vec(),
-        preface[..11].to_vec(),
-        [preface.as_slice(), &[0, 0, 30, 4]].concat(),
-        frame_header,
-        call,
-        // ONC RPC records: a truncated one of 2 GiB, one that is not a call, and one of endless fragments.
-        [[0xff, 0xff, 0xff, 0xff].as_slice(), &noise[..1024]].concat(),
-        [[0x80, 0, 4, 0].as_slice(), &noise[..1024]].concat(),
-        [0, 0, 0, 1, 0].repeat(4096),
-    ]
-}
-
-/// Sends each input twice, and returns the half of the connections that it leaves open.
-async fn pelt(address: SocketAddr) -> Vec<TcpStream> {
-    let mut open = Vec::new();
-    for bytes in garbage() {
-        for keep in [true, false] {
-            let connecting = TcpStream::connect(address);
-            let Ok(Ok(mut stream)) = tokio::time::timeout(Duration::from_secs(3), connecting).await
-            else {
-                continue;
-            };
-            // The server may close the connection at any point.
-            let _ = tokio::time::timeout(Duration::from_secs(1), stream.write_all(&bytes)).await;
-            if keep {
-                open.push(stream);
-            }
-        }
-    }
-    open
-}
-
-async fn pelt_socket(path: &Path) -> Vec<UnixStream> {
-    let mut open = Vec::new();
-    for bytes in garbage() {
-        if let Ok(mut stream) = UnixStream::connect(path).await {
-            let _ = tokio::time::timeout(Duration::from_secs(1), stream.write_all(&bytes)).await;
-            open.push(stream);
-        }
-    }
-    open
-}
-
-/// Returns the anonymous resident memory in KiB of each process in these directories.
-fn memory(folders: &[PathBuf]) -> BTreeMap<i32, u64> {
-    let resident = |pid: i32| -> Option<u64> {
-        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-        let line = status.lines().find(|line| line.starts_with("RssAnon:"))?;
-        line.split_whitespace().nth(1)?.parse().ok()
-    };
-    folders
-        .iter()
-        .flat_map(|folder| clusterctl::local::processes_of(folder))
-        .filter_map(|pid| Some((pid, resident(pid)?)))
-        .collect()
-}
-
-/// Lists the Unix sockets below a directory.
-fn sockets(folder: &Path) -> Vec<PathBuf> {
-    use std::os::unix::fs::FileTypeExt;
-    let mut found = Vec::new();
-    let mut folders = vec![folder.to_owned()];
-    while let Some(folder) = folders.pop() {
-        for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
-            match entry.file_type() {
-                Ok(kind) if kind.is_dir() => folders.push(entry.path()),
-                Ok(kind) if kind.is_socket() => found.push(entry.path()),
-                _ => {}
-            }
-        }
-    }
-    found
-}
-
-/// The allowed memory growth per process, for the buffers of open connections.
-const GROWTH_KIB_MAX: u64 = 96 << 10;
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn garbage_on_any_port_is_harmless() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(Setup::default()).await?;
-    let vm = cluster.create(&Machine::small("vm-a")).await?;
-    let mut folders: Vec<PathBuf> = cluster
-        .local
-        .nodes
-        .iter()
-        .map(|node| node.folder.clone())
-        .collect();
-    folders.push(cluster.local.nfs.folder.clone());
-    let before = memory(&folders);
-    let mut open = Vec::new();
-    let mut open_sockets = Vec::new();
-    for node in &cluster.local.nodes {
-        for port in [clusterctl::local::API_PORT, clusterctl::local::METRICS_PORT] {
-            open.extend(pelt(SocketAddr::new(node.address.ip(), port)).await);
-        }
-        for socket in sockets(&node.folder) {
-            open_sockets.extend(pelt_socket(&socket).await);
-        }
-    }
-    open.extend(pelt(cluster.local.nfs.address).await);
-    ensure!(!open.is_empty() && !open_sockets.is_empty());
-    let after = memory(&folders);
-    for (pid, kib) in &before {
-        let now = after
-            .get(pid)
-            .with_context(|| format!("process {pid} died"))?;
-        ensure!(
-            now.saturating_sub(*kib) < GROWTH_KIB_MAX,
-            "process {pid} grew from {kib} to {now} KiB"
-        );
-    }
-    unhurt(&cluster, &vm).await?;
-
-    // Garbage on an active migration's port must not consume its ticket or disturb its stream.
-    let to = cluster
-        .local
-        .nodes
-        .iter()
-        .find(|node| node.name != vm.node)
-        .context("one node only")?;
-    let request = VmMigrateRequest {
-        change: change(),
-        name: "vm-a".into(),
-        to: to.name.clone(),
-        bandwidth_max_bytes_s: 16 << 20,
-        ..VmMigrateRequest::default()
-    };
-    let reply = cluster.api().await?.api.vm_migrate(request).await?;
-    let id = reply.into_inner().migration.context("no id")?.id;
-    let (first, last) = clusterctl::local::MIGRATION_PORTS;
-    let ports = cluster
-        .wait("a migration port", async || {
-            let mut listening = Vec::new();
-            for port in first..=last {
-                let address = SocketAddr::new(to.address.ip(), port);
-                if TcpStream::connect(address).await.is_ok() {
-                    listening.push(address);
-                }
-            }
-            Ok((!listening.is_empty()).then_some(listening))
-        })
-        .await?;
-    for address in ports {
-        open.extend(pelt(address).await);
-    }
-    let end = cluster.wait_migration(&id).await?;
-    ensure!(
-        end.state() == MigrationState::CutOver,
-        "garbage ended it: {}",
-        end.reason
-    );
-    ensure!(cluster.wait_progress("vm-a").await?.found_at_boot == 0);
-    for node in cluster.nodes().await? {
-        // A node that missed two heartbeats is suspect for up to a second.
-        ensure!(
-            matches!(node.state(), NodeState::Up | NodeState::Suspect),
-            "{} is {}",
-            node.name,
-            node.state()
-        );
-    }
-    for node in &cluster.local.nodes {
-        ensure!(before.contains_key(&node.pid) && memory(&folders).contains_key(&node.pid));
-        cluster.api_of(&node.name).await?;
-    }
-    drop(open);
     Ok(())
 }

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use proto::admin::VolumeAddRequest;
-use tests::bad_input::{change, refused, unhurt};
-use tests::cluster::{Machine, Setup, TestCluster};
+use tests::bad_input::{change, ensure_undisturbed, refused};
+use tests::cluster::{Setup, TestCluster, TestVm};
 use tests::ensure_data;
 
 /// An NFS server on a small tmpfs, in user and mount namespaces so that it needs no root.
@@ -56,8 +56,8 @@ impl SmallServer {
         let read_line = move || BufReader::new(stdout).read_line(&mut String::new());
         if tokio::task::spawn_blocking(read_line).await?? == 0 {
             server.child.wait()?;
-            let said = std::fs::read_to_string(server._folder.path().join("log"))?;
-            host_util::skip!("bad_volumes (small volumes)", "{}", said.trim());
+            let output = std::fs::read_to_string(server._folder.path().join("log"))?;
+            host_util::skip!("bad_volumes (small volumes)", "{}", output.trim());
             return Ok(None);
         }
         Ok(Some(server))
@@ -90,7 +90,7 @@ impl Drop for SmallServer {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unusable_or_full_volume_loses_nothing() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup::default()).await?;
-    let vm = cluster.create(&Machine::small("vm-a")).await?;
+    let vm = cluster.create(&TestVm::small("vm-a")).await?;
     let foreign = tempfile::tempdir()?;
     let identity = std::fs::read_to_string(cluster.local.nfs_root().join(".baton-volume.json"))?;
     let mut identity: serde_json::Value = serde_json::from_str(&identity)?;
@@ -124,11 +124,11 @@ async fn unusable_or_full_volume_loses_nothing() -> anyhow::Result<()> {
         ),
     ];
     for (name, url, words) in cases {
-        let said = cluster.ctl(&["volume", "add", name, url]).await?;
-        refused(&format!("volume add {name} {url}"), &said, words)?;
+        let output = cluster.ctl(&["volume", "add", name, url]).await?;
+        refused(&format!("volume add {name} {url}"), &output, words)?;
     }
-    let said = cluster.ctl(&["volume", "add", "v", &garbled_url]).await?;
-    refused("a garbled identity", &said, &[".baton-volume.json"])?;
+    let output = cluster.ctl(&["volume", "add", "v", &garbled_url]).await?;
+    refused("a garbled identity", &output, &[".baton-volume.json"])?;
     let kept = std::fs::read_to_string(foreign.path().join(".baton-volume.json"))?;
     ensure_data!(
         kept == identity_text,
@@ -150,10 +150,10 @@ async fn unusable_or_full_volume_loses_nothing() -> anyhow::Result<()> {
         "--disk",
         "vol-a:4MiB",
     ];
-    let said = cluster.ctl(&create).await?;
-    ensure!(said.code == 0, "{}", said.err);
-    let said = cluster.ctl(&["vm", "delete", "taken", "--yes"]).await?;
-    ensure!(said.code == 0, "{}", said.err);
+    let output = cluster.ctl(&create).await?;
+    ensure!(output.code == 0, "{}", output.err);
+    let output = cluster.ctl(&["vm", "delete", "taken", "--yes"]).await?;
+    ensure!(output.code == 0, "{}", output.err);
     ensure_data!(
         std::fs::read(&somebodys)? == b"mine",
         "somebody's file was changed"
@@ -162,13 +162,13 @@ async fn unusable_or_full_volume_loses_nothing() -> anyhow::Result<()> {
     let [a, b, _] = cluster.local.plan.subnet;
     let ip = |last: u8| IpAddr::from([a, b, cluster.local.plan.subnet[2], last]);
     if let Some(server) = SmallServer::start(ip(201), 8, true).await? {
-        let said = cluster.ctl(&["volume", "add", "v", &server.url]).await?;
-        refused("a read-only volume", &said, &["read-only", "read-write"])?;
+        let output = cluster.ctl(&["volume", "add", "v", &server.url]).await?;
+        refused("a read-only volume", &output, &["read-only", "read-write"])?;
     }
     if let Some(server) = SmallServer::start(ip(202), 12, false).await? {
         server.fill()?;
-        let said = cluster.ctl(&["volume", "add", "v", &server.url]).await?;
-        refused("a full volume", &said, &["full", "free space"])?;
+        let output = cluster.ctl(&["volume", "add", "v", &server.url]).await?;
+        refused("a full volume", &output, &["full", "free space"])?;
         server.make_room()?;
         full_while_running(&cluster, &server).await?;
     }
@@ -178,7 +178,7 @@ async fn unusable_or_full_volume_loses_nothing() -> anyhow::Result<()> {
         volumes.iter().all(|volume| volume["name"] != "v"),
         "{volumes:?}"
     );
-    unhurt(&cluster, &vm).await
+    ensure_undisturbed(&cluster, &vm).await
 }
 
 /// Checks that a guest waits while its volume is full, and resumes when space is freed.
@@ -193,7 +193,7 @@ async fn full_while_running(cluster: &TestCluster, server: &SmallServer) -> anyh
     let image = tempfile::NamedTempFile::new()?;
     std::fs::write(image.path(), vec![7; 16 << 20])?;
     let disk = format!("small:16MiB:{}", image.path().display());
-    let said = cluster
+    let output = cluster
         .ctl(&[
             "vm",
             "create",
@@ -208,15 +208,15 @@ async fn full_while_running(cluster: &TestCluster, server: &SmallServer) -> anyh
         .await?;
     refused(
         "an image larger than the volume",
-        &said,
+        &output,
         &["full", "free space"],
     )?;
-    let said = cluster.ctl(&["vm", "stop", "large"]).await?;
-    ensure!(said.code == 0, "{}", said.err);
-    let said = cluster.ctl(&["vm", "delete", "large", "--yes"]).await?;
-    ensure!(said.code == 0, "{}", said.err);
+    let output = cluster.ctl(&["vm", "stop", "large"]).await?;
+    ensure!(output.code == 0, "{}", output.err);
+    let output = cluster.ctl(&["vm", "delete", "large", "--yes"]).await?;
+    ensure!(output.code == 0, "{}", output.err);
 
-    let said = cluster
+    let output = cluster
         .ctl(&[
             "vm",
             "create",
@@ -229,7 +229,7 @@ async fn full_while_running(cluster: &TestCluster, server: &SmallServer) -> anyh
             "small:64MiB",
         ])
         .await?;
-    ensure!(said.code == 0, "{}", said.err);
+    ensure!(output.code == 0, "{}", output.err);
     cluster.wait_progress("writer").await?;
     server.fill()?;
     // The guest keeps writing new blocks of its sparse disk, so it soon stalls.
@@ -259,13 +259,13 @@ async fn full_while_running(cluster: &TestCluster, server: &SmallServer) -> anyh
     );
     // A disk on a full volume can still be claimed for a new token, and keeps its flushed blocks.
     server.fill()?;
-    let said = cluster.ctl(&["vm", "stop", "writer", "--force"]).await?;
-    ensure!(said.code == 0, "{}", said.err);
-    let said = cluster.ctl(&["vm", "start", "writer"]).await?;
+    let output = cluster.ctl(&["vm", "stop", "writer", "--force"]).await?;
+    ensure!(output.code == 0, "{}", output.err);
+    let output = cluster.ctl(&["vm", "start", "writer"]).await?;
     ensure!(
-        said.code == 0,
+        output.code == 0,
         "a machine of a full volume does not start: {}",
-        said.err
+        output.err
     );
     server.make_room()?;
     let after = cluster.wait_progress("writer").await?;
@@ -273,7 +273,7 @@ async fn full_while_running(cluster: &TestCluster, server: &SmallServer) -> anyh
         after.found_at_boot >= guest.flushed && after.errors == 0,
         "{guest:?} became {after:?}"
     );
-    let said = cluster.ctl(&["vm", "stop", "writer"]).await?;
-    ensure!(said.code == 0, "{}", said.err);
+    let output = cluster.ctl(&["vm", "stop", "writer"]).await?;
+    ensure!(output.code == 0, "{}", output.err);
     Ok(())
 }

@@ -7,7 +7,7 @@ use proto::admin::{
     BalancePlan, BalanceRunRequest, BalanceStatusRequest, MigrationListRequest, MigrationState,
     MigrationView, NodeState, VmView, WhyRequest,
 };
-use tests::cluster::{Machine, Setup, TestCluster};
+use tests::cluster::{Setup, TestCluster, TestVm};
 
 /// Three VMs of 128 MiB fill a node of this size to 96 %, over the threshold of 80 %.
 const NODE_MIB: u64 = 400;
@@ -16,14 +16,14 @@ const SMALL: [&str; 3] = ["vm-a", "vm-b", "vm-c"];
 
 /// Runs a command that must succeed.
 async fn done(cluster: &TestCluster, arguments: &[&str]) -> anyhow::Result<String> {
-    let said = cluster.ctl(arguments).await?;
+    let output = cluster.ctl(arguments).await?;
     ensure!(
-        said.code == 0,
+        output.code == 0,
         "clusterctl {arguments:?}: {} {}",
-        said.out,
-        said.err
+        output.out,
+        output.err
     );
-    Ok(said.out)
+    Ok(output.out)
 }
 
 /// Starts a cluster in which only `n1` accepts VMs, until `release` is called.
@@ -50,7 +50,7 @@ async fn release(cluster: &TestCluster) -> anyhow::Result<()> {
 async fn overloaded() -> anyhow::Result<TestCluster> {
     let cluster = only_n1_takes_machines().await?;
     for name in SMALL {
-        let vm = cluster.create(&Machine::small(name)).await?;
+        let vm = cluster.create(&TestVm::small(name)).await?;
         ensure!(vm.node == HOT, "{name} is on {}", vm.node);
     }
     release(&cluster).await?;
@@ -109,7 +109,7 @@ async fn on_the_hot_node(cluster: &TestCluster) -> anyhow::Result<Vec<VmView>> {
 }
 
 /// Waits for a migration, and checks that its guest did not reboot.
-async fn the_move(cluster: &TestCluster) -> anyhow::Result<MigrationView> {
+async fn wait_live_migration(cluster: &TestCluster) -> anyhow::Result<MigrationView> {
     let id = cluster
         .wait("a migration", async || {
             Ok(migrations(cluster).await?.pop().map(|view| view.id))
@@ -172,7 +172,7 @@ async fn dry_run_explains_and_run_migrates_live() -> anyhow::Result<()> {
 
     let printed = done(&cluster, &["balance", "run"]).await?;
     ensure!(printed.contains("clusterctl migration list"), "{printed}");
-    let end = the_move(&cluster).await?;
+    let end = wait_live_migration(&cluster).await?;
     ensure!(end.from == HOT && end.cause.contains("balance"), "{end:?}");
     let why = cluster
         .api()
@@ -211,15 +211,15 @@ async fn balancing_respects_capacity_and_cooldown() -> anyhow::Result<()> {
     // With n1 drained, the large VMs fill the other nodes. Afterwards only n1 has capacity.
     done(&cluster, &["drain", HOT, "--yes"]).await?;
     for name in ["big-1", "big-2"] {
-        let big = Machine {
+        let big = TestVm {
             memory_mib: 300,
-            ..Machine::small(name)
+            ..TestVm::small(name)
         };
         cluster.create(&big).await?;
     }
     done(&cluster, &["uncordon", HOT]).await?;
     for name in SMALL {
-        let vm = cluster.create(&Machine::small(name)).await?;
+        let vm = cluster.create(&TestVm::small(name)).await?;
         ensure!(vm.node == HOT, "{name} is on {}", vm.node);
     }
     let plan = balance(&cluster, false).await?;
@@ -277,7 +277,7 @@ async fn automatic_mode_migrates_each_vm_once() -> anyhow::Result<()> {
     let cluster = overloaded().await?;
     ensure!(status(&cluster).await?.automatic);
     done(&cluster, &["cluster", "set", "balance_hold_s=1"]).await?;
-    let end = the_move(&cluster).await?;
+    let end = wait_live_migration(&cluster).await?;
     ensure!(
         end.from == HOT && end.cause.contains("balance") && end.actor == "controller/balance",
         "{end:?}"
@@ -301,7 +301,7 @@ async fn uncordon_without_failback_moves_nothing() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup::default()).await?;
     let mut drained = String::new();
     for name in ["vm-a", "vm-b"] {
-        drained = cluster.create(&Machine::small(name)).await?.node;
+        drained = cluster.create(&TestVm::small(name)).await?.node;
     }
     done(&cluster, &["drain", &drained, "--yes"]).await?;
     ensure!(cluster.vm("vm-b").await?.node != drained);
@@ -315,7 +315,7 @@ async fn uncordon_without_failback_moves_nothing() -> anyhow::Result<()> {
     };
     ensure!(node(cluster.nodes().await?)?.state() == NodeState::Up);
     // Once a new VM runs, the planners have run since the uncordon. That VM may be on the uncordoned node.
-    cluster.create(&Machine::small("vm-c")).await?;
+    cluster.create(&TestVm::small("vm-c")).await?;
     ensure!(
         migrations(&cluster).await?.len() == moved,
         "something moved: {:?}",

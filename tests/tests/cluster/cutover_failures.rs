@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::ensure;
-use tests::cutover::matrix::{FAULTS, STEPS, UNPLAYED};
+use tests::cutover::matrix::{FAULTS, STEPS, UNTESTED};
 use tests::cutover::{Guest, Outcome, Row, play, play_over, rows};
 
 /// Selects rows of either tier by comma-separated parts of their titles.
@@ -17,7 +17,7 @@ async fn part(takes: impl Fn(&Row) -> bool) -> anyhow::Result<()> {
     let only = std::env::var(ONLY).ok();
     let chosen = |row: &Row| match &only {
         Some(words) => words.split(',').any(|word| row.title().contains(word)),
-        None => all || row.landing,
+        None => all || row.pre_merge,
     };
     let chosen: Vec<&Row> = mine.into_iter().filter(|row| chosen(row)).collect();
     play(Guest::SelfChecking, &chosen).await
@@ -140,8 +140,11 @@ fn rows_are_unique_and_ci_covers_each_outcome() {
         Outcome::Moves,
         Outcome::Restarts,
     ] {
-        let mut landing = rows().filter(|row| row.landing);
-        assert!(landing.any(|row| row.outcomes == [outcome]), "{outcome:?}");
+        let mut pre_merge = rows().filter(|row| row.pre_merge);
+        assert!(
+            pre_merge.any(|row| row.outcomes == [outcome]),
+            "{outcome:?}"
+        );
     }
 }
 
@@ -152,7 +155,7 @@ fn every_matrix_cell_has_a_row_or_reason() {
         for fault in FAULTS {
             let cell = (step, fault);
             let played = rows().any(|row| row.cell == Some(cell));
-            let reason = UNPLAYED.iter().find(|left| (left.0, left.1) == cell);
+            let reason = UNTESTED.iter().find(|left| (left.0, left.1) == cell);
             match (played, reason) {
                 (true, None) => {}
                 (false, Some((_, _, why))) => assert!(!why.is_empty(), "{cell:?} has no reason"),

@@ -8,7 +8,7 @@ use cluster_model::Settings;
 use proto::admin::{
     ClusterStatusRequest, MigrationState, MigrationView, MigrationWatchRequest, NodeState, VmState,
 };
-use tests::cluster::{Machine, Setup, TestCluster};
+use tests::cluster::{Setup, TestCluster, TestVm};
 
 /// The allowance for a busy host, added to the protocol's time bounds.
 const BUSY_MS: u64 = 15_000;
@@ -49,7 +49,7 @@ async fn isolated_node_is_lost_once_and_returns() -> anyhow::Result<()> {
         .await?;
     // Only a node that holds its lease lets a guest run.
     cluster
-        .create_on(&Machine::small("vm-a"), Some(&away))
+        .create_on(&TestVm::small("vm-a"), Some(&away))
         .await?;
     cluster.wait_progress("vm-a").await?;
     let vm = cluster.vm("vm-a").await?;
@@ -64,7 +64,7 @@ async fn total_partition_pauses_without_restart() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup::default()).await?;
     let mut before = Vec::new();
     for (name, node) in [("vm-a", "n1"), ("vm-b", "n2")] {
-        cluster.create_on(&Machine::small(name), Some(node)).await?;
+        cluster.create_on(&TestVm::small(name), Some(node)).await?;
         cluster.wait_progress(name).await?;
         before.push(cluster.vm(name).await?);
     }
@@ -127,7 +127,7 @@ async fn one_way_partition_loses_the_node() -> anyhow::Result<()> {
     let deaf = nodes.iter().find(|node| node.name != leader);
     let deaf = deaf.context("three nodes")?.name.clone();
     let before = cluster
-        .create_on(&Machine::small("vm-a"), Some(&deaf))
+        .create_on(&TestVm::small("vm-a"), Some(&deaf))
         .await?;
     rest(&cluster).await?;
     cluster
@@ -177,10 +177,10 @@ async fn migration_survives_a_link_failure() -> anyhow::Result<()> {
     let nodes = cluster.nodes().await?.into_iter().map(|node| node.name);
     let others: Vec<String> = nodes.filter(|name| *name != leader).collect();
     let [from, to] = others.try_into().ok().context("three nodes")?;
-    let machine = Machine {
+    let machine = TestVm {
         dirty_mib_s: 1,
         working_set_mib: WORKING_SET_MIB,
-        ..Machine::small("vm-a")
+        ..TestVm::small("vm-a")
     };
     let limit = async |mib_s: u32| {
         let setting = format!("migration_bandwidth_mib_s={mib_s}");

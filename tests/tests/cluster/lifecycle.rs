@@ -9,7 +9,7 @@ use proto::admin::{
     NodeUncordonRequest, VmCreateRequest, VmListRequest, VmState,
 };
 use tests::cluster::faults::kill;
-use tests::cluster::{Machine, Setup, TestCluster};
+use tests::cluster::{Setup, TestCluster, TestVm};
 use tests::ensure_data;
 
 fn change() -> Option<proto::admin::Change> {
@@ -19,7 +19,7 @@ fn change() -> Option<proto::admin::Change> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn vm_migrates_back_and_forth_intact() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup::default()).await?;
-    let mut vm = cluster.create(&Machine::small("vm-a")).await?;
+    let mut vm = cluster.create(&TestVm::small("vm-a")).await?;
     let mut token = vm.token;
     for round in 0..4 {
         let to = cluster
@@ -70,7 +70,7 @@ async fn vm_migrates_back_and_forth_intact() -> anyhow::Result<()> {
 async fn drain_empties_a_node_and_failback_refills_it() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup::default()).await?;
     for name in ["vm-a", "vm-b", "vm-c"] {
-        cluster.create(&Machine::small(name)).await?;
+        cluster.create(&TestVm::small(name)).await?;
     }
     let node = cluster.vm("vm-a").await?.node;
     let mut api = cluster.api().await?;
@@ -134,7 +134,7 @@ async fn drain_empties_a_node_and_failback_refills_it() -> anyhow::Result<()> {
 
 async fn failover_of(leader_dies: bool) -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(Setup::default()).await?;
-    cluster.create(&Machine::small("vm-a")).await?;
+    cluster.create(&TestVm::small("vm-a")).await?;
     let leader = cluster.leader().await?;
     let victim = if leader_dies {
         leader
@@ -210,7 +210,7 @@ async fn short_isolation_only_pauses_the_vm() -> anyhow::Result<()> {
         ..Setup::default()
     })
     .await?;
-    let vm = cluster.create(&Machine::small("vm-a")).await?;
+    let vm = cluster.create(&TestVm::small("vm-a")).await?;
     cluster.does("cluster set lost_ms=30000").await?;
     cluster.isolate(&vm.node, false);
     cluster
@@ -304,7 +304,7 @@ const SPEC: &str = r#"{"vcpus": 1, "memory_mib": 64, "boot": {"self-check": {"wo
 
 /// Checks that the guest did not wait for the daemon. The limit is relative to the absence, because a busy host delays
 /// every guest occasionally.
-fn worked_on(guest: &GuestView, away: Duration) -> anyhow::Result<()> {
+fn ensure_no_pause(guest: &GuestView, away: Duration) -> anyhow::Result<()> {
     let gap = Duration::from_micros(guest.longest_gap_us);
     ensure!(
         gap < away / 4,
@@ -320,7 +320,7 @@ async fn killed_daemon_touches_no_guest() -> anyhow::Result<()> {
         ..Setup::default()
     })
     .await?;
-    let vm = cluster.create(&Machine::small("vm-a")).await?;
+    let vm = cluster.create(&TestVm::small("vm-a")).await?;
     let at = cluster.local.index_of(&vm.node)?;
     cluster.local.kill_clusterd(at);
     // The length of the absence is what is tested.
@@ -342,7 +342,7 @@ async fn killed_daemon_touches_no_guest() -> anyhow::Result<()> {
         .await?;
     let guest = cluster.wait_progress("vm-a").await?;
     ensure!(guest.found_at_boot == 0, "the guest was booted again");
-    worked_on(&guest, away)?;
+    ensure_no_pause(&guest, away)?;
     ensure!(
         cluster.vm("vm-a").await?.token == vm.token,
         "the token moved"
@@ -357,7 +357,7 @@ async fn planned_absence_touches_no_guest() -> anyhow::Result<()> {
         ..Setup::default()
     })
     .await?;
-    let vm = cluster.create(&Machine::small("vm-a")).await?;
+    let vm = cluster.create(&TestVm::small("vm-a")).await?;
     let at = cluster.local.index_of(&vm.node)?;
     let pid = nix::unistd::Pid::from_raw(cluster.local.nodes[at].pid);
     kill(pid, nix::sys::signal::Signal::SIGTERM)?;
@@ -386,7 +386,7 @@ async fn planned_absence_touches_no_guest() -> anyhow::Result<()> {
         .await?;
     let guest = cluster.wait_progress("vm-a").await?;
     ensure!(guest.found_at_boot == 0, "the guest was booted again");
-    worked_on(&guest, away)?;
+    ensure_no_pause(&guest, away)?;
     let now = cluster.vm("vm-a").await?;
     ensure!(now.token == vm.token && now.node == vm.node, "it moved");
     Ok(())

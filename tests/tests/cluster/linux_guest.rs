@@ -111,10 +111,10 @@ async fn scenario(cluster: &TestCluster, guest: &LinuxGuest) -> anyhow::Result<(
     cluster.ctl(&resize).await?.ended(0)?;
     let says = "mkdir -p /sys; mount -t sysfs sysfs /sys; \
                 cat /sys/block/vda/size /sys/block/vda/queue/discard_max_bytes";
-    let said = terminal.run(says).await?;
+    let output = terminal.run(says).await?;
     ensure!(
-        said.contains("196608") && said.contains("1073741824"),
-        "the guest says `{said}`"
+        output.contains("196608") && output.contains("1073741824"),
+        "the guest says `{output}`"
     );
     Ok(())
 }

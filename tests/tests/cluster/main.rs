@@ -8,6 +8,7 @@ mod bad_input;
 mod bad_volumes;
 mod balance;
 mod cutover_failures;
+mod garbage;
 mod isolation;
 mod lifecycle;
 mod linux_guest;

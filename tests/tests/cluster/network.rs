@@ -7,9 +7,9 @@ use anyhow::ensure;
 use clusterctl::local::{LocalCluster, Plan};
 use proto::admin::MigrationState;
 use tests::chaos::network::{self, Namespace};
-use tests::cluster::{Machine, Setup, TestCluster};
+use tests::cluster::{Setup, TestCluster, TestVm};
 use tests::ensure_data;
-use tests::lab::{self, EchoPeer, RarpEar, SWITCH};
+use tests::lab::{self, EchoPeer, RarpListener, SWITCH};
 use tests::linux::{LinuxGuest, Terminal};
 use tests::pair::Pair;
 
@@ -101,10 +101,10 @@ async fn over_its_networks(
     cluster: &TestCluster,
     members: &BTreeMap<&str, Namespace>,
 ) -> anyhow::Result<()> {
-    let machine = Machine {
+    let machine = TestVm {
         working_set_mib: (CONTENTS_BYTES >> 20) as u32,
         dirty_mib_s: 1,
-        ..Machine::small("vm-a")
+        ..TestVm::small("vm-a")
     };
     cluster.create_on(&machine, Some("n1")).await?;
     cluster.wait_progress("vm-a").await?;
@@ -215,7 +215,7 @@ async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
 
 /// The guest has no traffic, so only the RARP announcement can update the switch.
 async fn a_silent_guest_is_found_by_its_announcement(cluster: &TestCluster) -> anyhow::Result<()> {
-    let mut ear = RarpEar::open()?;
+    let mut ear = RarpListener::open()?;
     for round in 0..3 {
         let to = lab::next_node(cluster, VM, round).await?;
         ear.heard_guest()?;

@@ -22,13 +22,13 @@ use proto::admin::{
     MigrationCancelRequest, MigrationState, MigrationView, NodeDrainRequest, VmMigrateRequest,
 };
 use tests::cluster::faults::kill;
-use tests::cluster::{Machine, Setup, TestCluster};
+use tests::cluster::{Setup, TestCluster, TestVm};
 use tests::scrape::{Figures, at, figures};
 use tokio::net::TcpListener;
 use tonic::{Request, Response, Status};
 
 /// OpenTelemetry's default endpoint.
-const USUAL_COLLECTOR: &str = "127.0.0.1:4317";
+const DEFAULT_COLLECTOR: &str = "127.0.0.1:4317";
 const ENDPOINT: &str = "OTEL_EXPORTER_OTLP_ENDPOINT";
 
 async fn of_all(cluster: &TestCluster) -> anyhow::Result<BTreeMap<String, Figures>> {
@@ -63,7 +63,7 @@ async fn migrated(cluster: &TestCluster, vm: &str, to: &str) -> anyhow::Result<M
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn metrics_reflect_a_migration() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup::default()).await?;
-    let vm = cluster.create(&Machine::small("vm-a")).await?;
+    let vm = cluster.create(&TestVm::small("vm-a")).await?;
     let to = other(&cluster, &vm.node);
     // Slack is the time left on a lease at its renewal, so the first grant has none.
     let before = cluster
@@ -284,7 +284,7 @@ fn error(span: &Span) -> Option<&str> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cancel_drain_and_failover_are_traced() -> anyhow::Result<()> {
     let (mut cluster, collector) = traced_cluster().await?;
-    let from = cluster.create(&Machine::small("vm-a")).await?.node;
+    let from = cluster.create(&TestVm::small("vm-a")).await?.node;
     let to = other(&cluster, &from);
     let mut api = cluster.api().await?.api;
     let change = || Some(change(None, "test"));
@@ -351,7 +351,7 @@ async fn cancel_drain_and_failover_are_traced() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn migration_is_one_trace_across_nodes() -> anyhow::Result<()> {
     let (cluster, collector) = traced_cluster().await?;
-    let vm = cluster.create(&Machine::small("vm-a")).await?;
+    let vm = cluster.create(&TestVm::small("vm-a")).await?;
     let to = other(&cluster, &vm.node);
     let mut traces = BTreeMap::new();
     for (from, to) in [(&vm.node, &to), (&to, &vm.node)] {
@@ -433,13 +433,13 @@ async fn no_default_collector_and_logs_are_json() -> anyhow::Result<()> {
         std::env::var_os(ENDPOINT).is_none(),
         "{ENDPOINT} is set for this test: unset it"
     );
-    let usual = TcpListener::bind(USUAL_COLLECTOR).await;
+    let usual = TcpListener::bind(DEFAULT_COLLECTOR).await;
     let cluster = TestCluster::start(Setup {
         environment: BTreeMap::from([("BATON_LOG_FORMAT".to_owned(), "json".to_owned())]),
         ..Setup::default()
     })
     .await?;
-    let vm = cluster.create(&Machine::small("vm-a")).await?;
+    let vm = cluster.create(&TestVm::small("vm-a")).await?;
     let to = other(&cluster, &vm.node);
     let end = migrated(&cluster, "vm-a", &to).await?;
     match usual {
@@ -466,7 +466,7 @@ async fn no_default_collector_and_logs_are_json() -> anyhow::Result<()> {
         Err(error) => {
             host_util::skip!(
                 "observability",
-                "{USUAL_COLLECTOR} cannot be used here ({error})"
+                "{DEFAULT_COLLECTOR} cannot be used here ({error})"
             );
         }
     }

@@ -18,12 +18,12 @@ async fn vm_with_four_vcpus_migrates_intact() -> anyhow::Result<()> {
         ),
         (["--disk", "vol-a:64KiB"], ["E-SPEC", "disks[0]"]),
     ] {
-        let said = cluster.ctl(&[&create[..], &wrong].concat()).await?;
-        ensure!(said.refuses_with(&words), "{wrong:?}: {}", said.err);
+        let output = cluster.ctl(&[&create[..], &wrong].concat()).await?;
+        ensure!(output.refuses_with(&words), "{wrong:?}: {}", output.err);
     }
     let right = ["--cpu", "4", "--disk", "vol-a:16MiB"];
-    let said = cluster.ctl(&[&create[..], &right].concat()).await?;
-    ensure!(said.code == 0, "{}", said.err);
+    let output = cluster.ctl(&[&create[..], &right].concat()).await?;
+    ensure!(output.code == 0, "{}", output.err);
     let mut vm = cluster.wait_running("vm-a").await?;
     cluster.wait_progress("vm-a").await?;
     for round in 0..MOVES {
@@ -49,11 +49,11 @@ async fn vm_with_four_vcpus_migrates_intact() -> anyhow::Result<()> {
         );
         vm = cluster.vm("vm-a").await?;
     }
-    let said = cluster.ctl(&["vm", "show", "vm-a"]).await?;
+    let output = cluster.ctl(&["vm", "show", "vm-a"]).await?;
     ensure!(
-        said.out.contains("4 vCPUs") && said.out.contains(" 0 errors,"),
+        output.out.contains("4 vCPUs") && output.out.contains(" 0 errors,"),
         "{}",
-        said.out
+        output.out
     );
     Ok(())
 }

@@ -22,10 +22,13 @@ async fn stp_and_missing_bridges_are_reported() -> anyhow::Result<()> {
     })
     .await?;
     let output = async |line: &str| {
-        let said = cluster.ctl(&line.split(' ').collect::<Vec<_>>()).await?;
+        let response = cluster.ctl(&line.split(' ').collect::<Vec<_>>()).await?;
         // `node check` may find other faults in the host that runs this test.
-        ensure!(said.code == 0 || line.starts_with("node"), "{said:?}");
-        Ok(said.out + &said.err)
+        ensure!(
+            response.code == 0 || line.starts_with("node"),
+            "{response:?}"
+        );
+        Ok(response.out + &response.err)
     };
 
     let text = output("network add typo --bridge br9").await?;

@@ -4,9 +4,9 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use tests::cluster::{Setup, TestCluster};
-use tests::ctl::{Said, run_with};
+use tests::ctl::{CommandOutput, run_with};
 
-async fn ctl(home: &Path, line: &str) -> anyhow::Result<Said> {
+async fn ctl(home: &Path, line: &str) -> anyhow::Result<CommandOutput> {
     let words: Vec<&str> = line.split(' ').collect();
     run_with(
         "clusterctl",

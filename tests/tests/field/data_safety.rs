@@ -4,7 +4,7 @@ use anyhow::{Context, ensure};
 use proto::admin::vm_spec::Boot;
 use proto::admin::{Bus, Firmware, SnapshotAction, VmSnapshotRequest};
 use tests::cluster::faults::shift_wall_clock;
-use tests::cluster::{Machine, Setup, TestCluster};
+use tests::cluster::{Setup, TestCluster, TestVm};
 use tests::ensure_data;
 
 use super::setup;
@@ -110,7 +110,7 @@ async fn test_guest_and_empty_names_destroy_nothing() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn backup_deletes_only_abandoned_snapshots() -> anyhow::Result<()> {
     let cluster = one_node().await?;
-    cluster.create(&Machine::small("db")).await?;
+    cluster.create(&TestVm::small("db")).await?;
     let clock = cluster.local.nodes[0].folder.join("clock");
     let socket = cluster.local.nodes[0].folder.join("clusterd.sock");
     let mut node = cluster.local.connect_socket(0).await?;

@@ -6,7 +6,7 @@ use std::process::Stdio;
 
 use anyhow::{Context, ensure};
 use proto::admin::NodeState;
-use tests::cluster::{Machine, Setup, TestCluster};
+use tests::cluster::{Setup, TestCluster, TestVm};
 use tests::ensure_data;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
@@ -52,9 +52,9 @@ async fn on_a_san(folder: &Path, agent: impl Fn(&str) -> String) -> anyhow::Resu
         .ctl(&["volume", "add", "san", &url])
         .await?
         .ended(0)?;
-    let machine = Machine {
+    let machine = TestVm {
         volume: "san".into(),
-        ..Machine::small("db")
+        ..TestVm::small("db")
     };
     cluster.create_on(&machine, Some("n2")).await?;
     cluster.wait_progress("db").await?;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use cluster_model::scheduling::cpu::{CpuFeatures, Register};
 use tests::cluster::faults::shift_wall_clock;
-use tests::cluster::{Machine, Setup, TestCluster};
+use tests::cluster::{Setup, TestCluster, TestVm};
 use tests::ensure_data;
 use tests::tiny::{self, End};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -20,8 +20,7 @@ use super::{alert, setup};
 const ECHO_PATIENCE: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_guest_that_reboots_runs_on_where_it_is_and_one_that_only_crashes_is_held()
--> anyhow::Result<()> {
+async fn reboot_stays_in_place_and_crash_loop_is_held() -> anyhow::Result<()> {
     let cluster = TestCluster::start(setup()).await?;
     let folder = tempfile::tempdir()?;
     for (name, end) in [("reboots", End::Reset), ("crashes", End::TripleFault)] {
@@ -57,16 +56,16 @@ async fn a_guest_that_reboots_runs_on_where_it_is_and_one_that_only_crashes_is_h
 async fn drain_reports_a_vm_that_cannot_migrate() -> anyhow::Result<()> {
     let cluster = TestCluster::start(setup()).await?;
     for (name, node) in [("a", "n1"), ("b", "n2"), ("c", "n3")] {
-        cluster.create_on(&Machine::small(name), Some(node)).await?;
+        cluster.create_on(&TestVm::small(name), Some(node)).await?;
     }
     let rule = ["rule", "set", "apart", "anti-affinity", "--vm", "a,b,c"];
     cluster.ctl(&rule).await?.ended(0)?;
     for form in ["table", "json"] {
-        let said = cluster
+        let output = cluster
             .ctl(&["-y", "drain", "n1", "-o", form])
             .await?
             .ended(5)?;
-        ensure!(said.out.contains("apart"), "{said:?}");
+        ensure!(output.out.contains("apart"), "{output:?}");
     }
     cluster.ctl(&["uncordon", "n1"]).await?.ended(0)?;
     cluster.wait_progress("a").await?;
@@ -150,7 +149,7 @@ async fn host_clock_skew_does_not_shift_guest_time() -> anyhow::Result<()> {
     })
     .await?;
     cluster
-        .create_on(&Machine::small("ticks"), Some("n1"))
+        .create_on(&TestVm::small("ticks"), Some("n1"))
         .await?;
     let ahead = cluster.local.nodes[cluster.local.index_of("n2")?]
         .folder
@@ -201,10 +200,10 @@ async fn console_input_arrives_once_across_migrations() -> anyhow::Result<()> {
     let mut console = cluster.ctl_open(&["vm", "console", "echo"])?;
     let mut keys = console.stdin.take().context("an input")?;
     let mut screen = console.stdout.take().context("an output")?;
-    let said = Cell::new(false);
+    let output = Cell::new(false);
     let moving = async {
         let mut moves = 0;
-        while !said.get() || moves < 3 {
+        while !output.get() || moves < 3 {
             let home = cluster.vm("echo").await?.node;
             let to = ["n1", "n2", "n3"].into_iter().find(|node| *node != home);
             cluster.migrate("echo", to.context("another node")?).await?;
@@ -224,7 +223,7 @@ async fn console_input_arrives_once_across_migrations() -> anyhow::Result<()> {
             let printed = String::from_utf8_lossy(&printed);
             ensure_data!(printed == text, "`{text}` came as `{printed}`");
         }
-        said.set(true);
+        output.set(true);
         anyhow::Ok(())
     };
     // A failure of either future cancels the other.

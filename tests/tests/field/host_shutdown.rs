@@ -2,7 +2,7 @@
 
 use anyhow::ensure;
 use proto::admin::VmState;
-use tests::cluster::{Machine, TestCluster};
+use tests::cluster::{TestCluster, TestVm};
 
 use super::recovery::clusterd_on;
 use super::setup;
@@ -18,11 +18,11 @@ async fn pinned_vms_stop_and_start_with_their_host() -> anyhow::Result<()> {
             directory.path().display()
         ))
         .await?;
-    let pinned = Machine {
+    let pinned = TestVm {
         volume: "local".into(),
-        ..Machine::small("pinned")
+        ..TestVm::small("pinned")
     };
-    for vm in [&pinned, &Machine::small("mobile")] {
+    for vm in [&pinned, &TestVm::small("mobile")] {
         cluster.create_on(vm, Some("n2")).await?;
         cluster.wait_progress(&vm.name).await?;
     }

@@ -146,10 +146,10 @@ async fn open_streams_end_when_their_token_loses_access() -> anyhow::Result<()> 
         ("CLUSTERCTL_TOKEN", &*token.token),
     ];
     let remove = ["vm", "set", "db", "--remove-tag", "blue"];
-    let said = tests::ctl::run_with("clusterctl", &remove, &variables).await?;
+    let output = tests::ctl::run_with("clusterctl", &remove, &variables).await?;
     ensure!(
-        said.refuses_with(&["limited to VMs tagged red"]),
-        "{said:?}"
+        output.refuses_with(&["limited to VMs tagged red"]),
+        "{output:?}"
     );
 
     let socket = cluster.local.nodes[0].folder.join("clusterd.sock");

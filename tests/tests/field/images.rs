@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use anyhow::{Context, ensure};
 use proto::admin::{ImageBegins, ImageListRequest, ImagePart};
 use tests::chaos::checker::{check_blocks, newest_block};
-use tests::cluster::{Machine, TestCluster};
+use tests::cluster::{TestCluster, TestVm};
 use tests::ensure_data;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 
@@ -43,7 +43,7 @@ async fn is_gone(cluster: &TestCluster, beginning: &str) -> anyhow::Result<()> {
 }
 
 /// Starts an image upload and abandons it.
-async fn break_off(cluster: &TestCluster) -> anyhow::Result<()> {
+async fn abandon_upload(cluster: &TestCluster) -> anyhow::Result<()> {
     let begins = ImageBegins {
         change: clusterctl::client::change(None, "").into(),
         name: "half".into(),
@@ -117,7 +117,7 @@ async fn images_are_verified_and_cleaned_up() -> anyhow::Result<()> {
     cluster.ctl(&delete).await?.ended(0)?;
     is_gone(&cluster, "image-debian-12").await?;
 
-    break_off(&cluster).await?;
+    abandon_upload(&cluster).await?;
     cluster
         .wait("the half of an image to be given up", async || {
             let mut api = cluster.api().await?;
@@ -196,7 +196,7 @@ fn blocks(file: &Path, machine: u64, flushed: u64) -> anyhow::Result<u64> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn live_clone_is_a_point_in_time_copy() -> anyhow::Result<()> {
     let cluster = TestCluster::start(setup()).await?;
-    let machine = cluster.create(&Machine::small("db")).await?.id;
+    let machine = cluster.create(&TestVm::small("db")).await?.id;
     cluster.wait_progress("db").await?;
     let before = cluster.witness("db")?;
     let clone = ["vm", "clone", "db", "db-2", "--no-start"];

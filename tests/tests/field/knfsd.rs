@@ -10,12 +10,12 @@ use storage_disk::dialer::Dialer;
 use storage_disk::disk::{DiskSpec, open_disk};
 use tests::chaos::network::{self, Namespace};
 use tests::cluster::faults::kill;
-use tests::cluster::{Machine, TestCluster};
+use tests::cluster::{TestCluster, TestVm};
 use tests::ensure_data;
 use tests::knfsd::Knfsd;
 
+use super::redirection::wait_events;
 use super::run;
-use super::ways::wait_told;
 
 const URL: &str = "nfs://10.9.0.10/srv/baton";
 
@@ -118,10 +118,10 @@ impl Site {
     }
 }
 
-fn db() -> Machine {
-    Machine {
+fn db() -> TestVm {
+    TestVm {
         volume: "nas".into(),
-        ..Machine::small("db")
+        ..TestVm::small("db")
     }
 }
 
@@ -173,7 +173,7 @@ async fn default_export_survives_disruptions() -> anyhow::Result<()> {
         .context("after exporting again")?;
 
     run("ip", &["link", "set", "storage-n2", "down"])?;
-    wait_told(&site.cluster, "volume.redirected", 1).await?;
+    wait_events(&site.cluster, "volume.redirected", 1).await?;
     site.wait_for_writes().await.context("through the relay")
 }
 

@@ -20,13 +20,15 @@ mod images;
 mod imports;
 mod knfsd;
 mod members;
-mod moves;
+mod migrations;
 mod nfs_exports;
 mod operations;
 mod post_copy;
 mod qemu;
 mod recovery;
+mod redirection;
 mod remotes;
+mod requests;
 mod scheduling;
 mod snapshot_merges;
 mod snapshots;
@@ -34,8 +36,6 @@ mod storage;
 mod storage_moves;
 mod typed_input;
 mod watchdogs;
-mod ways;
-mod words;
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -102,7 +102,7 @@ async fn wait_state(cluster: &TestCluster, node: &str, state: NodeState) -> anyh
 }
 
 /// Checks that a disk file holds every block that the VM flushed. Call this before another VM's guest overwrites it.
-fn whole(cluster: &TestCluster, file: &str, machine: u64, name: &str) -> anyhow::Result<()> {
+fn check_disk(cluster: &TestCluster, file: &str, machine: u64, name: &str) -> anyhow::Result<()> {
     let promised = cluster.witness(name)?;
     ensure!(promised > 0, "{name} flushed nothing");
     let content = std::fs::read(cluster.local.nfs_root().join(file))?;
@@ -172,24 +172,24 @@ impl Drop for Gigabit {
 }
 
 /// A small tmpfs that replaces a directory and keeps its contents.
-struct Small(PathBuf);
+struct SmallTmpfs(PathBuf);
 
-impl Small {
-    fn mount(folder: &Path, mib: u32) -> anyhow::Result<Small> {
+impl SmallTmpfs {
+    fn mount(folder: &Path, mib: u32) -> anyhow::Result<SmallTmpfs> {
         let aside = folder.with_extension("aside");
         std::fs::rename(folder, &aside)?;
         std::fs::create_dir(folder)?;
         let size = format!("size={mib}m,mode=0700");
         let options = ["-t", "tmpfs", "-o", &size, "baton-test"].map(Path::new);
         run("mount", &[&options, &[folder][..]].concat())?;
-        let small = Small(folder.to_owned());
+        let small = SmallTmpfs(folder.to_owned());
         run("cp", &[Path::new("-aT"), &aside, folder])?;
         std::fs::remove_dir_all(&aside)?;
         Ok(small)
     }
 }
 
-impl Drop for Small {
+impl Drop for SmallTmpfs {
     fn drop(&mut self) {
         let _ = std::process::Command::new("umount")
             .arg("-l")

@@ -10,7 +10,7 @@ use tests::cluster::{Setup, TestCluster};
 use tests::ctl;
 
 use super::recovery::clusterd_on;
-use super::{Small, alert, alerts, followers, setup, status, wait_state};
+use super::{SmallTmpfs, alert, alerts, followers, setup, status, wait_state};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_removal_preserves_the_quorum() -> anyhow::Result<()> {
@@ -43,20 +43,20 @@ async fn node_removal_preserves_the_quorum() -> anyhow::Result<()> {
         .ended(0)?;
     let left = cluster
         .wait("a cluster of one", async || {
-            let said = cluster
+            let output = cluster
                 .ctl_at(live, &["status", "-o", "json"])
                 .await?
                 .json()?;
-            let alone = said["voters"] == serde_json::json!([live]) && said["nodes_all"] == 1;
-            Ok((alone && said["quorum"] == true).then_some(said))
+            let alone = output["voters"] == serde_json::json!([live]) && output["nodes_all"] == 1;
+            Ok((alone && output["quorum"] == true).then_some(output))
         })
         .await?;
     ensure!(left["leader"] == live.as_str(), "{left}");
     // A removed node resets itself and belongs to no cluster.
     cluster
         .wait("the former leader idle", async || {
-            let said = cluster.ctl_at(&leader, &["vm", "list"]).await?;
-            Ok(said.refuses_with(&["not in a cluster"]).then_some(()))
+            let output = cluster.ctl_at(&leader, &["vm", "list"]).await?;
+            Ok(output.refuses_with(&["not in a cluster"]).then_some(()))
         })
         .await
 }
@@ -69,12 +69,12 @@ async fn second_drained_voter_must_stay_on() -> anyhow::Result<()> {
         anyhow::bail!("three nodes, not {others:?}")
     };
     let safe = "safe to power off";
-    let said = cluster.ctl(&["-y", "drain", first]).await?.ended(0)?;
-    ensure!(said.out.contains(safe), "{said:?}");
-    let said = cluster.ctl(&["-y", "drain", second]).await?.ended(0)?;
+    let output = cluster.ctl(&["-y", "drain", first]).await?.ended(0)?;
+    ensure!(output.out.contains(safe), "{output:?}");
+    let output = cluster.ctl(&["-y", "drain", second]).await?.ended(0)?;
     ensure!(
-        !said.out.contains(safe) && said.out.contains(first),
-        "{said:?}"
+        !output.out.contains(safe) && output.out.contains(first),
+        "{output:?}"
     );
     alert(&cluster, "votes-needed").await?;
     cluster.ctl(&["uncordon", first]).await?.ended(0)?;
@@ -145,10 +145,10 @@ async fn unreachable_voter_does_not_count() -> anyhow::Result<()> {
     );
     let warning = format!("keep {drained} powered on while {blocked} is down");
     for options in ["--yes", "--dry-run"] {
-        let said = ctl(&format!("drain {drained} {options} -o json"))
+        let output = ctl(&format!("drain {drained} {options} -o json"))
             .await?
             .out;
-        ensure!(said.contains(&warning), "{said}");
+        ensure!(output.contains(&warning), "{output}");
     }
 
     cluster.relay.heal_all();
@@ -271,7 +271,7 @@ async fn node_reports_and_survives_a_full_disk() -> anyhow::Result<()> {
     let at = cluster.local.index_of(&others[0])?;
     cluster.local.kill_node(at);
     let folder = cluster.local.nodes[at].folder.clone();
-    let small = Small::mount(&folder, 320)?;
+    let small = SmallTmpfs::mount(&folder, 320)?;
     // The data directory has moved to another file system.
     let accepted = clusterd_on(&cluster, &others[0], &["accept-folder"]).await?;
     accepted.ended(0)?;

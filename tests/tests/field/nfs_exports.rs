@@ -2,7 +2,7 @@
 
 use anyhow::ensure;
 use nix::sys::signal::Signal;
-use tests::cluster::{Machine, Setup, TestCluster};
+use tests::cluster::{Setup, TestCluster, TestVm};
 
 use super::{alert, alerts, files, setup, signal_nfs};
 
@@ -17,7 +17,7 @@ async fn monitor_reconnects_from_a_reserved_port() -> anyhow::Result<()> {
         ..setup()
     })
     .await?;
-    let before = cluster.create(&Machine::small("db")).await?;
+    let before = cluster.create(&TestVm::small("db")).await?;
     ensure_reserved_ports(&cluster)?;
     signal_nfs(&cluster, Signal::SIGKILL)?;
     cluster.local.kill_clusterd(0);
@@ -66,7 +66,7 @@ async fn retried_operations_show_their_cause() -> anyhow::Result<()> {
     })
     .await?;
     for name in ["db", "old"] {
-        cluster.create(&Machine::small(name)).await?;
+        cluster.create(&TestVm::small(name)).await?;
     }
     cluster.stop("old").await?;
     signal_nfs(&cluster, Signal::SIGKILL)?;

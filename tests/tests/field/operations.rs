@@ -184,8 +184,8 @@ async fn interrupted_operations_clean_up_or_resume() -> anyhow::Result<()> {
     let interrupted = running(&cluster, "restore", has_progress).await?;
     client.kill().await?;
     arm_all(&cluster, "")?;
-    let said = cluster.ctl(&restore).await?.ended(0)?;
-    ensure!(said.err.contains(text(&interrupted, "id")), "{said:?}");
+    let output = cluster.ctl(&restore).await?.ended(0)?;
+    ensure!(output.err.contains(text(&interrupted, "id")), "{output:?}");
     ensure_data!(contents(&cluster, "restored").await? == expected);
     assert_no_leaks(&cluster, "db").await
 }

@@ -5,19 +5,19 @@ use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 use proto::admin::VmState;
 use tests::cluster::faults::kill;
-use tests::cluster::{Machine, TestCluster};
+use tests::cluster::{TestCluster, TestVm};
 use tests::ensure_data;
 
-use super::{moves, setup};
+use super::{migrations, setup};
 
 /// At this limit the first round takes seconds, during which the guest dirties nearly all its working set again.
 const BANDWIDTH: &str = "30MiB";
 
-fn hot() -> Machine {
-    Machine {
+fn hot() -> TestVm {
+    TestVm {
         working_set_mib: 64,
         dirty_mib_s: 80,
-        ..Machine::small("hot")
+        ..TestVm::small("hot")
     }
 }
 
@@ -36,7 +36,7 @@ async fn events(cluster: &TestCluster, kind: &str) -> anyhow::Result<usize> {
 }
 
 /// Migrates up to the cutover, and returns the source's monitor, which still holds most of the memory.
-async fn half_way(cluster: &TestCluster) -> anyhow::Result<Pid> {
+async fn begin_post_copy(cluster: &TestCluster) -> anyhow::Result<Pid> {
     let from = cluster.vm("hot").await?.node;
     let ask = [
         "--no-wait",
@@ -52,7 +52,7 @@ async fn half_way(cluster: &TestCluster) -> anyhow::Result<Pid> {
     cluster.ctl(&ask).await?.ended(0)?;
     wait_event(cluster, "migration.cut-over", before + 1).await?;
     let folder = &cluster.local.nodes[cluster.local.index_of(&from)?].folder;
-    let source = moves::monitors(folder);
+    let source = migrations::monitors(folder);
     source.last().copied().context("the source serves")
 }
 
@@ -75,7 +75,7 @@ async fn post_copy_loses_memory_only_with_its_source() -> anyhow::Result<()> {
     let before = cluster.wait_progress("hot").await?;
 
     // Without a fault, the guest continues and the source's monitor exits.
-    let source = half_way(&cluster).await?;
+    let source = begin_post_copy(&cluster).await?;
     let guest = cluster.wait_progress("hot").await?;
     ensure_data!(guest.steps > before.steps && guest.errors == 0, "{guest:?}");
     wait_event(&cluster, "migration.memory-whole", 1).await?;
@@ -89,7 +89,7 @@ async fn post_copy_loses_memory_only_with_its_source() -> anyhow::Result<()> {
 
     // While the source hangs, the guest is frozen. It then continues unharmed.
     let steps = guest.steps;
-    let source = half_way(&cluster).await?;
+    let source = begin_post_copy(&cluster).await?;
     kill(source, Signal::SIGSTOP)?;
     cluster
         .wait("a frozen machine", async || {
@@ -103,7 +103,7 @@ async fn post_copy_loses_memory_only_with_its_source() -> anyhow::Result<()> {
     ensure_data!(guest.steps > steps && guest.errors == 0, "{guest:?}");
 
     // If the source dies, the VM restarts and finds every flushed block.
-    let source = half_way(&cluster).await?;
+    let source = begin_post_copy(&cluster).await?;
     kill(source, Signal::SIGKILL)?;
     wait_event(&cluster, "migration.memory-lost", 1).await?;
     cluster.wait_running("hot").await?;

@@ -2,6 +2,7 @@
 
 mod cpus;
 mod daily;
+mod disruptions;
 mod firmware;
 mod hardware;
 mod health;
@@ -12,7 +13,6 @@ mod migration;
 mod probe;
 mod remotes;
 mod timeouts;
-mod troubles;
 mod validation;
 
 use anyhow::ensure;
@@ -42,11 +42,11 @@ async fn boot(cluster: &TestCluster, options: &str) -> anyhow::Result<Status> {
         ))
         .await?;
     cluster.does("vm start pc --on n1").await?;
-    works_on(cluster, 1).await
+    wait_working(cluster, 1).await
 }
 
 /// Waits until the worker has verified its memory and written to disk again, and checks its boot count.
-async fn works_on(cluster: &TestCluster, boots: u64) -> anyhow::Result<Status> {
+async fn wait_working(cluster: &TestCluster, boots: u64) -> anyhow::Result<Status> {
     let was = cluster.wait_worker(VM, |now| now.boots >= boots).await?;
     let now = cluster
         .wait_worker(VM, |now| {
@@ -74,7 +74,7 @@ async fn fail_over(cluster: &mut TestCluster) -> anyhow::Result<()> {
         Ok((vm.node != host && vm.state() == VmState::Running).then_some(()))
     };
     cluster.wait("the failover", elsewhere).await?;
-    let after = works_on(cluster, before.boots + 1).await?;
+    let after = wait_working(cluster, before.boots + 1).await?;
     ensure_data!(after.found >= before.flushed, "{before:?}, then {after:?}");
     Ok(())
 }

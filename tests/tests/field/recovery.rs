@@ -5,17 +5,17 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 use proto::token::Secret;
 use serde_json::json;
-use tests::cluster::{Machine, TestCluster};
-use tests::ctl::{self, Said};
+use tests::cluster::{TestCluster, TestVm};
+use tests::ctl::{self, CommandOutput};
 
-use super::{followers, setup, status, whole};
+use super::{check_disk, followers, setup, status};
 
 /// Runs a `clusterd` subcommand on a node's data directory.
 pub(super) async fn clusterd_on(
     cluster: &TestCluster,
     node: &str,
     words: &[&str],
-) -> anyhow::Result<Said> {
+) -> anyhow::Result<CommandOutput> {
     let node = &cluster.local.nodes[cluster.local.index_of(node)?];
     let folder = node.folder.display().to_string();
     let on = ["--data-dir", &folder, "--name", &node.name];
@@ -23,7 +23,7 @@ pub(super) async fn clusterd_on(
 }
 
 /// Kills the other nodes, and recovers `left` as a single-node cluster.
-async fn go_on_alone(
+async fn recover_alone(
     cluster: &mut TestCluster,
     left: &str,
     others: &[String],
@@ -52,20 +52,20 @@ async fn go_on_alone(
     cluster.local.start_node(cluster.local.index_of(left)?)?;
     cluster
         .wait("the one that is left", async || {
-            let said = cluster.ctl_at(left, &["status", "-o", "json"]).await?;
-            let alone = said.code == 0 && said.json()?["nodes_all"] == 1;
+            let output = cluster.ctl_at(left, &["status", "-o", "json"]).await?;
+            let alone = output.code == 0 && output.json()?["nodes_all"] == 1;
             Ok(alone.then_some(()))
         })
         .await
 }
 
 /// Restarts a node that recovery removed, and waits until it has left the cluster.
-async fn is_let_go(cluster: &mut TestCluster, node: &str) -> anyhow::Result<()> {
+async fn wait_evicted(cluster: &mut TestCluster, node: &str) -> anyhow::Result<()> {
     cluster.local.start_node(cluster.local.index_of(node)?)?;
     cluster
         .wait("the one that was gone idle", async || {
-            let said = cluster.ctl_at(node, &["vm", "list"]).await?;
-            Ok(said.refuses_with(&["not in a cluster"]).then_some(()))
+            let output = cluster.ctl_at(node, &["vm", "list"]).await?;
+            Ok(output.refuses_with(&["not in a cluster"]).then_some(()))
         })
         .await
 }
@@ -78,7 +78,7 @@ async fn sole_survivor_keeps_the_cluster_state() -> anyhow::Result<()> {
         let create = ["vm", "create", name, "--disk", "vol-a:1MiB", "--no-start"];
         cluster.ctl(&create).await?.ended(0)?;
     }
-    go_on_alone(&mut cluster, &left, &others).await?;
+    recover_alone(&mut cluster, &left, &others).await?;
     for name in ["first", "second"] {
         let show = ["vm", "show", name];
         cluster.ctl_at(&left, &show).await?.ended(0)?;
@@ -86,7 +86,7 @@ async fn sole_survivor_keeps_the_cluster_state() -> anyhow::Result<()> {
     // The recovered cluster accepts changes.
     let create = ["vm", "create", "third", "--no-start"];
     cluster.ctl_at(&left, &create).await?.ended(0)?;
-    is_let_go(&mut cluster, &others[0]).await
+    wait_evicted(&mut cluster, &others[0]).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -94,9 +94,9 @@ async fn sole_survivor_runs_all_vms() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(setup()).await?;
     let (left, others) = followers(&cluster).await?;
     for (name, node) in [("here", &left), ("there", &others[0])] {
-        cluster.create_on(&Machine::small(name), Some(node)).await?;
+        cluster.create_on(&TestVm::small(name), Some(node)).await?;
     }
-    go_on_alone(&mut cluster, &left, &others).await?;
+    recover_alone(&mut cluster, &left, &others).await?;
     for name in ["here", "there"] {
         cluster.wait_progress(name).await?;
         cluster.no_loss(name)?;
@@ -107,11 +107,14 @@ async fn sole_survivor_runs_all_vms() -> anyhow::Result<()> {
         status["quorum"] == true && status["nodes_all"] == 1,
         "{status}"
     );
-    is_let_go(&mut cluster, &others[0]).await
+    wait_evicted(&mut cluster, &others[0]).await
 }
 
 /// Kills and erases all nodes, and restores the backup on n1.
-pub(super) async fn restore(cluster: &mut TestCluster, backup: &str) -> anyhow::Result<Said> {
+pub(super) async fn restore(
+    cluster: &mut TestCluster,
+    backup: &str,
+) -> anyhow::Result<CommandOutput> {
     for at in 0..cluster.local.nodes.len() {
         cluster.local.kill_node(at);
         std::fs::remove_dir_all(&cluster.local.nodes[at].folder)?;
@@ -166,20 +169,20 @@ async fn restore_returns_to_the_backed_up_state() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restored_cluster_runs_its_vms() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(setup()).await?;
-    cluster.create(&Machine::small("early")).await?;
+    cluster.create(&TestVm::small("early")).await?;
     let folder = tempfile::tempdir()?;
     let backup = folder.path().join("lab.backup").display().to_string();
     let create = ["cluster", "backup", "create", "--to", &backup];
     cluster.ctl(&create).await?.ended(0)?;
-    let late = cluster.create(&Machine::small("late")).await?.id;
+    let late = cluster.create(&TestVm::small("late")).await?.id;
     // The migration gives the disk a fencing token that is newer than the backup.
     let to = match cluster.vm("early").await?.node.as_str() {
         "n1" => "n2",
         _ => "n1",
     };
     cluster.migrate("early", to).await?;
-    let said = restore(&mut cluster, &backup).await?;
-    ensure!(said.out.contains("1 VM"), "{said:?}");
+    let output = restore(&mut cluster, &backup).await?;
+    ensure!(output.out.contains("1 VM"), "{output:?}");
     cluster
         .wait("a question whose its disk is", async || {
             let held = cluster.vm("early").await?.held;
@@ -193,13 +196,13 @@ async fn restored_cluster_runs_its_vms() -> anyhow::Result<()> {
     cluster.no_loss("early")?;
     cluster.ctl(&["vm", "show", "late"]).await?.ended(3)?;
     let orphans = ["volume", "files", "vol-a", "--orphans"];
-    let said = cluster.ctl(&orphans).await?.ended(0)?;
-    ensure!(said.out.contains("late.raw"), "{said:?}");
+    let output = cluster.ctl(&orphans).await?.ended(0)?;
+    ensure!(output.out.contains("late.raw"), "{output:?}");
     cluster
         .ctl(&["volume", "adopt", "vol-a", "late.raw"])
         .await?
         .ended(0)?;
-    whole(&cluster, "late.raw", late, "late")?;
+    check_disk(&cluster, "late.raw", late, "late")?;
     let again = [
         "vm",
         "create",
@@ -214,7 +217,7 @@ async fn restored_cluster_runs_its_vms() -> anyhow::Result<()> {
 }
 
 /// Kills and erases all nodes, and creates a cluster on n1 that takes over the volume without a backup.
-async fn succeed(cluster: &mut TestCluster) -> anyhow::Result<()> {
+async fn start_successor(cluster: &mut TestCluster) -> anyhow::Result<()> {
     let url = cluster.local.volume_url();
     for at in 0..cluster.local.nodes.len() {
         cluster.local.kill_node(at);
@@ -249,7 +252,7 @@ async fn succeed(cluster: &mut TestCluster) -> anyhow::Result<()> {
 async fn successor_takes_over_the_volume() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(setup()).await?;
     let before = status(&cluster).await?;
-    succeed(&mut cluster).await?;
+    start_successor(&mut cluster).await?;
     let after = status(&cluster).await?;
     ensure!(after["cluster_id"] == before["cluster_id"], "{after}");
     ensure!(
@@ -265,8 +268,8 @@ async fn successor_takes_over_the_volume() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn successor_runs_the_old_vms() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(setup()).await?;
-    let id = cluster.create(&Machine::small("first")).await?.id;
-    succeed(&mut cluster).await?;
+    let id = cluster.create(&TestVm::small("first")).await?.id;
+    start_successor(&mut cluster).await?;
     let scan = [
         "-y",
         "cluster",
@@ -276,7 +279,7 @@ async fn successor_runs_the_old_vms() -> anyhow::Result<()> {
         "--self-check",
     ];
     cluster.ctl(&scan).await?.ended(0)?;
-    whole(&cluster, "first.raw", id, "first")?;
+    check_disk(&cluster, "first.raw", id, "first")?;
     cluster.ctl(&["vm", "start", "first"]).await?.ended(0)?;
     cluster.wait_running("first").await?;
     Ok(())
@@ -329,8 +332,8 @@ async fn outdated_data_directory_cannot_vote() -> anyhow::Result<()> {
     let log = folder.join("clusterd.log");
     cluster
         .wait("the refusal", async || {
-            let said = std::fs::read_to_string(&log)?;
-            Ok(said.contains("may be an outdated copy").then_some(()))
+            let output = std::fs::read_to_string(&log)?;
+            Ok(output.contains("may be an outdated copy").then_some(()))
         })
         .await?;
     cluster.local.nodes[old_at].pid = 0;
@@ -390,7 +393,7 @@ async fn scan_recovers_vms_newer_than_the_backup() -> anyhow::Result<()> {
     let names = ["first", "second"];
     let mut ids = Vec::new();
     for name in names {
-        ids.push(cluster.create(&Machine::small(name)).await?.id);
+        ids.push(cluster.create(&TestVm::small(name)).await?.id);
     }
     restore(&mut cluster, &backup).await?;
     let scan = ["-y", "cluster", "recover", "--scan", "vol-a"];
@@ -399,7 +402,7 @@ async fn scan_recovers_vms_newer_than_the_backup() -> anyhow::Result<()> {
     ensure!(made["made"] == json!(names), "{made}");
     // Check the flushed blocks before a guest overwrites them.
     for (name, id) in names.into_iter().zip(ids) {
-        whole(&cluster, &format!("{name}.raw"), id, name)?;
+        check_disk(&cluster, &format!("{name}.raw"), id, name)?;
         cluster.ctl(&["vm", "start", name]).await?.ended(0)?;
         cluster.wait_running(name).await?;
     }

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, ensure};
 use proto::admin::VmState;
-use tests::cluster::{Machine, Setup, TestCluster};
+use tests::cluster::{Setup, TestCluster, TestVm};
 use tests::ensure_data;
 use tests::pair::failures::{self, FAULTS, Fault, STEPS, Side};
 use tests::pair::{Pair, SHARED};
@@ -17,13 +17,13 @@ async fn standalone_hosts() -> anyhow::Result<Pair> {
     Pair::start(setup, "").await
 }
 
-fn tiny(name: &str) -> Machine {
-    Machine {
+fn tiny(name: &str) -> TestVm {
+    TestVm {
         memory_mib: 32,
         working_set_mib: 4,
         dirty_mib_s: 1,
         disk_bytes: 4 << 20,
-        ..Machine::small(name)
+        ..TestVm::small(name)
     }
 }
 

@@ -134,11 +134,14 @@ async fn admission_control_warns_and_then_refuses() -> anyhow::Result<()> {
     cluster.does("vm stop c --force").await?;
     cluster.does("vm delete c --yes").await?;
     cluster.does("cluster set admission_policy=warn").await?;
-    let said = cluster
+    let output = cluster
         .ctl(&create.split(' ').collect::<Vec<_>>())
         .await?
         .ended(0)?;
-    ensure!(said.err.contains("could not restart all VMs"), "{said:?}");
+    ensure!(
+        output.err.contains("could not restart all VMs"),
+        "{output:?}"
+    );
     ensure!(json(&cluster, "status").await?["tolerates_one_loss"] == false);
     Ok(())
 }
@@ -194,10 +197,13 @@ async fn rolling_maintenance_stops_at_a_failure() -> anyhow::Result<()> {
         "echo $BATON_NODE >> {}; test $BATON_NODE != n2",
         visited.display()
     );
-    let said = cluster
+    let output = cluster
         .ctl(&["node", "maintain", "n1", "n2", "n3", "--run", &command])
         .await?;
-    ensure!(said.refuses_with(&["stopped at n2", "n2 n3"]), "{said:?}");
+    ensure!(
+        output.refuses_with(&["stopped at n2", "n2 n3"]),
+        "{output:?}"
+    );
     ensure!(std::fs::read_to_string(visited)? == "n1\nn2\n");
     let states: Vec<NodeState> = cluster
         .nodes()

@@ -11,22 +11,25 @@ use tests::ensure_data;
 use tokio::net::UnixStream;
 use tokio::process::Child;
 
-use super::{Small, setup};
+use super::{SmallTmpfs, setup};
 
 const MIB: usize = 1 << 20;
 const DISK_MIB: usize = 8;
 
 /// A stopped VM whose disk is written through `vm export`, and what that disk should hold.
-pub(super) struct Scene<'c> {
+pub(super) struct ExportedVm<'c> {
     cluster: &'c TestCluster,
     sockets: tempfile::TempDir,
     export: Option<(Child, NbdDisk)>,
     pub(super) expected: Vec<u8>,
 }
 
-impl<'c> Scene<'c> {
-    pub(super) async fn new(cluster: &'c TestCluster, volume: &str) -> anyhow::Result<Scene<'c>> {
-        let scene = Scene {
+impl<'c> ExportedVm<'c> {
+    pub(super) async fn new(
+        cluster: &'c TestCluster,
+        volume: &str,
+    ) -> anyhow::Result<ExportedVm<'c>> {
+        let fixture = ExportedVm {
             cluster,
             sockets: tempfile::tempdir()?,
             export: None,
@@ -34,8 +37,8 @@ impl<'c> Scene<'c> {
         };
         let disks = format!("--disk {volume}:4MiB --disk {volume}:{DISK_MIB}MiB");
         let create = format!("vm create db --self-check --memory 32MiB {disks} --no-start");
-        scene.ctl(&create).await?;
-        Ok(scene)
+        fixture.ctl(&create).await?;
+        Ok(fixture)
     }
 
     pub(super) async fn ctl(&self, command: &str) -> anyhow::Result<()> {
@@ -123,32 +126,34 @@ async fn merges_preserve_the_oldest_snapshot(
     volume: &str,
     directory: &Path,
 ) -> anyhow::Result<()> {
-    let mut scene = Scene::new(cluster, volume).await?;
-    scene.write(0, 7, 1).await?;
-    scene.ctl("vm snapshot create db kept").await?;
-    let kept = scene.expected.clone();
+    let mut fixture = ExportedVm::new(cluster, volume).await?;
+    fixture.write(0, 7, 1).await?;
+    fixture.ctl("vm snapshot create db kept").await?;
+    let kept = fixture.expected.clone();
     // While a monitor writes: the newest snapshot is deleted, as after a backup.
     for round in 0..3 {
-        scene.ctl("vm snapshot create db newest").await?;
-        scene.write(round, 2, 10 + round as u8).await?;
-        scene.ctl("vm snapshot delete db newest").await?;
-        scene.write(round + 1, 2, 20 + round as u8).await?;
+        fixture.ctl("vm snapshot create db newest").await?;
+        fixture.write(round, 2, 10 + round as u8).await?;
+        fixture.ctl("vm snapshot delete db newest").await?;
+        fixture.write(round + 1, 2, 20 + round as u8).await?;
     }
-    scene.merged(directory, 1).await?;
-    let used = scene.list().await?[0]["used_bytes"].as_u64();
+    fixture.merged(directory, 1).await?;
+    let used = fixture.list().await?[0]["used_bytes"].as_u64();
     let used = used.context("a size")? as usize;
     ensure!((5 * MIB..6 * MIB).contains(&used), "{used}");
     // While the VM is stopped: one in the middle, and the newest.
     for (name, from_mib) in [("middle", 4), ("newest", 6)] {
-        scene.ctl(&format!("vm snapshot create db {name}")).await?;
-        scene.write(from_mib, 2, from_mib as u8).await?;
+        fixture
+            .ctl(&format!("vm snapshot create db {name}"))
+            .await?;
+        fixture.write(from_mib, 2, from_mib as u8).await?;
     }
-    scene.stop().await?;
-    scene.ctl("vm snapshot delete db middle").await?;
-    scene.ctl("vm snapshot delete db newest").await?;
+    fixture.stop().await?;
+    fixture.ctl("vm snapshot delete db middle").await?;
+    fixture.ctl("vm snapshot delete db newest").await?;
     ensure!(cluster.vm("db").await?.state() == VmState::Stopped);
-    scene.merged(directory, 1).await?;
-    scene.check("kept", &kept).await
+    fixture.merged(directory, 1).await?;
+    fixture.check("kept", &kept).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -174,17 +179,17 @@ async fn snapshot_deletion_unblocks_a_full_volume() -> anyhow::Result<()> {
     }
     let cluster = TestCluster::start(setup()).await?;
     let folder = tempfile::tempdir()?;
-    let _small = Small::mount(folder.path(), 32)?;
+    let _small = SmallTmpfs::mount(folder.path(), 32)?;
     let url = format!("dir:{}", folder.path().display());
     let add = ["volume", "add", "small", &url, "--nodes", "n1"];
     cluster.ctl(&add).await?.ended(0)?;
-    let mut scene = Scene::new(&cluster, "small").await?;
-    scene.write(0, 8, 1).await?;
-    let kept = scene.expected.clone();
-    scene.ctl("vm snapshot create db kept").await?;
-    scene.write(0, 4, 2).await?;
-    scene.ctl("vm snapshot create db newest").await?;
-    scene.write(0, 6, 3).await?;
+    let mut fixture = ExportedVm::new(&cluster, "small").await?;
+    fixture.write(0, 8, 1).await?;
+    let kept = fixture.expected.clone();
+    fixture.ctl("vm snapshot create db kept").await?;
+    fixture.write(0, 4, 2).await?;
+    fixture.ctl("vm snapshot create db newest").await?;
+    fixture.write(0, 6, 3).await?;
     let filled = std::fs::write(folder.path().join("filler"), vec![1; 32 * MIB]);
     ensure!(filled.is_err(), "the volume is not full");
     let free = async {
@@ -202,7 +207,7 @@ async fn snapshot_deletion_unblocks_a_full_volume() -> anyhow::Result<()> {
         }
         Ok(())
     };
-    tokio::try_join!(scene.write(7, 1, 4), free)?;
-    scene.merged(folder.path(), 1).await?;
-    scene.check("kept", &kept).await
+    tokio::try_join!(fixture.write(7, 1, 4), free)?;
+    fixture.merged(folder.path(), 1).await?;
+    fixture.check("kept", &kept).await
 }

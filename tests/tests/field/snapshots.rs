@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 use serde_json::Value;
 use tests::chaos::checker::{check_blocks, newest_block};
-use tests::cluster::{Machine, TestCluster};
+use tests::cluster::{TestCluster, TestVm};
 use tests::ensure_data;
 
 use super::{run, setup};
@@ -33,7 +33,7 @@ async fn take(cluster: &TestCluster, vm: &str, name: &str) -> anyhow::Result<(u6
 }
 
 /// Reverts to a snapshot, and checks that the guest finds the earlier blocks but not the later ones.
-async fn goes_back(
+async fn revert_and_check(
     cluster: &TestCluster,
     vm: &str,
     name: &str,
@@ -56,7 +56,7 @@ async fn goes_back(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshots_survive_migration_and_failover() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(setup()).await?;
-    cluster.create(&Machine::small("db")).await?;
+    cluster.create(&TestVm::small("db")).await?;
     cluster.wait_progress("db").await?;
     let first = take(&cluster, "db", "first").await?;
     let vm = cluster.vm("db").await?;
@@ -80,9 +80,9 @@ async fn snapshots_survive_migration_and_failover() -> anyhow::Result<()> {
         .ctl(&["--yes", "vm", "snapshot", "revert", "db", "first"])
         .await?;
     ensure!(refused.refuses_with(&["stop it first"]), "{refused:?}");
-    goes_back(&cluster, "db", "first", first).await?;
+    revert_and_check(&cluster, "db", "first", first).await?;
     // The revert has not changed the newer snapshot.
-    goes_back(&cluster, "db", "second", second).await?;
+    revert_and_check(&cluster, "db", "second", second).await?;
     for name in ["first", "second"] {
         let delete = ["--yes", "vm", "snapshot", "delete", "db", name];
         cluster.ctl(&delete).await?.ended(0)?;
@@ -145,10 +145,10 @@ async fn incremental_backup_of_a_running_vm_restores() -> anyhow::Result<()> {
     let url = format!("dir:{}", own.display());
     let add = ["volume", "add", "local", &url, "--nodes", "n2"];
     cluster.ctl(&add).await?.ended(0)?;
-    let machine = Machine {
+    let machine = TestVm {
         volume: "local".into(),
         disk_bytes: 80 << 20,
-        ..Machine::small("db")
+        ..TestVm::small("db")
     };
     let id = cluster.create(&machine).await?.id;
     cluster.wait_progress("db").await?;

@@ -9,17 +9,17 @@ use host_util::guests::in_user_mode;
 use host_util::testing::by_tier;
 use nix::sys::signal::Signal;
 use proto::admin::{MigrationState, VmListRequest};
-use tests::cluster::{Machine, Setup, TestCluster};
+use tests::cluster::{Setup, TestCluster, TestVm};
 use tests::ensure_data;
 
-use super::{Gigabit, Small, alert, alerts, files, setup, signal_nfs, status, whole};
+use super::{Gigabit, SmallTmpfs, alert, alerts, check_disk, files, setup, signal_nfs, status};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deletion_outlasts_an_outage_or_keeps_disks() -> anyhow::Result<()> {
     let cluster = TestCluster::start(setup()).await?;
     let mut number = 0;
     for name in ["gone", "kept"] {
-        number = cluster.create(&Machine::small(name)).await?.id;
+        number = cluster.create(&TestVm::small(name)).await?.id;
         cluster.stop(name).await?;
     }
     signal_nfs(&cluster, Signal::SIGSTOP)?;
@@ -33,7 +33,7 @@ async fn deletion_outlasts_an_outage_or_keeps_disks() -> anyhow::Result<()> {
             Ok((told && files(&cluster)?.len() == 1).then_some(()))
         })
         .await?;
-    cluster.create(&Machine::small("gone")).await?;
+    cluster.create(&TestVm::small("gone")).await?;
 
     cluster
         .ctl(&["-y", "vm", "delete", "kept", "--keep-disks"])
@@ -46,7 +46,7 @@ async fn deletion_outlasts_an_outage_or_keeps_disks() -> anyhow::Result<()> {
         listed[0]["state"] == "kept" && listed[0]["vm"] == "kept",
         "{listed}"
     );
-    whole(&cluster, file, number, "kept")?;
+    check_disk(&cluster, file, number, "kept")?;
     let disk = format!("vol-a:existing:{file}");
     cluster
         .ctl(&["vm", "create", "heir", "--self-check", "--disk", &disk])
@@ -61,7 +61,7 @@ async fn hung_storage_alerts_without_failover() -> anyhow::Result<()> {
     let cluster = TestCluster::start(setup()).await?;
     let names = ["vm-a", "vm-b", "vm-c"];
     for name in names {
-        cluster.create(&Machine::small(name)).await?;
+        cluster.create(&TestVm::small(name)).await?;
     }
     let token_last = async || {
         let status = status(&cluster).await?;
@@ -102,7 +102,7 @@ async fn vms_wait_for_storage_after_a_power_cut() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(setup()).await?;
     let names = ["vm-a", "vm-b", "vm-c"];
     for name in names {
-        cluster.create(&Machine::small(name)).await?;
+        cluster.create(&TestVm::small(name)).await?;
         cluster.wait_progress(name).await?;
     }
     let before = status(&cluster).await?["token_last"].as_u64();
@@ -141,7 +141,7 @@ async fn guest_on_a_full_volume_waits_and_migrates() -> anyhow::Result<()> {
     }
     let cluster = TestCluster::start(setup()).await?;
     let folder = tempfile::tempdir()?;
-    let small = Small::mount(folder.path(), 64)?;
+    let small = SmallTmpfs::mount(folder.path(), 64)?;
     let address = format!("{}:2049", cluster.local.plan.ip(102));
     let root = folder.path().display().to_string();
     let _server = tokio::process::Command::new(clusterctl::local::program("storage-broker")?)
@@ -222,12 +222,12 @@ async fn long_outage_costs_a_pause_and_two_tokens() -> anyhow::Result<()> {
         .map(|number| format!("busy-{number}"))
         .collect();
     for name in &names {
-        let machine = Machine {
+        let machine = TestVm {
             memory_mib: 32,
             working_set_mib: 8,
             dirty_mib_s: 2,
             disk_bytes: 4 << 20,
-            ..Machine::small(name)
+            ..TestVm::small(name)
         };
         cluster.create(&machine).await?;
     }
@@ -297,8 +297,8 @@ async fn volume_check_detects_a_lost_fence() -> anyhow::Result<()> {
     let mut server = nas(&address, folder.path(), &[])?;
     let url = format!("nfs://{address}/nas?mountport=2049&tls=off");
     let says = async |asks: &[&str], word: &str| {
-        let said = cluster.ctl(asks).await?;
-        Ok((said.code == 0 && said.out.contains(word)).then_some(()))
+        let output = cluster.ctl(asks).await?;
+        Ok((output.code == 0 && output.out.contains(word)).then_some(()))
     };
     cluster
         .wait("the second volume", async || {

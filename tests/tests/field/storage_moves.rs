@@ -8,14 +8,14 @@ use nix::sys::signal::Signal;
 use proto::admin::MigrationState;
 use tests::chaos::checker::check_blocks;
 use tests::cluster::faults::kill;
-use tests::cluster::{Machine, Setup, TestCluster};
+use tests::cluster::{Setup, TestCluster, TestVm};
 use tests::ensure_data;
 
-use super::snapshot_merges::{Scene, snapshot_files};
-use super::{moves, setup};
+use super::snapshot_merges::{ExportedVm, snapshot_files};
+use super::{migrations, setup};
 
 /// A bandwidth limit at which a disk takes seconds to copy.
-const SLOWLY: &str = "8MiB";
+const SLOW_BANDWIDTH: &str = "8MiB";
 
 /// Lists the disk files in a directory.
 fn disks(folder: &Path) -> anyhow::Result<Vec<PathBuf>> {
@@ -36,7 +36,7 @@ async fn wait_disks(cluster: &TestCluster, folder: &Path, count: usize) -> anyho
 }
 
 /// Checks that the VM runs on `node` with intact data.
-async fn goes_on(cluster: &TestCluster, node: &str) -> anyhow::Result<()> {
+async fn ensure_running_on(cluster: &TestCluster, node: &str) -> anyhow::Result<()> {
     let guest = cluster.wait_progress("db").await?;
     ensure_data!(guest.errors == 0, "{guest:?}");
     let vm = cluster.vm("db").await?;
@@ -58,10 +58,10 @@ async fn storage_migration_leaves_one_copy() -> anyhow::Result<()> {
         let add = ["volume", "add", &name, &url, "--nodes", node];
         cluster.ctl(&add).await?.ended(0)?;
     }
-    let machine = Machine {
+    let machine = TestVm {
         disk_bytes: 48 << 20,
         volume: "local-n1".into(),
-        ..Machine::small("db")
+        ..TestVm::small("db")
     };
     let id = cluster.create(&machine).await?.id;
 
@@ -69,7 +69,7 @@ async fn storage_migration_leaves_one_copy() -> anyhow::Result<()> {
     ensure!(refused.refuses_with(&["--with-storage"]), "{refused:?}");
     let moved = ["vm", "migrate", "db", "--to", "n2", "--with-storage"];
     cluster.ctl(&moved).await?.ended(0)?;
-    goes_on(&cluster, "n2").await?;
+    ensure_running_on(&cluster, "n2").await?;
     wait_disks(&cluster, &own("n1"), 0).await?;
     wait_disks(&cluster, &own("n2"), 1).await?;
 
@@ -85,19 +85,19 @@ async fn storage_migration_leaves_one_copy() -> anyhow::Result<()> {
         "n1",
         "--with-storage",
     ];
-    let back = [&back[..], &["--bandwidth", SLOWLY]].concat();
+    let back = [&back[..], &["--bandwidth", SLOW_BANDWIDTH]].concat();
     let asked = cluster.ctl(&back).await?.ended(0)?.json()?;
     wait_disks(&cluster, &own("n1"), 1).await?;
     let n1 = &cluster.local.nodes[cluster.local.index_of("n1")?];
     let copying = cluster.wait("the copy", async || {
-        Ok(moves::monitors(&n1.folder).first().copied())
+        Ok(migrations::monitors(&n1.folder).first().copied())
     });
     kill(copying.await?, Signal::SIGKILL)?;
     let end = cluster
         .wait_migration(asked["id"].as_str().context("an id")?)
         .await?;
     ensure!(end.state() == MigrationState::Aborted, "{end:?}");
-    goes_on(&cluster, "n2").await?;
+    ensure_running_on(&cluster, "n2").await?;
     wait_disks(&cluster, &own("n1"), 0).await?;
 
     // A drain moves the disk only with `--with-storage`. The disk then moves to the shared volume.
@@ -107,10 +107,10 @@ async fn storage_migration_leaves_one_copy() -> anyhow::Result<()> {
         .ctl(&["drain", "n2", "--with-storage"])
         .await?
         .ended(0)?;
-    goes_on(&cluster, "n1").await?;
+    ensure_running_on(&cluster, "n1").await?;
     let shared = ["vm", "migrate", "db", "--to", "n3", "--to-volume", "vol-a"];
     cluster.ctl(&shared).await?.ended(0)?;
-    goes_on(&cluster, "n3").await?;
+    ensure_running_on(&cluster, "n3").await?;
     wait_disks(&cluster, &own("n1"), 0).await?;
     wait_disks(&cluster, &own("n2"), 0).await?;
     // Move the disk to a local volume and back, without changing nodes.
@@ -120,7 +120,7 @@ async fn storage_migration_leaves_one_copy() -> anyhow::Result<()> {
     for (volume, own_disks) in [("local-n2", 1), ("vol-a", 0)] {
         let moved = ["vm", "move-storage", "db", "--to-volume", volume];
         cluster.ctl(&moved).await?.ended(0)?;
-        goes_on(&cluster, "n2").await?;
+        ensure_running_on(&cluster, "n2").await?;
         wait_disks(&cluster, &own("n2"), own_disks).await?;
     }
     cluster.stop("db").await?;
@@ -134,25 +134,25 @@ async fn storage_migration_leaves_one_copy() -> anyhow::Result<()> {
 async fn snapshots_follow_a_live_storage_move() -> anyhow::Result<()> {
     let cluster = TestCluster::start(setup()).await?;
     let folder = tempfile::tempdir()?;
-    let mut scene = Scene::new(&cluster, "vol-a").await?;
+    let mut fixture = ExportedVm::new(&cluster, "vol-a").await?;
     let add = format!("volume add own dir:{} --nodes n2", folder.path().display());
-    scene.ctl(&add).await?;
-    scene.write(0, 6, 1).await?;
-    scene.ctl("vm snapshot create db first").await?;
-    let first = scene.expected.clone();
-    scene.write(1, 2, 2).await?;
-    scene.ctl("vm snapshot create db second").await?;
-    scene.write(2, 5, 3).await?;
-    scene.stop().await?;
-    scene.ctl("vm start db --on n1").await?;
+    fixture.ctl(&add).await?;
+    fixture.write(0, 6, 1).await?;
+    fixture.ctl("vm snapshot create db first").await?;
+    let first = fixture.expected.clone();
+    fixture.write(1, 2, 2).await?;
+    fixture.ctl("vm snapshot create db second").await?;
+    fixture.write(2, 5, 3).await?;
+    fixture.stop().await?;
+    fixture.ctl("vm start db --on n1").await?;
     cluster.wait_progress("db").await?;
-    scene.ctl("vm snapshot create db running").await?;
+    fixture.ctl("vm snapshot create db running").await?;
     let guest = cluster.wait_progress("db").await?;
 
-    scene.ctl("vm migrate db --to n2 --to-volume own").await?;
+    fixture.ctl("vm migrate db --to n2 --to-volume own").await?;
     ensure!(snapshot_files(folder.path())?.len() == 6);
     let again = "vm move-storage db --to-volume vol-a";
-    scene.ctl(again).await?;
+    fixture.ctl(again).await?;
     ensure_data!(cluster.wait_progress("db").await?.errors == guest.errors);
     cluster.refuses(again, "are already on vol-a").await?;
     let root = cluster.local.nfs_root();
@@ -169,11 +169,11 @@ async fn snapshots_follow_a_live_storage_move() -> anyhow::Result<()> {
 
     // The guest wrote its first disk throughout both moves, and checks it when it boots.
     cluster.stop("db").await?;
-    scene.ctl("vm snapshot revert db running").await?;
+    fixture.ctl("vm snapshot revert db running").await?;
     cluster.start_vm("db").await?;
     ensure_data!(cluster.wait_progress("db").await?.errors == 0);
     cluster.stop("db").await?;
-    scene.check("first", &first).await
+    fixture.check("first", &first).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -187,12 +187,12 @@ async fn in_place_move_keeps_its_monitor() -> anyhow::Result<()> {
     let add = format!("volume add own dir:{} --nodes n1", folder.path().display());
     cluster.does(&add).await?;
     let id = cluster
-        .create_on(&Machine::small("db"), Some("n1"))
+        .create_on(&TestVm::small("db"), Some("n1"))
         .await?
         .id;
     let at = cluster.local.index_of("n1")?;
     let node = cluster.local.nodes[at].folder.clone();
-    let monitors = moves::monitors(&node);
+    let monitors = migrations::monitors(&node);
 
     // The guest is paused, and both copies are complete, when the log has to decide.
     for (held, cancels) in [(1, true), (2, false)] {
@@ -220,18 +220,18 @@ async fn in_place_move_keeps_its_monitor() -> anyhow::Result<()> {
             (end.state() == MigrationState::Aborted) == cancels,
             "{end:?}"
         );
-        goes_on(&cluster, "n1").await?;
+        ensure_running_on(&cluster, "n1").await?;
         wait_disks(&cluster, folder.path(), usize::from(!cancels)).await?;
     }
     for round in 0..by_tier(3, 101) {
         let volume = ["vol-a", "own"][round % 2];
         let line = format!("vm move-storage db --to-volume {volume}");
-        let said = cluster.does(&line).await?;
-        ensure!(said.contains("no memory copied"), "{said}");
-        goes_on(&cluster, "n1").await?;
+        let output = cluster.does(&line).await?;
+        ensure!(output.contains("no memory copied"), "{output}");
+        ensure_running_on(&cluster, "n1").await?;
         wait_disks(&cluster, folder.path(), round % 2).await?;
     }
-    ensure!(moves::monitors(&node) == monitors);
+    ensure!(migrations::monitors(&node) == monitors);
     cluster.stop("db").await?;
     let files = super::files(&cluster)?;
     ensure!(files.len() == 1, "{files:?}");

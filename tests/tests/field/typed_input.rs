@@ -12,7 +12,7 @@ fn run_limited(line: &str) -> anyhow::Result<(Option<i32>, String)> {
     let (name, arguments) = line.split_once(' ').context("arguments")?;
     let output = Command::new("sh")
         .args(["-c", "ulimit -v 1000000 && exec \"$@\" </dev/zero", "sh"])
-        .arg(tests::served::program(name)?)
+        .arg(tests::storage_bench::program(name)?)
         .args(arguments.split(' '))
         .env("XDG_CONFIG_HOME", "/nonexistent")
         .output()?;
@@ -105,9 +105,12 @@ async fn control_characters(cluster: &TestCluster) -> anyhow::Result<()> {
         &["vm", "apply", "-f", forged],
         &["vm", "create", "k", "--memory", forged],
     ] {
-        let said = cluster.ctl(arguments).await?;
-        ensure!(said.err.contains("/k"), "{said:?}");
-        ensure!(!said.err.contains(['\x1b', '\u{9b}', '\x07']), "{said:?}");
+        let response = cluster.ctl(arguments).await?;
+        ensure!(response.err.contains("/k"), "{response:?}");
+        ensure!(
+            !response.err.contains(['\x1b', '\u{9b}', '\x07']),
+            "{response:?}"
+        );
     }
     Ok(())
 }
@@ -159,8 +162,8 @@ async fn check_config_reads_utf16_and_checks_qemu() -> anyhow::Result<()> {
     };
     ensure!(check("sh").await?.ended(0)?.out.contains("2048 MiB"));
     for missing in ["/nonexistent/qemu", "qemu-nonexistent"] {
-        let said = check(missing).await?.ended(78)?;
-        ensure!(said.err.contains(missing), "{said:?}");
+        let response = check(missing).await?.ended(78)?;
+        ensure!(response.err.contains(missing), "{response:?}");
     }
     Ok(())
 }

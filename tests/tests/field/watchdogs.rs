@@ -7,7 +7,7 @@ use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 use proto::admin::NodeState;
 use tests::cluster::faults::kill;
-use tests::cluster::{Machine, Setup, TestCluster};
+use tests::cluster::{Setup, TestCluster, TestVm};
 
 use super::wait_state;
 
@@ -48,9 +48,9 @@ async fn watchdog_starves_while_a_stale_vm_may_write() -> anyhow::Result<()> {
     let is_disarmed = async || Ok(written()?.ends_with(b"V").then_some(()));
     cluster.wait("a disarmed watchdog", is_disarmed).await?;
 
-    let machine = Machine {
+    let machine = TestVm {
         volume: "san".into(),
-        ..Machine::small("db")
+        ..TestVm::small("db")
     };
     cluster.create_on(&machine, Some("n2")).await?;
     cluster.wait_progress("db").await?;
@@ -136,9 +136,9 @@ async fn watchdog_ignores_other_nodes_directories() -> anyhow::Result<()> {
         let add = ["volume", "add", name, &url, "--nodes", nodes];
         cluster.ctl(&add).await?.ended(0)?;
     }
-    let machine = Machine {
+    let machine = TestVm {
         volume: "san".into(),
-        ..Machine::small("db")
+        ..TestVm::small("db")
     };
     cluster.create_on(&machine, Some("n3")).await?;
     cluster.wait_progress("db").await?;
@@ -148,9 +148,9 @@ async fn watchdog_ignores_other_nodes_directories() -> anyhow::Result<()> {
     cluster.local.kill_clusterd(host);
     cluster.local.start_node(host)?;
     // A start waits for a successful feed.
-    let second = Machine {
+    let second = TestVm {
         volume: "san".into(),
-        ..Machine::small("web")
+        ..TestVm::small("web")
     };
     cluster
         .wait("n3", async || Ok(Some(cluster.seen_by("db", "n3").await?)))

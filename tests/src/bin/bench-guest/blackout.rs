@@ -10,10 +10,10 @@ use anyhow::{Context, bail, ensure};
 use tests::figures::{self, percentile};
 use tests::linux::PROMPT;
 use tests::pc::Status;
-use tests::qemu::Machine;
+use tests::qemu::QemuVm;
 
-use crate::ours::{Options, Ours, VM};
-use crate::twin::{Twin, sealed};
+use crate::baton_vm::{BatonVm, Options, VM};
+use crate::plain_qemu::{PlainQemu, with_tls};
 
 /// The allowed multiple of QEMU's downtime. Baton's excess is the cost of the claim and the commit.
 const ALLOWED: f64 = 1.1;
@@ -22,7 +22,7 @@ const CONVERGES_WITHIN: Duration = Duration::from_secs(10);
 
 /// One side's migrations, ms.
 #[derive(Default)]
-struct Seen {
+struct Samples {
     blackouts: Vec<f64>,
     gaps: Vec<f64>,
     /// Additional measurements by name.
@@ -30,14 +30,14 @@ struct Seen {
 }
 
 pub async fn measure(result: &mut figures::Result, migrations: u32) -> anyhow::Result<()> {
-    let ours = Ours::worker().await?;
-    let twin = Twin::of(&ours).await?;
+    let ours = BatonVm::worker().await?;
+    let twin = PlainQemu::of(&ours).await?;
     // A guest that works takes a CPU from the one that is measured, so the other is paused.
     ours.set_paused(true).await?;
     let mut machine = twin.boot(PROMPT).await?;
     let limit_ms = lowest_limit(&mut machine).await?;
     result.add("plain_qemu_downtime_limit_ms", limit_ms.into(), "ms");
-    let (mut seen, mut plain) = (Seen::default(), Seen::default());
+    let (mut seen, mut plain) = (Samples::default(), Samples::default());
     for _ in 0..migrations {
         machine.set_paused(true).await?;
         ours.set_paused(false).await?;
@@ -67,10 +67,10 @@ pub async fn measure(result: &mut figures::Result, migrations: u32) -> anyhow::R
 }
 
 /// QEMU's lowest downtime limit with which the guest migrates.
-async fn lowest_limit(machine: &mut Machine) -> anyhow::Result<u32> {
+async fn lowest_limit(machine: &mut QemuVm) -> anyhow::Result<u32> {
     for limit_ms in [1, 2, 5, 10, 20, 50] {
         if machine
-            .try_migrate(sealed(limit_ms), CONVERGES_WITHIN)
+            .try_migrate(with_tls(limit_ms), CONVERGES_WITHIN)
             .await?
             .is_some()
         {
@@ -80,7 +80,7 @@ async fn lowest_limit(machine: &mut Machine) -> anyhow::Result<u32> {
     bail!("plain QEMU does not converge")
 }
 
-async fn migrate_ours(ours: &Ours, seen: &mut Seen) -> anyhow::Result<()> {
+async fn migrate_ours(ours: &BatonVm, seen: &mut Samples) -> anyhow::Result<()> {
     ours.cluster.shell(VM, "worker reset").await?;
     let end = ours.migrate(Options::default(), 0).await?;
     seen.blackouts.push(end.blackout_us as f64 / 1e3);
@@ -94,19 +94,19 @@ async fn migrate_ours(ours: &Ours, seen: &mut Seen) -> anyhow::Result<()> {
 }
 
 async fn migrate_plain(
-    machine: &mut Machine,
+    machine: &mut QemuVm,
     limit_ms: u32,
-    seen: &mut Seen,
+    seen: &mut Samples,
 ) -> anyhow::Result<()> {
     machine.type_line("worker reset").await?;
     machine.wait_for(PROMPT).await?;
-    let moved = machine.migrate(sealed(limit_ms)).await?;
+    let moved = machine.migrate(with_tls(limit_ms)).await?;
     machine.type_line("worker status").await?;
     let status = Status::parse(&machine.wait_for(PROMPT).await?).context("no status")?;
     ensure!(status.is_sound(), "under plain QEMU: {status:?}");
     seen.blackouts.push(moved.blackout.as_secs_f64() * 1e3);
     seen.gaps.push(status.gap_ms as f64);
-    let said = seen.details.entry("plain_qemu_says_downtime_ms".into());
-    said.or_default().push(moved.downtime.as_secs_f64() * 1e3);
+    let output = seen.details.entry("plain_qemu_says_downtime_ms".into());
+    output.or_default().push(moved.downtime.as_secs_f64() * 1e3);
     Ok(())
 }

@@ -108,7 +108,7 @@ async fn rate(disk: &str, input: Stdio, count: u32, how: &str) -> anyhow::Result
     let complaint = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{disk}: {complaint}");
     // "Run completed in 0.123 seconds."
-    let said = String::from_utf8(output.stdout)?;
-    let seconds = said.split_whitespace().nth_back(1).context("no time")?;
+    let response = String::from_utf8(output.stdout)?;
+    let seconds = response.split_whitespace().nth_back(1).context("no time")?;
     Ok(f64::from(count) / seconds.parse::<f64>()?)
 }

@@ -15,13 +15,13 @@ use tests::cluster::PATIENCE;
 use tests::figures::{self, percentile};
 use tonic::Streaming;
 
-use crate::ours::{Ours, VM};
+use crate::baton_vm::{BatonVm, VM};
 
 /// Long enough for the guest to resume its work.
 const LEASE_NS: u64 = 80_000_000;
 
 pub async fn measure(result: &mut figures::Result, freezes: u32) -> anyhow::Result<()> {
-    let ours = Ours::worker().await?;
+    let ours = BatonVm::worker().await?;
     // Makes freezes coincide with writes in flight.
     ours.cluster.shell(VM, "worker pause 5").await?;
     let log_index = ours.cluster.vm(VM).await?.since_index;

@@ -6,10 +6,10 @@ use anyhow::{Context, ensure};
 use proto::admin::Transport;
 use tests::figures::{self, percentile};
 use tests::linux::PROMPT;
-use tests::qemu::{DESTINATION, Way, copied_in};
+use tests::qemu::{DESTINATION, MigrationOptions, copied_in};
 
-use crate::ours::{Options, Ours, VM};
-use crate::twin::{Twin, sealed};
+use crate::baton_vm::{BatonVm, Options, VM};
+use crate::plain_qemu::{PlainQemu, with_tls};
 
 const MEMORY_MIB: u64 = 256;
 /// Makes the worker nearly idle, so that the first round is what is measured.
@@ -23,7 +23,7 @@ fn tc(arguments: &str) -> anyhow::Result<()> {
 }
 
 /// Sends everything for the nodes' two migration addresses over one or two links; with 0, nothing is shaped.
-fn shape(ours: &Ours, links: usize) -> anyhow::Result<()> {
+fn shape(ours: &BatonVm, links: usize) -> anyhow::Result<()> {
     // There may be none yet.
     let _ = tc("qdisc del dev lo root");
     if links == 0 {
@@ -63,7 +63,7 @@ pub async fn measure(
 ) -> anyhow::Result<()> {
     compression(result, rounds, downtime_ms).await?;
     let folder = tempfile::tempdir()?;
-    let ours = Ours::random(folder.path(), MEMORY_MIB).await?;
+    let ours = BatonVm::random(folder.path(), MEMORY_MIB).await?;
     let mut rates = [const { Vec::new() }; 2];
     for _ in 0..rounds {
         for (links, rates) in (1..).zip(&mut rates) {
@@ -83,15 +83,15 @@ async fn compression(
     rounds: u32,
     downtime_ms: u32,
 ) -> anyhow::Result<()> {
-    let ours = Ours::worker().await?;
+    let ours = BatonVm::worker().await?;
     ours.cluster.shell(VM, REST).await?;
-    let twin = Twin::of(&ours).await?;
+    let twin = PlainQemu::of(&ours).await?;
     let mut plain = twin.boot(PROMPT).await?;
     plain.type_line(REST).await?;
-    let zstd = Way {
+    let zstd = MigrationOptions {
         multifd: 2,
         zstd: true,
-        ..sealed(downtime_ms)
+        ..with_tls(downtime_ms)
     };
     let rate = async |how| anyhow::Ok(mib_s(copied_in(&ours.migrate(how, downtime_ms).await?)));
     let (adaptive, tcp) = (

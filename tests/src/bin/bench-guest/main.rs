@@ -1,14 +1,14 @@
 //! `cargo xtask bench guest`: compares a QEMU VM under Baton with the same VM on plain QEMU.
 
+mod baton_vm;
 mod blackout;
 mod disk;
 mod freeze;
 mod links;
 mod network;
-mod ours;
+mod plain_qemu;
 mod start;
 mod stream;
-mod twin;
 
 use clap::{Parser, ValueEnum};
 use tests::{figures, qemu};

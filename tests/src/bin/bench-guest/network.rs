@@ -10,8 +10,8 @@ use tests::linux::PROMPT;
 use tests::pc;
 use tokio::net::TcpListener;
 
-use crate::ours::{Ours, VM};
-use crate::twin::Twin;
+use crate::baton_vm::{BatonVm, VM};
+use crate::plain_qemu::PlainQemu;
 
 const TAP: &str = "plain0";
 const SENT_MIB: u64 = 256;
@@ -28,8 +28,8 @@ async fn receive(listener: &TcpListener) -> anyhow::Result<f64> {
 
 pub async fn measure(result: &mut figures::Result, rounds: u32) -> anyhow::Result<()> {
     let options = format!("--memory 256 --nic {SWITCH}");
-    let ours = Ours::boot(&pc::worker_image()?, &options, pc::READY).await?;
-    let mut twin = Twin::of(&ours).await?;
+    let ours = BatonVm::boot(&pc::worker_image()?, &options, pc::READY).await?;
+    let mut twin = PlainQemu::of(&ours).await?;
     twin.add_tap(TAP);
     let mut plain = twin.boot(PROMPT).await?;
     let plugged = Command::new("ip")

@@ -5,12 +5,12 @@ use std::time::Instant;
 use tests::figures::{self, percentile};
 use tests::linux::PROMPT;
 
-use crate::ours::{Ours, VM};
-use crate::twin::Twin;
+use crate::baton_vm::{BatonVm, VM};
+use crate::plain_qemu::PlainQemu;
 
 pub async fn measure(result: &mut figures::Result, rounds: u32) -> anyhow::Result<()> {
-    let ours = Ours::worker().await?;
-    let twin = Twin::of(&ours).await?;
+    let ours = BatonVm::worker().await?;
+    let twin = PlainQemu::of(&ours).await?;
     let (mut ours_s, mut plain_s) = (Vec::new(), Vec::new());
     for _ in 0..rounds {
         ours.cluster.stop(VM).await?;

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use proto::admin::{HotGuest, Transport};
 use tests::figures::{self, percentile};
-use tests::qemu::{Way, copied_in};
+use tests::qemu::{MigrationOptions, copied_in};
 
-use crate::ours::{FILLED, Options, Ours};
-use crate::twin::{Twin, sealed};
+use crate::baton_vm::{BatonVm, FILLED, Options};
+use crate::plain_qemu::{PlainQemu, with_tls};
 
 const MEMORY_MIB: u64 = 1024;
 const STAGES: [&str; 4] = [
@@ -30,7 +30,7 @@ struct Run {
     monitor_peak_mib: f64,
 }
 
-async fn run(ours: &Ours, how: Options, downtime_ms: u32) -> anyhow::Result<Run> {
+async fn run(ours: &BatonVm, how: Options, downtime_ms: u32) -> anyhow::Result<Run> {
     let (qemu, monitor) = (ours.process("qemu").await?, ours.process("vmm").await?);
     let before = [qemu.cpu_s()?, monitor.cpu_s()?];
     let (mut last, mut peak_mib) = (before, 0.0);
@@ -67,8 +67,8 @@ pub async fn measure(
     downtime_ms: u32,
 ) -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
-    let ours = Ours::random(folder.path(), MEMORY_MIB).await?;
-    let twin = Twin::of(&ours).await?;
+    let ours = BatonVm::random(folder.path(), MEMORY_MIB).await?;
+    let twin = PlainQemu::of(&ours).await?;
     let mut plain = twin.boot(FILLED).await?;
 
     // Allowing post-copy keeps QEMU to one stream, which is then spread over the same channels.
@@ -85,9 +85,9 @@ pub async fn measure(
     for _ in 0..rounds {
         for (index, multifd) in [0, 2, 4].into_iter().enumerate() {
             runs[index].push(run(&ours, designs[index].1, downtime_ms).await?);
-            let way = Way {
+            let way = MigrationOptions {
                 multifd,
-                ..sealed(downtime_ms)
+                ..with_tls(downtime_ms)
             };
             theirs[index].push(gib_s(plain.migrate(way).await?.total));
         }

@@ -2,7 +2,7 @@
 //! if it is installed. Downtime includes the pause, last pages, device state, claim, commit on three durable voters,
 //! and resumption.
 
-mod beside;
+mod comparison;
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -12,7 +12,7 @@ use anyhow::{Context, ensure};
 use clap::Parser;
 use clusterctl::client::change;
 use proto::admin::{MigrationCancelRequest, MigrationState, MigrationView, VmMigrateRequest};
-use tests::cluster::{Machine, Setup, TestCluster};
+use tests::cluster::{Setup, TestCluster, TestVm};
 use tests::figures::{self, percentile};
 
 #[derive(Parser)]
@@ -42,7 +42,7 @@ async fn main() -> anyhow::Result<()> {
         alone(&mut result, args.migrations).await?;
     }
     if args.beside > 0 {
-        let table = beside::run(&mut result, args.beside, &args.only).await?;
+        let table = comparison::run(&mut result, args.beside, &args.only).await?;
         if let Some(table) = table.filter(|_| args.record) {
             figures::record("migrate", &table)?;
         }
@@ -241,11 +241,11 @@ async fn machine(
         ..Setup::default()
     })
     .await?;
-    let machine = Machine {
+    let machine = TestVm {
         memory_mib: 1024,
         working_set_mib,
         dirty_mib_s,
-        ..Machine::small(name)
+        ..TestVm::small(name)
     };
     cluster.create(&machine).await?;
     Ok((cluster, name))

@@ -10,7 +10,7 @@ use anyhow::Context;
 use clap::Parser;
 use clusterd::raft::{JOURNAL_BYTES, RaftHandle};
 use tests::figures::{self, percentile};
-use tests::synced;
+use tests::sync_latency;
 
 use cluster::{Count, Counter, Node};
 
@@ -91,8 +91,8 @@ async fn beside_the_disk(
         for node in nodes {
             node.handle.settle().await;
         }
-        let grow = move |path: &Path| synced::grow(path, COMMAND_BYTES, slice);
-        let overwrite = move |path: &Path| synced::overwrite(path, JOURNAL_BYTES, slice);
+        let grow = move |path: &Path| sync_latency::grow(path, COMMAND_BYTES, slice);
+        let overwrite = move |path: &Path| sync_latency::overwrite(path, JOURNAL_BYTES, slice);
         growing.extend(writers(folder, "growing", 1, grow).await?);
         alone.extend(writers(folder, "preallocated", 1, overwrite).await?);
         // All nodes of this measurement share one disk, which a real cluster's do not.

@@ -20,7 +20,7 @@ use storage_disk::disk::{Disk, DiskSpec, open_disk};
 use storage_disk::store::{NewDisk, Source, Store, VolumeRef};
 use storage_disk::volume::{NfsUrl, VolumeUrl};
 use tests::figures::{self, percentile};
-use tests::served::{self, NfsServer};
+use tests::storage_bench::{self, NfsServer};
 
 /// The monitor's allocator.
 #[global_allocator]
@@ -128,7 +128,7 @@ async fn rate(disk: &[Arc<dyn Disk>], kind: Kind, count: u64) -> anyhow::Result<
             Ok(())
         }
     };
-    served::at_once(kind.depth, count, request).await?;
+    storage_bench::at_once(kind.depth, count, request).await?;
     for disk in disk.iter().filter(|_| kind.writes) {
         disk.flush().await?;
     }
@@ -256,8 +256,8 @@ fn copying(mib: u64, command: &mut Command) -> anyhow::Result<f64> {
     let begun = Instant::now();
     let done = command.output();
     let done = done.with_context(|| format!("{} does not run", command.get_program().display()))?;
-    let said = String::from_utf8_lossy(&done.stderr);
-    ensure!(done.status.success(), "a copy failed: {said}");
+    let response = String::from_utf8_lossy(&done.stderr);
+    ensure!(done.status.success(), "a copy failed: {response}");
     Ok(mib as f64 / begun.elapsed().as_secs_f64())
 }
 

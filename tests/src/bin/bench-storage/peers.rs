@@ -7,7 +7,7 @@ use std::process::{ChildStdin, ChildStdout, Command, Stdio};
 use anyhow::{Context, ensure};
 use cluster_model::Token;
 use storage_disk::volume::NfsUrl;
-use tests::served::Process;
+use tests::storage_bench::Process;
 
 use crate::{Kind, NAME, NODE_UID};
 
@@ -94,8 +94,8 @@ pub fn fio(file: &Path, kind: Kind, count: u64) -> anyhow::Result<f64> {
         "{}",
         String::from_utf8_lossy(&done.stderr)
     );
-    let said: serde_json::Value = serde_json::from_slice(&done.stdout)?;
-    let job = &said["jobs"][0];
+    let response: serde_json::Value = serde_json::from_slice(&done.stdout)?;
+    let job = &response["jobs"][0];
     let took = &job[if kind.writes { "write" } else { "read" }]["runtime"];
     let took_ms = took.as_f64().context("fio says no runtime")?;
     Ok(count as f64 / took_ms.max(1.0) * 1e3)

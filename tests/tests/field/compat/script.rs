@@ -15,7 +15,7 @@ use serde_json::Value;
 use tests::cluster::faults::kill;
 use tests::cluster::faults::shift_wall_clock;
 use tests::cluster::{PATIENCE, TestCluster};
-use tests::ctl::Said;
+use tests::ctl::CommandOutput;
 use tests::ensure_data;
 
 use super::command_line::Programs;
@@ -190,11 +190,17 @@ impl Session {
         words: &[&str],
         succeeds: Option<bool>,
     ) -> anyhow::Result<()> {
-        let said = self.execute("clusterctl", words).await?;
-        ensure!(succeeds.is_none_or(|it| it == (said.code == 0)), "{said:?}");
-        self.last = printed(&said);
-        self.outputs
-            .push(Output::new(line, succeeds.map(|_| said.code), &self.last));
+        let response = self.execute("clusterctl", words).await?;
+        ensure!(
+            succeeds.is_none_or(|it| it == (response.code == 0)),
+            "{response:?}"
+        );
+        self.last = printed(&response);
+        self.outputs.push(Output::new(
+            line,
+            succeeds.map(|_| response.code),
+            &self.last,
+        ));
         Ok(())
     }
 
@@ -204,9 +210,9 @@ impl Session {
         words: &[&str],
     ) -> anyhow::Result<()> {
         let look = async || {
-            let said = self.execute("clusterctl", words).await?;
-            let json = printed(&said);
-            let found = text(&json, pointer).with_context(|| said.err.clone())?;
+            let response = self.execute("clusterctl", words).await?;
+            let json = printed(&response);
+            let found = text(&json, pointer).with_context(|| response.err.clone())?;
             let holds = match operator {
                 "=" => found == value,
                 "!=" => found != value,
@@ -220,7 +226,7 @@ impl Session {
         Ok(())
     }
 
-    async fn execute(&self, program: &str, words: &[&str]) -> anyhow::Result<Said> {
+    async fn execute(&self, program: &str, words: &[&str]) -> anyhow::Result<CommandOutput> {
         let mut command = tokio::process::Command::new(self.programs.0.join(program));
         command
             .args(words)
@@ -236,7 +242,7 @@ impl Session {
             command.env("CLUSTERCTL_SERVER", self.folder().join("n1/clusterd.sock"));
         }
         let output = tokio::time::timeout(PATIENCE, command.output()).await??;
-        Ok(Said {
+        Ok(CommandOutput {
             code: output.status.code().unwrap_or(-1),
             out: String::from_utf8(output.stdout)?,
             err: String::from_utf8(output.stderr)?,
@@ -316,9 +322,9 @@ pub async fn stop_clusterd(cluster: &mut TestCluster, node: &str) -> anyhow::Res
 }
 
 /// The last JSON value on stdout, or else the JSON error on stderr.
-fn printed(said: &Said) -> Value {
-    let values = serde_json::Deserializer::from_str(&said.out).into_iter::<Value>();
-    let error = || serde_json::from_str(said.err.lines().next_back()?).ok();
+fn printed(response: &CommandOutput) -> Value {
+    let values = serde_json::Deserializer::from_str(&response.out).into_iter::<Value>();
+    let error = || serde_json::from_str(response.err.lines().next_back()?).ok();
     values
         .map_while(Result::ok)
         .last()

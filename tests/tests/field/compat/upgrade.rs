@@ -7,7 +7,7 @@ use anyhow::{Context, bail, ensure};
 use cluster_model::replicated::level::IN_PLACE_MOVES;
 use cluster_model::replicated::state::HardwareRevision;
 use proto::admin::{MigrationState, NodeState, vm_spec};
-use tests::cluster::{Machine, Setup, TestCluster};
+use tests::cluster::{Setup, TestCluster, TestVm};
 use tests::ensure_data;
 use tests::pc::WORKER_DISK;
 
@@ -42,10 +42,10 @@ async fn a_rolling_upgrade_keeps_guests_running() -> anyhow::Result<()> {
         .await?;
     cluster.does("vm start pc --on n1").await?;
     cluster
-        .create_on(&Machine::small(BUILTIN), Some("n1"))
+        .create_on(&TestVm::small(BUILTIN), Some("n1"))
         .await?;
     cluster
-        .create_on(&Machine::small("moved"), Some("n3"))
+        .create_on(&TestVm::small("moved"), Some("n3"))
         .await?;
     guests_work(&cluster).await?;
     let old_level = level(&cluster).await?;
@@ -84,12 +84,12 @@ async fn a_rolling_upgrade_keeps_guests_running() -> anyhow::Result<()> {
     // If the old monitor cannot move disks in place, the first move replaces it.
     for (volume, in_place) in [("own", old_level >= IN_PLACE_MOVES), ("vol-a", true)] {
         let line = format!("vm move-storage moved --to-volume {volume}");
-        let said = cluster.does(&line).await?;
-        ensure!(said.contains("no memory copied") == in_place, "{said}");
+        let output = cluster.does(&line).await?;
+        ensure!(output.contains("no memory copied") == in_place, "{output}");
         cluster.wait_progress("moved").await?;
     }
     cluster.stop("moved").await?;
-    cluster.create(&Machine::small("created-later")).await?;
+    cluster.create(&TestVm::small("created-later")).await?;
     cluster.stop("created-later").await?;
     migrate(&cluster, "n3", &new).await?;
     migrate(&cluster, "n2", &new).await?;

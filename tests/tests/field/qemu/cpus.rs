@@ -2,7 +2,7 @@
 
 use anyhow::ensure;
 
-use super::{VM, boot, cluster, works_on};
+use super::{VM, boot, cluster, wait_working};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn guest_keeps_its_cpu_until_restart() -> anyhow::Result<()> {
@@ -43,7 +43,7 @@ async fn guest_keeps_its_cpu_until_restart() -> anyhow::Result<()> {
         .does("vm set pc --cpu-flags= --nested=false")
         .await?;
     cluster.does("migrate pc --to n2").await?;
-    works_on(&cluster, 1).await?;
+    wait_working(&cluster, 1).await?;
     ensure!(cluster.vm(VM).await?.qemu_cpu == "qemu64-v1");
 
     for (command, words) in [
@@ -58,7 +58,7 @@ async fn guest_keeps_its_cpu_until_restart() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_host_that_reboots_without_kvm_does_not_get_its_vm_back() -> anyhow::Result<()> {
+async fn host_that_loses_kvm_loses_its_vm() -> anyhow::Result<()> {
     if !tests::all_or_skip("reboots_without_kvm") || !tests::kvm_or_skip("reboots_without_kvm") {
         return Ok(());
     }

@@ -6,7 +6,7 @@ use tests::cluster::TestCluster;
 use tests::ensure_data;
 use tests::pc::{worker_iso, worker_or_skip};
 
-use super::{VM, boot, cluster, guest_finds, works_on};
+use super::{VM, boot, cluster, guest_finds, wait_working};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn everyday_commands_reach_the_guest() -> anyhow::Result<()> {
@@ -83,7 +83,7 @@ async fn remembers(cluster: &TestCluster) -> anyhow::Result<()> {
     cluster.does("vm stop pc --force").await?;
     cluster.does("vm snapshot restore pc then --yes").await?;
     cluster.does("vm start pc --on n3").await?;
-    works_on(cluster, 1).await?;
+    wait_working(cluster, 1).await?;
     let words = cluster
         .shell(
             VM,
@@ -116,7 +116,7 @@ async fn changes_by_a_file(cluster: &TestCluster, file: &str) -> anyhow::Result<
     ensure!(cluster.does("vm show pc -o yaml").await? == shown);
     cluster.does(&format!("vm apply -f {file}")).await?;
     cluster.does("vm reboot pc").await?;
-    works_on(cluster, 2).await?;
+    wait_working(cluster, 2).await?;
     guest_finds(
         cluster,
         "grep 16384 /sys/block/sda/size && grep 'MemTotal: *3' /proc/meminfo",

@@ -5,20 +5,20 @@ use tests::cluster::TestCluster;
 use tests::ensure_data;
 use tests::pc::{WORKER_DISK, worker_iso, worker_or_skip};
 
-use super::{VM, boot, cluster, fail_over, works_on};
+use super::{VM, boot, cluster, fail_over, wait_working};
 
 /// Checks that the UEFI variable and the TPM counter are at `count`, and increments both.
-async fn goes_on_from(cluster: &TestCluster, vm: &str, count: u64) -> anyhow::Result<()> {
+async fn check_and_increment(cluster: &TestCluster, vm: &str, count: u64) -> anyhow::Result<()> {
     let next = count + 1;
-    let said = cluster
+    let output = cluster
         .shell(
             vm,
             &format!("worker efi get; worker tpm; worker efi set at-{next}; sync"),
         )
         .await?;
     ensure_data!(
-        said == format!("at-{count}\n{next}"),
-        "after {count}: {said}"
+        output == format!("at-{count}\n{next}"),
+        "after {count}: {output}"
     );
     Ok(())
 }
@@ -37,16 +37,16 @@ async fn uefi_variables_and_tpm_follow_the_vm() -> anyhow::Result<()> {
         .shell(VM, &format!("worker efi set at-{first}"))
         .await?;
     cluster.does("vm migrate pc --to n2").await?;
-    goes_on_from(&cluster, VM, first).await?;
-    works_on(&cluster, 1).await?;
+    check_and_increment(&cluster, VM, first).await?;
+    wait_working(&cluster, 1).await?;
     fail_over(&mut cluster).await?;
-    goes_on_from(&cluster, VM, first + 1).await?;
+    check_and_increment(&cluster, VM, first + 1).await?;
 
     cluster.does("vm reset pc").await?;
-    works_on(&cluster, 3).await?;
-    goes_on_from(&cluster, VM, first + 2).await?;
+    wait_working(&cluster, 3).await?;
+    check_and_increment(&cluster, VM, first + 2).await?;
     cluster.does("vm clone pc twin").await?;
-    goes_on_from(&cluster, "twin", first + 3).await?;
+    check_and_increment(&cluster, "twin", first + 3).await?;
     let folder = tempfile::tempdir()?;
     cluster
         .does(&format!("vm backup pc --to {}", folder.path().display()))
@@ -60,7 +60,7 @@ async fn uefi_variables_and_tpm_follow_the_vm() -> anyhow::Result<()> {
     cluster
         .does(&format!("vm restore {} --name back", manifest.display()))
         .await?;
-    goes_on_from(&cluster, "back", first + 3).await
+    check_and_increment(&cluster, "back", first + 3).await
 }
 
 #[ignore = "boots four times: .ci/long qemu"]

@@ -9,8 +9,8 @@ use tests::ensure_data;
 use tests::pc::worker_or_skip;
 use tests::{counter, lab};
 
-use super::hosts::{counts_on, give, patient};
-use super::{VM, boot, cluster, guest_finds, works_on};
+use super::hosts::{install_qemu, patient, wait_counting};
+use super::{VM, boot, cluster, guest_finds, wait_working};
 
 fn command_line(cluster: &TestCluster, node: &str) -> anyhow::Result<String> {
     let pid = counter::children(cluster, node, "qemu")?[0];
@@ -135,12 +135,12 @@ fn a_guest_with_32_disks_and_jumbo_frames_migrates() -> anyhow::Result<()> {
         );
         cluster.does("vm snapshot create pc all").await?;
         cluster.does("vm migrate pc --to n2").await?;
-        works_on(&cluster, 1).await?;
+        wait_working(&cluster, 1).await?;
         guest_finds(&cluster, "grep -x 9000 /sys/class/net/eth0/mtu").await?;
         let read = format!("for d in {blank}; do head -n 1 $d | grep -x $d; done | wc -l");
         ensure_data!(cluster.shell(VM, &read).await? == "31");
         restart_with(&cluster, "--firmware bios").await?;
-        works_on(&cluster, 2).await?;
+        wait_working(&cluster, 2).await?;
         ensure_data!(cluster.shell(VM, &read).await? == "31");
         Ok(())
     })
@@ -154,14 +154,14 @@ async fn under_kvm_a_guest_with_256_vcpus_migrates() -> anyhow::Result<()> {
     }
     let mut cluster = TestCluster::start(patient()).await?;
     for node in ["n1", "n2"] {
-        give(&mut cluster, node, ("qemu-system-x86_64", "kvm"), "(kvm)").await?;
+        install_qemu(&mut cluster, node, ("qemu-system-x86_64", "kvm"), "(kvm)").await?;
     }
     cluster.does("cluster set cpu_overcommit=64").await?;
     counter::start(&cluster, VM, "n1").await?;
-    counts_on(&cluster, 2).await?;
+    wait_counting(&cluster, 2).await?;
     ensure!(command_line(&cluster, "n1")?.contains("host-phys-bits-limit"));
     restart_with(&cluster, "--cpu 256").await?;
-    counts_on(&cluster, 3).await?;
+    wait_counting(&cluster, 3).await?;
     cluster.does("vm migrate pc --to n2").await?;
-    counts_on(&cluster, 3).await
+    wait_counting(&cluster, 3).await
 }

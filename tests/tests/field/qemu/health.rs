@@ -5,7 +5,7 @@ use proto::admin::VmState;
 use tests::cluster::TestCluster;
 use tests::pc::worker_or_skip;
 
-use super::{VM, boot, cluster, probe, works_on};
+use super::{VM, boot, cluster, probe, wait_working};
 
 /// Waits for an event that names `cause`, and for the VM to reach `state`.
 async fn crashes(cluster: &TestCluster, cause: &str, state: VmState) -> anyhow::Result<()> {
@@ -71,7 +71,7 @@ async fn a_silent_agent_restarts_the_vm_unless_it_is_paused() -> anyhow::Result<
     ensure!(cluster.vm(VM).await?.state() == VmState::Paused);
     cluster.does("vm migrate pc").await?;
     cluster.does("vm resume pc").await?;
-    works_on(&cluster, 1).await?;
-    works_on(&cluster, 2).await?;
+    wait_working(&cluster, 1).await?;
+    wait_working(&cluster, 2).await?;
     crashes(&cluster, "agent has not answered", VmState::Running).await
 }

@@ -11,7 +11,7 @@ use tests::counter::{self, children, counted, counts_beyond};
 use super::VM;
 
 /// Restarts a node's daemon with this QEMU, and waits until the reported version ends with `known`.
-pub(super) async fn give(
+pub(super) async fn install_qemu(
     cluster: &mut TestCluster,
     node: &str,
     (program, accel): (&str, &str),
@@ -34,7 +34,7 @@ pub(super) async fn give(
     cluster.wait("word of its QEMU", is_known).await
 }
 
-pub(super) async fn counts_on(cluster: &TestCluster, boots: u32) -> anyhow::Result<()> {
+pub(super) async fn wait_counting(cluster: &TestCluster, boots: u32) -> anyhow::Result<()> {
     let booted = async || Ok(Some(counted(cluster, VM).await?).filter(|now| now.boots >= boots));
     let was = cluster.wait(&format!("its boot {boots}"), booted).await?;
     let now = counts_beyond(cluster, VM, was.number + 5).await?;
@@ -57,9 +57,9 @@ async fn qemu_is_confined_supervised_and_required() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(patient()).await?;
     counter::start(&cluster, VM, "n1").await?;
     // The guest reboots itself once.
-    counts_on(&cluster, 2).await?;
+    wait_counting(&cluster, 2).await?;
     cluster.does("vm reset pc").await?;
-    counts_on(&cluster, 3).await?;
+    wait_counting(&cluster, 3).await?;
     let checked = cluster.ctl(&["node", "check", "n1"]).await?.out;
     for (program, boots) in [("qemu", 4), ("swtpm", 5)] {
         ensure!(checked.contains(program), "{checked}");
@@ -81,10 +81,10 @@ async fn qemu_is_confined_supervised_and_required() -> anyhow::Result<()> {
             );
         }
         kill(pid, Signal::SIGKILL)?;
-        counts_on(&cluster, boots).await?;
+        wait_counting(&cluster, boots).await?;
     }
     let other = tests::lab::next_node(&cluster, VM, 1).await?;
-    give(&mut cluster, &other, ("/nowhere/qemu", "auto"), "").await?;
+    install_qemu(&mut cluster, &other, ("/nowhere/qemu", "auto"), "").await?;
     cluster
         .refuses(
             &format!("vm migrate pc --to {other}"),
@@ -140,7 +140,7 @@ async fn a_node_without_kvm_runs_qemu_guests_and_exports() -> anyhow::Result<()>
         .refuses("vm create test --disk vol-a:16MiB", "no node has /dev/kvm")
         .await?;
     counter::start(&cluster, VM, "n1").await?;
-    counts_on(&cluster, 2).await?;
+    wait_counting(&cluster, 2).await?;
     cluster.does("vm stop pc --force").await?;
     cluster.does("vm export pc --run true").await.map(drop)
 }
@@ -153,22 +153,22 @@ async fn migration_to_an_older_qemu_is_refused() -> anyhow::Result<()> {
     }
     let old = tests::pc::old_qemu()?.display().to_string();
     let mut cluster = TestCluster::start(patient()).await?;
-    give(&mut cluster, "n1", (&old, "kvm"), "7.2 (kvm)").await?;
-    give(&mut cluster, "n2", ("qemu-system-x86_64", "kvm"), "(kvm)").await?;
+    install_qemu(&mut cluster, "n1", (&old, "kvm"), "7.2 (kvm)").await?;
+    install_qemu(&mut cluster, "n2", ("qemu-system-x86_64", "kvm"), "(kvm)").await?;
     counter::start(&cluster, VM, "n1").await?;
     ensure!(cluster.does("vm show pc").await?.contains("pc-q35-7.2"));
-    counts_on(&cluster, 2).await?;
+    wait_counting(&cluster, 2).await?;
     cluster.does("vm migrate pc --to n2").await?;
-    counts_on(&cluster, 2).await?;
+    wait_counting(&cluster, 2).await?;
     cluster
         .refuses("vm migrate pc --to n1", "has the older version")
         .await?;
 
     cluster.does("cluster set allow_emulation=true").await?;
-    give(&mut cluster, "n1", (&old, "tcg"), "7.2 (tcg)").await?;
+    install_qemu(&mut cluster, "n1", (&old, "tcg"), "7.2 (tcg)").await?;
     cluster.does("vm stop pc --force").await?;
     cluster.does("vm start pc --on n1").await?;
-    counts_on(&cluster, 3).await?;
+    wait_counting(&cluster, 3).await?;
     cluster
         .refuses("vm migrate pc --to n3", "can lose memory")
         .await

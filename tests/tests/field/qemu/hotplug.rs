@@ -6,7 +6,7 @@ use tests::cluster::{Setup, TestCluster};
 use tests::lab;
 use tests::pc::worker_or_skip;
 
-use super::{VM, boot, cluster, fail_over, guest_finds, works_on};
+use super::{VM, boot, cluster, fail_over, guest_finds, wait_working};
 
 const PING: &str =
     "ip addr replace 10.77.0.2/24 dev eth0; ip link set eth0 up; ping -c 1 -W 1 10.77.0.1";
@@ -31,11 +31,11 @@ fn in_lab(
 
 /// Makes a change that must apply at once.
 async fn set(cluster: &TestCluster, options: &str) -> anyhow::Result<()> {
-    let said = cluster.does(&format!("vm set pc {options}")).await?;
+    let output = cluster.does(&format!("vm set pc {options}")).await?;
     let vm = cluster.vm(VM).await?;
     ensure!(
         vm.next.is_none(),
-        "{options}: {said}\n{}",
+        "{options}: {output}\n{}",
         vm.hotplug_failure
     );
     Ok(())
@@ -44,7 +44,7 @@ async fn set(cluster: &TestCluster, options: &str) -> anyhow::Result<()> {
 async fn migrate(cluster: &TestCluster) -> anyhow::Result<()> {
     let to = lab::next_node(cluster, VM, 0).await?;
     cluster.does(&format!("vm migrate pc --to {to}")).await?;
-    works_on(cluster, 1).await.map(drop)
+    wait_working(cluster, 1).await.map(drop)
 }
 
 async fn write(cluster: &TestCluster, disk: &str, text: &str) -> anyhow::Result<()> {
@@ -114,7 +114,7 @@ fn hotplugged_vm_migrates_and_fails_over() -> anyhow::Result<()> {
             guest_finds(&cluster, PING).await?;
             set(&cluster, "--remove-disk 3 --remove-nic 0").await?;
         }
-        works_on(&cluster, 1).await?;
+        wait_working(&cluster, 1).await?;
         fail_over(&mut cluster).await?;
         holds(&cluster, "/dev/vdb", "virtio").await?;
         holds(&cluster, "/dev/sda", "scsi").await
@@ -167,10 +167,10 @@ fn failed_hotplug_stays_pending() -> anyhow::Result<()> {
         cluster
             .shell(VM, &format!("echo mask >{HOTPLUG_INTERRUPT}"))
             .await?;
-        let said = cluster
+        let output = cluster
             .does("--timeout 2 vm set pc --remove-disk 1")
             .await?;
-        ensure!(said.contains("when the guest releases"), "{said}");
+        ensure!(output.contains("when the guest releases"), "{output}");
         migrate(&cluster).await?;
         holds(&cluster, "/dev/vdb", "kept").await?;
         cluster
@@ -207,9 +207,9 @@ fn failed_hotplug_stays_pending() -> anyhow::Result<()> {
         cluster.shell(VM, &format!("echo 0 >{slot}/power")).await?;
         holds(&cluster, "/dev/vdc", "second").await?;
 
-        let said = cluster.does("vm set pc --add-nic prod,mtu=9000").await?;
+        let output = cluster.does("vm set pc --add-nic prod,mtu=9000").await?;
         let vm = cluster.vm(VM).await?;
-        ensure!(said.contains("next start"), "{said}");
+        ensure!(output.contains("next start"), "{output}");
         ensure!(vm.hotplug_failure.contains("MTU"), "{vm:?}");
         ensure!(vm.spec.is_some_and(|spec| spec.nics.is_empty()) && lab::taps()?.is_empty());
         migrate(&cluster).await

@@ -8,9 +8,9 @@ use tests::cluster::faults::kill;
 use tests::cluster::{Setup, TestCluster};
 use tests::loopback::Contents;
 use tests::pc::worker_or_skip;
-use tests::writer::{Under, Writer};
+use tests::writer::{Hypervisor, Writer};
 
-use super::{VM, boot, cluster, works_on};
+use super::{VM, boot, cluster, wait_working};
 
 const MIB: u64 = 1 << 20;
 
@@ -53,7 +53,7 @@ async fn finished(cluster: &TestCluster, id: &str) -> anyhow::Result<MigrationVi
 
 async fn migrate(cluster: &TestCluster, options: &str) -> anyhow::Result<MigrationView> {
     let view = finished(cluster, &begin(cluster, options).await?).await?;
-    works_on(cluster, 1).await?;
+    wait_working(cluster, 1).await?;
     Ok(view)
 }
 
@@ -104,14 +104,16 @@ async fn migration_survives_link_failure_and_reboot() -> anyhow::Result<()> {
     reached(&cluster, &id, "the copy", |view| view.sent_bytes > MIB).await?;
     // Stopping the destination's monitor silences only the migration's connections.
     let folder = &cluster.local.nodes[cluster.local.index_of("n2")?].folder;
-    let destination = *crate::moves::monitors(folder).last().context("a monitor")?;
+    let destination = *crate::migrations::monitors(folder)
+        .last()
+        .context("a monitor")?;
     kill(destination, Signal::SIGSTOP)?;
     reached(&cluster, &id, "the loss of the link", |view| view.link_away).await?;
-    works_on(&cluster, 1).await?;
+    wait_working(&cluster, 1).await?;
     kill(destination, Signal::SIGCONT)?;
     reached(&cluster, &id, "the reconnection", |view| !view.link_away).await?;
     cluster.shell_last(VM, "reboot -f").await?;
-    works_on(&cluster, 2).await?;
+    wait_working(&cluster, 2).await?;
     cluster
         .does(&format!("migration limit {id} --bandwidth 1GiB"))
         .await?;
@@ -120,7 +122,7 @@ async fn migration_survives_link_failure_and_reboot() -> anyhow::Result<()> {
         view.why_stopped_copying.contains("connection was lost"),
         "{view:?}"
     );
-    works_on(&cluster, 2).await.map(drop)
+    wait_working(&cluster, 2).await.map(drop)
 }
 
 /// Starts a migration that does not converge. Its second round, and any post-copy, take seconds.
@@ -152,7 +154,7 @@ async fn post_copy_survives_abort_and_hung_source() -> anyhow::Result<()> {
     let is_aborted = |view: &MigrationView| view.state() == MigrationState::Aborted;
     let token = cluster.vm(VM).await?.token;
     reached(&cluster, &id, "the abort", is_aborted).await?;
-    works_on(&cluster, 1).await?;
+    wait_working(&cluster, 1).await?;
     let vm = cluster.vm(VM).await?;
     ensure!(vm.node == "n1" && vm.token > token, "{vm:?}");
 
@@ -177,7 +179,7 @@ async fn post_copy_survives_abort_and_hung_source() -> anyhow::Result<()> {
     }
     let is_whole = async || Ok(events("migration.memory-whole").await?.then_some(()));
     cluster.wait("the end of post-copy", is_whole).await?;
-    works_on(&cluster, 1).await?;
+    wait_working(&cluster, 1).await?;
     let view = finished(&cluster, &id).await?;
     ensure!(
         view.why_stopped_copying.starts_with("post-copy"),
@@ -194,7 +196,7 @@ async fn post_copy_survives_abort_and_hung_source() -> anyhow::Result<()> {
 /// Boots a guest that fills its memory and keeps rewriting part of it.
 async fn writing(writer: Writer) -> anyhow::Result<TestCluster> {
     let (cluster, folder) = (cluster(Setup::default()).await?, tempfile::tempdir()?);
-    let image = writer.build(folder.path(), Under::Qemu)?;
+    let image = writer.build(folder.path(), Hypervisor::Qemu)?;
     std::fs::File::options()
         .write(true)
         .open(&image)?

@@ -6,7 +6,7 @@ use tests::cluster::{Setup, TestCluster};
 use tests::pair::Pair;
 use tests::pc::worker_or_skip;
 
-use super::{VM, boot, works_on};
+use super::{VM, boot, wait_working};
 
 /// Returns the UUID and disk serial number that the guest sees.
 async fn identity(cluster: &TestCluster) -> anyhow::Result<String> {
@@ -43,7 +43,7 @@ async fn uefi_guest_with_tpm_moves_between_clusters() -> anyhow::Result<()> {
                 .send(from, VM, &format!("--with-storage --transport {transport}"))
                 .await?;
             ensure!(end.transport() == transport, "{end:?}");
-            works_on(&pair.0[1 - from], 1).await?;
+            wait_working(&pair.0[1 - from], 1).await?;
         }
         ensure!(identity(&pair.0[1]).await? == before);
         // The image stays, and the disk and the NVRAM have moved.

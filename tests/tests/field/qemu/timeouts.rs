@@ -6,7 +6,7 @@ use tests::cluster::TestCluster;
 use tests::counter;
 use tests::pc::worker_or_skip;
 
-use super::hosts::{counts_on, patient};
+use super::hosts::{patient, wait_counting};
 use super::{VM, boot, cluster};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -16,7 +16,7 @@ async fn guest_that_ignores_acpi_is_powered_off() -> anyhow::Result<()> {
     }
     let cluster = TestCluster::start(patient()).await?;
     counter::start(&cluster, VM, "n1").await?;
-    counts_on(&cluster, 2).await?;
+    wait_counting(&cluster, 2).await?;
     let taken = cluster.does("vm snapshot create pc now").await?;
     ensure!(taken.contains("crash-consistent"), "{taken}");
     cluster

@@ -6,7 +6,7 @@ use serde_json::Value;
 use tests::cluster::{Setup, TestCluster};
 use tokio::process::Child;
 
-use super::hosts::{give, patient};
+use super::hosts::{install_qemu, patient};
 use crate::operations::json;
 
 async fn start(test: &str, nodes: u8) -> anyhow::Result<Option<TestCluster>> {
@@ -251,7 +251,7 @@ async fn validation_reports_what_it_skips() -> anyhow::Result<()> {
         ["n1", "n1 → n2", "n2 → n1"]
     );
 
-    give(&mut cluster, "n2", ("/nowhere/qemu", "auto"), "").await?;
+    install_qemu(&mut cluster, "n2", ("/nowhere/qemu", "auto"), "").await?;
     let report = report_of(spawn(&cluster, "--node n2")?, 1).await?;
     assert_eq!(subjects(&report, "test VM", "failed"), ["n2"]);
     Ok(())

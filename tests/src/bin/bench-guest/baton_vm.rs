@@ -9,11 +9,11 @@ use proto::admin::{HotGuest, MigrationState, MigrationView, Transport, VmMigrate
 use tests::cluster::{Setup, TestCluster};
 use tests::loopback::Contents;
 use tests::pc;
-use tests::writer::{Under, Writer};
+use tests::writer::{Hypervisor, Writer};
 
 pub const VM: &str = "measured";
 
-/// The guest of [`Ours::random`] prints this when it has filled its memory.
+/// The guest of [`BatonVm::random`] prints this when it has filled its memory.
 pub const FILLED: &str = "R";
 
 /// Migration options. The defaults are the cluster's settings.
@@ -34,37 +34,37 @@ impl Options {
 }
 
 /// Baton's side of a comparison.
-pub struct Ours {
+pub struct BatonVm {
     pub cluster: TestCluster,
     /// The source image of the VM's disk.
     pub image: PathBuf,
 }
 
-impl Ours {
+impl BatonVm {
     /// Boots the worker guest.
-    pub async fn worker() -> anyhow::Result<Ours> {
-        Ours::boot(&pc::worker_image()?, "--memory 256", pc::READY).await
+    pub async fn worker() -> anyhow::Result<BatonVm> {
+        BatonVm::boot(&pc::worker_image()?, "--memory 256", pc::READY).await
     }
 
     /// Boots an idle guest whose memory is full of random data.
-    pub async fn random(folder: &Path, memory_mib: u64) -> anyhow::Result<Ours> {
+    pub async fn random(folder: &Path, memory_mib: u64) -> anyhow::Result<BatonVm> {
         let guest = Writer {
             memory_mib,
             contents: Some(Contents::Random),
             dirty_mib_s: 0,
             working_set_mib: 0,
         };
-        let image = guest.build(folder, Under::Qemu)?;
+        let image = guest.build(folder, Hypervisor::Qemu)?;
         // A BIOS does not boot from a disk of less than a cylinder.
         fs::File::options()
             .write(true)
             .open(&image)?
             .set_len(2 << 20)?;
-        Ours::boot(&image, &format!("--memory {memory_mib}"), FILLED).await
+        BatonVm::boot(&image, &format!("--memory {memory_mib}"), FILLED).await
     }
 
     /// Boots `image` and waits until the guest prints `ready`.
-    pub async fn boot(image: &Path, options: &str, ready: &str) -> anyhow::Result<Ours> {
+    pub async fn boot(image: &Path, options: &str, ready: &str) -> anyhow::Result<BatonVm> {
         let setup = Setup {
             fast: false,
             relay: false,
@@ -77,7 +77,7 @@ impl Ours {
         let create = format!("vm create {VM} --firmware bios --disk vol-a:40MiB:guest {options}");
         cluster.does(&create).await?;
         cluster.terminal(VM).await?.wait_for(ready).await?;
-        Ok(Ours {
+        Ok(BatonVm {
             cluster,
             image: image.to_owned(),
         })

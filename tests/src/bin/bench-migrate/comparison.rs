@@ -11,8 +11,8 @@ use tests::cluster::{Setup, TestCluster};
 use tests::figures::{self, percentile};
 use tests::linux::Terminal;
 use tests::loopback::Contents;
-use tests::qemu::{self, Way, copied_in};
-use tests::writer::{Under, Writer};
+use tests::qemu::{self, MigrationOptions, copied_in};
+use tests::writer::{Hypervisor, Writer};
 
 /// One VM configuration.
 #[derive(Clone, Copy, Debug)]
@@ -100,7 +100,7 @@ impl Cell {
 /// QEMU's default downtime limit.
 const DOWNTIME_MS: u32 = 300;
 
-const PLAIN: Way = Way {
+const PLAIN: MigrationOptions = MigrationOptions {
     multifd: 0,
     zstd: false,
     tls: false,
@@ -108,33 +108,33 @@ const PLAIN: Way = Way {
 };
 
 /// Returns the QEMU options to measure, by name.
-fn ways(cell: &Cell) -> Vec<(&'static str, Way)> {
-    let sealed = Way { tls: true, ..PLAIN };
-    let packs = |way| Way { zstd: true, ..way };
-    let of = |multifd, way| Way { multifd, ..way };
+fn qemu_variants(cell: &Cell) -> Vec<(&'static str, MigrationOptions)> {
+    let with_tls = MigrationOptions { tls: true, ..PLAIN };
+    let packs = |way| MigrationOptions { zstd: true, ..way };
+    let of = |multifd, way| MigrationOptions { multifd, ..way };
     match cell.name {
         "base" => vec![
-            ("tls", sealed),
-            ("tls_multifd_2", of(2, sealed)),
-            ("tls_multifd_4", of(4, sealed)),
+            ("tls", with_tls),
+            ("tls_multifd_2", of(2, with_tls)),
+            ("tls_multifd_4", of(4, with_tls)),
             ("plain", PLAIN),
             ("plain_multifd_2", of(2, PLAIN)),
             ("plain_multifd_4", of(4, PLAIN)),
             (
                 "tls_20_ms",
-                Way {
+                MigrationOptions {
                     downtime_ms: 20,
-                    ..sealed
+                    ..with_tls
                 },
             ),
         ],
         "text" | "pointers" => vec![
-            ("tls_multifd_4", of(4, sealed)),
-            ("tls_zstd_2", packs(of(2, sealed))),
-            ("tls_zstd_4", packs(of(4, sealed))),
+            ("tls_multifd_4", of(4, with_tls)),
+            ("tls_zstd_2", packs(of(2, with_tls))),
+            ("tls_zstd_4", packs(of(4, with_tls))),
             ("plain_zstd_4", packs(of(4, PLAIN))),
         ],
-        _ => vec![("tls_multifd_4", of(4, sealed))],
+        _ => vec![("tls_multifd_4", of(4, with_tls))],
     }
 }
 
@@ -228,7 +228,11 @@ async fn measure(
             .iter()
             .map(|(name, _)| (*name, Runs::default())),
     );
-    theirs.extend(ways(cell).iter().map(|(name, _)| (*name, Runs::default())));
+    theirs.extend(
+        qemu_variants(cell)
+            .iter()
+            .map(|(name, _)| (*name, Runs::default())),
+    );
     for round in 0..runs {
         if let Some(baton) = &baton {
             for ((name, transport), (_, seen)) in transports(cell).iter().zip(&mut ours) {
@@ -239,13 +243,13 @@ async fn measure(
             }
         }
         if together {
-            let there = Rival::there(&mut machine, cell, &writer, folder.path()).await?;
+            let there = Baseline::there(&mut machine, cell, &writer, folder.path()).await?;
             there.round(cell, &mut theirs).await?;
         }
     }
     if !together {
         drop(baton.take());
-        let there = Rival::there(&mut machine, cell, &writer, folder.path()).await?;
+        let there = Baseline::there(&mut machine, cell, &writer, folder.path()).await?;
         for _ in 0..runs {
             there.round(cell, &mut theirs).await?;
         }
@@ -261,7 +265,7 @@ struct Baton {
 
 impl Baton {
     async fn start(cell: &Cell, writer: &Writer, folder: &Path) -> anyhow::Result<Baton> {
-        let kernel = writer.build(folder, Under::Baton)?;
+        let kernel = writer.build(folder, Hypervisor::Baton)?;
         let cluster = TestCluster::start(Setup {
             fast: false,
             memory_mib: cell.memory_mib + 512,
@@ -330,17 +334,17 @@ fn cell_machine(cell: &Cell) -> String {
     format!("vm-{}", cell.name.replace('_', "-"))
 }
 
-struct Rival(qemu::Machine);
+struct Baseline(qemu::QemuVm);
 
-impl Rival {
+impl Baseline {
     async fn there<'r>(
-        known: &'r mut Option<Rival>,
+        known: &'r mut Option<Baseline>,
         cell: &Cell,
         writer: &Writer,
         folder: &Path,
-    ) -> anyhow::Result<&'r mut Rival> {
+    ) -> anyhow::Result<&'r mut Baseline> {
         if known.is_none() {
-            let sector = writer.build(folder, Under::Qemu)?;
+            let sector = writer.build(folder, Hypervisor::Qemu)?;
             let hardware = format!(
                 "-accel kvm -machine pc -cpu qemu64,-sse3 -m {} -smp {}",
                 cell.memory_mib, cell.vcpus
@@ -351,15 +355,15 @@ impl Rival {
                 sector.display()
             );
             arguments.extend(["-drive".into(), drive]);
-            let mut machine = qemu::Machine::start(folder, arguments).await?;
+            let mut machine = qemu::QemuVm::start(folder, arguments).await?;
             machine.wait_for("R").await?;
-            *known = Some(Rival(machine));
+            *known = Some(Baseline(machine));
         }
         known.as_mut().context("it was made")
     }
 
     async fn round(&mut self, cell: &Cell, theirs: &mut [(&str, Runs)]) -> anyhow::Result<()> {
-        for ((name, way), (_, seen)) in ways(cell).into_iter().zip(theirs) {
+        for ((name, way), (_, seen)) in qemu_variants(cell).into_iter().zip(theirs) {
             let begun = busy_s()?;
             let moved = self
                 .0

@@ -8,14 +8,13 @@ use tests::counter::children;
 use tests::lab;
 use tests::pc::{ADDRESS, worker_or_skip};
 
-use super::{VM, boot, cluster, guest_finds, works_on};
-use crate::ways::wait_told;
+use super::{VM, boot, cluster, guest_finds, wait_working};
+use crate::redirection::wait_events;
 
 const PING: &str = "ping -c 1 -W 1 10.77.0.1";
 
 #[test]
-fn a_guest_under_load_lives_through_moves_a_drain_an_abort_a_freeze_and_storage_that_goes_away()
--> anyhow::Result<()> {
+fn loaded_guest_survives_disruptions() -> anyhow::Result<()> {
     if !tests::all_or_skip("qemu_under_load") || !worker_or_skip("qemu_under_load") {
         return Ok(());
     }
@@ -49,12 +48,12 @@ async fn scenario() -> anyhow::Result<()> {
     for round in 0..by_tier(1, 50) {
         let to = lab::next_node(&cluster, VM, round).await?;
         cluster.does(&format!("vm migrate pc --to {to}")).await?;
-        works_on(&cluster, 1).await?;
+        wait_working(&cluster, 1).await?;
         guest_finds(&cluster, PING).await?;
     }
     let host = cluster.vm(VM).await?.node;
     cluster.does(&format!("drain {host}")).await?;
-    is_silent_in_doubt_and_goes_on_after_the_abort(&cluster, &host).await?;
+    check_silence_until_abort(&cluster, &host).await?;
     let told = async || {
         Ok(cluster
             .does("vm show pc")
@@ -69,8 +68,8 @@ async fn scenario() -> anyhow::Result<()> {
 
     let host = cluster.vm(VM).await?.node;
     cluster.cut(&host, "nfs");
-    wait_told(&cluster, "volume.redirected", 1).await?;
-    works_on(&cluster, 1).await?;
+    wait_events(&cluster, "volume.redirected", 1).await?;
+    wait_working(&cluster, 1).await?;
     cluster.relay.heal_all();
 
     let (folder, host) = (tempfile::tempdir()?, cluster.wait_running(VM).await?.node);
@@ -82,7 +81,7 @@ async fn scenario() -> anyhow::Result<()> {
         .await?;
     let qemu = children(&cluster, &host, "qemu")?;
     cluster.does("vm move-storage pc --to-volume local").await?;
-    works_on(&cluster, 1).await?;
+    wait_working(&cluster, 1).await?;
     ensure!(children(&cluster, &host, "qemu")? == qemu, "a second QEMU");
     cluster.does("vm set pc --add-disk local:1MiB").await?;
     guest_finds(&cluster, "echo x | dd of=/dev/vdb conv=fsync").await?;
@@ -118,10 +117,7 @@ async fn has_no_effect(cluster: &TestCluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn is_silent_in_doubt_and_goes_on_after_the_abort(
-    cluster: &TestCluster,
-    drained: &str,
-) -> anyhow::Result<()> {
+async fn check_silence_until_abort(cluster: &TestCluster, drained: &str) -> anyhow::Result<()> {
     guest_finds(cluster, PING).await?;
     let before = cluster.vm(VM).await?;
     let mut nodes = cluster.local.nodes.iter();
@@ -140,7 +136,7 @@ async fn is_silent_in_doubt_and_goes_on_after_the_abort(
     cluster.does(&format!("migration cancel {id}")).await?;
     cluster.arm(&to.name, "")?;
     ensure!(cluster.wait_migration(&id).await?.state() == MigrationState::Aborted);
-    works_on(cluster, 1).await?;
+    wait_working(cluster, 1).await?;
     let after = cluster.vm(VM).await?;
     ensure!(
         after.node == before.node && after.token > before.token,
@@ -162,5 +158,5 @@ async fn freezes_and_has_its_clock_set(cluster: &TestCluster) -> anyhow::Result<
     has_no_effect(cluster).await?;
     cluster.relay.heal_all();
     guest_finds(cluster, "[ $(date +%Y) != 2001 ]").await?;
-    works_on(cluster, 1).await.map(drop)
+    wait_working(cluster, 1).await.map(drop)
 }

@@ -9,7 +9,7 @@ use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 use proto::admin::{MigrationState, NodeState, VmState};
 use tests::cluster::faults::kill;
-use tests::cluster::{Machine, Setup, TestCluster};
+use tests::cluster::{Setup, TestCluster, TestVm};
 use tests::ensure_data;
 
 use super::setup;
@@ -17,15 +17,15 @@ use super::setup;
 /// The limit from a cancel request to the migration's end, with an allowance for a busy host.
 const CANCEL_MAX: Duration = Duration::from_secs(4);
 /// A bandwidth limit at which the copy takes over ten seconds.
-const SLOWLY: &str = "8MiB";
+const SLOW_BANDWIDTH: &str = "8MiB";
 
 /// A VM that dirties memory faster than the limited migration can copy it.
-fn hot() -> Machine {
-    Machine {
+fn hot() -> TestVm {
+    TestVm {
         memory_mib: 192,
         working_set_mib: 128,
         dirty_mib_s: 60,
-        ..Machine::small("hot")
+        ..TestVm::small("hot")
     }
 }
 
@@ -49,7 +49,7 @@ async fn begin(cluster: &TestCluster, vm: &str) -> anyhow::Result<(String, Strin
         "migrate",
         vm,
         "--bandwidth",
-        SLOWLY,
+        SLOW_BANDWIDTH,
     ];
     let asked = cluster.ctl(&ask).await?.ended(0)?.json()?;
     let word = |name: &str| asked[name].as_str().map(str::to_owned).context("a word");
@@ -133,11 +133,11 @@ async fn stop_delete_and_drain_during_migration() -> anyhow::Result<()> {
                 "drain" => &["-y", "--no-wait", "drain", &here],
                 _ => &["-y", "vm", "delete", "hot"],
             };
-            let said = cluster.ctl(asked).await?;
-            let context = || format!("{what} after {after_ms} ms: {said:?}");
+            let output = cluster.ctl(asked).await?;
+            let context = || format!("{what} after {after_ms} ms: {output:?}");
             match what {
                 "drain" => {
-                    ensure!(said.code == 0, "{}", context());
+                    ensure!(output.code == 0, "{}", context());
                     cluster
                         .ctl(&["migration", "limit", &id, "--bandwidth", "0"])
                         .await?;
@@ -151,11 +151,15 @@ async fn stop_delete_and_drain_during_migration() -> anyhow::Result<()> {
                 }
                 "delete" => {
                     // A running VM cannot be deleted, even during a migration.
-                    ensure!(said.code != 0 && said.err.contains("stop"), "{}", context());
+                    ensure!(
+                        output.code != 0 && output.err.contains("stop"),
+                        "{}",
+                        context()
+                    );
                     cancelled(&cluster, &id).await?;
                 }
                 _ => {
-                    ensure!(said.code == 0, "{}", context());
+                    ensure!(output.code == 0, "{}", context());
                     let end = cluster.wait_migration(&id).await?;
                     ensure!(
                         end.state() == MigrationState::Aborted,
@@ -184,9 +188,9 @@ async fn large_drain_does_not_starve_leases() -> anyhow::Result<()> {
     let count = host_util::testing::by_tier(4, 20);
     let names: Vec<String> = (0..count).map(|number| format!("vm-{number}")).collect();
     for name in &names {
-        let machine = Machine {
+        let machine = TestVm {
             working_set_mib: 64,
-            ..Machine::small(name)
+            ..TestVm::small(name)
         };
         cluster.create_on(&machine, Some("n1")).await?;
     }

@@ -4,7 +4,7 @@ use anyhow::{Context, ensure};
 use clusterctl::local::{LocalCluster, Member, Plan};
 use serde_json::Value;
 use tests::cluster::TestCluster;
-use tests::ctl::Said;
+use tests::ctl::CommandOutput;
 
 use super::{followers, setup};
 
@@ -71,8 +71,8 @@ async fn reads_without_a_quorum_are_marked_stale() -> anyhow::Result<()> {
     let says_so = forms.into_iter().flatten().map(async |(looks, form)| {
         let mut words: Vec<&str> = looks.split(' ').collect();
         words.extend(["-o", form]);
-        let said = cluster.ctl_at(&left, &words).await?.ended(6)?;
-        ensure!(said.err.contains("confirmed"), "{looks}: {said:?}");
+        let output = cluster.ctl_at(&left, &words).await?.ended(6)?;
+        ensure!(output.err.contains("confirmed"), "{looks}: {output:?}");
         words.push("--stale-ok");
         cluster.ctl_at(&left, &words).await?.ended(0)
     });
@@ -125,16 +125,16 @@ async fn invalid_requests_have_stable_errors() -> anyhow::Result<()> {
         ("cluster set balance_auto=maybe", 1, "balance_auto"),
     ] {
         let mut arguments: Vec<&str> = words.split(' ').collect();
-        let said = cluster.ctl(&arguments).await?;
-        ensure!(said.err.contains(says), "{words}: {said:?}");
+        let output = cluster.ctl(&arguments).await?;
+        ensure!(output.err.contains(says), "{words}: {output:?}");
         // Both output formats have the same exit code, and the JSON format reports the error as JSON.
-        let wanted = if says == "E-NAME" { said.code } else { code };
-        ensure!(said.code == wanted, "{words}: {said:?}");
+        let wanted = if says == "E-NAME" { output.code } else { code };
+        ensure!(output.code == wanted, "{words}: {output:?}");
         if !words.contains("-o") {
             arguments.extend(["-o", "json"]);
-            let said: Said = cluster.ctl(&arguments).await?.ended(wanted)?;
-            let error: Value =
-                serde_json::from_str(&said.err).with_context(|| format!("{words}: {said:?}"))?;
+            let output: CommandOutput = cluster.ctl(&arguments).await?.ended(wanted)?;
+            let error: Value = serde_json::from_str(&output.err)
+                .with_context(|| format!("{words}: {output:?}"))?;
             ensure!(error["error"]["code"].is_string(), "{words}: {error}");
         }
     }

@@ -4,19 +4,19 @@
 use std::process::Command;
 
 use anyhow::ensure;
-use tests::qemu::{Machine, Way};
+use tests::qemu::{MigrationOptions, QemuVm};
 
-use crate::ours::Ours;
+use crate::baton_vm::BatonVm;
 
 /// Plain QEMU's side of a comparison.
-pub struct Twin {
+pub struct PlainQemu {
     folder: tempfile::TempDir,
     arguments: Vec<String>,
 }
 
-impl Twin {
+impl PlainQemu {
     /// Copies the configuration of Baton's running VM.
-    pub async fn of(ours: &Ours) -> anyhow::Result<Twin> {
+    pub async fn of(ours: &BatonVm) -> anyhow::Result<PlainQemu> {
         let folder = tempfile::tempdir()?;
         let disk = folder.path().join("disk.raw");
         let mut convert = Command::new("qemu-img");
@@ -28,7 +28,7 @@ impl Twin {
         let drive = format!("if=none,id=own,format=raw,file={}", disk.display());
         let device = "virtio-blk-pci,drive=own,bootindex=0";
         arguments.extend(["-drive", &drive, "-device", device].map(Into::into));
-        Ok(Twin { folder, arguments })
+        Ok(PlainQemu { folder, arguments })
     }
 
     /// Connects its NIC to a tap of that name, which QEMU creates with offloads.
@@ -38,16 +38,16 @@ impl Twin {
     }
 
     /// Boots the VM and waits until the guest prints `ready`.
-    pub async fn boot(&self, ready: &str) -> anyhow::Result<Machine> {
-        let mut machine = Machine::start(self.folder.path(), self.arguments.clone()).await?;
+    pub async fn boot(&self, ready: &str) -> anyhow::Result<QemuVm> {
+        let mut machine = QemuVm::start(self.folder.path(), self.arguments.clone()).await?;
         machine.wait_for(ready).await?;
         Ok(machine)
     }
 }
 
 /// One connection with TLS.
-pub fn sealed(downtime_ms: u32) -> Way {
-    Way {
+pub fn with_tls(downtime_ms: u32) -> MigrationOptions {
+    MigrationOptions {
         multifd: 0,
         zstd: false,
         tls: true,

@@ -36,12 +36,12 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 use serde::Serialize;
 
-use crate::cluster::{Machine, TestCluster};
+use crate::cluster::{TestCluster, TestVm};
 use checker::Checker;
-use copies::Ledger;
+use copies::FaultLog;
 use faults::{Fault, Faults, Part};
 use network::{Namespace, SUBNET};
-use operators::Workplace;
+use operators::Operators;
 use server::{Ganesha, Server, ServerKind};
 use timeline::Timeline;
 
@@ -141,17 +141,17 @@ pub struct World {
     server: Server,
     timeline: Arc<Timeline>,
     faults: BTreeMap<String, u64>,
-    ledger: Ledger,
+    fault_log: FaultLog,
 }
 
 /// Each VM's name, memory (MiB), working set (MiB) and dirty rate (MiB/s).
-const MACHINES: [(&str, u64, u32, u32); 3] = [
+const VMS: [(&str, u64, u32, u32); 3] = [
     ("vm-a", 192, 64, 40),
     ("vm-b", 128, 32, 10),
     ("vm-c", 128, 16, 5),
 ];
 /// The VM that the administrators stop and start.
-const RESTLESS: &str = "vm-c";
+const POWER_CYCLED: &str = "vm-c";
 /// The limit of simultaneous faults.
 const ACTIVE_MAX: usize = 2;
 /// The pause between two faults.
@@ -162,9 +162,9 @@ const STORM_S: std::ops::Range<u64> = 25..60;
 const DISKS_EVERY: u64 = 6;
 
 /// The names of all VMs; a host without QEMU has no QEMU guest.
-fn machine_names() -> impl Iterator<Item = &'static str> {
+fn vm_names() -> impl Iterator<Item = &'static str> {
     let qemu = crate::counter::has_qemu().then_some(qemu_guest::NAME);
-    MACHINES.iter().map(|machine| machine.0).chain(qemu)
+    VMS.iter().map(|machine| machine.0).chain(qemu)
 }
 
 /// Runs the test. Call [`network::enter`] before starting the runtime. An error names the directory with the logs.
@@ -195,19 +195,19 @@ async fn storms(
     let mut rng = StdRng::seed_from_u64(seed);
     let mut checker = Checker::default();
     let nodes = &world.cluster.local.nodes;
-    let workplace = Arc::new(Workplace {
+    let shared = Arc::new(Operators {
         nodes: nodes
             .iter()
             .map(|node| (node.name.clone(), node.address))
             .collect(),
         token: world.cluster.local.token()?,
-        machines: machine_names().map(str::to_owned).collect(),
-        restless: RESTLESS.to_owned(),
+        machines: vm_names().map(str::to_owned).collect(),
+        power_cycled: POWER_CYCLED.to_owned(),
         has_two_volumes: world.server.second().is_some(),
         gate: tokio::sync::RwLock::new(()),
         timeline: Arc::clone(&world.timeline),
     });
-    let mut operators = operators::start(&workplace, seed);
+    let mut operators = operators::start(&shared, seed);
     let mut report = Report {
         seed,
         ..Report::default()
@@ -220,7 +220,7 @@ async fn storms(
             faults.heal(world, false)?;
             if faults.active() < ACTIVE_MAX {
                 let (fault, lasts) = Fault::draw(&mut rng, usize::from(options.nodes));
-                faults.put_in(world, fault, lasts, &mut rng)?;
+                faults.inject(world, fault, lasts, &mut rng)?;
             }
             let pause = Duration::from_millis(rng.random_range(PAUSE_MS));
             let next = tokio::time::Instant::now() + pause;
@@ -232,7 +232,7 @@ async fn storms(
                 }
             }
         }
-        let _at_rest = workplace.gate.write().await;
+        let _at_rest = shared.gate.write().await;
         faults.heal(world, true)?;
         let calmed = Instant::now();
         let vms = world.calm().await?;
@@ -341,16 +341,16 @@ impl World {
             };
             cluster.api().await?.api.volume_add(request).await?;
         }
-        for (name, memory_mib, working_set_mib, dirty_mib_s) in MACHINES {
-            let machine = Machine {
+        for (name, memory_mib, working_set_mib, dirty_mib_s) in VMS {
+            let machine = TestVm {
                 memory_mib,
                 working_set_mib,
                 dirty_mib_s,
-                ..Machine::small(name)
+                ..TestVm::small(name)
             };
             cluster.create(&machine).await?;
         }
-        if machine_names().any(|name| name == qemu_guest::NAME) {
+        if vm_names().any(|name| name == qemu_guest::NAME) {
             crate::counter::start(&cluster, qemu_guest::NAME, "n1").await?;
         }
         Ok(World {
@@ -360,7 +360,7 @@ impl World {
             server,
             timeline,
             faults: BTreeMap::new(),
-            ledger: Ledger::default(),
+            fault_log: FaultLog::default(),
         })
     }
 
@@ -394,10 +394,10 @@ impl World {
     async fn calm(&self) -> anyhow::Result<Vec<VmView>> {
         for node in &self.cluster.local.nodes {
             ensure!(
-                lives(node.pid),
+                is_alive(node.pid),
                 "{}'s clusterd ended, and nobody killed it. Its last words:\n{}",
                 node.name,
-                last_words(&node.folder.join("clusterd.log"))
+                log_tail(&node.folder.join("clusterd.log"))
             );
         }
         let mut seen = String::new();
@@ -429,7 +429,7 @@ impl World {
 
     /// Starts stopped and held VMs, then waits for every guest's progress and the end of all migrations.
     async fn start_all(&self) -> anyhow::Result<Vec<VmView>> {
-        for name in machine_names() {
+        for name in vm_names() {
             self.cluster
                 .wait(&format!("{name} running"), async || {
                     let vm = self.cluster.vm(name).await?;
@@ -467,11 +467,11 @@ impl World {
     }
 
     async fn stop_all(&self) -> anyhow::Result<Vec<VmView>> {
-        for (name, ..) in MACHINES {
+        for (name, ..) in VMS {
             self.cluster.stop(name).await?;
         }
         // The QEMU guest ignores the power button.
-        if machine_names().any(|name| name == qemu_guest::NAME) {
+        if vm_names().any(|name| name == qemu_guest::NAME) {
             let stop = format!("vm stop {} --force", qemu_guest::NAME);
             self.cluster.does(&stop).await?;
         }
@@ -486,14 +486,14 @@ impl World {
 }
 
 /// Returns the last lines of a log.
-fn last_words(log: &Path) -> String {
+fn log_tail(log: &Path) -> String {
     let text = std::fs::read(log).unwrap_or_default();
     let text = String::from_utf8_lossy(&text);
     let lines: Vec<&str> = text.lines().collect();
     lines[lines.len().saturating_sub(20)..].join("\n")
 }
 
-fn lives(pid: i32) -> bool {
+fn is_alive(pid: i32) -> bool {
     std::fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| {
         stat.rsplit(") ")
             .next()

@@ -1,24 +1,24 @@
 //! A node that loses its storage path redirects its VMs' I/O through another node.
 
 use anyhow::{Context, ensure};
-use tests::cluster::{Machine, Setup, TestCluster};
+use tests::cluster::{Setup, TestCluster, TestVm};
 
-use super::{alert, whole};
+use super::{alert, check_disk};
 
 /// Counts the events of one type.
-async fn told(cluster: &TestCluster, kind: &str) -> anyhow::Result<usize> {
+async fn count_events(cluster: &TestCluster, kind: &str) -> anyhow::Result<usize> {
     let events = cluster.events().await?;
     Ok(events.iter().filter(|event| event.kind == kind).count())
 }
 
-pub(super) async fn wait_told(
+pub(super) async fn wait_events(
     cluster: &TestCluster,
     kind: &str,
     times: usize,
 ) -> anyhow::Result<()> {
     cluster
         .wait(kind, async || {
-            Ok((told(cluster, kind).await? >= times).then_some(()))
+            Ok((count_events(cluster, kind).await? >= times).then_some(()))
         })
         .await
 }
@@ -26,11 +26,11 @@ pub(super) async fn wait_told(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn redirected_io_keeps_vms_running() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup::default()).await?;
-    let vm = cluster.create(&Machine::small("db")).await?;
+    let vm = cluster.create(&TestVm::small("db")).await?;
     cluster.wait_progress("db").await?;
     let node = cluster.vm("db").await?.node;
     cluster.cut(&node, "nfs");
-    wait_told(&cluster, "volume.redirected", 1).await?;
+    wait_events(&cluster, "volume.redirected", 1).await?;
     cluster.wait_progress("db").await?;
     let words = alert(&cluster, "path-lost").await?;
     ensure!(words.contains("redirected through"), "{words}");
@@ -45,10 +45,10 @@ async fn redirected_io_keeps_vms_running() -> anyhow::Result<()> {
     let first = shown[0]["redirected"][0]["through"].as_str();
     let first = first.context("a way")?.to_owned();
     cluster.ctl(&["-y", "drain", &first]).await?.ended(0)?;
-    wait_told(&cluster, "volume.redirected", 2).await?;
+    wait_events(&cluster, "volume.redirected", 2).await?;
     cluster.wait_progress("db").await?;
     cluster.relay.heal(cluster.ip(&node), cluster.ip("nfs"));
-    wait_told(&cluster, "volume.direct", 1).await?;
+    wait_events(&cluster, "volume.direct", 1).await?;
     let guest = cluster.wait_progress("db").await?;
     eprintln!(
         "the longest gap of the guest: {} ms",
@@ -57,10 +57,10 @@ async fn redirected_io_keeps_vms_running() -> anyhow::Result<()> {
     let now = cluster.vm("db").await?;
     ensure!(now.node == node, "it moved to {}", now.node);
     ensure!(
-        told(&cluster, "vm.placed").await? == 1,
+        count_events(&cluster, "vm.placed").await? == 1,
         "it was started anew"
     );
     cluster.stop("db").await?;
     let file = &now.disks[0].path;
-    whole(&cluster, file, vm.id, "db")
+    check_disk(&cluster, file, vm.id, "db")
 }
