@@ -1,27 +1,23 @@
-//! Kernels of ten instructions, for what a real one does at its end, or on its console.
+//! Kernels of about ten instructions that reboot, crash or echo console input.
 
 use std::path::{Path, PathBuf};
 
-/// Where they are loaded, and begin.
+/// The load address and entry point.
 const AT: u64 = 0x100_0000;
 /// Loop iterations before a crash. A VM is held only after 33 crashes, and a software KVM emulates each iteration.
 const ROUNDS: u64 = 1 << 17;
-/// A reset comes after so many times 2³² cycles, some ten seconds: who reboots more than ten times a minute is taken for broken.
+/// The delay before a reset in units of 2³² cycles, about ten seconds. More than ten reboots a minute count as a crash.
 const RESET_TICKS: u8 = 6;
 
-/// How a guest ends.
 #[derive(Clone, Copy, Debug)]
 pub enum End {
-    /// By the keyboard controller's reset line, as `reboot` does.
+    /// Pulses the keyboard controller's reset line, as `reboot` does.
     Reset,
-    /// By a triple fault, as a panicked kernel that wants to restart does in the end.
+    /// Causes a triple fault, a panicked kernel's last resort for restarting.
     TripleFault,
 }
 
-/// Writes an ELF file that waits for a while and ends so.
-///
-/// # Errors
-/// When the file cannot be written.
+/// Writes an ELF kernel that waits and then resets or crashes.
 pub fn kernel(folder: &Path, end: End) -> std::io::Result<PathBuf> {
     let mut code = Vec::new();
     match end {
@@ -36,7 +32,7 @@ pub fn kernel(folder: &Path, end: End) -> std::io::Result<PathBuf> {
             code.extend([0x48, 0xb9]); // movabs $ROUNDS, %rcx
             code.extend(ROUNDS.to_le_bytes());
             code.extend([0x48, 0xff, 0xc9, 0x75, 0xfb]); // dec %rcx; jnz to the dec
-            // lidt of ten zeros behind the next instruction; ud2
+            // lidt of the ten zero bytes after the next instruction; ud2
             code.extend([0x0f, 0x01, 0x1d, 2, 0, 0, 0, 0x0f, 0x0b]);
             code.extend([0; 10]);
         }
@@ -44,13 +40,10 @@ pub fn kernel(folder: &Path, end: End) -> std::io::Result<PathBuf> {
     write(folder, &format!("{end:?}").to_lowercase(), &code)
 }
 
-/// Writes an ELF file whose guest prints what is typed on its console, and nothing else.
-///
-/// # Errors
-/// When the file cannot be written.
+/// Writes an ELF kernel that echoes console input.
 pub fn echo(folder: &Path) -> std::io::Result<PathBuf> {
     let code = [
-        0x66, 0xba, 0xfd, 0x03, // mov $0x3fd, %dx: the line's status
+        0x66, 0xba, 0xfd, 0x03, // mov $0x3fd, %dx: the line status register
         0xec, 0xa8, 0x01, 0x74,
         0xf7, // in %dx, %al; test $1, %al; jz to the beginning: nothing was typed
         0x66, 0xba, 0xf8, 0x03, // mov $0x3f8, %dx: the data
@@ -59,7 +52,7 @@ pub fn echo(folder: &Path) -> std::io::Result<PathBuf> {
     write(folder, "echo", &code)
 }
 
-/// An ELF file of one segment.
+/// Writes an ELF file with one segment.
 fn write(folder: &Path, name: &str, code: &[u8]) -> std::io::Result<PathBuf> {
     let headers: u64 = 64 + 56;
     let mut file = vec![0x7f, b'E', b'L', b'F', 2, 1, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0];
