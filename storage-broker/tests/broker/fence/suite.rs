@@ -1,11 +1,11 @@
-//! The broker, the disks and the fence against the embedded NFS server, in clear or under TLS as `crate::TLS` says.
+//! Tests the broker, disks and fencing against the embedded NFS server. The parent module's `TLS` selects the
+//! transport.
 
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::common::{BROKER_UID, CLUSTER, Daemon, client_tls, file, server_tls, volume};
 use bytes::Bytes;
 use cluster_model::ids::Token;
 use nfs_server::{Config, Server, TlsArgs, start};
@@ -19,17 +19,19 @@ use storage_disk::volume::{IDENTITY_FILE, VolumeUrl};
 use tokio::sync::Semaphore;
 use tonic::Code;
 
+use crate::common::{BROKER_UID, CLUSTER, Daemon, client_tls, file, server_tls, volume};
+
 const MIB: u64 = 1 << 20;
 const NODE_ONE: u32 = 60_001;
 const NODE_TWO: u32 = 60_002;
 const SOON: Duration = Duration::from_secs(20);
-/// Writers of an old owner that all write when it loses its disk, each to a block of its own.
+/// The number of writers, each with its own block, that are active when the old owner loses the disk.
 const WRITERS: u64 = 32;
 
-/// A server that refuses everything in clear, where the suite runs under TLS.
+/// Configures a server, which requires TLS if the suite uses it.
 fn config(listen: SocketAddr, root: &Path) -> Config {
     Config {
-        tls: if crate::TLS {
+        tls: if super::TLS {
             server_tls()
         } else {
             TlsArgs::default()
@@ -38,12 +40,11 @@ fn config(listen: SocketAddr, root: &Path) -> Config {
     }
 }
 
-/// How the server's volume is written.
 fn url(server: &Server) -> String {
     format!("{}{QUERY}", server.url())
 }
 
-const QUERY: &str = if crate::TLS { "?tls=require" } else { "" };
+const QUERY: &str = if super::TLS { "?tls=require" } else { "" };
 
 struct Storage {
     server: Option<Server>,
@@ -65,7 +66,7 @@ impl Storage {
         }
     }
 
-    /// Loses its connections; comes back on the same port with another verifier.
+    /// Restarts the server on the same port, which changes its verifier.
     async fn restart(&mut self) {
         if let Some(server) = self.server.take() {
             server.shutdown().await;
@@ -75,7 +76,7 @@ impl Storage {
     }
 }
 
-async fn scene() -> (Storage, Daemon) {
+async fn fixture() -> (Storage, Daemon) {
     let storage = Storage::start().await;
     let mut daemon = Daemon::start().await;
     let adopted = daemon.adopt(&storage.url).await.unwrap();
@@ -121,8 +122,8 @@ async fn wants_rekey(disk: &Arc<dyn Disk>) -> (RekeyReason, bool) {
 }
 
 #[tokio::test]
-async fn the_embedded_server_is_certified_and_every_trial_is_reported() {
-    let (storage, mut daemon) = scene().await;
+async fn embedded_server_passes_certification() {
+    let (storage, mut daemon) = fixture().await;
     let again = daemon.adopt(&storage.url).await.unwrap();
     assert!(
         again.report.lines().count() > 10 && !again.report.contains("FAIL"),
@@ -145,7 +146,7 @@ async fn the_embedded_server_is_certified_and_every_trial_is_reported() {
 }
 
 #[tokio::test]
-async fn a_server_that_lets_root_through_is_not_certified() {
+async fn unsquashed_root_fails_certification() {
     let root = tempfile::tempdir().unwrap();
     let any = "127.0.0.1:0".parse().unwrap();
     let config = Config {
@@ -166,8 +167,8 @@ async fn a_server_that_lets_root_through_is_not_certified() {
 }
 
 #[tokio::test]
-async fn a_disk_lives_from_creation_to_deletion() {
-    let (storage, mut daemon) = scene().await;
+async fn disk_lifecycle_follows_the_token() {
+    let (storage, mut daemon) = fixture().await;
     let url = &storage.url;
     daemon.create(url, "vms/a.raw", 4 * MIB, 3).await.unwrap();
     daemon
@@ -213,8 +214,8 @@ async fn a_disk_lives_from_creation_to_deletion() {
 }
 
 #[tokio::test]
-async fn an_image_is_copied_in_sparsely_and_an_interrupted_copy_begins_anew() {
-    let (storage, mut daemon) = scene().await;
+async fn interrupted_image_copy_starts_again() {
+    let (storage, mut daemon) = fixture().await;
     let image = tempfile::NamedTempFile::new().unwrap();
     let mut content = vec![0; 3_000_000];
     for (index, byte) in content.iter_mut().enumerate().skip(2_000_000) {
@@ -240,10 +241,10 @@ async fn an_image_is_copied_in_sparsely_and_an_interrupted_copy_begins_anew() {
     assert!(read[content.len()..].iter().all(|byte| *byte == 0));
 }
 
-/// What `d.raw` is called while it is made.
+/// The temporary name of `d.raw` during its creation.
 const UNFINISHED: &str = ".baton-d.raw.new";
 
-/// A file under token 3 that somebody left, with something in it.
+/// Creates a leftover file with token 3 and some data.
 async fn left_behind(storage: &Storage, name: &str, mode: u32) -> (NfsClient, FileHandle) {
     let token = Token(3);
     let VolumeUrl::Nfs(url) = storage.url.parse().unwrap() else {
@@ -270,8 +271,8 @@ async fn left_behind(storage: &Storage, name: &str, mode: u32) -> (NfsClient, Fi
 }
 
 #[tokio::test]
-async fn a_machine_made_later_neither_takes_nor_deletes_what_it_finds() {
-    let (storage, mut daemon) = scene().await;
+async fn later_vm_cannot_take_or_delete_a_disk() {
+    let (storage, mut daemon) = fixture().await;
     daemon.create(&storage.url, "d.raw", MIB, 3).await.unwrap();
     let asked = wire::CreateDiskRequest {
         volume: Some(volume(&storage.url)),
@@ -293,14 +294,14 @@ async fn a_machine_made_later_neither_takes_nor_deletes_what_it_finds() {
     };
     daemon.client.delete_disk(delete).await.unwrap();
     assert!(daemon.stat(&storage.url, "d.raw").await.found);
-    // Its own machine, tried again elsewhere.
+    // A retry for the disk's own VM succeeds.
     let its_own = wire::CreateDiskRequest { since: 3, ..asked };
     daemon.client.create_disk(its_own).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_size_that_comes_late_from_an_older_token_cuts_nothing_off() {
-    let (storage, mut daemon) = scene().await;
+async fn late_resize_cannot_truncate() {
+    let (storage, mut daemon) = fixture().await;
     let url = &storage.url;
     daemon.create(url, "d.raw", MIB, 3).await.unwrap();
     let grow = |size_bytes, token| wire::GrowDiskRequest {
@@ -328,14 +329,14 @@ async fn a_size_that_comes_late_from_an_older_token_cuts_nothing_off() {
     let refused = client.setattr(old, &FileHandle(file.into()), late).await;
     assert!(refused.is_err(), "the server did it");
     assert_eq!(daemon.stat(url, "d.raw").await.size_bytes, 4 * MIB);
-    // And none is ever made smaller.
+    // A disk never shrinks.
     daemon.client.grow_disk(grow(MIB, 5)).await.unwrap();
     assert_eq!(daemon.stat(url, "d.raw").await.size_bytes, 4 * MIB);
 }
 
 #[tokio::test]
-async fn nothing_of_an_unfinished_disk_shows_or_stays() {
-    let (storage, mut daemon) = scene().await;
+async fn unfinished_disk_is_hidden_and_removed() {
+    let (storage, mut daemon) = fixture().await;
     let (client, partial) = left_behind(&storage, UNFINISHED, DISK_MODE).await;
     assert!(!daemon.stat(&storage.url, "d.raw").await.found);
     daemon.create(&storage.url, "d.raw", MIB, 3).await.unwrap();
@@ -357,8 +358,8 @@ async fn nothing_of_an_unfinished_disk_shows_or_stays() {
 }
 
 #[tokio::test]
-async fn a_disk_that_was_made_unreadable_behind_our_back_is_refused_for_good() {
-    let (storage, mut daemon) = scene().await;
+async fn changed_mode_is_a_permanent_refusal() {
+    let (storage, mut daemon) = fixture().await;
     let _unreadable = left_behind(&storage, "d.raw", 0o020).await;
     assert!(daemon.claim(&storage.url, "d.raw", 4).await.acknowledged);
     let verified = daemon.verify(&storage.url, "d.raw", 4).await;
@@ -370,8 +371,8 @@ async fn a_disk_that_was_made_unreadable_behind_our_back_is_refused_for_good() {
 }
 
 #[tokio::test]
-async fn another_clusters_volume_and_a_wrong_export_are_refused_with_a_reason() {
-    let (storage, mut daemon) = scene().await;
+async fn foreign_or_wrong_volume_is_refused() {
+    let (storage, mut daemon) = fixture().await;
     let theirs = wire::Volume {
         cluster_id: "cluster-two".into(),
         ..volume(&storage.url)
@@ -418,12 +419,12 @@ async fn another_clusters_volume_and_a_wrong_export_are_refused_with_a_reason() 
 }
 
 #[tokio::test]
-async fn after_the_claim_the_old_owner_is_refused_and_the_new_one_reads_what_it_left() {
-    let (storage, mut daemon) = scene().await;
+async fn claim_fences_the_old_owner_and_keeps_data() {
+    let (storage, mut daemon) = fixture().await;
     daemon.create(&storage.url, "d.raw", MIB, 1).await.unwrap();
     let old = open(&storage, "d.raw", NODE_ONE, 1).await;
     old.write(0, block(1)).await.unwrap();
-    // The destination opens before the disk is its own, and changes nothing by it.
+    // The destination opens the disk before it owns it, which changes nothing.
     let new = open(&storage, "d.raw", NODE_TWO, 2).await;
     old.write(4096, block(1)).await.unwrap();
     assert_eq!(old.drain(SOON).await, Ok(Drained));
@@ -431,7 +432,7 @@ async fn after_the_claim_the_old_owner_is_refused_and_the_new_one_reads_what_it_
     assert!(daemon.claim(&storage.url, "d.raw", 2).await.acknowledged);
     assert_eq!(new.read(0, 4096).await.unwrap(), block(1));
     new.write(0, block(2)).await.unwrap();
-    // A source that goes on without asking is refused by the server and says so.
+    // A source that resumes without permission is rejected by the server, and reports that.
     old.release();
     let writer = old.clone();
     let write = tokio::spawn(async move { writer.write(0, block(3)).await });
@@ -445,7 +446,7 @@ async fn after_the_claim_the_old_owner_is_refused_and_the_new_one_reads_what_it_
     assert!(!in_doubt && !write.is_finished());
     new.flush().await.unwrap();
     assert_eq!(new.read(0, 4096).await.unwrap(), block(2));
-    // The machine comes back: under a token of its own it goes on where it stood.
+    // The VM returns, and continues under a new token.
     assert!(daemon.claim(&storage.url, "d.raw", 3).await.acknowledged);
     old.rekey(Token(3), SOON).await.unwrap();
     soon("the write", write).await.unwrap().unwrap();
@@ -453,8 +454,8 @@ async fn after_the_claim_the_old_owner_is_refused_and_the_new_one_reads_what_it_
 }
 
 #[tokio::test]
-async fn a_re_key_replays_in_order_over_a_restart_of_the_server() {
-    let (mut storage, mut daemon) = scene().await;
+async fn rekey_replays_in_order_after_a_restart() {
+    let (mut storage, mut daemon) = fixture().await;
     daemon.create(&storage.url, "d.raw", MIB, 1).await.unwrap();
     let disk = open(&storage, "d.raw", NODE_ONE, 1).await;
     for value in 1..=20 {
@@ -462,7 +463,7 @@ async fn a_re_key_replays_in_order_over_a_restart_of_the_server() {
         disk.write(2048, block(100 + value)).await.unwrap();
     }
     storage.restart().await;
-    // What is on the server's disk of the uncommitted data is not what the guest wrote last.
+    // After the restart, the uncommitted data on the server cannot be trusted.
     let flusher = disk.clone();
     let flush = tokio::spawn(async move { flusher.flush().await });
     let (reason, in_doubt) = wants_rekey(&disk).await;
@@ -484,8 +485,8 @@ async fn a_re_key_replays_in_order_over_a_restart_of_the_server() {
 }
 
 #[tokio::test]
-async fn a_restart_with_everything_committed_goes_unnoticed() {
-    let (mut storage, mut daemon) = scene().await;
+async fn restart_after_commit_is_transparent() {
+    let (mut storage, mut daemon) = fixture().await;
     daemon.create(&storage.url, "d.raw", MIB, 1).await.unwrap();
     let disk = open(&storage, "d.raw", NODE_ONE, 1).await;
     disk.write(0, block(1)).await.unwrap();
@@ -497,13 +498,13 @@ async fn a_restart_with_everything_committed_goes_unnoticed() {
     );
     soon("the write", disk.write(0, block(2))).await.unwrap();
     disk.flush().await.unwrap();
-    // The broker's connection died with the server too; the claim finds that out by itself.
+    // The broker lost its connection too, and the claim must reconnect.
     assert!(daemon.claim(&storage.url, "d.raw", 2).await.acknowledged);
 }
 
 #[tokio::test]
-async fn claims_of_many_files_are_all_or_refused_and_quick() {
-    let (storage, mut daemon) = scene().await;
+async fn one_newer_token_refuses_the_whole_claim() {
+    let (storage, mut daemon) = fixture().await;
     let paths: Vec<String> = (0..16).map(|n| format!("m/d{n}.raw")).collect();
     for path in &paths {
         daemon.create(&storage.url, path, MIB, 1).await.unwrap();
@@ -543,8 +544,8 @@ async fn claims_of_many_files_are_all_or_refused_and_quick() {
 }
 
 #[tokio::test]
-async fn two_writers_under_two_tokens_never_both_write() {
-    let (storage, mut daemon) = scene().await;
+async fn two_tokens_never_both_write() {
+    let (storage, mut daemon) = fixture().await;
     daemon
         .create(&storage.url, "d.raw", 4 * MIB, 1)
         .await
@@ -567,7 +568,7 @@ async fn two_writers_under_two_tokens_never_both_write() {
             })
             .collect();
         let mut dirty = old.clone().watch();
-        // Each writer has been answered once and goes on.
+        // Wait until every writer has completed a write.
         let turn = soon("a full turn", written.acquire_many(WRITERS as u32));
         drop(turn.await.unwrap());
         assert!(writers.iter().all(|writer| !writer.is_finished()));

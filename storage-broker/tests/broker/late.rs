@@ -1,6 +1,6 @@
-//! Calls that change a volume and are executed late: their sender stood still, or gave them up, while others went on.
+//! Scenarios in which a call that changes a volume is executed late, after its sender stalled or gave up.
 //!
-//! Each scenario holds up one call after the other, so that every step that is sent is once the late one.
+//! Each scenario delays the calls in turn, so that every step is the late one once.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -18,21 +18,21 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 
-use super::common::{BROKER_UID, CLUSTER};
+use crate::common::{BROKER_UID, CLUSTER};
 
 const DISK_BYTES: u64 = 1 << 20;
 const SOON: Duration = Duration::from_secs(60);
 
-/// What becomes of the call that is held up.
+/// The behavior of the delayed call's sender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Sender {
-    /// It waits for the answer, and goes on.
-    StoodStill,
-    /// It has lost its connection; the call is executed all the same.
+    /// The sender waits for the reply and continues.
+    Stalled,
+    /// The sender loses its connection, but the call is still executed.
     GaveUp,
 }
 
-/// A call that is to be held up: so many changes go through before it.
+/// An instruction to delay the call that follows `after` modifying calls.
 struct Hold {
     after: usize,
     sender: Sender,
@@ -48,20 +48,20 @@ struct Held {
     executed: oneshot::Receiver<()>,
 }
 
-/// A node's way to the server.
-struct Detour {
+/// A proxy between one node and the server.
+struct Proxy {
     volume: VolumeRef,
     hold: Arc<Mutex<Option<Hold>>>,
 }
 
-impl Detour {
-    async fn to(volume: &VolumeRef) -> Detour {
+impl Proxy {
+    async fn to(volume: &VolumeRef) -> Proxy {
         let VolumeUrl::Nfs(mut url) = volume.url.clone() else {
             panic!("not NFS")
         };
         let server = (url.host.clone(), url.nfs_port());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        // MOUNT is asked for where it was.
+        // MOUNT bypasses the proxy.
         url.mount_port.get_or_insert(server.1);
         url.port = Some(listener.local_addr().unwrap().port());
         let hold = Arc::<Mutex<Option<Hold>>>::default();
@@ -76,7 +76,7 @@ impl Detour {
             url,
             ..volume.clone()
         };
-        Detour { volume, hold }
+        Proxy { volume, hold }
     }
 
     fn hold(&self, after: usize, sender: Sender) -> Held {
@@ -98,7 +98,7 @@ impl Detour {
     }
 }
 
-/// Whether a call changes something: its program and procedure are the fourth word and the sixth.
+/// Whether a call modifies the volume. Its program and procedure are the fourth and sixth words.
 fn changes(call: &[u8]) -> bool {
     let word = |at: usize| u32::from_be_bytes(call[at..at + 4].try_into().unwrap());
     let changing = [
@@ -158,7 +158,7 @@ async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
         .unwrap_or_else(|_| panic!("never came: {what}"))
 }
 
-/// A broker of its own, as every node has one.
+/// Creates a separate broker, as each node has.
 fn broker() -> Store {
     Store::new(Dialer::default())
 }
@@ -169,7 +169,7 @@ async fn adopted(url: &str) -> VolumeRef {
     volume
 }
 
-/// Makes a disk with an image, for a machine whose first token was `since`.
+/// Creates a disk from an image, for a VM whose first token was `since`.
 async fn make(
     volume: &VolumeRef,
     path: &DiskPath,
@@ -188,7 +188,7 @@ async fn make(
     broker().create_disk(volume, &disk).await
 }
 
-/// Looks which file is the disk of a machine that had no token but 3.
+/// Looks up the disk of a VM whose only token was 3.
 async fn look(volume: &VolumeRef, path: &DiskPath) -> DiskToDelete {
     let found = broker().stat(volume, path).await.unwrap();
     DiskToDelete {
@@ -203,7 +203,7 @@ async fn delete(volume: &VolumeRef, disk: &DiskToDelete) -> Result<(), VolumeErr
     broker().delete_disk(volume, disk).await
 }
 
-/// A guest under `token` fills its disk and flushes.
+/// Fills and flushes the disk as a guest with `token`.
 async fn use_disk(volume: &VolumeRef, path: &DiskPath, token: u32) {
     let files = [(volume.clone(), path.clone())];
     broker().claim(&files, Token(token)).await.unwrap();
@@ -219,8 +219,8 @@ fn is_the_guests(file: &Path, token: u32) -> bool {
     std::fs::read(file).is_ok_and(|content| content == vec![token as u8; DISK_BYTES as usize])
 }
 
-/// Lets `late` go on until one of its calls is held up, does `meanwhile`, and lets the call be executed. `None`
-/// when `late` ended before, with its result.
+/// Runs `late` until one of its calls is delayed, runs `meanwhile`, and then releases the call. Returns the result of
+/// `late` only if it ended without reaching the delay.
 async fn overtake<T: Send + 'static>(
     held: Held,
     late: impl Future<Output = T> + Send + 'static,
@@ -241,18 +241,18 @@ async fn overtake<T: Send + 'static>(
     meanwhile.await;
     held.release.send(()).unwrap();
     soon("the late sender's end", late).await.unwrap();
-    // An error where its sender waited for the answer, and has it.
+    // This fails harmlessly if the sender waited for the reply itself.
     let _ = soon("the late call's execution", held.executed).await;
     None
 }
 
-/// Of three nodes that make a machine's disk one after the other, the first dies and the second comes late.
-pub async fn a_late_maker_does_no_harm(url: &str, root: &Path) {
+/// Three nodes create the same disk in turn. The first dies, and the second is late.
+pub async fn late_creation_is_harmless(url: &str, root: &Path) {
     let volume = adopted(url).await;
-    for sender in [Sender::StoodStill, Sender::GaveUp] {
+    for sender in [Sender::Stalled, Sender::GaveUp] {
         for after in 0.. {
             let path: DiskPath = format!("d-{sender:?}-{after}.raw").parse().unwrap();
-            let (first, second) = (Detour::to(&volume).await, Detour::to(&volume).await);
+            let (first, second) = (Proxy::to(&volume).await, Proxy::to(&volume).await);
             let _dead = first.hold(2, Sender::GaveUp);
             make(&first.volume, &path, 10, 10).await.unwrap_err();
 
@@ -282,18 +282,18 @@ pub async fn a_late_maker_does_no_harm(url: &str, root: &Path) {
     }
 }
 
-/// Two delete a machine's disk, and the first one's call comes when another machine has a disk of that name.
-pub async fn a_late_deletion_destroys_nothing(url: &str, root: &Path) {
+/// Two nodes delete a disk. The first one's call arrives after another VM has reused the name.
+pub async fn late_deletion_destroys_nothing(url: &str, root: &Path) {
     let volume = adopted(url).await;
-    for sender in [Sender::StoodStill, Sender::GaveUp] {
+    for sender in [Sender::Stalled, Sender::GaveUp] {
         for after in 0.. {
             let name = format!("d-{sender:?}-{after}.raw");
             let path: DiskPath = name.parse().unwrap();
             make(&volume, &path, 3, 3).await.unwrap();
-            let detour = Detour::to(&volume).await;
-            let held = detour.hold(after, sender);
+            let proxy = Proxy::to(&volume).await;
+            let held = proxy.hold(after, sender);
             let doomed = look(&volume, &path).await;
-            let (there, its) = (detour.volume.clone(), doomed.clone());
+            let (there, its) = (proxy.volume.clone(), doomed.clone());
             let late = async move { delete(&there, &its).await };
             let meanwhile = async {
                 delete(&volume, &doomed).await.unwrap();
@@ -309,16 +309,15 @@ pub async fn a_late_deletion_destroys_nothing(url: &str, root: &Path) {
             let mut files = files.map(|entry| entry.unwrap().path());
             let what = format!("{sender:?}, after {after} changes");
             match sender {
-                Sender::StoodStill => assert!(is_the_guests(&root.join(&name), 20), "{what}"),
+                Sender::Stalled => assert!(is_the_guests(&root.join(&name), 20), "{what}"),
                 Sender::GaveUp => assert!(files.any(|file| is_the_guests(&file, 20)), "{what}"),
             }
         }
     }
 }
 
-/// A deletion was asked for, and another machine has a disk of that name by then, which a late claim has put under the
-/// deleted machine's token.
-pub async fn a_deletion_takes_the_disk_that_was_looked_at(url: &str, root: &Path) {
+/// Before a deletion runs, another VM reuses the name, and a late claim gives its disk the deleted VM's token.
+pub async fn deletion_spares_a_replacement(url: &str, root: &Path) {
     let volume = adopted(url).await;
     let path: DiskPath = "d.raw".parse().unwrap();
     make(&volume, &path, 3, 3).await.unwrap();
@@ -347,16 +346,16 @@ pub async fn a_deletion_takes_the_disk_that_was_looked_at(url: &str, root: &Path
     assert!(!root.join("d.raw").exists());
 }
 
-/// Who deletes a disk has taken its name away and dies; the next one finds no disk of that name.
-pub async fn what_a_dead_deleter_left_goes_with_the_next_try(url: &str, root: &Path) {
+/// A node dies after renaming the disk that it deletes, so the next attempt finds only the tombstone.
+pub async fn retry_removes_tombstones(url: &str, root: &Path) {
     let volume = adopted(url).await;
     let path: DiskPath = "e.raw".parse().unwrap();
     make(&volume, &path, 3, 3).await.unwrap();
-    let detour = Detour::to(&volume).await;
-    // After the maker's leavings and the RENAME.
-    let _dead = detour.hold(2, Sender::GaveUp);
+    let proxy = Proxy::to(&volume).await;
+    // Let the removal of the temporary file and the RENAME pass.
+    let _dead = proxy.hold(2, Sender::GaveUp);
     let doomed = look(&volume, &path).await;
-    delete(&detour.volume, &doomed).await.unwrap_err();
+    delete(&proxy.volume, &doomed).await.unwrap_err();
     let left = || {
         let files = std::fs::read_dir(root).unwrap();
         let names = files.map(|entry| entry.unwrap().file_name().into_string().unwrap());

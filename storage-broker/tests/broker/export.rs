@@ -1,9 +1,6 @@
-//! `storage-broker export` as a process: programs that were not written here use disks through it, and the fence holds.
+//! Tests the `storage-broker export` process with third-party NBD clients, and its fencing.
 
-mod scene;
-
-#[path = "../common/mod.rs"]
-mod common;
+mod fixture;
 
 use std::path::Path;
 use std::time::Duration;
@@ -11,9 +8,9 @@ use std::time::Duration;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use serde_json::Value;
 
-use scene::{Exporter, MIB, Storage, run, succeed, without};
+use fixture::{Exporter, MIB, Storage, run, succeed, without};
 
-/// A disk image with data, holes, and a stretch of written zeroes.
+/// The size of the test image, which has data, holes and written zeroes.
 const IMAGE_BYTES: u64 = 24 * MIB;
 
 fn image(path: &Path) {
@@ -28,8 +25,8 @@ fn image(path: &Path) {
 }
 
 /// Copies an image in with `qemu-img` and out with `nbdcopy`, and the other way round, and changes it in between.
-async fn copy_in_and_out(exporter: &Exporter, folder: &Path) {
-    let (from, to) = (folder.join("from.raw"), folder.join("to.raw"));
+async fn copy_in_and_out(exporter: &Exporter, directory: &Path) {
+    let (from, to) = (directory.join("from.raw"), directory.join("to.raw"));
     let (from, to) = (from.to_str().unwrap(), to.to_str().unwrap());
     let uri = exporter.uri.as_str();
     image(from.as_ref());
@@ -76,16 +73,16 @@ async fn copy_in_and_out(exporter: &Exporter, folder: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn programs_written_elsewhere_copy_a_disk_in_a_directory() {
-    if without("programs_written_elsewhere_copy_a_disk_in_a_directory") {
+async fn nbd_tools_copy_a_directory_disk() {
+    if without("nbd_tools_copy_a_directory_disk") {
         return;
     }
-    let folder = tempfile::tempdir().unwrap();
-    let disk = std::fs::File::create(folder.path().join("d.raw")).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let disk = std::fs::File::create(directory.path().join("d.raw")).unwrap();
     disk.set_len(IMAGE_BYTES).unwrap();
-    let volume = format!("dir:{}", folder.path().display());
+    let volume = format!("dir:{}", directory.path().display());
     let exporter = Exporter::start(&volume, "d.raw", 1, &[]).await;
-    copy_in_and_out(&exporter, folder.path()).await;
+    copy_in_and_out(&exporter, directory.path()).await;
 
     let told = succeed("nbdinfo", &["--json", &exporter.uri]).await;
     let told: Value = serde_json::from_str(&told).unwrap();
@@ -114,18 +111,18 @@ async fn programs_written_elsewhere_copy_a_disk_in_a_directory() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn programs_written_elsewhere_copy_a_disk_under_its_fence() {
-    if without("programs_written_elsewhere_copy_a_disk_under_its_fence") {
+async fn nbd_tools_copy_a_fenced_disk() {
+    if without("nbd_tools_copy_a_fenced_disk") {
         return;
     }
     let mut storage = Storage::start().await;
     storage.create("vms/d.raw", IMAGE_BYTES, 3).await;
     let exporter = Exporter::start(&storage.url, "vms/d.raw", 3, &[]).await;
-    let folder = tempfile::tempdir().unwrap();
-    copy_in_and_out(&exporter, folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    copy_in_and_out(&exporter, directory.path()).await;
     exporter.stop().await.unwrap();
     let kept = std::fs::read(storage.root.path().join("vms/d.raw")).unwrap();
-    assert!(kept == std::fs::read(folder.path().join("from.raw")).unwrap());
+    assert!(kept == std::fs::read(directory.path().join("from.raw")).unwrap());
 
     let looking = Exporter::start(&storage.url, "vms/d.raw", 3, &["--read-only"]).await;
     let write = run("qemu-io", &["-f", "raw", "-c", "write 0 4k", &looking.uri]).await;
@@ -138,7 +135,7 @@ async fn programs_written_elsewhere_copy_a_disk_under_its_fence() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_export_ends_and_says_why_when_its_disk_has_another_owner() {
+async fn export_ends_when_the_token_changes() {
     let mut storage = Storage::start().await;
     storage.create("vms/d.raw", MIB, 3).await;
     let exporter = Exporter::start(&storage.url, "vms/d.raw", 3, &[]).await;
@@ -172,9 +169,9 @@ async fn an_export_ends_and_says_why_when_its_disk_has_another_owner() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_idle_export_in_a_directory_ends_when_the_disk_is_claimed() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut storage = Storage::of(format!("dir:{}", folder.path().display())).await;
+async fn idle_directory_export_detects_a_claim() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut storage = Storage::of(format!("dir:{}", directory.path().display())).await;
     storage.create("d.raw", MIB, 3).await;
     let exporter = Exporter::start(&storage.url, "d.raw", 3, &[]).await;
     storage.claim("d.raw", 4).await;
@@ -186,7 +183,7 @@ async fn an_idle_export_in_a_directory_ends_when_the_disk_is_claimed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_wait_while_the_storage_server_is_away() {
+async fn clients_wait_during_a_storage_outage() {
     let mut storage = Storage::start().await;
     storage.create("vms/d.raw", MIB, 3).await;
     let exporter = Exporter::start(&storage.url, "vms/d.raw", 3, &[]).await;
@@ -202,12 +199,12 @@ async fn clients_wait_while_the_storage_server_is_away() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn over_the_network_only_clients_with_a_certificate_get_in() {
-    if without("over_the_network_only_clients_with_a_certificate_get_in") {
+async fn tcp_clients_need_a_certificate() {
+    if without("tcp_clients_need_a_certificate") {
         return;
     }
-    let folder = tempfile::tempdir().unwrap();
-    let at = |name: &str| folder.path().join(name).display().to_string();
+    let directory = tempfile::tempdir().unwrap();
+    let at = |name: &str| directory.path().join(name).display().to_string();
     std::fs::write(at("d.raw"), vec![5; MIB as usize]).unwrap();
     let mut params = CertificateParams::new(Vec::new()).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -221,7 +218,7 @@ async fn over_the_network_only_clients_with_a_certificate_get_in() {
         std::fs::write(at(&format!("{who}-cert.pem")), certificate).unwrap();
         std::fs::write(at(&format!("{who}-key.pem")), key.serialize_pem()).unwrap();
     }
-    let volume = format!("dir:{}", folder.path().display());
+    let volume = format!("dir:{}", directory.path().display());
     let (certificate, key, authority) = (
         at("server-cert.pem"),
         at("server-key.pem"),
@@ -240,8 +237,8 @@ async fn over_the_network_only_clients_with_a_certificate_get_in() {
     let exporter = Exporter::try_start_at(&volume, "d.raw", 1, &tls)
         .await
         .unwrap();
-    let folder = folder.path().display();
-    let known = format!("{}?tls-certificates={folder}", exporter.uri);
+    let directory = directory.path().display();
+    let known = format!("{}?tls-certificates={directory}", exporter.uri);
     assert_eq!(
         succeed("nbdinfo", &["--size", &known]).await.trim(),
         MIB.to_string()
@@ -251,7 +248,7 @@ async fn over_the_network_only_clients_with_a_certificate_get_in() {
 
     let address = exporter.uri.trim_start_matches("nbds://");
     let (host, port) = address.trim_end_matches('/').split_once(':').unwrap();
-    let object = format!("tls-creds-x509,id=tls,dir={folder},endpoint=client");
+    let object = format!("tls-creds-x509,id=tls,dir={directory},endpoint=client");
     let options = format!("driver=nbd,host={host},port={port},tls-creds=tls");
     let info = ["info", "--object", &object, "--image-opts", &options];
     succeed("qemu-img", &info).await;
@@ -264,16 +261,16 @@ async fn over_the_network_only_clients_with_a_certificate_get_in() {
 }
 
 #[tokio::test]
-async fn a_qcow2_image_becomes_a_disk_with_what_it_is_based_on_and_leads_nowhere_else() {
-    if without("a_qcow2_image_becomes_a_disk") {
+async fn qcow2_import_follows_only_safe_backing_files() {
+    if without("qcow2_import_follows_only_safe_backing_files") {
         return;
     }
     let mut storage = Storage::start().await;
-    let folder = tempfile::tempdir().unwrap();
-    let at = |name: &str| folder.path().join(name).display().to_string();
+    let directory = tempfile::tempdir().unwrap();
+    let at = |name: &str| directory.path().join(name).display().to_string();
     let (raw, base, top) = (at("base.raw"), at("base.qcow2"), at("top.qcow2"));
     image(raw.as_ref());
-    // Packed, as images are that are handed out.
+    // Compressed, like distributed images.
     let convert = ["convert", "-c", "-f", "raw", "-O", "qcow2", &raw, &base];
     succeed("qemu-img", &convert).await;
     let based_on = async |base: &str, top: &str| {

@@ -8,15 +8,16 @@ use storage_disk::dialer::Dialer;
 use storage_disk::disk::{Disk, DiskSpec, DiskState, Drained, RekeyReason, open_disk};
 use storage_disk::nfs::Status;
 
-use super::common::Daemon;
 use super::server::{Ganesha, with_ganesha};
-use super::{NODE, block, late};
+use super::{NODE, block};
+use crate::common::Daemon;
+use crate::late;
 
 const MIB: u64 = 1 << 20;
 const OTHER_NODE: u32 = NODE + 1;
 const SOON: Duration = Duration::from_secs(60);
 
-async fn scene(ganesha: &Ganesha) -> Daemon {
+async fn fixture(ganesha: &Ganesha) -> Daemon {
     let mut daemon = Daemon::start().await;
     let url = ganesha.url();
     daemon.adopt(&url).await.unwrap();
@@ -51,7 +52,7 @@ fn a_disk_passes_from_node_to_node_and_back() {
     with_ganesha(
         "a_disk_passes_from_node_to_node_and_back",
         async |ganesha| {
-            let mut daemon = scene(ganesha).await;
+            let mut daemon = fixture(ganesha).await;
             let url = ganesha.url();
             let old = open(ganesha, NODE, 1).await;
             assert_eq!(old.size_bytes(), 4 * MIB);
@@ -65,7 +66,7 @@ fn a_disk_passes_from_node_to_node_and_back() {
             new.write(0, block(2, 4096)).await.unwrap();
             new.flush().await.unwrap();
 
-            // A source that goes on without asking is refused and keeps what it could not write.
+            // A source that resumes without permission is rejected, and keeps its pending write.
             old.release();
             let writer = old.clone();
             let write = tokio::spawn(async move { writer.write(0, block(3, 4096)).await });
@@ -85,63 +86,52 @@ fn a_disk_passes_from_node_to_node_and_back() {
 }
 
 #[test]
-fn a_crash_of_the_server_loses_nothing_that_was_written_or_flushed() {
-    with_ganesha(
-        "a_crash_of_the_server_loses_nothing_that_was_written_or_flushed",
-        async |ganesha| {
-            let mut daemon = scene(ganesha).await;
-            let url = ganesha.url();
-            let disk = open(ganesha, NODE, 1).await;
-            disk.write(MIB, block(9, 4096)).await.unwrap();
-            disk.flush().await.unwrap();
-            for value in 1..=20 {
-                disk.write(0, block(value, 4096)).await.unwrap();
-                disk.write(2048, block(100 + value, 4096)).await.unwrap();
-            }
-            ganesha.crash_and_restart();
-            // As a host's crash would have it: what was not committed is gone.
-            let path = ganesha.export().join("vms/d.raw");
-            let file = std::fs::OpenOptions::new().write(true).open(path).unwrap();
-            std::os::unix::fs::FileExt::write_all_at(&file, &[0; 8192], 0).unwrap();
+fn server_crash_loses_no_write() {
+    with_ganesha("server_crash_loses_no_write", async |ganesha| {
+        let mut daemon = fixture(ganesha).await;
+        let url = ganesha.url();
+        let disk = open(ganesha, NODE, 1).await;
+        disk.write(MIB, block(9, 4096)).await.unwrap();
+        disk.flush().await.unwrap();
+        for value in 1..=20 {
+            disk.write(0, block(value, 4096)).await.unwrap();
+            disk.write(2048, block(100 + value, 4096)).await.unwrap();
+        }
+        ganesha.crash_and_restart();
+        // Simulate a host crash, which loses uncommitted data.
+        let path = ganesha.export().join("vms/d.raw");
+        let file = std::fs::OpenOptions::new().write(true).open(path).unwrap();
+        std::os::unix::fs::FileExt::write_all_at(&file, &[0; 8192], 0).unwrap();
 
-            let flusher = disk.clone();
-            let flush = tokio::spawn(async move { flusher.flush().await });
-            assert_eq!(wants_rekey(&disk).await, RekeyReason::VerifierChanged);
-            assert!(!flush.is_finished());
-            let stat = daemon.stat(&url, "vms/d.raw").await;
-            assert_eq!(stat.gid, Token(1).gid(), "the token outlives the crash");
-            assert!(daemon.claim(&url, "vms/d.raw", 2).await.acknowledged);
-            disk.rekey(Token(2), SOON).await.unwrap();
-            soon("the flush", flush).await.unwrap().unwrap();
+        let flusher = disk.clone();
+        let flush = tokio::spawn(async move { flusher.flush().await });
+        assert_eq!(wants_rekey(&disk).await, RekeyReason::VerifierChanged);
+        assert!(!flush.is_finished());
+        let stat = daemon.stat(&url, "vms/d.raw").await;
+        assert_eq!(stat.gid, Token(1).gid(), "the token outlives the crash");
+        assert!(daemon.claim(&url, "vms/d.raw", 2).await.acknowledged);
+        disk.rekey(Token(2), SOON).await.unwrap();
+        soon("the flush", flush).await.unwrap().unwrap();
 
-            let data = disk.read(0, 8192).await.unwrap();
-            let bytes = (data[0], data[2047], data[2048], data[6143]);
-            assert_eq!(bytes, (20, 20, 120, 120));
-            assert_eq!(disk.read(MIB, 4096).await.unwrap(), block(9, 4096));
-        },
-    );
-}
-
-#[test]
-fn a_late_maker_of_a_disk_does_no_harm() {
-    with_ganesha("a_late_maker_of_a_disk_does_no_harm", async |ganesha| {
-        late::a_late_maker_does_no_harm(&ganesha.url(), &ganesha.export()).await;
+        let data = disk.read(0, 8192).await.unwrap();
+        let bytes = (data[0], data[2047], data[2048], data[6143]);
+        assert_eq!(bytes, (20, 20, 120, 120));
+        assert_eq!(disk.read(MIB, 4096).await.unwrap(), block(9, 4096));
     });
 }
 
 #[test]
-fn a_late_deletion_of_a_disk_destroys_nothing() {
-    with_ganesha(
-        "a_late_deletion_of_a_disk_destroys_nothing",
-        async |ganesha| {
-            late::a_late_deletion_destroys_nothing(&ganesha.url(), &ganesha.export()).await;
-            late::what_a_dead_deleter_left_goes_with_the_next_try(
-                &ganesha.url(),
-                &ganesha.export(),
-            )
-            .await;
-            late::a_deletion_takes_the_disk_that_was_looked_at(&ganesha.url(), &ganesha.export())
-                .await;
-        },
-    );
+fn late_creation_is_harmless() {
+    with_ganesha("late_creation_is_harmless", async |ganesha| {
+        late::late_creation_is_harmless(&ganesha.url(), &ganesha.export()).await;
+    });
+}
+
+#[test]
+fn late_deletion_destroys_nothing() {
+    with_ganesha("late_deletion_destroys_nothing", async |ganesha| {
+        late::late_deletion_destroys_nothing(&ganesha.url(), &ganesha.export()).await;
+        late::retry_removes_tombstones(&ganesha.url(), &ganesha.export()).await;
+        late::deletion_spares_a_replacement(&ganesha.url(), &ganesha.export()).await;
+    });
 }

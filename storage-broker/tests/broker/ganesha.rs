@@ -1,14 +1,9 @@
-//! The client, the fence and the disks against NFS-Ganesha, a server that is not ours.
+//! Tests the client, fencing and disks against NFS-Ganesha, an independent server.
 
 mod disks;
 mod flood;
 mod semantics;
 mod server;
-
-#[path = "../common/mod.rs"]
-mod common;
-#[path = "../late/mod.rs"]
-mod late;
 
 use std::time::Duration;
 
@@ -17,10 +12,10 @@ use storage_disk::dialer::Dialer;
 use storage_disk::nfs::{NfsClient, mount};
 use storage_disk::volume::VolumeUrl;
 
-/// No call takes so long, on however loaded a machine.
+/// Long enough for a heavily loaded host.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The node under whose uid monitors do I/O.
+/// The uid for a monitor's I/O.
 const NODE: u32 = 60_001;
 
 async fn connect(ganesha: &server::Ganesha) -> NfsClient {

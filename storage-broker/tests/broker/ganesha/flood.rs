@@ -1,4 +1,4 @@
-//! Takeovers while the old owner writes as fast as it can: with the settle time nothing of it lands late.
+//! Tests takeovers while the old owner writes at full speed. None of its writes may take effect after the settle time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,14 +13,14 @@ use storage_disk::nfs::client::SetAttributes;
 use storage_disk::nfs::{NfsClient, Stable, Status};
 use tokio::sync::Semaphore;
 
-use super::common::BROKER_UID;
 use super::server::{Ganesha, with_ganesha};
 use super::{block, connect};
+use crate::common::BROKER_UID;
 
-/// Disks taken over at the same time, so that waiting out the settle times takes not too long.
+/// The number of concurrent disks, so that their settle times overlap.
 const DISKS: u32 = 8;
 
-/// Takeovers of each disk in a landing, and in the long tier: 10,000 of all disks together, an hour.
+/// Takeovers per disk in pre-merge CI and in the long tier, where all 10,000 take an hour.
 const ROUNDS: [u32; 2] = [26, 1_250];
 
 /// The flood on each disk.
@@ -28,25 +28,22 @@ const CONNECTIONS: usize = 4;
 const OUTSTANDING: usize = 4;
 const BLOCK: usize = 64 << 10;
 
-/// Each writer of the flood goes on until it has been refused so often.
+/// Each writer stops after this many refusals.
 const REFUSALS: u32 = 10;
 
 #[test]
-fn no_write_of_the_old_owner_lands_after_a_takeover_has_settled() {
-    with_ganesha(
-        "no_write_of_the_old_owner_lands_after_a_takeover_has_settled",
-        async |ganesha| {
-            let ganesha = &*ganesha;
-            let [landing, long] = ROUNDS;
-            let rounds = host_util::testing::by_tier(landing, long);
-            let disks = (0..DISKS).map(|number| takeovers(ganesha, number, rounds));
-            let late: u32 = join_all(disks).await.into_iter().sum();
-            assert_eq!(late, 0, "late landings in {} takeovers", DISKS * rounds);
-        },
-    );
+fn no_old_write_after_takeover_has_settled() {
+    with_ganesha("no_old_write_after_takeover_has_settled", async |ganesha| {
+        let ganesha = &*ganesha;
+        let [landing, long] = ROUNDS;
+        let rounds = host_util::testing::by_tier(landing, long);
+        let disks = (0..DISKS).map(|number| takeovers(ganesha, number, rounds));
+        let late: u32 = join_all(disks).await.into_iter().sum();
+        assert_eq!(late, 0, "late landings in {} takeovers", DISKS * rounds);
+    });
 }
 
-/// Takes one disk over again and again; how many blocks were not the new owner's in the end.
+/// Takes over one disk repeatedly. Returns the number of rounds in which the new owner's block was overwritten.
 async fn takeovers(ganesha: &Ganesha, number: u32, rounds: u32) -> u32 {
     let client = connect(ganesha).await;
     let path = format!("disk{number}");
@@ -77,7 +74,7 @@ async fn takeovers(ganesha: &Ganesha, number: u32, rounds: u32) -> u32 {
             .flat_map(|flooder| (0..OUTSTANDING).map(move |_| flooder))
             .map(|flooder| tokio::spawn(flood(flooder.clone(), disk.clone(), old, written.clone())))
             .collect();
-        // The server is busy once a full turn has been written.
+        // The server is busy once a full window of WRITEs has completed.
         let turn = (CONNECTIONS * OUTSTANDING) as u32;
         drop(written.acquire_many(turn).await.unwrap());
 
@@ -101,7 +98,7 @@ async fn takeovers(ganesha: &Ganesha, number: u32, rounds: u32) -> u32 {
     late
 }
 
-/// Writes the same block again and again under a token, until it is refused for good.
+/// Rewrites one block under a token until it has been refused [`REFUSALS`] times.
 async fn flood(client: NfsClient, disk: Claimed, token: Token, written: Arc<Semaphore>) {
     let holder = data_credential(BROKER_UID, token);
     let data = block(0xaa, BLOCK);

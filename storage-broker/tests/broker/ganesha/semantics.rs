@@ -1,4 +1,4 @@
-//! Which calls Ganesha accepts from whom: what the fence rests on, one by one.
+//! Tests each of Ganesha's permission checks that fencing relies on.
 
 use cluster_model::ids::Token;
 use nfs3_types::mount;
@@ -11,9 +11,9 @@ use storage_disk::nfs::client::SetAttributes;
 use storage_disk::nfs::connection::{Connection, Procedure};
 use storage_disk::nfs::{Credential, FileHandle, NfsClient, NfsError, Stable, Status};
 
-use super::common::{BROKER_UID, Daemon};
 use super::server::{Ganesha, MOUNT_PORT, with_ganesha};
 use super::{CALL_TIMEOUT, NODE, block, connect};
+use crate::common::{BROKER_UID, Daemon};
 
 const OLD: Token = Token(1);
 const NEW: Token = Token(2);
@@ -77,7 +77,7 @@ fn a_disk_obeys_its_token() {
         assert_eq!(set(claimant(BROKER_UID, NEW), group(NEW)).await, NFS3_OK);
         assert_eq!(write(holder(OLD)).await, NFS3ERR_ACCES);
         assert_eq!(write(holder(NEW)).await, NFS3_OK);
-        // What comes late of a growth under the old token cuts nothing off.
+        // A late resize under the old token must not truncate the file.
         let size = |size_bytes| SetAttributes {
             size_bytes: Some(size_bytes),
             ..SetAttributes::default()
@@ -94,7 +94,7 @@ fn a_disk_obeys_its_token() {
             assert_eq!(set(whom, mode(0o666)).await, NFS3ERR_PERM, "{whom:?}");
         }
         assert_eq!(write(root).await, NFS3ERR_ACCES);
-        // Here the servers differ: no sign of who owns a disk may be read from it.
+        // Servers differ on COMMIT, so its success does not prove ownership.
         assert_eq!(status(client.commit(holder(OLD), &file).await), NFS3_OK);
         assert_eq!(status(client.commit(holder(NEW), &file).await), NFS3_OK);
         let read = client.read(holder(OLD), &file, 0, 512).await;
@@ -159,7 +159,7 @@ fn a_guard_is_compared_to_the_nanosecond() {
     });
 }
 
-/// The export's root, asked for with calls of our own.
+/// Requests the export's root with a raw MOUNT call.
 async fn root_handle(ganesha: &Ganesha) -> nfs3::nfs_fh3 {
     let dialer = Dialer::default();
     let connecting = dialer.connect("127.0.0.1", MOUNT_PORT, Service::Mount);
@@ -183,23 +183,20 @@ async fn root_handle(ganesha: &Ganesha) -> nfs3::nfs_fh3 {
 }
 
 #[test]
-fn certification_gives_the_strongest_class_and_leaves_nothing_behind() {
-    with_ganesha(
-        "certification_gives_the_strongest_class_and_leaves_nothing_behind",
-        async |ganesha| {
-            let (owner, holder) = (connect(ganesha).await, connect(ganesha).await);
-            let rounds = host_util::testing::by_tier(FLOOD_ROUNDS, FLOOD_ROUNDS_THOROUGH);
-            let certificate = certify(&owner, &holder, BROKER_UID, rounds).await.unwrap();
-            let report = &certificate.report;
-            assert_eq!(certificate.class, FenceClass::GidToken, "{report}");
-            assert!(!report.contains("FAIL"), "{report}");
-            let tried = format!("{rounds} token changes under load");
-            assert!(report.contains(&tried), "{report}");
-            assert_eq!(std::fs::read_dir(ganesha.export()).unwrap().count(), 0);
+fn certification_passes_and_cleans_up() {
+    with_ganesha("certification_passes_and_cleans_up", async |ganesha| {
+        let (owner, holder) = (connect(ganesha).await, connect(ganesha).await);
+        let rounds = host_util::testing::by_tier(FLOOD_ROUNDS, FLOOD_ROUNDS_THOROUGH);
+        let certificate = certify(&owner, &holder, BROKER_UID, rounds).await.unwrap();
+        let report = &certificate.report;
+        assert_eq!(certificate.class, FenceClass::GidToken, "{report}");
+        assert!(!report.contains("FAIL"), "{report}");
+        let tried = format!("{rounds} token changes under load");
+        assert!(report.contains(&tried), "{report}");
+        assert_eq!(std::fs::read_dir(ganesha.export()).unwrap().count(), 0);
 
-            let mut daemon = Daemon::start().await;
-            let adopted = daemon.adopt(&ganesha.url()).await.unwrap();
-            assert_eq!(adopted.fence_class, "gid-token", "{}", adopted.report);
-        },
-    );
+        let mut daemon = Daemon::start().await;
+        let adopted = daemon.adopt(&ganesha.url()).await.unwrap();
+        assert_eq!(adopted.fence_class, "gid-token", "{}", adopted.report);
+    });
 }

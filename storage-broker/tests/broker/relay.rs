@@ -1,7 +1,4 @@
-//! A node without a way to its storage, and another that lets it through: real brokers, a real server, and a path that can
-//! be cut without a word.
-
-mod common;
+//! Tests redirected I/O with real brokers, a real server and a storage path that can fail silently.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -11,7 +8,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster_model::ids::Token;
-use common::{Daemon, client_tls, file, server_tls, volume};
 use nfs_server::{Config, Server, TlsArgs};
 use proto::broker as wire;
 use storage_disk::dialer::Dialer;
@@ -22,13 +18,15 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
+use crate::common::{Daemon, client_tls, file, server_tls, volume};
+
 const NODE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(127, 0, 0, 21));
 const RELAY: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(127, 0, 0, 22));
 const SOON: Duration = Duration::from_secs(60);
 const BLOCK: u64 = 4096;
 
-/// A server whose way can be cut for one node: what that one sends goes nowhere, and nobody tells it.
-struct Scene {
+/// A server whose path from one node can be cut, which silently delays that node's traffic.
+struct Fixture {
     url: String,
     _server: Server,
     _root: tempfile::TempDir,
@@ -37,8 +35,8 @@ struct Scene {
     relay: Daemon,
 }
 
-impl Scene {
-    async fn start(tls: bool) -> Scene {
+impl Fixture {
+    async fn start(tls: bool) -> Fixture {
         let root = tempfile::tempdir().unwrap();
         let config = Config {
             tls: if tls {
@@ -50,7 +48,7 @@ impl Scene {
         };
         let server = nfs_server::start(config).await.unwrap();
         let (cut, is_cut) = watch::channel(false);
-        let port = way(server.addr, is_cut).await;
+        let port = proxy(server.addr, is_cut).await;
         let address = server.addr.to_string();
         let url = server.url().replace(&address, &format!("127.0.0.1:{port}"));
         let url = url + if tls { "?tls=require" } else { "" };
@@ -58,7 +56,7 @@ impl Scene {
         node.adopt(&url).await.unwrap();
         node.create(&url, "a.raw", 64 * BLOCK, 1).await.unwrap();
         node.claim(&url, "a.raw", 1).await;
-        Scene {
+        Fixture {
             url,
             _server: server,
             _root: root,
@@ -80,7 +78,7 @@ impl Scene {
         self.url.parse().unwrap()
     }
 
-    /// From now on these tickets lead to the server.
+    /// Replaces the relay's valid tickets.
     async fn admit(&mut self, tickets: &[&str]) -> wire::RelayReply {
         let relayed = tickets.iter().map(|ticket| wire::Relayed {
             ticket: (*ticket).to_owned(),
@@ -107,8 +105,8 @@ impl Scene {
     }
 }
 
-/// Leads to the server; says where it begins.
-async fn way(server: SocketAddr, cut: watch::Receiver<bool>) -> u16 {
+/// Starts a proxy to the server, and returns its port.
+async fn proxy(server: SocketAddr, cut: watch::Receiver<bool>) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     tokio::spawn(async move {
@@ -146,7 +144,7 @@ async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
         .unwrap_or_else(|_| panic!("never came: {what}"))
 }
 
-/// Writes all blocks again and again, each time with the next number, until told to stop; says the last.
+/// Rewrites all blocks with increasing numbers until `stop` is set, and returns the last number.
 async fn write_on(disk: Arc<dyn Disk>, written: Arc<AtomicU64>, stop: Arc<AtomicU64>) -> u64 {
     for number in 1_u64.. {
         let blocks = (0..64).map(|block| {
@@ -183,11 +181,11 @@ async fn holds(disk: &Arc<dyn Disk>, number: u64) {
 }
 
 async fn switching(tls: bool) {
-    let mut scene = Scene::start(tls).await;
-    let disk = scene.disk().await;
+    let mut fixture = Fixture::start(tls).await;
+    let disk = fixture.disk().await;
     let ticket = "0a".repeat(32);
-    let offer = scene.admit(&[&ticket]).await;
-    let (through, _) = scene.through(&offer, &ticket);
+    let offer = fixture.admit(&[&ticket]).await;
+    let (through, _) = fixture.through(&offer, &ticket);
     let (written, stop) = (Arc::<AtomicU64>::default(), Arc::<AtomicU64>::default());
     let writing = tokio::spawn(write_on(disk.clone(), written.clone(), stop.clone()));
     for turn in 0..20 {
@@ -205,23 +203,23 @@ async fn switching(tls: bool) {
 }
 
 #[tokio::test]
-async fn a_disk_changes_its_way_under_load_and_nothing_is_lost_reordered_or_in_doubt() {
+async fn route_changes_under_load_lose_nothing() {
     switching(false).await;
 }
 
 #[tokio::test]
-async fn the_tls_of_a_volume_is_between_its_server_and_the_node_whoever_lets_it_through() {
+async fn volume_tls_works_through_a_relay() {
     switching(true).await;
 }
 
 #[tokio::test]
-async fn a_disk_whose_way_is_cut_in_silence_goes_on_through_another_node_under_a_fresh_token() {
-    let mut scene = Scene::start(false).await;
-    let disk = scene.disk().await;
+async fn cut_path_resumes_through_a_relay() {
+    let mut fixture = Fixture::start(false).await;
+    let disk = fixture.disk().await;
     disk.write(0, Bytes::from(vec![1; BLOCK as usize]))
         .await
         .unwrap();
-    scene.cut.send_replace(true);
+    fixture.cut.send_replace(true);
     let late = tokio::spawn({
         let disk = disk.clone();
         async move { disk.write(0, Bytes::from(vec![2; BLOCK as usize])).await }
@@ -233,8 +231,8 @@ async fn a_disk_whose_way_is_cut_in_silence_goes_on_through_another_node_under_a
     })
     .await;
     let ticket = "0b".repeat(32);
-    let offer = scene.admit(&[&ticket]).await;
-    let (through, told) = scene.through(&offer, &ticket);
+    let offer = fixture.admit(&[&ticket]).await;
+    let (through, told) = fixture.through(&offer, &ticket);
     disk.take_ways(&through);
     let mut status = disk.watch();
     let wants = |status: &storage_disk::disk::DiskStatus| {
@@ -249,27 +247,33 @@ async fn a_disk_whose_way_is_cut_in_silence_goes_on_through_another_node_under_a
     soon("a wish for a re-key", status.wait_for(wants))
         .await
         .unwrap();
-    // The node's broker has lost its way, too.
-    let mut claimed = file(&scene.url, "a.raw");
+    // The node's broker has lost its path too.
+    let mut claimed = file(&fixture.url, "a.raw");
     claimed.volume = Some(wire::Volume {
         relay: Some(told),
-        ..volume(&scene.url)
+        ..volume(&fixture.url)
     });
     let request = wire::ClaimRequest {
         files: vec![claimed],
         token: 2,
     };
-    let reply = scene.node.client.claim(request).await.unwrap().into_inner();
+    let reply = fixture
+        .node
+        .client
+        .claim(request)
+        .await
+        .unwrap()
+        .into_inner();
     assert!(reply.acknowledged, "{}", reply.error);
     soon("the re-key", disk.rekey(Token(2), SOON))
         .await
         .unwrap();
     soon("the late write", late).await.unwrap().unwrap();
-    // What was stuck in the old way comes now, and is refused: it carries a dead token.
+    // The write that was stuck on the old path arrives after this one, and is rejected for its stale token.
     disk.write(0, Bytes::from(vec![3; BLOCK as usize]))
         .await
         .unwrap();
-    scene.cut.send_replace(false);
+    fixture.cut.send_replace(false);
     disk.take_ways(&StorageRoutes::new());
     disk.flush().await.unwrap();
     let read = soon("a read on the direct way", disk.read(0, BLOCK as u32)).await;
@@ -277,17 +281,21 @@ async fn a_disk_whose_way_is_cut_in_silence_goes_on_through_another_node_under_a
 }
 
 #[tokio::test]
-async fn who_is_not_admitted_any_more_is_cut_off_and_told_why() {
-    let mut scene = Scene::start(false).await;
+async fn revoked_ticket_disconnects_with_a_reason() {
+    let mut fixture = Fixture::start(false).await;
     let (ticket, other) = ("0c".repeat(32), "0d".repeat(32));
-    let offer = scene.admit(&[&ticket]).await;
-    let (through, _) = scene.through(&offer, &ticket);
-    let disk = scene.disk().await;
+    let offer = fixture.admit(&[&ticket]).await;
+    let (through, _) = fixture.through(&offer, &ticket);
+    let disk = fixture.disk().await;
     disk.take_ways(&through);
     disk.write(0, Bytes::from(vec![1; BLOCK as usize]))
         .await
         .unwrap();
-    assert_eq!(scene.admit(&[&other]).await, offer, "it is the same relay");
+    assert_eq!(
+        fixture.admit(&[&other]).await,
+        offer,
+        "it is the same relay"
+    );
     let mut status = disk.watch();
     let refused = |status: &storage_disk::disk::DiskStatus| matches!(&status.state, DiskState::Reconnecting { error } if error.contains("unknown or revoked ticket"));
     soon("a refusal", status.wait_for(refused)).await.unwrap();

@@ -1,4 +1,4 @@
-//! `storage-broker serve-nfs` as a process: killed at any moment it forgets nothing that it answered.
+//! Tests the `storage-broker serve-nfs` process, which must keep acknowledged changes whenever it is killed.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -39,7 +39,7 @@ impl Process {
         Process { child, url }
     }
 
-    /// Kills it with SIGKILL and starts it anew on the same port.
+    /// Kills the server with SIGKILL, and restarts it on the same port.
     fn crash_and_restart(mut self, root: &Path) -> Process {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
@@ -57,7 +57,7 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // Errors mean that it has ended already.
+        // Errors mean that the server has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -86,7 +86,7 @@ async fn claim(client: &NfsClient, file: &FileHandle, token: Token) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_acknowledged_token_is_forgotten_however_often_the_server_is_killed() {
+async fn acknowledged_tokens_survive_kills() {
     const DISKS: usize = 4;
     let root = tempfile::tempdir().unwrap();
     let mut server = Process::start(root.path(), "127.0.0.1:0");
@@ -108,14 +108,14 @@ async fn no_acknowledged_token_is_forgotten_however_often_the_server_is_killed()
                     while claim(&client, &file, sent).await {
                         acknowledged = sent;
                         sent = Token(sent.0 + 1);
-                        // The main task has no interest any more only while the test ends.
+                        // The receiver is dropped only when the test ends.
                         let _ = claimed.send(());
                     }
                     (acknowledged, sent)
                 })
             })
             .collect();
-        // Killed in the middle of the claims, after another number of them each time.
+        // Each round kills the server after a different number of claims.
         for _ in 0..20 + 7 * round {
             claims.recv().await.unwrap();
         }
@@ -127,7 +127,7 @@ async fn no_acknowledged_token_is_forgotten_however_often_the_server_is_killed()
             let attributes = client.getattr(owner, file).await.unwrap();
             assert_eq!((attributes.uid, attributes.mode), (BROKER_UID, DISK_MODE));
             let token = Token(attributes.gid - Token(0).gid());
-            // The last claim was sent and not answered: it may hold or not.
+            // The last claim was unanswered, so it may or may not have taken effect.
             assert!(
                 acknowledged <= token && token <= sent,
                 "round {round}: {acknowledged} was acknowledged, {sent} sent, {token} found"
@@ -138,7 +138,7 @@ async fn no_acknowledged_token_is_forgotten_however_often_the_server_is_killed()
 }
 
 #[tokio::test]
-async fn a_second_server_of_the_same_directory_says_why_it_does_not_start() {
+async fn second_server_is_refused_with_a_reason() {
     let root = tempfile::tempdir().unwrap();
     let _server = Process::start(root.path(), "127.0.0.1:0");
     let second = Command::new(env!("CARGO_BIN_EXE_storage-broker"))
@@ -152,9 +152,9 @@ async fn a_second_server_of_the_same_directory_says_why_it_does_not_start() {
 }
 
 #[tokio::test]
-async fn a_certificate_of_its_own_making_is_made_once_and_nothing_secret_is_printed() {
-    let folder = tempfile::tempdir().unwrap();
-    let (root, directory) = (folder.path().join("root"), folder.path().join("tls"));
+async fn certificate_is_reused_and_key_never_printed() {
+    let temporary = tempfile::tempdir().unwrap();
+    let (root, directory) = (temporary.path().join("root"), temporary.path().join("tls"));
     std::fs::create_dir(&root).unwrap();
     let mut said = Vec::new();
     for _ in 0..2 {
@@ -192,12 +192,11 @@ async fn a_certificate_of_its_own_making_is_made_once_and_nothing_secret_is_prin
     }
 }
 
-/// A server that serves one call after the other answers in the order in which it was asked, always. That those who
-/// wait share a sync is looked at where syncs can be counted.
+/// A sequential server would always reply in request order. A unit test covers the sharing of syncs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_call_on_the_same_connection_does_not_wait_for_another_calls_sync() {
+async fn sync_does_not_block_other_calls() {
     const SIZE: u64 = 16 << 20;
-    /// A sync that is over before the next call arrives says nothing: it is tried so often.
+    /// A sync that ends before the next call arrives proves nothing, so the test retries.
     const TRIES: u32 = 20;
     let root = tempfile::tempdir().unwrap();
     let server = Process::start(root.path(), "127.0.0.1:0");
@@ -213,7 +212,7 @@ async fn a_call_on_the_same_connection_does_not_wait_for_another_calls_sync() {
         let commit = client.commit(holder, &file);
         let look = client.getattr(claimant(BROKER_UID, Token(1)), &file);
         let (commit, look) = (std::pin::pin!(commit), std::pin::pin!(look));
-        // Polled in this order, so asked in this order.
+        // The calls are sent in the order in which they are polled.
         match futures::future::select(commit, look).await {
             Either::Left((committed, look)) => {
                 committed.unwrap();

@@ -1,20 +1,19 @@
-//! The broker daemon over its socket, on directory volumes, and what it says to bad input.
+//! Tests the broker daemon through its socket, with directory volumes and invalid requests.
 
-mod common;
-
-use common::{CLUSTER, Daemon, file, volume};
 use proto::broker as wire;
 use tonic::Code;
 
+use crate::common::{CLUSTER, Daemon, file, volume};
+
 const MIB: u64 = 1 << 20;
 
-struct Scene {
+struct Fixture {
     daemon: Daemon,
     directory: tempfile::TempDir,
     url: String,
 }
 
-async fn adopted() -> Scene {
+async fn adopted() -> Fixture {
     let mut daemon = Daemon::start().await;
     let directory = tempfile::tempdir().unwrap();
     let url = format!("dir:{}", directory.path().display());
@@ -25,7 +24,7 @@ async fn adopted() -> Scene {
         "{}",
         reply.report
     );
-    Scene {
+    Fixture {
         daemon,
         directory,
         url,
@@ -33,8 +32,8 @@ async fn adopted() -> Scene {
 }
 
 #[tokio::test]
-async fn a_disk_lives_from_creation_to_deletion() {
-    let Scene {
+async fn disk_lifecycle_follows_the_token() {
+    let Fixture {
         mut daemon,
         directory,
         url,
@@ -103,8 +102,8 @@ async fn a_disk_lives_from_creation_to_deletion() {
 }
 
 #[tokio::test]
-async fn an_image_is_copied_in_and_a_bad_one_leaves_nothing_behind() {
-    let Scene {
+async fn image_is_copied_or_leaves_nothing() {
+    let Fixture {
         mut daemon,
         directory,
         url,
@@ -138,10 +137,13 @@ async fn an_image_is_copied_in_and_a_bad_one_leaves_nothing_behind() {
     std::fs::write(&qcow, b"vhdxfile").unwrap();
     let format = create(&mut daemon, &qcow, MIB).await.unwrap_err();
     assert!(format.message().contains("qemu-img convert"), "{format}");
-    let folder = create(&mut daemon, directory.path(), MIB)
+    let not_a_file = create(&mut daemon, directory.path(), MIB)
         .await
         .unwrap_err();
-    assert!(folder.message().contains("not a regular file"), "{folder}");
+    assert!(
+        not_a_file.message().contains("not a regular file"),
+        "{not_a_file}"
+    );
     assert!(!daemon.stat(&url, "d.raw").await.found);
 
     create(&mut daemon, &image, MIB).await.unwrap();
@@ -152,7 +154,7 @@ async fn an_image_is_copied_in_and_a_bad_one_leaves_nothing_behind() {
 
 #[tokio::test]
 async fn another_clusters_volume_is_left_alone() {
-    let Scene {
+    let Fixture {
         mut daemon,
         directory,
         url,
@@ -198,8 +200,8 @@ async fn another_clusters_volume_is_left_alone() {
 }
 
 #[tokio::test]
-async fn malformed_requests_are_refused_with_a_reason() {
-    let Scene {
+async fn malformed_requests_are_refused() {
+    let Fixture {
         mut daemon, url, ..
     } = adopted().await;
     for (path, size_bytes, token, code) in [
@@ -249,7 +251,7 @@ async fn malformed_requests_are_refused_with_a_reason() {
 }
 
 #[tokio::test]
-async fn volumes_that_cannot_be_reached_say_what_to_try() {
+async fn unreachable_volume_gives_advice() {
     let mut daemon = Daemon::start().await;
     let nowhere = "nfs://127.0.0.1:9/export";
     let probe = daemon.probe(nowhere).await;
@@ -275,8 +277,8 @@ async fn volumes_that_cannot_be_reached_say_what_to_try() {
 }
 
 #[tokio::test]
-async fn a_restarted_daemon_has_lost_nothing_and_a_second_one_is_refused() {
-    let Scene {
+async fn daemon_is_exclusive_and_restartable() {
+    let Fixture {
         mut daemon,
         directory: _directory,
         url,
@@ -291,19 +293,19 @@ async fn a_restarted_daemon_has_lost_nothing_and_a_second_one_is_refused() {
 }
 
 /// Creates a disk of ones and a snapshot file that records its first block as zeroes.
-async fn with_snapshot(scene: &mut Scene, disk_bytes: u64) -> wire::SnapshotFile {
+async fn with_snapshot(fixture: &mut Fixture, disk_bytes: u64) -> wire::SnapshotFile {
     use std::os::unix::fs::FileExt;
     let file_bytes = cluster_model::Keeps::Contents.file_bytes(disk_bytes);
     for (path, bytes, offset, content) in [
         ("d.raw", disk_bytes, 0, vec![1; 2 << 16]),
         ("d.s5-1.snap", file_bytes, 0, 1_u64.to_le_bytes().to_vec()),
     ] {
-        scene
+        fixture
             .daemon
-            .create(&scene.url, path, bytes, 1)
+            .create(&fixture.url, path, bytes, 1)
             .await
             .unwrap();
-        let path = scene.directory.path().join(path);
+        let path = fixture.directory.path().join(path);
         let file = std::fs::File::options().write(true).open(path).unwrap();
         file.write_all_at(&content, offset).unwrap();
     }
@@ -317,15 +319,15 @@ async fn with_snapshot(scene: &mut Scene, disk_bytes: u64) -> wire::SnapshotFile
 
 #[tokio::test]
 async fn a_revert_writes_nothing_after_its_deadline() {
-    let mut scene = adopted().await;
-    let snapshot = with_snapshot(&mut scene, MIB).await;
+    let mut fixture = adopted().await;
+    let snapshot = with_snapshot(&mut fixture, MIB).await;
     let now_ns = host_util::clock::boottime_ns();
     for (deadline_ns, code, first_byte) in [
         (now_ns, Some(Code::Unavailable), 1),
         (now_ns + 60_000_000_000, None, 0),
     ] {
         let request = wire::RevertDiskRequest {
-            volume: Some(volume(&scene.url)),
+            volume: Some(volume(&fixture.url)),
             path: "d.raw".into(),
             token: 1,
             disk_bytes: MIB,
@@ -333,29 +335,29 @@ async fn a_revert_writes_nothing_after_its_deadline() {
             deadline_ns: Some(deadline_ns),
             ..Default::default()
         };
-        let reverted = scene.daemon.client.revert_disk(request).await;
+        let reverted = fixture.daemon.client.revert_disk(request).await;
         assert_eq!(reverted.err().map(|status| status.code()), code);
-        let content = std::fs::read(scene.directory.path().join("d.raw")).unwrap();
+        let content = std::fs::read(fixture.directory.path().join("d.raw")).unwrap();
         assert_eq!(content[0], first_byte);
     }
 }
 
 #[tokio::test]
-async fn a_full_read_of_a_sparse_4_tib_disk_skips_its_holes() {
-    let mut scene = adopted().await;
+async fn reading_a_sparse_disk_skips_holes() {
+    let mut fixture = adopted().await;
     let disk_bytes = 4 << 40;
-    let snapshot = with_snapshot(&mut scene, disk_bytes).await;
+    let snapshot = with_snapshot(&mut fixture, disk_bytes).await;
     let (mut next, mut calls, mut pieces) = (Some(0), 0, Vec::new());
     while let Some(offset) = next {
         let request = wire::ReadDiskRequest {
-            volume: Some(volume(&scene.url)),
+            volume: Some(volume(&fixture.url)),
             path: "d.raw".into(),
             disk_bytes,
             through: vec![snapshot.clone()],
             offset,
             ..Default::default()
         };
-        let reply = scene.daemon.client.read_disk(request).await.unwrap();
+        let reply = fixture.daemon.client.read_disk(request).await.unwrap();
         next = reply.get_ref().next;
         pieces.extend(reply.into_inner().pieces);
         calls += 1;

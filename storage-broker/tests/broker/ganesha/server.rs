@@ -13,21 +13,19 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use nix::sched::{CloneFlags, unshare};
 
-/// A server takes two seconds to get ready on a quiet machine.
+/// The server takes two seconds to start on an idle host.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Between two looks at whether it is ready.
 const POLL: Duration = Duration::from_millis(20);
 
 const NFS_PORT: u16 = 2049;
-/// Where its MOUNT service listens.
 pub const MOUNT_PORT: u16 = 20048;
 
 /// A running Ganesha.
 pub struct Ganesha {
     directory: tempfile::TempDir,
     server: Child,
-    /// The last second in which this life of the server may have begun.
+    /// The latest second in which the current server process may have started.
     started_in: u64,
     _portmapper: Reaped,
 }
@@ -48,12 +46,12 @@ impl Drop for Ganesha {
 }
 
 fn kill(child: &mut Child) {
-    // An error means that it has ended already.
+    // An error means that the child has already exited.
     let _ = child.kill();
     let _ = child.wait();
 }
 
-/// Runs a test beside a Ganesha of its own, or says why it cannot.
+/// Runs a test with its own Ganesha, or reports it as skipped.
 pub fn with_ganesha(name: &'static str, test: impl AsyncFnOnce(&mut Ganesha) + Send + 'static) {
     if let Some(why) = missing() {
         host_util::skip!(name, "{why}");
@@ -73,7 +71,7 @@ pub fn with_ganesha(name: &'static str, test: impl AsyncFnOnce(&mut Ganesha) + S
     }
 }
 
-/// What this machine lacks.
+/// Returns the prerequisite that this host lacks, if any.
 fn missing() -> Option<String> {
     if !nix::unistd::geteuid().is_root() {
         return Some("it needs root, for namespaces and the server".into());
@@ -163,8 +161,8 @@ impl Ganesha {
 
     /// Kills the server as a crash would and starts it again.
     ///
-    /// Ganesha's write verifier is the second at which it started: two lives within one second
-    /// share it, and no client of any kind could see such a crash.
+    /// Ganesha's write verifier is its start time in seconds. No client could detect a restart within the same second,
+    /// so this waits for the next one.
     pub fn crash_and_restart(&mut self) {
         kill(&mut self.server);
         while second() == self.started_in {

@@ -1,8 +1,5 @@
 //! A broker daemon in this process, on a socket of its own, and its client.
 
-// Not every suite uses all of it.
-#![allow(dead_code)]
-
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::OnceLock;
@@ -16,15 +13,12 @@ use storage_disk::tls::ClientTls;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::transport::Channel;
 
-/// The cluster that the tests play.
 pub const CLUSTER: &str = "cluster-one";
 
-/// Who owns its disks.
 pub const BROKER_UID: u32 = 50_000;
 
 /// A running daemon; stops when dropped.
 pub struct Daemon {
-    /// Speaks to it.
     pub client: BrokerClient<Channel>,
     stop: DropGuard,
     serving: tokio::task::JoinHandle<Result<(), ServeError>>,
@@ -32,24 +26,23 @@ pub struct Daemon {
 }
 
 impl Daemon {
-    /// Starts one.
     pub async fn start() -> Daemon {
         Daemon::start_from(None).await
     }
 
-    /// Starts one whose connections come from that address.
+    /// Starts a daemon that connects from `source`.
     pub async fn start_from(source: Option<IpAddr>) -> Daemon {
         Daemon::start_in(tempfile::tempdir().unwrap(), source).await
     }
 
-    /// Stops it and starts another on its socket.
+    /// Replaces the daemon with a new one on the same socket.
     pub async fn restart(self) -> Daemon {
         drop(self.stop);
         self.serving.await.unwrap().unwrap();
         Daemon::start_in(self.directory, None).await
     }
 
-    /// The arguments of a daemon on its socket.
+    /// Returns the arguments for another daemon on the same socket.
     pub fn args(&self) -> ServeArgs {
         args(self.directory.path().join("broker.sock"))
     }
@@ -110,7 +103,6 @@ impl Daemon {
         self.client.create_disk(request).await.map(drop)
     }
 
-    /// Claims one file.
     pub async fn claim(&mut self, url: &str, path: &str, token: u32) -> wire::ClaimReply {
         let request = wire::ClaimRequest {
             files: vec![file(url, path)],
@@ -119,7 +111,6 @@ impl Daemon {
         self.client.claim(request).await.unwrap().into_inner()
     }
 
-    /// Looks at one file.
     pub async fn stat(&mut self, url: &str, path: &str) -> wire::DiskStat {
         let request = wire::StatDisksRequest {
             files: vec![file(url, path)],
@@ -133,7 +124,6 @@ impl Daemon {
             .remove(0)
     }
 
-    /// Verifies one file.
     pub async fn verify(
         &mut self,
         url: &str,
@@ -151,7 +141,7 @@ impl Daemon {
             .into_inner()
     }
 
-    /// Deletes one file, after a look.
+    /// Looks up a file and deletes it.
     pub async fn delete(&mut self, url: &str, path: &str, token: u32) -> Result<(), tonic::Status> {
         let file = self.stat(url, path).await.file;
         let request = wire::DeleteDiskRequest {
@@ -164,7 +154,6 @@ impl Daemon {
         self.client.delete_disk(request).await.map(drop)
     }
 
-    /// Probes a volume.
     pub async fn probe(&mut self, url: &str) -> wire::VolumeProbe {
         let request = wire::ProbeVolumeRequest {
             url: url.into(),
@@ -189,7 +178,6 @@ fn args(socket: PathBuf) -> ServeArgs {
     }
 }
 
-/// A volume of the cluster.
 pub fn volume(url: &str) -> wire::Volume {
     wire::Volume {
         url: url.into(),
@@ -200,7 +188,7 @@ pub fn volume(url: &str) -> wire::Volume {
     }
 }
 
-/// Where this process's servers keep the certificate that they share.
+/// Returns the directory of the certificate that this process's servers share.
 fn certificates() -> &'static tempfile::TempDir {
     static CERTIFICATES: OnceLock<tempfile::TempDir> = OnceLock::new();
     CERTIFICATES.get_or_init(|| {
@@ -209,13 +197,13 @@ fn certificates() -> &'static tempfile::TempDir {
             tls_self_signed: Some(directory.path().into()),
             ..TlsArgs::default()
         };
-        // Made here, once, so that no two servers make it at the same time.
+        // Generated once here, so that servers do not race to create it.
         ServerTls::load(&args, [127, 0, 0, 1].into()).unwrap();
         directory
     })
 }
 
-/// The TLS of a server that refuses everything without.
+/// Returns the options for a server that requires TLS.
 pub fn server_tls() -> TlsArgs {
     TlsArgs {
         tls_self_signed: Some(certificates().path().into()),
@@ -224,7 +212,7 @@ pub fn server_tls() -> TlsArgs {
     }
 }
 
-/// Who vouches for the server of a volume, PEM; empty where its address does not require TLS.
+/// Returns the server's authority (PEM), or an empty string if the address does not require TLS.
 fn authority_of(url: &str) -> String {
     if !url.ends_with("?tls=require") {
         return String::new();
@@ -232,12 +220,10 @@ fn authority_of(url: &str) -> String {
     std::fs::read_to_string(certificates().path().join("ca.pem")).unwrap()
 }
 
-/// What a client of the volume demands.
 pub fn client_tls(url: &str) -> Option<ClientTls> {
     ClientTls::of_volume(&url.parse().unwrap(), &authority_of(url)).unwrap()
 }
 
-/// A file on it.
 pub fn file(url: &str, path: &str) -> wire::File {
     wire::File {
         volume: Some(volume(url)),

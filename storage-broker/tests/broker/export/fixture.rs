@@ -19,7 +19,7 @@ pub const MIB: u64 = 1 << 20;
 
 const SOON: Duration = Duration::from_secs(60);
 
-/// Says that a test is skipped where a program is missing that it uses.
+/// Reports the test as skipped and returns `true` if a required program is missing.
 pub fn without(test: &str) -> bool {
     let programs = ["qemu-img", "qemu-io", "nbdinfo", "nbdcopy"];
     let installed = |program: &&str| {
@@ -36,7 +36,7 @@ pub fn without(test: &str) -> bool {
     absent.is_some()
 }
 
-/// Runs a program to its end: what it printed, or what it complained of.
+/// Runs a program, and returns its output or its error messages.
 pub async fn run(program: &str, arguments: &[&str]) -> Result<String, String> {
     let output = Command::new(program)
         .args(arguments)
@@ -53,7 +53,7 @@ pub async fn run(program: &str, arguments: &[&str]) -> Result<String, String> {
     Err(text(&output.stderr) + &text(&output.stdout))
 }
 
-/// The same for one that has to succeed.
+/// Runs a program that must succeed.
 pub async fn succeed(program: &str, arguments: &[&str]) -> String {
     let result = run(program, arguments).await;
     result.unwrap_or_else(|said| panic!("{program} {arguments:?}: {said}"))
@@ -97,7 +97,7 @@ impl Storage {
         created.await.unwrap();
     }
 
-    /// Makes a disk of an image; why not, where it cannot be one.
+    /// Creates a disk from an image.
     pub async fn create_from(
         &mut self,
         path: &str,
@@ -138,9 +138,9 @@ impl Storage {
 pub struct Exporter {
     child: Child,
     stderr: ChildStderr,
-    /// Where NBD clients find the disk.
+    /// The address for NBD clients.
     pub uri: String,
-    _folder: tempfile::TempDir,
+    _directory: tempfile::TempDir,
 }
 
 impl Exporter {
@@ -156,15 +156,15 @@ impl Exporter {
         token: u32,
         more: &[&str],
     ) -> Result<Exporter, String> {
-        let folder = tempfile::tempdir().unwrap();
-        let socket = folder.path().join("nbd").display().to_string();
+        let directory = tempfile::tempdir().unwrap();
+        let socket = directory.path().join("nbd").display().to_string();
         let arguments = [&["--socket", &socket][..], more].concat();
         let mut exporter = Exporter::try_start_at(volume, disk, token, &arguments).await?;
-        exporter._folder = folder;
+        exporter._directory = directory;
         Ok(exporter)
     }
 
-    /// The same where the arguments say.
+    /// Starts an export whose `arguments` specify the socket or address.
     pub async fn try_start_at(
         volume: &str,
         disk: &str,
@@ -189,7 +189,7 @@ impl Exporter {
             stderr: child.stderr.take().unwrap(),
             child,
             uri: uri.trim().to_owned(),
-            _folder: tempfile::tempdir().unwrap(),
+            _directory: tempfile::tempdir().unwrap(),
         };
         if exporter.uri.is_empty() {
             return Err(exporter.wait().await.unwrap_err());
@@ -197,19 +197,19 @@ impl Exporter {
         Ok(exporter)
     }
 
-    /// A client of ours.
+    /// Connects with Baton's own client.
     pub async fn connect(&self) -> NbdDisk {
         let (_, socket) = self.uri.split_once("socket=").unwrap();
         let stream = tokio::net::UnixStream::connect(Path::new(socket)).await;
         NbdDisk::connect(stream.unwrap(), "").await.unwrap()
     }
 
-    /// Waits until it ends by itself.
+    /// Waits for the process to exit.
     pub async fn ended(mut self) -> Result<(), String> {
         self.wait().await
     }
 
-    /// Asks it to end.
+    /// Sends SIGTERM and waits for the exit.
     pub async fn stop(mut self) -> Result<(), String> {
         let pid = Pid::from_raw(self.child.id().unwrap() as i32);
         kill(pid, Signal::SIGTERM).unwrap();

@@ -1,6 +1,4 @@
-//! Whole devices as volumes, on loop devices: each has a page cache of its own, as two hosts have that see one disk.
-
-mod common;
+//! Tests device volumes on loop devices. Each has its own page cache, like two hosts that share a disk.
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -10,16 +8,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_model::ids::Token;
-use common::{Daemon, volume};
 use nix::fcntl::OFlag;
 use proto::broker as wire;
 use storage_disk::dialer::Dialer;
 use storage_disk::disk::{Disk, DiskSpec, OpenError, open_disk};
 
+use crate::common::{Daemon, volume};
+
 const BYTES: u64 = 1 << 20;
 const SOON: Duration = Duration::from_secs(10);
 
-/// A loop device; dropped, it is gone.
+/// A loop device, which is detached when dropped.
 struct Loop(PathBuf);
 
 impl Loop {
@@ -37,7 +36,7 @@ impl Loop {
         format!("dev:{}", self.0.display())
     }
 
-    /// As something of this host has it that wants no other beside it: a mount, swap, LVM.
+    /// Opens the device exclusively, as a mount, swap or LVM does.
     fn taken(&self) -> std::io::Result<File> {
         let exclusive = OFlag::O_EXCL.bits();
         let mut options = OpenOptions::new();
@@ -60,7 +59,7 @@ impl Drop for Loop {
     }
 }
 
-/// So many devices over one file, which is the disk that they all are.
+/// Creates `N` loop devices for one file.
 fn devices<const N: usize>(test: &str) -> Option<([Loop; N], tempfile::NamedTempFile)> {
     let file = tempfile::NamedTempFile::new().unwrap();
     file.as_file().set_len(BYTES).unwrap();
@@ -75,12 +74,12 @@ fn devices<const N: usize>(test: &str) -> Option<([Loop; N], tempfile::NamedTemp
 }
 
 #[tokio::test]
-async fn what_another_host_wrote_is_read_and_not_what_this_kernel_remembers() {
-    let test = "what_another_host_wrote_is_read_and_not_what_this_kernel_remembers";
+async fn reads_bypass_the_stale_page_cache() {
+    let test = "reads_bypass_the_stale_page_cache";
     let Some(([here, there], _file)) = devices::<2>(test) else {
         return;
     };
-    // Open as long as the test runs: the kernel forgets with the last who has it open.
+    // Kept open, because the kernel drops the cache when the last user closes the device.
     let remembers = File::open(&here.0).unwrap();
     let mut old = [9; 4096];
     remembers.read_exact_at(&mut old, 0).unwrap();
@@ -107,8 +106,8 @@ async fn what_another_host_wrote_is_read_and_not_what_this_kernel_remembers() {
 }
 
 #[tokio::test]
-async fn a_device_that_the_host_uses_is_refused_and_one_that_a_machine_has_cannot_be_mounted() {
-    let test = "a_device_that_the_host_uses_is_refused";
+async fn host_and_vm_exclude_each_other() {
+    let test = "host_and_vm_exclude_each_other";
     let Some(([device], _file)) = devices::<1>(test) else {
         return;
     };
@@ -126,9 +125,9 @@ async fn a_device_that_the_host_uses_is_refused_and_one_that_a_machine_has_canno
 
     let machine = device.disk(false).await.unwrap();
     assert!(device.taken().is_err(), "nobody else gets it");
-    // On one host, as clusters of one host have it, the destination's monitor comes beside the source's.
+    // In a migration within one host, both monitors have the device open.
     drop(device.disk(true).await.unwrap());
-    // One that starts waits until its predecessor has gone.
+    // A starting VM waits for its predecessor to close the device.
     let (next, ()) = tokio::join!(device.disk(false), async {
         tokio::time::sleep(Duration::from_millis(50)).await;
         drop(machine);
@@ -137,8 +136,8 @@ async fn a_device_that_the_host_uses_is_refused_and_one_that_a_machine_has_canno
 }
 
 #[tokio::test]
-async fn a_device_is_a_volume_of_one_disk_that_is_never_written_and_known_by_its_own_name() {
-    let test = "a_device_is_a_volume_of_one_disk";
+async fn device_is_identified_and_never_written() {
+    let test = "device_is_identified_and_never_written";
     let Some(([device], file)) = devices::<1>(test) else {
         return;
     };

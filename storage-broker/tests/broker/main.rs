@@ -1,0 +1,14 @@
+//! The storage integration tests, in one binary so that they are linked only once.
+
+mod common;
+mod late;
+
+mod daemon_directory;
+mod devices;
+mod export;
+mod fence_embedded;
+mod fence_embedded_tls;
+mod ganesha;
+mod late_calls;
+mod relay;
+mod serve_nfs;
