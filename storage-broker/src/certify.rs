@@ -1,4 +1,8 @@
-//! Tests with scratch files whether a storage server enforces fencing, before VMs rely on it.
+//! Tests with a scratch file whether a storage server enforces fencing. The daemon runs this when it adopts a volume.
+//!
+//! A file's group encodes its fencing token. The server must let only that token's holder write, and only the broker
+//! *swap* the token. A *flood* of WRITEs during swaps then measures how late an old write can complete. That determines
+//! the *settle time*, for which a failover waits between changing the token and starting the VM.
 
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};
@@ -14,17 +18,17 @@ use storage_disk::nfs::client::SetAttributes;
 use storage_disk::nfs::{Credential, FileHandle, NfsClient, NfsError, Stable, Status};
 use storage_disk::store::{ConnectionPair, VolumeError};
 
-/// How strong a volume's fence is; the strongest first.
+/// The strength of a volume's fencing, strongest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FenceClass {
     /// The storage server checks the token on every call.
     GidToken,
-    /// Nothing.
+    /// The storage does not enforce tokens.
     None,
 }
 
 impl FenceClass {
-    /// The class as it is written in the log and on the command line.
+    /// Returns the name used in the Raft log and on the command line.
     pub const fn as_str(self) -> &'static str {
         match self {
             FenceClass::GidToken => "gid-token",
@@ -33,38 +37,36 @@ impl FenceClass {
     }
 }
 
-/// What the trials showed.
+/// The result of the fencing test.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {
-    /// The class.
     pub class: FenceClass,
-    /// A takeover waits at least so long, ms.
+    /// The minimum time that a takeover waits for late writes.
     pub settle_ms: u32,
-    /// One line a trial.
+    /// One line per check.
     pub report: String,
-    /// Whether the server answered to the end. If not, it has shown nothing that a known volume should be held to.
+    /// Whether the server answered throughout. If not, the result must not downgrade a known volume.
     pub is_whole: bool,
 }
 
-/// Tokens of the trials: the last ones, which no machine will ever have.
+/// The test uses the highest tokens, which no VM will ever reach.
 const OLD: Token = Token(Token::LIMIT - 3);
 const NEW: Token = Token(Token::LIMIT - 2);
 
-/// Swaps under a flood of WRITEs, to see how late the last of them lands, when a volume is added: somebody waits for
-/// it, a second or two. A landing that is late once in a hundred swaps is not seen by so few; the settle time is ten
-/// times the latest seen, and never less than its minimum.
+/// The number of swaps when a volume is added, which keeps the user waiting for a second or two. So few can miss a
+/// delay that occurs once in a hundred swaps, so the settle time is ten times the longest delay seen, and has a
+/// minimum.
 pub const FLOOD_ROUNDS: u32 = 12;
 
-/// The same where nobody waits: enough to see what happens once in a hundred.
+/// The number of swaps for a background test: enough to see a delay that occurs once in a hundred.
 pub const FLOOD_ROUNDS_THOROUGH: u32 = 200;
 
-/// WRITEs of the flood in flight.
 const FLOOD_IN_FLIGHT: usize = 32;
 
-/// The flood of one round stops so long after the swap.
+/// The time for which a flood continues after the swap.
 const FLOOD_AFTER: Duration = Duration::from_millis(60);
 
-/// What a directory is good for: whether the hosts that write there have watchdogs is not for their brokers to know.
+/// Returns the certificate for a directory. It ignores watchdogs, because a broker cannot know which hosts have one.
 pub fn certify_directory() -> Certificate {
     Certificate {
         class: FenceClass::None,
@@ -74,7 +76,8 @@ pub fn certify_directory() -> Certificate {
     }
 }
 
-/// What a whole device is good for: it takes writes from whoever has it open, and no watchdog of this host stops another's.
+/// Returns the certificate for a device, which accepts writes from any host that opens it. This host's watchdog cannot
+/// stop those.
 pub fn certify_device(is_unique: bool) -> Certificate {
     let mut report =
         "a device accepts writes from every host that can access it, regardless of ownership: manual failover only".to_owned();
@@ -91,10 +94,10 @@ pub fn certify_device(is_unique: bool) -> Certificate {
     }
 }
 
-/// Tries the fence of an export, with so many swaps.
+/// Tests an export's fencing with `flood_rounds` swaps.
 ///
 /// # Errors
-/// When not even a file to try with can be made; all else is in the certificate.
+/// If the scratch file cannot be created. The certificate reports all other failures.
 pub async fn certify_export(
     sides: &ConnectionPair,
     flood_rounds: u32,
@@ -105,11 +108,10 @@ pub async fn certify_export(
         .map_err(|error| sides.failed("create a file for the fencing test", error))
 }
 
-/// Tries the fence, with so many swaps under a flood of WRITEs. `owner_side` and `holder_side` are connections to the
-/// same export.
+/// Like [`certify_export`], for two separate connections to the same export.
 ///
 /// # Errors
-/// When not even a file to try with can be made; all else is in the certificate.
+/// If the scratch file cannot be created. The certificate reports all other failures.
 pub async fn certify(
     owner_side: &NfsClient,
     holder_side: &NfsClient,
@@ -119,7 +121,7 @@ pub async fn certify(
     let name = format!(".baton-certify-{:016x}", rand::random::<u64>());
     let directory = owner_side.root();
     let file = create_file(owner_side, directory, &name, broker_uid, OLD).await?;
-    let mut trial = Trial {
+    let mut trial = FenceTest {
         owner_side,
         holder_side,
         broker_uid,
@@ -169,7 +171,8 @@ pub async fn certify(
     })
 }
 
-/// What the trials come to: a server that refuses rightly and lets WRITEs land too late fences nobody.
+/// Derives the certificate. A server whose WRITEs complete too late cannot fence, even if all its permission checks are
+/// correct.
 fn certificate(ok: bool, lag: Duration, mut report: String) -> Certificate {
     let lag_us = u64::try_from(lag.as_micros()).unwrap_or(u64::MAX);
     let (class, settle_ms) = match certified_ms(lag_us) {
@@ -191,7 +194,7 @@ fn certificate(ok: bool, lag: Duration, mut report: String) -> Certificate {
     }
 }
 
-struct Trial<'a> {
+struct FenceTest<'a> {
     owner_side: &'a NfsClient,
     holder_side: &'a NfsClient,
     broker_uid: u32,
@@ -201,7 +204,7 @@ struct Trial<'a> {
     report: String,
 }
 
-impl Trial<'_> {
+impl FenceTest<'_> {
     fn note(&mut self, ok: bool, what: &str) {
         self.ok &= ok;
         let _ = writeln!(self.report, "{} {what}", if ok { "ok  " } else { "FAIL" });
@@ -234,8 +237,8 @@ impl Trial<'_> {
         self.set(claimant(self.broker_uid, token), group).await
     }
 
-    /// Notes whether something was done, or refused with ACCES or PERM, as it must be. A call
-    /// without an answer proves nothing and ends the trials.
+    /// Records whether a call succeeded (if `done`) or else failed with ACCES or PERM. An unanswered call proves
+    /// nothing and ends the test.
     fn expect(
         &mut self,
         done: bool,
@@ -257,7 +260,7 @@ impl Trial<'_> {
         Ok(())
     }
 
-    /// The grant/deny matrix, then the flood. Gives the latest landing seen.
+    /// Runs the permission checks and then the flood. Returns the longest delay of an old WRITE.
     async fn run(&mut self) -> Result<Duration, NfsError> {
         let found = self
             .owner_side
@@ -334,8 +337,8 @@ impl Trial<'_> {
         Ok(lag)
     }
 
-    /// Swaps while the old token's holder writes as fast as it can; gives the longest time from
-    /// the swap's answer to an old WRITE's answer of "done".
+    /// Swaps tokens while the old holder writes at full speed. Returns the longest time from a swap's reply to the
+    /// successful reply of an old WRITE.
     async fn flood(&mut self) -> Result<Duration, NfsError> {
         let mut longest = Duration::ZERO;
         let mut old = NEW;
@@ -351,7 +354,7 @@ impl Trial<'_> {
             };
             let mut flood = FuturesUnordered::new();
             (0..FLOOD_IN_FLIGHT).for_each(|_| flood.push(next()));
-            // The server is busy once a full turn has been answered.
+            // The server is busy once a full window of WRITEs has been answered.
             for _ in 0..FLOOD_IN_FLIGHT {
                 if let Some(answer) = flood.next().await {
                     answer?;
@@ -390,7 +393,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_whose_writes_land_too_late_has_no_fence_and_the_report_says_why() {
+    fn excessive_write_delay_fails_certification() {
         let good = certificate(true, Duration::from_millis(108), String::new());
         assert_eq!((good.class, good.settle_ms), (FenceClass::GidToken, 1_080));
         assert_eq!(good.report, "");

@@ -25,10 +25,10 @@ use storage_disk::relay::parse_ticket;
 use storage_disk::store::{Adopted, DiskToDelete, NewDisk, Source, Store, VolumeError, VolumeRef};
 use storage_disk::volume::VolumeUrl;
 
-/// Tickets of one request at most: a volume and a node each.
+/// The limit on tickets per request. There is one for each pair of volume and node.
 const RELAYED_MAX: usize = 4096;
 
-/// Requests under way may go on for so long when the daemon is asked to stop.
+/// The grace period for running requests at shutdown.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The daemon's command-line options.
@@ -48,7 +48,7 @@ pub struct ServeArgs {
 /// Serves until `stop` resolves.
 ///
 /// # Errors
-/// When the socket cannot be taken: another daemon serves it, or the file system refuses.
+/// If the socket is in use or cannot be created.
 pub async fn serve(args: ServeArgs, stop: impl Future<Output = ()>) -> Result<(), ServeError> {
     let listen = |source| ServeError::Listen {
         socket: args.socket.clone(),
@@ -83,23 +83,19 @@ pub async fn serve(args: ServeArgs, stop: impl Future<Output = ()>) -> Result<()
     };
     tokio::select! {
         result = server => result.map_err(ServeError::Serve),
-        // Clients that keep their connection open do not keep the daemon.
+        // Open client connections must not delay the exit.
         () = deadline => Ok(()),
     }
 }
 
-/// Why the daemon does not serve.
+/// A failure to start or run the daemon.
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
-    /// The socket cannot be taken.
     #[error("cannot listen on {}: {source}; check whether another storage broker is already running", socket.display())]
     Listen {
-        /// The socket.
         socket: PathBuf,
-        /// Why.
         source: std::io::Error,
     },
-    /// The gRPC server ended.
     #[error("the broker's gRPC server failed: {0}")]
     Serve(tonic::transport::Error),
 }
@@ -153,7 +149,7 @@ impl Broker for BrokerService {
             };
             Ok::<_, VolumeError>((self.store.probe(&volume).await?, volume.url.to_string()))
         };
-        // What a probe finds out is its answer, also when it is bad.
+        // A failed probe is a result, not an RPC error.
         let probe = match looked.await {
             Ok((probe, url)) => {
                 let identity = probe
@@ -176,7 +172,7 @@ impl Broker for BrokerService {
                 }
             }
             Err(error) => wire::VolumeProbe {
-                reachable: !error.is_silence(),
+                reachable: !error.is_unreachable(),
                 error: error.to_string(),
                 offers_tls,
                 ..Default::default()
@@ -244,7 +240,7 @@ impl Broker for BrokerService {
     ) -> Result<Response<wire::CreateDiskReply>, Status> {
         let request = request.into_inner();
         let volume = volume(request.volume)?;
-        let from = request.from.map(images::named).transpose()?;
+        let from = request.from.map(images::disk_ref).transpose()?;
         let opener = from
             .as_ref()
             .map(|from| images::opener((&self.store, &self.dialer), from));
@@ -416,7 +412,7 @@ impl Broker for BrokerService {
         }
         Ok(Response::new(wire::ClaimReply {
             acknowledged: result.is_ok(),
-            refused: result.as_ref().is_err_and(VolumeError::is_for_good),
+            refused: result.as_ref().is_err_and(VolumeError::is_permanent),
             error: result
                 .err()
                 .map(|error| error.to_string())
@@ -437,7 +433,7 @@ impl Broker for BrokerService {
         }
         Ok(Response::new(wire::VerifyAndCommitReply {
             ok: result.is_ok(),
-            refused: result.as_ref().is_err_and(VolumeError::is_for_good),
+            refused: result.as_ref().is_err_and(VolumeError::is_permanent),
             error: result
                 .err()
                 .map(|error| error.to_string())

@@ -28,13 +28,13 @@ use user_text::file;
 
 use listener::ExportListener;
 
-/// Whom the storage server takes us for, unless somebody says otherwise. It goes by the token, not by this.
+/// The default uid for requests from outside the cluster. Access depends on the token, not on the uid.
 pub const STRANGER_UID: u32 = 65_533;
 
-/// The disk's token is looked at so often: an idle export asks the server for nothing, and a directory refuses nobody.
-const LOOK_PAUSE: Duration = Duration::from_secs(5);
+/// The token must be polled, because an idle export sends no requests and a directory rejects none.
+const TOKEN_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How long data that clients wrote may take to stable storage when we are asked to stop.
+/// The time allowed for flushing the clients' writes at shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The command-line options of `storage-broker export`.
@@ -76,107 +76,66 @@ pub struct ExportArgs {
     pub tls_client_ca: Option<PathBuf>,
 }
 
-/// A token as it is shown, `t12`, or its number.
-fn parse_token(text: &str) -> Result<Token, String> {
+#[derive(Debug, thiserror::Error)]
+#[error("expected a fencing token such as t12")]
+struct InvalidToken;
+
+/// Parses a token such as `t12` or `12`.
+fn parse_token(text: &str) -> Result<Token, InvalidToken> {
     match text.strip_prefix('t').unwrap_or(text).parse() {
         Ok(number) if (1..Token::LIMIT).contains(&number) => Ok(Token(number)),
-        _ => Err("expected a fencing token such as t12".into()),
+        _ => Err(InvalidToken),
     }
 }
 
-/// Why an export does not begin, or ends before it is asked to.
+/// A failure to start or continue an export.
 #[derive(Debug, thiserror::Error)]
 pub enum ExportError {
-    /// The volume cannot be looked at.
     #[error(transparent)]
     Volume(#[from] VolumeError),
-    /// The disk cannot be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// The fence does not hold for who owns the files.
     #[error(
         "user {uid} owns the volume's files, so the storage server would not fence it: choose another --uid"
     )]
-    OwnersUid {
-        /// As given.
-        uid: u32,
-    },
-    /// Somebody else has the disk, or had it since.
+    OwnersUid { uid: u32 },
     #[error(
         "disk `{path}` has fencing token {present}, not {given}: its VM has been started since; `clusterctl volume files VOLUME` shows the tokens"
     )]
     OtherToken {
-        /// The disk.
         path: DiskPath,
-        /// Its token.
         present: Token,
-        /// Ours.
         given: Token,
     },
-    /// Writes would bypass the disk's snapshots and change trackers.
     #[error(
         "cannot export disk `{path}` for writing: that would corrupt its snapshots and incremental backups (`{file}`); use --read-only or `clusterctl vm export`, or delete the VM's snapshots and trackers first. If the cluster is lost for good, remove the disk's .snap files"
     )]
-    HasSnapshots {
-        /// The disk.
-        path: DiskPath,
-        /// One of its snapshot files.
-        file: String,
-    },
-    /// The storage server refuses the token, by what it says or by what it has forgotten.
+    HasSnapshots { path: DiskPath, file: String },
+    /// The server rejects the token, or may have lost writes that were sent under it.
     #[error(
         "disk `{path}` no longer accepts fencing token {token}: {reason}; find its owner with `clusterctl volume files \
          VOLUME`, and export it again with its current token"
     )]
     Refused {
-        /// The disk.
         path: DiskPath,
-        /// Ours.
         token: Token,
-        /// What happened.
         reason: RekeyReason,
     },
     /// The file system lost data (`dir:` only).
     #[error("disk `{path}` has failed: {reason}")]
-    Failed {
-        /// The disk.
-        path: DiskPath,
-        /// What happened.
-        reason: String,
-    },
-    /// What clients wrote may be lost.
+    Failed { path: DiskPath, reason: String },
+    /// Writes from clients may be lost.
     #[error("cannot flush all writes to disk `{path}`: {source}")]
-    Drain {
-        /// The disk.
-        path: DiskPath,
-        /// Why.
-        source: DrainError,
-    },
-    /// A file with certificates.
+    Drain { path: DiskPath, source: DrainError },
     #[error("cannot read {}: {source}", path.display())]
-    Read {
-        /// Which.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
-    /// The certificate for clients.
+    Read { path: PathBuf, source: io::Error },
     #[error(transparent)]
     Tls(#[from] ServerTlsError),
-    /// The socket or address.
     #[error("cannot listen on {at}: {source}")]
-    Listen {
-        /// As given.
-        at: String,
-        /// Why.
-        source: io::Error,
-    },
+    Listen { at: String, source: io::Error },
 }
 
-/// Exports a disk until `stop` resolves; `ready` is told the address for NBD clients once they can connect.
-///
-/// # Errors
-/// See [`ExportError`].
+/// Exports a disk until `stop` resolves. Calls `ready` with the NBD address once clients can connect.
 pub async fn export(
     args: ExportArgs,
     ready: impl FnOnce(&str),
@@ -193,8 +152,8 @@ pub async fn export(
     };
     let url = user_text::volume::url(&args.volume);
     let volume = VolumeRef::parse(&url, &authority, "unknown", STRANGER_UID)?;
-    let owner = Owner::find(volume.clone(), &args).await?;
-    owner.look().await?;
+    let owner = TokenCheck::find(volume.clone(), &args).await?;
+    owner.check_token().await?;
     if !args.read_only {
         owner.check_no_snapshots().await?;
     }
@@ -210,15 +169,15 @@ pub async fn export(
         call_timeout: CALL_TIMEOUT,
     };
     let disk = open_disk(&spec, &Dialer::default()).await?;
-    let door = ExportListener::open(&args).await?;
-    ready(door.address());
+    let listener = ExportListener::open(&args).await?;
+    ready(listener.address());
     let exports = [Export {
         name: args.disk.to_string(),
         disk: disk.clone(),
         read_only: args.read_only,
     }];
     tokio::select! {
-        () = door.serve(exports.into()) => {}
+        () = listener.serve(exports.into()) => {}
         () = stop => {}
         error = refused(&*disk, &args) => return Err(error),
         error = owner.changed() => return Err(error),
@@ -232,7 +191,7 @@ pub async fn export(
     }
 }
 
-/// Returns when the disk can go on only under another token, or not at all.
+/// Waits until the disk needs a new token or has failed.
 async fn refused(disk: &dyn Disk, args: &ExportArgs) -> ExportError {
     let path = args.disk.clone();
     let mut status = disk.watch();
@@ -258,19 +217,19 @@ async fn refused(disk: &dyn Disk, args: &ExportArgs) -> ExportError {
     }
 }
 
-/// Who the volume says has the disk.
-struct Owner {
+/// Compares the export's token with the one on the volume.
+struct TokenCheck {
     store: Store,
-    /// `None`: no cluster has the volume, so it says nothing.
+    /// `None` if no cluster has adopted the volume, in which case nothing is checked.
     volume: Option<VolumeRef>,
     path: DiskPath,
     token: Token,
 }
 
-impl Owner {
-    async fn find(volume: VolumeRef, args: &ExportArgs) -> Result<Owner, ExportError> {
+impl TokenCheck {
+    async fn find(volume: VolumeRef, args: &ExportArgs) -> Result<TokenCheck, ExportError> {
         let store = Store::new(Dialer::default());
-        // Whose the volume is stands on it; whoever looks needs no name for that.
+        // A probe needs no cluster ID, and reads the real one from the volume.
         let found = store.probe(&volume).await?;
         if matches!(volume.url, VolumeUrl::Nfs(_)) && found.owner_uid == args.uid {
             return Err(ExportError::OwnersUid { uid: args.uid });
@@ -280,7 +239,7 @@ impl Owner {
             broker_uid: found.owner_uid,
             ..volume
         });
-        Ok(Owner {
+        Ok(TokenCheck {
             store,
             volume,
             path: args.disk.clone(),
@@ -288,8 +247,8 @@ impl Owner {
         })
     }
 
-    /// Fails when the disk is under another token.
-    async fn look(&self) -> Result<(), ExportError> {
+    /// Fails if the disk has another token.
+    async fn check_token(&self) -> Result<(), ExportError> {
         let Some(volume) = &self.volume else {
             return Ok(());
         };
@@ -318,11 +277,11 @@ impl Owner {
         }
     }
 
-    /// Returns when it is under another token. A volume that does not answer says nothing.
+    /// Waits until the disk has another token. Errors from an unreachable volume are ignored.
     async fn changed(&self) -> ExportError {
         loop {
-            tokio::time::sleep(LOOK_PAUSE).await;
-            if let Err(error @ ExportError::OtherToken { .. }) = self.look().await {
+            tokio::time::sleep(TOKEN_CHECK_INTERVAL).await;
+            if let Err(error @ ExportError::OtherToken { .. }) = self.check_token().await {
                 return error;
             }
         }

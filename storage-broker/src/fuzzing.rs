@@ -1,4 +1,4 @@
-//! What stands behind the broker's socket, without it, for the fuzzer: an interface for nobody else.
+//! Entry points for the fuzzers. Other code must not use them.
 
 use cluster_model::ids::Token;
 use proto::broker as wire;
@@ -6,10 +6,7 @@ use storage_disk::store::VolumeRef;
 use storage_disk::volume::DiskPath;
 use tonic::Status;
 
-/// Parses the files and the token of a request, as each of the broker's methods begins.
-///
-/// # Errors
-/// The answer to the request.
+/// Parses a request's files and token, as the broker's methods do.
 pub fn broker_request(
     files: Vec<wire::File>,
     token: u32,

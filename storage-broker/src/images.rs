@@ -18,35 +18,33 @@ use tonic::{Status, Streaming};
 use crate::opener::Opener;
 use crate::parse::{token, volume};
 
-/// What a sum goes by: [`Sum`].
+/// The block size of a [`Sum`].
 const BLOCK_BYTES: usize = 64 << 10;
 /// Comparing with this is much faster than testing each byte.
 static ZERO_BLOCK: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
-/// The longest piece that is taken.
+/// The largest piece accepted from a client.
 const PIECE_BYTES_MAX: usize = 4 << 20;
-/// Pieces written or read at once.
-const PIECES_AT_ONCE: usize = 8;
-/// What is read at a time.
+/// The limit on concurrent reads or writes.
+const IN_FLIGHT_MAX: usize = 8;
 const READ_BYTES: u32 = 1 << 20;
-/// Whoever fills a disk and sends nothing for so long has gone: of stretches of zeroes, too, there is word.
-const SILENCE: Duration = Duration::from_secs(300);
-/// How often it is said how far a disk has been read.
-const SAY_EVERY: Duration = Duration::from_secs(1);
+/// A client that sends nothing for this long is gone, because it also sends messages for ranges of zeroes.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Answers about a disk that is read.
+/// The progress reports and the final checksum of a disk.
 pub(crate) type Contents = ReceiverStream<Result<wire::DiskContent, Status>>;
 
-/// A disk as a request names it.
-pub(crate) struct Named {
+/// A disk, as a request specifies it.
+pub(crate) struct DiskRef {
     volume: VolumeRef,
     path: String,
     uid: u32,
     token: Token,
 }
 
-pub(crate) fn named(disk: wire::OpenedDisk) -> Result<Named, Status> {
+pub(crate) fn disk_ref(disk: wire::OpenedDisk) -> Result<DiskRef, Status> {
     let file = disk.file.unwrap_or_default();
-    Ok(Named {
+    Ok(DiskRef {
         volume: volume(file.volume)?,
         path: file.path,
         uid: disk.uid,
@@ -54,18 +52,18 @@ pub(crate) fn named(disk: wire::OpenedDisk) -> Result<Named, Status> {
     })
 }
 
-pub(crate) fn opener<'b>((store, dialer): (&'b Store, &'b Dialer), disk: &Named) -> Opener<'b> {
+pub(crate) fn opener<'b>((store, dialer): (&'b Store, &'b Dialer), disk: &DiskRef) -> Opener<'b> {
     Opener::new(store, dialer, disk.volume.clone(), disk.uid)
 }
 
-/// A disk that another one is filled from.
-pub(crate) async fn source(opener: &Opener<'_>, disk: &Named) -> Result<Source, Status> {
+/// Opens a disk as the source of a copy.
+pub(crate) async fn source(opener: &Opener<'_>, disk: &DiskRef) -> Result<Source, Status> {
     let opened = opener.open(&disk.path, Some(disk.token)).await?;
     Ok(Source::Disk(opened, disk.path.clone()))
 }
 
-/// The sum of a disk's content: SHA-256 over every block that is not all zeroes, each behind its number. Holes cost nothing, and any
-/// copy has the same.
+/// A disk's checksum: SHA-256 over the number and contents of each block that is not all zeroes. Holes cost nothing,
+/// and every copy has the same checksum.
 struct Sum(Context);
 
 impl Sum {
@@ -73,7 +71,7 @@ impl Sum {
         Sum(Context::new(&SHA256))
     }
 
-    /// A piece that begins with a block.
+    /// Adds data that starts at a block boundary.
     fn add(&mut self, offset: u64, piece: &[u8]) {
         let first = offset / BLOCK_BYTES as u64;
         for (block, number) in piece.chunks(BLOCK_BYTES).zip(first..) {
@@ -92,15 +90,15 @@ impl Sum {
     }
 }
 
-/// Writes what comes, and says what the disk holds then.
+/// Writes the streamed pieces to a disk, and returns its size and checksum.
 pub(crate) async fn fill(
     broker: (&Store, &Dialer),
     mut parts: Streaming<wire::WriteDiskPart>,
 ) -> Result<wire::DiskContent, Status> {
     let silent = |_| Status::deadline_exceeded("timed out waiting for more data");
-    let first = tokio::time::timeout(SILENCE, parts.message()).await;
+    let first = tokio::time::timeout(IDLE_TIMEOUT, parts.message()).await;
     let first = first.map_err(silent)??.and_then(|part| part.disk);
-    let disk = named(
+    let disk = disk_ref(
         first.ok_or_else(|| Status::invalid_argument("the request does not specify a disk"))?,
     )?;
     let opener = opener(broker, &disk);
@@ -108,9 +106,9 @@ pub(crate) async fn fill(
     let size_bytes = opened.size_bytes();
     let write = async {
         let (mut sum, mut filled) = (Sum::new(), 0);
-        let mut on_their_way = FuturesUnordered::new();
+        let mut in_flight = FuturesUnordered::new();
         loop {
-            let part = tokio::time::timeout(SILENCE, parts.message()).await;
+            let part = tokio::time::timeout(IDLE_TIMEOUT, parts.message()).await;
             let Some(part) = part.map_err(silent)?? else {
                 break;
             };
@@ -130,12 +128,12 @@ pub(crate) async fn fill(
                 continue;
             }
             sum.add(part.offset, &part.data);
-            on_their_way.push(opened.write(part.offset, part.data.into()));
-            while on_their_way.len() >= PIECES_AT_ONCE {
-                on_their_way.try_next().await.map_err(failed)?;
+            in_flight.push(opened.write(part.offset, part.data.into()));
+            while in_flight.len() >= IN_FLIGHT_MAX {
+                in_flight.try_next().await.map_err(failed)?;
             }
         }
-        while on_their_way.try_next().await.map_err(failed)?.is_some() {}
+        while in_flight.try_next().await.map_err(failed)?.is_some() {}
         opened.flush().await.map_err(failed)?;
         Ok(sum.content(size_bytes))
     };
@@ -150,12 +148,12 @@ fn failed(error: impl std::fmt::Display) -> Status {
     Status::failed_precondition(error.to_string())
 }
 
-/// Reads a disk to its end, for its sum.
+/// Computes a disk's checksum, and streams the progress.
 pub(crate) async fn sum(
     broker: (&Store, &Dialer),
     request: wire::SumDiskRequest,
 ) -> Result<Contents, Status> {
-    let disk = named(request.disk.unwrap_or_default())?;
+    let disk = disk_ref(request.disk.unwrap_or_default())?;
     let opener = opener(broker, &disk);
     let opened = opener.open(&disk.path, Some(disk.token)).await?;
     let (send, contents) = mpsc::channel(1);
@@ -169,7 +167,7 @@ pub(crate) async fn sum(
     Ok(ReceiverStream::new(contents))
 }
 
-/// The pieces of a disk, in their order.
+/// Reads a disk in order.
 fn pieces(
     disk: &Arc<dyn Disk>,
 ) -> impl Stream<Item = Result<(u64, bytes::Bytes), Status>> + use<'_> {
@@ -180,25 +178,25 @@ fn pieces(
         let piece = disk.read(offset, length as u32).await;
         Ok((offset, piece.map_err(failed)?))
     });
-    futures::stream::iter(read).buffered(PIECES_AT_ONCE)
+    futures::stream::iter(read).buffered(IN_FLIGHT_MAX)
 }
 
 async fn read_through(
     disk: &Arc<dyn Disk>,
-    say: &mpsc::Sender<Result<wire::DiskContent, Status>>,
+    progress: &mpsc::Sender<Result<wire::DiskContent, Status>>,
 ) -> Result<wire::DiskContent, Status> {
     let (mut sum, mut said) = (Sum::new(), Instant::now());
     let mut pieces = std::pin::pin!(pieces(disk));
     while let Some((offset, piece)) = pieces.try_next().await? {
         sum.add(offset, &piece);
-        if said.elapsed() >= SAY_EVERY {
+        if said.elapsed() >= PROGRESS_INTERVAL {
             said = Instant::now();
             let so_far = wire::DiskContent {
                 bytes: offset + piece.len() as u64,
                 ..wire::DiskContent::default()
             };
-            // Whoever reads it too slowly hears of the next one.
-            let _ = say.try_send(Ok(so_far));
+            // A slow client skips this report.
+            let _ = progress.try_send(Ok(so_far));
         }
     }
     Ok(sum.content(disk.size_bytes()))

@@ -1,10 +1,15 @@
 //! Binds the broker's writes to a VM's files to the node's lease.
+//!
+//! Once that lease expires, another node may own the VM, and a directory volume would not reject this node's writes.
+//! Each revert or merge call therefore carries a deadline on `CLOCK_BOOTTIME`, which `clusterd` renews. At the deadline
+//! the call is cancelled, and its local disks start no further write.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use host_util::clock::boottime_ns;
+use host_util::lock::MutexExt;
 use storage_disk::disk::WriteGuard;
 use tonic::Status;
 
@@ -17,7 +22,7 @@ pub(crate) struct Writers(Mutex<Vec<Weak<WriteLease>>>);
 
 impl Writers {
     fn live(&self) -> MutexGuard<'_, Vec<Weak<WriteLease>>> {
-        let mut leases = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut leases = self.0.locked();
         leases.retain(|lease| lease.strong_count() > 0);
         leases
     }
@@ -82,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_renewal_extends_only_its_own_lease_and_never_an_expired_one() {
+    fn renewal_extends_only_its_own_live_lease() {
         let (writers, soon_ns) = (Writers::default(), boottime_ns() + 3_600_000_000_000);
         let leases = [(1, soon_ns), (2, soon_ns), (1, 5)];
         let leases = leases.map(|(id, deadline_ns)| writers.admit(id, deadline_ns));

@@ -1,11 +1,18 @@
 //! The storage broker: the process that creates, claims and deletes files on volumes for `clusterd`.
 //!
-//! ```text
-//!  daemon   the gRPC service for `clusterd`
-//!  certify  tests whether a server enforces fencing
-//!  export   serves a disk to NBD clients
-//!  relay    forwards storage connections for nodes that cannot reach a server
-//! ```
+//! | Module | Purpose |
+//! |---|---|
+//! | `parse` | Request fields and gRPC statuses |
+//! | `lease` | Binds the broker's writes to the node lease |
+//! | `opener` | Opens files for a single call |
+//! | `certify` | Tests whether a server enforces fencing |
+//! | `relay` | Forwards storage connections for nodes that cannot reach a server |
+//! | `images` | Fills and checksums unused disks |
+//! | `snapshots` | Reads, reverts and merges snapshots |
+//! | `files` | The `Files` gRPC service |
+//! | `daemon` | The `Broker` gRPC service for `clusterd` |
+//! | `export` | Serves a disk to NBD clients |
+//! | `fuzzing` | Entry points for the fuzzers |
 //!
 //! Volumes, disks and claims are implemented in `storage-disk`, and the embedded NFS server in `nfs-server`.
 

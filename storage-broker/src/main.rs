@@ -18,7 +18,7 @@ use user_text::{escape, file};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// `json` makes the log one JSON object a line.
+/// With the value `json`, the log has one JSON object per line.
 const LOG_FORMAT: &str = "BATON_LOG_FORMAT";
 
 /// Manage the volumes, disks and storage fencing of a Baton node.
@@ -69,7 +69,7 @@ async fn backups(args: BackupsArgs) -> anyhow::Result<()> {
         None => String::new(),
     };
     let store = Store::new(Dialer::default());
-    // Whose the volume is stands on it; whoever looks needs no name for that.
+    // A probe needs no cluster ID, and reads the real one from the volume.
     let nobody = VolumeRef::parse(
         &user_text::volume::url(&args.url),
         &authority,
@@ -117,7 +117,7 @@ async fn main() -> ExitCode {
     match run(parse_arguments().command).await {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            // Each error names its cause itself.
+            // Each error's message already includes its cause.
             eprintln!("storage-broker: {}", escape::lines(&error.to_string()));
             ExitCode::FAILURE
         }
@@ -138,11 +138,11 @@ async fn run(command: Command) -> anyhow::Result<()> {
             if watchdog_armed {
                 tracing::warn!("--watchdog-armed is ignored; set `watchdog` in clusterd.toml");
             }
-            let stop = asked_to_stop()?;
+            let stop = stop_signal()?;
             Ok(daemon::serve(args, stop).await?)
         }
         Command::Export(args) => {
-            let stop = asked_to_stop()?;
+            let stop = stop_signal()?;
             Ok(export::export(args, |address| println!("{address}"), stop).await?)
         }
         Command::ServeNfs(config) => nfs_server::run(config).await,
@@ -151,7 +151,7 @@ async fn run(command: Command) -> anyhow::Result<()> {
 }
 
 /// Resolves at SIGTERM or SIGINT.
-fn asked_to_stop() -> anyhow::Result<impl Future<Output = ()>> {
+fn stop_signal() -> anyhow::Result<impl Future<Output = ()>> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     Ok(async move {

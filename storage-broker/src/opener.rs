@@ -1,8 +1,9 @@
 //! Opens files of a volume for a single call.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use cluster_model::ids::Token;
+use host_util::lock::{LockResultExt, MutexExt};
 use storage_disk::dialer::Dialer;
 use storage_disk::disk::{Disk, DiskSpec, DiskState, DiskStatus, LocalDisk, open_disk};
 use storage_disk::store::{Store, VolumeRef};
@@ -13,7 +14,7 @@ use tonic::Status;
 use crate::lease::WriteLease;
 use crate::parse::{path, to_status};
 
-/// What the files of one disk are opened with.
+/// Opens the files of one disk, and watches their status.
 pub(crate) struct Opener<'b> {
     store: &'b Store,
     dialer: &'b Dialer,
@@ -25,18 +26,18 @@ pub(crate) struct Opener<'b> {
     leased: Mutex<Vec<Arc<dyn Disk>>>,
 }
 
-/// A disk goes on with the requests of a cancelled call unless it is held.
+/// Holds the leased disks, which would otherwise continue the requests of a cancelled call.
 impl Drop for Opener<'_> {
     fn drop(&mut self) {
         let leased = self.leased.get_mut();
-        for disk in leased.unwrap_or_else(PoisonError::into_inner) {
+        for disk in leased.ignore_poison() {
             disk.hold();
         }
     }
 }
 
 impl<'b> Opener<'b> {
-    /// For files of a volume, as the node of that uid.
+    /// Creates an opener that accesses `volume` with a node's `uid`.
     pub(crate) fn new(
         store: &'b Store,
         dialer: &'b Dialer,
@@ -60,7 +61,7 @@ impl<'b> Opener<'b> {
         self
     }
 
-    /// Opens a file under that token; without one, under whichever it is.
+    /// Opens a file under the given token, or else under the file's current one.
     pub(crate) async fn open(
         &self,
         name: &str,
@@ -75,7 +76,7 @@ impl<'b> Opener<'b> {
                 let (_, stat) = found.ok_or_else(|| {
                     Status::not_found(format!("{name} does not exist on {}", self.volume.url))
                 })?;
-                // In a directory nobody looks at it.
+                // A directory does not check the token.
                 Token::from_gid(stat.gid).unwrap_or(Token(1))
             }
         };
@@ -92,17 +93,14 @@ impl<'b> Opener<'b> {
         };
         let opened = opened.map_err(|error| Status::unavailable(error.to_string()))?;
         if self.lease.is_some() {
-            let mut leased = self.leased.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut leased = self.leased.locked();
             leased.push(opened.clone());
         }
-        self.opened
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .push(opened.watch());
+        self.opened.locked().push(opened.watch());
         Ok(opened)
     }
 
-    /// Resolves when the server refuses one of the files: its owner has changed, and whoever asks again finds it.
+    /// Waits until a file needs a new token, typically because its owner has changed. A retry then finds the new owner.
     pub(crate) async fn refused(&self) -> Status {
         self.until(|state| {
             let refused = matches!(state, DiskState::NeedsRekey { .. });
@@ -111,7 +109,8 @@ impl<'b> Opener<'b> {
         .await
     }
 
-    /// Resolves when the storage does not take what is written: it is full. A guest waits for room, others hear of it.
+    /// Waits until the storage stalls, typically because it is full. A guest would wait for space, but a broker call
+    /// fails.
     pub(crate) async fn is_full(&self) -> Status {
         self.until(|state| match state {
             DiskState::Stalled { reason, .. } => Some(Status::resource_exhausted(reason)),
@@ -120,16 +119,14 @@ impl<'b> Opener<'b> {
         .await
     }
 
-    async fn until(&self, says: fn(&DiskState) -> Option<Status>) -> Status {
-        let opened = self
-            .opened
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
+    async fn until(&self, to_error: fn(&DiskState) -> Option<Status>) -> Status {
+        let opened = self.opened.locked().clone();
         let said = opened.into_iter().map(|mut watch| {
             Box::pin(async move {
-                let seen = watch.wait_for(|status| says(&status.state).is_some()).await;
-                let said = seen.ok().and_then(|status| says(&status.state));
+                let seen = watch
+                    .wait_for(|status| to_error(&status.state).is_some())
+                    .await;
+                let said = seen.ok().and_then(|status| to_error(&status.state));
                 match said {
                     Some(status) => status,
                     None => std::future::pending().await,

@@ -7,7 +7,7 @@ use storage_disk::store::{ImageError, VolumeError, VolumeRef};
 use storage_disk::volume::DiskPath;
 use tonic::{Code, Status};
 
-/// Files of one claim at most: a machine has a handful.
+/// The limit on files per request. A VM has only a few.
 const FILES_MAX: usize = 256;
 
 pub(crate) fn volume(wire: Option<wire::Volume>) -> Result<VolumeRef, Status> {
@@ -65,7 +65,7 @@ pub(crate) fn to_status(error: VolumeError) -> Status {
         VolumeError::Image(_) => Code::InvalidArgument,
         VolumeError::Mount(_) => Code::Unavailable,
         VolumeError::NotFound { .. } => Code::NotFound,
-        // Another's, or another's by now.
+        // The file belongs to another VM or a newer owner.
         VolumeError::Exists { .. } | VolumeError::NewerToken { .. } => Code::AlreadyExists,
         VolumeError::Full { .. } => Code::ResourceExhausted,
         VolumeError::Permission { .. } => Code::PermissionDenied,
@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_that_is_too_large_is_not_a_temporary_error() {
+    fn file_too_large_is_a_permanent_error() {
         let answer = |status| {
             to_status(VolumeError::Nfs {
                 volume: "nfs://nas/a".into(),

@@ -22,56 +22,49 @@ use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
 use tokio_rustls::{TlsAcceptor, TlsStream};
 
-/// Connections that pass at a time: a disk has one or two, a node some hundred disks.
+/// The limit on relayed connections. A disk has one or two, and a node a few hundred disks.
 const CONNECTIONS_MAX: usize = 1024;
 
-/// How long a caller has to say what it wants, and the server to let it in.
-const GREETING_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout for the client's request and the connection to the server together.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Bytes on their way in each direction of one connection: a WRITE of the largest size, nearly.
+/// The buffer size for each direction of a connection.
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// After how long a silent end is asked whether it is still there.
+/// The idle time before TCP keepalive probes start.
 const KEEPALIVE: Duration = Duration::from_secs(15);
 
-/// How long to wait after a failed accept (no descriptors left), so as not to spin.
+/// The pause after a failed accept, which avoids spinning when descriptors run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// To the server of which volume each ticket leads: the host in its address.
+/// Maps each valid ticket to the host of its volume's server.
 pub type Admitted = HashMap<Ticket, String>;
 
-/// Where callers come, and what they must find there.
+/// The port and certificate that clients need to use the relay.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Offer {
-    /// The port.
     pub port: u16,
     /// The certificate (PEM).
     pub certificate: String,
 }
 
-/// Why nobody can be let through.
+/// A failure to start the relay.
 #[derive(Debug, thiserror::Error)]
 pub enum RelayServerError {
-    /// No port is free.
     #[error(
         "no port from {first} to {last} is free on {address}: {source}; configure a larger range (--migration-ports)"
     )]
     NoPort {
-        /// Where it would listen.
         address: IpAddr,
-        /// The first port.
         first: u16,
-        /// The last port.
         last: u16,
-        /// What the system said of the last try.
         source: io::Error,
     },
-    /// No certificate can be made.
     #[error("cannot generate a certificate for the relay: {0}")]
     Certificate(String),
 }
 
-/// The relay of this node. It listens from the first time on that somebody may pass.
+/// This node's relay. It starts listening when the first ticket is admitted.
 #[derive(Debug)]
 pub struct Relay {
     dialer: Dialer,
@@ -82,12 +75,12 @@ pub struct Relay {
 struct Open {
     offer: Offer,
     admitted: watch::Sender<Arc<Admitted>>,
-    /// Ends with it.
+    /// Dropping this stops the listener.
     _serving: JoinSet<()>,
 }
 
 impl Relay {
-    /// One that reaches servers as `dialer` does.
+    /// Creates a relay that reaches servers through `dialer`.
     pub fn new(dialer: Dialer) -> Relay {
         Relay {
             dialer,
@@ -95,10 +88,7 @@ impl Relay {
         }
     }
 
-    /// From now on whoever has one of these tickets may pass, and nobody else. Says where; `None`: nobody may.
-    ///
-    /// # Errors
-    /// See [`RelayServerError`].
+    /// Replaces the valid tickets. Returns `None` if there are none and the relay has not started.
     pub async fn admit(
         &self,
         admitted: Admitted,
@@ -134,7 +124,7 @@ impl Relay {
     }
 }
 
-/// The last free port: memory streams take the first.
+/// Binds the last free port of the range, because migrations take the first ones.
 async fn listen(
     address: IpAddr,
     ports: RangeInclusive<u16>,
@@ -158,7 +148,7 @@ async fn listen(
     })
 }
 
-/// A key that lives as long as this process, and the certificate by which callers know it.
+/// Generates a key for this process's lifetime, and the certificate that clients pin.
 fn identity() -> Result<(TlsAcceptor, String), RelayServerError> {
     let failed = |error: &dyn std::fmt::Display| RelayServerError::Certificate(error.to_string());
     let made = rcgen::generate_simple_self_signed([NAME.to_owned()]);
@@ -194,7 +184,7 @@ async fn serve(
                 tracing::warn!(%from, "closing a connection: the limit of {CONNECTIONS_MAX} is reached");
             }
             Ok((stream, from)) => {
-                let passing = pass(stream, acceptor.clone(), dialer.clone(), admitted.clone());
+                let passing = forward(stream, acceptor.clone(), dialer.clone(), admitted.clone());
                 open.spawn(async move {
                     if let Err(error) = passing.await {
                         tracing::debug!(%from, %error, "a relayed connection has ended");
@@ -209,41 +199,41 @@ async fn serve(
     }
 }
 
-async fn pass(
+async fn forward(
     stream: TcpStream,
     acceptor: TlsAcceptor,
     dialer: Dialer,
     mut admitted: watch::Receiver<Arc<Admitted>>,
 ) -> io::Result<()> {
-    let greeting = greet(stream, &acceptor, &dialer, &admitted);
-    let greeted = tokio::time::timeout(GREETING_TIMEOUT, greeting).await??;
-    let Some((ticket, host, mut here, mut there)) = greeted else {
+    let greeting = establish(stream, &acceptor, &dialer, &admitted);
+    let greeted = tokio::time::timeout(HANDSHAKE_TIMEOUT, greeting).await??;
+    let Some((ticket, host, mut client, mut server)) = greeted else {
         return Ok(());
     };
     let withdrawn = admitted.wait_for(|admitted| admitted.get(&ticket) != Some(&host));
     tokio::select! {
-        copied = copy_bidirectional_with_sizes(&mut here, &mut there, BUFFER_BYTES, BUFFER_BYTES) => {
+        copied = copy_bidirectional_with_sizes(&mut client, &mut server, BUFFER_BYTES, BUFFER_BYTES) => {
             copied.map(drop)
         }
         _ = withdrawn => Ok(()),
     }
 }
 
-type Greeted = (Ticket, String, Stream, TcpStream);
+type Established = (Ticket, String, Stream, TcpStream);
 
-/// Hears what a caller wants and connects it; `None`: it was told why not.
-async fn greet(
+/// Reads a client's request and connects to the server. Returns `None` after sending a refusal.
+async fn establish(
     stream: TcpStream,
     acceptor: &TlsAcceptor,
     dialer: &Dialer,
     admitted: &watch::Receiver<Arc<Admitted>>,
-) -> io::Result<Option<Greeted>> {
+) -> io::Result<Option<Established>> {
     stream.set_nodelay(true)?;
     keep_alive(&stream)?;
     let secured = acceptor.accept(Stream::from(stream)).await?;
-    let mut here = Stream::from(TlsStream::from(secured));
+    let mut client = Stream::from(TlsStream::from(secured));
     let mut request = [0; REQUEST_BYTES];
-    here.read_exact(&mut request).await?;
+    client.read_exact(&mut request).await?;
     let (ticket, port) = request.split_at(TICKET_BYTES);
     let mut own = Ticket::default();
     own.copy_from_slice(ticket);
@@ -258,18 +248,18 @@ async fn greet(
     };
     let reason = connected.as_ref().err().map_or("", String::as_str);
     let told = &reason.as_bytes()[..reason.len().min(u8::MAX.into())];
-    here.write_all(&[&[told.len() as u8], told].concat())
+    client
+        .write_all(&[&[told.len() as u8], told].concat())
         .await?;
-    here.flush().await?;
-    let (Some(host), Ok(there)) = (host, connected) else {
-        here.shutdown().await?;
+    client.flush().await?;
+    let (Some(host), Ok(server)) = (host, connected) else {
+        client.shutdown().await?;
         return Ok(None);
     };
-    keep_alive(&there)?;
-    Ok(Some((own, host, here, there)))
+    keep_alive(&server)?;
+    Ok(Some((own, host, client, server)))
 }
 
-/// An end that dies without a word is noticed.
 fn keep_alive(stream: &TcpStream) -> io::Result<()> {
     let keepalive = TcpKeepalive::new()
         .with_time(KEEPALIVE)

@@ -20,20 +20,20 @@ use crate::lease::Writers;
 use crate::opener::Opener;
 use crate::parse::{path, to_status, token, volume};
 
-/// A call goes on for so long, and then says where it stopped.
-const WORK_FOR: Duration = Duration::from_secs(2);
+/// A call works for this long, and then returns its position.
+const WORK_BUDGET: Duration = Duration::from_secs(2);
 
-/// And may wait so long for a storage server that does not answer.
-const PATIENCE: Duration = Duration::from_secs(15);
+/// The additional time that a call waits for unresponsive storage.
+const STORAGE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// What is read at once, and how often at a time.
+/// The size of one read.
 const PIECE_BYTES: u32 = 1 << 20;
-const PIECES_AT_ONCE: usize = 8;
+const IN_FLIGHT_MAX: usize = 8;
 
-/// What one call of a merge copies at most, and so the extra space that a merge takes per disk.
+/// The limit on data that one merge call copies, and so on the extra space that a merge takes per disk.
 const MERGE_BYTES_MAX: u64 = 256 << 20;
 
-/// Files of one call, more than a machine may have snapshots.
+/// The limit on files per call, which exceeds a VM's limit on snapshots.
 const FILES_MAX: usize = 256;
 
 async fn through(
@@ -59,14 +59,14 @@ async fn open(opener: &Opener<'_>, file: &wire::SnapshotFile) -> Result<Snapshot
     })
 }
 
-async fn in_time<T>(work: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+async fn with_timeout<T>(work: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
     let late = |_| Status::unavailable("the storage is not responding");
-    tokio::time::timeout(WORK_FOR + PATIENCE, work)
+    tokio::time::timeout(WORK_BUDGET + STORAGE_TIMEOUT, work)
         .await
         .map_err(late)?
 }
 
-/// What is not all zeroes of a disk as it was, from an offset on.
+/// Reads the next ranges of a snapshot that may hold data, or that a tracker marks as changed.
 pub(crate) async fn read(
     store: &Store,
     dialer: &Dialer,
@@ -74,7 +74,7 @@ pub(crate) async fn read(
 ) -> Result<wire::ReadDiskReply, Status> {
     let opener = Opener::new(store, dialer, volume(request.volume)?, request.uid);
     let budget = u64::from(request.bytes_max.clamp(PIECE_BYTES, 64 * PIECE_BYTES));
-    in_time(async {
+    with_timeout(async {
         let disk = opener.open(&request.path, None).await?;
         let disk_bytes = request.disk_bytes;
         if disk_bytes > disk.size_bytes() {
@@ -90,7 +90,7 @@ pub(crate) async fn read(
             )),
             None => None,
         };
-        // Those to read are found first, then read side by side.
+        // Find the ranges first, then read them concurrently.
         let found = async {
             match &since {
                 Some(since) => changed_pieces(since, request.offset, disk_bytes, budget).await,
@@ -113,7 +113,7 @@ pub(crate) async fn read(
                 })
             }
         });
-        let read = futures::stream::iter(read).buffered(PIECES_AT_ONCE);
+        let read = futures::stream::iter(read).buffered(IN_FLIGHT_MAX);
         let pieces = tokio::select! {
             pieces = read.try_collect() => pieces?,
             refused = opener.refused() => return Err(refused),
@@ -126,7 +126,7 @@ pub(crate) async fn read(
 /// Offsets and lengths, and the offset at which the search for them ended.
 type Pieces = (Vec<(u64, u32)>, u64);
 
-/// The next ranges that were written since a tracker was started.
+/// Finds the next ranges that were written since a tracker was started.
 async fn changed_pieces(
     since: &SnapshotView,
     mut offset: u64,
@@ -134,7 +134,7 @@ async fn changed_pieces(
     budget: u64,
 ) -> Result<Pieces, Status> {
     let (began, mut bytes, mut pieces) = (Instant::now(), 0, Vec::new());
-    while bytes < budget && began.elapsed() < WORK_FOR {
+    while bytes < budget && began.elapsed() < WORK_BUDGET {
         let found = since.next_written(offset, PIECE_BYTES, disk_bytes).await;
         let Some((at, length)) = found.map_err(failed)? else {
             return Ok((pieces, disk_bytes));
@@ -146,7 +146,7 @@ async fn changed_pieces(
     Ok((pieces, offset))
 }
 
-/// The next ranges that may hold data.
+/// Finds the next ranges that may hold data.
 async fn data_pieces(
     view: &SnapshotView,
     mut offset: u64,
@@ -154,7 +154,7 @@ async fn data_pieces(
     budget: u64,
 ) -> Result<Pieces, Status> {
     let (began, mut bytes, mut pieces) = (Instant::now(), 0, Vec::new());
-    while offset < disk_bytes && began.elapsed() < WORK_FOR {
+    while offset < disk_bytes && began.elapsed() < WORK_BUDGET {
         let found = view.search(offset / BLOCK_BYTES, true).await;
         let (blocks, end) = found.map_err(failed)?;
         let runs = blocks.chunk_by(|one, next| one + 1 == *next);
@@ -176,7 +176,7 @@ fn failed(error: impl std::fmt::Display) -> Status {
     Status::failed_precondition(error.to_string())
 }
 
-/// Puts some more of a disk back to what it was.
+/// Reverts the next part of a disk to a snapshot.
 pub(crate) async fn revert(
     store: &Store,
     dialer: &Dialer,
@@ -187,7 +187,7 @@ pub(crate) async fn revert(
     let opener = Opener::new(store, dialer, volume(request.volume)?, request.uid);
     let opener = opener.under(lease.clone());
     let under = token(request.token)?;
-    in_time(lease.bound(async {
+    with_timeout(lease.bound(async {
         let disk = opener.open(&request.path, Some(under)).await?;
         let now_bytes = disk.size_bytes();
         let mut kept = Vec::new();
@@ -207,13 +207,13 @@ pub(crate) async fn revert(
         let through = self::through(&opener, &request.through).await?;
         let view = SnapshotView::new(through, disk.clone(), request.disk_bytes);
         let keeping = CowDisk::new(disk, kept);
-        let until = Instant::now() + WORK_FOR;
+        let until = Instant::now() + WORK_BUDGET;
         let mut next = Some(request.offset);
         while let Some(offset) = next
             && Instant::now() < until
         {
             next = tokio::select! {
-                next = view.put_onto(&keeping, offset) => next.map_err(failed)?,
+                next = view.restore_onto(&keeping, offset) => next.map_err(failed)?,
                 refused = opener.refused() => return Err(refused),
             };
         }
@@ -258,7 +258,7 @@ pub(crate) async fn merge(
             truncated.map_err(to_status)?;
         }
         let mut merge = Merge::new(source, target, before);
-        let until = Instant::now() + WORK_FOR;
+        let until = Instant::now() + WORK_BUDGET;
         let batches = async {
             while merge.remaining_bytes() > 0
                 && merge.copied_bytes() < MERGE_BYTES_MAX
@@ -283,7 +283,7 @@ pub(crate) async fn merge(
             _ => Ok(merge.remaining_bytes()),
         }
     });
-    in_time(async {
+    with_timeout(async {
         let remaining_bytes = copy.await?;
         // The target may show blocks that an interrupted call has written and not flushed.
         if remaining_bytes < before {

@@ -9,6 +9,15 @@
 //!
 //! A backup exists once its manifest does. The manifest is written last and removed first, so a crash leaves only marked
 //! files, which the next backup or prune removes.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `directory` | The storage that holds backups |
+//! | `manifest` | The JSON description of a backup |
+//! | `qcow2` | Reads and writes one qcow2 file |
+//! | `chain` | Reads and verifies a chain of files |
+//! | `retention` | Decides which backups to keep |
+//! | `repository` | Writes, lists, checks and removes backups |
 
 #![forbid(unsafe_code)]
 
@@ -40,69 +49,38 @@ pub const BLOCK_BYTES: u64 = 64 << 10;
 /// A range of a disk. It starts at a block boundary, and ends at one or at the end of the disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Extent {
-    /// Where it starts.
     pub offset: u64,
-    /// Its length in bytes.
     pub length: u64,
-    /// Its contents; empty if it is all zeroes.
+    /// The contents; empty for all zeroes.
     pub data: Bytes,
 }
 
-/// Why a backup cannot be written or read.
+/// A failure to write or read a backup.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    /// The storage failed.
     #[error("cannot {action} {file}: {source}")]
     Io {
-        /// What was attempted.
         action: &'static str,
-        /// On which file.
         file: String,
-        /// The cause.
         source: io::Error,
     },
-    /// There is no manifest of that name.
     #[error(
         "there is no backup {name}; list the backups with: clusterctl backup list --volume VOLUME (or --dir DIRECTORY)"
     )]
-    NotFound {
-        /// The backup's name.
-        name: String,
-    },
-    /// A manifest cannot be parsed.
+    NotFound { name: String },
     #[error("{file} is not a backup manifest: {problem}")]
-    Manifest {
-        /// The file.
-        file: String,
-        /// What is wrong with it.
-        problem: String,
-    },
+    Manifest { file: String, problem: String },
     /// A file is missing, truncated or changed.
     #[error(
         "the backup file {file} is damaged: {problem}; use another backup or another copy of this file"
     )]
-    Damaged {
-        /// The file.
-        file: String,
-        /// What is wrong with it.
-        problem: String,
-    },
+    Damaged { file: String, problem: String },
     /// Another program has rewritten a file in a format that Baton does not write.
     #[error("the backup file {file} was converted by another program: {feature}")]
-    Converted {
-        /// The file.
-        file: String,
-        /// What differs.
-        feature: &'static str,
-    },
+    Converted { file: String, feature: &'static str },
     /// The extents of a disk are unaligned, out of order or out of range.
     #[error("received an invalid disk range: {length} bytes at offset {offset}")]
-    Range {
-        /// Its offset.
-        offset: u64,
-        /// Its length.
-        length: u64,
-    },
+    Range { offset: u64, length: u64 },
 }
 
 impl BackupError {

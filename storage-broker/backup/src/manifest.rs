@@ -16,7 +16,7 @@ pub struct Manifest {
     pub name: String,
     /// The VM's name at the time.
     pub vm: String,
-    /// When the backup was taken, in RFC 3339 format.
+    /// The time of the backup, in RFC 3339 format.
     pub taken_at: String,
     /// Whether the guest's file systems were frozen; absent if no freeze was attempted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -40,9 +40,9 @@ pub struct DiskBackup {
     pub layer: Layer,
     /// The disk's size.
     pub size_bytes: u64,
-    /// Where the disk was, as `VOLUME:FILE`. A disk that has moved starts a new chain.
+    /// The disk's location, as `VOLUME:FILE`. A disk that has moved starts a new chain.
     pub from: String,
-    /// How much data the file holds.
+    /// The amount of disk data in the file.
     pub copied_bytes: u64,
     /// The backing file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -55,9 +55,8 @@ pub struct DiskBackup {
 /// One qcow2 file of a chain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Layer {
-    /// Its name, in the manifest's directory.
+    /// The file's name in the manifest's directory.
     pub file: String,
-    /// Its length.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file_bytes: Option<u64>,
     /// XXH3-128, in hex, of the number and contents of each block that the file defines.
@@ -135,7 +134,7 @@ impl Manifest {
         self.disks.iter().map(bytes).fold(0, u64::saturating_add)
     }
 
-    /// When the backup was taken, in milliseconds since the Unix epoch; 0 if the time is unreadable.
+    /// Returns the time of the backup in milliseconds since the Unix epoch, or 0 if it is unreadable.
     pub fn taken_at_ms(&self) -> u64 {
         let time = humantime::parse_rfc3339_weak(&self.taken_at).ok();
         let since = time.and_then(|time| time.duration_since(UNIX_EPOCH).ok());

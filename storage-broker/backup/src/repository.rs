@@ -38,7 +38,6 @@ pub struct Listing {
 /// A backup that is about to be written.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// Its disks.
     pub disks: Vec<DiskPlan>,
     /// The change tracker that selects the blocks to copy; `None` for a full backup.
     pub since: Option<String>,
@@ -49,11 +48,11 @@ pub struct Plan {
 /// One disk that is about to be backed up.
 #[derive(Clone, Debug)]
 pub struct DiskPlan {
-    /// The name of its file.
+    /// The name of the backup file.
     pub file: String,
     /// The disk's size.
     pub size_bytes: u64,
-    /// Where the disk is, as `VOLUME:FILE`.
+    /// The disk's location, as `VOLUME:FILE`.
     pub from: String,
     /// The previous backup of the disk, unless this one is full.
     pub base: Option<DiskBackup>,
@@ -113,7 +112,7 @@ impl Listing {
         )
     }
 
-    /// Why a backup cannot be restored, as far as that is known without reading its data.
+    /// Returns the reason why a backup cannot be restored, as far as that is known without reading its data.
     pub fn problem(&self, manifest: &Manifest) -> Option<String> {
         let missing = manifest
             .files()
@@ -142,7 +141,6 @@ impl Listing {
 }
 
 impl Repository {
-    /// The backups in that directory.
     pub fn new(directory: impl Directory + 'static) -> Repository {
         Repository {
             directory: Box::new(directory),
@@ -150,9 +148,6 @@ impl Repository {
     }
 
     /// Lists the files without reading any manifest.
-    ///
-    /// # Errors
-    /// See [`BackupError`], as for all of these.
     pub async fn files(&self) -> Result<Listing> {
         let files = self.directory.list().await;
         let files = files.map_err(BackupError::io("list", "the backups"))?;

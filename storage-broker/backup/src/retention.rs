@@ -6,7 +6,7 @@ use crate::Manifest;
 
 const DAY_MS: u64 = 86_400_000;
 
-/// How many backups to keep. A backup stays if any rule keeps it, and the newest one always stays.
+/// The number of backups to keep. A backup stays if any rule keeps it, and the newest one always stays.
 ///
 /// Days, weeks (from Monday) and months are in UTC. Only periods that have a backup count, so an outage expires nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -21,19 +21,17 @@ pub struct Retention {
     pub monthly: u32,
 }
 
-/// What a prune does with a backup.
+/// The outcome of a prune for one backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// It is kept.
     Keep,
-    /// It has expired, but a backup that is kept is based on it.
+    /// The backup has expired, but one that is kept is based on it.
     Needed,
-    /// It is removed.
     Remove,
 }
 
 impl Verdict {
-    /// Its name in the API.
+    /// Returns the name that the API uses.
     pub fn as_str(self) -> &'static str {
         match self {
             Verdict::Keep => "keep",

@@ -86,7 +86,7 @@ fn assert_qemu_accepts(file: &Path) {
 }
 
 #[tokio::test]
-async fn every_backup_of_a_long_series_restores_and_is_valid_qcow2() {
+async fn long_series_restores_and_is_valid_qcow2() {
     let directory = tempfile::tempdir().unwrap();
     let repository = repository(directory.path());
     let mut disk = vec![0_u8; 40 * BLOCK + 512];
@@ -137,7 +137,7 @@ async fn every_backup_of_a_long_series_restores_and_is_valid_qcow2() {
 }
 
 #[tokio::test]
-async fn a_sparse_disk_costs_only_its_data_even_across_tables() {
+async fn sparse_disk_costs_only_its_data() {
     let directory = tempfile::tempdir().unwrap();
     let repository = repository(directory.path());
     let extents = vec![
@@ -156,7 +156,7 @@ async fn a_sparse_disk_costs_only_its_data_even_across_tables() {
 }
 
 #[tokio::test]
-async fn an_unbounded_chain_without_checksums_restores_unless_it_is_truncated() {
+async fn legacy_chain_restores_unless_truncated() {
     let directory = tempfile::tempdir().unwrap();
     let repository = repository(directory.path());
     let (size_bytes, mut last) = (8 * BLOCK_BYTES, None);
@@ -214,7 +214,7 @@ async fn a_damaged_base_is_refused_and_not_extended() {
 }
 
 #[tokio::test]
-async fn pruning_keeps_bases_and_removes_incomplete_backups() {
+async fn prune_keeps_bases_and_removes_leftovers() {
     let directory = tempfile::tempdir().unwrap();
     let repository = repository(directory.path());
     let mut last: Option<Manifest> = None;
@@ -240,7 +240,7 @@ async fn pruning_keeps_bases_and_removes_incomplete_backups() {
 }
 
 #[test]
-fn retention_keeps_the_newest_backup_of_each_period_for_each_vm() {
+fn retention_keeps_newest_per_period_and_vm() {
     // Day 90 is Wednesday, 1 April 1970.
     let mut backups: Vec<Manifest> = (0..=90).map(|day| manifest(day, Vec::new())).collect();
     backups[5].spec = serde_json::json!({"uuid": "an earlier VM of this name"});
@@ -257,7 +257,7 @@ fn retention_keeps_the_newest_backup_of_each_period_for_each_vm() {
 }
 
 #[tokio::test]
-async fn a_backup_that_a_restore_found_damaged_does_not_expire_the_last_good_one() {
+async fn damaged_backup_does_not_expire_a_good_one() {
     let directory = tempfile::tempdir().unwrap();
     let repository = repository(directory.path());
     let mut backups = Vec::new();

@@ -25,77 +25,45 @@ use nix::sys::stat::{major, minor};
 
 use crate::volume::{DeviceUrl, device_id};
 
-// Former name, kept for compatibility.
-#[doc(hidden)]
-pub use self::DeviceInfo as Facts;
-
-/// What guests are told that a block has: they ask for whole ones.
+/// The sector size that guests see. Their requests are multiples of it.
 const BLOCK_BYTES: u64 = 512;
-/// Buffers of direct I/O begin at a multiple of this: a page suits every device.
+/// The buffer alignment for direct I/O. A page suits every device.
 const ALIGNMENT: usize = 4096;
-/// A machine that was stopped a moment ago may still have the device: it is waited for so long...
+/// The longest wait for a VM that has just stopped to close the device.
 const PREDECESSOR_MAX: Duration = Duration::from_secs(3);
-/// ...and looked after this often.
+/// The interval between attempts during that wait.
 const PREDECESSOR_PAUSE: Duration = Duration::from_millis(20);
 
-/// Why a device cannot be a machine's disk.
+/// The reason why a device cannot be used as a VM's disk.
 #[derive(Debug, thiserror::Error)]
 pub enum DeviceError {
-    /// The path leads nowhere, or this user may not use it.
     #[error("cannot {what} the device {}: {source}; is it attached to this host?", path.display())]
     Io {
-        /// The device.
         path: PathBuf,
-        /// What was tried.
         what: &'static str,
-        /// What the kernel said.
         source: io::Error,
     },
-    /// It is something else.
     #[error("{} is {what}; specify a whole block device by its path in /dev/disk/by-id", path.display())]
-    NotWhole {
-        /// The path.
-        path: PathBuf,
-        /// What it is.
-        what: &'static str,
-    },
-    /// The path is another device than the volume.
+    NotWhole { path: PathBuf, what: &'static str },
     #[error(
         "{} is a different device on this host: found {found}, but the volume is {expected}; the device was not used", path.display()
     )]
     Another {
-        /// The path.
         path: PathBuf,
-        /// What it is.
         found: String,
-        /// What the volume's record says.
         expected: String,
     },
-    /// This host uses it.
     #[error(
         "the device {} is in use on this host (mounted, swap, part of LVM or RAID, or attached to another VM); release it first (see: lsblk)", path.display()
     )]
-    InUse {
-        /// The device.
-        path: PathBuf,
-    },
-    /// It has no room for anything else.
+    InUse { path: PathBuf },
     #[error("the device {} is a single disk and cannot hold files; use another volume", path.display())]
-    NoFiles {
-        /// The device.
-        path: PathBuf,
-    },
-    /// Its blocks are larger than guests are told.
+    NoFiles { path: PathBuf },
     #[error(
         "the device {} has {block_bytes}-byte blocks, but guests need {BLOCK_BYTES}: reformat it with \
          {BLOCK_BYTES}-byte blocks (nvme format, sg_format), or configure the array to export that size", path.display()
     )]
-    Blocks {
-        /// The device.
-        path: PathBuf,
-        /// Of its logical blocks.
-        block_bytes: u64,
-    },
+    Blocks { path: PathBuf, block_bytes: u64 },
 }
 
 type Result<T> = std::result::Result<T, DeviceError>;
@@ -103,22 +71,20 @@ type Result<T> = std::result::Result<T, DeviceError>;
 /// The properties that the kernel reports for a device.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeviceInfo {
-    /// What tells it from others.
+    /// The identifier that distinguishes the device from others.
     pub id: String,
-    /// Whether no other device in the world has this `id`.
+    /// Whether `id` is globally unique.
     pub is_unique: bool,
-    /// Bytes in all.
     pub size_bytes: u64,
-    /// Whether it refuses writes.
     pub read_only: bool,
     number: u64,
 }
 
-/// Looks at the device that a volume's address names, without opening it.
+/// Inspects the device at a volume's address without opening it.
 ///
 /// # Errors
-/// See [`DeviceError`]; also where it is not the one of the address.
-pub fn look(url: &DeviceUrl) -> Result<DeviceInfo> {
+/// If the device is unusable, or its identifier differs from the one in the address.
+pub fn inspect(url: &DeviceUrl) -> Result<DeviceInfo> {
     let path = &url.path;
     let failed = |source| DeviceError::Io {
         path: path.clone(),
@@ -132,36 +98,36 @@ pub fn look(url: &DeviceUrl) -> Result<DeviceInfo> {
             what: "not a block device",
         });
     }
-    let facts = facts(path, &metadata)?;
+    let info = read_info(path, &metadata)?;
     match &url.id {
-        Some(expected) if *expected != facts.id => Err(DeviceError::Another {
+        Some(expected) if *expected != info.id => Err(DeviceError::Another {
             path: path.clone(),
-            found: facts.id,
+            found: info.id,
             expected: expected.clone(),
         }),
-        _ => Ok(facts),
+        _ => Ok(info),
     }
 }
 
-fn facts(path: &Path, metadata: &Metadata) -> Result<DeviceInfo> {
+fn read_info(path: &Path, metadata: &Metadata) -> Result<DeviceInfo> {
     let number = metadata.rdev();
-    let folder = PathBuf::from(format!(
+    let sysfs = PathBuf::from(format!(
         "/sys/dev/block/{}:{}",
         major(number),
         minor(number)
     ));
-    if folder.join("partition").exists() {
+    if sysfs.join("partition").exists() {
         return Err(DeviceError::NotWhole {
             path: path.to_owned(),
             what: "a partition",
         });
     }
-    let word = |name: &str| {
-        let text = std::fs::read(folder.join(name)).ok()?;
+    let attribute = |name: &str| {
+        let text = std::fs::read(sysfs.join(name)).ok()?;
         let text = String::from_utf8_lossy(&text).trim().to_owned();
         (!text.is_empty()).then_some(text)
     };
-    let count = |name: &str| word(name).and_then(|text| text.parse::<u64>().ok());
+    let count = |name: &str| attribute(name).and_then(|text| text.parse::<u64>().ok());
     let Some(sectors) = count("size").filter(|sectors| *sectors > 0) else {
         return Err(DeviceError::Io {
             path: path.to_owned(),
@@ -177,7 +143,7 @@ fn facts(path: &Path, metadata: &Metadata) -> Result<DeviceInfo> {
         });
     }
     let size_bytes = sectors.saturating_mul(512);
-    let (id, is_unique) = identity(word, size_bytes);
+    let (id, is_unique) = identity(attribute, size_bytes);
     Ok(DeviceInfo {
         id,
         is_unique,
@@ -187,45 +153,40 @@ fn facts(path: &Path, metadata: &Metadata) -> Result<DeviceInfo> {
     })
 }
 
-/// The best that the kernel has to tell a device from others, and whether that is its alone.
-fn identity(word: impl Fn(&str) -> Option<String>, size_bytes: u64) -> (String, bool) {
+/// Returns the strongest identifier among the sysfs attributes, and whether it is globally unique.
+fn identity(attribute: impl Fn(&str) -> Option<String>, size_bytes: u64) -> (String, bool) {
     // Multipath and LVM, RAID, NVMe, SCSI (SAS, iSCSI, Fibre Channel), cards.
     let unique = ["dm/uuid", "md/uuid", "wwid", "device/wwid", "device/cid"];
-    if let Some(id) = unique.into_iter().find_map(&word) {
+    if let Some(id) = unique.into_iter().find_map(&attribute) {
         return (device_id(&id), true);
     }
-    // Whoever made a virtual disk chose its serial number, and a file's path is that of one host.
+    // These are not unique: a virtual disk's creator chooses its serial number, and a path is local to one host.
     let weak = [("serial", "serial"), ("loop/backing_file", "loop")];
     let weak = weak
         .into_iter()
-        .find_map(|(name, kind)| Some(format!("-{kind}-{}", word(name)?)));
+        .find_map(|(name, kind)| Some(format!("-{kind}-{}", attribute(name)?)));
     let id = format!("size-{size_bytes}{}", weak.unwrap_or_default());
     (device_id(&id), false)
 }
 
-/// Makes sure that nothing on this host uses a device, for this moment.
-///
-/// # Errors
-/// See [`DeviceError`].
+/// Checks that nothing on this host is using the device at this moment.
 pub fn check_free(url: &DeviceUrl) -> Result<DeviceInfo> {
-    let facts = look(url)?;
-    open_as(url, &facts, OFlag::O_EXCL).map(|_| facts)
+    let info = inspect(url)?;
+    open_as(url, &info, OFlag::O_EXCL).map(|_| info)
 }
 
-/// Opens a device for a machine; `arrives`: it is still another monitor's, on another host or on this one. As long as the file
-/// is open nothing on this host can mount the device. Blocks.
+/// Opens a device for a VM, and returns it with its size. An exclusive open prevents mounts on this host. Blocks.
 ///
-/// # Errors
-/// See [`DeviceError`].
+/// With `arrives`, the VM is migrating here, so the device may be shared with a source monitor on this host.
 pub fn open(url: &DeviceUrl, arrives: bool) -> Result<(File, u64)> {
-    let facts = look(url)?;
+    let info = inspect(url)?;
     let deadline = Instant::now() + PREDECESSOR_MAX;
-    let mut looked_again = false;
+    let mut retried = false;
     let file = loop {
-        match open_as(url, &facts, OFlag::O_EXCL) {
-            Err(DeviceError::InUse { .. }) if is_a_monitors(&url.path) => {
+        match open_as(url, &info, OFlag::O_EXCL) {
+            Err(DeviceError::InUse { .. }) if is_held_by_monitor(&url.path) => {
                 if arrives {
-                    break open_as(url, &facts, OFlag::empty())?;
+                    break open_as(url, &info, OFlag::empty())?;
                 }
                 if Instant::now() >= deadline {
                     return Err(DeviceError::InUse {
@@ -234,21 +195,21 @@ pub fn open(url: &DeviceUrl, arrives: bool) -> Result<(File, u64)> {
                 }
                 std::thread::sleep(PREDECESSOR_PAUSE);
             }
-            // A monitor may have let it go between the two looks.
-            Err(DeviceError::InUse { .. }) if !looked_again => looked_again = true,
+            // A monitor may have closed the device between the two checks.
+            Err(DeviceError::InUse { .. }) if !retried => retried = true,
             opened => break opened?,
         }
     };
-    // Shared, as udev has it while it looks: whoever is about to write a partition table waits or gives up.
+    // udev takes the same shared lock while it probes, so partitioning tools wait or fail.
     match file.try_lock_shared() {
         Err(TryLockError::WouldBlock) => Err(DeviceError::InUse {
             path: url.path.clone(),
         }),
-        _ => Ok((file, facts.size_bytes)),
+        _ => Ok((file, info.size_bytes)),
     }
 }
 
-fn open_as(url: &DeviceUrl, facts: &DeviceInfo, how: OFlag) -> Result<File> {
+fn open_as(url: &DeviceUrl, info: &DeviceInfo, how: OFlag) -> Result<File> {
     let path = &url.path;
     let failed = |source: io::Error| match source.raw_os_error().map(Errno::from_raw) {
         Some(Errno::EBUSY) => DeviceError::InUse { path: path.clone() },
@@ -265,7 +226,7 @@ fn open_as(url: &DeviceUrl, facts: &DeviceInfo, how: OFlag) -> Result<File> {
         .open(path)
         .map_err(failed)?;
     let opened = file.metadata().map_err(failed)?;
-    if opened.rdev() != facts.number {
+    if opened.rdev() != info.number {
         return Err(failed(io::Error::other(
             "it was replaced by another device",
         )));
@@ -273,32 +234,32 @@ fn open_as(url: &DeviceUrl, facts: &DeviceInfo, how: OFlag) -> Result<File> {
     Ok(file)
 }
 
-/// Whether it is a monitor that has a device: each holds this lock, and a mount does not.
-fn is_a_monitors(path: &Path) -> bool {
+/// Whether a monitor has the device open. Monitors hold a shared lock on it, and mounts do not.
+fn is_held_by_monitor(path: &Path) -> bool {
     let file = File::open(path);
     file.is_ok_and(|file| matches!(file.try_lock(), Err(TryLockError::WouldBlock)))
 }
 
-/// A buffer of direct I/O for so many bytes, and where in it they begin.
+/// Allocates a buffer for direct I/O, and returns it with the index of its first aligned byte.
 fn aligned(length: usize) -> (Vec<u8>, usize) {
     let buffer = vec![0; length + ALIGNMENT];
     let start = buffer.as_ptr().addr().wrapping_neg() % ALIGNMENT;
     (buffer, start)
 }
 
-/// Whether a request is one of whole blocks, as direct I/O takes them.
-pub(crate) fn is_whole(offset: u64, length: u64) -> bool {
+/// Whether a request consists of whole blocks, as direct I/O requires.
+pub(crate) fn is_block_aligned(offset: u64, length: u64) -> bool {
     offset.is_multiple_of(BLOCK_BYTES) && length.is_multiple_of(BLOCK_BYTES)
 }
 
-/// Reads exactly `length` bytes past the page cache.
+/// Reads exactly `length` bytes, bypassing the page cache.
 pub(crate) fn read_exact_at(file: &File, length: usize, offset: u64) -> io::Result<Bytes> {
     let (mut buffer, start) = aligned(length);
     file.read_exact_at(&mut buffer[start..start + length], offset)?;
     Ok(Bytes::from(buffer).slice(start..start + length))
 }
 
-/// Writes all of `data` past the page cache.
+/// Writes all of `data`, bypassing the page cache.
 pub(crate) fn write_all_at(file: &File, data: &[u8], offset: u64) -> io::Result<()> {
     let (mut buffer, start) = aligned(data.len());
     let place = &mut buffer[start..start + data.len()];
@@ -306,22 +267,26 @@ pub(crate) fn write_all_at(file: &File, data: &[u8], offset: u64) -> io::Result<
     file.write_all_at(place, offset)
 }
 
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use self::{DeviceInfo as Facts, inspect as look};
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn a_device_is_told_by_the_best_that_the_kernel_has() {
+    fn strongest_identifier_wins() {
         let of = |known: &[(&str, &str)]| {
             let known: Vec<(String, String)> = known
                 .iter()
                 .map(|(name, text)| ((*name).to_owned(), (*text).to_owned()))
                 .collect();
-            let word = move |name: &str| {
+            let attribute = move |name: &str| {
                 let found = known.iter().find(|(known, _)| known == name);
                 found.map(|(_, text)| text.clone())
             };
-            identity(word, 512)
+            identity(attribute, 512)
         };
         let scsi = of(&[
             ("device/wwid", "t10.ATA     QEMU DISK  QM1 "),
@@ -337,22 +302,22 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_whole_device_is_refused_by_what_it_is() {
+    fn non_device_is_refused_with_a_reason() {
         let url = |path: &str| DeviceUrl {
             path: path.into(),
             id: None,
         };
-        for (path, word) in [
+        for (path, attribute) in [
             ("/dev/null", "not a block device"),
             ("/dev/nowhere", "attached"),
         ] {
-            let error = look(&url(path)).unwrap_err().to_string();
-            assert!(error.contains(word), "{error}");
+            let error = inspect(&url(path)).unwrap_err().to_string();
+            assert!(error.contains(attribute), "{error}");
         }
     }
 
     #[test]
-    fn a_buffer_begins_where_direct_io_wants_it() {
+    fn direct_io_buffer_is_aligned() {
         for length in [0, 512, 4096, 65_536] {
             let (buffer, start) = aligned(length);
             assert_eq!(buffer[start..].as_ptr().addr() % ALIGNMENT, 0);

@@ -17,39 +17,38 @@ use crate::relay::{Relay, RelayError};
 use crate::tls::starttls::Answer;
 use crate::tls::{ClientTls, Stream, TlsError, handshake};
 
-/// How long resolving and connecting may take together, unless told otherwise.
+/// The default timeout for name resolution and connecting together.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// From where, and how, connections to storage servers are made.
+/// The settings for connections to storage servers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Dialer {
     /// The address to bind to; `None` leaves it to the kernel. A loopback address applies only to loopback destinations.
     pub source: Option<IpAddr>,
     /// Whether to fail if no reserved source port is available, instead of using an ordinary one.
     pub privileged_port: bool,
-    /// The bound on resolving and connecting, and again on the TLS handshake.
+    /// The timeout for resolving and connecting, and separately for the TLS handshake.
     pub connect_timeout: Duration,
-    /// What the server must prove before a call is sent; `None` is plain TCP.
+    /// The TLS configuration; `None` for plain TCP.
     pub tls: Option<ClientTls>,
-    /// Through whom to connect; `None` is the direct way.
+    /// The relay to connect through; `None` for a direct connection.
     pub relay: Option<Relay>,
 }
 
-/// What a connection is for.
+/// The RPC service that a connection is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Service {
-    /// To ask for a port. Never under TLS: its answer gives away nothing, and a false one leads to a
-    /// port where the server must prove itself.
+    /// Looks up a port. Never uses TLS: the reply is not secret, and a forged one leads to a port where the server must
+    /// still authenticate itself.
     Portmapper,
-    /// To ask for an export's root.
+    /// Looks up an export's root handle.
     Mount,
-    /// Everything else.
     Nfs,
 }
 
 impl Service {
-    /// The program and version whose NULL call asks for TLS (RFC 9289, section 4.1: that of the calls
-    /// that follow); `None` where it is not asked for.
+    /// Returns the program and version for the TLS probe, which must match the calls that follow (RFC 9289, section
+    /// 4.1). Returns `None` for a service without TLS.
     fn program(self) -> Option<(u32, u32)> {
         match self {
             Service::Portmapper => None,
@@ -71,45 +70,32 @@ impl Default for Dialer {
     }
 }
 
-/// Why no connection came about.
+/// A failure to connect to a storage server.
 #[derive(Debug, thiserror::Error)]
 pub enum DialError {
-    /// Nobody answers there.
     #[error("cannot connect to {host} port {port}: {source}; {advice}")]
     Connect {
-        /// The server as named in the volume's address.
         host: String,
-        /// The port tried.
         port: u16,
-        /// What the network said.
         source: io::Error,
-        /// What to try.
         advice: &'static str,
     },
-    /// The node that connections go through does not make one.
     #[error("cannot connect to {host} port {port} through another node: {source}")]
     Relay {
-        /// The server as named in the volume's address.
         host: String,
-        /// The port tried.
         port: u16,
-        /// What went wrong there.
         source: RelayError,
     },
-    /// Somebody does, and cannot be trusted.
     #[error("cannot establish TLS with {host} port {port}: {source}")]
     Tls {
-        /// The server as named in the volume's address.
         host: String,
-        /// The port tried.
         port: u16,
-        /// What went wrong.
         source: TlsError,
     },
 }
 
 impl Dialer {
-    /// A dialer that binds every connection to `source`.
+    /// Creates a dialer that binds every connection to `source`.
     pub fn from_source(source: IpAddr) -> Dialer {
         Dialer {
             source: Some(source),
@@ -117,7 +103,7 @@ impl Dialer {
         }
     }
 
-    /// The same for a volume with that record.
+    /// Returns a copy that uses a volume's TLS configuration.
     pub fn with_tls(&self, tls: Option<ClientTls>) -> Dialer {
         Dialer {
             tls,
@@ -125,7 +111,7 @@ impl Dialer {
         }
     }
 
-    /// The same, by another way.
+    /// Returns a copy that connects through `relay`, or directly for `None`.
     pub fn through(&self, relay: Option<Relay>) -> Dialer {
         Dialer {
             relay,
@@ -133,11 +119,11 @@ impl Dialer {
         }
     }
 
-    /// Connects to `host`, with TCP_NODELAY set, and under TLS where that is asked for.
+    /// Connects to `host` with TCP_NODELAY, and with TLS if it is configured.
     ///
     /// # Errors
-    /// When the name does not resolve, nothing answers in time, the source address cannot be bound, or the
-    /// server does not prove who it is.
+    /// If the name does not resolve, the connection times out, the source address cannot be bound, or the server fails
+    /// authentication.
     pub async fn connect(
         &self,
         host: &str,
@@ -162,11 +148,8 @@ impl Dialer {
             })
     }
 
-    /// Whether the NFS server offers TLS; the connection that asked is closed. The answer is a hint to a
-    /// person: whoever stands in the path can change it.
-    ///
-    /// # Errors
-    /// As [`Dialer::connect`].
+    /// Probes whether the NFS server offers TLS, on a temporary connection. The result is only a hint for the
+    /// administrator, because an attacker on the path can change it.
     pub async fn offers_tls(&self, host: &str, port: u16) -> Result<bool, DialError> {
         let mut stream = Stream::from(self.connect_plain(host, port).await?);
         let asking = handshake::ask(&mut stream, (nfs3::PROGRAM, nfs3::VERSION));
@@ -189,7 +172,8 @@ impl Dialer {
     ) -> Result<Stream, DialError> {
         let address = relay.address;
         let connecting = async {
-            // A relay is not on the storage network. Only nodes that share a host need a source address, to be told apart.
+            // A relay is not on the storage network. A source address is needed only to distinguish nodes that share a
+            // host.
             let source = self.source.filter(IpAddr::is_loopback);
             let ip = address.ip().to_string();
             let stream = attempt(source, &ip, address.port(), None);
@@ -200,7 +184,7 @@ impl Dialer {
             })?;
             relay.ask(stream, port).await
         };
-        // The other end connects in its turn.
+        // The relay needs time for its own connection to the server.
         let connected = tokio::time::timeout(2 * self.connect_timeout, connecting).await;
         connected
             .unwrap_or(Err(RelayError::Silent { relay: address }))
@@ -211,10 +195,7 @@ impl Dialer {
             })
     }
 
-    /// The same in clear, by the direct way.
-    ///
-    /// # Errors
-    /// As [`Dialer::connect`].
+    /// Connects directly and without TLS.
     pub async fn connect_plain(&self, host: &str, port: u16) -> Result<TcpStream, DialError> {
         self.with_timeout(host, port, self.prefer_reserved(host, port))
             .await
@@ -359,7 +340,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_connection_comes_from_the_nodes_own_address() {
+    async fn connection_uses_the_source_address() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let dialer = Dialer::from_source("127.0.0.9".parse().unwrap());
@@ -373,7 +354,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_refused_connection_says_what_to_try() {
+    async fn refused_connection_gives_advice() {
         let port = {
             let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
             listener.local_addr().unwrap().port()

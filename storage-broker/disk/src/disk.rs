@@ -11,15 +11,18 @@
 //!   └─────────────────────────────────────────────────────────────────────────────┘
 //! ```
 //!
-//! The guest sees latency, never an error. A failure leaves its requests pending and is reported through [`Disk::watch`], and the
-//! monitor and `clusterd` decide what to do.
+//! The guest sees latency, never an error. A failure leaves its requests pending and is reported through
+//! [`Disk::watch`], and the monitor and `clusterd` decide what to do.
+//!
+//! A *held* disk starts no new I/O; the monitor holds it while the VM may not write. A write is *in doubt* if it was
+//! sent but never answered, so the server may still execute it. A *re-key* switches to a newer fencing token, which
+//! makes the server reject such writes, and then replays them in order.
 
 mod engine;
 mod fenced;
 mod local;
 mod open;
 mod shared;
-pub mod watched;
 mod writes;
 mod zeroes;
 
@@ -44,42 +47,36 @@ pub use local::{LocalDisk, LocalFile, WriteGuard};
 pub use open::OpenError;
 pub(crate) use open::{find, open_beneath};
 
-// Former name, kept for compatibility.
-#[doc(hidden)]
-pub use self::StorageRoutes as Ways;
-
-/// How long the server may take to answer a READ, WRITE or COMMIT before the connection is given
-/// up: long enough for a disk stall of the server, since giving up costs a re-key.
+/// The default timeout for a READ, WRITE or COMMIT, after which the connection is closed. It outlasts a stall of the
+/// server's disk, because closing costs a re-key.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Data accepted from the guest and not known to be on stable storage, in bytes at most.
+/// The limit on data accepted from the guest that is not known to be on stable storage.
 pub const UNCOMMITTED_BYTES_MAX: usize = 64 << 20;
 
-/// Which disk, and in whose name.
+/// The location of a disk, and the credentials for its I/O.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DiskSpec {
-    /// The volume it is on.
     pub volume: VolumeUrl,
-    /// What the volume's server must prove; `None` is plain TCP.
+    /// The TLS configuration; `None` for plain TCP.
     pub tls: Option<ClientTls>,
-    /// Through whom its server is reached at first; `None`: directly.
+    /// The initial relay; `None` for a direct connection.
     pub relay: Option<Relay>,
-    /// Where on the volume.
     pub path: DiskPath,
-    /// The node's uid, for AUTH_SYS; never the broker's, which the server's owner override favours.
+    /// The node's uid, for AUTH_SYS. Never the broker's, because servers may let a file's owner bypass the fence.
     pub uid: u32,
-    /// The machine's token.
+    /// The VM's fencing token.
     pub token: Token,
-    /// How much of a device the guest has, at most; a file has the size that it was made with.
+    /// The limit on the size that the guest sees, if the file or device is larger.
     pub size_bytes_max: u64,
-    /// Whether the machine is on its way here: another monitor has the disk still.
+    /// Whether the VM is migrating here, so that another monitor still has the disk open.
     pub arrives: bool,
-    /// The bound on one call to the server; [`CALL_TIMEOUT`] unless a test knows better.
+    /// The timeout for one call to the server. Only tests change it from [`CALL_TIMEOUT`].
     pub call_timeout: Duration,
 }
 
 impl DiskSpec {
-    /// A specification with the usual bound on calls, over plain TCP.
+    /// Creates a specification with the default timeout, over plain TCP.
     pub fn new(volume: VolumeUrl, path: DiskPath, uid: u32, token: Token) -> DiskSpec {
         DiskSpec {
             volume,
@@ -96,7 +93,7 @@ impl DiskSpec {
 }
 
 impl DiskSpec {
-    /// The file of a snapshot of this disk.
+    /// Returns the specification of one of this disk's snapshot files.
     pub fn snapshot(&self, path: DiskPath, token: Token) -> DiskSpec {
         DiskSpec {
             path,
@@ -110,166 +107,123 @@ impl DiskSpec {
 /// The relay through which each volume's server is reached. Other volumes are reached directly.
 pub type StorageRoutes = HashMap<VolumeUrl, Relay>;
 
-/// How a disk stands.
+/// The health of a disk, regardless of whether it is held.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DiskState {
-    /// I/O goes through (unless it is held).
     Ready,
-    /// The connection was lost with nothing in doubt; it is being made again.
+    /// The connection was lost with no write in doubt, and is being reopened.
     Reconnecting {
-        /// What went wrong last.
+        /// The most recent error.
         error: String,
     },
-    /// The server cannot do what is asked (it is full, or has an I/O error); tried again until it can.
+    /// The storage rejects I/O, for example because it is full. Requests are retried until they succeed.
     Stalled {
-        /// The server's answer, and what to try.
+        /// The error and a suggested fix.
         reason: String,
-        /// Whether nothing waits for it but writes that nobody was told of: they can be given back ([`Disk::give_back`]).
+        /// Whether only unacknowledged writes are waiting, which [`Disk::give_back`] can return to the caller.
         unpromised: bool,
     },
-    /// I/O goes on only under a fresh token.
+    /// I/O can continue only under a new token.
     NeedsRekey {
-        /// Why.
         reason: RekeyReason,
-        /// Whether a WRITE under the present token has no answer: then the re-key needs a settle.
+        /// Whether a WRITE under the current token is unanswered. The re-key must then wait for the settle time.
         writes_unanswered: bool,
     },
-    /// The disk has lost data that it had accepted; nothing it says can be relied on (`dir:` and `dev:` only).
+    /// The disk has lost acknowledged data, so its contents are unreliable (`dir:` and `dev:` only).
     Failed {
-        /// What happened.
         reason: String,
     },
 }
 
-/// Why a disk wants a fresh token.
+/// The reason why a disk needs a new token.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RekeyReason {
-    /// The server refuses the token (or the file handle).
+    /// The server rejects the token or the file handle.
     #[error("the server rejected the fencing token: {status}")]
-    Refused {
-        /// Its answer.
-        status: Status,
-    },
-    /// The connection was lost while WRITEs were unanswered.
+    Refused { status: Status },
     #[error("the connection was lost with WRITEs in flight: {why}")]
-    ConnectionLost {
-        /// How it was lost.
-        why: String,
-    },
-    /// The server has restarted since it took data that it had not committed.
+    ConnectionLost { why: String },
+    /// The server restarted after accepting data that it had not committed.
     #[error("the server's write verifier changed: it may have lost uncommitted data")]
     VerifierChanged,
 }
 
-/// How a disk stands, under which token.
+/// A disk's state and current token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DiskStatus {
-    /// The state.
     pub state: DiskState,
     /// The token that requests carry.
     pub token: Token,
 }
 
-/// Figures of one disk since it was opened.
+/// The guest's I/O on one disk since it was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskStatistics {
-    /// Bytes that the guest has read.
     pub read_bytes: u64,
-    /// Bytes that the guest has written.
     pub written_bytes: u64,
-    /// 99.9 % of the WRITEs of the last minutes took no longer.
+    /// The 99.9th percentile of WRITE latency over the last few minutes.
     pub write_latency_p999: Duration,
 }
 
-/// Why a request failed for good.
+/// A permanent failure of a request.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DiskError {
-    /// The guest asked for bytes that the disk does not have.
     #[error("the request for {length} bytes at {offset} exceeds the disk size ({size_bytes})")]
     OutOfRange {
-        /// First byte.
         offset: u64,
-        /// How many.
         length: u64,
-        /// The disk's size.
         size_bytes: u64,
     },
-    /// The guest asked for parts of blocks, which a device does not have.
     #[error("the request for {length} bytes at {offset} is not aligned to whole blocks")]
-    NotWhole {
-        /// First byte.
-        offset: u64,
-        /// How many.
-        length: u64,
-    },
-    /// The server refused the write for now, and the disk was told to give it back ([`Disk::give_back`]).
+    NotWhole { offset: u64, length: u64 },
+    /// See [`Disk::give_back`].
     #[error("the server refused the write, which was returned to the caller")]
     GivenBack,
-    /// The disk has been closed.
     #[error("the disk was closed")]
     Closed,
-    /// The disk lost data that it had accepted (`dir:` and `dev:` only).
+    /// The disk lost acknowledged data (`dir:` and `dev:` only).
     #[error("the disk has failed: {reason}")]
-    Failed {
-        /// What happened.
-        reason: String,
-    },
+    Failed { reason: String },
 }
 
-/// Why a disk is not drained.
+/// A failure to drain a disk.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DrainError {
-    /// It is held while requests or uncommitted data are left.
     #[error("the disk is held with pending requests or uncommitted data: release it first")]
     Held,
-    /// It needs a re-key first.
     #[error("the disk needs a new fencing token first: {0}")]
     NeedsRekey(RekeyReason),
-    /// It took too long.
     #[error("the server did not complete all I/O within {0:?}")]
     TimedOut(Duration),
-    /// The disk cannot drain any more.
     #[error(transparent)]
     Disk(#[from] DiskError),
 }
 
-/// Why a re-key did not complete. The disk stays under the new token and keeps its data.
+/// An incomplete re-key. The disk keeps its pending data and, except for `NotFresh`, the new token.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RekeyError {
-    /// Tokens only grow.
+    /// Tokens only increase.
     #[error("the disk has fencing token {present} and was offered {offered}: request a new token")]
-    NotFresh {
-        /// Under which it is.
-        present: Token,
-        /// Which it was offered.
-        offered: Token,
-    },
-    /// The server refuses the new token too, or the path broke again: the next re-key decides.
+    NotFresh { present: Token, offered: Token },
+    /// The server rejected the new token too, or the connection broke again.
     #[error("cannot switch to fencing token {token}: {reason}; request another token")]
-    Again {
-        /// The token tried.
-        token: Token,
-        /// Why.
-        reason: RekeyReason,
-    },
-    /// The server took nothing for so long; the replay goes on.
+    Again { token: Token, reason: RekeyReason },
     #[error("the server accepted no replayed write within {0:?}; the replay continues")]
     TimedOut(Duration),
-    /// The disk has been closed.
     #[error(transparent)]
     Disk(#[from] DiskError),
 }
 
-/// A stretch of a disk, and what is known of it without reading it.
+/// A range of a disk and its allocation status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Extent {
-    /// How many bytes it has; never 0.
+    /// The length in bytes; never 0.
     pub length: u64,
-    /// Whether it is known to read as zeroes. If not it may do so all the same.
+    /// Whether the range is known to read as zeroes. Other ranges may contain zeroes too.
     pub zeroes: bool,
 }
 
-/// A disk is quiet: every reply is in, and everything written is on stable storage.
+/// Proof that all requests have completed and all writes are on stable storage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Drained;
 
@@ -277,33 +231,23 @@ pub struct Drained;
 /// dropping one's future abandons the reply, not the request.
 #[async_trait]
 pub trait Disk: Send + Sync + fmt::Debug {
-    /// The size in bytes.
     fn size_bytes(&self) -> u64;
 
-    /// Its file has been made larger: from now on it has that size, if that is more than it had.
+    /// Raises the disk's size after its file was enlarged. A smaller size is ignored.
     fn has_grown(&self, _size_bytes: u64) {}
 
     /// Reads exactly `length` bytes.
-    ///
-    /// # Errors
-    /// See [`DiskError`].
     async fn read(&self, offset: u64, length: u32) -> Result<Bytes, DiskError>;
 
-    /// Writes; on stable storage only after a later [`Disk::flush`].
-    ///
-    /// # Errors
-    /// See [`DiskError`].
+    /// Writes data, which is durable only after a later [`Disk::flush`].
     async fn write(&self, offset: u64, data: Bytes) -> Result<(), DiskError>;
 
-    /// Makes a range read as zeroes; like [`Disk::write`] in everything else, and on stable storage only after a later
-    /// [`Disk::flush`]. With `may_free` the volume may take the room back; without, later writes there find it reserved
-    /// where the volume can do that. A flush that begins before this has ended need not cover all of it.
+    /// Zeroes a range, with the same guarantees as [`Disk::write`]. With `may_free` the volume may deallocate the
+    /// range; otherwise it reserves the space if it can. A flush that starts before this call ends need not cover all
+    /// of it.
     ///
-    /// In a directory it is one call to the file system, where that can do it. NFSv3 has no such call: zeroes are written,
-    /// and nothing is freed. That is what a disk does which has no other way.
-    ///
-    /// # Errors
-    /// See [`DiskError`].
+    /// A directory uses one file system call if possible. NFSv3 has no such call, so it writes zeroes and frees
+    /// nothing, as this default implementation does.
     async fn write_zeroes(
         &self,
         offset: u64,
@@ -318,11 +262,8 @@ pub trait Disk: Send + Sync + fmt::Debug {
         Ok(())
     }
 
-    /// Tells that a range's contents are not needed any more. Where room can be taken back (in a directory) it is, and the
-    /// range reads as zeroes; elsewhere (NFSv3) nothing happens.
-    ///
-    /// # Errors
-    /// See [`DiskError`].
+    /// Marks a range as unused. In a directory that can free the space, the range then reads as zeroes. On NFSv3 this
+    /// does nothing.
     async fn discard(&self, offset: u64, length: u64) -> Result<(), DiskError> {
         check_range(offset, length, self.size_bytes())
     }
@@ -332,13 +273,10 @@ pub trait Disk: Send + Sync + fmt::Debug {
         true
     }
 
-    /// Which stretches of a range are known to read as zeroes, in order and without gaps from `offset` on. They may end
-    /// before the range does (never at once, unless it is empty): then ask again from there.
+    /// Returns consecutive extents starting at `offset`. They may end before the range does, and the caller then
+    /// continues from there. A non-empty range yields at least one.
     ///
-    /// A directory's file system knows its holes. NFSv3 does not tell them: all of it may be data.
-    ///
-    /// # Errors
-    /// See [`DiskError`].
+    /// A directory reports its holes. NFSv3 cannot, so the whole range counts as data.
     async fn extents(&self, offset: u64, length: u64) -> Result<Vec<Extent>, DiskError> {
         check_range(offset, length, self.size_bytes())?;
         let whole = Extent {
@@ -349,61 +287,49 @@ pub trait Disk: Send + Sync + fmt::Debug {
     }
 
     /// Puts every write begun before it on stable storage.
-    ///
-    /// # Errors
-    /// See [`DiskError`].
     async fn flush(&self) -> Result<(), DiskError>;
 
-    /// From its return on no further request of the guest is handed to the server; requests
-    /// pend. What has been sent is not called back.
+    /// Stops sending the guest's requests to the server; they stay pending. Takes effect before it returns, but does
+    /// not cancel requests that were already sent.
     fn hold(&self);
 
-    /// Lets pending requests go on.
+    /// Resumes I/O after [`Disk::hold`].
     fn release(&self);
 
-    /// Whether it is held.
     fn is_held(&self) -> bool;
 
-    /// While `refused` is set, a write that the server refuses (it is full) fails with [`DiskError::GivenBack`] instead of
-    /// waiting until it is taken: whoever leaves with the machine takes its requests along. A disk that has
-    /// [`DiskState::Stalled`] with `unpromised` set can do that.
+    /// While `refused` is set, a write that the server refuses (for example, when full) fails with
+    /// [`DiskError::GivenBack`] instead of waiting, so that a migration can carry the request to the destination. This
+    /// applies in [`DiskState::Stalled`] with `unpromised` set.
     fn give_back(&self, refused: bool);
 
-    /// The state now and at each change.
+    /// Subscribes to the disk's status.
     fn watch(&self) -> watch::Receiver<DiskStatus>;
 
-    /// Whether a WRITE under the present token has no answer (a re-key then needs a settle).
+    /// Whether a WRITE under the current token is unanswered. A re-key must then wait for the settle time.
     fn writes_unanswered(&self) -> bool;
 
-    /// Takes up `token`, which must be claimed and confirmed already: connects anew and sends
-    /// again, in order, what was not acknowledged, and what the server has forgotten, even while it is held; the
-    /// rest follows once it is released. Returns when everything has been sent again, however long that takes, or when
-    /// nothing of it has got on for `timeout`.
+    /// Switches to `token`, which must already be claimed and confirmed.
     ///
-    /// # Errors
-    /// See [`RekeyError`].
+    /// Reconnects, and resends in order the writes that were unanswered or that the server has lost, even while the
+    /// disk is held. Other requests wait for the release. Returns when the replay is complete, or has made no progress
+    /// for `timeout`.
     async fn rekey(&self, token: Token, timeout: Duration) -> Result<(), RekeyError>;
 
-    /// Waits until every reply is in, and commits. Called with the guest stopped, before
-    /// *quiet* is said; the caller then holds the disk.
-    ///
-    /// # Errors
-    /// See [`DrainError`].
+    /// Waits for all replies and commits. A migration's source calls this with the guest paused, before it reports
+    /// *quiet*, and then holds the disk.
     async fn drain(&self, timeout: Duration) -> Result<Drained, DrainError>;
 
-    /// From now on connections to its server go as these say, or directly where they say nothing of its volume. What has been
-    /// sent is answered first, or counts as lost with its connection. A disk of this host has no such way.
+    /// Routes new connections through the relay listed for the volume, or directly if there is none. Calls in flight
+    /// complete first, or count as lost with their connection. Local disks ignore this.
     fn take_ways(&self, _ways: &StorageRoutes) {}
 
-    /// Figures since it was opened.
+    /// Returns the statistics since the disk was opened.
     fn statistics(&self) -> DiskStatistics;
 }
 
-/// Opens a disk, whatever its volume is. It is not held at first. Nothing is changed on the volume:
-/// a migration's destination opens its disks before they are its own.
-///
-/// # Errors
-/// See [`OpenError`].
+/// Opens a disk on any kind of volume. The disk is not held. Opening changes nothing on the volume, because a
+/// migration's destination opens disks before it owns them.
 pub async fn open_disk(spec: &DiskSpec, dialer: &Dialer) -> Result<Arc<dyn Disk>, OpenError> {
     match &spec.volume {
         VolumeUrl::Nfs(url) => {
@@ -415,7 +341,6 @@ pub async fn open_disk(spec: &DiskSpec, dialer: &Dialer) -> Result<Arc<dyn Disk>
     }
 }
 
-/// Whether a request lies within a disk.
 fn check_range(offset: u64, length: u64, size_bytes: u64) -> Result<(), DiskError> {
     match offset.checked_add(length) {
         Some(end) if end <= size_bytes => Ok(()),
@@ -426,6 +351,10 @@ fn check_range(offset: u64, length: u64, size_bytes: u64) -> Result<(), DiskErro
         }),
     }
 }
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use {self::StorageRoutes as Ways, crate::watched};
 
 #[cfg(test)]
 mod tests;

@@ -1,4 +1,8 @@
-//! Storage fencing: claims files for a new fencing token on the server, and determines the settle time.
+//! Storage fencing: makes the NFS server reject every owner of a disk except the current one.
+//!
+//! Each change of a VM's owner gets a higher *fencing token* from the Raft log. Before the VM runs, the broker's
+//! `Store` *claims* its files, which sets the token on them. After a failover the node then *settles*: it waits for
+//! writes that the server had accepted before the claim.
 //!
 //! ```text
 //!  claim (once per file) ──all acknowledged──► [settle, after a failover] ──► verify + COMMIT ──► run
@@ -17,16 +21,16 @@ use futures::future::join_all;
 use crate::nfs::client::SetAttributes;
 use crate::nfs::{Credential, FileHandle, NfsClient, NfsError, Stable, Status};
 
-/// The mode of a disk: its group, the token, may read and write; nobody else may, the broker included.
+/// The mode of a disk file. Only its group, which encodes the token, may read and write.
 pub const DISK_MODE: u32 = 0o060;
 
-/// The uid under which the broker itself does data I/O: any but its own, which the server's
-/// owner override would favour; what counts is the group.
+/// Returns the uid for the broker's own data I/O. It differs from the file owner's, because servers may let the owner
+/// bypass the group check.
 pub const fn data_uid(broker_uid: u32) -> u32 {
     broker_uid ^ 1
 }
 
-/// The identity that claims: the owner, asserting the group that it grants.
+/// Returns the credential for a claim: the file's owner, as a member of the token's group.
 pub const fn claimant(broker_uid: u32, token: Token) -> Credential {
     Credential {
         uid: broker_uid,
@@ -34,7 +38,7 @@ pub const fn claimant(broker_uid: u32, token: Token) -> Credential {
     }
 }
 
-/// The identity that does data I/O on the broker's behalf.
+/// Returns the credential for the broker's own data I/O.
 pub const fn data_credential(broker_uid: u32, token: Token) -> Credential {
     Credential {
         uid: data_uid(broker_uid),
@@ -71,53 +75,45 @@ pub async fn create_file(
     Ok(file)
 }
 
-/// Why a claim is not acknowledged. Whatever the reason, the token is burnt: ask the log for the next.
+/// A claim that was not acknowledged. The token is unusable afterwards, so the caller must request a new one.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ClaimError {
-    /// The server did not do it.
+    /// The server did not execute the claim.
     #[error("cannot claim `{path}` with fencing token {token}: {why}")]
     Refused {
-        /// The token.
         token: Token,
-        /// The first file concerned.
         path: String,
-        /// What was said.
         why: String,
-        /// Whether it would refuse every other token, too.
+        /// Whether the server would refuse any other token too.
         for_good: bool,
     },
-    /// The server may have done it, or may yet do it.
+    /// The server may have executed the claim, or may still do so.
     #[error("the result of claiming `{path}` with fencing token {token} is unknown: {why}")]
     Unknown {
-        /// The token.
         token: Token,
-        /// The first file concerned.
         path: String,
-        /// What happened.
         why: String,
     },
 }
 
-/// A file to claim, found.
+/// A file that has been looked up for a claim or a verification.
 #[derive(Clone, Debug)]
 pub struct Claimed {
-    /// Its path, for messages.
+    /// The path, for messages.
     pub path: String,
-    /// Its server and export.
     pub client: NfsClient,
-    /// The file.
     pub file: FileHandle,
-    /// The uid that owns it.
+    /// The file's owner.
     pub broker_uid: u32,
 }
 
-/// Sends SETATTR(gid = token) once to every file, all at a time, and waits for every answer.
+/// Sends SETATTR(gid = token) exactly once for each file, concurrently, and waits for all replies.
 ///
 /// # Errors
-/// See [`ClaimError`]: anything but OK from every file.
+/// Unless the server acknowledges every file.
 pub async fn claim(files: &[Claimed], token: Token) -> Result<(), ClaimError> {
     let claims = files.iter().map(|file| claim_one(file, token));
-    // Every answer is waited for, so that none is in doubt without need.
+    // Returning at the first error would leave the other claims in doubt.
     join_all(claims).await.into_iter().collect()
 }
 
@@ -137,8 +133,8 @@ async fn claim_one(file: &Claimed, token: Token) -> Result<(), ClaimError> {
             token,
             path,
             why: format!("{error}; {}", claim_advice(status)),
-            // Of the file, and of nothing else: a server that fails over says IO, SERVERFAULT or STALE for a while, and
-            // JUKEBOX is "not now" (RFC 1813, section 2.6).
+            // Only errors about the file itself are permanent. A server that is failing over returns IO, SERVERFAULT or
+            // STALE for a while, and JUKEBOX requests a retry (RFC 1813, section 2.6).
             for_good: matches!(
                 status,
                 Status::NFS3ERR_PERM | Status::NFS3ERR_ACCES | Status::NFS3ERR_NOENT
@@ -170,39 +166,24 @@ fn claim_advice(status: Status) -> &'static str {
     }
 }
 
-/// Why a file cannot be relied on after a takeover.
+/// A failed check of a claimed file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum VerifyError {
-    /// The file is not under the token (any more).
     #[error(
         "`{path}` does not have fencing token {token}: owner {uid}, group {gid:#x}, mode {mode:o}; claim it again with a new token"
     )]
     NotOurs {
-        /// The file.
         path: String,
-        /// The token expected.
         token: Token,
-        /// The owner found.
         uid: u32,
-        /// The group found.
         gid: u32,
-        /// The mode found.
         mode: u32,
     },
-    /// The server did not answer as it should.
     #[error("cannot verify `{path}`: {source}")]
-    Nfs {
-        /// The file.
-        path: String,
-        /// What happened.
-        source: NfsError,
-    },
+    Nfs { path: String, source: NfsError },
 }
 
-/// Reads every file's owner, group and mode back.
-///
-/// # Errors
-/// See [`VerifyError`].
+/// Checks that every file belongs to the broker, and has the token's group and [`DISK_MODE`].
 pub async fn verify_group(files: &[Claimed], token: Token) -> Result<(), VerifyError> {
     each(files, |file| async move {
         let attributes = file
@@ -229,11 +210,8 @@ pub async fn verify_group(files: &[Claimed], token: Token) -> Result<(), VerifyE
     .await
 }
 
-/// COMMITs every file whole, under the token: what a dead owner left uncommitted must not vanish
-/// later, under a journal that has been replayed over it.
-///
-/// # Errors
-/// See [`VerifyError`].
+/// Commits every file under the token. Otherwise the server could lose a dead owner's uncommitted writes after the
+/// guest has replayed its file system journal on top of them.
 pub async fn commit_whole(files: &[Claimed], token: Token) -> Result<(), VerifyError> {
     each(files, |file| async move {
         let credential = data_credential(file.broker_uid, token);
@@ -255,10 +233,7 @@ async fn each<'a, F: Future<Output = Result<(), VerifyError>>>(
     join_all(files.iter().map(act)).await.into_iter().collect()
 }
 
-/// Writes all of `data`, however small the pieces that the server takes.
-///
-/// # Errors
-/// What the server said.
+/// Writes all of `data`, continuing after short writes.
 pub(crate) async fn write_all(
     client: &NfsClient,
     credential: Credential,
@@ -288,14 +263,14 @@ mod tests {
     use crate::nfs::scripted_server::{DISK, ScriptedServer};
 
     #[test]
-    fn the_broker_never_does_data_io_as_the_owner() {
+    fn data_io_never_uses_the_owner_uid() {
         for uid in [0, 1, 50_000, u32::MAX] {
             assert_ne!(data_uid(uid), uid);
         }
     }
 
     #[tokio::test]
-    async fn a_claim_that_is_not_answered_is_unknown_and_is_not_sent_again() {
+    async fn unanswered_claim_is_unknown_and_not_resent() {
         let server = ScriptedServer::start(4096, Token(1).gid()).await;
         let timeout = Duration::from_millis(200);
         let client = mount(&server.url(), &Dialer::default(), timeout)

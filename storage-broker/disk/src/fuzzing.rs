@@ -1,4 +1,4 @@
-//! What stands behind sockets and files, without them, for the fuzzer: an interface for nobody else.
+//! Entry points for the fuzzers. Other code must not use them.
 
 use std::path::Path;
 use std::time::Duration;
@@ -12,20 +12,16 @@ use crate::store::dir::Record;
 use crate::store::image::Image;
 use crate::volume::NfsUrl;
 
-/// A file as a server may name it.
 pub fn file_handle(handle: &[u8]) -> FileHandle {
     FileHandle(Bytes::copy_from_slice(handle))
 }
 
-/// A client whose server is at the other end of `stream`.
+/// Creates a client whose server is at the other end of `stream`.
 pub fn client(stream: TcpStream, call_timeout: Duration, root: FileHandle) -> NfsClient {
     NfsClient::new(Connection::new(stream, call_timeout), root)
 }
 
 /// Asks the portmapper at the other end of `stream` for the MOUNT service's port.
-///
-/// # Errors
-/// As a mount fails.
 pub async fn ask_portmapper(
     stream: TcpStream,
     url: &NfsUrl,
@@ -35,9 +31,6 @@ pub async fn ask_portmapper(
 }
 
 /// Asks the MOUNT service at the other end of `stream` for the export's root.
-///
-/// # Errors
-/// As a mount fails.
 pub async fn ask_mount(
     stream: TcpStream,
     url: &NfsUrl,
@@ -46,10 +39,7 @@ pub async fn ask_mount(
     mount::ask_mount_over(stream, url, call_timeout).await
 }
 
-/// Reads a disk image to its end; answers how many of its blocks are not all zeroes.
-///
-/// # Errors
-/// As the creation of a disk from it fails.
+/// Reads a whole disk image, and returns the number of blocks that are not all zeroes.
 pub async fn read_image(path: &Path, disk_bytes: u64) -> Result<usize, ImageError> {
     let image = Image::open(path, disk_bytes).await?;
     let mut blocks = 0;

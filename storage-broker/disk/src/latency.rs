@@ -3,7 +3,9 @@
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-/// Latencies of the present and of the last window count, older ones do not.
+use host_util::lock::MutexExt;
+
+/// Only latencies in the current and the previous window count.
 const WINDOW: Duration = Duration::from_secs(150);
 
 /// Buckets per power of two: an error of at most an eighth.
@@ -26,7 +28,6 @@ struct Windows {
 }
 
 impl LatencyHistogram {
-    /// An empty histogram.
     pub fn new(now: Instant) -> Self {
         let empty = || Box::new([0; BUCKETS]);
         LatencyHistogram {
@@ -38,24 +39,16 @@ impl LatencyHistogram {
         }
     }
 
-    /// Counts one latency.
     pub fn record(&self, now: Instant, latency: Duration) {
-        let mut windows = self
-            .windows
-            .lock()
-            .unwrap_or_else(|poisoned| poisoned.into_inner());
+        let mut windows = self.windows.locked();
         windows.turn(now);
         let count = &mut windows.present[bucket(latency)];
         *count = count.saturating_add(1);
     }
 
-    /// The latency that 99.9 % of the counted ones do not exceed (rounded up to its bucket's
-    /// end); zero when none was counted.
+    /// Returns the 99.9th percentile, rounded up to the end of its bucket, or zero without samples.
     pub fn p999(&self, now: Instant) -> Duration {
-        let mut windows = self
-            .windows
-            .lock()
-            .unwrap_or_else(|poisoned| poisoned.into_inner());
+        let mut windows = self.windows.locked();
         windows.turn(now);
         let counts: Vec<u64> = windows
             .present
@@ -64,7 +57,7 @@ impl LatencyHistogram {
             .map(|(a, b)| u64::from(*a) + u64::from(*b))
             .collect();
         let total: u64 = counts.iter().sum();
-        // The rank of the value sought, counted from the slowest: at least one.
+        // The number of slowest samples to skip.
         let mut above = total / 1000;
         for (index, count) in counts.iter().enumerate().rev() {
             if *count > above {
@@ -114,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_slow_write_in_a_thousand_does_not_count_and_two_do() {
+    fn p999_ignores_one_outlier_in_a_thousand() {
         let now = Instant::now();
         let histogram = LatencyHistogram::new(now);
         for _ in 0..999 {
@@ -128,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_histogram_says_zero_and_an_old_one_forgets() {
+    fn empty_or_expired_histogram_is_zero() {
         let start = Instant::now();
         let histogram = LatencyHistogram::new(start);
         assert_eq!(histogram.p999(start), Duration::ZERO);
@@ -138,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bucket_ends_after_every_latency_in_it() {
+    fn bucket_end_bounds_its_latencies() {
         for us in [1, 2, 3, 7, 8, 9, 100, 1000, 12345, 999_999, 60_000_000] {
             let end = bucket_end_us(bucket(Duration::from_micros(us)));
             assert!(end >= us && end <= us + us / 4 + 1, "{us} {end}");

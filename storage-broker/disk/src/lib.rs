@@ -1,23 +1,28 @@
 //! Storage for VMs: volumes, disks, and the fencing that the storage server enforces.
 //!
-//! ```text
-//!  volume   `nfs://…`, `dir:…` and `dev:…` addresses, the identity file, disk paths
-//!  device   whole block devices: identity, exclusive access, direct I/O
-//!  dialer   the only place that connects to storage servers
-//!  relay    reaches a server through another node
-//!  tls      RPC-with-TLS: probe, handshake, trust
-//!  nfs      a pipelined NFSv3 client: record marking, calls, MOUNT
-//!  fence    claims files for a fencing token and verifies them
-//!  disk     a monitor's I/O: hold, drain, re-key, replay
-//!  snapshot copy-on-write snapshots
-//!  store    metadata operations on a volume: probe, adopt, create, delete
-//! ```
+//! | Module | Purpose |
+//! |---|---|
+//! | `volume` | `nfs://…`, `dir:…` and `dev:…` addresses, the identity file, disk paths |
+//! | `latency` | Recent WRITE latencies |
+//! | `xdr` | Bounded XDR decoding |
+//! | `device` | Whole block devices: identity, exclusive access, direct I/O |
+//! | `tls` | RPC-with-TLS: probe, handshake, trust |
+//! | `relay` | Reaches a server through another node |
+//! | `dialer` | The only module that connects to storage servers |
+//! | `nfs` | A pipelined NFSv3 client: record marking, calls, MOUNT |
+//! | `fence` | Claims files for a fencing token and verifies them |
+//! | `disk` | A monitor's I/O: hold, drain, re-key, replay |
+//! | `snapshot` | Copy-on-write snapshots |
+//! | `watched` | Dirty-block tracking for storage migration |
+//! | `store` | Metadata operations on a volume: probe, adopt, create, delete |
+//! | `fuzzing` | Entry points for the fuzzers |
 //!
-//! Confined monitors link this crate, so nothing in it listens for connections. The embedded NFS server reuses [`nfs::xdr`],
+//! Confined monitors link this crate, so nothing in it listens for connections. The embedded NFS server reuses [`xdr`],
 //! [`nfs::record`] and [`tls::starttls`].
 
 #![forbid(unsafe_code)]
 
+mod compat;
 pub mod device;
 pub mod dialer;
 pub mod disk;
@@ -31,3 +36,5 @@ pub mod snapshot;
 pub mod store;
 pub mod tls;
 pub mod volume;
+pub mod watched;
+pub mod xdr;

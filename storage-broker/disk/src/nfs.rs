@@ -15,7 +15,6 @@ pub mod mount;
 pub mod record;
 mod reply;
 mod types;
-pub mod xdr;
 
 #[cfg(test)]
 pub(crate) mod scripted_server;
@@ -24,3 +23,7 @@ pub use client::{Attributes, CommitReply, FileHandle, NfsClient, NfsError, Write
 pub use connection::{CallError, Connection, Credential, IN_FLIGHT_MAX};
 pub use mount::{MountError, mount};
 pub use nfs3_types::nfs3::{nfsstat3 as Status, stable_how as Stable};
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use crate::xdr;

@@ -22,84 +22,57 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_rustls::{TlsConnector, TlsStream};
 
 use crate::tls::{Stream, base};
-use crate::volume::parse_handle;
 
-/// What is spoken inside the TLS of a relay, so that no other port is taken for one.
+/// The relay's ALPN protocol, which prevents mistaking another service for a relay.
 pub const ALPN: &[u8] = b"baton-relay/1";
 
-/// The name in every relay's certificate: which one it is, the certificate itself says.
+/// The name in every relay's certificate. Clients identify a relay by pinning the certificate.
 pub const NAME: &str = "relay";
 
-/// Bytes of a ticket.
 pub const TICKET_BYTES: usize = 32;
 
-/// What a caller says first: its ticket, then the server's port (big-endian).
+/// The size of a client's first message: its ticket, then the server's port (big-endian).
 pub const REQUEST_BYTES: usize = TICKET_BYTES + 2;
 
-/// Who may use a relay, and for which volume: whoever has this.
+/// A secret that lets its holder reach one volume's server through a relay.
 pub type Ticket = [u8; TICKET_BYTES];
 
-/// The ticket that the log has in hexadecimal.
+/// Parses a ticket in hexadecimal, as the Raft log stores it.
 pub fn parse_ticket(text: &str) -> Option<Ticket> {
-    parse_handle(text).ok()?[..].try_into().ok()
+    hex::decode(text).ok()?.try_into().ok()
 }
 
-/// Where a relay is, and how the two know each other.
+/// A relay's address, and the credentials with which it and the client authenticate each other.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct Relay {
-    /// Where it listens.
     pub address: SocketAddr,
-    /// Its certificate (PEM), which no other has.
+    /// The pinned certificate (PEM).
     certificate: Arc<str>,
     ticket: Ticket,
 }
 
-/// Why a relay makes no connection.
+/// A failure to connect through a relay.
 #[derive(Debug, thiserror::Error)]
 pub enum RelayError {
-    /// What was said of it is no relay.
     #[error("invalid relay configuration: {problem}")]
-    Malformed {
-        /// What is wrong.
-        problem: String,
-    },
-    /// Nobody listens there.
+    Malformed { problem: String },
     #[error("the relay at {relay} is unreachable: {problem}")]
-    Unreachable {
-        /// Where it should be.
-        relay: SocketAddr,
-        /// What the network said.
-        problem: String,
-    },
-    /// It did not answer in time.
+    Unreachable { relay: SocketAddr, problem: String },
     #[error("the relay at {relay} is not responding")]
-    Silent {
-        /// Where it is.
-        relay: SocketAddr,
-    },
-    /// The connection broke, or somebody else is there.
+    Silent { relay: SocketAddr },
+    /// The connection broke, or the peer is not the expected relay.
     #[error("the connection to the relay at {relay} failed: {source}")]
     Broken {
-        /// Where it is.
         relay: SocketAddr,
-        /// What happened.
         source: io::Error,
     },
-    /// It does not reach the server either, or does not know the ticket.
+    /// The relay cannot reach the server either, or does not know the ticket.
     #[error("the relay at {relay} refused the connection: {reason}")]
-    Refused {
-        /// Where it is.
-        relay: SocketAddr,
-        /// Its words.
-        reason: String,
-    },
+    Refused { relay: SocketAddr, reason: String },
 }
 
 impl Relay {
-    /// Reads what came over the wire.
-    ///
-    /// # Errors
-    /// [`RelayError::Malformed`].
+    /// Parses and validates the fields of a request.
     pub fn parse(address: &str, certificate: &str, ticket: &str) -> Result<Relay, RelayError> {
         let malformed = |problem: String| RelayError::Malformed { problem };
         let address = address
@@ -118,7 +91,7 @@ impl Relay {
         })
     }
 
-    /// Asks it for a connection to the server's `port`. The caller bounds the wait.
+    /// Requests a connection to the server's `port`. The caller must apply a timeout.
     pub(crate) async fn ask(
         &self,
         stream: impl Into<Stream>,

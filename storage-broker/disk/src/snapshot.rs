@@ -29,66 +29,58 @@ pub use self::merge::Merge;
 pub use self::view::{SnapshotLayer, SnapshotView, ViewError};
 pub use self::writer::{Observer, SnapshotWriter};
 
-// Former names, kept for compatibility.
-#[doc(hidden)]
-pub use self::{
-    cow_disk::CowDisk as KeepingDisk, cow_disk::WritePause as StandStill,
-    view::SnapshotLayer as Through, writer::SnapshotWriter as Kept,
-};
-
-/// Entries that are read at a time, and how many bytes of the disk they stand for: 32 MiB.
+/// The number of entries in a table page, which is read at once and covers 32 MiB of the disk.
 pub(crate) const PAGE_ENTRIES: u64 = 512;
 
-/// What a file says of a block.
+/// The table entry for one block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Entry {
-    /// Nothing was written there since the snapshot.
-    Unkept,
-    /// It was all zeroes.
+    /// The block has not been written since the snapshot.
+    Unchanged,
+    /// The block was all zeroes.
     Zeroes,
-    /// Something was written there since; what was there before is not in this file.
-    Noted,
-    /// The block is in the file, and has this sum.
-    Kept(u64),
+    /// The block has been written, and this file does not hold its old contents.
+    Changed,
+    /// The old contents are in this file, with this checksum.
+    Preserved(u64),
 }
 
 impl Entry {
-    /// Of a block with that content.
+    /// Returns the entry for a block with these contents.
     fn of(block: &[u8]) -> Entry {
         if is_zeroes(block) {
             return Entry::Zeroes;
         }
-        // Above the numbers that mean something else.
-        Entry::Kept(xxh3_64(block).max(8))
+        // Smaller values are reserved for the other kinds of entry.
+        Entry::Preserved(xxh3_64(block).max(8))
     }
 
     fn from_number(number: u64) -> Entry {
         match number {
-            0 => Entry::Unkept,
+            0 => Entry::Unchanged,
             1 => Entry::Zeroes,
-            2 => Entry::Noted,
-            sum => Entry::Kept(sum),
+            2 => Entry::Changed,
+            sum => Entry::Preserved(sum),
         }
     }
 
     fn number(self) -> u64 {
         match self {
-            Entry::Unkept => 0,
+            Entry::Unchanged => 0,
             Entry::Zeroes => 1,
-            Entry::Noted => 2,
-            Entry::Kept(sum) => sum,
+            Entry::Changed => 2,
+            Entry::Preserved(sum) => sum,
         }
     }
 }
 
-/// Whether all bytes are 0.
 pub(crate) fn is_zeroes(bytes: &[u8]) -> bool {
-    // In words, which compilers compare many at a time.
+    // Fixed-size chunks let the compiler vectorize the comparison.
     let (first, words) = bytes.split_at(bytes.len() % 16);
     first.iter().all(|byte| *byte == 0) && words.chunks_exact(16).all(|word| word == [0; 16])
 }
 
-/// The entries that a piece of a table has.
+/// Decodes a part of a table.
 fn entries(table: &[u8]) -> impl Iterator<Item = Entry> + '_ {
     let numbers = table.chunks_exact(ENTRY_BYTES as usize);
     numbers.map(|number| {
@@ -96,3 +88,10 @@ fn entries(table: &[u8]) -> impl Iterator<Item = Entry> + '_ {
         Entry::from_number(number.unwrap_or(0))
     })
 }
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use self::{
+    cow_disk::CowDisk as KeepingDisk, cow_disk::WritePause as StandStill,
+    view::SnapshotLayer as Through, writer::SnapshotWriter as Kept,
+};

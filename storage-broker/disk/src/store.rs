@@ -18,6 +18,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
 use cluster_model::ids::Token;
+use host_util::lock::MutexExt;
 
 use crate::dialer::Dialer;
 use crate::disk::Disk;
@@ -31,37 +32,31 @@ pub use backups::StoredBackup;
 pub use error::VolumeError;
 pub use image::ImageError;
 
-// Former names, kept for compatibility.
-#[doc(hidden)]
-pub use self::{ConnectionPair as Sides, DiskToDelete as Doomed, backups::StoredBackup as Kept};
-
-/// Volumes kept connected at most; a node has a handful.
+/// The limit on cached volume connections. A node has only a few.
 const VOLUMES_MAX: usize = 256;
 
-/// The largest disk: 64 TiB, well below what file systems take.
+/// The largest disk: 64 TiB.
 pub const DISK_BYTES_MAX: u64 = 1 << 46;
 
-/// A volume as a request names it.
+/// A volume, as a request specifies it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct VolumeRef {
-    /// Where it is.
     pub url: VolumeUrl,
-    /// What its server must prove; `None` is plain TCP.
+    /// The TLS configuration; `None` for plain TCP.
     pub tls: Option<ClientTls>,
-    /// Through whom its server is reached; `None`: directly.
+    /// The relay to connect through; `None` for a direct connection.
     pub relay: Option<Relay>,
-    /// Whose it must be.
+    /// The cluster to which the volume must belong.
     pub cluster_id: String,
-    /// Who owns its disks.
+    /// The owner of the volume's disk files.
     pub broker_uid: u32,
 }
 
 impl VolumeRef {
-    /// Parses what came over the wire; `authority` is the PEM text that vouches for the server, or empty.
+    /// Parses the fields of a request. `authority` is the server's certificate authority in PEM format, or empty.
     ///
     /// # Errors
-    /// When the address is malformed, it and the authority contradict each other, or the uid is one that
-    /// servers map to somebody else.
+    /// If the address is malformed or contradicts the authority, or if servers map the uid to another user.
     pub fn parse(
         url: &str,
         authority: &str,
@@ -73,7 +68,7 @@ impl VolumeRef {
         if cluster_id.is_empty() {
             return Err(VolumeError::NoClusterId);
         }
-        // 0 is squashed, 65534 is whom squashed users become, the last is "no change".
+        // Servers squash 0 to 65534, and `u32::MAX` means "no change".
         if matches!(url, VolumeUrl::Nfs(_)) && matches!(broker_uid, 0 | 65534 | u32::MAX) {
             return Err(VolumeError::BrokerUid { uid: broker_uid });
         }
@@ -99,29 +94,25 @@ impl From<DiskPathError> for VolumeError {
     }
 }
 
-/// What a look at a volume showed.
+/// The result of probing a volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Probe {
-    /// Whose it is, and its own id; `None` where it carries no identity.
+    /// The contents of the identity file, if there is one.
     pub identity: Option<crate::volume::Identity>,
-    /// Who owns its identity file: the broker of its cluster.
+    /// The owner of the identity file, which is its cluster's broker uid.
     pub owner_uid: u32,
-    /// Room in all.
     pub size_bytes: u64,
-    /// Room left.
     pub free_bytes: u64,
     /// Whether the broker may create files.
     pub writable: bool,
 }
 
-/// What the fence of an adopted volume is tried on.
+/// An adopted volume, with the inputs for its fencing test.
 #[derive(Debug)]
 pub enum Adopted {
-    /// An export.
     Nfs(ConnectionPair),
-    /// A directory: there is no server that could enforce anything.
+    /// A directory has no server that could enforce fencing.
     Directory,
-    /// A device, and whether what tells it from others is its alone.
     Device {
         /// See [`crate::device::DeviceInfo`].
         is_unique: bool,
@@ -131,77 +122,72 @@ pub enum Adopted {
 /// Two connections to one export, as two nodes would have them.
 #[derive(Debug)]
 pub struct ConnectionPair {
-    /// The side that changes whose a file is.
+    /// The connection that changes a file's token.
     pub owner_side: NfsClient,
-    /// The side that writes.
+    /// The connection that writes.
     pub holder_side: NfsClient,
-    /// Who owns files here.
+    /// The owner of the volume's disk files.
     pub broker_uid: u32,
-    /// The volume, as errors name it.
+    /// The volume's name in errors.
     volume: String,
 }
 
 impl ConnectionPair {
-    /// The error for what the server said while the fence was tried.
+    /// Converts an NFS error from the fencing test.
     pub fn failed(&self, what: &str, source: NfsError) -> VolumeError {
         VolumeError::from_nfs(&self.volume, self.broker_uid, what, source)
     }
 }
 
-/// A file as the server says it is now.
+/// A disk file's current attributes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskStat {
-    /// Bytes.
     pub size_bytes: u64,
-    /// Owner.
     pub uid: u32,
-    /// Group: carries the token.
+    /// The group, which encodes the fencing token.
     pub gid: u32,
     /// Permission bits.
     pub mode: u32,
 }
 
-/// Files of one volume that are listed at most.
+/// The limit on files in one listing.
 pub const LISTED_MAX: usize = 100_000;
 
 /// A disk that was found and is about to be deleted.
 #[derive(Clone, Debug)]
 pub struct DiskToDelete {
-    /// Its name.
     pub path: DiskPath,
-    /// Which of the files that have had the name; `None` where none was found.
+    /// The identity of the inspected file, because the name may be reused; `None` if no file was found.
     pub file: Option<FileHandle>,
-    /// The last token of the machine that had it.
+    /// The last token of the VM that had the disk.
     pub token: Token,
-    /// The machine's first.
+    /// The VM's first token.
     pub since: Token,
 }
 
-/// What a new disk is filled from.
+/// The initial contents of a new disk.
 #[derive(Clone, Debug)]
 pub enum Source {
-    /// An image of this host: raw or qcow2.
+    /// A raw or qcow2 image on this host.
     File(std::path::PathBuf),
-    /// A disk that nobody writes, and what it is called.
+    /// A disk without writers, and its name for messages.
     Disk(Arc<dyn Disk>, String),
 }
 
-/// What a new disk is to be.
+/// The specification of a disk to create.
 #[derive(Clone, Debug)]
 pub struct NewDisk {
-    /// Where on the volume.
     pub path: DiskPath,
-    /// Its size.
     pub size_bytes: u64,
-    /// The token that its machine is under now.
+    /// The VM's current token.
     pub token: Token,
-    /// The oldest token that its machine ever had: what is under it or a later one is the machine's own.
+    /// The VM's first token. A file with an older token belongs to another VM.
     pub since: Token,
-    /// What is copied in.
+    /// The initial contents; `None` for an empty disk.
     pub source: Option<Source>,
 }
 
-/// The volumes that this broker has met.
+/// Performs volume operations, and caches their connections.
 #[derive(Debug)]
 pub struct Store {
     dialer: Dialer,
@@ -209,7 +195,6 @@ pub struct Store {
 }
 
 impl Store {
-    /// A store that connects through `dialer`.
     pub fn new(dialer: Dialer) -> Store {
         Store {
             dialer,
@@ -217,20 +202,17 @@ impl Store {
         }
     }
 
-    fn open(&self, volume: &VolumeRef) -> Open {
+    fn open(&self, volume: &VolumeRef) -> Backend {
         match &volume.url {
             VolumeUrl::Dir(directory) => {
                 let open = dir::DirVolume::new(directory.clone(), volume.clone());
-                Open::Dir(Box::new(open))
+                Backend::Dir(Box::new(open))
             }
-            VolumeUrl::Device(url) => Open::Device(device::DeviceVolume::new(url.clone())),
+            VolumeUrl::Device(url) => Backend::Device(device::DeviceVolume::new(url.clone())),
             VolumeUrl::Nfs(url) => {
-                let mut volumes = self
-                    .volumes
-                    .lock()
-                    .unwrap_or_else(|poisoned| poisoned.into_inner());
+                let mut volumes = self.volumes.locked();
                 if volumes.len() >= VOLUMES_MAX && !volumes.contains_key(volume) {
-                    // They only save time; the next use makes the connection anew.
+                    // This is only a cache. The next use reconnects.
                     volumes.clear();
                 }
                 let open = volumes.entry(volume.clone()).or_insert_with(|| {
@@ -242,26 +224,25 @@ impl Store {
                             .through(volume.relay.clone()),
                     ))
                 });
-                Open::Nfs(open.clone())
+                Backend::Nfs(open.clone())
             }
         }
     }
 
-    /// Looks at a volume without changing it.
-    ///
-    /// # Errors
-    /// See [`VolumeError`], as for all of these.
+    /// Inspects a volume without changing it.
     pub async fn probe(&self, volume: &VolumeRef) -> Result<Probe, VolumeError> {
         match self.open(volume) {
-            Open::Nfs(open) => open.probe().await,
-            Open::Dir(open) => open.probe().await,
-            Open::Device(open) => open.probe().await,
+            Backend::Nfs(open) => open.probe().await,
+            Backend::Dir(open) => open.probe().await,
+            Backend::Device(open) => open.probe().await,
         }
     }
 
-    /// The volume with what tells it from others in its address. Of a device: by what the kernel calls it. Of an export: the
-    /// file handle of its root, asked for in clear: what follows needs no MOUNT any more. Whoever is on the path at this moment can name another directory of the server, so
-    /// it is done once, when a person adds the volume, and what is found there is shown.
+    /// Returns the volume with its identifier added to the address: a device's ID, or an export's root handle, which
+    /// makes later MOUNT calls unnecessary.
+    ///
+    /// The handle is requested without TLS, so an attacker on the path could substitute another directory of the
+    /// server. This is therefore done only once, when an administrator adds the volume and sees the result.
     pub async fn pin(&self, volume: &VolumeRef) -> Result<VolumeRef, VolumeError> {
         let mut pinned = volume.clone();
         match &mut pinned.url {
@@ -270,7 +251,7 @@ impl Store {
                 url.root = Some(root.0[..].into());
             }
             VolumeUrl::Device(url) => {
-                let found = device::DeviceVolume::new(url.clone()).look().await?;
+                let found = device::DeviceVolume::new(url.clone()).inspect().await?;
                 url.id = Some(found.id);
             }
             VolumeUrl::Dir(_) => {}
@@ -278,7 +259,7 @@ impl Store {
         Ok(pinned)
     }
 
-    /// Whether the volume's server says that it offers TLS; `false` where there is none, and where nobody says.
+    /// Whether the volume's server offers TLS. Returns `false` if there is no server, or it does not answer.
     pub async fn offers_tls(&self, volume: &VolumeRef) -> bool {
         match &volume.url {
             VolumeUrl::Dir(_) | VolumeUrl::Device(_) => false,
@@ -289,28 +270,28 @@ impl Store {
         }
     }
 
-    /// Takes a volume that is nobody's (or already ours). Answers with what its fence is tried on, and with its uuid,
-    /// which is `volume_uuid` unless it was adopted before.
+    /// Adopts a volume that belongs to no other cluster. Also returns its UUID, which is `volume_uuid` unless the
+    /// volume already has one.
     pub async fn adopt(
         &self,
         volume: &VolumeRef,
         volume_uuid: &str,
     ) -> Result<(Adopted, String), VolumeError> {
         match self.open(volume) {
-            Open::Nfs(open) => {
+            Backend::Nfs(open) => {
                 let uuid = open.adopt(volume_uuid).await?;
-                Ok((Adopted::Nfs(open.sides().await?), uuid))
+                Ok((Adopted::Nfs(open.connection_pair().await?), uuid))
             }
-            Open::Dir(open) => {
+            Backend::Dir(open) => {
                 let uuid = open.adopt(volume_uuid).await?;
                 Ok((Adopted::Directory, uuid))
             }
-            Open::Device(open) => open.adopt(volume_uuid).await,
+            Backend::Device(open) => open.adopt(volume_uuid).await,
         }
     }
 
-    /// Creates a disk, sparse, with an image's content if one is given. Asked again it finds the disk, or
-    /// begins anew; it never touches a disk that is there.
+    /// Creates a sparse disk, optionally from an image. A retry finds the finished disk or starts again, and never
+    /// modifies an existing disk.
     pub async fn create_disk(&self, volume: &VolumeRef, disk: &NewDisk) -> Result<(), VolumeError> {
         if disk.size_bytes == 0 || disk.size_bytes > DISK_BYTES_MAX {
             return Err(VolumeError::Size {
@@ -319,13 +300,13 @@ impl Store {
             });
         }
         match self.open(volume) {
-            Open::Nfs(open) => open.create_disk(disk).await,
-            Open::Dir(open) => open.create_disk(disk).await,
-            Open::Device(open) => Err(open.no_files()),
+            Backend::Nfs(open) => open.create_disk(disk).await,
+            Backend::Dir(open) => open.create_disk(disk).await,
+            Backend::Device(open) => Err(open.no_files()),
         }
     }
 
-    /// Has a disk's file be no smaller than that: it is larger, sparse, on stable storage. It is under `token`, its owner's.
+    /// Durably extends a disk's file to at least `size_bytes`, keeping it sparse. `token` is the file's current token.
     pub async fn grow_disk(
         &self,
         volume: &VolumeRef,
@@ -340,54 +321,54 @@ impl Store {
             });
         }
         match self.open(volume) {
-            Open::Nfs(open) => open.grow_disk(path, size_bytes, token).await,
-            Open::Dir(open) => open.grow_disk(path, size_bytes).await,
-            Open::Device(open) => Err(open.no_files()),
+            Backend::Nfs(open) => open.grow_disk(path, size_bytes, token).await,
+            Backend::Dir(open) => open.grow_disk(path, size_bytes).await,
+            Backend::Device(open) => Err(open.no_files()),
         }
     }
 
-    /// Deletes a disk that [`Store::stat`] has found, and what its maker left unfinished. A file that has the name by
-    /// now and is another is left alone; so is one under a newer token, or under one older than `since`.
+    /// Deletes a disk that [`Store::stat`] found, and any unfinished file from its creation. Spares a different file
+    /// that now has the name, and one whose token is outside the VM's range.
     pub async fn delete_disk(
         &self,
         volume: &VolumeRef,
         disk: &DiskToDelete,
     ) -> Result<(), VolumeError> {
         match self.open(volume) {
-            Open::Nfs(open) => open.delete_disk(disk).await,
-            Open::Dir(open) => open.delete_disk(disk).await,
-            // What is on it is not the cluster's to delete.
-            Open::Device(_) => Ok(()),
+            Backend::Nfs(open) => open.delete_disk(disk).await,
+            Backend::Dir(open) => open.delete_disk(disk).await,
+            // The cluster never erases a device.
+            Backend::Device(_) => Ok(()),
         }
     }
 
-    /// Which file has a name, and its size, owner and group; `None` where there is none. Also finds it in advance, so
-    /// that a later claim takes one round trip less.
+    /// Returns a file's identity and attributes, or `None` if it does not exist. Also caches its handle, which saves a
+    /// later claim one round trip.
     pub async fn stat(
         &self,
         volume: &VolumeRef,
         path: &DiskPath,
     ) -> Result<Option<(FileHandle, DiskStat)>, VolumeError> {
         match self.open(volume) {
-            Open::Nfs(open) => open.stat(path).await,
-            Open::Dir(open) => open.stat(path).await,
-            Open::Device(open) => open.stat().await.map(Some),
+            Backend::Nfs(open) => open.stat(path).await,
+            Backend::Dir(open) => open.stat(path).await,
+            Backend::Device(open) => open.stat().await.map(Some),
         }
     }
 
-    /// Every disk file of the volume, by name: what belongs to the broker's uid and has no name of our own making.
+    /// Lists the broker's disk files in name order, without hidden files.
     pub async fn list(&self, volume: &VolumeRef) -> Result<Vec<(String, DiskStat)>, VolumeError> {
         let mut files = match self.open(volume) {
-            Open::Nfs(open) => open.list().await?,
-            Open::Dir(open) => open.list().await?,
-            Open::Device(_) => Vec::new(),
+            Backend::Nfs(open) => open.list().await?,
+            Backend::Dir(open) => open.list().await?,
+            Backend::Device(_) => Vec::new(),
         };
         files.retain(|(name, _)| !name.starts_with('.'));
         files.sort_by(|(one, _), (other, _)| one.cmp(other));
         Ok(files)
     }
 
-    /// Moves all of a machine's files to `token`: on NFS with one SETATTR each.
+    /// Sets `token` on all of a VM's files, which on NFS takes one SETATTR each and locks out older tokens.
     pub async fn claim(
         &self,
         files: &[(VolumeRef, DiskPath)],
@@ -400,8 +381,8 @@ impl Store {
         Ok(crate::fence::claim(&claimed, token).await?)
     }
 
-    /// After a takeover's settle time: every file is still under `token`, and all that its former
-    /// owner wrote is on stable storage.
+    /// Checks that every file still has `token`, and makes the former owner's writes durable. Called after the settle
+    /// time of a takeover.
     pub async fn verify_and_commit(
         &self,
         files: &[(VolumeRef, DiskPath)],
@@ -415,8 +396,8 @@ impl Store {
         Ok(crate::fence::commit_whole(&claimed, token).await?)
     }
 
-    /// Finds all files. For a claim it also makes sure, before anything is sent once and for all,
-    /// that the connection lives, the handles are good, and no file is under a newer token.
+    /// Looks up all files. A claim is sent only once, so this first checks that the connection and handles work, and
+    /// that no file has a newer token.
     async fn prepare(
         &self,
         files: &[(VolumeRef, DiskPath)],
@@ -430,11 +411,13 @@ impl Store {
     > {
         let found = files.iter().map(|(volume, path)| async move {
             match self.open(volume) {
-                Open::Nfs(open) => open.prepare(path, claim).await.map(Found::Nfs),
-                Open::Dir(open) => Ok(Found::Dir(open, path.clone())),
-                // It carries no token: the log alone says whose it is.
-                Open::Device(open) if claim.is_some() => open.stat().await.map(|_| Found::Device),
-                Open::Device(open) => open.commit().await.map(|()| Found::Device),
+                Backend::Nfs(open) => open.prepare(path, claim).await.map(Found::Nfs),
+                Backend::Dir(open) => Ok(Found::Dir(open, path.clone())),
+                // A device has no token. Only the Raft log records its owner.
+                Backend::Device(open) if claim.is_some() => {
+                    open.stat().await.map(|_| Found::Device)
+                }
+                Backend::Device(open) => open.commit().await.map(|()| Found::Device),
             }
         });
         let (mut claimed, mut directories) = (Vec::new(), Vec::new());
@@ -449,7 +432,7 @@ impl Store {
     }
 }
 
-enum Open {
+enum Backend {
     Nfs(Arc<nfs::NfsVolume>),
     Dir(Box<dir::DirVolume>),
     Device(device::DeviceVolume),
@@ -461,14 +444,14 @@ enum Found {
     Device,
 }
 
-/// A name of our own beside a disk: `d.raw` has `.baton-d.raw.new`.
-fn beside(name: &str, what: &str) -> String {
+/// Returns the name of an internal file next to a disk, such as `.baton-d.raw.new` for `d.raw`.
+fn sidecar_name(name: &str, what: &str) -> String {
     format!("{RESERVED_PREFIX}{name}.{what}")
 }
 
-/// Whether a file that is already there is the disk that is wanted, from whose it is, how large, and under which
-/// token; or what it is instead, which must not be touched.
-fn judge_existing(
+/// Checks by owner, token and size that an existing file is the wanted disk. Otherwise returns the difference, and the
+/// file must not be touched.
+fn check_existing(
     ours: bool,
     size_bytes: u64,
     token: Option<Token>,
@@ -487,12 +470,16 @@ fn judge_existing(
     }
 }
 
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use self::{ConnectionPair as Sides, DiskToDelete as Doomed, backups::StoredBackup as Kept};
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn only_a_disk_of_the_same_machine_and_size_is_taken_for_the_one_asked_for() {
+    fn existing_disk_must_match_vm_and_size() {
         let wanted = NewDisk {
             path: "d.raw".parse().unwrap(),
             size_bytes: 100,
@@ -509,7 +496,7 @@ mod tests {
             (true, 99, Some(7), false),
             (false, 100, Some(7), false),
         ] {
-            let judged = judge_existing(ours, size_bytes, token.map(Token), &wanted);
+            let judged = check_existing(ours, size_bytes, token.map(Token), &wanted);
             assert_eq!(judged.is_ok(), good, "{ours} {size_bytes} {token:?}");
         }
     }

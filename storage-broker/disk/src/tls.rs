@@ -38,83 +38,55 @@ pub use stream::{ReadHalf, Stream, WriteHalf};
 /// The protocol's name in the handshake (RFC 9289, section 5; registered as "sunrpc").
 pub const ALPN: &[u8] = b"sunrpc";
 
-/// The largest PEM text of an authority: some certificates. It is part of the volume's record, which is in
-/// the log and in every machine file.
+/// The limit on an authority's PEM text, which is stored in the Raft log and in every machine file.
 pub const CA_BYTES_MAX: usize = 16 << 10;
 
-/// The most certificates in it.
+/// The limit on certificates in one PEM text.
 const CA_CERTIFICATES_MAX: usize = 16;
 
-/// What connections to one server must prove: it holds the authorities that may vouch for the server.
+/// The TLS configuration for one server: the trusted authorities, and an optional client certificate.
 #[derive(Clone)]
 pub struct ClientTls {
-    /// The PEM texts: what makes two of them equal.
+    /// Equality and hashing use only this PEM text and the certificate's.
     authority: Arc<str>,
     certificate: Option<Arc<str>>,
     config: Arc<ClientConfig>,
 }
 
-/// Why the parts of a client's TLS do not make one.
+/// An invalid TLS configuration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ClientTlsError {
-    /// Too long.
     #[error(
         "the certificate authority file has {bytes} bytes, and the limit is {CA_BYTES_MAX}: include only the \
          certificates that sign the storage server's certificate"
     )]
-    TooLong {
-        /// As given.
-        bytes: usize,
-    },
-    /// Not PEM, not certificates.
+    TooLong { bytes: usize },
     #[error(
         "invalid certificate authority: {problem}; provide certificates in PEM format (`-----BEGIN CERTIFICATE-----`)"
     )]
-    Authority {
-        /// What is wrong.
-        problem: String,
-    },
-    /// The client's own certificate.
+    Authority { problem: String },
     #[error("invalid client certificate: {problem}")]
-    Certificate {
-        /// What is wrong.
-        problem: String,
-    },
-    /// TLS is required and nobody vouches for the server.
+    Certificate { problem: String },
     #[error(
         "the volume requires TLS (`tls=require`), but no certificate authority was specified for its server: `clusterctl volume add … --tls-ca FILE`"
     )]
     NoAuthority,
-    /// An authority where it would say nothing.
     #[error(
         "a certificate authority was specified for a volume {why}: omit it, or change the address"
     )]
-    Pointless {
-        /// Why it says nothing.
-        why: &'static str,
-    },
-    /// The host's name cannot be in a certificate.
+    Pointless { why: &'static str },
     #[error("`{host}` is neither an IP address nor a valid name for a certificate")]
-    Host {
-        /// As in the address.
-        host: String,
-    },
+    Host { host: String },
 }
 
 impl ClientTls {
     /// Trusts servers whose certificate chains to one of these PEM certificates.
-    ///
-    /// # Errors
-    /// See [`ClientTlsError`].
     pub fn trusting(authority: &str) -> Result<ClientTls, ClientTlsError> {
         let config = base(authority)?.with_no_client_auth();
         Ok(ClientTls::finish(authority, None, config))
     }
 
-    /// The same, and presents a certificate (PEM, its own first) to servers that ask for one.
-    ///
-    /// # Errors
-    /// See [`ClientTlsError`].
+    /// Like [`ClientTls::trusting`], and presents a certificate chain (PEM, leaf first) to servers that request one.
     pub fn with_certificate(
         authority: &str,
         certificate: &str,
@@ -132,8 +104,8 @@ impl ClientTls {
 
     fn finish(authority: &str, certificate: Option<&str>, mut config: ClientConfig) -> ClientTls {
         config.alpn_protocols = vec![ALPN.to_vec()];
-        // A resumed session would carry on a certificate that has expired or been replaced since;
-        // connections live long, so the full handshake costs nothing.
+        // A resumed session would accept a certificate that has since expired or been replaced. Connections are
+        // long-lived, so full handshakes cost little.
         config.resumption = Resumption::disabled();
         ClientTls {
             authority: authority.into(),
@@ -142,11 +114,11 @@ impl ClientTls {
         }
     }
 
-    /// What an NFS volume's address and the authority in its record (PEM, may be empty) ask for
-    /// together. `None` is plain TCP; an address that requires TLS never comes out so.
+    /// Derives the configuration from a volume's address and its authority (PEM, possibly empty). Returns `None` for
+    /// plain TCP, but never for an address that requires TLS.
     ///
     /// # Errors
-    /// When they contradict each other, or the authority is no such thing.
+    /// If the two contradict each other, or the authority is invalid.
     pub fn of_volume(
         url: &VolumeUrl,
         authority: &str,
@@ -168,10 +140,7 @@ impl ClientTls {
         Err(ClientTlsError::Pointless { why })
     }
 
-    /// Asks a server that has just been connected for TLS, and makes the connection secure.
-    ///
-    /// # Errors
-    /// See [`TlsError`]; nothing but the question was sent in clear.
+    /// Upgrades a new connection to TLS. Only the probe is sent unencrypted, even on failure.
     pub async fn secure(
         &self,
         stream: impl Into<Stream>,
@@ -206,7 +175,7 @@ impl Hash for ClientTls {
     }
 }
 
-/// The one provider of the tree, named here so that no global default decides.
+/// Returns the cryptography provider explicitly, so that no process-wide default applies.
 pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
@@ -228,10 +197,7 @@ pub(crate) fn base(authority: &str) -> Result<NeedsIdentity, ClientTlsError> {
     Ok(builder.with_root_certificates(roots))
 }
 
-/// The certificates of a PEM text, in their order; at least one.
-///
-/// # Errors
-/// What is wrong with it.
+/// Parses the certificates of a PEM text, in order. There must be at least one.
 pub fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, String> {
     let certificates: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes())
         .take(CA_CERTIFICATES_MAX + 1)
@@ -246,10 +212,7 @@ pub fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, String> {
     }
 }
 
-/// The authorities of a PEM text.
-///
-/// # Errors
-/// What is wrong with it.
+/// Parses a PEM text into a store of trusted authorities.
 pub fn roots(pem: &str) -> Result<Arc<rustls::RootCertStore>, String> {
     let mut roots = rustls::RootCertStore::empty();
     for certificate in certificates(pem)? {
@@ -258,10 +221,7 @@ pub fn roots(pem: &str) -> Result<Arc<rustls::RootCertStore>, String> {
     Ok(Arc::new(roots))
 }
 
-/// The host of an address as a certificate names it: an IP address or a DNS name.
-///
-/// # Errors
-/// When it is neither.
+/// Parses a host as an IP address or a DNS name, for certificate verification.
 pub fn server_name(host: &str) -> Result<ServerName<'static>, ClientTlsError> {
     ServerName::try_from(host.to_owned()).map_err(|_| ClientTlsError::Host {
         host: host.to_owned(),

@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// The standard NFS port, used where an address names none.
+/// The default NFS port.
 pub const NFS_PORT: u16 = 2049;
 
 /// The longest address of a volume, in bytes.
@@ -15,10 +15,10 @@ pub const URL_BYTES_MAX: usize = 1024;
 /// The name of the identity file in the root of every volume.
 pub const IDENTITY_FILE: &str = ".baton-volume.json";
 
-/// Names that begin so are ours, not disks.
+/// The prefix of Baton's internal files. No disk may use it.
 pub(crate) const RESERVED_PREFIX: &str = ".baton-";
 
-/// A volume's address, understood.
+/// A parsed volume address.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum VolumeUrl {
     /// An NFSv3 export.
@@ -29,21 +29,21 @@ pub enum VolumeUrl {
     Device(DeviceUrl),
 }
 
-/// `dev:/dev/PATH[?id=ID]`, understood.
+/// A parsed `dev:/dev/PATH[?id=ID]` address.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct DeviceUrl {
-    /// Where it is on every node that reaches it.
+    /// The device's path, which is the same on every node that uses it.
     pub path: PathBuf,
-    /// What tells it from others ([`crate::device::look`]); found out when the volume is added.
+    /// The identifier from [`crate::device::inspect`], recorded when the volume is added.
     pub id: Option<String>,
 }
 
-/// Whether connections to an NFS server are under TLS (RFC 9289), as its address says.
+/// The `tls` option of an NFS address (RFC 9289).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum NfsTls {
-    /// Always, or there is no connection.
+    /// Never connect without TLS.
     Require,
-    /// Never, even if the server offers it.
+    /// Never use TLS, even if the server offers it.
     Off,
 }
 
@@ -59,22 +59,19 @@ impl NfsTls {
 /// The longest file handle, in bytes (RFC 1813, NFS3_FHSIZE).
 const HANDLE_BYTES_MAX: usize = 64;
 
-/// `nfs://host[:port]/export[?mountport=N][&tls=require|off][&root=HEX]`, understood.
+/// A parsed `nfs://host[:port]/export[?mountport=N][&tls=require|off][&root=HEX]` address.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct NfsUrl {
     /// Name or address of the server, without brackets.
     pub host: String,
     /// The NFS port as written; `None` means [`NFS_PORT`].
     pub port: Option<u16>,
-    /// The MOUNT port as written. `None` means the NFS port where that is written too (a server
-    /// that serves both on one port), and otherwise what the portmapper says.
+    /// The MOUNT port as written. The default is an explicit NFS port, or else the portmapper's answer.
     pub mount_port: Option<u16>,
     /// The exported path, beginning with `/`.
     pub export: String,
-    /// What it says of TLS, if anything.
     pub tls: Option<NfsTls>,
-    /// The file handle of the export's root, where it is known: then neither MOUNT nor the portmapper is
-    /// asked. For servers whose MOUNT has no TLS.
+    /// The export's root handle, which makes MOUNT and the portmapper unnecessary. For servers whose MOUNT has no TLS.
     pub root: Option<Box<[u8]>>,
 }
 
@@ -90,15 +87,14 @@ impl NfsUrl {
     }
 }
 
-/// Why a text is not a volume's address.
+/// An invalid volume address.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "`{text}` is not a volume address: {problem}; use nfs://HOST[:PORT]/EXPORT[?mountport=PORT][&tls=require], dir:/PATH or dev:/dev/PATH"
 )]
 pub struct VolumeUrlError {
-    /// The text as given, cut to a printable length.
+    /// The input, truncated for display.
     pub text: String,
-    /// What is wrong with it.
     pub problem: String,
 }
 
@@ -108,28 +104,71 @@ impl FromStr for VolumeUrl {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         parse(text).map_err(|problem| VolumeUrlError {
             text: text.chars().take(100).collect(),
-            problem,
+            problem: problem.to_string(),
         })
     }
 }
 
-fn parse(text: &str) -> Result<VolumeUrl, String> {
+/// A syntax error in a volume address.
+#[derive(Debug, thiserror::Error)]
+enum UrlProblem {
+    #[error("it is longer than {URL_BYTES_MAX} bytes")]
+    TooLong,
+    #[error("it contains a control character")]
+    ControlCharacter,
+    #[error("the directory's path must begin with `/`")]
+    RelativeDirectory,
+    #[error("the directory's path must not contain `..`")]
+    ParentInDirectory,
+    #[error("it must begin with `nfs://`, `dir:` or `dev:`")]
+    Scheme,
+    #[error("the export path after the host is missing")]
+    NoExport,
+    #[error("the export must not contain `..`")]
+    ParentInExport,
+    #[error("`tls` is specified twice")]
+    RepeatedTls,
+    #[error("`{0}` is neither `require` nor `off`")]
+    TlsValue(String),
+    #[error("`{0}` is not an option of an NFS volume")]
+    UnknownOption(String),
+    #[error("`{0}` is not a device identifier")]
+    DeviceId(String),
+    #[error("a device path must begin with `/dev/` and must not contain `..`")]
+    DevicePath,
+    #[error("the bracket of the IPv6 address is not closed")]
+    UnclosedBracket,
+    #[error("the brackets do not contain an IPv6 address")]
+    NotIpv6,
+    #[error("`:` expected after the bracket")]
+    AfterBracket,
+    #[error("the host is missing")]
+    NoHost,
+    #[error("`{0}` is not a host name")]
+    HostName(String),
+    #[error("`root` must be a file handle of 1 to {HANDLE_BYTES_MAX} bytes in hexadecimal")]
+    RootHandle,
+    #[error("`{0}` is not a port (1 to 65535)")]
+    Port(String),
+}
+
+fn parse(text: &str) -> Result<VolumeUrl, UrlProblem> {
     if text.len() > URL_BYTES_MAX {
-        return Err(format!("it is longer than {URL_BYTES_MAX} bytes"));
+        return Err(UrlProblem::TooLong);
     }
     if text.chars().any(char::is_control) {
-        return Err("it contains a control character".into());
+        return Err(UrlProblem::ControlCharacter);
     }
     if let Some(path) = text.strip_prefix("dir:") {
         let path = PathBuf::from(path);
         if !path.is_absolute() {
-            return Err("the directory's path must begin with `/`".into());
+            return Err(UrlProblem::RelativeDirectory);
         }
         if path
             .components()
             .any(|part| part == std::path::Component::ParentDir)
         {
-            return Err("the directory's path must not contain `..`".into());
+            return Err(UrlProblem::ParentInDirectory);
         }
         return Ok(VolumeUrl::Dir(path));
     }
@@ -137,33 +176,33 @@ fn parse(text: &str) -> Result<VolumeUrl, String> {
         return parse_device(rest).map(VolumeUrl::Device);
     }
     let Some(rest) = text.strip_prefix("nfs://") else {
-        return Err("it must begin with `nfs://`, `dir:` or `dev:`".into());
+        return Err(UrlProblem::Scheme);
     };
     let (rest, query) = match rest.split_once('?') {
         Some((rest, query)) => (rest, Some(query)),
         None => (rest, None),
     };
     let Some(slash) = rest.find('/') else {
-        return Err("the export path after the host is missing".into());
+        return Err(UrlProblem::NoExport);
     };
     let (authority, export) = rest.split_at(slash);
     if export.split('/').any(|part| part == "..") {
-        return Err("the export must not contain `..`".into());
+        return Err(UrlProblem::ParentInExport);
     }
     let (host, port) = parse_authority(authority)?;
     let (mut mount_port, mut tls, mut root) = (None, None, None);
     for pair in query.into_iter().flat_map(|query| query.split('&')) {
         match pair.split_once('=') {
             Some(("mountport", value)) => mount_port = Some(parse_port(value)?),
-            // Said twice, the two could contradict each other.
-            Some(("tls", _)) if tls.is_some() => return Err("`tls` is specified twice".into()),
+            // Two values could contradict each other.
+            Some(("tls", _)) if tls.is_some() => return Err(UrlProblem::RepeatedTls),
             Some(("tls", "require")) => tls = Some(NfsTls::Require),
             Some(("tls", "off")) => tls = Some(NfsTls::Off),
             Some(("tls", value)) => {
-                return Err(format!("`{value}` is neither `require` nor `off`"));
+                return Err(UrlProblem::TlsValue(value.to_owned()));
             }
             Some(("root", value)) => root = Some(parse_handle(value)?),
-            _ => return Err(format!("`{pair}` is not an option of an NFS volume")),
+            _ => return Err(UrlProblem::UnknownOption(pair.to_owned())),
         }
     }
     Ok(VolumeUrl::Nfs(NfsUrl {
@@ -176,10 +215,10 @@ fn parse(text: &str) -> Result<VolumeUrl, String> {
     }))
 }
 
-/// The longest text that tells a device from others, in bytes.
 const DEVICE_ID_BYTES_MAX: usize = 200;
 
-/// What the kernel calls a device, as it can stand in an address: what pads and parts the words of an inquiry becomes `_`.
+/// Normalizes the kernel's device identifier for use in an address: each run of other characters, such as SCSI padding,
+/// becomes `_`.
 pub(crate) fn device_id(text: &str) -> String {
     let mut id = String::new();
     for c in text.chars() {
@@ -195,17 +234,17 @@ pub(crate) fn device_id(text: &str) -> String {
     id.trim_matches('_').to_owned()
 }
 
-fn parse_device(text: &str) -> Result<DeviceUrl, String> {
+fn parse_device(text: &str) -> Result<DeviceUrl, UrlProblem> {
     let (path, id) = match text.split_once('?') {
         None => (text, None),
         Some((path, query)) => match query.strip_prefix("id=") {
             Some(id) if !id.is_empty() && device_id(id) == id => (path, Some(id.to_owned())),
-            _ => return Err(format!("`{query}` is not a device identifier")),
+            _ => return Err(UrlProblem::DeviceId(query.to_owned())),
         },
     };
     let below = path.strip_prefix("/dev/").unwrap_or_default();
     if below.is_empty() || below.split('/').any(|part| part == "..") {
-        return Err("a device path must begin with `/dev/` and must not contain `..`".into());
+        return Err(UrlProblem::DevicePath);
     }
     Ok(DeviceUrl {
         path: path.into(),
@@ -213,21 +252,16 @@ fn parse_device(text: &str) -> Result<DeviceUrl, String> {
     })
 }
 
-fn parse_authority(authority: &str) -> Result<(String, Option<u16>), String> {
+fn parse_authority(authority: &str) -> Result<(String, Option<u16>), UrlProblem> {
     let (host, port) = if let Some(rest) = authority.strip_prefix('[') {
-        let (host, tail) = rest
-            .split_once(']')
-            .ok_or("the bracket of the IPv6 address is not closed")?;
+        let (host, tail) = rest.split_once(']').ok_or(UrlProblem::UnclosedBracket)?;
         host.parse::<std::net::Ipv6Addr>()
-            .map_err(|_| "the brackets do not contain an IPv6 address")?;
+            .map_err(|_| UrlProblem::NotIpv6)?;
         match tail {
             "" => (host, None),
             tail => (
                 host,
-                Some(
-                    tail.strip_prefix(':')
-                        .ok_or("`:` expected after the bracket")?,
-                ),
+                Some(tail.strip_prefix(':').ok_or(UrlProblem::AfterBracket)?),
             ),
         }
     } else {
@@ -237,39 +271,28 @@ fn parse_authority(authority: &str) -> Result<(String, Option<u16>), String> {
         }
     };
     if host.is_empty() {
-        return Err("the host is missing".into());
+        return Err(UrlProblem::NoHost);
     }
     if !host
         .chars()
         .all(|c| c.is_ascii_alphanumeric() || "-._:".contains(c))
     {
-        return Err(format!("`{host}` is not a host name"));
+        return Err(UrlProblem::HostName(host.to_owned()));
     }
     Ok((host.to_owned(), port.map(parse_port).transpose()?))
 }
 
-pub(crate) fn parse_handle(text: &str) -> Result<Box<[u8]>, String> {
-    let digit = |byte: &u8| char::from(*byte).to_digit(16).map(|value| value as u8);
-    let bytes: Option<Vec<u8>> = text
-        .as_bytes()
-        .chunks(2)
-        .map(|pair| match pair {
-            [high, low] => Some(digit(high)? << 4 | digit(low)?),
-            _ => None,
-        })
-        .collect();
-    match bytes {
-        Some(bytes) if (1..=HANDLE_BYTES_MAX).contains(&bytes.len()) => Ok(bytes.into()),
-        _ => Err(format!(
-            "`root` must be a file handle of 1 to {HANDLE_BYTES_MAX} bytes in hexadecimal"
-        )),
+fn parse_handle(text: &str) -> Result<Box<[u8]>, UrlProblem> {
+    match hex::decode(text) {
+        Ok(bytes) if (1..=HANDLE_BYTES_MAX).contains(&bytes.len()) => Ok(bytes.into()),
+        _ => Err(UrlProblem::RootHandle),
     }
 }
 
-fn parse_port(text: &str) -> Result<u16, String> {
+fn parse_port(text: &str) -> Result<u16, UrlProblem> {
     match text.parse::<u16>() {
         Ok(port) if port > 0 => Ok(port),
-        _ => Err(format!("`{text}` is not a port (1 to 65535)")),
+        _ => Err(UrlProblem::Port(text.to_owned())),
     }
 }
 
@@ -307,32 +330,28 @@ impl fmt::Display for NfsUrl {
             separator = '&';
         }
         if let Some(root) = &self.root {
-            write!(f, "{separator}root=")?;
-            for byte in root.iter() {
-                write!(f, "{byte:02x}")?;
-            }
+            write!(f, "{separator}root={}", hex::encode(root))?;
         }
         Ok(())
     }
 }
 
-/// The path of a disk on its volume: relative, without `.` and `..`, not one of our own files.
+/// The path of a disk on its volume: relative, without `.`, `..` or reserved names.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct DiskPath(String);
 
 /// The longest path of a disk, in bytes.
 pub const DISK_PATH_BYTES_MAX: usize = 1024;
 
-/// How many directories deep a disk may lie.
+/// The limit on components in a disk path.
 pub const DISK_PATH_PARTS_MAX: usize = 8;
 
-/// Why a text does not name a disk.
+/// An invalid disk path.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("`{text}` is not a valid disk path: {problem}; use a relative path such as vms/web1.raw")]
 pub struct DiskPathError {
-    /// The text as given, cut to a printable length.
+    /// The input, truncated for display.
     pub text: String,
-    /// What is wrong with it.
     pub problem: &'static str,
 }
 
@@ -372,12 +391,11 @@ impl FromStr for DiskPath {
 }
 
 impl DiskPath {
-    /// The path as text.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// The directories, outermost first, and the file's own name.
+    /// Returns the directories, outermost first, and the file name.
     pub fn parts(&self) -> (Vec<&str>, &str) {
         let mut parts: Vec<&str> = self.0.split('/').collect();
         let name = parts.pop().unwrap_or_default();
@@ -391,12 +409,12 @@ impl fmt::Display for DiskPath {
     }
 }
 
-/// What the identity file says: whose volume this is, so that no other cluster takes it by mistake.
+/// The contents of the identity file, which keeps other clusters from using the volume by mistake.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
     /// The cluster that adopted the volume.
     pub cluster_id: String,
-    /// The volume's own id, drawn when it was adopted.
+    /// The random ID that the volume got when it was adopted.
     pub volume_uuid: String,
 }
 
@@ -404,17 +422,14 @@ pub struct Identity {
 pub const IDENTITY_BYTES_MAX: usize = 4096;
 
 impl Identity {
-    /// The content of the identity file.
+    /// Encodes the identity file.
     pub fn to_json(&self) -> Vec<u8> {
         let mut text = serde_json::to_vec_pretty(self).unwrap_or_default();
         text.push(b'\n');
         text
     }
 
-    /// Reads the content of an identity file; `None` for an empty one, whose writer died.
-    ///
-    /// # Errors
-    /// When the content is not an identity.
+    /// Parses an identity file. Returns `None` for an empty one, which a crashed writer left.
     pub fn from_json(content: &[u8]) -> Result<Option<Identity>, serde_json::Error> {
         if content.is_empty() {
             return Ok(None);
@@ -428,7 +443,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_is_understood_and_written_back_the_same() {
+    fn address_round_trips() {
         for text in [
             "nfs://10.0.0.1/export",
             "nfs://nas.example:12049/srv/vm",
@@ -446,7 +461,7 @@ mod tests {
     }
 
     #[test]
-    fn ports_fall_back_to_one_port_for_both_or_the_portmapper() {
+    fn mount_port_defaults_to_explicit_nfs_port() {
         let port = |text: &str| match text.parse::<VolumeUrl>().unwrap() {
             VolumeUrl::Nfs(url) => (url.nfs_port(), url.mount_port()),
             VolumeUrl::Dir(_) | VolumeUrl::Device(_) => panic!("not NFS"),
@@ -457,7 +472,7 @@ mod tests {
     }
 
     #[test]
-    fn a_malformed_address_is_refused_with_the_reason() {
+    fn malformed_address_gives_a_reason() {
         for (text, reason) in [
             ("", "must begin with `nfs://`"),
             ("http://x/y", "must begin with `nfs://`"),
@@ -489,7 +504,7 @@ mod tests {
     }
 
     #[test]
-    fn what_tells_a_device_from_others_is_the_same_when_it_is_read_back() {
+    fn device_id_round_trips() {
         for text in [
             "naa.6001405",
             " t10.ATA   A DISK  ",
@@ -504,7 +519,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_path_cannot_leave_the_volume_or_name_our_own_files() {
+    fn disk_path_rejects_escapes_and_reserved_names() {
         for text in [
             "",
             "/etc/passwd",
@@ -525,7 +540,7 @@ mod tests {
     }
 
     #[test]
-    fn an_identity_survives_its_file_and_an_empty_file_is_told_apart() {
+    fn identity_round_trips_and_may_be_empty() {
         let identity = Identity {
             cluster_id: "c1".into(),
             volume_uuid: "u1".into(),

@@ -39,7 +39,7 @@ impl ImageFormat {
         })
     }
 
-    /// The format's usual name.
+    /// Returns the format's name for messages.
     pub fn name(self) -> &'static str {
         match self {
             ImageFormat::Raw => "raw",
@@ -89,7 +89,7 @@ impl Compression {
         })
     }
 
-    /// The format's usual name.
+    /// Returns the format's name for messages.
     pub fn name(self) -> &'static str {
         match self {
             Compression::Gzip => "gzip",

@@ -25,20 +25,17 @@ const DISK_BYTES_MAX: u64 = 1 << 56;
 pub struct Layout {
     /// The image's main file.
     pub path: PathBuf,
-    /// That file's format.
     pub format: ImageFormat,
     /// The size of the disk.
     pub size_bytes: u64,
-    /// Where the disk's data is.
     pub storage: Storage,
 }
 
-/// Where an image stores its data.
+/// The location of an image's data.
 #[derive(Clone, Debug)]
 pub enum Storage {
     /// In one range of a file: a raw image, a fixed VHD, or the only flat extent of a VMDK.
     Flat {
-        /// The file.
         file: PathBuf,
         /// The offset of the disk's first byte.
         start: u64,

@@ -1,10 +1,14 @@
 //! Identifies and checks disk image files, and reads the raw and qcow2 formats.
 //!
-//! ```text
-//!  signature   what a file is, from its first bytes
-//!  layout      the format, the size and the files of an image; checks that nothing is missing
-//!  reader      the disk's contents, for layouts that need no conversion
-//! ```
+//! | Module | Purpose |
+//! |---|---|
+//! | `format` | Image and compression formats |
+//! | `error` | Errors and defects |
+//! | `file` | Bounded reads of an image file |
+//! | `qcow2`, `vhd`, `vhdx`, `vmdk`, `minor_formats` | Checks for single formats |
+//! | `signature` | Recognizes a file by its first bytes |
+//! | `layout` | The format, size and files of an image; checks that nothing is missing |
+//! | `reader` | The disk's contents, for layouts that need no conversion |
 //!
 //! The modules for single formats read only headers and allocation tables. `qemu-img` decodes the other formats' data.
 

@@ -92,7 +92,7 @@ impl DiskImage {
         }
     }
 
-    /// How many of the `length` bytes from `offset` on are known to be zeroes without reading them.
+    /// Returns how many of the `length` bytes from `offset` on are known to be zeroes without reading them.
     ///
     /// # Errors
     /// If the image's tables cannot be read.
@@ -131,7 +131,7 @@ impl DiskImage {
     /// Checks for a UEFI firmware volume, or for the far jump 16 bytes before the end of a BIOS.
     ///
     /// # Errors
-    /// A predicate for the file's name that says what is missing.
+    /// Describes what is missing, as a predicate for the file's name.
     pub fn check_firmware(&self) -> Result<(), &'static str> {
         let (bytes, mut reset_vector) = (self.size_bytes(), [0]);
         let is_uefi = self.head().get(40..44) == Some(b"_FVH");

@@ -59,7 +59,7 @@ const OTHER_FILES: [(&[u8], &str, &str); 15] = [
     (b"\xff\xd8\xff\xe0", "a JPEG picture", CHECK_NAME),
 ];
 
-/// What a file's first bytes say about it.
+/// The kind of file that the first bytes indicate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Signature {
     /// A disk image with a header.
@@ -215,7 +215,7 @@ pub fn qcow2_header(head: &[u8]) -> Option<Qcow2Header> {
 /// Checks for the volume descriptors in sector 16 (ECMA-119, 6.7; ECMA-167, 2/8.3).
 ///
 /// # Errors
-/// A predicate for the file's name that says what is missing.
+/// Describes what is missing, as a predicate for the file's name.
 pub fn check_iso(head: &[u8]) -> Result<(), &'static str> {
     match head.get(0x8001..0x8006) {
         Some(b"CD001" | b"BEA01") => Ok(()),
@@ -225,10 +225,10 @@ pub fn check_iso(head: &[u8]) -> Result<(), &'static str> {
     }
 }
 
-/// Checks that an ISO image of `file_bytes` bytes is as long as its primary volume descriptor says (ECMA-119, 8.4).
+/// Checks that an ISO image of `file_bytes` bytes has the length in its primary volume descriptor (ECMA-119, 8.4).
 ///
 /// # Errors
-/// A predicate for the file's name that says what is missing.
+/// Describes what is missing, as a predicate for the file's name.
 pub fn check_iso_length(head: &[u8], file_bytes: u64) -> Result<(), &'static str> {
     // mkisofs counts 150 sectors of padding, which copies from a disc often lack.
     const PADDING_BYTES: u64 = 150 * 2048;

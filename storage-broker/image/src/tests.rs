@@ -23,7 +23,7 @@ fn fixed_vhd(content: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn files_that_are_no_disks_are_named() {
+fn non_disk_files_are_identified() {
     let tar = |name: &[u8]| [padded(name, 257), padded(b"ustar", 767)].concat();
     let utf16 = "\u{feff}Name : web\r\n"
         .encode_utf16()
@@ -67,7 +67,7 @@ fn a_disk_without_a_signature_is_raw() {
 }
 
 #[test]
-fn a_fixed_vhd_loses_its_footer_and_cannot_be_uploaded() {
+fn fixed_vhd_is_readable_but_not_uploadable() {
     let (directory, file) = (tempfile::tempdir().unwrap(), fixed_vhd(&[7; 4096]));
     let path = directory.path().join("disk");
     std::fs::write(&path, &file).unwrap();
@@ -96,7 +96,7 @@ fn a_short_iso_or_partitioned_disk_is_noticed() {
 }
 
 #[test]
-fn descriptors_of_incomplete_or_encrypted_disks_are_refused() {
+fn unusable_descriptors_are_refused() {
     for (line, words) in [
         ("parentFileNameHint=\"base.vmdk\"", "snapshot delta"),
         ("parentCID=1a2b3c4d", "snapshot delta"),
@@ -153,7 +153,7 @@ proptest! {
     })]
 
     #[test]
-    fn a_descriptor_yields_the_extents_that_were_written(
+    fn descriptor_extents_round_trip(
         extents in extents(),
         start in prop::sample::select(&["# Disk DescriptorFile", "\u{feff}# Disk DescriptorFile", "version=1"][..]),
         newline in prop::sample::select(&["\n", "\r\n", " \n\n\t"][..]),

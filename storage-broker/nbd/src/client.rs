@@ -21,111 +21,82 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use crate::frame::{Frame, within, write_all};
 use crate::wire::{PAYLOAD_BYTES_MAX, Request, command, export, flag};
-use handshake::Greeted;
-use replies::{Asked, Open, Reply};
+use handshake::ExportInfo;
+use replies::{Expected, PendingCalls, Reply};
 
-/// How long one call may take, unless the caller knows better: longer than a storage server takes to come back.
+/// The default timeout for one call. It outlasts a restart of the storage server.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// For all of the handshake.
+/// The timeout for the whole handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Calls on their way at once.
+/// The limit on calls in flight.
 const CALLS_MAX: usize = 128;
 
-/// Their payloads, both ways, in bytes at most: 64 of 1 MiB keep any link busy.
+/// The limit on payloads in flight in both directions. 64 requests of 1 MiB saturate any link.
 const PAYLOADS_BYTES_MAX: u32 = 2 * PAYLOAD_BYTES_MAX;
 
-/// A call for zeroes covers so much at most, so that a server that has to write them answers in time.
+/// The largest WRITE_ZEROES, so that a server that must write the zeroes answers in time.
 const ZEROES_BYTES_MAX: u64 = 128 << 20;
 
-/// Zeroes that are written where the server has no call for them.
+/// The size of each write of zeroes for a server without WRITE_ZEROES.
 const WRITTEN_ZEROES_BYTES: u64 = 1 << 20;
 
-/// Why there is no connection to an export.
+/// A failure to open an export.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
-    /// The stream broke, or the server fell silent.
     #[error("the connection to the NBD server was lost: {0}")]
     Stream(#[from] io::Error),
-    /// The other side does not speak as it should.
     #[error("not a usable NBD server: {0}")]
     Protocol(&'static str),
-    /// The server refuses.
     #[error("the NBD server refuses export `{export}`: {why}")]
-    Refused {
-        /// The export asked for.
-        export: String,
-        /// Its words, or its number where it has none.
-        why: String,
-    },
+    Refused { export: String, why: String },
 }
 
-/// Why a call failed.
+/// A failed call.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NbdError {
-    /// There are no such bytes.
     #[error("the request for {length} bytes at {offset} exceeds the export size ({size_bytes})")]
     OutOfRange {
-        /// First byte.
         offset: u64,
-        /// How many.
         length: u64,
-        /// The export's size.
         size_bytes: u64,
     },
-    /// The server has larger blocks.
     #[error(
         "the request for {length} bytes at {offset} is not aligned to the export's {block_bytes}-byte blocks"
     )]
     Unaligned {
-        /// First byte.
         offset: u64,
-        /// How many.
         length: u64,
-        /// [`NbdDisk::block_bytes`].
         block_bytes: u32,
     },
-    /// More than the server takes at once.
     #[error("the request for {length} bytes is too large: the server's limit is {max_bytes}")]
-    TooLarge {
-        /// How many.
-        length: u64,
-        /// [`NbdDisk::payload_bytes_max`].
-        max_bytes: u32,
-    },
-    /// The server could not do it. The connection goes on.
+    TooLarge { length: u64, max_bytes: u32 },
+    /// The call failed, but the connection remains usable.
     #[error("the NBD server answered with error {code}: {why}")]
     Refused {
-        /// One of the protocol's error values, mostly an errno of Linux.
+        /// The protocol's error value, in most cases a Linux errno.
         code: u32,
-        /// Its words, if it had any.
         why: String,
     },
-    /// The connection has ended; what was on its way may have been done or not.
+    /// Calls in flight may or may not have been executed.
     #[error("the connection to the NBD server has ended: {why}")]
-    Lost {
-        /// How.
-        why: Arc<str>,
-    },
+    Lost { why: Arc<str> },
 }
 
-/// An export of an NBD server. Calls may be made from many tasks at once; how many are on their way is bounded. Dropping
-/// a call's future abandons the reply, not the request. Dropping this takes leave of the server.
+/// An export of an NBD server. Many tasks may make calls at once, up to a limit. Dropping a call's future abandons the
+/// reply but not the request. Dropping the disk disconnects cleanly.
 #[derive(Debug)]
 pub struct NbdDisk {
-    greeted: Greeted,
+    negotiated: ExportInfo,
     queue: mpsc::Sender<Frame>,
-    open: Arc<Open>,
+    open: Arc<PendingCalls>,
     calls: Arc<Semaphore>,
     payloads: Arc<Semaphore>,
 }
 
 impl NbdDisk {
-    /// Opens an export over a stream that somebody has connected, and protected where that is needed.
-    ///
-    /// # Errors
-    /// See [`ConnectError`].
+    /// Opens an export over a connected stream. The caller provides any encryption.
     pub async fn connect<S>(stream: S, export: &str) -> Result<NbdDisk, ConnectError>
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -133,11 +104,9 @@ impl NbdDisk {
         NbdDisk::connect_within(stream, export, CALL_TIMEOUT).await
     }
 
-    /// The same with another bound on each call: no answer in time ends the connection, since nobody knows what becomes of
-    /// the request. A server may hold requests back while its disk is not ours yet, so the bound has to be longer than that.
-    ///
-    /// # Errors
-    /// See [`ConnectError`].
+    /// Like [`NbdDisk::connect`], with a chosen timeout per call. A timeout closes the connection, because the
+    /// request's outcome is unknown. It must outlast the time for which a server delays requests while its disk is
+    /// held.
     pub async fn connect_within<S>(
         mut stream: S,
         export: &str,
@@ -146,12 +115,18 @@ impl NbdDisk {
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let greeted = within(HANDSHAKE_TIMEOUT, handshake::open(&mut stream, export)).await?;
+        let negotiated = within(HANDSHAKE_TIMEOUT, handshake::open(&mut stream, export)).await?;
         let (queue, frames) = mpsc::channel(CALLS_MAX);
-        let open = Arc::new(Open::default());
-        tokio::spawn(talk(stream, frames, open.clone(), greeted, call_timeout));
+        let open = Arc::new(PendingCalls::default());
+        tokio::spawn(run_connection(
+            stream,
+            frames,
+            open.clone(),
+            negotiated,
+            call_timeout,
+        ));
         Ok(NbdDisk {
-            greeted,
+            negotiated,
             queue,
             open,
             calls: Arc::new(Semaphore::new(CALLS_MAX)),
@@ -159,12 +134,10 @@ impl NbdDisk {
         })
     }
 
-    /// The export's size.
     pub fn size_bytes(&self) -> u64 {
-        self.greeted.size_bytes
+        self.negotiated.size_bytes
     }
 
-    /// Whether the server refuses all that would change it.
     pub fn is_read_only(&self) -> bool {
         self.has(export::READ_ONLY)
     }
@@ -174,36 +147,33 @@ impl NbdDisk {
         self.has(export::MULTI_CONN)
     }
 
-    /// Whether the server tells which ranges read as zeroes. If not, [`NbdDisk::extents`] takes all for data.
+    /// Whether the server reports ranges of zeroes. If not, [`NbdDisk::extents`] treats everything as data.
     pub fn knows_extents(&self) -> bool {
-        self.greeted.allocation_id.is_some()
+        self.negotiated.allocation_id.is_some()
     }
 
-    /// Offsets and lengths have to be multiples of it, in bytes; mostly 1.
+    /// Returns the required alignment of offsets and lengths, typically 1.
     pub fn block_bytes(&self) -> u32 {
-        self.greeted.block_bytes
+        self.negotiated.block_bytes
     }
 
     /// The largest read or write, in bytes.
     pub fn payload_bytes_max(&self) -> u32 {
-        self.greeted.payload_bytes_max
+        self.negotiated.payload_bytes_max
     }
 
     fn has(&self, flag: u16) -> bool {
-        self.greeted.flags & flag != 0
+        self.negotiated.flags & flag != 0
     }
 
     /// Reads exactly `length` bytes.
-    ///
-    /// # Errors
-    /// See [`NbdError`].
     pub async fn read(&self, offset: u64, length: u32) -> Result<Bytes, NbdError> {
         self.check(offset, length.into())?;
         self.check_payload(length as usize)?;
         if length == 0 {
             return Ok(Bytes::new());
         }
-        let asked = Asked::Data { offset, length };
+        let asked = Expected::Data { offset, length };
         match self
             .call(0, command::READ, (offset, length), asked, Bytes::new())
             .await?
@@ -213,10 +183,7 @@ impl NbdDisk {
         }
     }
 
-    /// Writes; on stable storage only after a later [`NbdDisk::flush`].
-    ///
-    /// # Errors
-    /// See [`NbdError`].
+    /// Writes data, which is durable only after a later [`NbdDisk::flush`].
     pub async fn write(&self, offset: u64, data: Bytes) -> Result<(), NbdError> {
         self.check(offset, data.len() as u64)?;
         self.check_payload(data.len())?;
@@ -224,16 +191,13 @@ impl NbdDisk {
             return Ok(());
         }
         let range = (offset, data.len() as u32);
-        self.call(0, command::WRITE, range, Asked::Nothing, data)
+        self.call(0, command::WRITE, range, Expected::Nothing, data)
             .await?;
         Ok(())
     }
 
-    /// Makes a range read as zeroes. With `may_free` the server may take its room back. Where it has no call for this,
-    /// zeroes are written. A long range takes several calls, each with its own bound.
-    ///
-    /// # Errors
-    /// See [`NbdError`].
+    /// Zeroes a range. With `may_free` the server may deallocate it. Falls back to writing zeroes if necessary. A long
+    /// range takes several calls, each with its own timeout.
     pub async fn write_zeroes(
         &self,
         offset: u64,
@@ -251,7 +215,7 @@ impl NbdDisk {
                     flags,
                     command::WRITE_ZEROES,
                     range,
-                    Asked::Nothing,
+                    Expected::Nothing,
                     Bytes::new(),
                 )
                 .await?;
@@ -268,24 +232,18 @@ impl NbdDisk {
         Ok(())
     }
 
-    /// Puts every write that was answered before on stable storage.
-    ///
-    /// # Errors
-    /// See [`NbdError`].
+    /// Makes all acknowledged writes durable.
     pub async fn flush(&self) -> Result<(), NbdError> {
-        // A server without it has nothing to flush.
+        // A server without FLUSH has no write cache.
         if self.has(export::FLUSH) {
-            self.call(0, command::FLUSH, (0, 0), Asked::Nothing, Bytes::new())
+            self.call(0, command::FLUSH, (0, 0), Expected::Nothing, Bytes::new())
                 .await?;
         }
         Ok(())
     }
 
-    /// Which stretches of a range read as zeroes, in order and without gaps from `offset` on. They may end before the range
-    /// does (never at once, unless it is empty): then ask again from there.
-    ///
-    /// # Errors
-    /// See [`NbdError`].
+    /// Returns consecutive extents starting at `offset`. They may end before the range does, and the caller then
+    /// continues from there. A non-empty range yields at least one.
     pub async fn extents(&self, offset: u64, length: u64) -> Result<Vec<Extent>, NbdError> {
         self.check(offset, length)?;
         if length == 0 {
@@ -297,9 +255,9 @@ impl NbdDisk {
                 zeroes: false,
             }]);
         }
-        // The largest multiple of every block size there is.
+        // The largest 32-bit length that is a multiple of every block size.
         let length = length.min(0xffff_0000) as u32;
-        let asked = Asked::Extents { length };
+        let asked = Expected::Extents { length };
         let reply = self.call(
             0,
             command::BLOCK_STATUS,
@@ -348,7 +306,7 @@ impl NbdDisk {
         flags: u16,
         command: u16,
         (offset, length): (u64, u32),
-        asked: Asked,
+        asked: Expected,
         payload: Bytes,
     ) -> Result<Reply, NbdError> {
         let bytes = asked.bytes().max(payload.len() as u32);
@@ -375,19 +333,19 @@ impl NbdDisk {
             payload,
             _held: (),
         };
-        // There is room: whatever is in the queue holds a place among the calls. And to wait here would be to leave a call
-        // that nobody sends, were this future dropped.
+        // The queue cannot be full, because each entry holds a call permit. Awaiting here would leave a registered call
+        // unsent if this future were dropped.
         self.queue.try_send(frame).map_err(|_| self.open.lost())?;
         answer.await.map_err(|_| self.open.lost())?
     }
 }
 
-/// Both directions of the connection, until it ends or its disk is dropped.
-async fn talk<S>(
+/// Sends and receives until the connection ends or the disk is dropped.
+async fn run_connection<S>(
     stream: S,
     frames: mpsc::Receiver<Frame>,
-    open: Arc<Open>,
-    greeted: Greeted,
+    open: Arc<PendingCalls>,
+    negotiated: ExportInfo,
     timeout: Duration,
 ) where
     S: AsyncRead + AsyncWrite + Unpin + Send,
@@ -395,7 +353,7 @@ async fn talk<S>(
     let (reader, mut writer) = tokio::io::split(stream);
     let write = async {
         write_all(frames, &mut writer, timeout).await?;
-        // The disk was dropped: we take our leave.
+        // The disk was dropped, so disconnect cleanly.
         let goodbye = Request {
             flags: 0,
             command: command::DISCONNECT,
@@ -415,8 +373,8 @@ async fn talk<S>(
             Ok(()) => "it was closed".to_owned(),
             Err(error) => error.to_string(),
         },
-        error = replies::read(reader, &open, &greeted) => error.to_string(),
-        () = open.too_late(timeout) => format!("no reply to a request within {timeout:?}"),
+        error = replies::read(reader, &open, &negotiated) => error.to_string(),
+        () = open.until_timeout(timeout) => format!("no reply to a request within {timeout:?}"),
     };
     open.end(&ended);
 }

@@ -9,25 +9,25 @@ use tokio::sync::mpsc;
 
 use crate::wire::Head;
 
-/// Payloads up to this size are gathered with the heads; larger ones go out from where they are.
+/// Payloads up to this size are copied into one buffer with the headers. Larger ones are sent without a copy.
 const GATHERED_BYTES_MAX: usize = 4096;
 
 /// Messages taken from the queue at once.
 const BATCH_MAX: usize = 64;
 
-/// A message, and what is held until it has been written.
+/// An outgoing message.
 #[derive(Debug)]
 pub(crate) struct Frame<Held = ()> {
     pub(crate) head: Head,
     pub(crate) payload: Bytes,
-    /// Let go with the message.
+    /// Permits that are released with the message.
     pub(crate) _held: Held,
 }
 
-/// Writes what comes until the queue is closed.
+/// Writes frames until the queue is closed.
 ///
 /// # Errors
-/// When the stream is broken, or takes nothing for `timeout`.
+/// If the stream breaks, or a write exceeds `timeout`.
 pub(crate) async fn write_all<Held>(
     mut queue: mpsc::Receiver<Frame<Held>>,
     stream: &mut (impl AsyncWrite + Unpin),
@@ -53,10 +53,7 @@ pub(crate) async fn write_all<Held>(
     Ok(())
 }
 
-/// Bounds a wait for the other side.
-///
-/// # Errors
-/// What the future says, or [`io::ErrorKind::TimedOut`].
+/// Awaits `future`, and fails with [`io::ErrorKind::TimedOut`] after `timeout`.
 pub(crate) async fn within<T, E: From<io::Error>>(
     timeout: Duration,
     future: impl Future<Output = Result<T, E>>,
@@ -68,10 +65,10 @@ pub(crate) async fn within<T, E: From<io::Error>>(
     tokio::time::timeout(timeout, future).await.map_err(late)?
 }
 
-/// Room made for a payload before any of it has come: a length is only the other side's word.
+/// The limit on memory reserved before a payload arrives, because the peer's length is untrusted.
 const RESERVED_BYTES_MAX: usize = 1 << 20;
 
-/// Reads exactly so many bytes, into memory that nobody has to clear before.
+/// Reads exactly `length` bytes, without zeroing the buffer first.
 pub(crate) async fn read_payload(
     reader: &mut (impl AsyncRead + Unpin),
     length: u32,
@@ -81,7 +78,7 @@ pub(crate) async fn read_payload(
     while data.len() < length {
         let left = length - data.len();
         if data.len() == data.capacity() {
-            // As much again as has come.
+            // Grow by no more than has already arrived.
             data.reserve(left.min(data.len()));
         }
         let room = left.min(data.capacity() - data.len());

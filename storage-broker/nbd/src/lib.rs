@@ -10,6 +10,13 @@
 //!
 //! The protocol is the NBD project's `doc/proto.md`, cited by section: the fixed newstyle handshake with `NBD_OPT_GO`, structured
 //! replies and the `base:allocation` context.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `wire` | Protocol constants and fixed-size messages |
+//! | `frame` | Batched writes and bounded reads |
+//! | `server` | The server side of a connection |
+//! | `client` | The client side of a connection |
 
 #![forbid(unsafe_code)]
 

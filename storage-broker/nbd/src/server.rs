@@ -21,37 +21,31 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsAcceptor;
 
 use crate::frame::within;
-use handshake::{Chosen, HANDSHAKE_TIMEOUT, Security};
+use handshake::{HANDSHAKE_TIMEOUT, Negotiated, Security};
 
 /// A disk that clients may open.
 #[derive(Clone, Debug)]
 pub struct Export {
-    /// What clients call it. Whoever names none gets the only one there is.
+    /// The export's name. An empty name from a client selects the only export.
     pub name: String,
-    /// The disk.
     pub disk: Arc<dyn Disk>,
-    /// Whether everything that would change it is refused.
     pub read_only: bool,
 }
 
-/// Why a connection ended before its client wanted that.
+/// An abnormal end of a connection.
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
-    /// The stream broke, or the client fell silent in the middle of something.
     #[error("the connection to the NBD client was lost: {0}")]
     Stream(#[from] io::Error),
-    /// The client does not keep to the protocol.
     #[error("the NBD client violated the protocol: {0}")]
     Protocol(&'static str),
-    /// The client asked for something that is not there, in the one way that has no answer but this.
+    /// NBD_OPT_EXPORT_NAME has no error reply, so an unknown name closes the connection.
     #[error("the NBD client requested an unknown export: `{0}`")]
     NoExport(String),
 }
 
-/// Serves one client until it leaves. Dropping the future ends the connection; what was handed to the disk goes on.
-///
-/// # Errors
-/// See [`ServeError`]. The disks are none the worse for any of them.
+/// Serves one client until it disconnects. Dropping the future closes the connection, but requests already passed to
+/// the disk continue. No error harms the disks.
 pub async fn serve(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send,
     exports: &[Export],
@@ -59,10 +53,8 @@ pub async fn serve(
     serve_within(stream, exports, transmission::CLIENT_TIMEOUT).await
 }
 
-/// The same for a process that its server stops in the middle of a request, for as long as it likes, and that cannot connect again.
-///
-/// # Errors
-/// See [`ServeError`].
+/// Like [`serve`], with practically no request timeout. For a child process that the server may suspend in the middle
+/// of a request, and that cannot reconnect.
 pub async fn serve_child(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send,
     exports: &[Export],
@@ -74,23 +66,20 @@ pub async fn serve_child(
 async fn serve_within<S>(
     mut stream: S,
     exports: &[Export],
-    patience: Duration,
+    client_timeout: Duration,
 ) -> Result<(), ServeError>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send,
 {
     let chosen = within(HANDSHAKE_TIMEOUT, async {
         let client = handshake::greet(&mut stream).await?;
-        handshake::haggle(&mut stream, client, exports, Security::Callers).await
+        handshake::negotiate(&mut stream, client, exports, Security::External).await
     })
     .await?;
-    transmit(stream, chosen, patience).await
+    transmit(stream, chosen, client_timeout).await
 }
 
-/// As [`serve`], for a client that must protect the connection first (`NBD_OPT_STARTTLS`; "TLS support", the mode FORCEDTLS).
-///
-/// # Errors
-/// See [`ServeError`].
+/// Like [`serve`], but requires TLS first (`NBD_OPT_STARTTLS`; "TLS support", the mode FORCEDTLS).
 pub async fn serve_tls<S>(
     mut stream: S,
     acceptor: &TlsAcceptor,
@@ -101,25 +90,30 @@ where
 {
     let plain = within(HANDSHAKE_TIMEOUT, async {
         let client = handshake::greet(&mut stream).await?;
-        let chosen = handshake::haggle(&mut stream, client, exports, Security::Wanted).await?;
+        let chosen =
+            handshake::negotiate(&mut stream, client, exports, Security::TlsRequired).await?;
         Ok::<_, ServeError>((client, chosen))
     });
-    let (client, Chosen::Tls) = plain.await? else {
+    let (client, Negotiated::Tls) = plain.await? else {
         return Ok(());
     };
     let mut stream = within(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await?;
-    let options = handshake::haggle(&mut stream, client, exports, Security::Done);
+    let options = handshake::negotiate(&mut stream, client, exports, Security::Done);
     let chosen = within(HANDSHAKE_TIMEOUT, options).await?;
     transmit(stream, chosen, transmission::CLIENT_TIMEOUT).await
 }
 
-async fn transmit<S>(stream: S, chosen: Chosen, patience: Duration) -> Result<(), ServeError>
+async fn transmit<S>(
+    stream: S,
+    chosen: Negotiated,
+    client_timeout: Duration,
+) -> Result<(), ServeError>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send,
 {
     match chosen {
-        Chosen::Export(session) => transmission::run(stream, &session, patience).await,
-        Chosen::Nothing | Chosen::Tls => Ok(()),
+        Negotiated::Export(session) => transmission::run(stream, &session, client_timeout).await,
+        Negotiated::Nothing | Negotiated::Tls => Ok(()),
     }
 }
 

@@ -3,13 +3,13 @@
 /// The port that IANA reserved for NBD.
 pub const PORT: u16 = 10809;
 
-/// The largest READ or WRITE, in bytes: what every server and client should take ("Size constraints").
+/// The largest READ or WRITE, which every server and client should accept ("Size constraints").
 pub const PAYLOAD_BYTES_MAX: u32 = 32 << 20;
 
 /// The longest name of an export, in bytes ("Conventions" on strings).
 pub(crate) const NAME_BYTES_MAX: usize = 4096;
 
-/// The size at which requests go best.
+/// The preferred block size.
 pub(crate) const PREFERRED_BYTES: u32 = 4096;
 
 /// The only metadata context known here.
@@ -57,7 +57,7 @@ pub(crate) mod reply {
     pub(crate) const UNKNOWN: u32 = ERROR + 6;
 }
 
-/// What a reply of type [`INFO`](reply::INFO) tells.
+/// The information types in an [`INFO`](reply::INFO) reply.
 pub(crate) mod info {
     pub(crate) const EXPORT: u16 = 0;
     pub(crate) const BLOCK_SIZE: u16 = 3;
@@ -96,7 +96,7 @@ pub(crate) mod flag {
 
 /// Chunks of structured replies. Those from [`ERROR`](chunk::ERROR) on are errors.
 pub(crate) mod chunk {
-    /// The flag of a reply's last one.
+    /// Marks the last chunk of a reply.
     pub(crate) const DONE: u16 = 1 << 0;
     pub(crate) const NONE: u16 = 0;
     pub(crate) const DATA: u16 = 1;
@@ -106,7 +106,7 @@ pub(crate) mod chunk {
     pub(crate) const ERROR_PLAIN: u16 = ERROR + 1;
 }
 
-/// What the context `base:allocation` says of a stretch.
+/// The extent flags of the `base:allocation` context.
 pub(crate) mod state {
     pub(crate) const HOLE: u32 = 1 << 0;
     pub(crate) const ZERO: u32 = 1 << 1;
@@ -132,7 +132,7 @@ pub(crate) struct Request {
 }
 
 impl Request {
-    /// How long it is on the wire, in bytes.
+    /// The encoded size.
     pub(crate) const BYTES: usize = 28;
 
     pub(crate) fn encode(&self) -> Head {
@@ -145,7 +145,7 @@ impl Request {
             .u32(self.length)
     }
 
-    /// `None`: these are no request's bytes.
+    /// Returns `None` if the magic number is wrong.
     pub(crate) fn decode(bytes: &[u8; Request::BYTES]) -> Option<Request> {
         let mut fields = Fields(bytes);
         (fields.u32()? == magic::REQUEST).then_some(())?;
@@ -190,7 +190,7 @@ impl Head {
     }
 }
 
-/// Takes fields off the front of a message; `None` where it has ended.
+/// Consumes fields from the front of a message. Each method returns `None` if the message is too short.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Fields<'a>(pub(crate) &'a [u8]);
 
@@ -213,7 +213,7 @@ impl<'a> Fields<'a> {
         self.array().map(u64::from_be_bytes)
     }
 
-    /// A text behind its length in 32 bits. Text that is no UTF-8 names nothing here.
+    /// Decodes a string with a 32-bit length prefix. Invalid UTF-8 yields `None`.
     pub(crate) fn text(&mut self) -> Option<&'a str> {
         let length = self.u32()? as usize;
         let (text, rest) = self.0.split_at_checked(length)?;
@@ -227,7 +227,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_is_read_as_it_was_written() {
+    fn request_round_trips() {
         let request = Request {
             flags: flag::FUA,
             command: command::WRITE,
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_longer_than_its_message_is_none() {
+    fn truncated_or_invalid_text_is_rejected() {
         assert_eq!(Fields(&[0, 0, 0, 2, b'a', b'b', 1]).text(), Some("ab"));
         assert_eq!(Fields(&[0, 0, 0, 3, b'a', b'b']).text(), None);
         assert_eq!(Fields(&[0xff; 4]).text(), None);

@@ -11,21 +11,21 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::greeting::{self, Greeted};
+use super::handshake::{self, Established};
 use super::procedures::{TRANSFER_BYTES_MAX, execute, reply_bytes_max};
-use super::rpc::{self, Call, Claim, Message, Refusal};
-use super::wire::{End, GATHER_BYTES, STALL_TIMEOUT};
+use super::rpc::{self, Auth, Call, Message, Refusal};
+use super::wire::{CloseReason, GATHER_BYTES, STALL_TIMEOUT};
 use super::{Shared, mount};
 use storage_disk::nfs::record::RecordReader;
 
-/// Calls of one connection that are executed at once: clients of ours send up to 64.
+/// The limit on concurrent calls per connection. Baton's clients send up to 64.
 const IN_FLIGHT_MAX: usize = 128;
 
-/// What the calls in flight on one connection and their replies may hold in memory; with the
-/// bound on connections it bounds the server. It must take the largest call.
+/// The memory limit for one connection's calls and replies. With the limit on connections, it bounds the server's
+/// memory. The largest call must fit.
 const IN_FLIGHT_BYTES_MAX: u32 = 16 << 20;
 
-/// A reply, and the room it and its call take.
+/// A reply, with the memory permit for it and its call.
 type Outgoing = (Vec<u8>, OwnedSemaphorePermit);
 
 /// Serves a connection until its client closes it, breaks the protocol or stalls, or `stop`.
@@ -39,23 +39,23 @@ pub(super) async fn serve(
     tokio::select! {
         () = stop.cancelled() => {}
         () = async {
-            match greeting::greet(stream, &shared).await {
-                Ok(Some(greeted)) => talk(greeted, peer, &shared, &calls).await,
+            match handshake::establish(stream, &shared).await {
+                Ok(Some(established)) => serve_calls(established, peer, &shared, &calls).await,
                 Ok(None) => {}
-                Err(End::Io(error)) => tracing::debug!(?peer, %error, "a connection broke"),
+                Err(CloseReason::Io(error)) => tracing::debug!(?peer, %error, "a connection broke"),
                 Err(end) => tracing::warn!(?peer, %end, "closing a connection"),
             }
         } => {}
     }
 }
 
-async fn talk(
-    greeted: Greeted,
+async fn serve_calls(
+    established: Established,
     peer: Option<std::net::SocketAddr>,
     shared: &Arc<Shared>,
     calls: &TaskTracker,
 ) {
-    let Greeted { stream, received } = greeted;
+    let Established { stream, received } = established;
     let secure = stream.is_tls();
     let (reader, writer) = stream.into_split();
     let (replies, outgoing) = mpsc::channel(IN_FLIGHT_MAX);
@@ -65,16 +65,16 @@ async fn talk(
         }
     };
     let read = async {
-        // Owns the sender: when reading ends, writing ends after the calls under way.
+        // This future owns the sender, so the writer ends after reading has stopped and all calls have completed.
         let replies = replies;
         match read_calls(reader, received, secure, shared, calls, &replies).await {
             Ok(()) => {}
-            Err(End::Io(error)) => tracing::debug!(?peer, %error, "a connection broke"),
+            Err(CloseReason::Io(error)) => tracing::debug!(?peer, %error, "a connection broke"),
             Err(end) => tracing::warn!(?peer, %end, "closing a connection"),
         }
     };
     tokio::select! {
-        // A client that takes no replies is not listened to either.
+        // Stop reading from a client that does not read its replies.
         () = write => {}
         () = async { read.await; std::future::pending::<()>().await } => {}
     }
@@ -87,13 +87,16 @@ async fn read_calls(
     shared: &Arc<Shared>,
     calls: &TaskTracker,
     replies: &mpsc::Sender<Outgoing>,
-) -> Result<(), End> {
+) -> Result<(), CloseReason> {
     let slots = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
     let memory = Arc::new(Semaphore::new(IN_FLIGHT_BYTES_MAX as usize));
     let mut records = RecordReader::default();
     loop {
-        while let Some(record) = records.next(&mut received).map_err(|_| End::NoRecord)? {
-            // Both are closed never, so an error is no case of its own.
+        while let Some(record) = records
+            .next(&mut received)
+            .map_err(|_| CloseReason::NoRecord)?
+        {
+            // Neither semaphore is ever closed.
             let Ok(slot) = slots.clone().acquire_owned().await else {
                 return Ok(());
             };
@@ -106,7 +109,7 @@ async fn read_calls(
             let (shared, replies) = (shared.clone(), replies.clone());
             calls.spawn(async move {
                 let reply = rpc::finish(answer(&shared, secure, message).await);
-                // Nobody to answer any more: the call is executed all the same.
+                // The client may be gone; the call has been executed regardless.
                 let _ = replies.send((reply, room)).await;
                 drop(slot);
             });
@@ -117,7 +120,7 @@ async fn read_calls(
         } else {
             timeout(STALL_TIMEOUT, reader.read_buf(&mut received))
                 .await
-                .map_err(|_| End::Stalled)?
+                .map_err(|_| CloseReason::Stalled)?
         };
         if read? == 0 {
             return Ok(());
@@ -125,7 +128,7 @@ async fn read_calls(
     }
 }
 
-/// The bytes that a message and its reply may take: a READ is short and its reply long.
+/// Estimates the memory for a message and its reply. A READ is short, but its reply is long.
 fn weight(record_bytes: usize, message: &Message) -> u32 {
     let reply_bytes = match message {
         Message::Call(call) if call.program == nfs3::PROGRAM => {
@@ -160,14 +163,14 @@ async fn dispatch(shared: &Shared, secure: bool, call: Call) -> Result<Vec<u8>, 
     }
     let is_null = call.procedure == nfs3::NFS_PROGRAM::NFSPROC3_NULL as u32;
     match call.from {
-        Claim::Malformed => return Err(Refusal::BadCredential),
-        Claim::BadVerifier => return Err(Refusal::BadVerifier),
-        // RFC 9289, section 4.1: the question is good for NULL, and never inside TLS. In the
-        // middle of calls in clear it has no good answer either: some might be under way.
-        Claim::Tls if secure || !is_null || shared.tls.is_some() => {
+        Auth::Malformed => return Err(Refusal::BadCredential),
+        Auth::BadVerifier => return Err(Refusal::BadVerifier),
+        // The TLS probe is valid only for NULL, and never inside TLS (RFC 9289, section 4.1). It is also refused after
+        // unencrypted calls, because some may still be in flight.
+        Auth::Tls if secure || !is_null || shared.tls.is_some() => {
             return Err(Refusal::BadCredential);
         }
-        Claim::Tls | Claim::Nobody | Claim::System(_) | Claim::Other => {}
+        Auth::Tls | Auth::Nobody | Auth::System(_) | Auth::Other => {}
     }
     if shared.needs_tls() && !secure && !is_null {
         return Err(Refusal::TooWeak);
@@ -183,8 +186,8 @@ async fn dispatch(shared: &Shared, secure: bool, call: Call) -> Result<Vec<u8>, 
         );
     }
     let caller = match call.from {
-        Claim::System(caller) if shared.root_squash => caller.squash_root(),
-        Claim::System(caller) => caller,
+        Auth::System(caller) if shared.root_squash => caller.squash_root(),
+        Auth::System(caller) => caller,
         _ if is_null => super::permission::Caller::nobody(),
         _ => return Err(Refusal::TooWeak),
     };
@@ -211,7 +214,7 @@ async fn write_replies(
         }
         let sent = async {
             writer.write_all(&gathered).await?;
-            // Under TLS the last record may still be in the session.
+            // TLS may still be buffering the last record.
             writer.flush().await
         };
         timeout(STALL_TIMEOUT, sent)
@@ -221,5 +224,5 @@ async fn write_replies(
     writer.shutdown().await
 }
 
-// A call waits for room for itself and its reply; one that could never have it would wait for ever.
+// A call that exceeded the memory limit would wait forever.
 const _: () = assert!(IN_FLIGHT_BYTES_MAX >= 2 * TRANSFER_BYTES_MAX);

@@ -6,7 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use nfs3_types::nfs3::{nfsstat3, nfstime3};
 use nix::errno::Errno;
 
-/// Now, in nanoseconds since 1970.
+/// Returns the current time in nanoseconds since 1970.
 pub(super) fn now_ns() -> u64 {
     let now = SystemTime::now()
         .duration_since(UNIX_EPOCH)
@@ -14,7 +14,7 @@ pub(super) fn now_ns() -> u64 {
     u64::try_from(now.as_nanos()).unwrap_or(u64::MAX - 1)
 }
 
-/// A time of the file system in nanoseconds since 1970; times before that are 1970.
+/// Converts a file time to nanoseconds since 1970, clamping earlier times.
 pub(super) fn nanoseconds(seconds: i64, nanoseconds: i64) -> u64 {
     let seconds = u64::try_from(seconds).unwrap_or(0);
     seconds
@@ -22,7 +22,6 @@ pub(super) fn nanoseconds(seconds: i64, nanoseconds: i64) -> u64 {
         .saturating_add(u64::try_from(nanoseconds).unwrap_or(0))
 }
 
-/// A time as it goes on the wire.
 pub(super) fn wire_time(ns: u64) -> nfstime3 {
     nfstime3 {
         seconds: u32::try_from(ns / 1_000_000_000).unwrap_or(u32::MAX),
@@ -30,7 +29,7 @@ pub(super) fn wire_time(ns: u64) -> nfstime3 {
     }
 }
 
-/// The status for what the file system under us said.
+/// Maps a local file system error to an NFS status.
 pub(super) fn status_of(error: &io::Error) -> nfsstat3 {
     match Errno::from_raw(error.raw_os_error().unwrap_or(0)) {
         Errno::EPERM | Errno::EACCES | Errno::EBADF => nfsstat3::NFS3ERR_ACCES,

@@ -10,8 +10,9 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, RwLock};
 
+use host_util::lock::RwLockExt;
 use nfs3_types::nfs3::{self, ftype3, nfsstat3};
 use nix::fcntl::{Flock, FlockArg};
 
@@ -21,51 +22,41 @@ mod tree;
 pub(super) use names::{Existing, Listed};
 
 use super::convert::{nanoseconds, status_of, wire_time};
-use super::files::{Node, OpenFiles};
 use super::journal::{self, Contents, Journal, JournalError, Record};
+use super::node::{Node, OpenFiles};
 use super::permission::Attributes;
-use tree::{Tree, known, scan, unknown};
+use tree::{Tree, record_from_disk, scan, take_record};
 
-/// Where the server keeps its own files, inside the root. Clients cannot see it.
-pub(super) const OWN_DIRECTORY: &str = ".baton-nfs";
+/// The directory for the server's own files, inside the root and hidden from clients.
+pub(super) const STATE_DIRECTORY: &str = ".baton-nfs";
 
 /// The longest name of a file, in bytes.
 pub(super) const NAME_BYTES_MAX: usize = 255;
 
-/// Names that one file may have: a disk has two for a moment.
+/// The limit on hard links per file. A disk briefly has two.
 pub(super) const LINKS_MAX: u32 = 16;
 
-/// The mode of the root when nothing is known of it: anybody may make entries, only owners remove theirs.
+/// The root's initial mode: anyone may create entries, and only their owners may remove them.
 const ROOT_MODE: u32 = 0o1777;
 
 /// The length of every handle.
 pub(super) const HANDLE_BYTES: usize = 32;
 
-/// Why a directory cannot be served.
+/// A failure to export a directory.
 #[derive(Debug, thiserror::Error)]
 pub enum ExportError {
-    /// The file system refused.
     #[error(
         "cannot serve {path}: {source}; check that it is a directory that this user can read and write"
     )]
-    Io {
-        /// What could not be read or written.
-        path: PathBuf,
-        /// What the file system said.
-        source: io::Error,
-    },
-    /// Two servers would each keep gates of their own, and the fence would leak.
+    Io { path: PathBuf, source: io::Error },
+    /// Two servers would have separate gates, which would defeat fencing.
     #[error("{path} is already served by another server; stop that one first")]
-    InUse {
-        /// The exported directory.
-        path: PathBuf,
-    },
-    /// The record of owners, groups and modes.
+    InUse { path: PathBuf },
     #[error(transparent)]
     Journal(#[from] JournalError),
 }
 
-/// An exported directory and everything kept about it.
+/// An exported directory and its state.
 #[derive(Debug)]
 pub(super) struct Export {
     read_only: bool,
@@ -75,21 +66,21 @@ pub(super) struct Export {
     tree: RwLock<Tree>,
     pub(super) journal: Journal,
     pub(super) open_files: OpenFiles,
-    /// Another value tells clients that data not committed may be lost.
+    /// The write verifier. A change signals to clients that uncommitted data may be lost.
     verifier: AtomicU64,
-    // Held until everything else is closed; the kernel lets go of it when the process dies.
+    // Dropped last. The kernel releases the lock if the process dies.
     _lock: Flock<File>,
 }
 
 impl Export {
-    /// Takes a directory into service.
+    /// Locks a directory, loads its journal and indexes its files.
     pub(super) fn open(root: &Path, read_only: bool) -> Result<Export, ExportError> {
         let at = |path: &Path| {
             let path = path.to_owned();
             move |source| ExportError::Io { path, source }
         };
         let root = root.canonicalize().map_err(at(root))?;
-        let own = root.join(OWN_DIRECTORY);
+        let own = root.join(STATE_DIRECTORY);
         std::fs::DirBuilder::new()
             .recursive(true)
             .mode(0o700)
@@ -113,8 +104,8 @@ impl Export {
         } = journal::read(&own)?;
         let metadata = std::fs::symlink_metadata(&root).map_err(at(&root))?;
         let mut tree = Tree::default();
-        let root_record = known(&mut records, &metadata).unwrap_or_else(|| {
-            let record = unknown(&metadata);
+        let root_record = take_record(&mut records, &metadata).unwrap_or_else(|| {
+            let record = record_from_disk(&metadata);
             Record {
                 attributes: Attributes {
                     mode: ROOT_MODE,
@@ -164,7 +155,7 @@ impl Export {
         self.id as u64
     }
 
-    /// The write verifier: another one after every start, and after every failed sync.
+    /// Returns the write verifier, which changes at every start and after every failed sync.
     pub(super) fn verifier(&self) -> [u8; 8] {
         self.verifier.load(Ordering::SeqCst).to_be_bytes()
     }
@@ -174,7 +165,7 @@ impl Export {
         self.verifier.store(rand::random(), Ordering::SeqCst);
     }
 
-    /// The handle of a file: which export, which inode, and which of the files that had that inode.
+    /// Encodes a file handle: the export ID, the inode, and a generation that detects inode reuse.
     pub(super) fn handle(&self, node: &Node) -> [u8; HANDLE_BYTES] {
         let mut handle = [0; HANDLE_BYTES];
         handle[..16].copy_from_slice(&self.id.to_le_bytes());
@@ -183,7 +174,7 @@ impl Export {
         handle
     }
 
-    /// The file that a handle means.
+    /// Returns the file for a handle.
     pub(super) fn resolve(&self, handle: &[u8]) -> Result<Arc<Node>, nfsstat3> {
         let handle: &[u8; HANDLE_BYTES] =
             handle.try_into().map_err(|_| nfsstat3::NFS3ERR_BADHANDLE)?;
@@ -203,31 +194,30 @@ impl Export {
     }
 
     fn node_of(&self, inode: u64) -> Result<Arc<Node>, nfsstat3> {
-        let tree = self.tree.read().unwrap_or_else(PoisonError::into_inner);
+        let tree = self.tree.read_locked();
         let place = tree.nodes.get(&inode).ok_or(nfsstat3::NFS3ERR_STALE)?;
         Ok(place.node.clone())
     }
 
     /// Refuses every change of a read-only export.
-    pub(super) fn demand_writable(&self) -> Result<(), nfsstat3> {
+    pub(super) fn require_writable(&self) -> Result<(), nfsstat3> {
         if self.read_only {
             return Err(nfsstat3::NFS3ERR_ROFS);
         }
         Ok(())
     }
 
-    /// Where a file lies on this host, for as long as `use_path` runs.
+    /// Calls `use_path` with the file's local path, which cannot change during the call.
     pub(super) fn at_path<T>(
         &self,
         node: &Node,
         use_path: impl FnOnce(&Path) -> io::Result<T>,
     ) -> Result<T, nfsstat3> {
-        let tree = self.tree.read().unwrap_or_else(PoisonError::into_inner);
+        let tree = self.tree.read_locked();
         let path = tree.path(&self.root, self.root_inode, node)?;
         use_path(&path).map_err(|error| status_of(&error))
     }
 
-    /// What the file system says of a file.
     pub(super) fn metadata(&self, node: &Node) -> Result<Metadata, nfsstat3> {
         match node.opened() {
             Some(file) => file.metadata().map_err(|error| status_of(&error)),
@@ -235,13 +225,13 @@ impl Export {
         }
     }
 
-    /// A file's attributes as they go on the wire.
+    /// Returns a file's NFS attributes.
     pub(super) fn wire_attributes(&self, node: &Node) -> Result<nfs3::fattr3, nfsstat3> {
         self.metadata(node)
             .map(|metadata| self.wire(node, &metadata))
     }
 
-    /// A file's attributes as they go on the wire, given what the file system says.
+    /// Combines a file's local metadata with its recorded owner, group and mode.
     pub(super) fn wire(&self, node: &Node, metadata: &Metadata) -> nfs3::fattr3 {
         let kept = node.attributes();
         let changed = nanoseconds(metadata.ctime(), metadata.ctime_nsec()).max(kept.changed_ns);
@@ -266,10 +256,10 @@ impl Export {
         }
     }
 
-    /// The directory that a directory lies in; the root lies in itself.
+    /// Returns a directory's parent. The root is its own parent.
     pub(super) fn parent(&self, directory: &Node) -> Result<Arc<Node>, nfsstat3> {
         let parent = {
-            let tree = self.tree.read().unwrap_or_else(PoisonError::into_inner);
+            let tree = self.tree.read_locked();
             tree.nodes
                 .get(&directory.identity.inode)
                 .ok_or(nfsstat3::NFS3ERR_STALE)?

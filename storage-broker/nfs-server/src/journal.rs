@@ -29,50 +29,39 @@ use record::{
 };
 pub(super) use record::{Identity, Record};
 
-/// Changes waiting to be written at most: more callers than that wait for room.
+/// The limit on queued changes. Further callers block.
 const WAITING_MAX: usize = 1024;
 
-/// Changes written under one sync at most; also how many records a crash can tear.
+/// The limit on changes per sync, and so on the records that a crash can tear.
 const BATCH_MAX: usize = 256;
 
-/// The journal is written anew when it has this many records and four times as many as there are files.
+/// The journal is compacted once it has this many records, and four times as many as there are files.
 const REWRITE_RECORDS_MIN: usize = 1 << 16;
 
-/// Room held ahead of the last record.
+/// The space preallocated after the last record.
 const RESERVE_BYTES: u64 = 1 << 20;
 
 const FILE: &str = "attributes";
 const NEW_FILE: &str = "attributes.new";
 
-/// Why the record of owners cannot be kept.
+/// A failure to read or write the journal.
 #[derive(Debug, thiserror::Error)]
 pub enum JournalError {
-    /// The file system refused.
     #[error(
         "cannot store owners and modes in {path}: {source}; check that the directory is writable and has free space"
     )]
-    Io {
-        /// The journal.
-        path: PathBuf,
-        /// What the file system said.
-        source: io::Error,
-    },
-    /// Not ours, or of a later version.
+    Io { path: PathBuf, source: io::Error },
     #[error(
         "{path} is not an attribute journal of version {VERSION}; serve another directory, or use the program that wrote it"
     )]
-    Foreign {
-        /// The journal.
-        path: PathBuf,
-    },
+    Foreign { path: PathBuf },
     /// Damage that a crash cannot explain.
     #[error(
         "{path} is damaged at byte {offset}, so the files' owners are unknown; restore it from a backup, or remove it and set every file's owner again"
     )]
     Damaged {
-        /// The journal.
         path: PathBuf,
-        /// Where the first bad record begins.
+        /// The offset of the first bad record.
         offset: usize,
     },
 }
@@ -83,24 +72,24 @@ struct Waiting {
     done: Option<SyncSender<io::Result<()>>>,
 }
 
-/// What a journal held when it was opened.
+/// The state that a journal records.
 #[derive(Debug)]
 pub(crate) struct Contents {
-    /// Drawn when the journal was first made; part of every handle.
+    /// A random ID from the journal's creation, which is part of every handle.
     pub(super) export_id: u128,
     pub(super) records: HashMap<u64, Record>,
-    /// Good records in the file, history included; `None` when there was no file.
+    /// The number of valid records, including obsolete ones; `None` if there was no file.
     pub(crate) written: Option<usize>,
 }
 
-/// A handle on the journal's thread. Dropping it waits for what is under way.
+/// A handle to the journal's thread. Dropping it waits for queued writes.
 #[derive(Debug)]
 pub(super) struct Journal {
     queue: Option<SyncSender<Waiting>>,
     thread: Option<JoinHandle<()>>,
 }
 
-/// Reads the journal in `directory`, or begins one.
+/// Reads the journal in `directory`, or returns empty contents with a new ID if there is none.
 pub(crate) fn read(directory: &Path) -> Result<Contents, JournalError> {
     let path = directory.join(FILE);
     let bytes = match std::fs::read(&path) {
@@ -147,11 +136,11 @@ pub(crate) fn read(directory: &Path) -> Result<Contents, JournalError> {
 }
 
 impl Journal {
-    /// Writes `contents` as the journal of `directory` and opens it for more.
+    /// Writes `contents` as the journal of `directory`, and starts the thread that appends to it.
     pub(super) fn begin(directory: &Path, contents: Contents) -> Result<Journal, JournalError> {
         let opened = match rewrite(directory, &contents) {
             Ok(file) => Ok((file, contents.records.len())),
-            // A full volume is served all the same, with the journal that there is.
+            // A full volume is still served, with the existing journal.
             Err(error)
                 if is_full(&error)
                     && let Some(written) = contents.written =>
@@ -190,8 +179,8 @@ impl Journal {
     /// Makes a record durable, and returns when it is. Blocks; not for async tasks.
     ///
     /// # Errors
-    /// Unless there was no room, which loses nothing, it is unknown then whether the record holds after a
-    /// restart, and every later call fails too.
+    /// A lack of space changes nothing. After any other error, the record may or may not survive a restart, and all
+    /// later calls fail.
     pub(super) fn put(&self, record: Record) -> io::Result<()> {
         let (done, reply) = sync_channel(1);
         self.send(Waiting {
@@ -201,9 +190,9 @@ impl Journal {
         reply.recv().map_err(|_| gone())?
     }
 
-    /// Drops a file's record, some time: until then it is one that no file fits.
+    /// Queues the removal of a file's record. Until it is written, the record matches no file.
     pub(super) fn forget(&self, identity: Identity) {
-        // Of no consequence if it fails: the next start drops records without files.
+        // A failure is harmless, because the next start drops records without files.
         let _ = self.send(Waiting {
             entry: Entry::Forget(identity),
             done: None,
@@ -233,11 +222,11 @@ struct Writer {
     directory: PathBuf,
     contents: Contents,
     file: File,
-    /// Records in the file, history included.
+    /// The number of records in the file, including obsolete ones.
     written: usize,
-    /// Up to where room is reserved, or was asked for in vain.
+    /// The end of the preallocated space.
     reserved_to: u64,
-    /// After a failed write nobody knows what the disk holds.
+    /// Set after a failed write, when the file's contents are unknown.
     broken: bool,
 }
 
@@ -284,7 +273,7 @@ impl Writer {
         self.broken = true;
         let end = self.end();
         if let Err(error) = self.file.write_all_at(&bytes, end) {
-            // Nothing of the batch was answered: the file as it was is the truth.
+            // No record of the batch was acknowledged, so truncation restores a consistent journal.
             if is_full(&error) && self.file.set_len(end).is_ok() {
                 self.reserved_to = 0;
                 self.broken = false;
@@ -327,12 +316,12 @@ impl Writer {
         Ok(())
     }
 
-    /// Where the next record goes.
+    /// Returns the offset of the next record.
     fn end(&self) -> u64 {
         (self.written as u64 + 1) * RECORD_BYTES as u64
     }
 
-    /// Holds room for what comes, where the file system can.
+    /// Preallocates space for further records, if the file system can.
     fn reserve(&mut self) {
         let end = self.end();
         if end + RESERVE_BYTES / 2 <= self.reserved_to {
@@ -358,7 +347,7 @@ fn is_full(error: &io::Error) -> bool {
     )
 }
 
-/// Opens the journal as it is, without what a crash tore.
+/// Opens the existing journal, and truncates any torn records.
 fn resume(directory: &Path, written: usize) -> io::Result<File> {
     let file = OpenOptions::new().write(true).open(directory.join(FILE))?;
     file.set_len((written as u64 + 1) * RECORD_BYTES as u64)?;
@@ -366,11 +355,11 @@ fn resume(directory: &Path, written: usize) -> io::Result<File> {
     Ok(file)
 }
 
-/// Replaces the journal by one without history; the old one holds until the new one is durable.
+/// Compacts the journal. The old file stays valid until the new one is durable.
 fn rewrite(directory: &Path, contents: &Contents) -> io::Result<File> {
     let temporary = directory.join(NEW_FILE);
     replace(directory, &temporary, contents).inspect_err(|_| {
-        // Unfinished, it only takes room.
+        // An unfinished file only wastes space.
         let _ = std::fs::remove_file(&temporary);
     })
 }
@@ -394,8 +383,8 @@ fn replace(directory: &Path, temporary: &Path, contents: &Contents) -> io::Resul
 
 #[cfg(test)]
 mod tests {
-    use super::super::permission::Attributes;
     use super::*;
+    use crate::permission::Attributes;
 
     fn record(inode: u64, gid: u32) -> Record {
         Record {
@@ -416,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn a_journal_that_could_not_be_written_anew_goes_on_behind_its_last_good_record() {
+    fn resume_appends_after_the_last_good_record() {
         let directory = tempfile::tempdir().unwrap();
         let journal = fresh(directory.path());
         for gid in 0..20 {
@@ -450,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_record_of_a_file_survives_a_restart() {
+    fn last_record_survives_a_restart() {
         let directory = tempfile::tempdir().unwrap();
         let journal = fresh(directory.path());
         let export_id = read(directory.path()).unwrap().export_id;
@@ -485,7 +474,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_in_the_middle_is_told_and_not_passed_over() {
+    fn damage_in_the_middle_is_reported() {
         let directory = tempfile::tempdir().unwrap();
         let journal = fresh(directory.path());
         for inode in 0..5 {
@@ -509,7 +498,7 @@ mod tests {
     }
 
     #[test]
-    fn many_callers_share_syncs_and_all_of_their_records_hold() {
+    fn concurrent_records_are_all_durable() {
         let directory = tempfile::tempdir().unwrap();
         let journal = fresh(directory.path());
         std::thread::scope(|scope| {

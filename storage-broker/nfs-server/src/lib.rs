@@ -1,18 +1,21 @@
 //! An NFSv3 server for a local directory, for clusters without a storage server.
 //!
-//! ```text
-//!  greeting     optional TLS (RFC 9289), before the first call
-//!  connection   records, concurrent calls, limits
-//!  rpc          call headers: program, procedure, caller (AUTH_SYS)
-//!  mount        MOUNT v3, on the same port (there is no portmapper)
-//!  procedures   NFSv3 arguments and results; listing: READDIR and READDIRPLUS
-//!  permission   access checks, which enforce fencing
-//!  files        READ, WRITE, COMMIT, SETATTR; the gate between WRITE and SETATTR
-//!  export       handles, names and the file index
-//!  journal      durable owner, group and mode of every file
-//!  tls          the server's certificate, supplied or self-signed
-//!  convert      file system times and errors in their NFS forms
-//! ```
+//! | Module | Purpose |
+//! |---|---|
+//! | `convert` | File system times and errors in their NFS forms |
+//! | `permission` | Access checks, which enforce fencing |
+//! | `journal` | The durable owner, group and mode of every file |
+//! | `node` | A file's in-memory state; the gate between WRITE and SETATTR |
+//! | `export` | Handles, names and the file index |
+//! | `files` | READ, WRITE, COMMIT and SETATTR |
+//! | `rpc` | Call headers: program, procedure, caller (AUTH_SYS) |
+//! | `procedures` | NFSv3 arguments and results |
+//! | `mount` | MOUNT v3, on the same port (there is no portmapper) |
+//! | `tls` | The server's certificate, supplied or self-signed |
+//! | `wire` | Connection limits and errors |
+//! | `handshake` | Optional TLS (RFC 9289), before the first call |
+//! | `connection` | Records and concurrent calls |
+//! | `fuzzing` | Entry points for the fuzzers |
 //!
 //! The server uses only the XDR types of `nfs3_types` and no existing server crate, because fencing needs each call's credential at
 //! the permission check, and needs the check and the write inside one gate. On a virtual disk it completes 500–2,800 FILE_SYNC writes
@@ -66,10 +69,10 @@ mod export;
 mod files;
 #[doc(hidden)]
 pub mod fuzzing;
-mod greeting;
+mod handshake;
 mod journal;
-mod listing;
 mod mount;
+mod node;
 mod permission;
 mod procedures;
 mod rpc;
@@ -81,13 +84,13 @@ pub use journal::JournalError;
 
 pub use tls::{SelfSignedError, ServerTls, ServerTlsError, TlsArgs, server_tls};
 
-/// Connections served at once; more are closed at once. A monitor keeps one for each disk.
+/// The limit on connections; further ones are closed immediately. A monitor keeps one for each disk.
 pub const CONNECTIONS_MAX: usize = 512;
 
-/// After how long a silent client is asked whether it is still there.
+/// The idle time before TCP keepalive probes start.
 const KEEPALIVE: Duration = Duration::from_secs(30);
 
-/// How long to wait after a failed accept (no descriptors left), so as not to spin.
+/// The pause after a failed accept, which avoids spinning when descriptors run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// The configuration of the embedded NFS server.
@@ -127,34 +130,25 @@ impl Config {
     }
 }
 
-/// Why the server does not start.
+/// A failure to start the server.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The directory.
     #[error(transparent)]
     Export(#[from] ExportError),
-    /// The certificate and its key.
     #[error(transparent)]
     Tls(#[from] ServerTlsError),
-    /// The path that clients are to mount.
     #[error(
         "`{export}` is not a valid export path; it must begin with `/` and must not contain `..` or control characters"
     )]
-    ExportPath {
-        /// As given.
-        export: String,
-    },
-    /// The address.
+    ExportPath { export: String },
     #[error("cannot listen on {address}: {source}; is another server running there?")]
     Listen {
-        /// As given.
         address: SocketAddr,
-        /// What the kernel said.
         source: io::Error,
     },
 }
 
-/// What every connection needs.
+/// The state that all connections share.
 #[derive(Debug)]
 struct Shared {
     export: Arc<export::Export>,
@@ -173,7 +167,7 @@ impl Shared {
 /// A running server. Dropping it stops it, without waiting.
 #[derive(Debug)]
 pub struct Server {
-    /// The address it listens on.
+    /// The listening address.
     pub addr: SocketAddr,
     export: String,
     tasks: TaskTracker,
@@ -181,13 +175,13 @@ pub struct Server {
 }
 
 impl Server {
-    /// The volume's address, as `storage_disk::volume` understands it.
+    /// Returns the volume address for clients.
     pub fn url(&self) -> String {
         format!("nfs://{}{}", self.addr, self.export)
     }
 
-    /// Closes every connection and waits until the calls under way have been executed and the
-    /// directory may be served by another server. Their replies may be lost.
+    /// Closes every connection, and waits until running calls have ended and another server may take the directory.
+    /// Their replies may be lost.
     pub async fn shutdown(self) {
         let Server { tasks, stop, .. } = self;
         drop(stop);
@@ -196,9 +190,6 @@ impl Server {
 }
 
 /// Starts serving, within this runtime.
-///
-/// # Errors
-/// See [`StartError`].
 pub async fn start(config: Config) -> Result<Server, StartError> {
     start_bounded(config, CONNECTIONS_MAX).await
 }
@@ -266,7 +257,7 @@ async fn start_bounded(config: Config, connections_max: usize) -> Result<Server,
     })
 }
 
-/// Serves one connection to its end, as a server of `root` would that has no other.
+/// Serves `root` on a single connection until it closes.
 pub(crate) async fn serve_one(stream: TcpStream, root: &std::path::Path) -> Result<(), StartError> {
     let shared = Arc::new(Shared {
         export: Arc::new(export::Export::open(root, false)?),
@@ -288,7 +279,7 @@ fn bind(address: SocketAddr) -> io::Result<TcpListener> {
         socket2::Type::STREAM,
         Some(socket2::Protocol::TCP),
     )?;
-    // A restart must not wait for the connections of the server before it.
+    // A restart must not wait for the previous server's connections to expire.
     socket.set_reuse_address(true)?;
     socket.set_nonblocking(true)?;
     socket.bind(&address.into())?;
@@ -345,7 +336,7 @@ fn tune(stream: &TcpStream) -> io::Result<()> {
 /// address once it can be used.
 ///
 /// # Errors
-/// When it cannot start, or stdout is closed.
+/// If the server cannot start, or stdout is closed.
 pub async fn run(config: Config) -> anyhow::Result<()> {
     use std::io::Write as _;
     use tokio::signal::unix::{SignalKind, signal};

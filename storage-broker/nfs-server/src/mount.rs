@@ -6,12 +6,12 @@ use nfs3_types::xdr_codec::{List, Opaque, Void};
 use super::export::Export;
 use super::procedures::reply;
 use super::rpc::Refusal;
-use storage_disk::nfs::xdr::Decoder;
+use storage_disk::xdr::Decoder;
 
-/// AUTH_SYS, the one manner of saying who a call is from that NFS calls need here.
+/// AUTH_SYS, the only authentication flavor for NFS calls.
 const FLAVORS: [u32; 1] = [1];
 
-/// Executes one call of the MOUNT program. Whoever asks is told: a handle gives no rights.
+/// Executes one MOUNT call. There is no access check, because a handle grants no rights.
 pub(super) fn execute(
     export: &Export,
     name: &str,
@@ -22,7 +22,7 @@ pub(super) fn execute(
     let procedure =
         MOUNT_PROGRAM::try_from(procedure).map_err(|_| Refusal::ProcedureUnavailable)?;
     match procedure {
-        // Nothing is remembered of who has mounted, so there is nothing to list or to forget.
+        // Mounts are not recorded, so there is nothing to list or remove.
         MOUNT_PROGRAM::MOUNTPROC3_NULL
         | MOUNT_PROGRAM::MOUNTPROC3_UMNT
         | MOUNT_PROGRAM::MOUNTPROC3_UMNTALL => reply(xid, &Void),
@@ -61,7 +61,7 @@ pub(super) fn execute(
     }
 }
 
-/// A path without the slashes at its end.
+/// Strips trailing slashes.
 fn normal(path: &[u8]) -> &[u8] {
     let end = path
         .iter()

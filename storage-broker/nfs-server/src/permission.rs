@@ -6,11 +6,11 @@
 
 use nfs3_types::nfs3::nfsstat3;
 
-/// Who nobody is: what root becomes under root_squash, as on Linux servers.
+/// The anonymous ID to which root_squash maps root, as on Linux.
 pub(super) const NOBODY: u32 = 65534;
 
-/// The most further groups that AUTH_SYS carries (RFC 5531, appendix A).
-pub(super) const FURTHER_GROUPS_MAX: usize = 16;
+/// The limit on supplementary groups in AUTH_SYS (RFC 5531, appendix A).
+pub(super) const SUPPLEMENTARY_GROUPS_MAX: usize = 16;
 
 /// Permission bits of one class: read.
 pub(super) const READ: u32 = 4;
@@ -22,26 +22,25 @@ pub(super) const SEARCH: u32 = 1;
 /// In a directory with this bit only the owner of an entry, or of the directory, removes the entry.
 pub(super) const STICKY: u32 = 0o1000;
 
-/// Who a call is from, after squashing.
+/// The identity of a call, after squashing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Caller {
     pub(super) uid: u32,
     pub(super) gid: u32,
-    pub(super) further_groups: Vec<u32>,
+    pub(super) supplementary_groups: Vec<u32>,
 }
 
 impl Caller {
-    /// The caller that nothing is known about.
+    /// Returns the anonymous caller.
     pub(super) fn nobody() -> Caller {
         Caller {
             uid: NOBODY,
             gid: NOBODY,
-            further_groups: Vec::new(),
+            supplementary_groups: Vec::new(),
         }
     }
 
-    /// Takes root's rights from a caller, as the export option `root_squash` does on Linux: user 0
-    /// becomes nobody altogether, and group 0 becomes nobody's group.
+    /// Applies Linux's `root_squash`: user 0 becomes the anonymous caller, and group 0 the anonymous group.
     pub(super) fn squash_root(self) -> Caller {
         if self.uid == 0 {
             return Caller::nobody();
@@ -50,34 +49,33 @@ impl Caller {
         Caller {
             uid: self.uid,
             gid: squash(self.gid),
-            further_groups: self.further_groups.into_iter().map(squash).collect(),
+            supplementary_groups: self.supplementary_groups.into_iter().map(squash).collect(),
         }
     }
 
-    /// Whether the server refuses this caller nothing (only without root_squash).
+    /// Whether the caller bypasses all checks, which is possible only without root_squash.
     fn is_root(&self) -> bool {
         self.uid == 0
     }
 
     fn is_in(&self, gid: u32) -> bool {
-        self.gid == gid || self.further_groups.contains(&gid)
+        self.gid == gid || self.supplementary_groups.contains(&gid)
     }
 }
 
-/// What the server keeps of a file beside what the file system under it does.
+/// The attributes that the server stores itself, instead of in the underlying file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Attributes {
     pub(super) uid: u32,
     pub(super) gid: u32,
     /// Permission bits, with setuid, setgid and sticky.
     pub(super) mode: u32,
-    /// When these were last changed, in nanoseconds since 1970.
+    /// The time of the last change, in nanoseconds since 1970.
     pub(super) changed_ns: u64,
 }
 
 impl Attributes {
-    /// Which of read, write and search this caller's class grants. The first class that fits
-    /// decides, even where a later one grants more.
+    /// Returns the permission bits for the caller. The first matching class applies, even if a later one grants more.
     fn granted(&self, caller: &Caller) -> u32 {
         if caller.is_root() {
             READ | WRITE | SEARCH
@@ -95,8 +93,8 @@ impl Attributes {
         self.granted(caller) & wanted == wanted
     }
 
-    /// [`Self::allows`], as the answer of an NFS procedure.
-    pub(super) fn demand(&self, caller: &Caller, wanted: u32) -> Result<(), nfsstat3> {
+    /// Like [`Self::allows`], but returns an NFS status.
+    pub(super) fn require(&self, caller: &Caller, wanted: u32) -> Result<(), nfsstat3> {
         if self.allows(caller, wanted) {
             Ok(())
         } else {
@@ -104,8 +102,8 @@ impl Attributes {
         }
     }
 
-    /// Refuses everybody but the file's owner.
-    pub(super) fn demand_owner(&self, caller: &Caller) -> Result<(), nfsstat3> {
+    /// Checks that the caller is the file's owner or root.
+    pub(super) fn require_owner(&self, caller: &Caller) -> Result<(), nfsstat3> {
         if caller.uid == self.uid || caller.is_root() {
             Ok(())
         } else {
@@ -113,9 +111,9 @@ impl Attributes {
         }
     }
 
-    /// Whether the caller may take an entry owned by `entry_uid` out of this directory.
-    pub(super) fn demand_removal(&self, caller: &Caller, entry_uid: u32) -> Result<(), nfsstat3> {
-        self.demand(caller, WRITE | SEARCH)?;
+    /// Checks that the caller may remove an entry owned by `entry_uid` from this directory.
+    pub(super) fn require_removal(&self, caller: &Caller, entry_uid: u32) -> Result<(), nfsstat3> {
+        self.require(caller, WRITE | SEARCH)?;
         let owner = caller.uid == entry_uid || caller.uid == self.uid || caller.is_root();
         if self.mode & STICKY != 0 && !owner {
             Err(nfsstat3::NFS3ERR_PERM)
@@ -125,19 +123,18 @@ impl Attributes {
     }
 }
 
-/// How a caller wants a timestamp changed.
+/// A requested change to a timestamp.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum TimeChange {
-    /// Not at all.
     #[default]
     Keep,
-    /// To the server's time: whoever may write may do this.
+    /// Sets the server's time. Needs ownership or write permission.
     Now,
-    /// To a given time in nanoseconds since 1970: the owner's right.
+    /// Sets a time in nanoseconds since 1970. Needs ownership.
     To(u64),
 }
 
-/// What a caller wants changed (RFC 1813, `sattr3`).
+/// The requested changes of a SETATTR or CREATE (RFC 1813, `sattr3`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Change {
     pub(super) mode: Option<u32>,
@@ -149,22 +146,22 @@ pub(super) struct Change {
 }
 
 impl Change {
-    /// Whether it touches what the server keeps itself.
+    /// Whether the owner, group or mode is set.
     pub(super) fn is_of_attributes(&self) -> bool {
         self.mode.is_some() || self.uid.is_some() || self.gid.is_some()
     }
 }
 
-/// The attributes after a change, or why the caller may not make it. All or nothing.
+/// Returns the attributes after a change. If any part is forbidden, the whole change fails.
 pub(super) fn change(
     before: &Attributes,
     caller: &Caller,
     wanted: &Change,
     now_ns: u64,
 ) -> Result<Attributes, nfsstat3> {
-    let owner = before.demand_owner(caller).is_ok();
+    let owner = before.require_owner(caller).is_ok();
     if wanted.is_of_attributes() {
-        before.demand_owner(caller)?;
+        before.require_owner(caller)?;
     }
     if wanted.uid.is_some_and(|uid| uid != before.uid) && !caller.is_root() {
         return Err(nfsstat3::NFS3ERR_PERM);
@@ -174,13 +171,13 @@ pub(super) fn change(
         return Err(nfsstat3::NFS3ERR_PERM);
     }
     if wanted.size.is_some() {
-        before.demand(caller, WRITE)?;
+        before.require(caller, WRITE)?;
     }
     for time in [wanted.accessed, wanted.modified] {
         match time {
             TimeChange::Keep => {}
             TimeChange::Now if owner => {}
-            TimeChange::Now => before.demand(caller, WRITE)?,
+            TimeChange::Now => before.require(caller, WRITE)?,
             TimeChange::To(_) if owner => {}
             TimeChange::To(_) => return Err(nfsstat3::NFS3ERR_PERM),
         }
@@ -189,12 +186,12 @@ pub(super) fn change(
         uid: wanted.uid.unwrap_or(before.uid),
         gid: wanted.gid.unwrap_or(before.gid),
         mode: wanted.mode.map_or(before.mode, |mode| mode & 0o7777),
-        // Two changes never bear the same time, so that a guard tells them apart.
+        // Change times strictly increase, so that a guarded SETATTR detects every change.
         changed_ns: now_ns.max(before.changed_ns + 1),
     })
 }
 
-/// The attributes of a new file or directory, or why the caller may not give it those.
+/// Returns the attributes of a new file or directory, if the caller may set them.
 pub(super) fn initial(
     directory: &Attributes,
     caller: &Caller,
@@ -211,7 +208,7 @@ pub(super) fn initial(
         mode: default_mode,
         changed_ns: now_ns,
     };
-    // The size of a file that is being made is its maker's to choose, whatever its mode will be.
+    // The creator may set the size regardless of the new file's mode.
     let wanted = Change {
         size: None,
         ..*wanted
@@ -234,7 +231,7 @@ mod tests {
         Caller {
             uid,
             gid,
-            further_groups: Vec::new(),
+            supplementary_groups: Vec::new(),
         }
     }
 
@@ -255,24 +252,27 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_is_written_under_its_token_and_under_no_other() {
-        assert_eq!(disk().demand(&caller(NODE, OLD), READ | WRITE), Ok(()));
-        assert_eq!(disk().demand(&caller(NODE, NEW), WRITE), Err(NFS3ERR_ACCES));
+    fn only_the_current_token_may_write() {
+        assert_eq!(disk().require(&caller(NODE, OLD), READ | WRITE), Ok(()));
+        assert_eq!(
+            disk().require(&caller(NODE, NEW), WRITE),
+            Err(NFS3ERR_ACCES)
+        );
         let in_further_groups = Caller {
-            further_groups: vec![7, OLD],
+            supplementary_groups: vec![7, OLD],
             ..caller(NODE, NEW)
         };
-        assert_eq!(disk().demand(&in_further_groups, WRITE), Ok(()));
+        assert_eq!(disk().require(&in_further_groups, WRITE), Ok(()));
     }
 
     #[test]
-    fn the_owner_of_a_disk_has_no_right_to_its_data() {
+    fn owner_has_no_data_access() {
         assert_eq!(
-            disk().demand(&caller(BROKER, OLD), READ),
+            disk().require(&caller(BROKER, OLD), READ),
             Err(NFS3ERR_ACCES)
         );
         assert_eq!(
-            disk().demand(&caller(BROKER, OLD), WRITE),
+            disk().require(&caller(BROKER, OLD), WRITE),
             Err(NFS3ERR_ACCES)
         );
         let size = Change {
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_broker_moves_a_disk_and_only_to_a_token_that_it_asserts() {
+    fn only_the_broker_changes_the_token() {
         let moved = change(&disk(), &caller(BROKER, NEW), &to_group(NEW), 20).unwrap();
         assert_eq!(
             moved,
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn a_holder_can_change_neither_mode_nor_owner_nor_times_of_its_choice() {
+    fn holder_cannot_change_mode_owner_or_times() {
         let holder = caller(NODE, OLD);
         for wanted in [
             Change {
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_but_root_gives_a_file_away() {
+    fn only_root_changes_the_owner() {
         let given = Change {
             uid: Some(NODE),
             ..Change::default()
@@ -351,26 +351,26 @@ mod tests {
     }
 
     #[test]
-    fn root_is_nobody_once_squashed() {
+    fn squashed_root_is_anonymous() {
         let squashed = caller(0, OLD).squash_root();
         assert_eq!(squashed, Caller::nobody());
-        assert_eq!(disk().demand(&squashed, WRITE), Err(NFS3ERR_ACCES));
+        assert_eq!(disk().require(&squashed, WRITE), Err(NFS3ERR_ACCES));
         let group = Caller {
-            further_groups: vec![0, 5],
+            supplementary_groups: vec![0, 5],
             ..caller(NODE, 0)
         }
         .squash_root();
         assert_eq!(
             group,
             Caller {
-                further_groups: vec![NOBODY, 5],
+                supplementary_groups: vec![NOBODY, 5],
                 ..caller(NODE, NOBODY)
             }
         );
     }
 
     #[test]
-    fn a_refused_part_refuses_the_whole_change() {
+    fn change_is_all_or_nothing() {
         let both = Change {
             mode: Some(0),
             gid: Some(NEW),
@@ -383,13 +383,13 @@ mod tests {
     }
 
     #[test]
-    fn two_changes_never_bear_the_same_time() {
+    fn change_time_strictly_increases() {
         let first = change(&disk(), &caller(BROKER, NEW), &to_group(NEW), 10).unwrap();
         assert!(first.changed_ns > disk().changed_ns);
     }
 
     #[test]
-    fn a_new_file_is_its_makers_and_only_of_the_makers_groups() {
+    fn new_file_gets_its_creators_ids() {
         let directory = Attributes {
             uid: 1,
             gid: 1,
@@ -408,16 +408,19 @@ mod tests {
     }
 
     #[test]
-    fn in_a_sticky_directory_only_the_owner_removes_an_entry() {
+    fn sticky_directory_protects_entries() {
         let directory = Attributes {
             uid: 1,
             gid: 1,
             mode: 0o1777,
             changed_ns: 0,
         };
-        assert_eq!(directory.demand_removal(&caller(BROKER, 5), BROKER), Ok(()));
         assert_eq!(
-            directory.demand_removal(&caller(NODE, 5), BROKER),
+            directory.require_removal(&caller(BROKER, 5), BROKER),
+            Ok(())
+        );
+        assert_eq!(
+            directory.require_removal(&caller(NODE, 5), BROKER),
             Err(NFS3ERR_PERM)
         );
     }

@@ -8,24 +8,23 @@ use nfs3_types::nfs3::{
 use nfs3_types::xdr_codec::{Opaque, Void};
 
 mod arguments;
+mod listing;
 mod results;
 
-pub(super) use arguments::handle;
 pub(super) use results::{attributes, reply};
 
 use super::export::{Existing, Export, LINKS_MAX, NAME_BYTES_MAX};
-use super::files::Node;
-use super::listing;
+use super::node::Node;
 use super::permission::{Caller, Change, READ, SEARCH, WRITE};
 use super::rpc::Refusal;
 use arguments::{Plain, Request, decode};
 use results::{Pair, after, changed, created, or_failure, wire_handle, write_failed};
-use storage_disk::nfs::xdr::Decoder;
+use storage_disk::xdr::Decoder;
 
 /// The largest READ and WRITE.
 pub(super) const TRANSFER_BYTES_MAX: u32 = 1 << 20;
 
-/// The bytes that a call's reply may have, where that is more than a little.
+/// Returns the largest possible reply to a READ or a listing, and 0 for calls with small replies.
 pub(super) fn reply_bytes_max(procedure: u32, arguments: &Decoder) -> u32 {
     // The count is the last word of the arguments of all three.
     let count = arguments
@@ -41,7 +40,7 @@ pub(super) fn reply_bytes_max(procedure: u32, arguments: &Decoder) -> u32 {
     }
 }
 
-/// Executes one call; the reply, or why there is none.
+/// Executes one call and returns its reply.
 pub(super) async fn execute(
     export: Arc<Export>,
     caller: Caller,
@@ -51,8 +50,8 @@ pub(super) async fn execute(
 ) -> Result<Vec<u8>, Refusal> {
     let procedure = NFS_PROGRAM::try_from(procedure).map_err(|_| Refusal::ProcedureUnavailable)?;
     let request = decode(procedure, &mut arguments).map_err(|_| Refusal::GarbageArguments)?;
-    // The gate is entered here and not on the blocking thread, so that callers who wait for it
-    // take no thread. It travels with the request, and is left only when the work is done.
+    // The gate is entered before the blocking thread starts, so that waiting callers occupy no thread. The guard moves
+    // into the closure, and so lasts as long as the work.
     match request {
         Request::Write {
             file,
@@ -67,7 +66,7 @@ pub(super) async fn execute(
             let gate = node.write_gate().await;
             blocking(move || {
                 let count = data.len() as u32;
-                // Taken before the data can be lost, so that a loss shows in the COMMIT.
+                // The verifier is read before the write, so that any later loss shows in the COMMIT.
                 let verf = nfs3::writeverf3(export.verifier());
                 let result = match export.write(gate, &caller, offset, &data, stable) {
                     Ok(metadata) => nfs3::WRITE3res::Ok(nfs3::WRITE3resok {
@@ -119,7 +118,7 @@ pub(super) async fn execute(
                 .await?
             };
             let (directory, made) = made;
-            // What existed already may be cut to size, under the rules of SETATTR.
+            // An existing file may be truncated, under the rules of SETATTR.
             let made = match (made, change.size, existing) {
                 (Ok((node, false)), Some(size), Existing::Take) => {
                     let gate = node.change_gate().await;
@@ -242,7 +241,7 @@ fn plain_call(
     }
 }
 
-/// Which of the rights asked for a caller has (ACCESS).
+/// Returns those of the `wanted` rights that the caller has.
 fn access(node: &Node, caller: &Caller, wanted: u32) -> u32 {
     let attributes = node.attributes();
     let right = |right, bits: u32| {
@@ -267,7 +266,7 @@ fn access(node: &Node, caller: &Caller, wanted: u32) -> u32 {
     granted & wanted
 }
 
-/// The procedures whose only argument of interest is a handle.
+/// Executes a procedure whose only relevant argument is a handle.
 fn of_object(
     export: &Export,
     caller: &Caller,
@@ -324,7 +323,7 @@ fn of_object(
             reply(xid, &or_failure(result, nfs3::PATHCONF3resfail::default()))
         }
         _ => {
-            // There are no symbolic links here.
+            // READLINK always fails, because the server has no symbolic links.
             let status = node.err().unwrap_or(nfsstat3::NFS3ERR_INVAL);
             let symlink_attributes = wire.map_or(Nfs3Option::None, Nfs3Option::Some);
             reply(xid, &Pair(status, symlink_attributes))
@@ -366,7 +365,7 @@ fn limits(obj_attributes: post_op_attr) -> nfs3::FSINFO3resok {
     }
 }
 
-/// The procedures on one name in a directory: LOOKUP, MKDIR, REMOVE, RMDIR.
+/// Executes LOOKUP, MKDIR, REMOVE or RMDIR.
 fn by_name(
     export: &Export,
     caller: &Caller,

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 
-use super::permission::{Caller, FURTHER_GROUPS_MAX};
-use storage_disk::nfs::xdr::{Decoder, XdrError};
+use super::permission::{Caller, SUPPLEMENTARY_GROUPS_MAX};
+use storage_disk::xdr::{Decoder, XdrError};
 
 const CALL: u32 = 0;
 const REPLY: u32 = 1;
@@ -14,59 +14,56 @@ const DENIED: u32 = 1;
 const AUTH_NONE: u32 = 0;
 const AUTH_SYS: u32 = 1;
 
-/// The question for TLS (RFC 9289, section 4.1).
+/// The flavor of the TLS probe (RFC 9289, section 4.1).
 const AUTH_TLS: u32 = storage_disk::tls::starttls::AUTH_TLS;
 
 /// The largest credential or verifier (RFC 5531, section 8.2).
 const AUTH_BYTES_MAX: u32 = 400;
 
-/// The longest name of a machine in AUTH_SYS.
+/// The limit on `machinename` in AUTH_SYS.
 const MACHINE_BYTES_MAX: u32 = 255;
 
-/// Room for the head of a reply.
+/// The size of a reply's header.
 const REPLY_HEAD_BYTES: usize = 28;
 
-/// A call, as far as every program understands it.
+/// A call with a decoded header.
 #[derive(Debug)]
 pub(super) struct Call {
     pub(super) xid: u32,
     pub(super) program: u32,
     pub(super) version: u32,
     pub(super) procedure: u32,
-    pub(super) from: Claim,
+    pub(super) from: Auth,
     pub(super) arguments: Decoder,
 }
 
-/// Who a call says it is from.
+/// The credential of a call.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Claim {
-    /// It does not say (AUTH_NONE).
+pub(super) enum Auth {
+    /// AUTH_NONE.
     Nobody,
     /// AUTH_SYS.
     System(Caller),
-    /// It asks for TLS and says nothing of itself (AUTH_TLS).
+    /// AUTH_TLS: a probe for TLS, without an identity.
     Tls,
-    /// In a manner that this server does not take.
+    /// An unsupported flavor.
     Other,
-    /// What it says cannot be understood.
     Malformed,
-    /// Its verifier is not the one that belongs to its credential.
+    /// The verifier does not match the credential.
     BadVerifier,
 }
 
-/// What stands where a call should be.
+/// An incoming RPC message.
 #[derive(Debug)]
 pub(super) enum Message {
-    /// A call.
     Call(Call),
     /// A call of another RPC version: it is answered, not executed.
     OtherVersion {
-        /// What the answer refers to.
         xid: u32,
     },
 }
 
-/// Understands the head of a message; an error means that the stream is not RPC.
+/// Decodes a message's header. An error means that the stream is not RPC.
 pub(super) fn decode(record: Bytes) -> Result<Message, XdrError> {
     let mut decoder = Decoder(record);
     let xid = decoder.u32()?;
@@ -82,12 +79,12 @@ pub(super) fn decode(record: Bytes) -> Result<Message, XdrError> {
     let verifier_flavor = decoder.u32()?;
     let verifier = decoder.opaque(AUTH_BYTES_MAX)?;
     let from = match flavor {
-        AUTH_NONE => Claim::Nobody,
-        AUTH_TLS if !credential.is_empty() => Claim::Malformed,
-        AUTH_TLS if verifier_flavor != AUTH_NONE || !verifier.is_empty() => Claim::BadVerifier,
-        AUTH_TLS => Claim::Tls,
-        AUTH_SYS => system_caller(credential).map_or(Claim::Malformed, Claim::System),
-        _ => Claim::Other,
+        AUTH_NONE => Auth::Nobody,
+        AUTH_TLS if !credential.is_empty() => Auth::Malformed,
+        AUTH_TLS if verifier_flavor != AUTH_NONE || !verifier.is_empty() => Auth::BadVerifier,
+        AUTH_TLS => Auth::Tls,
+        AUTH_SYS => system_caller(credential).map_or(Auth::Malformed, Auth::System),
+        _ => Auth::Other,
     };
     Ok(Message::Call(Call {
         xid,
@@ -99,54 +96,51 @@ pub(super) fn decode(record: Bytes) -> Result<Message, XdrError> {
     }))
 }
 
-/// `authsys_parms` of RFC 5531, appendix A.
+/// Decodes `authsys_parms` (RFC 5531, appendix A).
 fn system_caller(credential: Bytes) -> Result<Caller, XdrError> {
     let mut decoder = Decoder(credential);
     decoder.u32()?;
     decoder.opaque(MACHINE_BYTES_MAX)?;
     let (uid, gid, groups) = (decoder.u32()?, decoder.u32()?, decoder.u32()?);
-    if groups as usize > FURTHER_GROUPS_MAX {
+    if groups as usize > SUPPLEMENTARY_GROUPS_MAX {
         return Err(XdrError::TooLong {
             length: groups,
-            bound: FURTHER_GROUPS_MAX as u32,
+            bound: SUPPLEMENTARY_GROUPS_MAX as u32,
         });
     }
-    let further_groups = (0..groups)
+    let supplementary_groups = (0..groups)
         .map(|_| decoder.u32())
         .collect::<Result<_, _>>()?;
     decoder.end()?;
     Ok(Caller {
         uid,
         gid,
-        further_groups,
+        supplementary_groups,
     })
 }
 
-/// Why a call that was understood is not executed.
+/// The reason for an RPC error reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Refusal {
-    /// No such program here.
     ProgramUnavailable,
     /// The program exists in another version only.
     VersionMismatch {
-        /// The version there is.
+        /// The supported version.
         only: u32,
     },
-    /// No such procedure.
     ProcedureUnavailable,
-    /// The arguments cannot be understood.
     GarbageArguments,
-    /// The results cannot be expressed.
+    /// The handler failed, or its results cannot be encoded.
     SystemError,
-    /// The credential cannot be understood, or has no place here.
+    /// The credential is malformed, or not allowed for this call.
     BadCredential,
-    /// The verifier is not the one that belongs to the credential.
+    /// The verifier does not match the credential.
     BadVerifier,
-    /// This program wants AUTH_SYS, or this server wants TLS.
+    /// The program requires AUTH_SYS, or the server requires TLS.
     TooWeak,
 }
 
-/// The reply to the question for TLS; the next bytes of the connection are the handshake's.
+/// Encodes the reply that accepts a TLS probe. The handshake follows it.
 pub(super) fn start_tls(xid: u32) -> Vec<u8> {
     let token = storage_disk::tls::starttls::STARTTLS;
     let mut reply = Vec::with_capacity(REPLY_HEAD_BYTES + token.len());
@@ -157,15 +151,15 @@ pub(super) fn start_tls(xid: u32) -> Vec<u8> {
     reply
 }
 
-/// A reply: the head of a successful one, with the results to be appended.
+/// Encodes the header of a successful reply. The caller appends the results.
 pub(super) fn accepted(xid: u32, results_bytes: usize) -> Vec<u8> {
     let mut reply = Vec::with_capacity(REPLY_HEAD_BYTES + results_bytes);
-    // The mark of the record, filled in by `finish`.
+    // The first word is the record mark, which `finish` fills in.
     push(&mut reply, &[0, xid, REPLY, ACCEPTED, AUTH_NONE, 0, 0]);
     reply
 }
 
-/// The reply to a call that is not executed.
+/// Encodes an RPC error reply.
 pub(super) fn refused(xid: u32, refusal: Refusal) -> Vec<u8> {
     const AUTH_ERROR: u32 = 1;
     let mut reply = Vec::with_capacity(REPLY_HEAD_BYTES + 8);
@@ -186,7 +180,7 @@ pub(super) fn refused(xid: u32, refusal: Refusal) -> Vec<u8> {
     reply
 }
 
-/// The reply to a call of another RPC version.
+/// Encodes the reply to a call of another RPC version.
 pub(super) fn other_version(xid: u32) -> Vec<u8> {
     const RPC_MISMATCH: u32 = 0;
     let mut reply = Vec::with_capacity(REPLY_HEAD_BYTES);
@@ -229,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_caller_is_understood_with_its_groups() {
+    fn caller_is_decoded_with_its_groups() {
         let system = [7, 0, 50_000, 0x4000_0001, 2, 8, 9];
         let mut call = vec![1, CALL, 2, 100_003, 3, 1, AUTH_SYS, system.len() as u32 * 4];
         call.extend(system);
@@ -240,17 +234,17 @@ mod tests {
         let caller = Caller {
             uid: 50_000,
             gid: 0x4000_0001,
-            further_groups: vec![8, 9],
+            supplementary_groups: vec![8, 9],
         };
         assert_eq!(
             (call.xid, call.program, call.from),
-            (1, 100_003, Claim::System(caller))
+            (1, 100_003, Auth::System(caller))
         );
         assert_eq!(call.arguments.u32(), Ok(42));
     }
 
     #[test]
-    fn a_credential_with_too_many_groups_or_too_few_bytes_is_malformed() {
+    fn invalid_credential_is_malformed() {
         for credential in [
             vec![7, 0, 1, 1, 17],
             vec![7, 0, 1, 1, 2, 8],
@@ -272,12 +266,12 @@ mod tests {
             let Message::Call(call) = decode(words(&call)).unwrap() else {
                 panic!("a call")
             };
-            assert_eq!(call.from, Claim::Malformed);
+            assert_eq!(call.from, Auth::Malformed);
         }
     }
 
     #[test]
-    fn what_is_not_a_call_is_an_error() {
+    fn non_call_is_an_error() {
         for record in [
             vec![],
             vec![1],

@@ -1,4 +1,4 @@
-//! The server over its own wire: what all of its tests share, and data, limits and restarts.
+//! Shared helpers for the server's protocol tests, and tests of data, limits and restarts.
 
 mod client_tls;
 mod fence;
@@ -17,17 +17,16 @@ use super::{Config, ExportError, Server, StartError, start};
 use storage_disk::dialer::Dialer;
 use storage_disk::nfs::client::SetAttributes;
 use storage_disk::nfs::connection::Procedure;
-use storage_disk::nfs::xdr::Decoder;
 use storage_disk::nfs::{Credential, FileHandle, NfsClient, NfsError, Stable, Status, mount};
 use storage_disk::volume::VolumeUrl;
+use storage_disk::xdr::Decoder;
 
-/// No call takes so long, on however loaded a machine.
+/// Long enough for a heavily loaded host.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 const BROKER: u32 = 50_000;
 const NODE: u32 = 50_001;
 
-/// A user with the group of that number.
 const fn user(uid: u32, gid: u32) -> Credential {
     Credential { uid, gid }
 }
@@ -45,7 +44,7 @@ async fn connect(server: &Server) -> NfsClient {
     mount(&url, &Dialer::default(), CALL_TIMEOUT).await.unwrap()
 }
 
-/// A call that the client has no method for: the status, and what follows it.
+/// Makes a call that the client has no method for. Returns the status and the rest of the reply.
 async fn call(
     client: &NfsClient,
     credential: Credential,
@@ -94,7 +93,7 @@ fn group(gid: u32) -> SetAttributes {
 }
 
 #[tokio::test]
-async fn what_is_written_is_read_again_in_pieces_and_past_the_end() {
+async fn reads_return_data_holes_and_eof() {
     let root = tempfile::tempdir().unwrap();
     let server = serve(&root).await;
     let client = connect(&server).await;
@@ -126,7 +125,7 @@ async fn what_is_written_is_read_again_in_pieces_and_past_the_end() {
 }
 
 #[tokio::test]
-async fn an_offset_beyond_what_a_file_can_have_is_refused() {
+async fn excessive_offset_is_refused() {
     let root = tempfile::tempdir().unwrap();
     let server = serve(&root).await;
     let client = connect(&server).await;
@@ -154,7 +153,7 @@ async fn an_offset_beyond_what_a_file_can_have_is_refused() {
 }
 
 #[tokio::test]
-async fn owners_groups_modes_and_handles_outlive_a_restart_and_the_verifier_does_not() {
+async fn restart_keeps_all_but_the_verifier() {
     let root = tempfile::tempdir().unwrap();
     let server = serve(&root).await;
     let client = connect(&server).await;
@@ -201,7 +200,7 @@ async fn owners_groups_modes_and_handles_outlive_a_restart_and_the_verifier_does
 }
 
 #[tokio::test]
-async fn a_directory_is_served_by_one_server_at_a_time() {
+async fn directory_has_only_one_server() {
     let root = tempfile::tempdir().unwrap();
     let server = serve(&root).await;
     let config = Config::new("127.0.0.1:0".parse().unwrap(), root.path());
@@ -215,7 +214,7 @@ async fn a_directory_is_served_by_one_server_at_a_time() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_served_is_told_with_its_reason() {
+async fn start_failure_gives_a_reason() {
     let root = tempfile::tempdir().unwrap();
     let config = Config::new("127.0.0.1:0".parse().unwrap(), root.path().join("absent"));
     let absent = start(config).await.unwrap_err();
@@ -238,7 +237,7 @@ async fn what_cannot_be_served_is_told_with_its_reason() {
 }
 
 #[tokio::test]
-async fn an_export_is_mounted_under_its_own_name_only() {
+async fn mount_needs_the_exact_export_name() {
     let root = tempfile::tempdir().unwrap();
     let mut config = Config::new("127.0.0.1:0".parse().unwrap(), root.path());
     config.export = "/srv/vm".into();
@@ -260,7 +259,7 @@ async fn an_export_is_mounted_under_its_own_name_only() {
 }
 
 #[tokio::test]
-async fn the_servers_limits_are_what_the_client_uses() {
+async fn client_sees_the_server_limits() {
     let root = tempfile::tempdir().unwrap();
     let server = serve(&root).await;
     let client = connect(&server).await;
@@ -275,7 +274,7 @@ async fn the_servers_limits_are_what_the_client_uses() {
 }
 
 #[tokio::test]
-async fn many_more_files_than_may_be_open_are_all_read_and_written() {
+async fn files_beyond_the_open_limit_work() {
     let root = tempfile::tempdir().unwrap();
     let server = serve(&root).await;
     let client = connect(&server).await;

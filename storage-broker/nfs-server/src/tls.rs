@@ -21,8 +21,7 @@ pub use self_signed::SelfSignedError;
 /// The largest certificate, key or authority file read.
 const FILE_BYTES_MAX: u64 = 64 << 10;
 
-/// The time for a client's part of the handshake: two messages. Without a bound, clients that begin one and
-/// fall silent would fill the server.
+/// The timeout for the handshake. Without it, stalled clients could use up all connections.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The embedded server's TLS options. By default, TLS is disabled.
@@ -49,44 +48,29 @@ pub struct TlsArgs {
     pub tls_only: bool,
 }
 
-/// Why the server cannot offer TLS as asked.
+/// An invalid TLS configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerTlsError {
-    /// A file.
     #[error("cannot read {}: {source}", path.display())]
     Read {
-        /// Which.
         path: PathBuf,
-        /// Why.
         source: std::io::Error,
     },
-    /// Its contents.
     #[error("{} cannot be used: {problem}", path.display())]
-    Unusable {
-        /// Which.
-        path: PathBuf,
-        /// What is wrong.
-        problem: String,
-    },
-    /// Half of what is needed.
+    Unusable { path: PathBuf, problem: String },
     #[error(
         "{flag} needs a server certificate: specify either --tls-cert and --tls-key, or --tls-self-signed"
     )]
-    NoCertificate {
-        /// Which flag.
-        flag: &'static str,
-    },
-    /// A certificate of its own making.
+    NoCertificate { flag: &'static str },
     #[error(transparent)]
     SelfSigned(#[from] SelfSignedError),
 }
 
-/// What the server needs to offer TLS.
+/// The server's loaded TLS configuration.
 #[derive(Clone)]
 pub struct ServerTls {
     acceptor: TlsAcceptor,
     only: bool,
-    /// How long a client may take for its part of the handshake.
     pub(crate) handshake_timeout: Duration,
 }
 
@@ -98,11 +82,8 @@ impl std::fmt::Debug for ServerTls {
     }
 }
 
-/// Reads what the arguments name; makes a certificate for `listen` where that is asked for and there is
-/// none. `None`: no TLS is asked for. Blocks on the file system.
-///
-/// # Errors
-/// See [`ServerTlsError`].
+/// Loads the configured files, first generating a self-signed certificate for `listen` if one is requested and missing.
+/// Returns `None` if TLS is not configured. Blocks.
 pub fn server_tls(args: &TlsArgs, listen: IpAddr) -> Result<Option<ServerConfig>, ServerTlsError> {
     let (certificate, key) = match (&args.tls_self_signed, &args.tls_cert, &args.tls_key) {
         (Some(directory), None, None) => {
@@ -138,22 +119,19 @@ pub fn server_tls(args: &TlsArgs, listen: IpAddr) -> Result<Option<ServerConfig>
     };
     let chain =
         certificates(&read(&certificate)?).map_err(|error| unusable(&certificate, error))?;
-    // The error of the parser says nothing of the key itself.
+    // The parser's error does not contain the key.
     let secret = PrivateKeyDer::from_pem_slice(read(&key)?.as_bytes())
         .map_err(|error| unusable(&key, error))?;
     let mut config = builder
         .with_single_cert(chain, secret)
         .map_err(|error| unusable(&certificate, error))?;
-    // Connections live long and clients of ours resume none: a ticket would only be one more secret.
+    // Connections are long-lived and Baton's clients never resume, so a ticket would only be one more secret.
     config.send_tls13_tickets = 0;
     Ok(Some(config))
 }
 
 impl ServerTls {
-    /// The same for an NFS server.
-    ///
-    /// # Errors
-    /// See [`ServerTlsError`].
+    /// Like [`server_tls`], with the ALPN protocol and options for NFS.
     pub fn load(args: &TlsArgs, listen: IpAddr) -> Result<Option<ServerTls>, ServerTlsError> {
         let Some(mut config) = server_tls(args, listen)? else {
             return Ok(None);
@@ -171,7 +149,7 @@ impl ServerTls {
         self.only
     }
 
-    /// The server's side of the handshake.
+    /// Performs the server's side of the handshake.
     pub(crate) async fn accept(&self, stream: TcpStream) -> std::io::Result<Stream> {
         let secured = self.acceptor.accept(Stream::from(stream)).await?;
         Ok(Stream::from(tokio_rustls::TlsStream::from(secured)))

@@ -1,18 +1,18 @@
-//! Reads and writes the records of one connection.
+//! The limits and errors that the handshake and the connection share.
 
 use std::time::Duration;
 
-use storage_disk::nfs::xdr::XdrError;
+use storage_disk::xdr::XdrError;
 
-/// How long the rest of a call may take once it has begun to arrive, and a client to take a reply.
+/// The time for which a client may stall in the middle of a call, or while reading a reply.
 pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How much is read at once, and how much of small replies is gathered into one system call.
+/// The size of the read buffer, and of a batch of small replies.
 pub(super) const GATHER_BYTES: usize = 256 << 10;
 
-/// Why a connection is not listened to any longer.
+/// The reason why the server closes a connection.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum End {
+pub(super) enum CloseReason {
     #[error("{0}")]
     Io(#[from] std::io::Error),
     #[error("invalid RPC call: {0}")]
@@ -22,7 +22,7 @@ pub(super) enum End {
     #[error("a call was not received completely within {STALL_TIMEOUT:?}")]
     Stalled,
     #[error("the client requested TLS and then continued unencrypted")]
-    InClear,
+    Unencrypted,
     #[error("the TLS handshake failed: {0}")]
     Handshake(std::io::Error),
 }

@@ -17,16 +17,16 @@ use tokio_stream::wrappers::TcpListenerStream;
 
 use super::{ExportArgs, ExportError};
 
-/// Clients at once: programs that copy quickly open a few connections each.
+/// The limit on connections. Fast copy tools open several each.
 const CLIENTS_MAX: usize = 16;
 
-/// How long to wait after a failed accept (no descriptors left), so as not to spin.
+/// The pause after a failed accept, which avoids spinning when descriptors run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// After how long a silent client is asked whether it is still there.
+/// The idle time before TCP keepalive probes start.
 const KEEPALIVE: Duration = Duration::from_secs(30);
 
-/// Somebody who has connected.
+/// An accepted connection.
 enum Client {
     Unix(UnixStream),
     Tcp(TcpStream, TlsAcceptor),
@@ -52,22 +52,21 @@ impl Client {
 pub(super) struct ExportListener {
     address: String,
     clients: BoxStream<'static, io::Result<Client>>,
-    /// Goes with the door.
     _socket: Option<Socket>,
 }
 
-/// The file of a Unix socket.
+/// Removes a Unix socket's file when dropped.
 struct Socket(PathBuf);
 
 impl Drop for Socket {
     fn drop(&mut self) {
-        // It may be gone already.
+        // The file may already be gone.
         let _ = std::fs::remove_file(&self.0);
     }
 }
 
 impl ExportListener {
-    /// Listens where the arguments say.
+    /// Listens on the configured socket or address.
     pub(super) async fn open(args: &ExportArgs) -> Result<ExportListener, ExportError> {
         let failed = |at: String| move |source| ExportError::Listen { at, source };
         let (Some(listen), None) = (args.listen, &args.socket) else {
@@ -93,12 +92,12 @@ impl ExportListener {
         })
     }
 
-    /// Where clients find it, as a URI of NBD.
+    /// Returns the NBD URI for clients.
     pub(super) fn address(&self) -> &str {
         &self.address
     }
 
-    /// Serves whoever comes, for ever.
+    /// Accepts and serves clients until the future is dropped.
     pub(super) async fn serve(mut self, exports: Arc<[Export]>) {
         let mut open = JoinSet::new();
         loop {
@@ -136,7 +135,7 @@ fn acceptor(args: &ExportArgs, listen: SocketAddr) -> Result<TlsAcceptor, Export
         ..TlsArgs::default()
     };
     let config = server_tls(&files, listen.ip())?;
-    // The command line asks for all three files.
+    // With `--listen`, the command line requires all three files.
     let config = config.ok_or(nfs_server::ServerTlsError::NoCertificate { flag: "--listen" })?;
     Ok(TlsAcceptor::from(Arc::new(config)))
 }

@@ -16,7 +16,7 @@ const SIZE_BYTES_MAX: u64 = 64 << 40;
 /// The only incompatible feature that does not affect reading: reference counts may be stale.
 const DIRTY: u64 = 1;
 
-/// What a file holds for one block.
+/// A file's mapping for one block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Cluster {
     /// Nothing: the backing file has it.

@@ -1,7 +1,11 @@
 //! The task that owns a disk's I/O: it sends requests, tracks replies, reconnects, commits and replays.
 //!
-//! Its loop sends what it may, publishes the state and waits for one event. The rules for what may be sent are in
-//! [`Engine::pump`] and [`super::writes`].
+//! `FencedDisk` spawns one engine per NFS disk. Its loop sends what it may, publishes the state and waits for one
+//! event. The rules for what may be sent are in [`Engine::pump`] and [`super::writes`].
+//!
+//! A WRITE that is lost with its connection is *in doubt*: the server may still execute it, on top of newer data. The
+//! engine therefore sends nothing more under that fencing token and requests a *re-key*. A claim of the new token makes
+//! the server reject the old calls, and the engine then *replays* them in order.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -37,25 +41,25 @@ mod zeroes;
 use reads::{Piece, Reads};
 use zeroes::Zeroes;
 
-/// From this many uncommitted bytes on the engine commits without being asked by the guest.
+/// The amount of uncommitted data at which the engine commits without a flush from the guest.
 const COMMIT_FROM_BYTES: usize = UNCOMMITTED_BYTES_MAX / 2;
 
-/// Pieces of reads waiting to be sent, at most, before further requests are left in their queue.
+/// The limit on unsent READs, and on ranges to zero. Further requests stay in the channel.
 const READS_MAX: usize = 1024;
 
-/// Pauses between attempts to connect: from, to (doubling).
+/// The minimum and maximum of the exponential backoff between connection attempts.
 const RECONNECT_PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
 
-/// A connection that is left for a relay has so long to answer what was sent: its way is said to be cut.
-const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time for outstanding replies before switching to a relay. It is short because the old route is reported broken.
+const REROUTE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A server that is full or has an I/O error is asked again so often.
+/// The retry interval for a server that is full or has an I/O error.
 const STALL_PAUSE: Duration = Duration::from_secs(1);
 
-/// A server that says "later" (JUKEBOX) is asked again so often.
-const LATER_PAUSE: Duration = Duration::from_millis(100);
+/// The retry interval after NFS3ERR_JUKEBOX.
+const JUKEBOX_PAUSE: Duration = Duration::from_millis(100);
 
-/// What the guest asks.
+/// A request from the disk's handle.
 #[derive(Debug)]
 pub(crate) enum Request {
     Read {
@@ -81,31 +85,31 @@ pub(crate) enum Request {
     },
 }
 
-/// A fresh token, claimed and confirmed.
+/// A request to switch to a token that has been claimed and confirmed.
 #[derive(Debug)]
 pub(crate) struct Rekey {
     pub(crate) token: Token,
     pub(crate) reply: oneshot::Sender<Result<(), RekeyError>>,
 }
 
-/// A guest's WRITE, cut into pieces that the server takes.
+/// A guest write, split to the server's transfer size.
 #[derive(Debug)]
 struct WriteRequest {
     pieces_left: usize,
     reply: oneshot::Sender<Result<(), DiskError>>,
 }
 
-/// What the pieces of one WRITE have in common; nothing once it is answered.
+/// The state that the pieces of one write share; `None` once the guest has its reply.
 type SharedRequest = Arc<std::sync::Mutex<Option<WriteRequest>>>;
 
 #[derive(Debug)]
 struct Flush {
-    /// Everything before it is to be on stable storage.
+    /// All writes before this sequence number must become durable.
     end: Sequence,
     reply: oneshot::Sender<()>,
 }
 
-/// The path to the server.
+/// The state of the connection to the server.
 enum Link {
     Up {
         client: NfsClient,
@@ -118,15 +122,15 @@ enum Link {
     /// Closed while no I/O was pending. A server at its connection limit evicts one connection for each new one, so reconnecting
     /// before the next request would keep all idle files evicting each other.
     Idle,
-    /// Given up until a re-key.
+    /// Closed until a re-key.
     Down,
 }
 
-/// Why, and until when, nothing is sent.
+/// A pause in sending after the server refused a call.
 #[derive(Debug)]
 struct Stall {
     until: Instant,
-    /// Told to watchers; a server that only says "later" is not.
+    /// The reason for watchers; `None` for NFS3ERR_JUKEBOX, which is not reported.
     reason: Option<String>,
     of: Kind,
 }
@@ -138,16 +142,16 @@ enum Kind {
     Commit,
 }
 
-/// A replay after a re-key: until it is done the guest's reads and newer writes wait. It begins with a COMMIT where the server
-/// holds uncommitted data ([`Engine::verify`]).
+/// A replay after a re-key. Reads wait until it ends, and newer writes queue behind it. If the server has uncommitted
+/// data, it starts with a COMMIT ([`Engine::must_check_verifier`]).
 #[derive(Debug)]
 struct Replay {
     end: Sequence,
     replies: Vec<oneshot::Sender<Result<(), RekeyError>>>,
 }
 
-/// A call that has ended.
-enum Done {
+/// The result of one NFS call.
+enum Completion {
     Read {
         piece: Piece,
         result: Result<ReadReply, NfsError>,
@@ -171,15 +175,15 @@ pub(crate) struct Engine {
     shared: Arc<Shared>,
 
     link: Link,
-    /// The connection is to be left for another way: nothing new is sent on it, and what has no answer by then is lost.
-    leaves_by: Option<Instant>,
+    /// Set after a route change. The old connection sends nothing new, and calls unanswered at this time are lost.
+    close_deadline: Option<Instant>,
     pause: Duration,
-    /// Why a server that answers keeps refusing to reopen the file.
+    /// The error of a reachable server that keeps refusing to reopen the file.
     refusal: Option<String>,
     file: FileHandle,
     limits: Limits,
     token: Token,
-    calls: FuturesUnordered<BoxFuture<'static, Done>>,
+    calls: FuturesUnordered<BoxFuture<'static, Completion>>,
 
     writes: WriteLog,
     write_requests: HashMap<Sequence, SharedRequest>,
@@ -189,13 +193,14 @@ pub(crate) struct Engine {
     drains: Vec<oneshot::Sender<Result<Drained, DrainError>>>,
     commit_sent: bool,
 
-    /// A WRITE under the present token was lost with its connection.
+    /// A WRITE under the current token was lost with its connection.
     in_doubt: bool,
-    /// After a reconnect: is the server still in the life in which it took uncommitted data?
-    verify: bool,
+    /// Set after a reconnect with uncommitted data. A COMMIT must show that the server has not restarted before
+    /// anything else is sent.
+    must_check_verifier: bool,
     rekey_wanted: Option<RekeyReason>,
     stall: Option<Stall>,
-    /// The last pump sent nothing because of the stall: its end is waited for.
+    /// The last pump sent nothing because of the stall, so a timer must wake the loop when it ends.
     waits_for_stall: bool,
     replay: Option<Replay>,
 }
@@ -219,7 +224,7 @@ impl Engine {
             link: Link::Up {
                 client: opened.client,
             },
-            leaves_by: None,
+            close_deadline: None,
             pause: RECONNECT_PAUSE.0,
             refusal: None,
             file: opened.file,
@@ -233,7 +238,7 @@ impl Engine {
             drains: Vec::new(),
             commit_sent: false,
             in_doubt: false,
-            verify: false,
+            must_check_verifier: false,
             rekey_wanted: None,
             stall: None,
             waits_for_stall: false,
@@ -248,7 +253,7 @@ impl Engine {
         mut rekeys: mpsc::Receiver<Rekey>,
     ) {
         loop {
-            self.take_way();
+            self.apply_route();
             self.pump();
             if matches!(self.link, Link::Idle) && self.has_pending_io() {
                 self.dial();
@@ -257,7 +262,7 @@ impl Engine {
             let room = self.writes.bytes() < UNCOMMITTED_BYTES_MAX
                 && self.reads.waiting() < READS_MAX
                 && self.zeroes.len() < READS_MAX;
-            let alarm = self.alarm();
+            let next_timer = self.next_timer();
             tokio::select! {
                 Some(rekey) = rekeys.recv() => self.rekey(rekey),
                 request = requests.recv(), if room => match request {
@@ -269,8 +274,8 @@ impl Engine {
                     LinkChange::Lost(why) => self.link_lost(&why),
                     LinkChange::Dialed(opened) => self.dialed(*opened),
                 },
-                () = tokio::time::sleep_until(alarm.unwrap_or_else(Instant::now)),
-                    if alarm.is_some() => self.alarmed(),
+                () = tokio::time::sleep_until(next_timer.unwrap_or_else(Instant::now)),
+                    if next_timer.is_some() => self.handle_timers(),
                 () = self.shared.released.notified() => {}
             }
         }
@@ -288,21 +293,21 @@ impl Engine {
         }
     }
 
-    /// Leaves the present connection when another way was named: as soon as what was sent on it is answered, so that nothing
-    /// is in doubt.
-    fn take_way(&mut self) {
-        let named = self.shared.way();
-        let way = (*named != self.dialer.relay).then(|| named.clone());
+    /// Applies a route change. The old connection closes once its calls are answered, so that no write is left in
+    /// doubt.
+    fn apply_route(&mut self) {
+        let named = self.shared.route();
+        let route = (*named != self.dialer.relay).then(|| named.clone());
         drop(named);
-        if let Some(way) = way {
-            tracing::info!(disk = %self.spec.path, through = ?way, "the route to the server changed");
-            let patience = match &way {
-                Some(_) => LEAVE_TIMEOUT,
+        if let Some(route) = route {
+            tracing::info!(disk = %self.spec.path, through = ?route, "the route to the server changed");
+            let grace = match &route {
+                Some(_) => REROUTE_TIMEOUT,
                 None => self.spec.call_timeout,
             };
-            self.dialer = self.dialer.through(way);
+            self.dialer = self.dialer.through(route);
             match &self.link {
-                Link::Up { .. } => self.leaves_by = Some(Instant::now() + patience),
+                Link::Up { .. } => self.close_deadline = Some(Instant::now() + grace),
                 Link::Dialing(_) | Link::Pausing { .. } => {
                     self.pause = RECONNECT_PAUSE.0;
                     self.dial();
@@ -311,19 +316,19 @@ impl Engine {
                 Link::Down | Link::Idle => {}
             }
         }
-        if self.leaves_by.is_some() && self.calls.is_empty() {
-            self.leave();
+        if self.close_deadline.is_some() && self.calls.is_empty() {
+            self.close_for_new_route();
         }
     }
 
-    fn leave(&mut self) {
-        self.leaves_by = None;
+    fn close_for_new_route(&mut self) {
+        self.close_deadline = None;
         if let Link::Up { client } = &self.link {
             client.connection().close("the route to the server changed");
         }
     }
 
-    /// Cuts a request into pieces that the server takes.
+    /// Queues a request, split to the server's transfer size.
     fn admit(&mut self, request: Request) {
         match request {
             Request::Read {
@@ -368,12 +373,12 @@ impl Engine {
         }
     }
 
-    /// A fresh token: everything that has no answer is sent again under it, on a new connection, so that whatever is stuck in
-    /// the old path carries a dead token. What the server took is sent again only if it has forgotten it since.
+    /// Switches to a new token and connection, and resends all unanswered calls. Calls that are stuck on the old path
+    /// carry the stale token. Acknowledged writes are resent only if the server has lost them.
     fn rekey(&mut self, rekey: Rekey) {
         let Rekey { token, reply } = rekey;
         if token == self.token && self.rekey_wanted.is_none() {
-            // Asked again, the first answer having been lost.
+            // The caller is retrying because the first reply was lost.
             match &mut self.replay {
                 Some(replay) => replay.replies.push(reply),
                 None => drop(reply.send(Ok(()))),
@@ -397,7 +402,7 @@ impl Engine {
         self.in_doubt = false;
         self.rekey_wanted = None;
         self.stall = None;
-        self.verify = self.writes.resume();
+        self.must_check_verifier = self.writes.resume();
         self.reads.resend();
         let mut replies = self
             .replay
@@ -409,7 +414,7 @@ impl Engine {
             end: self.writes.end(),
             replies,
         });
-        self.leaves_by = None;
+        self.close_deadline = None;
         self.pause = RECONNECT_PAUSE.0;
         self.dial();
     }
@@ -426,7 +431,7 @@ impl Engine {
         }));
     }
 
-    /// All calls of the lost connection have been accounted for.
+    /// Handles a lost connection, after the results of all its calls have been processed.
     fn link_lost(&mut self, why: &str) {
         if self.rekey_wanted.is_none() && !self.in_doubt && !self.has_pending_io() {
             tracing::debug!(disk = %self.spec.path, why, "idle connection closed");
@@ -442,7 +447,7 @@ impl Engine {
             });
             self.link = Link::Down;
         } else {
-            self.verify = self.writes.unstable_bytes() > 0;
+            self.must_check_verifier = self.writes.unstable_bytes() > 0;
             self.link = Link::Pausing {
                 until: Instant::now(),
                 error: why.to_owned(),
@@ -478,8 +483,8 @@ impl Engine {
         }
     }
 
-    /// The next moment at which something is to be tried again.
-    fn alarm(&self) -> Option<Instant> {
+    /// Returns the time of the next retry or deadline.
+    fn next_timer(&self) -> Option<Instant> {
         let link = match &self.link {
             Link::Pausing { until, .. } => Some(*until),
             _ => None,
@@ -489,12 +494,15 @@ impl Engine {
             .as_ref()
             .filter(|_| self.waits_for_stall)
             .map(|stall| stall.until);
-        link.into_iter().chain(stall).chain(self.leaves_by).min()
+        link.into_iter()
+            .chain(stall)
+            .chain(self.close_deadline)
+            .min()
     }
 
-    fn alarmed(&mut self) {
-        if self.leaves_by.is_some_and(|by| by <= Instant::now()) {
-            self.leave();
+    fn handle_timers(&mut self) {
+        if self.close_deadline.is_some_and(|by| by <= Instant::now()) {
+            self.close_for_new_route();
         }
         if matches!(&self.link, Link::Pausing { until, .. } if *until <= Instant::now()) {
             self.dial();
@@ -538,7 +546,7 @@ impl Engine {
             (None, Link::Pausing { error, .. }, _) => DiskState::Reconnecting {
                 error: error.clone(),
             },
-            // While dialling what was said before still holds.
+            // Keep reporting the previous error while connecting.
             (None, Link::Dialing(_), _) => match &self.status.borrow().state {
                 state @ DiskState::Reconnecting { .. } => state.clone(),
                 _ => DiskState::Reconnecting {
@@ -554,7 +562,7 @@ impl Engine {
                 }),
             ) => DiskState::Stalled {
                 reason: reason.clone(),
-                unpromised: self.waits_unpromised(),
+                unpromised: self.only_unacknowledged_writes_wait(),
             },
             (None, _, _) => DiskState::Ready,
         };
@@ -570,14 +578,13 @@ impl Engine {
     }
 }
 
-/// What has become of the path to the server.
 enum LinkChange {
     Lost(Arc<str>),
     Dialed(Box<Result<Opened, OpenError>>),
 }
 
-/// Resolves when the connection has ended or dialling has; never where there is neither. Asked
-/// only when no call is open, so that all that were have been accounted for.
+/// Waits until the connection closes or a connection attempt ends; pends forever in other states. Polled only while no
+/// call is in flight, so that every result is processed first.
 async fn link_change(link: &mut Link) -> LinkChange {
     match link {
         Link::Up { client } => LinkChange::Lost(client.connection().closed().await),

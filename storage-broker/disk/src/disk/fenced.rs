@@ -1,4 +1,8 @@
-//! A disk on an NFS volume: a handle to the task that owns its I/O.
+//! A disk on an NFS volume: a handle to the task that owns its I/O. Monitors and the broker get one from `open_disk`.
+//!
+//! Every call carries the VM's fencing token as its group ID. Once the file is claimed with a newer token, the server
+//! rejects these calls. Requests then stay pending, and only a *re-key* to a newer token resumes them. The monitor can
+//! also *hold* the disk, which stops new I/O, and *drain* it, which makes all writes durable.
 
 use std::sync::Arc;
 use std::sync::Mutex;
@@ -22,11 +26,10 @@ use crate::latency::LatencyHistogram;
 use crate::nfs::Credential;
 use crate::volume::{NfsUrl, VolumeUrl};
 
-/// Requests taken in and not yet looked at; more wait at the sender.
+/// The capacity of the engine's request channel. Further senders wait.
 const QUEUE_MAX: usize = 256;
 
-/// A disk whose I/O carries the machine's token, so that the storage server itself refuses a
-/// former owner.
+/// A disk whose I/O carries the VM's fencing token, so that the storage server itself rejects a former owner.
 #[derive(Debug)]
 pub struct FencedDisk {
     volume: VolumeUrl,
@@ -38,17 +41,14 @@ pub struct FencedDisk {
 }
 
 impl FencedDisk {
-    /// Finds the file (LOOKUP and GETATTR only) and starts the task that does its I/O.
-    ///
-    /// # Errors
-    /// See [`OpenError`].
+    /// Looks up the file without changing it, and starts the task that does its I/O.
     pub async fn open(url: &NfsUrl, spec: &DiskSpec, dialer: &Dialer) -> Result<Self, OpenError> {
         let credential = Credential {
             uid: spec.uid,
             gid: spec.token.gid(),
         };
         let opened = open_file(url, &spec.path, credential, dialer, spec.call_timeout).await?;
-        // A file that is being grown is larger than its machine knows.
+        // During a resize, the file is larger than the size that the VM knows.
         let size_bytes = opened.attributes.size_bytes.min(spec.size_bytes_max);
         let (requests, request_queue) = mpsc::channel(QUEUE_MAX);
         let (rekeys, rekey_queue) = mpsc::channel(4);
@@ -59,7 +59,7 @@ impl FencedDisk {
         let shared = Arc::new(Shared {
             held: Mutex::new(false),
             released: Notify::new(),
-            way: Mutex::new(dialer.relay.clone()),
+            route: Mutex::new(dialer.relay.clone()),
             gives_back: AtomicBool::new(false),
             writes_unanswered: AtomicBool::new(false),
             read_bytes: AtomicU64::new(0),
@@ -194,7 +194,7 @@ impl Disk for FencedDisk {
     }
 
     fn take_ways(&self, ways: &StorageRoutes) {
-        *self.shared.way() = ways.get(&self.volume).cloned();
+        *self.shared.route() = ways.get(&self.volume).cloned();
         self.shared.released.notify_one();
     }
 
@@ -216,7 +216,7 @@ impl Disk for FencedDisk {
                 .map_err(|_| DiskError::Closed)?;
             answer.await.map_err(|_| DiskError::Closed)?
         };
-        let stands_still = async {
+        let no_progress = async {
             let progress = || self.shared.progress.load(Ordering::Relaxed);
             let mut seen = progress();
             loop {
@@ -230,13 +230,13 @@ impl Disk for FencedDisk {
         tokio::select! {
             biased;
             result = rekeyed => result,
-            () = stands_still => Err(RekeyError::TimedOut(timeout)),
+            () = no_progress => Err(RekeyError::TimedOut(timeout)),
         }
     }
 
     async fn drain(&self, timeout: Duration) -> Result<Drained, DrainError> {
         let mut status = self.watch();
-        // In the queue of requests, so that it comes after every request begun before it.
+        // The drain uses the request queue, so that it follows every earlier request.
         let drained = self.request(|reply| Request::Drain { reply });
         let needs_rekey = async {
             let wants = |status: &DiskStatus| matches!(status.state, DiskState::NeedsRekey { .. });

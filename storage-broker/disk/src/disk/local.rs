@@ -31,10 +31,10 @@ use crate::latency::LatencyHistogram;
 use crate::nfs::IN_FLIGHT_MAX;
 use crate::volume::VolumeUrl;
 
-/// A full file system is tried again so often.
+/// The retry interval after an I/O error, such as a full file system.
 const STALL_PAUSE: Duration = Duration::from_secs(1);
 
-/// A disk's file or device, opened.
+/// A disk's open file or device.
 #[derive(Debug)]
 pub struct LocalFile {
     file: File,
@@ -43,10 +43,10 @@ pub struct LocalFile {
 }
 
 impl LocalFile {
-    /// One that somebody else has opened.
+    /// Wraps a file that was opened elsewhere.
     ///
     /// # Errors
-    /// When it is no file, or the kernel does not say how large it is.
+    /// If it is not a regular file, or its size is unavailable.
     pub fn handed(file: File) -> io::Result<LocalFile> {
         let metadata = file.metadata()?;
         if !metadata.is_file() {
@@ -59,15 +59,11 @@ impl LocalFile {
         })
     }
 
-    /// The file, for whoever hands it on.
     pub fn into_file(self) -> File {
         self.file
     }
 
-    /// The same, opened once more.
-    ///
-    /// # Errors
-    /// When the process has no descriptor left.
+    /// Duplicates the file descriptor.
     pub fn try_clone(&self) -> io::Result<LocalFile> {
         Ok(LocalFile {
             file: self.file.try_clone()?,
@@ -90,7 +86,7 @@ pub struct LocalDisk {
     is_device: bool,
     held: watch::Sender<bool>,
     status: watch::Sender<DiskStatus>,
-    /// Blocking threads in use at once.
+    /// Limits the blocking threads in use.
     threads: Semaphore,
     counters: Arc<Counters>,
     read_bytes: AtomicU64,
@@ -99,47 +95,47 @@ pub struct LocalDisk {
     guard: Option<Arc<dyn WriteGuard>>,
 }
 
-/// Requests that have begun and not ended, their blocking threads included.
+/// Counts unfinished requests, including those that only a blocking thread still runs.
 #[derive(Debug, Default)]
 struct Counters {
     open: watch::Sender<usize>,
     writes: AtomicU32,
 }
 
-/// Counts a request; held by its caller and by its thread, whichever lives longer.
-struct Counted {
+/// Counts a request until both its caller and its thread have dropped it.
+struct PendingRequest {
     counters: Arc<Counters>,
     is_write: bool,
 }
 
-impl Counted {
+impl PendingRequest {
     fn new(counters: &Arc<Counters>, is_write: bool) -> Arc<Self> {
         counters.open.send_modify(|count| *count += 1);
-        Arc::new(Counted {
+        Arc::new(PendingRequest {
             counters: counters.clone(),
             is_write,
         })
     }
 }
 
-impl Drop for Counted {
+impl Drop for PendingRequest {
     fn drop(&mut self) {
         self.counters.open.send_modify(|count| *count -= 1);
     }
 }
 
-/// A request that may reach the file: one that waits for a held disk does not.
-struct UnderWay(Arc<Counted>);
+/// A request that may reach the file, unlike one that waits for a held disk.
+struct InFlight(Arc<PendingRequest>);
 
-impl UnderWay {
-    fn new(counted: Arc<Counted>) -> UnderWay {
+impl InFlight {
+    fn new(counted: Arc<PendingRequest>) -> InFlight {
         let writes = &counted.counters.writes;
         writes.fetch_add(counted.is_write.into(), Ordering::SeqCst);
-        UnderWay(counted)
+        InFlight(counted)
     }
 }
 
-impl Drop for UnderWay {
+impl Drop for InFlight {
     fn drop(&mut self) {
         let writes = &self.0.counters.writes;
         writes.fetch_sub(self.0.is_write.into(), Ordering::SeqCst);
@@ -147,10 +143,7 @@ impl Drop for UnderWay {
 }
 
 impl LocalDisk {
-    /// Opens a disk; in a directory no link may lead out of it.
-    ///
-    /// # Errors
-    /// See [`OpenError`].
+    /// Opens a disk. Symbolic links must not lead out of the volume's directory.
     pub async fn open(spec: &DiskSpec) -> Result<LocalDisk, OpenError> {
         let asked = spec.clone();
         let opened = tokio::task::spawn_blocking(move || LocalDisk::open_file(&asked)).await;
@@ -161,7 +154,7 @@ impl LocalDisk {
                 source: io::Error::other(error),
             })
         })?;
-        // One that is on an NFS server is none of this host's.
+        // A disk on NFS has no local file.
         let file = file.ok_or_else(|| OpenError::NotFound {
             volume: spec.volume.to_string(),
             path: spec.path.clone(),
@@ -169,10 +162,7 @@ impl LocalDisk {
         Ok(LocalDisk::from_file(file, spec))
     }
 
-    /// Opens the file or device alone, for a process that may not later on; `None` for a disk on an NFS server. Blocks.
-    ///
-    /// # Errors
-    /// See [`OpenError`].
+    /// Opens only the file or device, before a process loses the right to do so. Returns `None` for NFS. Blocks.
     pub fn open_file(spec: &DiskSpec) -> Result<Option<LocalFile>, OpenError> {
         match &spec.volume {
             VolumeUrl::Nfs(_) => Ok(None),
@@ -188,11 +178,11 @@ impl LocalDisk {
         }
     }
 
-    /// A disk in what [`LocalDisk::open_file`] opened.
+    /// Creates a disk from the result of [`LocalDisk::open_file`].
     pub fn from_file(opened: LocalFile, spec: &DiskSpec) -> LocalDisk {
         LocalDisk {
             file: Arc::new(opened.file),
-            // A file that is being grown is larger than its machine knows.
+            // During a resize, the file is larger than the size that the VM knows.
             size_bytes: AtomicU64::new(opened.size_bytes.min(spec.size_bytes_max)),
             is_device: opened.is_device,
             held: watch::Sender::new(false),
@@ -220,7 +210,7 @@ impl LocalDisk {
 
     fn check(&self, offset: u64, length: u64) -> Result<(), DiskError> {
         check_range(offset, length, self.size_bytes())?;
-        if self.is_device && !device::is_whole(offset, length) {
+        if self.is_device && !device::is_block_aligned(offset, length) {
             return Err(DiskError::NotWhole { offset, length });
         }
         Ok(())
@@ -228,7 +218,7 @@ impl LocalDisk {
 
     fn set_state(&self, state: DiskState) {
         self.status.send_if_modified(|status| {
-            // What has failed stays so.
+            // `Failed` is permanent.
             if status.state == state || matches!(status.state, DiskState::Failed { .. }) {
                 return false;
             }
@@ -237,22 +227,22 @@ impl LocalDisk {
         });
     }
 
-    /// From now on a write is under way; none while the disk is held.
-    fn begin(&self, counted: Arc<Counted>) -> Option<UnderWay> {
-        let under_way = UnderWay::new(counted);
-        (!self.is_held()).then_some(under_way)
+    /// Marks a request as in flight, unless the disk is held. Counting comes first, so that a concurrent `hold` cannot
+    /// miss it.
+    fn begin(&self, counted: Arc<PendingRequest>) -> Option<InFlight> {
+        let in_flight = InFlight::new(counted);
+        (!self.is_held()).then_some(in_flight)
     }
 
-    /// Runs one operation when the disk is not held, again and again while the file system is
-    /// full or has an error that may pass.
+    /// Runs an operation once the disk is not held, and retries it after I/O errors such as a full file system.
     async fn run<T: Send + 'static>(
         &self,
-        counted: Arc<Counted>,
+        counted: Arc<PendingRequest>,
         operation: impl Fn(&File) -> io::Result<T> + Clone + Send + 'static,
     ) -> Result<T, DiskError> {
         loop {
             let _ = self.held.subscribe().wait_for(|held| !held).await;
-            let Some(under_way) = self.begin(counted.clone()) else {
+            let Some(in_flight) = self.begin(counted.clone()) else {
                 continue;
             };
             let guard = self.guard.clone().filter(|_| counted.is_write);
@@ -261,7 +251,7 @@ impl LocalDisk {
                 Some(guard) if !guard.allows_writes() => Ok(None),
                 _ => operation(file).map(Some),
             };
-            let result = self.once(under_way, guarded).await?;
+            let result = self.once(in_flight, guarded).await?;
             match result {
                 Ok(None) => return Err(DiskError::Closed),
                 Ok(Some(value)) => {
@@ -304,7 +294,7 @@ impl LocalDisk {
         .map_err(|_| DiskError::Closed)
     }
 
-    async fn sync(&self, counted: Arc<Counted>) -> Result<(), DiskError> {
+    async fn sync(&self, counted: Arc<PendingRequest>) -> Result<(), DiskError> {
         if let DiskState::Failed { reason } = &self.status.borrow().state {
             return Err(DiskError::Failed {
                 reason: reason.clone(),
@@ -312,8 +302,7 @@ impl LocalDisk {
         }
         match self.once(counted, File::sync_data).await? {
             Ok(()) => Ok(()),
-            // The kernel has forgotten which pages it could not write: asking again would be told
-            // that all is well.
+            // The kernel forgets which pages it failed to write, so a retry would falsely succeed.
             Err(error) => {
                 let reason = format!("fdatasync: {error}");
                 self.set_state(DiskState::Failed {
@@ -358,7 +347,7 @@ impl Disk for LocalDisk {
 
     async fn read(&self, offset: u64, length: u32) -> Result<Bytes, DiskError> {
         self.check(offset, length.into())?;
-        let counted = Counted::new(&self.counters, false);
+        let counted = PendingRequest::new(&self.counters, false);
         let is_device = self.is_device;
         let read = move |file: &File| {
             if is_device {
@@ -376,7 +365,7 @@ impl Disk for LocalDisk {
     async fn write(&self, offset: u64, data: Bytes) -> Result<(), DiskError> {
         let length = data.len() as u64;
         self.check(offset, length)?;
-        let counted = Counted::new(&self.counters, true);
+        let counted = PendingRequest::new(&self.counters, true);
         let began = Instant::now();
         let is_device = self.is_device;
         let write = move |file: &File| match is_device {
@@ -396,7 +385,7 @@ impl Disk for LocalDisk {
         may_free: bool,
     ) -> Result<(), DiskError> {
         check_range(offset, length, self.size_bytes())?;
-        let counted = Counted::new(&self.counters, true);
+        let counted = PendingRequest::new(&self.counters, true);
         self.run(counted, move |file: &File| {
             space::write_zeroes(file, offset, length, may_free)
         })
@@ -405,7 +394,7 @@ impl Disk for LocalDisk {
 
     async fn discard(&self, offset: u64, length: u64) -> Result<(), DiskError> {
         check_range(offset, length, self.size_bytes())?;
-        let counted = Counted::new(&self.counters, true);
+        let counted = PendingRequest::new(&self.counters, true);
         self.run(counted, move |file: &File| {
             space::discard(file, offset, length)
         })
@@ -414,7 +403,7 @@ impl Disk for LocalDisk {
 
     async fn extents(&self, offset: u64, length: u64) -> Result<Vec<Extent>, DiskError> {
         check_range(offset, length, self.size_bytes())?;
-        let counted = Counted::new(&self.counters, false);
+        let counted = PendingRequest::new(&self.counters, false);
         self.run(counted, move |file: &File| {
             space::extents(file, offset, length)
         })
@@ -422,7 +411,7 @@ impl Disk for LocalDisk {
     }
 
     async fn flush(&self) -> Result<(), DiskError> {
-        let counted = Counted::new(&self.counters, false);
+        let counted = PendingRequest::new(&self.counters, false);
         let _ = self.held.subscribe().wait_for(|held| !held).await;
         self.sync(counted).await
     }
@@ -439,7 +428,7 @@ impl Disk for LocalDisk {
         *self.held.borrow()
     }
 
-    /// Who leaves waits until all is written.
+    /// Does nothing: a migration waits until all writes have completed.
     fn give_back(&self, _: bool) {}
 
     fn watch(&self) -> watch::Receiver<DiskStatus> {
@@ -477,7 +466,7 @@ impl Disk for LocalDisk {
                 .subscribe()
                 .wait_for(|count| *count == 0)
                 .await;
-            self.sync(Counted::new(&self.counters, false)).await
+            self.sync(PendingRequest::new(&self.counters, false)).await
         };
         match tokio::time::timeout(timeout, quiet).await {
             Ok(Ok(())) => Ok(Drained),

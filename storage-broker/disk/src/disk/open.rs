@@ -17,56 +17,32 @@ use crate::nfs::{
 };
 use crate::volume::{DiskPath, NfsUrl};
 
-/// Why a disk could not be opened.
+/// A failure to open a disk.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The volume cannot be reached.
     #[error("cannot open disk `{path}`: {source}")]
     Mount {
-        /// The disk.
         path: DiskPath,
-        /// Why.
         source: Box<MountError>,
     },
-    /// The volume has no such file.
     #[error("volume {volume} has no disk `{path}`: create it first, or check its path")]
-    NotFound {
-        /// The volume.
-        volume: String,
-        /// The disk.
-        path: DiskPath,
-    },
-    /// There is something else of that name.
+    NotFound { volume: String, path: DiskPath },
     #[error("`{path}` on volume {volume} is not a regular file")]
-    NotAFile {
-        /// The volume.
-        volume: String,
-        /// The disk.
-        path: DiskPath,
-    },
-    /// The server refused to look.
+    NotAFile { volume: String, path: DiskPath },
     #[error(
         "cannot look up disk `{path}` on {volume}: {source}; the export's directories must be searchable (mode o+x)"
     )]
     Nfs {
-        /// The volume.
         volume: String,
-        /// The disk.
         path: DiskPath,
-        /// What it said.
         source: NfsError,
     },
-    /// The host does not let this monitor have the device.
     #[error(transparent)]
     Device(#[from] DeviceError),
-    /// The host's file system refused.
     #[error("cannot open disk `{path}` in {}: {source}", directory.display())]
     Io {
-        /// The volume's directory.
         directory: PathBuf,
-        /// The disk.
         path: DiskPath,
-        /// What it said.
         source: io::Error,
     },
 }
@@ -88,7 +64,7 @@ impl OpenError {
     }
 }
 
-/// A disk's file on an NFS volume, found.
+/// A disk's file on an NFS volume, with its connection.
 #[derive(Debug)]
 pub(crate) struct Opened {
     pub(crate) client: NfsClient,
@@ -146,7 +122,7 @@ pub(crate) async fn open_file(
     })
 }
 
-/// LOOKUP of each part of a path.
+/// Looks up each component of a path.
 pub(crate) async fn find(
     client: &NfsClient,
     credential: Credential,

@@ -3,40 +3,36 @@
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Mutex, MutexGuard};
 
+use host_util::lock::MutexExt;
 use tokio::sync::Notify;
 
 use crate::latency::LatencyHistogram;
 use crate::relay::Relay;
 
-/// What the handle and the engine both see.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(super) held: Mutex<bool>,
-    /// Told when the engine may do what it could not.
+    /// Wakes the engine after a release, a route change or a change of `gives_back`.
     pub(crate) released: Notify,
-    /// The way to the server that was named last: through that relay, or directly.
-    pub(super) way: Mutex<Option<Relay>>,
+    /// The most recently requested relay; `None` for a direct connection.
+    pub(super) route: Mutex<Option<Relay>>,
     /// See [`Disk::give_back`](super::Disk::give_back).
     pub(crate) gives_back: AtomicBool,
     pub(crate) writes_unanswered: AtomicBool,
     pub(crate) read_bytes: AtomicU64,
     pub(crate) written_bytes: AtomicU64,
     pub(crate) latency: LatencyHistogram,
-    /// Grows with what the server takes: bytes written, and the COMMIT that begins a replay.
+    /// Increases with each byte that the server accepts, and with the COMMIT that starts a replay.
     pub(crate) progress: AtomicU64,
 }
 
 impl Shared {
-    pub(super) fn way(&self) -> MutexGuard<'_, Option<Relay>> {
-        self.way
-            .lock()
-            .unwrap_or_else(|poisoned| poisoned.into_inner())
+    pub(super) fn route(&self) -> MutexGuard<'_, Option<Relay>> {
+        self.route.locked()
     }
 
-    /// The gate, locked: while it is, nobody can hold or release.
+    /// Locks the held flag. `hold` and `release` block until the guard is dropped.
     pub(crate) fn gate(&self) -> MutexGuard<'_, bool> {
-        self.held
-            .lock()
-            .unwrap_or_else(|poisoned| poisoned.into_inner())
+        self.held.locked()
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use nfs3_types::nfs3::{NFS_PROGRAM, nfsstat3};
 
 use super::*;
-use crate::nfs::scripted_server::{DISK, Mood, ScriptedServer};
+use crate::nfs::scripted_server::{Behavior, DISK, ScriptedServer};
 
 mod reconnects;
 mod zeroes;
@@ -65,7 +65,7 @@ fn spawn_write(
     tokio::spawn(async move { disk.write(offset, block(value)).await })
 }
 
-/// Writes a block that the server forgets as it restarts, and flushes it: that waits for a re-key.
+/// Writes a block, restarts the server so that it is lost, and starts a flush, which waits for a re-key.
 async fn flush_of_what_is_forgotten(
     server: &ScriptedServer,
     disk: &Arc<dyn Disk>,
@@ -82,7 +82,7 @@ async fn flush_of_what_is_forgotten(
     flush
 }
 
-/// Waits until a held disk has requests that pend: then a drain is told that it is held.
+/// Waits until a held disk has pending requests, which makes a drain fail with `Held`.
 async fn until_pending(disk: &Arc<dyn Disk>) {
     let pending = async {
         while disk.drain(SOON).await != Err(DrainError::Held) {
@@ -93,7 +93,7 @@ async fn until_pending(disk: &Arc<dyn Disk>) {
 }
 
 #[tokio::test]
-async fn what_is_written_is_read_back_and_a_flush_makes_it_durable() {
+async fn writes_read_back_and_flush_is_durable() {
     let server = server().await;
     let disk = disk(&server).await;
     assert_eq!(disk.size_bytes(), SIZE as u64);
@@ -113,7 +113,7 @@ async fn what_is_written_is_read_back_and_a_flush_makes_it_durable() {
 }
 
 #[tokio::test]
-async fn a_request_beyond_the_end_is_refused() {
+async fn out_of_range_request_is_refused() {
     let server = server().await;
     let disk = disk(&server).await;
     for (offset, length) in [(SIZE as u64, 1), (SIZE as u64 - 1, 2), (u64::MAX, 2)] {
@@ -127,7 +127,7 @@ async fn a_request_beyond_the_end_is_refused() {
 }
 
 #[tokio::test]
-async fn a_held_disk_sends_nothing_and_goes_on_when_released() {
+async fn held_disk_sends_nothing_until_released() {
     let server = server().await;
     let disk = disk(&server).await;
     disk.hold();
@@ -143,7 +143,7 @@ async fn a_held_disk_sends_nothing_and_goes_on_when_released() {
 }
 
 #[tokio::test]
-async fn a_refused_token_pends_the_guests_write_until_a_re_key() {
+async fn rejected_token_blocks_writes_until_rekey() {
     let server = server().await;
     let disk = disk(&server).await;
     server.world().gid = SECOND.gid();
@@ -173,7 +173,7 @@ async fn a_refused_token_pends_the_guests_write_until_a_re_key() {
     soon("the write", write).await.unwrap().unwrap();
     assert_eq!(disk.watch().borrow().token, SECOND);
     assert_eq!(server.world().volatile[..4096], block(7)[..]);
-    // Asked again, because the first answer may have been lost.
+    // A re-key is idempotent, because its reply may be lost.
     disk.rekey(SECOND, SOON).await.unwrap();
     let older = disk.rekey(FIRST, SOON).await;
     assert!(
@@ -183,7 +183,7 @@ async fn a_refused_token_pends_the_guests_write_until_a_re_key() {
 }
 
 #[tokio::test]
-async fn a_refused_re_key_says_so_and_the_next_one_loses_nothing() {
+async fn rejected_rekey_loses_no_write() {
     let server = server().await;
     let disk = disk(&server).await;
     let third = Token(9);
@@ -203,7 +203,7 @@ async fn a_refused_re_key_says_so_and_the_next_one_loses_nothing() {
 }
 
 #[tokio::test]
-async fn a_connection_lost_with_nothing_in_doubt_is_made_again_unseen() {
+async fn clean_disconnect_reconnects_silently() {
     let server = server().await;
     let disk = disk(&server).await;
     disk.write(0, block(1)).await.unwrap();
@@ -218,25 +218,25 @@ async fn a_connection_lost_with_nothing_in_doubt_is_made_again_unseen() {
 }
 
 #[tokio::test]
-async fn a_read_lost_with_its_connection_is_asked_again() {
+async fn lost_read_is_retried() {
     let server = server().await;
     let disk = disk(&server).await;
-    server.mood(Mood::Stuck);
+    server.behavior(Behavior::Stuck);
     let reader = disk.clone();
     let read = tokio::spawn(async move { reader.read(0, 4096).await });
     server
         .until("the READ inside the server", |world| world.open == 1)
         .await;
     server.cut();
-    server.mood(Mood::Normal);
+    server.behavior(Behavior::Normal);
     soon("the read", read).await.unwrap().unwrap();
 }
 
 #[tokio::test]
-async fn writes_lost_with_their_connection_are_in_doubt_and_sent_again_only_under_a_fresh_token() {
+async fn lost_writes_are_resent_only_after_rekey() {
     let server = server().await;
     let disk = disk(&server).await;
-    server.mood(Mood::Stuck);
+    server.behavior(Behavior::Stuck);
     let writes: Vec<_> = (0..4)
         .map(|n| spawn_write(&disk, n * 4096, n as u8 + 1))
         .collect();
@@ -260,10 +260,10 @@ async fn writes_lost_with_their_connection_are_in_doubt_and_sent_again_only_unde
         ),
         "{state:?}"
     );
-    // The claim: from here on what is stuck in the server carries a dead token.
+    // After this claim, the writes that are stuck in the server carry a stale token.
     server.world().gid = SECOND.gid();
-    server.mood(Mood::Normal);
-    // The replay goes on although the disk is still held.
+    server.behavior(Behavior::Normal);
+    // The replay runs although the disk is still held.
     disk.rekey(SECOND, SOON).await.unwrap();
     assert!(!disk.writes_unanswered());
     for write in writes {
@@ -281,11 +281,11 @@ async fn writes_lost_with_their_connection_are_in_doubt_and_sent_again_only_unde
 }
 
 #[tokio::test]
-async fn a_re_key_sends_nothing_again_that_the_server_still_has() {
+async fn rekey_skips_writes_the_server_still_has() {
     let server = server().await;
     let disk = disk(&server).await;
     disk.write(0, block(1)).await.unwrap();
-    server.mood(Mood::Stuck);
+    server.behavior(Behavior::Stuck);
     let write = spawn_write(&disk, 4096, 2);
     server
         .until("the WRITE inside the server", |world| world.open == 1)
@@ -297,7 +297,7 @@ async fn a_re_key_sends_nothing_again_that_the_server_still_has() {
     })
     .await;
     server.world().gid = SECOND.gid();
-    server.mood(Mood::Normal);
+    server.behavior(Behavior::Normal);
     let before = server.seen(NFS_PROGRAM::NFSPROC3_WRITE).len();
     disk.rekey(SECOND, SOON).await.unwrap();
     soon("the write", write).await.unwrap().unwrap();
@@ -307,10 +307,10 @@ async fn a_re_key_sends_nothing_again_that_the_server_still_has() {
 }
 
 #[tokio::test]
-async fn an_unanswered_write_gives_the_connection_up_after_its_timeout() {
+async fn write_timeout_requires_a_rekey() {
     let server = server().await;
     let disk = disk_with_timeout(&server, Duration::from_millis(200)).await;
-    server.mood(Mood::Mute);
+    server.behavior(Behavior::Mute);
     let write = spawn_write(&disk, 0, 1);
     let state = state(&disk, "needs-rekey", |s| {
         matches!(s, DiskState::NeedsRekey { .. })
@@ -326,27 +326,27 @@ async fn an_unanswered_write_gives_the_connection_up_after_its_timeout() {
         ),
         "{state:?}"
     );
-    server.mood(Mood::Normal);
+    server.behavior(Behavior::Normal);
     server.world().gid = SECOND.gid();
     disk.rekey(SECOND, SOON).await.unwrap();
     soon("the write", write).await.unwrap().unwrap();
 }
 
 #[tokio::test]
-async fn a_server_restart_loses_no_acknowledged_write_and_keeps_their_order() {
+async fn server_restart_keeps_writes_and_their_order() {
     let server = server().await;
     server.world().scramble = true;
     let disk = disk(&server).await;
     disk.write(0, block(1)).await.unwrap();
     disk.flush().await.unwrap();
-    // Acknowledged, not committed, over each other: the last must stand.
+    // These writes overlap and are not committed. The last one must win.
     for value in 2..8 {
         disk.write(0, block(value)).await.unwrap();
         disk.write(2048, block(value + 100)).await.unwrap();
     }
     server.restart();
     assert_eq!(server.world().volatile[0], 1, "the server forgot");
-    // A read must not show the forgotten state: it waits for the re-key and the replay.
+    // A read must not return stale data, so it waits for the re-key and the replay.
     let reader = disk.clone();
     let read = tokio::spawn(async move { reader.read(0, 8192).await });
     let state = state(&disk, "needs-rekey", |s| {
@@ -371,7 +371,7 @@ async fn a_server_restart_loses_no_acknowledged_write_and_keeps_their_order() {
 }
 
 #[tokio::test]
-async fn a_flush_across_a_restart_waits_for_the_replay_and_never_lies() {
+async fn flush_across_a_restart_waits_for_replay() {
     let server = server().await;
     let disk = disk(&server).await;
     let flush = flush_of_what_is_forgotten(&server, &disk, 3).await;
@@ -383,10 +383,10 @@ async fn a_flush_across_a_restart_waits_for_the_replay_and_never_lies() {
 }
 
 #[tokio::test]
-async fn a_full_volume_pends_the_write_tells_it_and_goes_on_by_itself() {
+async fn full_volume_stalls_and_resumes() {
     let server = server().await;
     let disk = disk(&server).await;
-    server.mood(Mood::Refuse(nfsstat3::NFS3ERR_NOSPC));
+    server.behavior(Behavior::Refuse(nfsstat3::NFS3ERR_NOSPC));
     let write = spawn_write(&disk, 0, 1);
     let state = state(&disk, "stalled", |s| matches!(s, DiskState::Stalled { .. })).await;
     let DiskState::Stalled { reason, .. } = state else {
@@ -397,17 +397,17 @@ async fn a_full_volume_pends_the_write_tells_it_and_goes_on_by_itself() {
         "{reason}"
     );
     assert!(!write.is_finished());
-    server.mood(Mood::Normal);
+    server.behavior(Behavior::Normal);
     soon("the write", write).await.unwrap().unwrap();
     self::state(&disk, "ready", |s| *s == DiskState::Ready).await;
 }
 
 #[tokio::test]
-async fn what_a_full_volume_refuses_is_given_back_and_what_it_had_taken_is_committed() {
+async fn full_volume_returns_only_refused_writes() {
     let server = server().await;
     let disk = disk(&server).await;
     disk.write(8192, block(2)).await.unwrap();
-    server.mood(Mood::Refuse(nfsstat3::NFS3ERR_NOSPC));
+    server.behavior(Behavior::Refuse(nfsstat3::NFS3ERR_NOSPC));
     let writes = [spawn_write(&disk, 0, 1), spawn_write(&disk, 4096, 1)];
     let full = state(&disk, "stalled", |s| matches!(s, DiskState::Stalled { .. })).await;
     assert!(matches!(
@@ -429,17 +429,17 @@ async fn what_a_full_volume_refuses_is_given_back_and_what_it_had_taken_is_commi
     let write = spawn_write(&disk, 0, 3);
     state(&disk, "stalled", |s| matches!(s, DiskState::Stalled { .. })).await;
     assert!(!write.is_finished());
-    server.mood(Mood::Normal);
+    server.behavior(Behavior::Normal);
     soon("the write", write).await.unwrap().unwrap();
 }
 
 #[tokio::test]
-async fn what_the_guest_was_told_is_written_is_never_given_back() {
+async fn acknowledged_write_is_never_returned() {
     let server = server().await;
     let disk = disk(&server).await;
-    // The server is full when it is sent again.
+    // The server is full during the replay.
     let flush = flush_of_what_is_forgotten(&server, &disk, 2).await;
-    server.mood(Mood::Refuse(nfsstat3::NFS3ERR_NOSPC));
+    server.behavior(Behavior::Refuse(nfsstat3::NFS3ERR_NOSPC));
     server.world().gid = SECOND.gid();
     disk.give_back(true);
     let late = disk.rekey(SECOND, Duration::from_millis(200)).await;
@@ -459,36 +459,36 @@ async fn what_the_guest_was_told_is_written_is_never_given_back() {
         matches!(drained, Err(DrainError::TimedOut(_))),
         "{drained:?}"
     );
-    server.mood(Mood::Normal);
+    server.behavior(Behavior::Normal);
     soon("the flush", flush).await.unwrap().unwrap();
     assert_eq!(server.world().durable[..4096], block(2)[..]);
 }
 
 #[tokio::test]
-async fn a_server_that_says_later_is_asked_again_without_a_word() {
+async fn jukebox_is_retried_silently() {
     let server = server().await;
     let disk = disk(&server).await;
-    server.mood(Mood::Refuse(nfsstat3::NFS3ERR_JUKEBOX));
+    server.behavior(Behavior::Refuse(nfsstat3::NFS3ERR_JUKEBOX));
     let write = spawn_write(&disk, 0, 1);
     let mut watch = disk.watch();
     let told = tokio::time::timeout(Duration::from_millis(300), watch.changed()).await;
     assert!(told.is_err(), "{:?}", watch.borrow());
-    server.mood(Mood::Normal);
+    server.behavior(Behavior::Normal);
     soon("the write", write).await.unwrap().unwrap();
 }
 
 #[tokio::test]
-async fn a_drain_waits_for_every_reply_and_commits() {
+async fn drain_waits_for_replies_and_commits() {
     let server = server().await;
     let disk = disk(&server).await;
-    server.mood(Mood::Stuck);
+    server.behavior(Behavior::Stuck);
     let write = spawn_write(&disk, 0, 9);
     server
         .until("the WRITE inside the server", |world| world.open == 1)
         .await;
     let late = disk.drain(Duration::from_millis(50)).await;
     assert!(matches!(late, Err(DrainError::TimedOut(_))), "{late:?}");
-    server.mood(Mood::Normal);
+    server.behavior(Behavior::Normal);
     assert_eq!(disk.drain(SOON).await, Ok(Drained));
     assert!(write.is_finished() || soon("the write", write).await.is_ok());
     assert_eq!(server.world().durable[0], 9);
@@ -502,22 +502,22 @@ async fn a_drain_waits_for_every_reply_and_commits() {
 }
 
 #[tokio::test]
-async fn dropping_a_write_future_does_not_take_the_write_back() {
+async fn dropped_write_still_completes() {
     let server = server().await;
     let disk = disk(&server).await;
-    server.mood(Mood::Stuck);
+    server.behavior(Behavior::Stuck);
     let write = spawn_write(&disk, 0, 4);
     server
         .until("the WRITE inside the server", |world| world.open == 1)
         .await;
     write.abort();
-    server.mood(Mood::Normal);
+    server.behavior(Behavior::Normal);
     assert_eq!(disk.drain(SOON).await, Ok(Drained));
     assert_eq!(server.world().durable[..4096], block(4)[..]);
 }
 
 #[tokio::test]
-async fn more_than_the_bound_of_uncommitted_data_commits_by_itself() {
+async fn uncommitted_limit_triggers_a_commit() {
     let server = ScriptedServer::start(8 << 20, FIRST.gid()).await;
     server.world().write_bytes_max = 1 << 20;
     let disk = disk(&server).await;
@@ -531,7 +531,7 @@ async fn more_than_the_bound_of_uncommitted_data_commits_by_itself() {
 }
 
 #[tokio::test]
-async fn a_disk_that_is_not_there_is_an_error_that_says_so() {
+async fn missing_disk_is_named_in_the_error() {
     let server = server().await;
     let volume = VolumeUrl::Nfs(server.url());
     let spec = DiskSpec::new(volume, "other.raw".parse().unwrap(), 1000, FIRST);
@@ -540,7 +540,7 @@ async fn a_disk_that_is_not_there_is_an_error_that_says_so() {
 }
 
 #[tokio::test]
-async fn a_disk_in_a_directory_reads_writes_holds_and_drains() {
+async fn local_disk_reads_writes_holds_and_drains() {
     let directory = tempfile::tempdir().unwrap();
     std::fs::write(directory.path().join("d.raw"), vec![0; 8192]).unwrap();
     let volume = VolumeUrl::Dir(directory.path().to_owned());
@@ -568,7 +568,7 @@ async fn a_disk_in_a_directory_reads_writes_holds_and_drains() {
 }
 
 #[tokio::test]
-async fn a_link_in_a_directory_volume_leads_nowhere_outside() {
+async fn symlink_cannot_leave_the_volume() {
     let directory = tempfile::tempdir().unwrap();
     std::os::unix::fs::symlink("/etc/hostname", directory.path().join("d.raw")).unwrap();
     let volume = VolumeUrl::Dir(directory.path().to_owned());

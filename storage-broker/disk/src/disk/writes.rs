@@ -7,21 +7,21 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-/// A WRITE's place in the guest's order.
+/// A WRITE's position in the guest's order.
 pub(crate) type Sequence = u64;
 
-/// The number a server gives to one of its lives.
+/// The server's write verifier. It changes when the server restarts, and so may have lost uncommitted data.
 pub(crate) type Verifier = [u8; 8];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// To be sent (again), beginning with byte `done`.
+    /// Queued for sending, from byte `done` on.
     Waiting,
     /// Sent and not answered.
     Sent,
     /// Answered, on the server, and not known to be on stable storage.
     Unstable {
-        /// Counts answers: a COMMIT covers those before it was sent.
+        /// The reply's serial number. A COMMIT covers the replies received before it was sent.
         stamp: u64,
     },
 }
@@ -30,9 +30,9 @@ enum State {
 struct Entry {
     offset: u64,
     data: Bytes,
-    /// How many bytes the server has taken of it so far.
+    /// The number of bytes that the server has accepted.
     done: usize,
-    /// The verifier of the first part taken.
+    /// The verifier of the first accepted part.
     verifier: Option<Verifier>,
     state: State,
 }
@@ -43,12 +43,12 @@ impl Entry {
     }
 }
 
-/// What an answer to a WRITE leads to.
+/// The outcome of a WRITE reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Answered {
-    /// The whole of it is on the server.
+    /// The server has accepted all bytes.
     pub(crate) complete: bool,
-    /// The server is not in the same life as when it took earlier data that is not committed.
+    /// The server has restarted since it accepted earlier data that is not committed.
     pub(crate) verifier_changed: bool,
 }
 
@@ -65,7 +65,7 @@ pub(crate) struct WriteLog {
 }
 
 impl WriteLog {
-    /// Takes a WRITE in; it waits.
+    /// Queues a WRITE.
     pub(crate) fn push(&mut self, offset: u64, data: Bytes) -> Sequence {
         let sequence = self.next;
         self.next += 1;
@@ -82,17 +82,17 @@ impl WriteLog {
         sequence
     }
 
-    /// One more than the last sequence given out.
+    /// Returns the next sequence number.
     pub(crate) fn end(&self) -> Sequence {
         self.next
     }
 
-    /// All bytes held here.
+    /// Returns the total size of all entries.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Bytes that a COMMIT now would let go.
+    /// Returns the bytes that a COMMIT sent now would release.
     pub(crate) fn unstable_bytes(&self) -> usize {
         self.unstable_bytes
     }
@@ -102,13 +102,13 @@ impl WriteLog {
         !self.sent.is_empty()
     }
 
-    /// What is to be sent (again), in order.
+    /// Returns the queued WRITEs in order.
     pub(crate) fn waiting(&self) -> impl Iterator<Item = Sequence> {
         self.waiting.iter().copied()
     }
 
-    /// Forgets a WRITE that waits and that nobody was told of. What the server took of it may stay there: whoever asked for
-    /// it will ask again, and knows nothing of these bytes until then.
+    /// Removes a queued WRITE that was never acknowledged. A part may remain on the server, which is harmless: the
+    /// caller will repeat the write, and assumes nothing about the range until then.
     pub(crate) fn give_back(&mut self, sequence: Sequence) {
         if self.waiting.remove(&sequence)
             && let Some(entry) = self.entries.remove(&sequence)
@@ -132,7 +132,7 @@ impl WriteLog {
         self.waiting.range(..end).next().is_none() && self.sent.range(..end).next().is_none()
     }
 
-    /// The next WRITE that may be sent: the first one waiting, unless it overlaps one unanswered.
+    /// Returns the first queued WRITE, unless it overlaps an unanswered one.
     pub(crate) fn next_sendable(&self) -> Option<(Sequence, u64, Bytes)> {
         let sequence = *self.waiting.first()?;
         let entry = self.entries.get(&sequence)?;
@@ -151,7 +151,7 @@ impl WriteLog {
         ))
     }
 
-    /// Notes that a WRITE has been handed to the connection.
+    /// Records that a WRITE has been passed to the connection.
     pub(crate) fn mark_sent(&mut self, sequence: Sequence) {
         if let Some(entry) = self.entries.get_mut(&sequence) {
             entry.state = State::Sent;
@@ -160,7 +160,7 @@ impl WriteLog {
         }
     }
 
-    /// Puts a WRITE that was not executed (or is in doubt) back.
+    /// Requeues a WRITE that failed or whose outcome is unknown.
     pub(crate) fn mark_waiting(&mut self, sequence: Sequence) {
         if self.sent.remove(&sequence)
             && let Some(entry) = self.entries.get_mut(&sequence)
@@ -170,7 +170,7 @@ impl WriteLog {
         }
     }
 
-    /// Notes the server's answer: it took `count` bytes.
+    /// Records a reply in which the server accepted `count` bytes.
     pub(crate) fn answered(
         &mut self,
         sequence: Sequence,
@@ -178,9 +178,9 @@ impl WriteLog {
         stable: bool,
         verifier: Verifier,
     ) -> Answered {
-        // Answers agree until one differs, so any entry's verifier stands for the last life seen.
-        let last_life = self.entries.values().find_map(|entry| entry.verifier);
-        let other_life = last_life.is_some_and(|last| last != verifier);
+        // All verifiers are equal until the first change, so any entry's will do.
+        let last_verifier = self.entries.values().find_map(|entry| entry.verifier);
+        let server_restarted = last_verifier.is_some_and(|last| last != verifier);
         if !self.sent.remove(&sequence) {
             return Answered {
                 complete: false,
@@ -194,19 +194,19 @@ impl WriteLog {
             };
         };
         entry.done = (entry.done + count).min(entry.data.len());
-        // The life that took its first part: what came later is worth nothing if that has been forgotten.
+        // Keep the first part's verifier: the later parts are useless if the server has lost that one.
         entry.verifier.get_or_insert(verifier);
         if entry.done < entry.data.len() {
             entry.state = State::Waiting;
             self.waiting.insert(sequence);
             return Answered {
                 complete: false,
-                verifier_changed: other_life,
+                verifier_changed: server_restarted,
             };
         }
         let (offset, length) = (entry.offset, entry.data.len());
-        // A stable WRITE above an uncommitted one stays too: were only the older one sent again,
-        // it would undo the newer.
+        // A stable WRITE that overlaps an older uncommitted one stays in the log. Replaying only the older one would
+        // undo it.
         let above_older = || {
             self.entries
                 .range(..sequence)
@@ -224,17 +224,17 @@ impl WriteLog {
         }
         Answered {
             complete: true,
-            verifier_changed: other_life,
+            verifier_changed: server_restarted,
         }
     }
 
-    /// What a COMMIT sent now covers; give it to [`WriteLog::committed`].
+    /// Returns the stamp for a COMMIT sent now, to be passed to [`WriteLog::committed`].
     pub(crate) fn commit_stamp(&self) -> u64 {
         self.answers
     }
 
-    /// Notes the answer to a COMMIT: lets go what it covered, all or nothing. False when the
-    /// server has changed lives since it took some of it, so that it must all be sent again.
+    /// Records a COMMIT reply, and releases all the entries that it covers or none. Returns `false` if the server
+    /// restarted after accepting any of them, in which case all must be resent.
     pub(crate) fn committed(&mut self, stamp: u64, verifier: Verifier) -> bool {
         let covered: Vec<Sequence> = self
             .entries
@@ -257,9 +257,9 @@ impl WriteLog {
         same
     }
 
-    /// What has no answer waits again, from its first byte; what the server took and did not commit stays as it is, since a
-    /// server keeps that within one of its lives (RFC 1813, section 4.8). Whether it still lives the same one is to be asked
-    /// by a COMMIT before anything is sent: true where there is something to ask about.
+    /// Requeues every incomplete WRITE from its first byte. Uncommitted ones stay as they are, because a server keeps
+    /// them unless it restarts (RFC 1813, section 4.8). Returns whether there are any: a COMMIT must then check the
+    /// verifier before anything else is sent.
     pub(crate) fn resume(&mut self) -> bool {
         for (sequence, entry) in &mut self.entries {
             if !matches!(entry.state, State::Unstable { .. }) {
@@ -273,7 +273,7 @@ impl WriteLog {
         self.unstable_bytes > 0
     }
 
-    /// Everything waits again, from its first byte, in its old order.
+    /// Requeues every WRITE from its first byte, in the original order.
     pub(crate) fn replay(&mut self) {
         for (sequence, entry) in &mut self.entries {
             entry.state = State::Waiting;

@@ -4,18 +4,18 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 
-/// As many as any server takes in one WRITE.
+/// The size of the largest WRITE.
 pub(super) const PIECE_BYTES: u64 = 1 << 20;
 
-/// One block of them for every write of zeroes there is.
+/// The buffer that all writes of zeroes share.
 static ZEROES: LazyLock<Bytes> = LazyLock::new(|| Bytes::from(vec![0; PIECE_BYTES as usize]));
 
-/// So many zeroes, [`PIECE_BYTES`] at most; none of them copied.
+/// Returns up to [`PIECE_BYTES`] zeroes without copying.
 pub(super) fn zeroes(length: u64) -> Bytes {
     ZEROES.slice(..length.min(PIECE_BYTES) as usize)
 }
 
-/// The writes that fill a range, in order.
+/// Returns the writes that zero a range, in order.
 pub(super) fn pieces(offset: u64, length: u64) -> impl Iterator<Item = (u64, Bytes)> + Send {
     (0..length)
         .step_by(PIECE_BYTES as usize)

@@ -12,11 +12,7 @@ pub use super::types::{
 };
 
 use super::connection::{CallError, Connection, Credential, Procedure, Slot, Started};
-use super::xdr::{Decoder, XdrError};
-
-// Former name, kept for compatibility.
-#[doc(hidden)]
-pub use self::FreeSpace as Room;
+use crate::xdr::{Decoder, XdrError};
 
 /// An export's root and a connection to its server.
 #[derive(Clone, Debug)]
@@ -25,16 +21,16 @@ pub struct NfsClient {
     root: FileHandle,
 }
 
-/// XDR fills fields up to whole units (RFC 4506, section 3).
+/// XDR pads fields to a multiple of this (RFC 4506, section 3).
 const XDR_UNIT_BYTES: usize = 4;
-/// The largest page of a directory that is asked for.
+/// The largest directory page that is requested.
 const LIST_BYTES_MAX: u32 = 64 * 1024;
-/// The longest name in one.
+/// The longest name accepted in a listing.
 const NAME_BYTES_MAX: u32 = 1_024;
 
-/// How far a directory was read.
+/// A position in a directory listing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Place {
+pub struct ListCursor {
     cookie: u64,
     verifier: [u8; 8],
 }
@@ -42,10 +38,10 @@ pub struct Place {
 /// Some entries of a directory.
 #[derive(Clone, Debug, Default)]
 pub struct Page {
-    /// Names, with what the server says of each.
+    /// Names, with attributes if the server supplied them.
     pub entries: Vec<(String, Option<Attributes>)>,
-    /// Where it goes on.
-    pub next: Option<Place>,
+    /// The start of the next page; `None` at the end.
+    pub next: Option<ListCursor>,
 }
 
 type Result<T> = std::result::Result<T, NfsError>;
@@ -79,12 +75,10 @@ procedures! {
 }
 
 impl NfsClient {
-    /// A client of the export whose root is `root`.
     pub fn new(connection: Connection, root: FileHandle) -> NfsClient {
         NfsClient { connection, root }
     }
 
-    /// The connection, to take slots from or to close it.
     pub fn connection(&self) -> &Connection {
         &self.connection
     }
@@ -116,10 +110,7 @@ impl NfsClient {
             .start(slot, procedure, credential, arguments)
     }
 
-    /// NULL: whether the server answers at all.
-    ///
-    /// # Errors
-    /// See [`NfsError`], as for all of these.
+    /// Sends NULL, to check that the server responds.
     pub async fn null(&self) -> Result<()> {
         let (name, procedure) = NULL;
         let nobody = Credential {
@@ -136,7 +127,6 @@ impl NfsClient {
         }
     }
 
-    /// GETATTR.
     pub async fn getattr(&self, credential: Credential, file: &FileHandle) -> Result<Attributes> {
         let arguments = nfs3::GETATTR3args {
             object: file.wire(),
@@ -145,7 +135,7 @@ impl NfsClient {
         self.call(GETATTR, credential, &arguments, decode).await
     }
 
-    /// SETATTR, sent once.
+    /// Sends SETATTR exactly once.
     pub async fn setattr(
         &self,
         credential: Credential,
@@ -161,7 +151,7 @@ impl NfsClient {
             .await
     }
 
-    /// LOOKUP of one name in a directory.
+    /// Looks up one name in a directory.
     pub async fn lookup(
         &self,
         credential: Credential,
@@ -180,7 +170,7 @@ impl NfsClient {
         .await
     }
 
-    /// ACCESS: which of the `wanted` rights (ACCESS3_… bits) the server would grant.
+    /// Returns those of the `wanted` rights (ACCESS3_… bits) that the server would grant.
     pub async fn access(
         &self,
         credential: Credential,
@@ -198,7 +188,7 @@ impl NfsClient {
         .await
     }
 
-    /// CREATE of a file that must not exist; its handle is looked up where the server gives none.
+    /// Creates a file that must not exist. Looks up its handle if the reply has none.
     pub async fn create(
         &self,
         credential: Credential,
@@ -216,7 +206,6 @@ impl NfsClient {
         }
     }
 
-    /// MKDIR.
     pub async fn mkdir(
         &self,
         credential: Credential,
@@ -238,7 +227,6 @@ impl NfsClient {
         }
     }
 
-    /// REMOVE.
     pub async fn remove(
         &self,
         credential: Credential,
@@ -252,7 +240,7 @@ impl NfsClient {
             .await
     }
 
-    /// RENAME within a directory; it replaces what has the new name.
+    /// Renames a file within a directory, replacing any file with the new name.
     pub async fn rename(
         &self,
         credential: Credential,
@@ -271,7 +259,7 @@ impl NfsClient {
         .await
     }
 
-    /// LINK: gives a file a further name, which must be free.
+    /// Creates a hard link. The name must not exist.
     pub async fn link(
         &self,
         credential: Credential,
@@ -290,12 +278,12 @@ impl NfsClient {
         .await
     }
 
-    /// READDIRPLUS: the next entries of a directory behind `from`, [`Place::default`] at first.
+    /// Reads the directory page after `from` with READDIRPLUS. A listing starts at [`ListCursor::default`].
     pub async fn list(
         &self,
         credential: Credential,
         directory: &FileHandle,
-        from: &Place,
+        from: &ListCursor,
     ) -> Result<Page> {
         let arguments = nfs3::READDIRPLUS3args {
             dir: directory.wire(),
@@ -317,7 +305,7 @@ impl NfsClient {
                 if reply.bool()? {
                     file_handle(reply)?;
                 }
-                // What has no name in UTF-8 is no disk.
+                // Disk names are always UTF-8.
                 if let Ok(name) = std::str::from_utf8(&name) {
                     entries.push((name.to_owned(), attributes));
                 }
@@ -328,7 +316,7 @@ impl NfsClient {
         .await
     }
 
-    /// FSSTAT: room on the file system of the export.
+    /// Returns the size and free space of the export's file system.
     pub async fn fsstat(&self, credential: Credential) -> Result<FreeSpace> {
         let arguments = nfs3::FSSTAT3args {
             fsroot: self.root.wire(),
@@ -343,7 +331,7 @@ impl NfsClient {
         .await
     }
 
-    /// FSINFO: the transfer sizes, at most [`TRANSFER_BYTES_MAX`].
+    /// Returns the transfer sizes, capped at [`TRANSFER_BYTES_MAX`].
     pub async fn fsinfo(&self, credential: Credential) -> Result<Limits> {
         let arguments = nfs3::FSINFO3args {
             fsroot: self.root.wire(),
@@ -358,7 +346,7 @@ impl NfsClient {
         .await
     }
 
-    /// READ, begun at once.
+    /// Starts a READ immediately, before the future is polled.
     pub fn start_read(
         &self,
         slot: Slot,
@@ -385,7 +373,7 @@ impl NfsClient {
         })
     }
 
-    /// WRITE, begun at once.
+    /// Starts a WRITE immediately, before the future is polled.
     pub fn start_write(
         &self,
         slot: Slot,
@@ -396,7 +384,7 @@ impl NfsClient {
         stable: stable_how,
     ) -> impl Future<Output = Result<WriteReply>> + Send + use<> {
         let sent = u32::try_from(data.len()).unwrap_or(u32::MAX);
-        // What needs padding goes into the message, with it.
+        // Data that needs padding is copied into the message.
         let (copied, data) = match data.len() % XDR_UNIT_BYTES {
             0 => (&[][..], data.clone()),
             _ => (&data[..], Bytes::new()),
@@ -424,7 +412,7 @@ impl NfsClient {
         })
     }
 
-    /// COMMIT of the whole file, begun at once.
+    /// Starts a COMMIT of the whole file immediately, before the future is polled.
     pub fn start_commit(
         &self,
         slot: Slot,
@@ -445,7 +433,6 @@ impl NfsClient {
         })
     }
 
-    /// READ.
     pub async fn read(
         &self,
         credential: Credential,
@@ -457,7 +444,7 @@ impl NfsClient {
         self.start_read(slot, credential, file, offset, count).await
     }
 
-    /// WRITE of one piece; the server may take fewer bytes than given.
+    /// Sends one WRITE. The server may accept only a part of `data`.
     pub async fn write(
         &self,
         credential: Credential,
@@ -471,7 +458,7 @@ impl NfsClient {
             .await
     }
 
-    /// COMMIT of the whole file.
+    /// Commits the whole file.
     pub async fn commit(&self, credential: Credential, file: &FileHandle) -> Result<CommitReply> {
         let slot = self.slot(COMMIT.0).await?;
         self.start_commit(slot, credential, file).await
@@ -492,7 +479,7 @@ fn entry<'a>(directory: &FileHandle, name: &'a str) -> nfs3::diropargs3<'a> {
     }
 }
 
-/// Waits for a call that has begun and reads its results.
+/// Waits for a started call and decodes its results.
 async fn complete<T>(
     name: &'static str,
     begun: std::result::Result<Started, CallError>,
@@ -505,7 +492,7 @@ async fn complete<T>(
     finish(name, reply, decode)
 }
 
-/// The status, then the results or (whatever the server adds to) a refusal.
+/// Decodes the status and, on success, the results. Data after an error status is ignored.
 fn finish<T>(
     procedure: &'static str,
     reply: std::result::Result<Bytes, CallError>,
@@ -523,10 +510,10 @@ fn finish<T>(
     Ok(result)
 }
 
-/// A file handle, as it stands in a reply.
+/// Decodes a file handle.
 ///
 /// # Errors
-/// When it is longer than one may be.
+/// If the handle is truncated or too long.
 pub fn file_handle(reply: &mut Decoder) -> std::result::Result<FileHandle, XdrError> {
     let bound = nfs3::NFS3_FHSIZE as u32;
     // A copy, so that the handle does not keep the whole reply alive.
@@ -549,3 +536,7 @@ fn created(reply: &mut Decoder) -> std::result::Result<Option<FileHandle>, XdrEr
     weak_cache_data(reply)?;
     Ok(handle)
 }
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use self::{FreeSpace as Room, ListCursor as Place};

@@ -4,11 +4,12 @@ use std::collections::HashMap;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use host_util::lock::MutexExt;
 use nfs3_types::rpc;
 use nfs3_types::xdr_codec::{Opaque, Pack};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -18,48 +19,38 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::record::RecordReader;
 use super::reply::{Malformed, reply_header};
-use super::xdr::{Decoder, XdrError, encode};
 use crate::tls::{ReadHalf, Stream, WriteHalf};
+use crate::xdr::{Decoder, XdrError, encode};
 
-/// Calls in flight on one connection at most: what a server's threads can use, and a bound on
-/// memory (64 WRITEs of 1 MiB).
+/// The limit on calls in flight per connection. It keeps a server's threads busy, and bounds memory to 64 WRITEs of 1
+/// MiB.
 pub const IN_FLIGHT_MAX: usize = 64;
 
 /// A writer gathers small calls into one system call up to this size.
 const GATHER_BYTES: usize = 128 << 10;
-/// Data of a WRITE that is shorter is gathered, too: copied, it costs less than a system call of its own.
+/// WRITE data up to this size is gathered too, because the copy costs less than another system call.
 const GATHERED_DATA_BYTES: usize = 32 << 10;
 
-/// Who a call says it is from (AUTH_SYS, RFC 5531 appendix A), chosen anew for each call.
+/// The identity that one call asserts (AUTH_SYS, RFC 5531 appendix A).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Credential {
-    /// The user id.
     pub uid: u32,
-    /// The primary group id: where a fencing token travels. There are no further groups.
+    /// The primary group, which carries the fencing token. No supplementary groups are sent.
     pub gid: u32,
 }
 
-/// How a call ended without a result.
+/// A call that ended without a result.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// Not one byte of it was sent: the server has not executed it and never will.
+    /// No byte was sent, so the server will never execute the call.
     #[error("the call was not sent: {why}")]
-    NotSent {
-        /// What prevented it.
-        why: Arc<str>,
-    },
-    /// No answer came: the server may have executed it, may yet do so, or never will.
+    NotSent { why: Arc<str> },
+    /// The server may have executed the call, or may still do so.
     #[error("no reply, so the server may or may not have executed the call: {why}")]
-    Unknown {
-        /// What happened to the connection.
-        why: Arc<str>,
-    },
-    /// The RPC layer refused it; the server did not execute it.
+    Unknown { why: Arc<str> },
+    /// The server did not execute the call.
     #[error("the server rejected the RPC call: {why}")]
-    Denied {
-        /// The server's reason.
-        why: Arc<str>,
-    },
+    Denied { why: Arc<str> },
 }
 
 /// A handle on a connection; it closes when the last handle is dropped.
@@ -78,7 +69,7 @@ struct Shared {
     _close_on_drop: DropGuard,
 }
 
-/// How and whether a connection has ended.
+/// Records that a connection has closed, and the reason.
 #[derive(Debug, Default)]
 struct End {
     closed: CancellationToken,
@@ -110,7 +101,7 @@ pub struct Slot(
 struct Outgoing {
     xid: u32,
     message: Vec<u8>,
-    /// What a WRITE ends with: sent as it is, and not copied into the message.
+    /// A WRITE's payload, which is sent after the message without a copy.
     data: Bytes,
     pending: Pending,
 }
@@ -119,17 +110,11 @@ struct Outgoing {
 struct Pending {
     reply: oneshot::Sender<Result<Bytes, CallError>>,
     deadline: Instant,
-    // Given back when the call has ended, not when its caller has lost interest.
+    // Released when the call ends, even if its caller was dropped earlier.
     _slot: Slot,
 }
 
 type PendingCalls = Arc<Mutex<HashMap<u32, Pending>>>;
-
-fn lock(calls: &PendingCalls) -> MutexGuard<'_, HashMap<u32, Pending>> {
-    calls
-        .lock()
-        .unwrap_or_else(|poisoned| poisoned.into_inner())
-}
 
 /// A call that is under way. Dropping it does not cancel the call.
 #[derive(Debug)]
@@ -151,19 +136,15 @@ impl Future for Started {
     }
 }
 
-/// Which procedure of which program a call is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Procedure {
-    /// The RPC program.
     pub program: u32,
-    /// The version of the program.
     pub version: u32,
-    /// The procedure's number.
     pub number: u32,
 }
 
 impl Connection {
-    /// Takes a connection over; an unanswered call closes it after `call_timeout`.
+    /// Starts the reader and writer tasks. A call that is unanswered for `call_timeout` closes the connection.
     pub fn new(stream: impl Into<Stream>, call_timeout: Duration) -> Connection {
         let (queue, outgoing) = mpsc::channel(IN_FLIGHT_MAX);
         let end = Arc::new(End::default());
@@ -183,10 +164,10 @@ impl Connection {
         ));
         let ended = end.clone();
         tokio::spawn(async move {
-            // Only when neither task runs can no further call be added and none be answered.
+            // Calls can be added or answered until both tasks have ended.
             let _ = tokio::join!(writer, reader);
             let why = ended.why();
-            for (_, call) in lock(&calls).drain() {
+            for (_, call) in calls.locked().drain() {
                 let _ = call
                     .reply
                     .send(Err(CallError::Unknown { why: why.clone() }));
@@ -204,12 +185,12 @@ impl Connection {
         }
     }
 
-    /// The right to one more call, if fewer than [`IN_FLIGHT_MAX`] are in flight.
+    /// Takes a slot if fewer than [`IN_FLIGHT_MAX`] calls are in flight.
     pub fn try_slot(&self) -> Option<Slot> {
         self.shared.slots.clone().try_acquire_owned().ok().map(Slot)
     }
 
-    /// Waits for the right to one more call; bounded by the timeout of the calls in flight.
+    /// Waits for a slot. The timeout of the calls in flight bounds the wait.
     pub async fn slot(&self) -> Result<Slot, CallError> {
         match self.shared.slots.clone().acquire_owned().await {
             Ok(permit) => Ok(Slot(permit)),
@@ -233,10 +214,8 @@ impl Connection {
         self.start_with(slot, procedure, credential, arguments, Bytes::new())
     }
 
-    /// The same, where the arguments end with an opaque field that is left empty: `data` is its contents, in whole XDR units.
-    ///
-    /// # Errors
-    /// See [`Connection::start`].
+    /// Like [`Connection::start`], for arguments that end with an empty opaque field. `data` becomes that field's
+    /// contents, and must need no XDR padding.
     pub fn start_with(
         &self,
         slot: Slot,
@@ -273,9 +252,6 @@ impl Connection {
 
     /// Waits for a slot, starts a call and waits for its reply. Dropping the future before it is
     /// started sends nothing; afterwards the call runs to its end without its caller.
-    ///
-    /// # Errors
-    /// See [`CallError`].
     pub async fn call(
         &self,
         procedure: Procedure,
@@ -388,13 +364,13 @@ async fn write_calls(
 async fn send(socket: &mut WriteHalf, batch: &[u8], data: &[u8]) -> std::io::Result<()> {
     socket.write_all(batch).await?;
     socket.write_all(data).await?;
-    // Under TLS the last record may still be in the session.
+    // TLS may still be buffering the last record.
     socket.flush().await
 }
 
-/// From here on the call counts as sent.
+/// Adds a call to the pending ones. From then on it counts as sent.
 fn register(call: Outgoing, calls: &PendingCalls) -> (Vec<u8>, Bytes) {
-    lock(calls).insert(call.xid, call.pending);
+    calls.locked().insert(call.xid, call.pending);
     (call.message, call.data)
 }
 
@@ -427,7 +403,7 @@ async fn read_replies(
                 }
             }
             now = tick.tick() => {
-                if lock(&calls).values().any(|call| call.deadline <= now) {
+                if calls.locked().values().any(|call| call.deadline <= now) {
                     break format!("no reply to a call within {call_timeout:?}").into();
                 }
             }
@@ -447,12 +423,14 @@ fn deliver(
         let xid = decoder
             .u32()
             .map_err(|error| format!("a reply has no xid: {error}"))?;
-        let Some(call) = lock(calls).remove(&xid) else {
+        let Some(call) = calls.locked().remove(&xid) else {
             return Err(format!("the server replied to an unknown call (xid {xid:#x})").into());
         };
         let result = match reply_header(&mut decoder) {
             Ok(Ok(())) => Ok(decoder.0),
-            Ok(Err(why)) => Err(CallError::Denied { why: why.into() }),
+            Ok(Err(why)) => Err(CallError::Denied {
+                why: why.to_string().into(),
+            }),
             Err(Malformed(why)) => {
                 let _ = call
                     .reply
@@ -460,7 +438,7 @@ fn deliver(
                 return Err(why);
             }
         };
-        // The caller may have gone away; the reply is then nobody's.
+        // The caller may have dropped its future.
         let _ = call.reply.send(result);
     }
     Ok(())

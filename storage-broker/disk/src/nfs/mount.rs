@@ -17,70 +17,40 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::FileHandle;
 use super::client::{NfsClient, NfsError};
 use super::connection::Connection;
-use super::xdr::{Decoder, XdrError};
 use crate::dialer::{DialError, Dialer, Service};
 use crate::tls::{ClientTlsError, Stream};
 use crate::volume::{NfsTls, NfsUrl};
+use crate::xdr::{Decoder, XdrError};
 
-/// Why an export could not be mounted.
+/// A failure to mount an export.
 #[derive(Debug, thiserror::Error)]
 pub enum MountError {
-    /// Nobody answers there.
     #[error("{url}: the server is not reachable: {source}")]
-    Unreachable {
-        /// The volume.
-        url: NfsUrl,
-        /// What the network said, and what to try.
-        source: Box<DialError>,
-    },
-    /// Somebody answers, and does not prove to be the server.
+    Unreachable { url: NfsUrl, source: Box<DialError> },
+    /// The peer did not authenticate itself as the server.
     #[error("{url}: {source}{}", mount_in_clear_advice(.service))]
     NotSecure {
-        /// The volume.
         url: NfsUrl,
-        /// To which service no connection came about.
         service: &'static str,
-        /// What went wrong, and what to try.
         source: Box<DialError>,
     },
-    /// TLS is required, and nobody vouches for the server.
+    /// TLS is required, but no certificate authority is configured.
     #[error("{url}: {source}")]
-    NoAuthority {
-        /// The volume.
-        url: NfsUrl,
-        /// Says so.
-        source: ClientTlsError,
-    },
-    /// Something answers, but not as the service expected.
+    NoAuthority { url: NfsUrl, source: ClientTlsError },
     #[error(
         "{url}: invalid reply from {service}: {problem}; check the ports in the volume's address"
     )]
     BadService {
-        /// The volume.
         url: NfsUrl,
-        /// Which service.
         service: &'static str,
-        /// What it did.
         problem: String,
     },
-    /// The portmapper does not know a service.
     #[error(
         "{url}: no {service} is registered with the server's portmapper; start it, or specify its port (`?mountport=`)"
     )]
-    NotRegistered {
-        /// The volume.
-        url: NfsUrl,
-        /// Which service.
-        service: &'static str,
-    },
-    /// The server does not export that path to this node.
+    NotRegistered { url: NfsUrl, service: &'static str },
     #[error("{url}: the server refuses to mount `{}` ({status}); {}", .url.export, mount_advice(*.status))]
-    Refused {
-        /// The volume.
-        url: NfsUrl,
-        /// The server's answer.
-        status: mountstat3,
-    },
+    Refused { url: NfsUrl, status: mountstat3 },
 }
 
 impl MountError {
@@ -120,21 +90,20 @@ fn mount_advice(status: mountstat3) -> &'static str {
     }
 }
 
-/// Nobody in particular: who asks for a mount.
+/// The anonymous uid and gid for MOUNT calls.
 const NOBODY: u32 = 65534;
 
-/// The largest reply that a portmapper or MOUNT service gives: some hundred bytes.
+/// The limit on portmapper and MOUNT replies, which normally have a few hundred bytes.
 const REPLY_BYTES_MAX: usize = 16 << 10;
 
 /// The largest verifier in a reply (RFC 5531: 400 bytes).
 const VERIFIER_BYTES_MAX: u32 = 400;
 
-/// Connects to the volume's server and mounts its export; an unanswered call closes the
-/// connection after `call_timeout`. What the dialer's TLS demands holds for every connection but the
-/// portmapper's; an address that requires TLS is not connected to without.
+/// Connects to the volume's server and mounts its export. A call that is unanswered for `call_timeout` closes the
+/// connection.
 ///
-/// # Errors
-/// See [`MountError`].
+/// The dialer's TLS applies to every connection except the portmapper's. An address that requires TLS is refused if the
+/// dialer has none.
 pub async fn mount(
     url: &NfsUrl,
     dialer: &Dialer,
@@ -163,10 +132,7 @@ pub async fn mount(
     Ok(client)
 }
 
-/// The file handle of the export's root, as portmapper and MOUNT have it.
-///
-/// # Errors
-/// See [`MountError`].
+/// Looks up the export's root handle through the portmapper and MOUNT.
 pub async fn ask_root(
     url: &NfsUrl,
     dialer: &Dialer,
@@ -215,14 +181,14 @@ async fn ask_portmapper(
     ask_portmapper_over(stream, url, call_timeout).await
 }
 
-/// The MOUNT service's port, asked over a connection to the portmapper.
+/// Requests the MOUNT service's port on a connection to the portmapper.
 pub(crate) async fn ask_portmapper_over(
     stream: impl Into<Stream>,
     url: &NfsUrl,
     call_timeout: Duration,
 ) -> Result<u16, MountError> {
     let mut client = PortmapperClient::new(CheckedReplies::new(stream.into(), check_portmapper));
-    let asked = undisturbed(call_timeout, async move {
+    let asked = run_detached(call_timeout, async move {
         client
             .getport(mount3::PROGRAM, mount3::VERSION, portmap::IPPROTO_TCP)
             .await
@@ -236,7 +202,7 @@ pub(crate) async fn ask_portmapper_over(
             });
         }
         Ok(Err(error)) => error.to_string(),
-        Err(problem) => problem,
+        Err(error) => error.to_string(),
     };
     Err(MountError::BadService {
         url: url.clone(),
@@ -255,7 +221,7 @@ async fn ask_mount(
     ask_mount_over(stream, url, call_timeout).await
 }
 
-/// The export's root, asked over a connection to the MOUNT service.
+/// Requests the export's root handle on a connection to the MOUNT service.
 pub(crate) async fn ask_mount_over(
     stream: impl Into<Stream>,
     url: &NfsUrl,
@@ -269,10 +235,10 @@ pub(crate) async fn ask_mount_over(
     let replies = CheckedReplies::new(stream.into(), check_mount);
     let mut client = MountClient::new_with_auth(replies, credential, opaque_auth::default());
     let path = mount3::dirpath(Opaque::owned(url.export.as_bytes().to_vec()));
-    let asked = undisturbed(call_timeout, async move { client.mnt(path).await });
+    let asked = run_detached(call_timeout, async move { client.mnt(path).await });
     let problem = match asked.await {
-        // The flavors are not looked at: our calls use AUTH_SYS, and a server that does not take
-        // it says so to each of them.
+        // The list of flavors is ignored. All calls use AUTH_SYS, and a server that does not accept it rejects each
+        // call.
         Ok(Ok(mounted)) => {
             return Ok(FileHandle(Bytes::copy_from_slice(
                 mounted.fhandle.0.as_ref(),
@@ -285,7 +251,7 @@ pub(crate) async fn ask_mount_over(
             });
         }
         Ok(Err(MountCallError::Rpc(error))) => error.to_string(),
-        Err(problem) => problem,
+        Err(error) => error.to_string(),
     };
     Err(MountError::BadService {
         url: url.clone(),
@@ -294,24 +260,33 @@ pub(crate) async fn ask_mount_over(
     })
 }
 
-/// Makes a call in a task of its own, which owns the connection and drops it at the end or after `timeout`.
-async fn undisturbed<T: Send + 'static>(
+/// A portmapper or MOUNT call that ended without a reply.
+#[derive(Debug, thiserror::Error)]
+enum Unanswered {
+    #[error("no response within {0:?}")]
+    TimedOut(Duration),
+    #[error("the call did not complete: {0}")]
+    Aborted(tokio::task::JoinError),
+}
+
+/// Runs a call in a separate task, which owns the connection and drops it on completion or after `timeout`.
+async fn run_detached<T: Send + 'static>(
     timeout: Duration,
     call: impl Future<Output = T> + Send + 'static,
-) -> Result<T, String> {
+) -> Result<T, Unanswered> {
     let task = tokio::spawn(tokio::time::timeout(timeout, call));
     match task.await {
         Ok(Ok(answer)) => Ok(answer),
-        Ok(Err(_)) => Err(format!("no response within {timeout:?}")),
-        Err(error) => Err(format!("the call did not complete: {error}")),
+        Ok(Err(_)) => Err(Unanswered::TimedOut(timeout)),
+        Err(error) => Err(Unanswered::Aborted(error)),
     }
 }
 
-/// A socket that hands `nfs3_client` only replies whose lengths were checked: it reserves as much
-/// memory as a length field says before it looks at the data.
+/// A socket that checks the lengths in each reply first, because `nfs3_client` allocates as much memory as a length
+/// field claims.
 struct CheckedReplies {
     stream: Stream,
-    /// What of the present reply was not handed out yet.
+    /// The unread part of the current reply.
     reply: Bytes,
     check: fn(&mut Decoder) -> Result<(), XdrError>,
 }
@@ -356,14 +331,14 @@ impl nfs3_client::io::AsyncRead for CheckedReplies {
 impl nfs3_client::io::AsyncWrite for CheckedReplies {
     async fn async_write(&mut self, buffer: &[u8]) -> io::Result<usize> {
         let written = self.stream.write(buffer).await?;
-        // Under TLS, written is not yet sent; the caller knows no flush.
+        // TLS buffers writes, and `nfs3_client` never flushes.
         self.stream.flush().await?;
         Ok(written)
     }
 }
 
-/// The lengths in an RPC reply (RFC 5531 section 9): its verifier's, then, where the call was
-/// executed, those in its result. Everything else has a fixed size, or is decoded as an error.
+/// Checks the lengths in an RPC reply (RFC 5531 section 9): the verifier's and, on success, those in the result.
+/// Everything else has a fixed size, or is decoded as an error.
 fn check_header(
     reply: &mut Decoder,
     check_result: fn(&mut Decoder) -> Result<(), XdrError>,
@@ -386,12 +361,12 @@ fn check_header(
     Ok(())
 }
 
-/// A port number.
+/// Checks a GETPORT result: a port number.
 fn check_portmapper(result: &mut Decoder) -> Result<(), XdrError> {
     result.u32().map(|_| ())
 }
 
-/// A status; with it a file handle and a list of flavors.
+/// Checks a MNT result: a status and, on success, a file handle and a list of flavors.
 fn check_mount(result: &mut Decoder) -> Result<(), XdrError> {
     if result.u32()? != mountstat3::MNT3_OK as u32 {
         return Ok(());
@@ -414,7 +389,7 @@ const _: () = assert!(mount3::FHSIZE3 == nfs3::NFS3_FHSIZE);
 mod tests {
     use super::*;
 
-    /// Answers one connection with `reply` behind the call's xid, and tells whether the peer then closed it.
+    /// Answers one call with its xid and `reply`. The task returns whether the peer then closed the connection.
     async fn answer_once(reply: Vec<u8>) -> (NfsUrl, tokio::task::JoinHandle<bool>) {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
@@ -453,20 +428,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_service_that_does_not_answer_is_named_and_left() {
+    async fn silent_service_is_named_and_disconnected() {
         let problem = problem_of(Vec::new()).await;
         assert!(problem.contains("MOUNT service"), "{problem}");
         assert!(problem.contains("no response within"), "{problem}");
     }
 
     #[tokio::test]
-    async fn a_refusal_says_what_to_try() {
+    async fn refused_mount_gives_advice() {
         let problem = problem_of(words(&[1, 0, 0, 0, 0, 13])).await;
         assert!(problem.contains("`insecure`"), "{problem}");
     }
 
     #[tokio::test]
-    async fn absurd_lengths_are_refused_before_memory_is_reserved() {
+    async fn huge_lengths_are_refused_before_allocation() {
         for reply in [
             words(&[1, 0, 0, u32::MAX]),
             words(&[1, 0, 0, 0, 0, 0, u32::MAX]),

@@ -2,31 +2,26 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 
-/// The largest reply taken: the largest READ asked for (1 MiB), and room for its header.
+/// The largest record accepted: a READ of 1 MiB plus its header.
 pub const RECORD_BYTES_MAX: usize = (1 << 20) + (64 << 10);
 
-/// The most fragments of one record; servers send one or two.
+/// The limit on fragments per record. Servers send one or two.
 const FRAGMENTS_MAX: u32 = 256;
 
 const LAST_FRAGMENT: u32 = 1 << 31;
 
-/// Why a byte stream is not a sequence of records.
+/// Invalid record marking.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
-    /// More bytes than any reply to our calls has.
     #[error(
         "the server announced a reply of {bytes} bytes, which exceeds the limit of {RECORD_BYTES_MAX}"
     )]
-    TooLong {
-        /// How long the record is at least.
-        bytes: usize,
-    },
-    /// Fragments without end.
+    TooLong { bytes: usize },
     #[error("the server split a reply into more than {FRAGMENTS_MAX} fragments")]
     TooManyFragments,
 }
 
-/// Takes records out of what has been received.
+/// Extracts records from received bytes.
 #[derive(Debug, Default)]
 pub struct RecordReader {
     /// The earlier fragments of a record not yet complete.
@@ -35,7 +30,7 @@ pub struct RecordReader {
 }
 
 impl RecordReader {
-    /// The next complete record at the front of `received`, which loses the bytes used.
+    /// Removes and returns the next complete record in `received`.
     pub fn next(&mut self, received: &mut BytesMut) -> Result<Option<Bytes>, RecordError> {
         loop {
             let Some(header) = received.first_chunk::<4>() else {
@@ -83,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn records_arrive_whole_however_the_stream_is_cut() {
+    fn records_survive_any_segmentation() {
         let stream = [
             fragment(true, b"one"),
             fragment(false, b"tw"),
@@ -108,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn an_absurd_length_and_endless_fragments_are_refused() {
+    fn length_and_fragments_are_limited() {
         let mut received = BytesMut::from(&[0xff, 0xff, 0xff, 0xff][..]);
         assert!(matches!(
             RecordReader::default().next(&mut received),

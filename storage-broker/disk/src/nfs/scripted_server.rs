@@ -1,9 +1,8 @@
 //! A server for tests that does on command what real ones do rarely: stop answering, lose
 //! connections, restart and forget uncommitted data, be full, work out of order.
 //!
-//! One export (any path), one directory, one file `disk.raw`; others cannot be created, and a
-//! test chooses the reason. It checks the group of READ, WRITE
-//! and COMMIT against the file's, as the fence needs.
+//! The server has one export (any path) with one file, `disk.raw`. CREATE fails with a status that the test chooses.
+//! READ, WRITE and COMMIT must carry the file's group, as fencing requires.
 
 use std::io::Cursor;
 use std::net::SocketAddr;
@@ -36,50 +35,49 @@ pub(crate) struct Seen {
     pub(crate) length: usize,
 }
 
-/// What the server does with calls of the data path.
+/// The server's handling of READ, WRITE and COMMIT.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Mood {
+pub(crate) enum Behavior {
     /// Executes and answers.
     Normal,
-    /// Keeps them, executes nothing, until the mood changes; then they are executed.
+    /// Delays execution until the behavior changes.
     Stuck,
-    /// Executes, answers nothing.
+    /// Executes without answering.
     Mute,
-    /// Answers every WRITE so.
+    /// Fails every WRITE with this status.
     Refuse(nfsstat3),
 }
 
 #[derive(Debug)]
-pub(crate) struct World {
+pub(crate) struct ServerState {
     pub(crate) gid: u32,
     pub(crate) seen: Vec<Seen>,
     pub(crate) connections: usize,
-    /// WRITEs take at most so many bytes.
     pub(crate) write_bytes_max: u32,
-    /// Whether each data call waits a little, each differently, before it is executed.
+    /// Whether data calls are delayed by varying amounts, which reorders them.
     pub(crate) scramble: bool,
     /// Whether WRITEs are answered as stable.
     pub(crate) stable: bool,
-    /// What CREATE is answered with, and which rights ACCESS grants on the directory.
+    /// The status with which CREATE fails.
     pub(crate) create_status: nfsstat3,
     pub(crate) access: u32,
     /// SETATTRs executed, and whether they are answered.
     pub(crate) setattrs: usize,
     pub(crate) mute_setattr: bool,
     verifier: u64,
-    /// What READs see, and what survives a restart.
+    /// The contents that READs see. A restart resets them to `durable`.
     pub(crate) volatile: Vec<u8>,
     pub(crate) durable: Vec<u8>,
     arrivals: u64,
-    /// WRITEs being executed, to see the most at once.
+    /// The number of data calls that are waiting to be executed.
     pub(crate) open: usize,
     pub(crate) open_max: usize,
 }
 
 pub(crate) struct ScriptedServer {
     pub(crate) address: SocketAddr,
-    world: Arc<Mutex<World>>,
-    mood: Arc<watch::Sender<Mood>>,
+    world: Arc<Mutex<ServerState>>,
+    behavior: Arc<watch::Sender<Behavior>>,
     lives: watch::Sender<CancellationToken>,
     _stop: tokio_util::sync::DropGuard,
 }
@@ -88,7 +86,7 @@ impl ScriptedServer {
     pub(crate) async fn start(size_bytes: usize, gid: u32) -> ScriptedServer {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let world = Arc::new(Mutex::new(World {
+        let world = Arc::new(Mutex::new(ServerState {
             gid,
             seen: Vec::new(),
             connections: 0,
@@ -106,11 +104,15 @@ impl ScriptedServer {
             open: 0,
             open_max: 0,
         }));
-        let mood = Arc::new(watch::Sender::new(Mood::Normal));
+        let behavior = Arc::new(watch::Sender::new(Behavior::Normal));
         let stop = CancellationToken::new();
         let lives = watch::Sender::new(stop.child_token());
-        let (world2, mood2, life, stopped) =
-            (world.clone(), mood.clone(), lives.subscribe(), stop.clone());
+        let (world2, mood2, life, stopped) = (
+            world.clone(),
+            behavior.clone(),
+            lives.subscribe(),
+            stop.clone(),
+        );
         tokio::spawn(async move {
             loop {
                 let accepted = tokio::select! {
@@ -120,11 +122,11 @@ impl ScriptedServer {
                 let Ok((stream, _)) = accepted else { return };
                 world2.lock().unwrap().connections += 1;
                 let life = life.borrow().clone();
-                let (world, mood) = (world2.clone(), mood2.clone());
+                let (world, behavior) = (world2.clone(), mood2.clone());
                 tokio::spawn(async move {
                     tokio::select! {
                         () = life.cancelled() => {}
-                        () = serve(stream, world, mood) => {}
+                        () = serve(stream, world, behavior) => {}
                     }
                 });
             }
@@ -132,7 +134,7 @@ impl ScriptedServer {
         ScriptedServer {
             address,
             world,
-            mood,
+            behavior,
             lives,
             _stop: stop.drop_guard(),
         }
@@ -149,21 +151,21 @@ impl ScriptedServer {
         }
     }
 
-    pub(crate) fn world(&self) -> MutexGuard<'_, World> {
+    pub(crate) fn world(&self) -> MutexGuard<'_, ServerState> {
         self.world.lock().unwrap()
     }
 
-    pub(crate) fn mood(&self, mood: Mood) {
-        self.mood.send_replace(mood);
+    pub(crate) fn behavior(&self, behavior: Behavior) {
+        self.behavior.send_replace(behavior);
     }
 
-    /// Closes every connection; what is stuck inside stays there.
+    /// Closes every connection. Stuck calls remain pending.
     pub(crate) fn cut(&self) {
         let old = self.lives.send_replace(CancellationToken::new());
         old.cancel();
     }
 
-    /// Loses its connections and whatever was not committed.
+    /// Closes every connection and discards uncommitted data.
     pub(crate) fn restart(&self) {
         {
             let mut world = self.world();
@@ -182,8 +184,8 @@ impl ScriptedServer {
             .collect()
     }
 
-    /// Waits, with a bound, for the world to be as wanted.
-    pub(crate) async fn until(&self, what: &str, wanted: impl Fn(&World) -> bool) {
+    /// Waits up to ten seconds for a condition on the server's state.
+    pub(crate) async fn until(&self, what: &str, wanted: impl Fn(&ServerState) -> bool) {
         let wait = async {
             while !wanted(&self.world()) {
                 tokio::time::sleep(Duration::from_millis(1)).await;
@@ -195,7 +197,11 @@ impl ScriptedServer {
     }
 }
 
-async fn serve(stream: TcpStream, world: Arc<Mutex<World>>, mood: Arc<watch::Sender<Mood>>) {
+async fn serve(
+    stream: TcpStream,
+    world: Arc<Mutex<ServerState>>,
+    behavior: Arc<watch::Sender<Behavior>>,
+) {
     let (mut read, mut write) = stream.into_split();
     let (replies, mut outgoing) = mpsc::unbounded_channel::<Vec<u8>>();
     let writer = async {
@@ -210,10 +216,11 @@ async fn serve(stream: TcpStream, world: Arc<Mutex<World>>, mood: Arc<watch::Sen
         let mut received = BytesMut::new();
         loop {
             while let Some(record) = records.next(&mut received).unwrap() {
-                let (world, mood, replies) = (world.clone(), mood.subscribe(), replies.clone());
-                // A task of its own: it outlives the connection, as work inside a server does.
+                let (world, behavior, replies) =
+                    (world.clone(), behavior.subscribe(), replies.clone());
+                // The task outlives the connection, as a call inside a real server does.
                 tokio::spawn(async move {
-                    if let Some(reply) = answer(&record, &world, mood).await {
+                    if let Some(reply) = answer(&record, &world, behavior).await {
                         let _ = replies.send(reply);
                     }
                 });
@@ -227,7 +234,7 @@ async fn serve(stream: TcpStream, world: Arc<Mutex<World>>, mood: Arc<watch::Sen
     tokio::select! { () = reader => {}, () = writer => {} }
 }
 
-struct OpenWrite<'a>(&'a Mutex<World>);
+struct OpenWrite<'a>(&'a Mutex<ServerState>);
 
 impl Drop for OpenWrite<'_> {
     fn drop(&mut self) {
@@ -237,8 +244,8 @@ impl Drop for OpenWrite<'_> {
 
 async fn answer(
     record: &[u8],
-    world: &Mutex<World>,
-    mut mood: watch::Receiver<Mood>,
+    world: &Mutex<ServerState>,
+    mut behavior: watch::Receiver<Behavior>,
 ) -> Option<Vec<u8>> {
     let mut cursor = Cursor::new(record);
     let (message, _) = rpc::rpc_msg::unpack(&mut cursor).unwrap();
@@ -277,9 +284,11 @@ async fn answer(
             if let Some(pause) = pause {
                 tokio::time::sleep(pause).await;
             }
-            let _ = mood.wait_for(|mood| *mood != Mood::Stuck).await;
+            let _ = behavior
+                .wait_for(|behavior| *behavior != Behavior::Stuck)
+                .await;
         }
-        let now = *mood.borrow();
+        let now = *behavior.borrow();
         execute(
             &mut world.lock().unwrap(),
             procedure,
@@ -289,7 +298,7 @@ async fn answer(
             &mut reply,
         );
         let mute_setattr = procedure == NFSPROC3_SETATTR && world.lock().unwrap().mute_setattr;
-        if (data_path && now == Mood::Mute) || mute_setattr {
+        if (data_path && now == Behavior::Mute) || mute_setattr {
             return None;
         }
     }
@@ -306,10 +315,10 @@ fn refuse(reply: &mut Vec<u8>, status: nfsstat3, attributes: usize) {
 }
 
 fn execute(
-    world: &mut World,
+    world: &mut ServerState,
     procedure: NFS_PROGRAM,
     gid: u32,
-    mood: Mood,
+    behavior: Behavior,
     arguments: &mut Cursor<&[u8]>,
     reply: &mut Vec<u8>,
 ) {
@@ -388,7 +397,7 @@ fn execute(
         }
         NFSPROC3_WRITE => {
             let (arguments, _) = WRITE3args::unpack(arguments).unwrap();
-            if let Mood::Refuse(status) = mood {
+            if let Behavior::Refuse(status) = behavior {
                 return refuse(reply, status, 2);
             }
             if gid != world.gid {
@@ -433,7 +442,7 @@ fn execute(
     }
 }
 
-fn attributes(world: &World) -> fattr3 {
+fn attributes(world: &ServerState) -> fattr3 {
     fattr3 {
         type_: ftype3::NF3REG,
         mode: 0o060,

@@ -5,12 +5,12 @@ use nfs3_types::nfs3::{self, Nfs3Option, nfsstat3, sattr3};
 use nfs3_types::xdr_codec::{Opaque, Pack, Unpack};
 
 use super::connection::CallError;
-use super::xdr::XdrError;
+use crate::xdr::XdrError;
 
-/// The largest READ asked for and WRITE sent, whatever the server would take.
+/// The limit on a READ or WRITE, even if the server accepts more.
 pub const TRANSFER_BYTES_MAX: u32 = 1 << 20;
 
-/// The name a server has for a file: up to 64 opaque bytes.
+/// The server's identifier for a file: up to 64 opaque bytes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct FileHandle(pub Bytes);
 
@@ -22,37 +22,30 @@ impl FileHandle {
     }
 }
 
-/// What a call to the server led to, if not to its result.
+/// A failed NFS call.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NfsError {
-    /// The server executed nothing and said why.
+    /// The server did not execute the call.
     #[error("{procedure}: the server answered {status}")]
     Status {
-        /// Which procedure.
         procedure: &'static str,
-        /// The server's answer.
         status: nfsstat3,
     },
-    /// The call had no result.
     #[error("{procedure}: {source}")]
     Call {
-        /// Which procedure.
         procedure: &'static str,
-        /// What happened.
         source: CallError,
     },
-    /// The server's answer makes no sense; what it did is unknown.
+    /// The call's outcome is unknown.
     #[error("{procedure}: cannot decode the server's reply: {source}")]
     BadReply {
-        /// Which procedure.
         procedure: &'static str,
-        /// What is wrong with it.
         source: XdrError,
     },
 }
 
 impl NfsError {
-    /// The server's status, where it gave one.
+    /// Returns the server's status, if it replied with one.
     pub fn status(&self) -> Option<nfsstat3> {
         match self {
             NfsError::Status { status, .. } => Some(*status),
@@ -70,22 +63,18 @@ impl NfsError {
     }
 }
 
-/// What the server says a file is.
+/// A file's attributes, as the server reports them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Attributes {
     /// Whether it is a regular file.
     pub is_file: bool,
-    /// Whether it is a directory.
     pub is_directory: bool,
     /// Permission bits.
     pub mode: u32,
-    /// The owner.
     pub uid: u32,
-    /// The group.
     pub gid: u32,
-    /// The size in bytes.
     pub size_bytes: u64,
-    /// Bytes that take room on the server.
+    /// The space allocated on the server.
     pub used_bytes: u64,
 }
 
@@ -103,14 +92,12 @@ impl From<nfs3::fattr3> for Attributes {
     }
 }
 
-/// Which attributes to set; `None` leaves one alone.
+/// Changes to attributes. `None` leaves one unchanged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SetAttributes {
     /// Permission bits.
     pub mode: Option<u32>,
-    /// The group.
     pub gid: Option<u32>,
-    /// The size in bytes.
     pub size_bytes: Option<u64>,
 }
 
@@ -129,47 +116,44 @@ fn option<T: Pack + Unpack>(value: Option<T>) -> Nfs3Option<T> {
     value.map_or(Nfs3Option::None, Nfs3Option::Some)
 }
 
-/// What a server answers to a WRITE that it executed.
+/// The result of a successful WRITE.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WriteReply {
-    /// How many bytes it took: perhaps fewer than it was sent, never more.
+    /// The bytes accepted, which may be fewer than were sent.
     pub count: u32,
-    /// Whether they are already on stable storage.
+    /// Whether the data is already on stable storage.
     pub committed: bool,
-    /// Another value at a later COMMIT says that uncommitted data may have been lost.
+    /// A different value in a later COMMIT means that uncommitted data may have been lost.
     pub verifier: [u8; 8],
 }
 
-/// What a server answers to a COMMIT that it executed.
+/// The result of a successful COMMIT.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CommitReply {
-    /// To compare with that of the WRITEs.
+    /// Must equal the verifiers of the WRITEs for their data to be durable.
     pub verifier: [u8; 8],
 }
 
-/// Data read, and whether the file ends with it.
+/// The result of a successful READ.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReadReply {
-    /// Up to as many bytes as asked for.
+    /// At most as many bytes as were requested.
     pub data: Bytes,
-    /// Whether the file has no bytes after them.
+    /// Whether the data reaches the end of the file.
     pub eof: bool,
 }
 
 /// The size and free space of a file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FreeSpace {
-    /// Of the whole file system.
     pub size_bytes: u64,
     /// Available to this user.
     pub free_bytes: u64,
 }
 
-/// The transfer sizes that a server takes.
+/// The largest transfers that a server accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// The largest READ.
     pub read_bytes_max: u32,
-    /// The largest WRITE.
     pub write_bytes_max: u32,
 }

@@ -1,7 +1,7 @@
 //! A disk that copies old contents to its snapshot files before overwriting them.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -9,6 +9,7 @@ use bytes::Bytes;
 use cluster_model::Keeps;
 use cluster_model::ids::{SnapshotId, Token};
 use futures::future::{join_all, try_join_all};
+use host_util::lock::MutexExt;
 use tokio::sync::{OwnedRwLockWriteGuard, RwLock, watch};
 
 use super::writer::{Observer, SnapshotWriter};
@@ -17,8 +18,8 @@ use crate::disk::{
     RekeyError, StorageRoutes,
 };
 
-/// How much of a disk is made zeroes before the next part is copied, bytes.
-const ZEROES_AT_ONCE: u64 = 8 << 20;
+/// A large range is preserved and zeroed in chunks of this size.
+const ZEROES_CHUNK_BYTES: u64 = 8 << 20;
 
 /// A disk that copies each block to its snapshot files before overwriting it.
 pub struct CowDisk {
@@ -27,12 +28,12 @@ pub struct CowDisk {
 
 struct Inner {
     disk: Mutex<Arc<dyn Disk>>,
-    /// Whoever writes has it with others, whoever changes what is kept has it alone.
+    /// Writes hold this lock shared. Adding a snapshot holds it exclusively.
     writers: Arc<RwLock<()>>,
     kept: Mutex<Vec<Arc<SnapshotWriter>>>,
     /// Held files of retired snapshots, whose last writes may still be under way.
     abandoned: Mutex<Vec<Arc<dyn Disk>>>,
-    /// Of the disk and of its snapshots' files: the worst of them.
+    /// The worst status of the disk and its snapshot files.
     status: watch::Sender<DiskStatus>,
 }
 
@@ -51,8 +52,7 @@ impl fmt::Debug for CowDisk {
     }
 }
 
-/// How bad a state is.
-fn rank(state: &DiskState) -> u8 {
+fn severity(state: &DiskState) -> u8 {
     match state {
         DiskState::Ready => 0,
         DiskState::Reconnecting { .. } => 1,
@@ -67,8 +67,7 @@ fn rank(state: &DiskState) -> u8 {
 
 impl Inner {
     fn disk(&self) -> Arc<dyn Disk> {
-        let disk = self.disk.lock();
-        disk.unwrap_or_else(PoisonError::into_inner).clone()
+        self.disk.locked().clone()
     }
 
     fn kept(&self) -> Vec<Arc<SnapshotWriter>> {
@@ -76,33 +75,31 @@ impl Inner {
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<Arc<SnapshotWriter>>> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+        self.kept.locked()
     }
 
     fn abandoned(&self) -> MutexGuard<'_, Vec<Arc<dyn Disk>>> {
-        self.abandoned
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.abandoned.locked()
     }
 
-    /// The disk and the files.
+    /// Returns the disk and all snapshot files.
     fn all(&self) -> Vec<Arc<dyn Disk>> {
         let kept = self.kept().into_iter().flat_map(|kept| kept.files());
         std::iter::once(self.disk()).chain(kept).collect()
     }
 
-    /// Shows the worst state of all, and the oldest token.
+    /// Publishes the worst state and the oldest token of all files.
     fn publish(&self) {
         self.status.send_if_modified(|shown| {
             let all = self.all();
             let all = all.iter().map(|disk| disk.watch().borrow().clone());
             let all: Vec<DiskStatus> = all.collect();
             let token = all.iter().map(|status| status.token).min();
-            // Of equally bad ones the disk's own.
+            // The disk's own state wins a tie.
             let worst = all
                 .into_iter()
                 .rev()
-                .max_by_key(|status| rank(&status.state));
+                .max_by_key(|status| severity(&status.state));
             let now = worst.zip(token).map(|(worst, token)| DiskStatus {
                 state: worst.state,
                 token,
@@ -117,27 +114,27 @@ impl Inner {
         });
     }
 
-    async fn keep(&self, offset: u64, length: u64) -> Result<(), DiskError> {
+    async fn preserve(&self, offset: u64, length: u64) -> Result<(), DiskError> {
         loop {
             let (kept, disk) = (self.kept(), &*self.disk());
             let keeping = kept.iter().map(|kept| async move {
                 tokio::select! {
                     biased;
-                    () = kept.given_up.cancelled() => Ok(()),
-                    done = kept.keep(disk, offset, length) => done,
+                    () = kept.cancelled.cancelled() => Ok(()),
+                    done = kept.preserve(disk, offset, length) => done,
                 }
             });
             try_join_all(keeping).await?;
-            // An older snapshot may have taken the place of one that was given up.
-            if !kept.iter().any(|kept| kept.given_up.is_cancelled()) {
+            // An older snapshot may have replaced a cancelled one.
+            if !kept.iter().any(|kept| kept.cancelled.is_cancelled()) {
                 return Ok(());
             }
         }
     }
 }
 
-/// Has `inner` show what becomes of one of its disks, for as long as there are both.
-fn attend(inner: &Arc<Inner>, disk: &Arc<dyn Disk>) {
+/// Republishes the combined status whenever `disk` changes, until either is dropped.
+fn forward_status(inner: &Arc<Inner>, disk: &Arc<dyn Disk>) {
     let (inner, mut watch) = (Arc::downgrade(inner), disk.watch());
     tokio::spawn(async move {
         while watch.changed().await.is_ok() {
@@ -150,8 +147,8 @@ fn attend(inner: &Arc<Inner>, disk: &Arc<dyn Disk>) {
 }
 
 impl CowDisk {
-    /// That disk, with these snapshots' files. Of those with contents the last one is written, and newer ones before it are
-    /// retired; see [`cluster_model::Vm::written_snapshots`].
+    /// Wraps a disk with its snapshot files. Among snapshots with contents, the last in the list is written, and newer
+    /// ones are *retired*: they are only read while they are merged. See [`cluster_model::Vm::written_snapshots`].
     pub fn new(disk: Arc<dyn Disk>, mut kept: Vec<SnapshotWriter>) -> CowDisk {
         let status = watch::Sender::new(disk.watch().borrow().clone());
         let inner = Arc::new(Inner {
@@ -161,7 +158,7 @@ impl CowDisk {
             abandoned: Mutex::default(),
             status,
         });
-        attend(&inner, &disk);
+        forward_status(&inner, &disk);
         let disk = CowDisk { inner };
         let has_contents = |kept: &SnapshotWriter| kept.keeps == Keeps::Contents;
         let written = kept.iter().rfind(|kept| has_contents(kept));
@@ -175,13 +172,13 @@ impl CowDisk {
         disk
     }
 
-    /// Takes these in the place of what it had. A snapshot with contents takes over from those before it.
+    /// Replaces the list of snapshots. Among those with contents, only the newest stays.
     fn take(&self, mut kept: Vec<Arc<SnapshotWriter>>) {
         let contents = kept.iter().filter(|kept| kept.keeps == Keeps::Contents);
         let newest = contents.map(|kept| kept.id).max();
         kept.retain(|kept| kept.keeps == Keeps::Changes || Some(kept.id) == newest);
         kept.sort_by_key(|kept| kept.id);
-        // One that was opened twice is the one that was there first.
+        // If a snapshot was opened twice, the existing writer wins.
         kept.dedup_by_key(|kept| kept.id);
         let mut present = self.inner.lock();
         let is_new = |kept: &&Arc<SnapshotWriter>| present.iter().all(|known| known.id != kept.id);
@@ -190,7 +187,7 @@ impl CowDisk {
         }
         for old in present.iter() {
             if kept.iter().all(|kept| kept.id != old.id) {
-                old.given_up.cancel();
+                old.cancelled.cancel();
             }
         }
         *present = kept;
@@ -202,12 +199,8 @@ impl CowDisk {
     pub fn replace_files(&self, disk: Arc<dyn Disk>, kept: Vec<SnapshotWriter>) {
         self.take(Vec::new());
         disk.hold();
-        attend(&self.inner, &disk);
-        *self
-            .inner
-            .disk
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = disk;
+        forward_status(&self.inner, &disk);
+        *self.inner.disk.locked() = disk;
         self.take(kept.into_iter().map(Arc::new).collect());
     }
 
@@ -217,7 +210,7 @@ impl CowDisk {
             if self.inner.disk().is_held() {
                 file.hold();
             }
-            attend(&self.inner, &file);
+            forward_status(&self.inner, &file);
         }
     }
 
@@ -228,7 +221,7 @@ impl CowDisk {
         }
     }
 
-    /// The snapshot into which overwritten contents go.
+    /// Returns the snapshot that receives overwritten contents.
     pub fn written_snapshot(&self) -> Option<SnapshotId> {
         let kept = self.inner.lock();
         let written = kept.iter().find(|kept| kept.keeps == Keeps::Contents);
@@ -245,7 +238,7 @@ impl CowDisk {
             return;
         };
         // A write that passes its check for cancellation has marked its blocks before the table is copied.
-        written.given_up.cancel();
+        written.cancelled.cancel();
         written.file.hold();
         self.inner.abandoned().push(written.file.clone());
         if let Some(same) = retired.iter().find(|retired| retired.id == written.id) {
@@ -270,43 +263,40 @@ impl CowDisk {
     pub fn retain_retired(&self, ids: &[SnapshotId]) {
         for kept in self.inner.kept() {
             for merged in kept.retired().extract_if(.., |it| !ids.contains(&it.id)) {
-                merged.given_up.cancel();
+                merged.cancelled.cancel();
             }
         }
         self.inner.publish();
     }
 
-    /// The snapshots that it keeps up, by number.
+    /// Returns the snapshots being maintained, in ascending order.
     pub fn ids(&self) -> Vec<SnapshotId> {
         self.inner.lock().iter().map(|kept| kept.id).collect()
     }
 
-    /// Lets go of all snapshots but these. That waits for nobody: where a volume is full, it is how its guest goes on.
+    /// Drops all snapshots except `ids`. Waits for no write, so it can unblock a guest on a full volume.
     pub fn let_go(&self, ids: &[SnapshotId]) {
         let mut kept = self.inner.kept();
         kept.retain(|kept| ids.contains(&kept.id));
         self.take(kept);
     }
 
-    /// Waits until everything that was written has arrived; from then on nobody writes until the answer is dropped.
-    ///
-    /// # Errors
-    /// When the disk cannot flush any more.
-    pub async fn stand_still(&self) -> Result<WritePause, DiskError> {
-        // Most of what there is to flush, while the guest goes on.
+    /// Flushes the disk, and blocks further writes until the result is dropped.
+    pub async fn pause_writes(&self) -> Result<WritePause, DiskError> {
+        // Flush most of the data while the guest is still running.
         self.inner.disk().flush().await?;
         let writers = self.inner.writers.clone().write_owned().await;
-        // Whoever has given up waiting for a write may still have it under way.
+        // A write whose future was dropped may still be in flight.
         self.inner.disk().flush().await?;
         Ok(WritePause { _writers: writers })
     }
 
-    /// From now on the disk keeps up the snapshots of `ids`, and no others: those that it has, and `new` ones.
+    /// Adds the `new` snapshots, and from then on maintains only those in `ids`.
     pub fn keep_up(&self, _: &WritePause, ids: &[SnapshotId], new: Vec<SnapshotWriter>) {
         self.keep_up_at_rest(ids, new);
     }
 
-    /// The same of a disk that nobody writes: its machine is yet to run.
+    /// Like [`CowDisk::keep_up`], for a VM that has not started running and so needs no pause.
     pub fn keep_up_at_rest(&self, ids: &[SnapshotId], new: Vec<SnapshotWriter>) {
         let mut kept = self.inner.kept();
         kept.extend(new.into_iter().map(Arc::new));
@@ -331,7 +321,7 @@ impl Disk for CowDisk {
 
     async fn write(&self, offset: u64, data: Bytes) -> Result<(), DiskError> {
         let _writer = self.inner.writers.read().await;
-        self.inner.keep(offset, data.len() as u64).await?;
+        self.inner.preserve(offset, data.len() as u64).await?;
         self.inner.disk().write(offset, data).await
     }
 
@@ -343,12 +333,12 @@ impl Disk for CowDisk {
     ) -> Result<(), DiskError> {
         let (mut at, end) = (offset, offset.saturating_add(length));
         loop {
-            let piece = (end - at).min(ZEROES_AT_ONCE);
+            let piece = (end - at).min(ZEROES_CHUNK_BYTES);
             let _writer = self.inner.writers.read().await;
             if self.inner.lock().is_empty() {
                 return self.inner.disk().write_zeroes(at, end - at, may_free).await;
             }
-            self.inner.keep(at, piece).await?;
+            self.inner.preserve(at, piece).await?;
             self.inner.disk().write_zeroes(at, piece, may_free).await?;
             at += piece;
             if at >= end {
@@ -372,7 +362,7 @@ impl Disk for CowDisk {
         while at < end {
             for extent in disk.extents(at, end - at).await? {
                 if !extent.zeroes {
-                    self.inner.keep(at, extent.length).await?;
+                    self.inner.preserve(at, extent.length).await?;
                     disk.discard(at, extent.length).await?;
                 }
                 at += extent.length;
@@ -386,12 +376,12 @@ impl Disk for CowDisk {
     }
 
     async fn flush(&self) -> Result<(), DiskError> {
-        // What was copied is flushed before anything is written over it.
+        // Snapshot files need no flush here, because each copy is flushed before its block is overwritten.
         self.inner.disk().flush().await
     }
 
     fn hold(&self) {
-        // Held with the lock: a file that is taken at this moment is held too.
+        // The lock ensures that a file that is added concurrently is held too.
         let kept = self.inner.lock();
         self.inner.disk().hold();
         for file in kept.iter().flat_map(|kept| kept.files()) {
@@ -418,7 +408,7 @@ impl Disk for CowDisk {
     }
 
     fn watch(&self) -> watch::Receiver<DiskStatus> {
-        // Whoever looks now sees what is so now.
+        // A new subscriber must see the current status.
         self.inner.publish();
         self.inner.status.subscribe()
     }
@@ -428,27 +418,27 @@ impl Disk for CowDisk {
     }
 
     async fn rekey(&self, token: Token, timeout: Duration) -> Result<(), RekeyError> {
-        // The claim of the new token has locked out whatever was under way.
+        // The claim of the new token has fenced off any writes in flight.
         self.inner.abandoned().clear();
         let all = self.inner.all();
         let rekeyed = all.iter().map(|disk| async move {
             let status = disk.watch().borrow().clone();
             let wants = matches!(status.state, DiskState::NeedsRekey { .. });
-            // One of them may have done it when another failed.
+            // An earlier attempt may have succeeded for this file and failed for another.
             match status.token == token && !wants {
                 true => Ok(()),
                 false => disk.rekey(token, timeout).await,
             }
         });
         let rekeyed: Result<Vec<()>, RekeyError> = join_all(rekeyed).await.into_iter().collect();
-        // Whoever asked looks at once.
+        // The caller reads the status immediately afterwards.
         self.inner.publish();
         rekeyed.map(drop)
     }
 
     async fn drain(&self, timeout: Duration) -> Result<Drained, DrainError> {
         let waited = async {
-            // A write whose old content is on its way has not reached the disk yet.
+            // A write that is still preserving old contents has not reached the disk yet.
             let _writers = self.inner.writers.write().await;
         };
         if self.inner.lock().is_empty() {

@@ -41,20 +41,18 @@ impl Merge {
         }
     }
 
-    /// The offset from which the target has all blocks. Those that somebody else has copied may not be flushed yet.
+    /// Returns the offset from which the target has all blocks. Blocks that another writer copied may not be flushed
+    /// yet.
     pub fn remaining_bytes(&self) -> u64 {
         (self.remaining * BLOCK_BYTES).min(self.source.disk_bytes)
     }
 
-    /// How much has been copied, and so occupies space twice until the source is shortened.
+    /// Returns the bytes copied, which occupy space twice until the source is shortened.
     pub fn copied_bytes(&self) -> u64 {
         self.copied_bytes
     }
 
     /// Copies the next batch. May be cancelled at any point.
-    ///
-    /// # Errors
-    /// See [`ViewError`].
     pub async fn advance(&mut self) -> Result<(), ViewError> {
         let blocks = self.remaining.saturating_sub(self.search_entries)..self.remaining;
         let (_, mut missing) = self.compare(blocks.clone()).await?;
@@ -89,10 +87,17 @@ impl Merge {
 
     async fn copy(&mut self, batch: &[(u64, Entry)]) -> Result<(), ViewError> {
         let (source, target) = (&self.source, &self.target);
-        let stored = batch.iter().filter(|(_, it)| matches!(it, Entry::Kept(_)));
+        let stored = batch
+            .iter()
+            .filter(|(_, it)| matches!(it, Entry::Preserved(_)));
         let copied = try_join_all(stored.map(|&(block, entry)| async move {
             let content = source.block(block, entry).await?;
-            Ok::<_, ViewError>(target.file.write(target.place(block), content).await?)
+            Ok::<_, ViewError>(
+                target
+                    .file
+                    .write(target.block_offset(block), content)
+                    .await?,
+            )
         }));
         let copied = copied.await?.len() as u64;
         target.file.flush().await?;
@@ -110,9 +115,6 @@ impl Merge {
     }
 
     /// Makes room on a full volume that can punch holes: discards the source's blocks that the target has too.
-    ///
-    /// # Errors
-    /// See [`ViewError`].
     pub async fn discard_duplicates(&self) -> Result<(), ViewError> {
         let source = &self.source;
         if !source.file.can_discard() {
@@ -124,7 +126,7 @@ impl Merge {
                 self.target.file.flush().await?;
             }
             for run in duplicates.chunk_by(|(one, _), (next, _)| one + 1 == *next) {
-                let offset = source.place(run[0].0);
+                let offset = source.block_offset(run[0].0);
                 let left = source.file.size_bytes().saturating_sub(offset);
                 let length = left.min(run.len() as u64 * BLOCK_BYTES);
                 source.file.discard(offset, length).await?;

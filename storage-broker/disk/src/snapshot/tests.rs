@@ -1,4 +1,4 @@
-//! Snapshots of disks in memory and in directories, under writers that do not wait for them.
+//! Tests snapshots of local disks with concurrent writers.
 
 use std::str::FromStr;
 use std::sync::Arc;
@@ -11,20 +11,20 @@ use super::*;
 use crate::disk::{Disk, DiskSpec, LocalDisk};
 use crate::volume::{DiskPath, VolumeUrl};
 
-/// No whole number of blocks.
+/// Deliberately not a multiple of the block size.
 const DISK_BYTES: u64 = BLOCK_BYTES * 600 + 512;
 
-struct Scene {
+struct Fixture {
     directory: tempfile::TempDir,
 }
 
-impl Scene {
-    fn new() -> Scene {
+impl Fixture {
+    fn new() -> Fixture {
         let directory = tempfile::tempdir().unwrap();
-        Scene { directory }
+        Fixture { directory }
     }
 
-    /// Opens a file of that size, which is made if it is not there.
+    /// Opens or creates a file of that size.
     async fn open(&self, name: &str, size_bytes: u64) -> Arc<dyn Disk> {
         let path = self.directory.path().join(name);
         let mut options = std::fs::File::options();
@@ -52,7 +52,7 @@ impl Scene {
 
     async fn take(&self, disk: &CowDisk, id: u64, keeps: Keeps) {
         let new = vec![self.kept(id, keeps).await];
-        let stands = disk.stand_still().await.unwrap();
+        let stands = disk.pause_writes().await.unwrap();
         let mut ids = disk.ids();
         ids.push(SnapshotId(id));
         disk.keep_up(&stands, &ids, new);
@@ -87,7 +87,7 @@ async fn whole(disk: &dyn Disk) -> Vec<u8> {
     disk.read(0, DISK_BYTES as u32).await.unwrap().to_vec()
 }
 
-/// Writes at places that follow from `number`, of sizes that cross blocks.
+/// Writes a range that is derived from `number` and may span blocks.
 async fn write(disk: &dyn Disk, number: u64) {
     let offset = number * 7_919 % (DISK_BYTES / 512) * 512;
     let length = (number % 300 * 512 + 512).min(DISK_BYTES - offset);
@@ -99,8 +99,8 @@ async fn write(disk: &dyn Disk, number: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_snapshot_reads_as_the_disk_was_at_its_moment_while_the_disk_is_written() {
-    let scene = Scene::new();
+async fn snapshots_are_stable_during_writes() {
+    let scene = Fixture::new();
     let disk = scene.disk().await;
     let mut held = Vec::new();
     for snapshot in 1..=3 {
@@ -115,7 +115,7 @@ async fn each_snapshot_reads_as_the_disk_was_at_its_moment_while_the_disk_is_wri
             "one takes over from the other"
         );
     }
-    // Several at once, which meet in the same blocks, beside those who read.
+    // Several writers hit the same blocks while the snapshots are read.
     let writers = (0..4).map(|writer| {
         let disk = disk.clone();
         tokio::spawn(async move {
@@ -137,8 +137,8 @@ async fn each_snapshot_reads_as_the_disk_was_at_its_moment_while_the_disk_is_wri
 }
 
 #[tokio::test]
-async fn whoever_opens_a_snapshots_file_again_goes_on_where_the_last_one_stopped() {
-    let scene = Scene::new();
+async fn reopened_snapshot_keeps_its_blocks() {
+    let scene = Fixture::new();
     let disk = scene.disk().await;
     write(&*disk, 1).await;
     let held = whole(&*disk).await;
@@ -156,8 +156,8 @@ async fn whoever_opens_a_snapshots_file_again_goes_on_where_the_last_one_stopped
 }
 
 #[tokio::test]
-async fn a_disk_goes_back_to_what_it_was_and_newer_snapshots_stay_what_they_are() {
-    let scene = Scene::new();
+async fn revert_preserves_newer_snapshots() {
+    let scene = Fixture::new();
     let disk = scene.disk().await;
     let mut held = Vec::new();
     for snapshot in [1, 2] {
@@ -174,7 +174,7 @@ async fn a_disk_goes_back_to_what_it_was_and_newer_snapshots_stay_what_they_are(
         let view = scene.view(&ids).await;
         let mut offset = Some(0);
         while let Some(from) = offset {
-            offset = view.put_onto(&disk, from).await.unwrap();
+            offset = view.restore_onto(&disk, from).await.unwrap();
         }
         assert!(whole(&*disk).await == *held, "{ids:?}");
     }
@@ -182,8 +182,8 @@ async fn a_disk_goes_back_to_what_it_was_and_newer_snapshots_stay_what_they_are(
 }
 
 #[tokio::test]
-async fn what_was_written_since_is_told_block_by_block() {
-    let scene = Scene::new();
+async fn tracker_reports_changed_blocks() {
+    let scene = Fixture::new();
     let disk = scene.disk().await;
     scene.take(&disk, 1, Keeps::Changes).await;
     scene.take(&disk, 2, Keeps::Contents).await;
@@ -192,7 +192,7 @@ async fn what_was_written_since_is_told_block_by_block() {
         let data = Bytes::from(vec![1; 512]);
         disk.write(block * BLOCK_BYTES + 1024, data).await.unwrap();
     }
-    // It has grown since, too.
+    // The last block is partial. The search below also pretends that the disk has grown.
     disk.write(DISK_BYTES - 512, Bytes::from(vec![1; 512]))
         .await
         .unwrap();
@@ -230,8 +230,8 @@ async fn what_was_written_since_is_told_block_by_block() {
 }
 
 #[tokio::test]
-async fn a_snapshot_that_was_changed_by_somebody_is_found_out() {
-    let scene = Scene::new();
+async fn corrupt_snapshot_is_detected() {
+    let scene = Fixture::new();
     let disk = scene.disk().await;
     disk.write(0, Bytes::from(vec![7; 4096])).await.unwrap();
     scene.take(&disk, 1, Keeps::Contents).await;
@@ -244,8 +244,8 @@ async fn a_snapshot_that_was_changed_by_somebody_is_found_out() {
 }
 
 #[tokio::test]
-async fn a_held_disk_holds_its_snapshots_too_and_drains_with_them() {
-    let scene = Scene::new();
+async fn hold_and_drain_include_snapshot_files() {
+    let scene = Fixture::new();
     let disk = scene.disk().await;
     disk.hold();
     disk.release();
@@ -263,7 +263,7 @@ async fn a_held_disk_holds_its_snapshots_too_and_drains_with_them() {
     disk.drain(soon).await.unwrap();
 }
 
-impl Scene {
+impl Fixture {
     async fn merge(&self, source: u64, target: u64, remaining_bytes: u64) -> Merge {
         let through = async |id| SnapshotLayer {
             file: self.file(id, Keeps::Contents).await,
@@ -315,8 +315,8 @@ impl Scene {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_newest_snapshot_is_merged_beside_writers_readers_and_a_second_merge() {
-    let scene = Scene::new();
+async fn merge_is_safe_with_concurrent_access() {
+    let scene = Fixture::new();
     let (disk, held) = scene.two_snapshots().await;
     let merged = tokio_util::sync::CancellationToken::new();
     let writers = (0..4).map(|writer| {
@@ -337,7 +337,7 @@ async fn the_newest_snapshot_is_merged_beside_writers_readers_and_a_second_merge
     let view = scene.view(&[1, 2]).await;
     let (_, _, during) = tokio::join!(
         scene.merge_all(2, 1),
-        // It may find that the other has freed a block, which fails its call and changes nothing.
+        // The first merge may have freed a block already, which fails this call harmlessly.
         async { scene.merge(2, 1, DISK_BYTES).await.advance().await },
         all(&view),
     );
@@ -350,8 +350,8 @@ async fn the_newest_snapshot_is_merged_beside_writers_readers_and_a_second_merge
 }
 
 #[tokio::test]
-async fn a_writer_that_starts_during_a_merge_skips_the_blocks_of_the_retired_snapshot() {
-    let scene = Scene::new();
+async fn new_writer_skips_retired_blocks() {
+    let scene = Fixture::new();
     let (disk, held) = scene.two_snapshots().await;
     drop(disk);
     scene.merge(2, 1, DISK_BYTES).await.advance().await.unwrap();
@@ -369,8 +369,8 @@ async fn a_writer_that_starts_during_a_merge_skips_the_blocks_of_the_retired_sna
 }
 
 #[tokio::test]
-async fn blocks_that_both_snapshots_have_are_freed_without_any_copy() {
-    let scene = Scene::new();
+async fn duplicate_blocks_are_freed_without_a_copy() {
+    let scene = Fixture::new();
     let disk = scene.disk().await;
     let fill = async |byte| disk.write(0, vec![byte; 1 << 20].into()).await.unwrap();
     fill(1).await;
@@ -386,7 +386,7 @@ async fn blocks_that_both_snapshots_have_are_freed_without_any_copy() {
 }
 
 /// The blocks that tracker 1 has noted.
-async fn noted(scene: &Scene) -> Vec<u64> {
+async fn noted(scene: &Fixture) -> Vec<u64> {
     let through = SnapshotLayer {
         file: scene.file(1, Keeps::Changes).await,
         disk_bytes: DISK_BYTES,
@@ -396,8 +396,8 @@ async fn noted(scene: &Scene) -> Vec<u64> {
 }
 
 #[tokio::test]
-async fn with_only_trackers_a_discard_frees_space_and_notes_what_it_changed() {
-    let scene = Scene::new();
+async fn tracked_discard_frees_and_records_blocks() {
+    let scene = Fixture::new();
     let disk = scene.disk().await;
     let data = Bytes::from(vec![7; 2 * BLOCK_BYTES as usize]);
     disk.write(5 * BLOCK_BYTES, data).await.unwrap();
@@ -408,8 +408,8 @@ async fn with_only_trackers_a_discard_frees_space_and_notes_what_it_changed() {
 }
 
 #[tokio::test]
-async fn a_tracker_notes_ahead_of_a_long_sequential_write_by_a_bounded_amount() {
-    let scene = Scene::new();
+async fn tracker_lookahead_is_bounded() {
+    let scene = Fixture::new();
     let disk = scene.disk().await;
     scene.take(&disk, 1, Keeps::Changes).await;
     let (mut updates, mut count) = (0, 0);
@@ -428,8 +428,8 @@ async fn a_tracker_notes_ahead_of_a_long_sequential_write_by_a_bounded_amount() 
 }
 
 #[tokio::test]
-async fn a_search_skips_holes_and_finds_data_that_only_the_snapshot_still_has() {
-    let scene = Scene::new();
+async fn search_skips_holes_but_not_preserved_data() {
+    let scene = Fixture::new();
     let disk = scene.disk().await;
     for block in [2, 550] {
         disk.write(block * BLOCK_BYTES, vec![1; 512].into())

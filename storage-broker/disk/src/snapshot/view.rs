@@ -12,60 +12,51 @@ use super::{BLOCK_BYTES, ENTRY_BYTES, Entry, PAGE_ENTRIES, entries, is_zeroes};
 use crate::disk::{Disk, DiskError};
 use crate::snapshot::cow_disk::CowDisk;
 
-/// A block that changes again and again while it is read is read so often; each time an entry has come, and no more than one comes in a file.
+/// The limit on retries of a read. Each retry follows a new entry, and a block gets at most one entry per file.
 const TRIES_MAX: usize = 1_000;
 
-/// Blocks that are put back at once.
-const PUT_AT_ONCE: usize = 16;
+/// The number of blocks that are restored concurrently.
+const RESTORE_CONCURRENCY: usize = 16;
 
-/// Blocks that one call puts back: 4 MiB, so that a call ends soon on slow storage too.
-const PUT_PER_CALL: usize = 64;
+/// One call restores at most 4 MiB, so that it ends soon even on slow storage.
+const RESTORE_BLOCKS_PER_CALL: usize = 64;
 
 /// Entries that a search reads at once at most: 1 MiB of the table, 8 GiB of the disk.
 pub(super) const SEARCH_ENTRIES_MAX: u64 = 256 * PAGE_ENTRIES;
 
-/// Why a disk cannot be read as it was.
+/// A failure to read a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ViewError {
-    /// The disk, or a file.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// What was kept is not what is there.
     #[error("the snapshot is damaged: the block at {offset} does not match its checksum")]
-    Damaged {
-        /// Where on the disk.
-        offset: u64,
-    },
-    /// A newer file of snapshots says that a block was written, and not what it held.
+    Damaged { offset: u64 },
+    /// A snapshot file records that the block was written, but not its old contents.
     #[error("the snapshot did not preserve the block at {offset}")]
-    NotKept {
-        /// Where on the disk.
-        offset: u64,
-    },
+    NotKept { offset: u64 },
 }
 
 /// One disk's file of a snapshot, opened for reading.
 #[derive(Clone, Debug)]
 pub struct SnapshotLayer {
-    /// The file.
     pub file: Arc<dyn Disk>,
-    /// How large the disk was then.
+    /// The disk's size at the time of the snapshot.
     pub disk_bytes: u64,
 }
 
 impl SnapshotLayer {
-    /// What it says of some blocks.
+    /// Reads the entries of `count` blocks.
     pub(super) async fn entries(&self, first: u64, count: u64) -> Result<Vec<Entry>, ViewError> {
         let blocks = self.disk_bytes.div_ceil(BLOCK_BYTES);
         let there = blocks.saturating_sub(first).min(count);
-        let mut said = Vec::with_capacity(count as usize);
+        let mut recorded = Vec::with_capacity(count as usize);
         if there > 0 {
             let length = (there * ENTRY_BYTES) as u32;
-            said.extend(entries(&self.file.read(first * ENTRY_BYTES, length).await?));
+            recorded.extend(entries(&self.file.read(first * ENTRY_BYTES, length).await?));
         }
-        // What the disk has grown by since.
-        said.resize(count as usize, Entry::Unkept);
-        Ok(said)
+        // Blocks that were added by a later resize have no entry.
+        recorded.resize(count as usize, Entry::Unchanged);
+        Ok(recorded)
     }
 
     /// The blocks of a range that have an entry, in order. A hole in the table is not read.
@@ -90,33 +81,35 @@ impl SnapshotLayer {
         }
         let numbered = (blocks.start..).zip(entries(&table));
         Ok(numbered
-            .filter(|(_, entry)| *entry != Entry::Unkept)
+            .filter(|(_, entry)| *entry != Entry::Unchanged)
             .collect())
     }
 
     /// Whether a range of the file lies behind the table and holds no block, so that a copy can skip it.
-    ///
-    /// # Errors
-    /// See [`ViewError`].
     pub async fn is_unused(&self, offset: u64, length: u64) -> Result<bool, ViewError> {
-        let Some(at) = offset.checked_sub(self.place(0)) else {
+        let Some(at) = offset.checked_sub(self.block_offset(0)) else {
             return Ok(false);
         };
         let blocks = at / BLOCK_BYTES..(at + length).div_ceil(BLOCK_BYTES);
         let present = self.present(blocks).await?;
-        Ok(!present.iter().any(|(_, it)| matches!(it, Entry::Kept(_))))
+        Ok(!present
+            .iter()
+            .any(|(_, it)| matches!(it, Entry::Preserved(_))))
     }
 
     /// The offset of a block in the file.
-    pub(super) fn place(&self, block: u64) -> u64 {
+    pub(super) fn block_offset(&self, block: u64) -> u64 {
         Keeps::blocks_at(self.disk_bytes) + block * BLOCK_BYTES
     }
 
-    /// A block that is in it.
+    /// Reads a preserved block and verifies its checksum.
     pub(super) async fn block(&self, block: u64, entry: Entry) -> Result<Bytes, ViewError> {
         let begins = block * BLOCK_BYTES;
         let length = BLOCK_BYTES.min(self.disk_bytes.saturating_sub(begins));
-        let kept = self.file.read(self.place(block), length as u32).await?;
+        let kept = self
+            .file
+            .read(self.block_offset(block), length as u32)
+            .await?;
         if Entry::of(&kept) != entry {
             return Err(ViewError::Damaged { offset: begins });
         }
@@ -128,35 +121,35 @@ impl SnapshotLayer {
 #[derive(Debug)]
 pub struct SnapshotView {
     /// The snapshot's own file, then those of all newer ones.
-    through: Vec<SnapshotLayer>,
+    layers: Vec<SnapshotLayer>,
     disk: Arc<dyn Disk>,
     disk_bytes: u64,
 }
 
 impl SnapshotView {
-    /// Of a disk that had `disk_bytes` then, through these files. Whoever reads must be sure that there are no others
+    /// Creates a view of a disk that had `disk_bytes` at the snapshot. The caller must ensure that `layers` is complete
     /// ([`cluster_model::Vm::read_through`]).
-    pub fn new(through: Vec<SnapshotLayer>, disk: Arc<dyn Disk>, disk_bytes: u64) -> SnapshotView {
+    pub fn new(layers: Vec<SnapshotLayer>, disk: Arc<dyn Disk>, disk_bytes: u64) -> SnapshotView {
         SnapshotView {
-            through,
+            layers,
             disk,
             disk_bytes,
         }
     }
 
-    /// What each file says of some blocks, the snapshot's own first.
+    /// Reads the entries of `count` blocks from each layer, the snapshot's own first.
     async fn entries(&self, first: u64, count: u64) -> Result<Vec<Vec<Entry>>, ViewError> {
-        let mut all = Vec::with_capacity(self.through.len());
-        for through in &self.through {
-            all.push(through.entries(first, count).await?);
+        let mut all = Vec::with_capacity(self.layers.len());
+        for layer in &self.layers {
+            all.push(layer.entries(first, count).await?);
         }
         Ok(all)
     }
 
-    /// The blocks of a range that were written since, in order.
+    /// Returns the blocks of a range that were written since the snapshot, in order.
     async fn written(&self, blocks: Range<u64>) -> Result<Vec<u64>, ViewError> {
         let end = blocks.end.min(self.disk_bytes.div_ceil(BLOCK_BYTES));
-        let files = self.through.iter();
+        let files = self.layers.iter();
         let present = try_join_all(files.map(|file| file.present(blocks.start..end))).await?;
         let mut written: Vec<u64> = present.iter().flatten().map(|(block, _)| *block).collect();
         written.sort_unstable();
@@ -166,9 +159,6 @@ impl SnapshotView {
 
     /// Searches the next part of the disk for blocks that were written since; with `with_data`, also for all that may hold
     /// data. Returns them in order, and the block at which the search ended. `from` must be within the disk.
-    ///
-    /// # Errors
-    /// See [`ViewError`].
     pub async fn search(&self, from: u64, with_data: bool) -> Result<(Vec<u64>, u64), ViewError> {
         let disk_blocks = self.disk_bytes.div_ceil(BLOCK_BYTES);
         let (mut first, mut count) = (from, PAGE_ENTRIES);
@@ -201,47 +191,45 @@ impl SnapshotView {
         }
     }
 
-    /// Reads what a range held; whole blocks, or up to the disk's end. `None` for all zeroes.
-    ///
-    /// # Errors
-    /// See [`ViewError`].
+    /// Reads a range as it was at the snapshot, or returns `None` for all zeroes. The range must consist of whole
+    /// blocks, except at the end of the disk.
     pub async fn read(&self, offset: u64, length: u32) -> Result<Option<Bytes>, ViewError> {
         let first = offset / BLOCK_BYTES;
         let count = u64::from(length).div_ceil(BLOCK_BYTES);
-        let mut said = self.entries(first, count).await?;
+        let mut recorded = self.entries(first, count).await?;
         for _ in 0..TRIES_MAX {
             let content = self.disk.read(offset, length).await?;
-            let restored = self.put_back(content, offset, &said).await;
-            // An entry that came meanwhile: what was read may be newer than the snapshot, or a merge has moved a block.
+            let restored = self.overlay_preserved(content, offset, &recorded).await;
+            // If an entry appeared meanwhile, the data may be newer than the snapshot, or a merge has moved a block.
             let again = self.entries(first, count).await?;
-            if again == said {
+            if again == recorded {
                 return restored.map(|content| (!is_zeroes(&content)).then_some(content));
             }
-            said = again;
+            recorded = again;
         }
         Err(DiskError::Closed.into())
     }
 
-    /// Puts into `content`, which begins at `offset` of the disk, what the blocks held that were written since.
-    async fn put_back(
+    /// Replaces the changed blocks in `content`, which starts at disk offset `offset`, with their old contents.
+    async fn overlay_preserved(
         &self,
         content: Bytes,
         offset: u64,
-        said: &[Vec<Entry>],
+        recorded: &[Vec<Entry>],
     ) -> Result<Bytes, ViewError> {
         let first = offset / BLOCK_BYTES;
-        let count = said.first().map_or(0, Vec::len);
+        let count = recorded.first().map_or(0, Vec::len);
         let old = (0..count).filter_map(|at| {
-            let mut files = said.iter().map(|entries| entries[at]).zip(&self.through);
-            let (entry, through) = files.find(|(entry, _)| *entry != Entry::Unkept)?;
+            let mut files = recorded.iter().map(|entries| entries[at]).zip(&self.layers);
+            let (entry, layer) = files.find(|(entry, _)| *entry != Entry::Unchanged)?;
             let block = first + at as u64;
             Some(async move {
                 match entry {
-                    Entry::Unkept | Entry::Zeroes => Ok((at, None)),
-                    Entry::Noted => Err(ViewError::NotKept {
+                    Entry::Unchanged | Entry::Zeroes => Ok((at, None)),
+                    Entry::Changed => Err(ViewError::NotKept {
                         offset: block * BLOCK_BYTES,
                     }),
-                    Entry::Kept(_) => Ok((at, Some(through.block(block, entry).await?))),
+                    Entry::Preserved(_) => Ok((at, Some(layer.block(block, entry).await?))),
                 }
             })
         });
@@ -261,11 +249,8 @@ impl SnapshotView {
         Ok(content.freeze())
     }
 
-    /// What was written since, from `offset` on: the first stretch of blocks, `max_bytes` long at most. All that the disk, which
-    /// has `now_bytes`, has grown by is new. `None`: nothing more up to the end.
-    ///
-    /// # Errors
-    /// See [`ViewError`].
+    /// Returns the next range at or after `offset` that was written since the snapshot, up to `max_bytes` long, or
+    /// `None` at the end. `now_bytes` is the disk's current size; any growth counts as written.
     pub async fn next_written(
         &self,
         mut offset: u64,
@@ -289,19 +274,19 @@ impl SnapshotView {
         Ok((grown > 0).then_some((offset, grown as u32)))
     }
 
-    /// Puts the disk back to what this is, from `offset` on, a few blocks at a time; answers with where
-    /// to go on, or nothing when the end was reached. `disk` is the same disk, and keeps what it holds now for the snapshots
-    /// that there are.
-    ///
-    /// # Errors
-    /// See [`ViewError`].
-    pub async fn put_onto(&self, disk: &CowDisk, offset: u64) -> Result<Option<u64>, ViewError> {
+    /// Reverts the next few changed blocks from `offset` on. Returns the offset at which to continue, or `None` at the
+    /// end. `disk` must be the viewed disk, and preserves its current contents for the existing snapshots.
+    pub async fn restore_onto(
+        &self,
+        disk: &CowDisk,
+        offset: u64,
+    ) -> Result<Option<u64>, ViewError> {
         if offset >= self.disk_bytes {
             return Ok(None);
         }
         let (mut written, end) = self.search(offset / BLOCK_BYTES, false).await?;
-        let next = written.get(PUT_PER_CALL).copied().unwrap_or(end) * BLOCK_BYTES;
-        written.truncate(PUT_PER_CALL);
+        let next = written.get(RESTORE_BLOCKS_PER_CALL).copied().unwrap_or(end) * BLOCK_BYTES;
+        written.truncate(RESTORE_BLOCKS_PER_CALL);
         let writes = !written.is_empty();
         let put = written.into_iter().map(|block| async move {
             let at = block * BLOCK_BYTES;
@@ -312,7 +297,7 @@ impl SnapshotView {
             }
             Ok::<_, ViewError>(())
         });
-        let mut put = futures::stream::iter(put).buffer_unordered(PUT_AT_ONCE);
+        let mut put = futures::stream::iter(put).buffer_unordered(RESTORE_CONCURRENCY);
         while put.next().await.transpose()?.is_some() {}
         if writes {
             disk.flush().await?;

@@ -1,14 +1,16 @@
-//! Writes one snapshot file: preserves or notes each block before the disk overwrites it.
+//! Writes one snapshot file: preserves each block before the disk overwrites it. A change *tracker* only notes which
+//! blocks were written.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::{Bytes, BytesMut};
 use cluster_model::Keeps;
 use cluster_model::ids::SnapshotId;
 use futures::future::try_join_all;
+use host_util::lock::MutexExt;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
@@ -16,17 +18,17 @@ use super::{BLOCK_BYTES, ENTRY_BYTES, Entry, PAGE_ENTRIES, entries};
 use crate::disk::{Disk, DiskError, StorageRoutes};
 
 /// Blocks that are copied together: 1 MiB, so that a large write waits for a few requests and not for hundreds.
-const TOGETHER_MAX: usize = 16;
+const COPY_BATCH_MAX: usize = 16;
 
 /// Blocks that a tracker notes together: 256 MiB of the disk, 32 KiB of the table.
-const NOTED_TOGETHER_MAX: usize = 4_096;
+const TRACK_BATCH_MAX: usize = 4_096;
 
 /// A tracker pays one flush per update, so it notes ahead of a sequential write of at least this many blocks (4 MiB)...
 const STREAM_BLOCKS_MIN: u64 = 64;
 /// ...by this fraction of the write's length, which bounds what an incremental backup copies needlessly.
 const AHEAD_DIVISOR: u64 = 4;
 
-/// Is told the offset and length of each change to a snapshot's file, after the change.
+/// A callback that receives the offset and length of each change to a snapshot's file, after the change.
 pub type Observer = Box<dyn Fn(u64, u64) + Send>;
 
 /// One bit for each block of a table page.
@@ -34,7 +36,6 @@ type Page = [u64; PAGE_ENTRIES as usize / 64];
 
 /// The writer of one disk's file of a snapshot.
 pub struct SnapshotWriter {
-    /// Whose it is.
     pub id: SnapshotId,
     pub(super) keeps: Keeps,
     pub(super) file: Arc<dyn Disk>,
@@ -43,18 +44,18 @@ pub struct SnapshotWriter {
     observer: Mutex<Option<Observer>>,
     disk_bytes: u64,
     table: Mutex<Table>,
-    /// Told when blocks have been kept, or could not be.
+    /// Notified when a copy succeeds or fails.
     changed: Notify,
     /// Cancelled when the snapshot is dropped, so that writers stop waiting for its file.
-    pub(super) given_up: CancellationToken,
+    pub(super) cancelled: CancellationToken,
 }
 
-/// Which blocks need nothing more.
+/// The cached state of the file's table.
 #[derive(Debug, Default)]
 struct Table {
-    /// By page of the file's table, as far as it was looked at: a bit for each block that has an entry.
+    /// For each page loaded so far, one bit per block that has an entry.
     pages: BTreeMap<u64, Page>,
-    /// On their way into the file.
+    /// The blocks that are being copied.
     busy: BTreeSet<u64>,
     /// The blocks of a tracker's latest sequential write.
     stream: Range<u64>,
@@ -66,25 +67,25 @@ impl fmt::Debug for SnapshotWriter {
     }
 }
 
-/// What there is to do before some blocks may be written.
+/// The next step before a range may be overwritten.
 enum Next {
     Nothing,
-    /// Somebody else copies one of them.
+    /// Another task is copying one of the blocks.
     Wait,
-    /// This page of the table is not known yet.
-    Look(u64),
+    /// This table page must be loaded first.
+    LoadPage(u64),
     /// The caller must copy these blocks.
     Copy(Vec<u64>),
 }
 
 /// Blocks that are being copied. The copy may be cancelled.
-struct Busy<'k> {
+struct CopyGuard<'k> {
     kept: &'k SnapshotWriter,
     blocks: Vec<u64>,
     done: bool,
 }
 
-impl Drop for Busy<'_> {
+impl Drop for CopyGuard<'_> {
     fn drop(&mut self) {
         let mut table = self.kept.table();
         for block in &self.blocks {
@@ -124,10 +125,7 @@ impl Table {
         }
         let written = (self.stream.start..=last).rev();
         let is_written = |block: &u64| *block >= first || self.is_taken(*block);
-        let length = written
-            .take_while(is_written)
-            .take(NOTED_TOGETHER_MAX)
-            .count() as u64;
+        let length = written.take_while(is_written).take(TRACK_BATCH_MAX).count() as u64;
         let ahead = match length >= STREAM_BLOCKS_MIN {
             true => length / AHEAD_DIVISOR,
             false => 0,
@@ -142,7 +140,7 @@ impl Table {
         self.has(block) == Some(true) || self.busy.contains(&block)
     }
 
-    /// Whether a block has an entry; `None` where that is not known.
+    /// Whether a block has an entry; `None` if its page is not loaded.
     fn has(&self, block: u64) -> Option<bool> {
         let page = self.pages.get(&(block / PAGE_ENTRIES))?;
         let at = block % PAGE_ENTRIES;
@@ -151,12 +149,12 @@ impl Table {
 }
 
 impl SnapshotWriter {
-    /// From now on its server is reached so.
+    /// Changes the route to the file's server.
     pub fn take_ways(&self, ways: &StorageRoutes) {
         self.file.take_ways(ways);
     }
 
-    /// A snapshot's file of a disk of that size. What it has already is found out when it matters.
+    /// Creates a writer for a disk of `disk_bytes`. The file's existing entries are loaded on demand.
     pub fn new(
         id: SnapshotId,
         keeps: Keeps,
@@ -172,30 +170,30 @@ impl SnapshotWriter {
             disk_bytes,
             table: Mutex::default(),
             changed: Notify::new(),
-            given_up: CancellationToken::new(),
+            cancelled: CancellationToken::new(),
         }
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.locked()
     }
 
     pub(super) fn retired(&self) -> MutexGuard<'_, Vec<Arc<SnapshotWriter>>> {
-        self.retired.lock().unwrap_or_else(PoisonError::into_inner)
+        self.retired.locked()
     }
 
     pub(super) fn observer(&self) -> MutexGuard<'_, Option<Observer>> {
-        self.observer.lock().unwrap_or_else(PoisonError::into_inner)
+        self.observer.locked()
     }
 
-    /// Its own file, and those of its retired snapshots.
+    /// Returns this snapshot's file and those of its retired snapshots.
     pub(super) fn files(&self) -> Vec<Arc<dyn Disk>> {
         let mut files = vec![self.file.clone()];
         files.extend(self.retired().iter().map(|retired| retired.file.clone()));
         files
     }
 
-    /// Takes over what the file's last writer knows. The file itself may also show entries that are not flushed yet.
+    /// Copies the table of the file's last writer. The file itself may also show entries that are not flushed yet.
     pub(super) fn inherit_table(&self, writer: &SnapshotWriter) {
         self.table().pages = writer.table().pages.clone();
     }
@@ -204,12 +202,12 @@ impl SnapshotWriter {
         let mut table = self.table();
         let (mut copy, mut waits) = (Vec::new(), false);
         let together_max = match self.keeps {
-            Keeps::Contents => TOGETHER_MAX,
-            Keeps::Changes => NOTED_TOGETHER_MAX,
+            Keeps::Contents => COPY_BATCH_MAX,
+            Keeps::Changes => TRACK_BATCH_MAX,
         };
         for block in blocks {
             match table.has(block) {
-                None => return Next::Look(block / PAGE_ENTRIES),
+                None => return Next::LoadPage(block / PAGE_ENTRIES),
                 Some(true) => {}
                 Some(false) if table.busy.contains(&block) => waits = true,
                 Some(false) if copy.len() < together_max => copy.push(block),
@@ -229,14 +227,14 @@ impl SnapshotWriter {
         }
     }
 
-    /// Returns when everything that `disk` holds in that range is in the file, as far as it has to be.
-    pub(super) async fn keep(
+    /// Durably preserves or notes every block of the range that has no entry yet.
+    pub(super) async fn preserve(
         &self,
         disk: &dyn Disk,
         offset: u64,
         length: u64,
     ) -> Result<(), DiskError> {
-        // What a disk has grown by since was not there at the time.
+        // Blocks that were added by a later resize are not part of the snapshot.
         let end = offset.saturating_add(length).min(self.disk_bytes);
         if offset >= end {
             return Ok(());
@@ -247,9 +245,9 @@ impl SnapshotWriter {
             match self.next(blocks.clone()) {
                 Next::Nothing => return Ok(()),
                 Next::Wait => changed.await,
-                Next::Look(page) => self.look(page).await?,
+                Next::LoadPage(page) => self.load_page(page).await?,
                 Next::Copy(blocks) => {
-                    let mut busy = Busy {
+                    let mut busy = CopyGuard {
                         kept: self,
                         blocks,
                         done: false,
@@ -261,7 +259,7 @@ impl SnapshotWriter {
         }
     }
 
-    async fn look(&self, page: u64) -> Result<(), DiskError> {
+    async fn load_page(&self, page: u64) -> Result<(), DiskError> {
         // A retired snapshot leaves the list once this file has its blocks, so the list is read before the file.
         let retired = self.retired().clone();
         let mut bits = self.read_page(page).await?;
@@ -271,15 +269,15 @@ impl SnapshotWriter {
                 Some(known) => known,
                 None => tokio::select! {
                     read = retired.read_page(page) => read?,
-                    // The caller looks again.
-                    () = retired.given_up.cancelled() => return Ok(()),
+                    // The caller retries.
+                    () = retired.cancelled.cancelled() => return Ok(()),
                 },
             };
             for (bits, theirs) in bits.iter_mut().zip(theirs) {
                 *bits |= theirs;
             }
         }
-        // Somebody else may have looked too, and noted more since.
+        // Another task may have loaded the page and marked more blocks meanwhile.
         self.table().pages.entry(page).or_insert(bits);
         Ok(())
     }
@@ -289,7 +287,7 @@ impl SnapshotWriter {
         let table = self.file.read(page * bytes, bytes as u32).await?;
         let mut bits = Page::default();
         for (at, entry) in entries(&table).enumerate() {
-            bits[at / 64] |= u64::from(entry != Entry::Unkept) << (at % 64);
+            bits[at / 64] |= u64::from(entry != Entry::Unchanged) << (at % 64);
         }
         Ok(bits)
     }
@@ -308,8 +306,8 @@ impl SnapshotWriter {
         self.file.flush().await
     }
 
-    /// Puts neighbouring blocks into the file; answers with their entries, which are not there yet, and whether there was
-    /// anything to put.
+    /// Copies consecutive blocks into the file. Returns their entries, which the caller must write, and whether any
+    /// data was written.
     async fn copy_run(
         &self,
         disk: &dyn Disk,
@@ -319,7 +317,7 @@ impl SnapshotWriter {
         let mut numbers = BytesMut::with_capacity(run.len() * ENTRY_BYTES as usize);
         if self.keeps == Keeps::Changes {
             for _ in run {
-                numbers.extend_from_slice(&Entry::Noted.number().to_le_bytes());
+                numbers.extend_from_slice(&Entry::Changed.number().to_le_bytes());
             }
             return Ok(((first, numbers.freeze()), false));
         }

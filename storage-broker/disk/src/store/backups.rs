@@ -10,67 +10,60 @@ use std::path::{Path, PathBuf};
 use super::image::Image;
 use super::listing::existing;
 use super::nfs::NfsVolume;
-use super::{DISK_BYTES_MAX, Open, Store, VolumeError, VolumeRef, dir::DirVolume};
+use super::{Backend, DISK_BYTES_MAX, Store, VolumeError, VolumeRef, dir::DirVolume};
 use crate::nfs::client::SetAttributes;
 use crate::nfs::{FileHandle, NfsClient, Status};
 use crate::volume::DiskPath;
 
-/// Where they are; disks cannot have such a name.
-const FOLDER: &str = ".baton-backups";
-/// For their owner alone.
+/// The name is reserved, so no disk can have it.
+const DIRECTORY: &str = ".baton-backups";
 const MODE: u32 = 0o600;
-/// How the name of an unfinished one ends.
+/// The suffix of an unfinished backup.
 const UNFINISHED: &str = ".new";
-/// Read at once.
 const READ_BYTES: u32 = 1 << 18;
 
 /// A backup of the cluster state on a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredBackup {
-    /// Its file's name.
     pub name: String,
-    /// Bytes.
     pub size_bytes: u64,
 }
 
 type Result<T> = std::result::Result<T, VolumeError>;
 
 impl Store {
-    /// Those that are there, by name.
-    ///
-    /// # Errors
-    /// See [`VolumeError`], as for all of these.
+    /// Lists the complete backups in name order.
     pub async fn backups(&self, volume: &VolumeRef) -> Result<Vec<StoredBackup>> {
         let mut kept = match self.open(volume) {
-            Open::Nfs(open) => open.backups().await?,
-            Open::Dir(open) => open.backups().await?,
-            Open::Device(open) => return Err(open.no_files()),
+            Backend::Nfs(open) => open.backups().await?,
+            Backend::Dir(open) => open.backups().await?,
+            Backend::Device(open) => return Err(open.no_files()),
         };
         kept.retain(|one| !one.name.starts_with('.') && !one.name.ends_with(UNFINISHED));
         kept.sort_by(|one, other| one.name.cmp(&other.name));
         Ok(kept)
     }
 
-    /// Copies a file of this host there, in place of one of that name.
+    /// Copies a local file to the volume, replacing any backup of that name.
     pub async fn add_backup(&self, volume: &VolumeRef, name: &DiskPath, file: &Path) -> Result<()> {
         let image = Image::open_verbatim(file, DISK_BYTES_MAX).await?;
         match self.open(volume) {
-            Open::Nfs(open) => open.add_backup(plain(name)?, &image).await,
-            Open::Dir(open) => open.add_backup(plain(name)?, file).await,
-            Open::Device(open) => Err(open.no_files()),
+            Backend::Nfs(open) => open.add_backup(plain(name)?, &image).await,
+            Backend::Dir(open) => open.add_backup(plain(name)?, file).await,
+            Backend::Device(open) => Err(open.no_files()),
         }
     }
 
-    /// Removes one that may be gone already.
+    /// Removes a backup, which may already be gone.
     pub async fn remove_backup(&self, volume: &VolumeRef, name: &DiskPath) -> Result<()> {
         match self.open(volume) {
-            Open::Nfs(open) => open.remove_backup(plain(name)?).await,
-            Open::Dir(open) => open.remove_backup(plain(name)?).await,
-            Open::Device(open) => Err(open.no_files()),
+            Backend::Nfs(open) => open.remove_backup(plain(name)?).await,
+            Backend::Dir(open) => open.remove_backup(plain(name)?).await,
+            Backend::Device(open) => Err(open.no_files()),
         }
     }
 
-    /// Copies one into a file of this host, which must not be there yet.
+    /// Copies a backup to a local file, which must not exist.
     pub async fn read_backup(&self, volume: &VolumeRef, name: &DiskPath, to: &Path) -> Result<()> {
         let file = std::fs::File::options()
             .write(true)
@@ -80,28 +73,28 @@ impl Store {
                 VolumeError::from_io(&to.display().to_string(), "create the file", error)
             })?;
         match self.open(volume) {
-            Open::Nfs(open) => open.read_backup(plain(name)?, &file).await,
-            Open::Dir(open) => open.read_backup(plain(name)?, file).await,
-            Open::Device(open) => Err(open.no_files()),
+            Backend::Nfs(open) => open.read_backup(plain(name)?, &file).await,
+            Backend::Dir(open) => open.read_backup(plain(name)?, file).await,
+            Backend::Device(open) => Err(open.no_files()),
         }
     }
 }
 
-/// A name without folders.
+/// Returns the name, unless it has a directory part.
 fn plain(name: &DiskPath) -> Result<&str> {
     match name.parts() {
-        (folders, name) if folders.is_empty() => Ok(name),
+        (directories, name) if directories.is_empty() => Ok(name),
         _ => Err(VolumeError::NotFound {
-            volume: FOLDER.into(),
+            volume: DIRECTORY.into(),
             path: name.clone(),
         }),
     }
 }
 
 impl NfsVolume {
-    async fn folder(&self, client: &NfsClient) -> Result<Option<FileHandle>> {
-        match client.lookup(self.broker(), client.root(), FOLDER).await {
-            Ok(folder) => Ok(Some(folder)),
+    async fn backup_directory(&self, client: &NfsClient) -> Result<Option<FileHandle>> {
+        match client.lookup(self.broker(), client.root(), DIRECTORY).await {
+            Ok(directory) => Ok(Some(directory)),
             Err(error) if error.status() == Some(Status::NFS3ERR_NOENT) => Ok(None),
             Err(error) => Err(self.failed("look up the backups", error)),
         }
@@ -109,10 +102,10 @@ impl NfsVolume {
 
     async fn backups(&self) -> Result<Vec<StoredBackup>> {
         let client = self.client().await?;
-        let Some(folder) = self.folder(&client).await? else {
+        let Some(directory) = self.backup_directory(&client).await? else {
             return Ok(Vec::new());
         };
-        let files = self.list_in(&client, &folder).await?;
+        let files = self.list_in(&client, &directory).await?;
         Ok(files
             .into_iter()
             .map(|(name, stat)| StoredBackup {
@@ -126,18 +119,18 @@ impl NfsVolume {
         let what = format!("write the backup `{name}`");
         let failed = |error| self.failed(&what, error);
         let (client, broker) = (self.copy_client().await?, self.broker());
-        let folder = self
-            .directory(&client, client.root(), FOLDER)
+        let directory = self
+            .directory(&client, client.root(), DIRECTORY)
             .await
             .map_err(failed)?;
         let new = format!("{name}{UNFINISHED}");
-        self.remove(&client, &folder, &new, &what).await?;
+        self.remove(&client, &directory, &new, &what).await?;
         let attributes = SetAttributes {
             mode: Some(MODE),
             ..SetAttributes::default()
         };
         let file = client
-            .create(broker, &folder, &new, attributes)
+            .create(broker, &directory, &new, attributes)
             .await
             .map_err(failed)?;
         let size = SetAttributes {
@@ -147,7 +140,7 @@ impl NfsVolume {
         client.setattr(broker, &file, size).await.map_err(failed)?;
         self.copy(&client, broker, &file, image, &what).await?;
         client
-            .rename(broker, &folder, &new, name)
+            .rename(broker, &directory, &new, name)
             .await
             .map_err(failed)
     }
@@ -155,8 +148,8 @@ impl NfsVolume {
     async fn remove_backup(&self, name: &str) -> Result<()> {
         let client = self.client().await?;
         let what = format!("remove the backup `{name}`");
-        match self.folder(&client).await? {
-            Some(folder) => self.remove(&client, &folder, name, &what).await,
+        match self.backup_directory(&client).await? {
+            Some(directory) => self.remove(&client, &directory, name, &what).await,
             None => Ok(()),
         }
     }
@@ -165,11 +158,14 @@ impl NfsVolume {
         let what = format!("read the backup `{name}`");
         let failed = |error| self.failed(&what, error);
         let (client, broker) = (self.client().await?, self.broker());
-        let folder = client
-            .lookup(broker, client.root(), FOLDER)
+        let directory = client
+            .lookup(broker, client.root(), DIRECTORY)
             .await
             .map_err(failed)?;
-        let file = client.lookup(broker, &folder, name).await.map_err(failed)?;
+        let file = client
+            .lookup(broker, &directory, name)
+            .await
+            .map_err(failed)?;
         let mut at = 0;
         loop {
             let part = client
@@ -190,7 +186,7 @@ impl DirVolume {
     async fn backups(&self) -> Result<Vec<StoredBackup>> {
         self.work("list backups", |volume| {
             volume.check_ours()?;
-            let listed = volume.place(FOLDER).read_dir().and_then(|entries| {
+            let listed = volume.host_path(DIRECTORY).read_dir().and_then(|entries| {
                 let kept = existing(entries).map(|entry| {
                     let (name, metadata) = entry?;
                     Ok(StoredBackup {
@@ -212,14 +208,14 @@ impl DirVolume {
         let (name, from) = (name.to_owned(), from.to_owned());
         self.work("write a backup", move |volume| {
             volume.check_ours()?;
-            let folder = volume.place(FOLDER);
+            let directory = volume.host_path(DIRECTORY);
             let write = || {
-                std::fs::create_dir_all(&folder)?;
-                let new = folder.join(format!("{name}{UNFINISHED}"));
+                std::fs::create_dir_all(&directory)?;
+                let new = directory.join(format!("{name}{UNFINISHED}"));
                 std::fs::copy(&from, &new)?;
                 std::fs::File::open(&new)?.sync_all()?;
-                std::fs::rename(&new, folder.join(&name))?;
-                std::fs::File::open(&folder)?.sync_all()
+                std::fs::rename(&new, directory.join(&name))?;
+                std::fs::File::open(&directory)?.sync_all()
             };
             write().map_err(volume.failed("write a backup"))
         })
@@ -227,7 +223,7 @@ impl DirVolume {
     }
 
     async fn remove_backup(&self, name: &str) -> Result<()> {
-        let place = self.place(FOLDER).join(name);
+        let place = self.host_path(DIRECTORY).join(name);
         self.work("remove a backup", move |volume| {
             volume.check_ours()?;
             super::dir::remove(&place).map_err(volume.failed("remove a backup"))
@@ -236,7 +232,7 @@ impl DirVolume {
     }
 
     async fn read_backup(&self, name: &str, mut to: std::fs::File) -> Result<()> {
-        let place: PathBuf = self.place(FOLDER).join(name);
+        let place: PathBuf = self.host_path(DIRECTORY).join(name);
         self.work("read a backup", move |volume| {
             let copied = std::fs::File::open(&place)
                 .and_then(|mut from| io::copy(&mut from, &mut to).map(drop));
@@ -252,7 +248,7 @@ mod tests {
     use crate::dialer::Dialer;
 
     #[tokio::test]
-    async fn a_backup_is_there_whole_or_not_at_all_and_is_no_disk() {
+    async fn backup_is_atomic_and_not_listed_as_a_disk() {
         let directory = tempfile::tempdir().unwrap();
         let url = format!("dir:{}", directory.path().display());
         let volume = VolumeRef::parse(&url, "", "cluster-one", 50_000).unwrap();
@@ -264,8 +260,8 @@ mod tests {
         let name: DiskPath = "lab-1-2.backup".parse().unwrap();
         store.add_backup(&volume, &name, &file).await.unwrap();
         store.add_backup(&volume, &name, &file).await.unwrap();
-        // What somebody left who died.
-        std::fs::write(directory.path().join(FOLDER).join("x.new"), b"").unwrap();
+        // A crashed writer left this file.
+        std::fs::write(directory.path().join(DIRECTORY).join("x.new"), b"").unwrap();
         let kept = store.backups(&volume).await.unwrap();
         assert_eq!(kept.len(), 1);
         assert_eq!((&*kept[0].name, kept[0].size_bytes), ("lab-1-2.backup", 7));

@@ -20,22 +20,23 @@ use std::sync::Mutex;
 
 use super::image::Image;
 use super::nfs::NfsVolume;
-use super::{NewDisk, VolumeError, beside, judge_existing};
+use super::{NewDisk, VolumeError, check_existing, sidecar_name};
 use crate::fence::{DISK_MODE, create_file, data_credential};
 use crate::nfs::client::SetAttributes;
 use crate::nfs::{FileHandle, NfsClient, NfsError, Status};
 use crate::volume::DiskPath;
 use cluster_model::ids::Token;
+use host_util::lock::MutexExt;
 
-/// The mode of directories made for disks: who looks for a disk must be able to pass.
+/// The mode of directories created for disks. Every node's uid must be able to search them.
 const DIRECTORY_MODE: u32 = 0o755;
 
-/// Keeps two requests from making the same disk at once.
+/// Prevents two requests from creating the same disk concurrently.
 struct Busy<'a>(&'a Mutex<HashSet<DiskPath>>, &'a DiskPath);
 
 impl<'a> Busy<'a> {
     fn take(busy: &'a Mutex<HashSet<DiskPath>>, path: &'a DiskPath) -> Result<Self, VolumeError> {
-        let mut paths = busy.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+        let mut paths = busy.locked();
         if !paths.insert(path.clone()) {
             return Err(VolumeError::Busy { path: path.clone() });
         }
@@ -45,17 +46,14 @@ impl<'a> Busy<'a> {
 
 impl Drop for Busy<'_> {
     fn drop(&mut self) {
-        self.0
-            .lock()
-            .unwrap_or_else(|poisoned| poisoned.into_inner())
-            .remove(self.1);
+        self.0.locked().remove(self.1);
     }
 }
 
 impl NfsVolume {
     pub(super) async fn create_disk(&self, disk: &NewDisk) -> Result<(), VolumeError> {
         let _busy = Busy::take(&self.busy, &disk.path)?;
-        // Looked at first: a missing image must not leave anything behind.
+        // Opened first, so that a missing image leaves no file behind.
         let image = match &disk.source {
             Some(source) => Some(Image::of(source, disk.size_bytes).await?),
             None => None,
@@ -73,10 +71,10 @@ impl NfsVolume {
                 .await
                 .map_err(|error| self.failed(&what, error))?;
         }
-        if self.is_there(&client, &place, disk).await? {
+        if self.already_exists(&client, &place, disk).await? {
             return Ok(());
         }
-        let new = beside(name, "new");
+        let new = sidecar_name(name, "new");
         self.remove(&client, &place, &new, &what).await?;
         let file = create_file(&client, &place, &new, self.reference.broker_uid, disk.token)
             .await
@@ -93,7 +91,7 @@ impl NfsVolume {
         if let Some(image) = image {
             self.copy(&client, data, &file, &image, &what).await?;
         }
-        // What the server made of it: some map groups, and then the fence would not hold.
+        // Read the attributes back: some servers map groups, which would defeat fencing.
         match self.existing(&client, &file, disk).await {
             Err(VolumeError::Exists { .. }) => {
                 return Err(VolumeError::BadIdentity {
@@ -107,17 +105,17 @@ impl NfsVolume {
             kept => kept?,
         }
         if let Err(error) = client.link(self.broker(), &file, &place, name).await {
-            // Where another maker was faster, its disk is as good.
+            // If another creator was faster, its disk is equivalent.
             let taken = error.status() == Some(Status::NFS3ERR_EXIST);
-            if !taken || !self.is_there(&client, &place, disk).await? {
+            if !taken || !self.already_exists(&client, &place, disk).await? {
                 return Err(self.failed(&what, error));
             }
         }
         self.remove(&client, &place, &new, &what).await
     }
 
-    /// Whether the disk is there already, or why what is there is another.
-    async fn is_there(
+    /// Whether the disk exists already. Fails if a different file has its name.
+    async fn already_exists(
         &self,
         client: &NfsClient,
         place: &FileHandle,
@@ -146,7 +144,7 @@ impl NfsVolume {
             found => return found,
         }
         match client.mkdir(broker, place, name, DIRECTORY_MODE).await {
-            // Made by another request meanwhile.
+            // Another request created the directory meanwhile.
             Err(error) if error.status() == Some(Status::NFS3ERR_EXIST) => {
                 client.lookup(broker, place, name).await
             }
@@ -168,7 +166,7 @@ impl NfsVolume {
         let ours =
             found.is_file && found.uid == self.reference.broker_uid && found.mode == DISK_MODE;
         let token = Token::from_gid(found.gid);
-        judge_existing(ours, found.size_bytes, token, disk).map_err(|why| VolumeError::Exists {
+        check_existing(ours, found.size_bytes, token, disk).map_err(|why| VolumeError::Exists {
             volume: self.name.clone(),
             path: disk.path.clone(),
             why,

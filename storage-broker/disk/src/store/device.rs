@@ -19,7 +19,7 @@ impl DeviceVolume {
         DeviceVolume { url }
     }
 
-    /// What has no server may still take its time: a device whose last path is gone.
+    /// Runs `work` on a blocking thread, because a device that has lost its last path can hang.
     async fn work<T: Send + 'static>(
         &self,
         work: impl FnOnce(&DeviceUrl) -> std::result::Result<T, DeviceError> + Send + 'static,
@@ -37,12 +37,12 @@ impl DeviceVolume {
         worked.map_err(VolumeError::Device)
     }
 
-    pub(super) async fn look(&self) -> Result<DeviceInfo> {
-        self.work(device::look).await
+    pub(super) async fn inspect(&self) -> Result<DeviceInfo> {
+        self.work(device::inspect).await
     }
 
     pub(super) async fn probe(&self) -> Result<Probe> {
-        let facts = self.look().await?;
+        let facts = self.inspect().await?;
         Ok(Probe {
             identity: None,
             owner_uid: 0,
@@ -52,8 +52,8 @@ impl DeviceVolume {
         })
     }
 
-    /// Nothing marks it as the cluster's. Where it has a name that no other device has, the volume has it too, and the log
-    /// knows it again under whatever path.
+    /// Checks that the device is unused; no identity is written to it. A globally unique device ID becomes the volume's
+    /// UUID, so that the cluster recognizes the device under any path.
     pub(super) async fn adopt(&self, volume_uuid: &str) -> Result<(Adopted, String)> {
         let facts = self.work(device::check_free).await?;
         let adopted = Adopted::Device {
@@ -66,7 +66,7 @@ impl DeviceVolume {
     }
 
     pub(super) async fn stat(&self) -> Result<(FileHandle, DiskStat)> {
-        let facts = self.look().await?;
+        let facts = self.inspect().await?;
         let stat = DiskStat {
             size_bytes: facts.size_bytes,
             uid: 0,
@@ -76,10 +76,10 @@ impl DeviceVolume {
         Ok((FileHandle(facts.id.into_bytes().into()), stat))
     }
 
-    /// Puts what this host has of it still in its memory on the device.
+    /// Flushes this host's cached writes to the device.
     pub(super) async fn commit(&self) -> Result<()> {
         self.work(|url| {
-            device::look(url)?;
+            device::inspect(url)?;
             let synced = File::open(&url.path).and_then(|file| file.sync_data());
             synced.map_err(|source| DeviceError::Io {
                 path: url.path.clone(),
@@ -90,7 +90,7 @@ impl DeviceVolume {
         .await
     }
 
-    /// The answer to whoever wants a file there.
+    /// Returns the error for any file operation.
     pub(super) fn no_files(&self) -> VolumeError {
         VolumeError::Device(DeviceError::NoFiles {
             path: self.url.path.clone(),

@@ -11,195 +11,104 @@ use crate::nfs::{MountError, NfsError, Status};
 use crate::tls::ClientTlsError;
 use crate::volume::{DiskPath, DiskPathError, VolumeUrlError};
 
-/// Why the metadata work on a volume was not done.
+/// A failed volume operation.
 #[derive(Debug, thiserror::Error)]
 pub enum VolumeError {
-    /// The address is malformed.
     #[error(transparent)]
     Url(VolumeUrlError),
-    /// The path is malformed.
     #[error(transparent)]
     Path(DiskPathError),
-    /// Its TLS is not as its address says, or its authority is none.
     #[error(transparent)]
     Tls(#[from] ClientTlsError),
-    /// The request names no cluster.
     #[error("the request has no cluster ID")]
     NoClusterId,
-    /// A uid that servers treat specially.
     #[error(
         "uid {uid} cannot own disks, because NFS servers map it to another user; use an ordinary uid"
     )]
-    BrokerUid {
-        /// As asked for.
-        uid: u32,
-    },
-    /// A token that cannot be.
+    BrokerUid { uid: u32 },
     #[error("fencing token {token} is out of range (1 to {})", Token::LIMIT - 1)]
-    Token {
-        /// As asked for.
-        token: u32,
-    },
-    /// The volume cannot be reached or mounted.
+    Token { token: u32 },
     #[error(transparent)]
     Mount(#[from] MountError),
-    /// It carries no identity.
     #[error(
         "volume {volume} has no identity file: add it to the cluster first (`clusterctl volume add`)"
     )]
-    NotAdopted {
-        /// The volume.
-        volume: String,
-    },
-    /// It is another cluster's.
+    NotAdopted { volume: String },
     #[error(
         "volume {volume} belongs to cluster {owner}, not to this one: use another export; if that cluster no longer exists, delete `{}` from the volume",
         crate::volume::IDENTITY_FILE
     )]
-    OtherCluster {
-        /// The volume.
-        volume: String,
-        /// Whose it is.
-        owner: String,
-    },
-    /// Its identity file cannot be read.
+    OtherCluster { volume: String, owner: String },
     #[error(
         "the identity file `{}` of volume {volume} is invalid: {problem}",
         crate::volume::IDENTITY_FILE
     )]
-    BadIdentity {
-        /// The volume.
-        volume: String,
-        /// What is wrong.
-        problem: String,
-    },
-    /// It is read-only.
+    BadIdentity { volume: String, problem: String },
     #[error("cannot {what}: volume {volume} is read-only; export or mount it read-write")]
-    ReadOnly {
-        /// The volume.
-        volume: String,
-        /// What was tried.
-        what: String,
-    },
-    /// It is full.
+    ReadOnly { volume: String, what: String },
     #[error(
         "cannot {what}: volume {volume} is full; free space on it or raise the quota, then try again"
     )]
-    Full {
-        /// The volume.
-        volume: String,
-        /// What was tried.
-        what: String,
-    },
-    /// The broker may not do that there.
+    Full { volume: String, what: String },
     #[error(
         "the server of volume {volume} does not let uid {uid} {what} ({status}): make the exported directory writable for that uid (chown {uid} on the server), and export it without all_squash"
     )]
     Permission {
-        /// The volume.
         volume: String,
-        /// The broker.
         uid: u32,
-        /// What was tried.
         what: String,
-        /// The server's answer.
         status: Status,
     },
-    /// There is no such file.
     #[error("volume {volume} has no disk `{path}`")]
-    NotFound {
-        /// The volume.
-        volume: String,
-        /// The disk.
-        path: DiskPath,
-    },
-    /// There is another file of that name.
+    NotFound { volume: String, path: DiskPath },
     #[error(
         "volume {volume} already has a file `{path}`, and {why}: choose another name, or delete it first"
     )]
     Exists {
-        /// The volume.
         volume: String,
-        /// The disk.
         path: DiskPath,
-        /// Why it is not the one asked for.
         why: &'static str,
     },
-    /// What has the name of a disk that is to be deleted is another file.
     #[error("`{path}` was replaced since it was inspected: inspect it again before you delete it")]
-    Replaced {
-        /// The disk.
-        path: DiskPath,
-    },
-    /// The disk is being created by a request that has not ended.
+    Replaced { path: DiskPath },
     #[error("disk `{path}` is already being created: wait for that request, or try again later")]
-    Busy {
-        /// The disk.
-        path: DiskPath,
-    },
-    /// Tokens only grow.
+    Busy { path: DiskPath },
     #[error(
         "`{path}` has fencing token {present}, which is newer than {offered}: the caller is no longer its owner"
     )]
     NewerToken {
-        /// The disk.
         path: DiskPath,
-        /// Under which it is.
         present: Token,
-        /// Which was presented.
         offered: Token,
     },
-    /// A disk of that size cannot be.
     #[error(
         "disk `{path}` cannot have {size_bytes} bytes: the size must be between 1 byte and {} TiB",
         super::DISK_BYTES_MAX >> 40
     )]
-    Size {
-        /// The disk.
-        path: DiskPath,
-        /// As asked for.
-        size_bytes: u64,
-    },
-    /// The image cannot be copied in.
+    Size { path: DiskPath, size_bytes: u64 },
     #[error(transparent)]
     Image(#[from] ImageError),
-    /// The server restarted while data was being written.
     #[error("cannot {what}: the server of volume {volume} restarted; try again")]
-    Restarted {
-        /// The volume.
-        volume: String,
-        /// What was going on.
-        what: String,
-    },
-    /// The claim is not acknowledged, and its token burnt.
+    Restarted { volume: String, what: String },
+    /// The claim was not acknowledged, so its token is unusable.
     #[error(transparent)]
     Claim(#[from] ClaimError),
-    /// A file is not what the takeover needs.
     #[error(transparent)]
     Verify(#[from] VerifyError),
-    /// The server answered otherwise.
     #[error("volume {volume}: cannot {what}: {source}{}", nfs_advice(.source))]
     Nfs {
-        /// The volume.
         volume: String,
-        /// What was tried.
         what: String,
-        /// What the server said.
         source: NfsError,
     },
-    /// A device cannot be the disk.
     #[error(transparent)]
     Device(DeviceError),
-    /// This host's file system answered otherwise.
     #[error(
         "volume {volume}: cannot {what}: {source}{}", io_advice(.source)
     )]
     Io {
-        /// The volume.
         volume: String,
-        /// What was tried.
         what: String,
-        /// What it said.
         source: io::Error,
     },
 }
@@ -255,23 +164,23 @@ impl VolumeError {
         }
     }
 
-    /// Whether a claim that failed so would fail under any other token too, until a person acts on that disk. What
-    /// ails the volume is not held against the machine: one that is full or read-only is asked again until it is not.
-    pub fn is_for_good(&self) -> bool {
+    /// Whether a claim would fail under any token until an administrator repairs the disk. Problems of the whole
+    /// volume, such as being full or read-only, are retried instead of being blamed on the VM.
+    pub fn is_permanent(&self) -> bool {
         match self {
             VolumeError::Permission { .. }
             | VolumeError::NotFound { .. }
             | VolumeError::BadIdentity { .. }
             | VolumeError::Device(_) => true,
             VolumeError::Claim(ClaimError::Refused { for_good, .. }) => *for_good,
-            // Ours by its group, and yet no disk: its mode or its owner was changed.
+            // The group is correct, so the mode or the owner was changed.
             VolumeError::Verify(VerifyError::NotOurs { token, gid, .. }) => token.gid() == *gid,
             _ => false,
         }
     }
 
-    /// Whether nobody answered: neither the server nor, of a directory, this host's file system.
-    pub fn is_silence(&self) -> bool {
+    /// Whether the server, directory or device could not be reached.
+    pub fn is_unreachable(&self) -> bool {
         match self {
             VolumeError::Mount(_) | VolumeError::Io { .. } | VolumeError::Device(_) => true,
             VolumeError::Nfs { source, .. } => source.status().is_none(),
@@ -279,7 +188,7 @@ impl VolumeError {
         }
     }
 
-    /// The error for what an NFS server said to the broker `uid` about `what`.
+    /// Classifies an NFS error from the operation `what`, which the broker ran as `uid`.
     pub(super) fn from_nfs(volume: &str, uid: u32, what: &str, source: NfsError) -> VolumeError {
         let (volume, what) = (volume.to_owned(), what.to_owned());
         match source.status() {
@@ -303,7 +212,7 @@ impl VolumeError {
         }
     }
 
-    /// The error for what this host's file system said about `what`.
+    /// Classifies a local file system error from the operation `what`.
     pub(super) fn from_io(volume: &str, what: &str, source: io::Error) -> VolumeError {
         let (volume, what) = (volume.to_owned(), what.to_owned());
         match source.kind() {

@@ -9,7 +9,7 @@ use std::fmt;
 use bytes::Bytes;
 use futures::Stream;
 
-use super::{Open, Store, VolumeError, VolumeRef};
+use super::{Backend, Store, VolumeError, VolumeRef};
 use crate::volume::{DiskPath, RESERVED_PREFIX};
 
 /// The longest read, in bytes.
@@ -95,18 +95,15 @@ impl fmt::Display for PrivatePath {
 
 impl Store {
     /// Lists the names and sizes in a directory. One that does not exist is empty.
-    ///
-    /// # Errors
-    /// See [`VolumeError`], as for all of these.
     pub async fn list_files(
         &self,
         volume: &VolumeRef,
         directory: &PrivatePath,
     ) -> Result<Vec<(String, u64)>> {
         let mut entries = match self.open(volume) {
-            Open::Nfs(open) => open.list_files(directory).await?,
-            Open::Dir(open) => open.list_files(directory.clone()).await?,
-            Open::Device(open) => return Err(open.no_files()),
+            Backend::Nfs(open) => open.list_files(directory).await?,
+            Backend::Dir(open) => open.list_files(directory.clone()).await?,
+            Backend::Device(open) => return Err(open.no_files()),
         };
         entries.retain(|(name, _)| name != "." && name != "..");
         entries.sort();
@@ -123,9 +120,9 @@ impl Store {
     ) -> Result<Bytes> {
         let length = length.min(READ_BYTES_MAX);
         match self.open(volume) {
-            Open::Nfs(open) => open.read_file(path, offset, length).await,
-            Open::Dir(open) => open.read_file(path.clone(), offset, length).await,
-            Open::Device(open) => Err(open.no_files()),
+            Backend::Nfs(open) => open.read_file(path, offset, length).await,
+            Backend::Dir(open) => open.read_file(path.clone(), offset, length).await,
+            Backend::Device(open) => Err(open.no_files()),
         }
     }
 
@@ -138,9 +135,9 @@ impl Store {
         chunks: impl Stream<Item = (u64, Bytes)> + Unpin,
     ) -> Result<()> {
         match self.open(volume) {
-            Open::Nfs(open) => open.write_file(path, chunks).await,
-            Open::Dir(open) => open.write_file(path.clone(), chunks).await,
-            Open::Device(open) => Err(open.no_files()),
+            Backend::Nfs(open) => open.write_file(path, chunks).await,
+            Backend::Dir(open) => open.write_file(path.clone(), chunks).await,
+            Backend::Device(open) => Err(open.no_files()),
         }
     }
 
@@ -152,18 +149,18 @@ impl Store {
         to: &PrivatePath,
     ) -> Result<()> {
         match self.open(volume) {
-            Open::Nfs(open) => open.rename_file(from, to).await,
-            Open::Dir(open) => open.rename_file(from.clone(), to.clone()).await,
-            Open::Device(open) => Err(open.no_files()),
+            Backend::Nfs(open) => open.rename_file(from, to).await,
+            Backend::Dir(open) => open.rename_file(from.clone(), to.clone()).await,
+            Backend::Device(open) => Err(open.no_files()),
         }
     }
 
     /// Removes a file, which may already be gone.
     pub async fn remove_file(&self, volume: &VolumeRef, path: &PrivatePath) -> Result<()> {
         match self.open(volume) {
-            Open::Nfs(open) => open.remove_file(path).await,
-            Open::Dir(open) => open.remove_file(path.clone()).await,
-            Open::Device(open) => Err(open.no_files()),
+            Backend::Nfs(open) => open.remove_file(path).await,
+            Backend::Dir(open) => open.remove_file(path.clone()).await,
+            Backend::Device(open) => Err(open.no_files()),
         }
     }
 }
@@ -173,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_private_path_stays_inside_a_reserved_directory() {
+    fn private_path_cannot_escape() {
         let path = PrivatePath::parse(".baton-vm-backups/db/a.json").unwrap();
         assert_eq!(
             path.sibling("b.json").unwrap().to_string(),

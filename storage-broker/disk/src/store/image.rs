@@ -12,10 +12,10 @@ use disk_image::{ImageFormat, Layout};
 use super::Source;
 use crate::disk::Disk;
 
-/// How much is read at a time.
+/// The size of one read.
 pub(crate) const BLOCK_BYTES: usize = 256 << 10;
 
-/// An image, opened and found usable.
+/// An open, validated image.
 #[derive(Clone, Debug)]
 pub(crate) struct Image {
     path: PathBuf,
@@ -30,7 +30,7 @@ enum Contents {
 }
 
 impl Image {
-    /// What a disk is filled from, if it fits.
+    /// Opens the source of a new disk, and checks that it fits.
     pub(crate) async fn of(source: &Source, disk_bytes: u64) -> Result<Image, ImageError> {
         match source {
             Source::File(path) => Image::open(path, disk_bytes).await,
@@ -46,7 +46,7 @@ impl Image {
         }
     }
 
-    /// Opens an image of this host that fits into a disk.
+    /// Opens a local image, and checks that it fits.
     pub(crate) async fn open(path: &Path, disk_bytes: u64) -> Result<Image, ImageError> {
         Image::open_with(DiskImage::open, path, disk_bytes).await
     }
@@ -102,7 +102,7 @@ impl Image {
         })
     }
 
-    /// The block at `offset`; `None` where it is all zeroes.
+    /// Reads the block at `offset`. Returns `None` if it is all zeroes.
     pub(crate) async fn block(&self, offset: u64) -> Result<Option<Bytes>, ImageError> {
         let length = (self.size_bytes - offset).min(BLOCK_BYTES as u64) as usize;
         let block = match self.contents.clone() {

@@ -1,34 +1,34 @@
 //! A volume on an NFS server: its connection, identity file and disk files.
 
+mod delete;
+
 use std::collections::{HashMap, HashSet};
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
 use cluster_model::ids::Token;
+use host_util::lock::MutexExt;
 
-use super::{
-    ConnectionPair, DiskStat, DiskToDelete, LISTED_MAX, Probe, VolumeError, VolumeRef, beside,
-};
+use super::{ConnectionPair, DiskStat, LISTED_MAX, Probe, VolumeError, VolumeRef};
 use crate::dialer::Dialer;
 use crate::fence::{Claimed, data_credential, write_all};
-use crate::nfs::client::{Place, SetAttributes};
+use crate::nfs::client::{ListCursor, SetAttributes};
 use crate::nfs::{
     Attributes, Credential, FileHandle, MountError, NfsClient, NfsError, Stable, Status, mount,
 };
 use crate::volume::{DiskPath, IDENTITY_BYTES_MAX, IDENTITY_FILE, Identity, NfsUrl};
 
-/// How long a metadata call may take.
+/// The timeout for a metadata call.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The timeout for each call of a copy. A COMMIT waits for the server's disk, which many copies may share.
 const COPY_CALL_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// File handles remembered at most; they only save a LOOKUP.
+/// The limit on cached file handles, each of which only saves a LOOKUP.
 const HANDLES_MAX: usize = 10_000;
 
-/// MODIFY and EXTEND: what creating a file in a directory needs.
+/// The rights needed to create a file in a directory.
 const MAY_CREATE: u32 = nfs3_types::nfs3::ACCESS3_MODIFY | nfs3_types::nfs3::ACCESS3_EXTEND;
 
 #[derive(Debug)]
@@ -46,7 +46,7 @@ pub(super) struct NfsVolume {
 struct Connected {
     client: NfsClient,
     handles: std::sync::Arc<Mutex<HashMap<DiskPath, FileHandle>>>,
-    /// Set once the identity was found to be ours.
+    /// Set once the identity file has shown that the volume belongs to this cluster.
     ours: std::sync::Arc<std::sync::OnceLock<Identity>>,
 }
 
@@ -64,7 +64,7 @@ impl NfsVolume {
         }
     }
 
-    /// Who does metadata work here.
+    /// Returns the credential for metadata operations.
     pub(super) fn broker(&self) -> Credential {
         Credential {
             uid: self.reference.broker_uid,
@@ -76,7 +76,7 @@ impl NfsVolume {
         VolumeError::from_nfs(&self.name, self.reference.broker_uid, what, source)
     }
 
-    /// The connection, made anew if it is gone. A request waits for another's attempt.
+    /// Returns the shared connection, reconnecting if necessary. Concurrent requests wait for one attempt.
     async fn connect(&self) -> Result<Connected> {
         let mut connected = self.connected.lock().await;
         if let Some(connected) = connected.as_ref()
@@ -94,7 +94,7 @@ impl NfsVolume {
         Ok(new)
     }
 
-    /// The connection to a volume that is known to be ours.
+    /// Returns the shared connection, after checking that the volume belongs to this cluster.
     async fn ours(&self) -> Result<Connected> {
         let connected = self.connect().await?;
         if connected.ours.get().is_none() {
@@ -218,8 +218,8 @@ impl NfsVolume {
                 self.check_owner(&identity)?;
                 return Ok(identity.volume_uuid);
             }
-            // Its writer died before the content was written. The broker's uid is drawn per
-            // cluster, so the file's owner says whose attempt it was.
+            // The file's creator died before writing it. Each cluster has a random broker uid, so the owner shows that
+            // this cluster made the attempt.
             Some(unfinished) if unfinished.uid == self.reference.broker_uid => unfinished.file,
             Some(_) => {
                 return Err(VolumeError::BadIdentity {
@@ -269,25 +269,25 @@ impl NfsVolume {
         }
     }
 
-    pub(super) async fn sides(&self) -> Result<ConnectionPair> {
+    pub(super) async fn connection_pair(&self) -> Result<ConnectionPair> {
         Ok(ConnectionPair {
             volume: self.name.clone(),
             owner_side: self.client().await?,
-            // A connection of its own, as another node's would be.
+            // A separate connection, as another node would have.
             holder_side: mount(&self.url, &self.dialer, CALL_TIMEOUT).await?,
             broker_uid: self.reference.broker_uid,
         })
     }
 
-    /// Finds a file; asks the server only the first time on each connection.
+    /// Looks up a file. Handles are cached per connection.
     async fn find(&self, connected: &Connected, path: &DiskPath) -> Result<Option<FileHandle>> {
-        let known = lock(&connected.handles).get(path).cloned();
+        let known = connected.handles.locked().get(path).cloned();
         if known.is_some() {
             return Ok(known);
         }
         match crate::disk::find(&connected.client, self.broker(), path).await {
             Ok(file) => {
-                let mut handles = lock(&connected.handles);
+                let mut handles = connected.handles.locked();
                 if handles.len() >= HANDLES_MAX {
                     handles.clear();
                 }
@@ -306,9 +306,12 @@ impl NfsVolume {
         }
     }
 
-    /// A file and its attributes as the server says now. A handle that has gone stale and a
-    /// connection that has died unseen are got over here, where asking twice does no harm.
-    async fn look(&self, path: &DiskPath) -> Result<Option<(Connected, FileHandle, Attributes)>> {
+    /// Returns a file and its current attributes. These calls are safe to repeat, so one retry here recovers from a
+    /// stale handle or a dead connection.
+    async fn inspect(
+        &self,
+        path: &DiskPath,
+    ) -> Result<Option<(Connected, FileHandle, Attributes)>> {
         let mut tries = 0;
         loop {
             tries += 1;
@@ -322,7 +325,7 @@ impl NfsVolume {
                 },
                 Err(error) => error,
             };
-            lock(&connected.handles).remove(path);
+            connected.handles.locked().remove(path);
             if tries == 2 {
                 return Err(error);
             }
@@ -333,17 +336,17 @@ impl NfsVolume {
         if let Ok(connected) = self.connected.try_lock()
             && let Some(connected) = connected.as_ref()
         {
-            lock(&connected.handles).remove(path);
+            connected.handles.locked().remove(path);
         }
     }
 
     pub(super) async fn stat(&self, path: &DiskPath) -> Result<Option<(FileHandle, DiskStat)>> {
-        let found = self.look(path).await?;
+        let found = self.inspect(path).await?;
         Ok(found.map(|(_, file, attributes)| (file, stat(&attributes))))
     }
 
-    /// Refused by the server where the file is under another token by now: so a call that comes late does not cut off what was made
-    /// larger since.
+    /// Extends a file under `token`. The server rejects the call once the token has changed, so a late call cannot
+    /// truncate a disk that has grown since.
     pub(super) async fn grow_disk(
         &self,
         path: &DiskPath,
@@ -373,7 +376,7 @@ impl NfsVolume {
     }
 
     pub(super) async fn used_bytes(&self, path: &DiskPath) -> Result<u64> {
-        let found = self.look(path).await?;
+        let found = self.inspect(path).await?;
         Ok(found.map_or(0, |(_, _, attributes)| attributes.used_bytes))
     }
 
@@ -382,20 +385,20 @@ impl NfsVolume {
         self.list_in(&client, client.root()).await
     }
 
-    /// What the broker has in a directory.
+    /// Lists the files in a directory that the broker owns.
     pub(super) async fn list_in(
         &self,
         client: &NfsClient,
         directory: &FileHandle,
     ) -> Result<Vec<(String, DiskStat)>> {
         let broker = self.broker();
-        let (mut files, mut from) = (Vec::new(), Some(Place::default()));
+        let (mut files, mut from) = (Vec::new(), Some(ListCursor::default()));
         while let Some(place) = from.filter(|_| files.len() < LISTED_MAX) {
             let page = client
                 .list(broker, directory, &place)
                 .await
                 .map_err(|error| self.failed("list files", error))?;
-            // A server that gives nothing and says that there is more would be asked for ever.
+            // Stop at an empty page, or a faulty server could keep the listing running forever.
             from = page.next.filter(|_| !page.entries.is_empty());
             for (name, attributes) in page.entries {
                 let Some(attributes) = attributes else {
@@ -409,9 +412,9 @@ impl NfsVolume {
         Ok(files)
     }
 
-    /// Finds a file for a claim or a verification, and refuses a claim that is out of date.
+    /// Looks up a file for a claim or a verification. Refuses a claim if the file has a newer token.
     pub(super) async fn prepare(&self, path: &DiskPath, claim: Option<Token>) -> Result<Claimed> {
-        let Some((connected, file, attributes)) = self.look(path).await? else {
+        let Some((connected, file, attributes)) = self.inspect(path).await? else {
             return Err(VolumeError::NotFound {
                 volume: self.name.clone(),
                 path: path.clone(),
@@ -434,117 +437,6 @@ impl NfsVolume {
         })
     }
 
-    /// Deletes a disk that is under its machine's last token or an earlier one of its.
-    ///
-    /// REMOVE takes whatever has the name by then: where somebody else deletes the disk too, that may be the next
-    /// machine's. So the file gets a name first that nothing else ever has, is looked at again under it, and is
-    /// removed by it. Its token alone does not tell: an old owner's late claim can put the next machine's disk under
-    /// one of the deleted machine's. A RENAME that is executed after its sender gave up takes a disk its name, not its
-    /// content.
-    pub(super) async fn delete_disk(&self, disk: &DiskToDelete) -> Result<()> {
-        let path = &disk.path;
-        let there = match self.look(path).await? {
-            Some((_, file, attributes)) => self.may_delete(disk, &file, &attributes)?,
-            None => false,
-        };
-        let (directories, name) = path.parts();
-        let (client, broker) = (self.client().await?, self.broker());
-        let what = format!("delete `{path}`");
-        let failed = |error| self.failed(&what, error);
-        let mut place = client.root().clone();
-        for directory in directories {
-            place = match client.lookup(broker, &place, directory).await {
-                Err(error) if error.status() == Some(Status::NFS3ERR_NOENT) => return Ok(()),
-                found => found.map_err(failed)?,
-            };
-        }
-        // What a maker left that died.
-        self.remove(&client, &place, &beside(name, "new"), &what)
-            .await?;
-        if !there {
-            return self.remove_doomed(&client, &place, disk, &what).await;
-        }
-        self.forget(path);
-        let doomed = disk.file.as_ref().map(doomed_as).unwrap_or_default();
-        let doomed = beside(name, &format!("{doomed}{:016x}", rand::random::<u64>()));
-        let what = format!("delete `{path}` (as `{doomed}`)");
-        let failed = |error| self.failed(&what, error);
-        match client.rename(broker, &place, name, &doomed).await {
-            Err(error) if error.status() == Some(Status::NFS3ERR_NOENT) => return Ok(()),
-            renamed => renamed.map_err(failed)?,
-        }
-        let file = client
-            .lookup(broker, &place, &doomed)
-            .await
-            .map_err(failed)?;
-        let attributes = client.getattr(broker, &file).await.map_err(failed)?;
-        let verdict = self.may_delete(disk, &file, &attributes);
-        if !matches!(verdict, Ok(true)) {
-            // Another's, which came there since the first look: it gets its name back before it loses this one.
-            client
-                .link(broker, &file, &place, name)
-                .await
-                .map_err(failed)?;
-        }
-        self.remove(&client, &place, &doomed, &what).await?;
-        verdict.map(drop)
-    }
-
-    /// Removes what somebody who died had taken the name of and not deleted: files that are still those which their names
-    /// say. A late RENAME may have put the next machine's disk there.
-    async fn remove_doomed(
-        &self,
-        client: &NfsClient,
-        place: &FileHandle,
-        disk: &DiskToDelete,
-        what: &str,
-    ) -> Result<()> {
-        let begun = beside(disk.path.parts().1, DOOMED);
-        for (name, stat) in self.list_in(client, place).await? {
-            let token = Token::from_gid(stat.gid);
-            let its = token.is_some_and(|token| (disk.since..=disk.token).contains(&token));
-            if !its || !name.starts_with(&begun) {
-                continue;
-            }
-            let file = match client.lookup(self.broker(), place, &name).await {
-                Err(error) if error.status() == Some(Status::NFS3ERR_NOENT) => continue,
-                found => found.map_err(|error| self.failed(what, error))?,
-            };
-            let number = name.strip_prefix(&beside(disk.path.parts().1, &doomed_as(&file)));
-            if number.is_some_and(|number| u64::from_str_radix(number, 16).is_ok()) {
-                self.remove(client, place, &name, what).await?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Whether a file is the one that is to be deleted; an error where it is somebody's who has it now.
-    fn may_delete(
-        &self,
-        disk: &DiskToDelete,
-        file: &FileHandle,
-        attributes: &Attributes,
-    ) -> Result<bool> {
-        let path = &disk.path;
-        if attributes.uid != self.reference.broker_uid {
-            return Err(VolumeError::Exists {
-                volume: self.name.clone(),
-                path: path.clone(),
-                why: "it does not belong to this cluster's broker",
-            });
-        }
-        match Token::from_gid(attributes.gid) {
-            Some(present) if present > disk.token => Err(VolumeError::NewerToken {
-                path: path.clone(),
-                present,
-                offered: disk.token,
-            }),
-            present if present < Some(disk.since) => Ok(false),
-            _ if disk.file.as_ref() == Some(file) => Ok(true),
-            _ => Err(VolumeError::Replaced { path: path.clone() }),
-        }
-    }
-
     /// Removes a file that may be gone already.
     pub(super) async fn remove(
         &self,
@@ -558,16 +450,6 @@ impl NfsVolume {
             removed => removed.map_err(|error| self.failed(what, error)),
         }
     }
-}
-
-/// How the name begins that a disk has while it is deleted.
-const DOOMED: &str = "deleted-";
-
-/// That, and which file it is; a number that nobody else draws follows. Builds whose hashes differ leave each other's alone.
-fn doomed_as(file: &FileHandle) -> String {
-    let mut hasher = DefaultHasher::new();
-    file.hash(&mut hasher);
-    format!("{DOOMED}{:016x}-", hasher.finish())
 }
 
 fn stat(attributes: &Attributes) -> DiskStat {
@@ -585,12 +467,6 @@ struct IdentityFile {
     identity: Option<Identity>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex
-        .lock()
-        .unwrap_or_else(|poisoned| poisoned.into_inner())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -604,7 +480,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_export_that_cannot_be_written_says_why_and_what_to_try() {
+    async fn unwritable_export_gives_advice() {
         for (status, advice) in [
             (Status::NFS3ERR_ROFS, "export or mount it read-write"),
             (Status::NFS3ERR_NOSPC, "free space"),
@@ -626,7 +502,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_probe_changes_nothing_and_tells_a_read_only_export() {
+    async fn probe_detects_read_only_without_writing() {
         let server = ScriptedServer::start(4096, 1).await;
         let store = Store::new(Dialer::default());
         let probe = store.probe(&reference(&server)).await.unwrap();

@@ -7,7 +7,7 @@ use cluster_model::ids::Token;
 use nix::fcntl::OFlag;
 
 use super::nfs::NfsVolume;
-use super::{Open, Store, VolumeError, VolumeRef};
+use super::{Backend, Store, VolumeError, VolumeRef};
 use crate::fence::data_credential;
 use crate::nfs::client::SetAttributes;
 use crate::nfs::{Credential, FileHandle};
@@ -24,8 +24,8 @@ impl Store {
         path: &DiskPath,
     ) -> Result<u64, VolumeError> {
         match self.open(volume) {
-            Open::Nfs(open) => open.used_bytes(path).await,
-            Open::Dir(open) => {
+            Backend::Nfs(open) => open.used_bytes(path).await,
+            Backend::Dir(open) => {
                 let (what, path) = ("measure a file", path.clone());
                 open.work(what, move |volume| {
                     let file = volume.open(path.as_str(), OFlag::O_RDONLY);
@@ -37,7 +37,7 @@ impl Store {
                 })
                 .await
             }
-            Open::Device(open) => Err(open.no_files()),
+            Backend::Device(open) => Err(open.no_files()),
         }
     }
 
@@ -45,7 +45,7 @@ impl Store {
     pub async fn commit(&self, volume: &VolumeRef, path: &DiskPath) -> Result<(), VolumeError> {
         let what = "commit a file";
         match self.open(volume) {
-            Open::Nfs(open) => {
+            Backend::Nfs(open) => {
                 let (file, credential, _) = find(&open, path).await?;
                 // The shared connection carries claims, which must not wait for the server's disk.
                 let committed = open.copy_client().await?.commit(credential, &file).await;
@@ -53,7 +53,7 @@ impl Store {
                     .map(drop)
                     .map_err(|error| open.failed(what, error))
             }
-            Open::Dir(open) => {
+            Backend::Dir(open) => {
                 let path = path.clone();
                 open.work(what, move |volume| {
                     let file = volume.open(path.as_str(), OFlag::O_RDWR);
@@ -62,7 +62,7 @@ impl Store {
                 })
                 .await
             }
-            Open::Device(open) => Err(open.no_files()),
+            Backend::Device(open) => Err(open.no_files()),
         }
     }
 
@@ -73,7 +73,7 @@ impl Store {
         path: &DiskPath,
         size_bytes: u64,
     ) -> Result<(), VolumeError> {
-        let Open::Nfs(open) = self.open(volume) else {
+        let Backend::Nfs(open) = self.open(volume) else {
             return Ok(());
         };
         let (file, credential, present_bytes) = find(&open, path).await?;
@@ -90,7 +90,7 @@ impl Store {
     }
 }
 
-/// A file, the credential of the token that it is under, and its size.
+/// Returns a file's handle, the credential for its current token, and its size.
 async fn find(
     volume: &NfsVolume,
     path: &DiskPath,

@@ -12,43 +12,30 @@ use tokio_rustls::TlsConnector;
 use super::starttls::{self, Answer};
 use super::{ClientTlsError, Stream, invalid, server_name};
 
-/// Why a connection could not be made secure. Nothing but the question was sent in clear.
+/// A failed TLS upgrade. Only the probe was sent unencrypted.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// No TLS: the server has it not turned on, or somebody in the path stripped the offer.
     #[error(
         "the server offers no TLS on this port ({answer}), and the volume requires it; enable RPC-with-TLS on the \
          server. If it is enabled, something on the network path is removing the offer"
     )]
-    NotOffered {
-        /// How it said so.
-        answer: String,
-    },
-    /// It did not answer as an RPC server does.
+    NotOffered { answer: String },
     #[error("invalid reply to the TLS probe: {problem}; check the port")]
-    NoAnswer {
-        /// What it did.
-        problem: String,
-    },
-    /// The handshake.
+    NoAnswer { problem: String },
     #[error("the TLS handshake failed: {source}; {advice}")]
     Handshake {
-        /// What happened.
         source: io::Error,
-        /// What to try.
         advice: &'static str,
     },
-    /// The host cannot be verified.
     #[error(transparent)]
     Host(#[from] ClientTlsError),
-    /// It took too long.
     #[error(
         "the server did not finish the TLS handshake in time; is its handshake service (tlshd) running?"
     )]
     TimedOut,
 }
 
-/// Asks for TLS, then shakes hands.
+/// Sends the probe, then performs the handshake.
 pub(super) async fn connect(
     mut stream: Stream,
     host: &str,
@@ -60,8 +47,8 @@ pub(super) async fn connect(
         Answer::StartTls => {}
         Answer::No(answer) => return Err(TlsError::NotOffered { answer }),
     }
-    // Not one byte behind the answer was read: what an attacker wrote there in clear is the
-    // handshake's to refuse, never a reply to a later call.
+    // Nothing after the probe's reply has been read. Plaintext that an attacker appended therefore fails the handshake,
+    // and cannot pass as the reply to a later call.
     let connecting = TlsConnector::from(config).connect(name, stream);
     let secured = connecting.await.map_err(|source| TlsError::Handshake {
         advice: advice(&source),
@@ -70,11 +57,11 @@ pub(super) async fn connect(
     Ok(Stream::from(tokio_rustls::TlsStream::from(secured)))
 }
 
-/// Asks a server whether it offers TLS, and reads the answer and not one byte more.
+/// Probes whether a server offers TLS, and reads exactly the reply.
 pub(crate) async fn ask(stream: &mut Stream, program: (u32, u32)) -> Result<Answer, TlsError> {
     let xid = rand::random();
     let asked = async {
-        stream.write_all(&starttls::question(xid, program)).await?;
+        stream.write_all(&starttls::probe(xid, program)).await?;
         stream.flush().await?;
         let mark = stream.read_u32().await?;
         let Some(length) = starttls::answer_bytes(mark) else {
@@ -82,7 +69,8 @@ pub(crate) async fn ask(stream: &mut Stream, program: (u32, u32)) -> Result<Answ
         };
         let mut answer = vec![0; length];
         stream.read_exact(&mut answer).await?;
-        starttls::judge(xid, Bytes::from(answer)).map_err(|error| invalid(error.to_string()))
+        starttls::decode_answer(xid, Bytes::from(answer))
+            .map_err(|error| invalid(error.to_string()))
     };
     asked.await.map_err(|error| TlsError::NoAnswer {
         problem: error.to_string(),

@@ -2,18 +2,18 @@
 
 use bytes::Bytes;
 
-use crate::nfs::xdr::{Decoder, XdrError};
+use crate::xdr::{Decoder, XdrError};
 
-/// The credential flavor of the question (RFC 9289, section 4.1); its body is empty.
+/// The probe's credential flavor (RFC 9289, section 4.1). Its body is empty.
 pub const AUTH_TLS: u32 = 7;
 
-/// The verifier's body in the answer of a server that goes on with TLS.
+/// The verifier in the reply of a server that accepts TLS.
 pub const STARTTLS: &[u8; 8] = b"STARTTLS";
 
-/// The question's bytes, with the mark of the record.
+/// The probe's size, including the record mark.
 pub const QUESTION_BYTES: usize = 44;
 
-/// The largest answer taken: the head of a reply with a verifier of 400 bytes (RFC 5531).
+/// The largest reply accepted: a header with a verifier of 400 bytes (RFC 5531).
 pub(crate) const ANSWER_BYTES_MAX: usize = 512;
 
 const VERIFIER_BYTES_MAX: u32 = 400;
@@ -24,17 +24,17 @@ const RPC_VERSION: u32 = 2;
 const NULL: u32 = 0;
 const AUTH_NONE: u32 = 0;
 
-/// What a server answered to the question.
+/// The server's reply to the probe.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Answer {
-    /// The next bytes are to be a ClientHello.
+    /// The server expects a ClientHello next.
     StartTls,
-    /// The connection stays in clear; how it said so.
+    /// The server offers no TLS. The text describes its reply.
     No(String),
 }
 
-/// A NULL call of that program and version with the credential AUTH_TLS: one record.
-pub(crate) fn question(xid: u32, (program, version): (u32, u32)) -> [u8; QUESTION_BYTES] {
+/// Encodes the probe: one record with a NULL call and the credential AUTH_TLS.
+pub(crate) fn probe(xid: u32, (program, version): (u32, u32)) -> [u8; QUESTION_BYTES] {
     let words = [
         LAST_FRAGMENT | (QUESTION_BYTES as u32 - 4),
         xid,
@@ -56,14 +56,14 @@ pub(crate) fn question(xid: u32, (program, version): (u32, u32)) -> [u8; QUESTIO
     bytes
 }
 
-/// The length of the answer behind this mark of a record, if it can be one.
+/// Returns the length in a record mark, if it is valid for a reply to the probe.
 pub(crate) fn answer_bytes(mark: u32) -> Option<usize> {
     let length = (mark & !LAST_FRAGMENT) as usize;
     (mark & LAST_FRAGMENT != 0 && length <= ANSWER_BYTES_MAX).then_some(length)
 }
 
-/// Reads an answer, without the mark of the record.
-pub(crate) fn judge(xid: u32, answer: Bytes) -> Result<Answer, XdrError> {
+/// Decodes a reply without its record mark.
+pub(crate) fn decode_answer(xid: u32, answer: Bytes) -> Result<Answer, XdrError> {
     let mut answer = Decoder(answer);
     if answer.u32()? != xid || answer.u32()? != REPLY {
         return Err(XdrError::BadValue);
@@ -114,9 +114,9 @@ mod tests {
     const TOKEN: [u32; 2] = [0x5354_4152, 0x5454_4c53];
 
     #[test]
-    fn the_question_is_a_null_call_with_an_empty_auth_tls_credential() {
+    fn probe_is_a_null_call_with_auth_tls() {
         assert_eq!(
-            question(0x0102_0304, (100_003, 3)),
+            probe(0x0102_0304, (100_003, 3)),
             [
                 0x80, 0, 0, 40, // one fragment
                 1, 2, 3, 4, // xid
@@ -132,11 +132,11 @@ mod tests {
     }
 
     #[test]
-    fn only_the_token_in_the_verifier_of_a_success_starts_tls() {
+    fn only_a_starttls_verifier_starts_tls() {
         let yes = [9, REPLY, 0, AUTH_NONE, 8, TOKEN[0], TOKEN[1], 0];
-        assert_eq!(judge(9, words(&yes)), Ok(Answer::StartTls));
+        assert_eq!(decode_answer(9, words(&yes)), Ok(Answer::StartTls));
         let no: [&[u32]; 8] = [
-            // A server that does not offer it, or a token stripped on the way.
+            // The server offers no TLS, or an attacker stripped the offer.
             &[9, REPLY, 0, AUTH_NONE, 0, 0],
             // Another token, another flavor, a shorter token.
             &[9, REPLY, 0, AUTH_NONE, 8, TOKEN[0], TOKEN[0], 0],
@@ -151,7 +151,7 @@ mod tests {
             &[9, REPLY, 1, 0, 2, 2],
         ];
         for answer in no {
-            let judged = judge(9, words(answer));
+            let judged = decode_answer(9, words(answer));
             assert!(
                 matches!(judged, Ok(Answer::No(_))),
                 "{answer:?}: {judged:?}"
@@ -160,18 +160,18 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_answer_to_the_question_is_an_error() {
+    fn malformed_probe_reply_is_an_error() {
         let bad: [&[u32]; 6] = [
             &[8, REPLY, 0, AUTH_NONE, 8, TOKEN[0], TOKEN[1], 0],
             &[9, CALL, 0, AUTH_NONE, 8, TOKEN[0], TOKEN[1], 0],
             &[9, REPLY, 2],
             &[9, REPLY, 0, AUTH_NONE, u32::MAX],
             &[9, REPLY, 0, AUTH_NONE, 8, TOKEN[0]],
-            // Something behind the results of NULL.
+            // Trailing bytes.
             &[9, REPLY, 0, AUTH_NONE, 8, TOKEN[0], TOKEN[1], 0, 0],
         ];
         for answer in bad {
-            assert!(judge(9, words(answer)).is_err(), "{answer:?}");
+            assert!(decode_answer(9, words(answer)).is_err(), "{answer:?}");
         }
         assert_eq!(answer_bytes(0x8000_0020), Some(32));
         assert_eq!(answer_bytes(0x20), None, "a fragment with more to come");

@@ -9,12 +9,10 @@ use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio_rustls::TlsStream;
 
-/// A connection. What is written to one under TLS leaves with `flush`.
+/// A connection. With TLS, writes are buffered until `flush`.
 #[derive(Debug)]
 pub enum Stream {
-    /// In clear.
     Plain(TcpStream),
-    /// Under TLS.
     Tls(Box<TlsStream<Stream>>),
 }
 
@@ -30,32 +28,25 @@ impl From<TlsStream<Stream>> for Stream {
     }
 }
 
-/// What is received.
 #[derive(Debug)]
 pub enum ReadHalf {
-    /// In clear.
     Plain(OwnedReadHalf),
-    /// Under TLS.
     Tls(tokio::io::ReadHalf<Box<TlsStream<Stream>>>),
 }
 
-/// What is sent.
 #[derive(Debug)]
 pub enum WriteHalf {
-    /// In clear.
     Plain(OwnedWriteHalf),
-    /// Under TLS.
     Tls(tokio::io::WriteHalf<Box<TlsStream<Stream>>>),
 }
 
 impl Stream {
-    /// Whether it is under TLS.
     pub fn is_tls(&self) -> bool {
         matches!(self, Stream::Tls(_))
     }
 
-    /// The two directions, for two tasks. Under TLS they share the session and with it a lock, which
-    /// is held while a record is sealed or opened and never while waiting for the peer.
+    /// Splits the stream for two tasks. With TLS, the halves share a lock, which is held while a record is encrypted or
+    /// decrypted, but never while waiting for the peer.
     pub fn into_split(self) -> (ReadHalf, WriteHalf) {
         match self {
             Stream::Plain(stream) => {

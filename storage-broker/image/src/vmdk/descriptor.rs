@@ -23,11 +23,10 @@ pub(crate) struct Descriptor {
 pub struct Extent<File> {
     /// The length of the range.
     pub size_bytes: u64,
-    /// Where it is stored.
     pub storage: ExtentStorage<File>,
 }
 
-/// Where an extent is stored.
+/// The location of an extent's data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ExtentStorage<File> {
     /// In a raw file, from a byte offset on.

@@ -12,27 +12,27 @@ use crate::wire::{
     reply,
 };
 
-/// The longest reply to an option that makes sense: a name and a text for people.
+/// The limit on an option reply, which holds a name and a description.
 const REPLY_BYTES_MAX: u32 = 4 * NAME_BYTES_MAX as u32;
 
-/// The largest smallest block that a server may ask for ("Size constraints").
+/// The limit on a server's minimum block size ("Size constraints").
 const BLOCK_BYTES_MAX: u32 = 1 << 16;
 
-/// What the server said of the export.
+/// The negotiated properties of the export.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Greeted {
+pub(super) struct ExportInfo {
     pub(super) size_bytes: u64,
     pub(super) flags: u16,
-    /// Offsets and lengths are multiples of it.
+    /// The required alignment of offsets and lengths.
     pub(super) block_bytes: u32,
     pub(super) payload_bytes_max: u32,
     pub(super) structured: bool,
-    /// The number of the context `base:allocation`, where the server has it.
+    /// The ID of the `base:allocation` context, if the server supports it.
     pub(super) allocation_id: Option<u32>,
 }
 
-/// Greets the server, and enters the export.
-pub(super) async fn open<S>(stream: &mut S, name: &str) -> Result<Greeted, ConnectError>
+/// Performs the handshake and selects the export.
+pub(super) async fn open<S>(stream: &mut S, name: &str) -> Result<ExportInfo, ConnectError>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
@@ -56,7 +56,7 @@ where
     let ours = theirs & (handshake::FIXED_NEWSTYLE | handshake::NO_ZEROES);
     stream.write_all(&u32::from(ours).to_be_bytes()).await?;
 
-    let mut greeted = Greeted {
+    let mut negotiated = ExportInfo {
         size_bytes: 0,
         flags: 0,
         block_bytes: 1,
@@ -65,25 +65,25 @@ where
         allocation_id: None,
     };
     ask(stream, option::STRUCTURED_REPLY, &[]).await?;
-    greeted.structured = matches!(next(stream, option::STRUCTURED_REPLY).await?, Answer::Done);
-    if greeted.structured {
+    negotiated.structured = matches!(next(stream, option::STRUCTURED_REPLY).await?, Answer::Done);
+    if negotiated.structured {
         let mut data = text(name);
         data.put_u32(1);
         data.put_slice(&text(ALLOCATION));
         ask(stream, option::SET_META_CONTEXT, &data).await?;
         loop {
             match next(stream, option::SET_META_CONTEXT).await? {
-                Answer::Told(reply::META_CONTEXT, data) => {
+                Answer::Item(reply::META_CONTEXT, data) => {
                     let mut fields = Fields(&data);
                     let id = fields.u32();
                     if fields.0 == ALLOCATION.as_bytes() {
-                        greeted.allocation_id = id;
+                        negotiated.allocation_id = id;
                     }
                 }
-                Answer::Told(..) => {}
+                Answer::Item(..) => {}
                 Answer::Done => break,
                 Answer::Refused(..) => {
-                    greeted.allocation_id = None;
+                    negotiated.allocation_id = None;
                     break;
                 }
             }
@@ -96,13 +96,13 @@ where
     let mut described = false;
     loop {
         match next(stream, option::GO).await? {
-            Answer::Told(reply::INFO, data) => {
-                described |= greeted
+            Answer::Item(reply::INFO, data) => {
+                described |= negotiated
                     .take(&data)
                     .ok_or(ConnectError::Protocol("invalid export description"))?;
             }
-            Answer::Told(..) => {}
-            Answer::Done if described => return Ok(greeted),
+            Answer::Item(..) => {}
+            Answer::Done if described => return Ok(negotiated),
             Answer::Done => return Err(ConnectError::Protocol("the export size is missing")),
             Answer::Refused(error, why) => {
                 return Err(ConnectError::Refused {
@@ -122,8 +122,8 @@ where
     }
 }
 
-impl Greeted {
-    /// Takes up one piece of information; true when it is the export's size. `None` for nonsense.
+impl ExportInfo {
+    /// Applies one NBD_REP_INFO item. Returns whether it held the export's size, or `None` if it is invalid.
     fn take(&mut self, data: &[u8]) -> Option<bool> {
         let mut fields = Fields(data);
         match fields.u16()? {
@@ -165,11 +165,11 @@ async fn ask<S: AsyncWrite + Unpin>(stream: &mut S, number: u32, data: &[u8]) ->
 
 /// One reply to an option.
 enum Answer {
-    /// The last one, and a good one.
+    /// The final acknowledgement.
     Done,
-    /// Something on the way there.
-    Told(u32, Bytes),
-    /// The last one: its error, and its words.
+    /// An intermediate reply: its type and data.
+    Item(u32, Bytes),
+    /// A final error: its code and message.
     Refused(u32, String),
 }
 
@@ -186,11 +186,11 @@ async fn next<S: AsyncRead + Unpin>(stream: &mut S, number: u32) -> Result<Answe
     Ok(match kind {
         reply::ACK => Answer::Done,
         kind if kind >= reply::ERROR => Answer::Refused(kind, printable(&data)),
-        kind => Answer::Told(kind, data),
+        kind => Answer::Item(kind, data),
     })
 }
 
-/// Text of the other side, for people: no control characters, and no more than a few lines.
+/// Makes the peer's text safe to display, by removing control characters and truncating it.
 pub(super) fn printable(text: &[u8]) -> String {
     String::from_utf8_lossy(text)
         .chars()

@@ -12,41 +12,40 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::Instant;
 
 use super::NbdError;
-use super::handshake::{Greeted, printable};
+use super::handshake::{ExportInfo, printable};
 use crate::frame::read_payload;
 use crate::wire::{Fields, chunk, magic, state};
 
-/// Heads of replies are read so many bytes at a time.
+/// The size of the buffer for reply headers.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// The longest error: a text, whose length has 16 bits, and some numbers.
+/// The largest error chunk: a message with a 16-bit length, and a few fixed fields.
 const ERROR_BYTES_MAX: u32 = (64 << 10) + 64;
 
 /// The longest list of extents that a server should send, in bytes.
 const STATUS_BYTES_MAX: u32 = 4 + (8 << 20);
 
-/// Of such a list so many are kept: whoever wants more asks again.
+/// The limit on extents kept from one reply. The caller requests the rest again.
 const EXTENTS_MAX: usize = 8192;
 
-/// What a call waits for.
+/// The kind of reply that a call expects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Asked {
+pub(super) enum Expected {
     Nothing,
     Data { offset: u64, length: u32 },
     Extents { length: u32 },
 }
 
-impl Asked {
-    /// How much memory the reply takes.
+impl Expected {
+    /// Returns the memory that the reply needs.
     pub(super) fn bytes(self) -> u32 {
         match self {
-            Asked::Data { length, .. } => length,
-            Asked::Nothing | Asked::Extents { .. } => 0,
+            Expected::Data { length, .. } => length,
+            Expected::Nothing | Expected::Extents { .. } => 0,
         }
     }
 }
 
-/// What it gets.
 #[derive(Debug)]
 pub(super) enum Reply {
     Done,
@@ -54,57 +53,57 @@ pub(super) enum Reply {
     Extents(Vec<Extent>),
 }
 
-/// What a call holds of the bounds until its reply is there.
-pub(super) type Held = (OwnedSemaphorePermit, OwnedSemaphorePermit);
+/// A call's share of the limits on calls and payloads, held until its reply arrives.
+pub(super) type Permits = (OwnedSemaphorePermit, OwnedSemaphorePermit);
 
-/// A call without its whole reply.
+/// A call whose reply is incomplete.
 #[derive(Debug)]
 struct Call {
-    asked: Asked,
+    asked: Expected,
     begun: Instant,
     reply: oneshot::Sender<Result<Reply, NbdError>>,
-    arrived: Arrived,
+    arrived: Received,
     /// The first error chunk: others may follow it.
     refused: Option<NbdError>,
-    _held: Held,
+    _held: Permits,
 }
 
-/// What has come of a reply.
+/// The part of a reply that has arrived.
 #[derive(Debug)]
-enum Arrived {
+enum Received {
     Nothing,
-    /// All of it at once, as it mostly is.
-    Whole(Bytes),
-    /// Pieces in any order, and how many bytes they are together.
+    /// All data in one piece, which is the common case.
+    Complete(Bytes),
+    /// A buffer for pieces in any order, and their total size.
     Pieces(BytesMut, u64),
     Extents(Vec<Extent>),
 }
 
 /// The calls of a connection that have no reply yet, the oldest first.
 #[derive(Debug, Default)]
-pub(super) struct Open(Mutex<State>);
+pub(super) struct PendingCalls(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
     calls: BTreeMap<u64, Call>,
     last_cookie: u64,
-    /// Why there will be no more.
+    /// The reason why the connection ended.
     ended: Option<Arc<str>>,
 }
 
-impl Open {
+impl PendingCalls {
     fn state(&self) -> MutexGuard<'_, State> {
         self.0
             .lock()
             .unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
-    /// Notes a call that is about to be sent; answers its cookie.
+    /// Registers a call that is about to be sent, and returns its cookie.
     pub(super) fn begin(
         &self,
-        asked: Asked,
+        asked: Expected,
         reply: oneshot::Sender<Result<Reply, NbdError>>,
-        held: Held,
+        held: Permits,
     ) -> Result<u64, NbdError> {
         let mut state = self.state();
         if let Some(why) = &state.ended {
@@ -116,7 +115,7 @@ impl Open {
             asked,
             begun: Instant::now(),
             reply,
-            arrived: Arrived::Nothing,
+            arrived: Received::Nothing,
             refused: None,
             _held: held,
         };
@@ -124,15 +123,15 @@ impl Open {
         Ok(cookie)
     }
 
-    /// Ends all calls, and every later one.
+    /// Fails all pending and future calls.
     pub(super) fn end(&self, why: &str) {
         let mut state = self.state();
         state.ended.get_or_insert_with(|| why.into());
-        // Whoever waits is told by the end of its channel.
+        // Dropping the senders wakes the callers.
         state.calls.clear();
     }
 
-    /// Why there is no answer.
+    /// Returns the error for a call on a closed connection.
     pub(super) fn lost(&self) -> NbdError {
         let why = self.state().ended.clone();
         NbdError::Lost {
@@ -140,8 +139,8 @@ impl Open {
         }
     }
 
-    /// Returns when a call has waited for so long.
-    pub(super) async fn too_late(&self, timeout: Duration) {
+    /// Waits until a call has been pending for `timeout`.
+    pub(super) async fn until_timeout(&self, timeout: Duration) {
         loop {
             let oldest = self
                 .state()
@@ -157,11 +156,11 @@ impl Open {
         }
     }
 
-    fn asked(&self, cookie: u64) -> io::Result<Asked> {
+    fn asked(&self, cookie: u64) -> io::Result<Expected> {
         let state = self.state();
         let call = state.calls.get(&cookie);
         call.map(|call| call.asked)
-            .ok_or_else(|| nonsense("reply to an unknown request"))
+            .ok_or_else(|| protocol_error("reply to an unknown request"))
     }
 
     /// Adds a part to a reply, and hands the reply over when it is complete.
@@ -173,7 +172,7 @@ impl Open {
     ) -> io::Result<()> {
         let mut state = self.state();
         let Some(call) = state.calls.get_mut(&cookie) else {
-            // Ended meanwhile.
+            // The connection ended meanwhile.
             return Ok(());
         };
         add(call)?;
@@ -182,28 +181,30 @@ impl Open {
                 Some(error) => Err(error),
                 None => Ok(complete(call.asked, call.arrived)?),
             };
-            // Whoever asked may have lost interest.
+            // The caller may have dropped its future.
             let _ = call.reply.send(result);
         }
         Ok(())
     }
 }
 
-fn complete(asked: Asked, arrived: Arrived) -> io::Result<Reply> {
+fn complete(asked: Expected, arrived: Received) -> io::Result<Reply> {
     match (asked, arrived) {
-        (Asked::Nothing, Arrived::Nothing) => Ok(Reply::Done),
-        (Asked::Data { .. }, Arrived::Whole(data)) => Ok(Reply::Data(data)),
-        // Pieces must not overlap: were some to, and others missing, the sum could still be right. But who sends that could
-        // as well send other data.
-        (Asked::Data { length, .. }, Arrived::Pieces(data, sum)) if sum == u64::from(length) => {
+        (Expected::Nothing, Received::Nothing) => Ok(Reply::Done),
+        (Expected::Data { .. }, Received::Complete(data)) => Ok(Reply::Data(data)),
+        // The sum does not detect overlaps that are offset by gaps. That is acceptable, because such a server could
+        // equally send wrong data.
+        (Expected::Data { length, .. }, Received::Pieces(data, sum))
+            if sum == u64::from(length) =>
+        {
             Ok(Reply::Data(data.freeze()))
         }
-        (Asked::Extents { .. }, Arrived::Extents(extents)) => Ok(Reply::Extents(extents)),
-        _ => Err(nonsense("incomplete reply")),
+        (Expected::Extents { .. }, Received::Extents(extents)) => Ok(Reply::Extents(extents)),
+        _ => Err(protocol_error("incomplete reply")),
     }
 }
 
-fn nonsense(why: &'static str) -> io::Error {
+fn protocol_error(why: &'static str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why)
 }
 
@@ -211,15 +212,15 @@ fn refusal(code: u32, why: String) -> NbdError {
     NbdError::Refused { code, why }
 }
 
-/// Reads replies until the stream ends or makes no sense; returns why.
+/// Reads replies until the stream ends or violates the protocol, and returns that error.
 pub(super) async fn read(
     reader: impl AsyncRead + Unpin,
-    open: &Open,
-    greeted: &Greeted,
+    open: &PendingCalls,
+    negotiated: &ExportInfo,
 ) -> io::Error {
     let mut reader = BufReader::with_capacity(BUFFER_BYTES, reader);
     loop {
-        if let Err(error) = read_one(&mut reader, open, greeted).await {
+        if let Err(error) = read_one(&mut reader, open, negotiated).await {
             return error;
         }
     }
@@ -227,8 +228,8 @@ pub(super) async fn read(
 
 async fn read_one(
     reader: &mut (impl AsyncRead + Unpin),
-    open: &Open,
-    greeted: &Greeted,
+    open: &PendingCalls,
+    negotiated: &ExportInfo,
 ) -> io::Result<()> {
     match reader.read_u32().await? {
         magic::SIMPLE_REPLY => {
@@ -236,37 +237,37 @@ async fn read_one(
             let asked = open.asked(cookie)?;
             let data = match asked {
                 _ if error != 0 => Bytes::new(),
-                Asked::Nothing => Bytes::new(),
-                Asked::Data { length, .. } if !greeted.structured => {
+                Expected::Nothing => Bytes::new(),
+                Expected::Data { length, .. } if !negotiated.structured => {
                     read_payload(reader, length).await?
                 }
-                _ => return Err(nonsense("wrong reply type")),
+                _ => return Err(protocol_error("wrong reply type")),
             };
             open.arrived(cookie, true, |call| {
                 if error != 0 {
                     call.refused = Some(refusal(error, String::new()));
-                } else if asked != Asked::Nothing {
-                    call.arrived = Arrived::Whole(data);
+                } else if asked != Expected::Nothing {
+                    call.arrived = Received::Complete(data);
                 }
                 Ok(())
             })
         }
-        magic::CHUNK if greeted.structured => {
+        magic::CHUNK if negotiated.structured => {
             let (flags, kind) = (reader.read_u16().await?, reader.read_u16().await?);
             let (cookie, length) = (reader.read_u64().await?, reader.read_u32().await?);
             let asked = open.asked(cookie)?;
             let is_last = flags & chunk::DONE != 0;
-            let part = read_chunk(reader, kind, length, asked, greeted.allocation_id).await?;
+            let part = read_chunk(reader, kind, length, asked, negotiated.allocation_id).await?;
             open.arrived(cookie, is_last, |call| part.add_to(call))
         }
-        _ => Err(nonsense("invalid reply magic")),
+        _ => Err(protocol_error("invalid reply magic")),
     }
 }
 
-/// What a chunk says.
+/// The contents of one chunk.
 enum Part {
     Nothing,
-    /// Data, or zeroes, from there on within the reply.
+    /// Data at an offset within the requested range.
     Data(u64, Bytes),
     Zeroes(u64, u64),
     Extents(Vec<Extent>),
@@ -277,16 +278,16 @@ async fn read_chunk(
     reader: &mut (impl AsyncRead + Unpin),
     kind: u16,
     length: u32,
-    asked: Asked,
+    asked: Expected,
     allocation_id: Option<u32>,
 ) -> io::Result<Part> {
-    // Where a piece begins within what was asked for; it must fit there.
+    // Returns a piece's offset within the requested range, which it must not exceed.
     let place = |from: u64, bytes: u32| match asked {
-        Asked::Data { offset, length } => from
+        Expected::Data { offset, length } => from
             .checked_sub(offset)
             .filter(|at| bytes > 0 && at + u64::from(bytes) <= length.into())
-            .ok_or_else(|| nonsense("unrequested data")),
-        _ => Err(nonsense("unrequested data")),
+            .ok_or_else(|| protocol_error("unrequested data")),
+        _ => Err(protocol_error("unrequested data")),
     };
     match (kind, asked) {
         (chunk::NONE, _) if length == 0 => Ok(Part::Nothing),
@@ -298,17 +299,17 @@ async fn read_chunk(
             let (from, bytes) = (reader.read_u64().await?, reader.read_u32().await?);
             Ok(Part::Zeroes(place(from, bytes)?, bytes.into()))
         }
-        (chunk::BLOCK_STATUS, Asked::Extents { length: asked })
+        (chunk::BLOCK_STATUS, Expected::Extents { length: asked })
             if (12..=STATUS_BYTES_MAX).contains(&length) && length % 8 == 4 =>
         {
             let list = read_payload(reader, length).await?;
             let mut fields = Fields(&list);
             if fields.u32() != allocation_id {
-                return Err(nonsense("metadata context that was not negotiated"));
+                return Err(protocol_error("metadata context that was not negotiated"));
             }
             extents(fields, asked)
                 .map(Part::Extents)
-                .ok_or_else(|| nonsense("empty extent"))
+                .ok_or_else(|| protocol_error("empty extent"))
         }
         (kind, _) if kind >= chunk::ERROR && (6..=ERROR_BYTES_MAX).contains(&length) => {
             let error = read_payload(reader, length).await?;
@@ -319,14 +320,14 @@ async fn read_chunk(
                 (Some(code), Some(text)) if code != 0 => {
                     Ok(Part::Refused(refusal(code, printable(text))))
                 }
-                _ => Err(nonsense("malformed error chunk")),
+                _ => Err(protocol_error("malformed error chunk")),
             }
         }
-        _ => Err(nonsense("invalid chunk")),
+        _ => Err(protocol_error("invalid chunk")),
     }
 }
 
-/// Neighbours that are alike become one; the last one may reach beyond the range.
+/// Decodes extents, merging equal neighbours and clipping the last one to the range.
 fn extents(mut fields: Fields<'_>, asked: u32) -> Option<Vec<Extent>> {
     let mut extents: Vec<Extent> = Vec::new();
     let mut left = u64::from(asked);
@@ -348,9 +349,9 @@ fn extents(mut fields: Fields<'_>, asked: u32) -> Option<Vec<Extent>> {
 
 impl Part {
     fn add_to(self, call: &mut Call) -> io::Result<()> {
-        let Asked::Data { length, .. } = call.asked else {
+        let Expected::Data { length, .. } = call.asked else {
             match self {
-                Part::Extents(extents) => call.arrived = Arrived::Extents(extents),
+                Part::Extents(extents) => call.arrived = Received::Extents(extents),
                 Part::Refused(error) => drop(call.refused.get_or_insert(error)),
                 Part::Nothing | Part::Data(..) | Part::Zeroes(..) => {}
             }
@@ -358,7 +359,7 @@ impl Part {
         };
         let (at, bytes, data) = match self {
             Part::Data(0, data) if data.len() == length as usize => {
-                call.arrived = Arrived::Whole(data);
+                call.arrived = Received::Complete(data);
                 return Ok(());
             }
             Part::Data(at, data) => (at as usize, data.len(), Some(data)),
@@ -369,18 +370,18 @@ impl Part {
             }
             Part::Nothing | Part::Extents(_) => return Ok(()),
         };
-        if let Arrived::Nothing = call.arrived {
-            call.arrived = Arrived::Pieces(BytesMut::zeroed(length as usize), 0);
+        if let Received::Nothing = call.arrived {
+            call.arrived = Received::Pieces(BytesMut::zeroed(length as usize), 0);
         }
         match &mut call.arrived {
-            Arrived::Pieces(whole, sum) if *sum + bytes as u64 <= length.into() => {
+            Received::Pieces(whole, sum) if *sum + bytes as u64 <= length.into() => {
                 *sum += bytes as u64;
                 if let Some(data) = data {
                     whole[at..at + bytes].copy_from_slice(&data);
                 }
                 Ok(())
             }
-            _ => Err(nonsense("more data than requested")),
+            _ => Err(protocol_error("more data than requested")),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A client against servers that say what the test has them say.
+//! Tests the client against scripted servers.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ fn put_reply(to: &mut BytesMut, number: u32, kind: u32, data: &[u8]) {
     to.put_slice(data);
 }
 
-/// All that a server says up to the first request, whatever it is asked.
+/// Returns everything that a server sends before the first request.
 fn handshake_bytes() -> BytesMut {
     let mut said = BytesMut::new();
     said.put_u64(magic::GREETING);
@@ -46,7 +46,7 @@ async fn connected(timeout: Duration) -> (NbdDisk, DuplexStream) {
     let disk = NbdDisk::connect_within(client, "disk", timeout)
         .await
         .unwrap();
-    // Its flags; three options with 16 bytes of head each, and what they say.
+    // The client's flags, then three options, each with a 16-byte header and its data.
     let said = 4 + 3 * 16 + (8 + 4 + 4 + ALLOCATION.len()) + (8 + 4);
     server.read_exact(&mut vec![0; said]).await.unwrap();
     (disk, server)
@@ -73,7 +73,7 @@ fn at(offset: u64, rest: &[u8]) -> Vec<u8> {
     [&offset.to_be_bytes()[..], rest].concat()
 }
 
-/// What a read of 8 bytes at 16 becomes when the server answers it so.
+/// Reads 8 bytes at offset 16 from a server that sends `answer`.
 async fn read_answered(answer: impl Fn(u64) -> Vec<u8>) -> Result<Bytes, NbdError> {
     let (disk, mut server) = connected(SOON).await;
     let serve = async {
@@ -85,7 +85,7 @@ async fn read_answered(answer: impl Fn(u64) -> Vec<u8>) -> Result<Bytes, NbdErro
 }
 
 #[tokio::test]
-async fn pieces_and_holes_of_a_read_come_together() {
+async fn read_assembles_data_and_holes() {
     let read = read_answered(|cookie| {
         [
             chunk(0, chunk::DATA, cookie, &at(20, b"cd")),
@@ -99,7 +99,7 @@ async fn pieces_and_holes_of_a_read_come_together() {
 }
 
 #[tokio::test]
-async fn a_refusal_is_told_in_the_servers_words_and_the_connection_goes_on() {
+async fn server_error_keeps_the_connection_open() {
     let (disk, mut server) = connected(SOON).await;
     let serve = async {
         let asked = request(&mut server).await;
@@ -123,7 +123,7 @@ async fn a_refusal_is_told_in_the_servers_words_and_the_connection_goes_on() {
 }
 
 #[tokio::test]
-async fn a_reply_that_makes_no_sense_ends_the_connection_and_its_calls() {
+async fn invalid_reply_closes_the_connection() {
     type Answer = fn(u64) -> Vec<u8>;
     let answers: [(&str, Answer); 12] = [
         ("no reply at all", |_| vec![1; 64]),
@@ -193,7 +193,7 @@ async fn extents_are_joined_and_cut_to_the_range() {
 }
 
 #[tokio::test]
-async fn a_server_that_never_answers_is_given_up_with_all_calls() {
+async fn timeout_fails_all_calls() {
     let (disk, _server) = connected(Duration::from_millis(100)).await;
     let calls = tokio::join!(disk.read(0, 8), disk.flush());
     for lost in [calls.0.map(drop), calls.1] {
@@ -206,7 +206,7 @@ async fn a_server_that_never_answers_is_given_up_with_all_calls() {
 }
 
 #[tokio::test]
-async fn abandoned_calls_still_count_until_they_are_answered() {
+async fn abandoned_calls_count_until_answered() {
     let (disk, mut server) = connected(SOON).await;
     for _ in 0..CALLS_MAX {
         let call = tokio::time::timeout(Duration::ZERO, disk.flush());
@@ -226,7 +226,7 @@ async fn abandoned_calls_still_count_until_they_are_answered() {
 }
 
 #[tokio::test]
-async fn a_server_that_is_none_or_refuses_is_an_error_that_says_so() {
+async fn failed_handshake_gives_a_reason() {
     let connect = async |said: &[u8]| {
         let (client, mut server) = duplex(1 << 16);
         server.write_all(said).await.unwrap();

@@ -11,54 +11,54 @@ use crate::wire::{
     info, magic, option, reply,
 };
 
-/// For all of it: a few messages of a program, not of a person.
+/// The timeout for the whole handshake, which has only a few messages.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The data of one option: a name and some queries for metadata.
+/// The limit on one option's data: a name and some metadata queries.
 const OPTION_BYTES_MAX: usize = 4 * NAME_BYTES_MAX;
 
 /// The context's number in the replies to BLOCK_STATUS.
 pub(super) const ALLOCATION_ID: u32 = 1;
 
-/// Who protects the connection.
+/// The TLS state of the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Security {
-    /// Whoever handed us the stream.
-    Callers,
-    /// The client has to begin TLS before anything else.
-    Wanted,
-    /// It has.
+    /// The caller is responsible for protecting the stream.
+    External,
+    /// The client must start TLS before anything else.
+    TlsRequired,
+    /// TLS is established.
     Done,
 }
 
-/// What came of the options.
+/// The outcome of option negotiation.
 #[derive(Debug)]
-pub(super) enum Chosen {
+pub(super) enum Negotiated {
     /// An export: requests follow.
     Export(Session),
     /// TLS follows, then options again.
     Tls,
-    /// The client left.
+    /// The client aborted.
     Nothing,
 }
 
-/// What was agreed on for the requests.
+/// The negotiated parameters for the transmission phase.
 #[derive(Debug)]
 pub(super) struct Session {
     pub(super) export: Export,
     /// Whether replies are structured.
     pub(super) structured: bool,
-    /// Whether BLOCK_STATUS may be asked.
+    /// Whether BLOCK_STATUS is allowed.
     pub(super) allocation: bool,
 }
 
-/// What the client can, by its word.
+/// The client's handshake flags.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Client {
     no_zeroes: bool,
 }
 
-/// Says what we are and takes the client's flags.
+/// Sends the greeting and reads the client's flags.
 pub(super) async fn greet<S>(stream: &mut S) -> Result<Client, ServeError>
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -79,18 +79,18 @@ where
     })
 }
 
-/// Answers options until one of them ends that.
-pub(super) async fn haggle<S>(
+/// Answers options until one ends the negotiation.
+pub(super) async fn negotiate<S>(
     stream: &mut S,
     client: Client,
     exports: &[Export],
     security: Security,
-) -> Result<Chosen, ServeError>
+) -> Result<Negotiated, ServeError>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let mut structured = false;
-    // The export for which the context was chosen: it is worth nothing for another one.
+    // A metadata context is valid only for the export for which it was selected.
     let mut allocation_of: Option<String> = None;
     loop {
         let (number, data) = read_option(stream).await?;
@@ -98,17 +98,17 @@ where
         let mut chosen = None;
         match number {
             option::ABORT => {
-                // It may have closed the stream already.
+                // The client may have closed the stream already.
                 let _ = replies.ack().send(stream).await;
-                return Ok(Chosen::Nothing);
+                return Ok(Negotiated::Nothing);
             }
-            option::STARTTLS if security == Security::Wanted && data.is_empty() => {
+            option::STARTTLS if security == Security::TlsRequired && data.is_empty() => {
                 replies.ack().send(stream).await?;
-                return Ok(Chosen::Tls);
+                return Ok(Negotiated::Tls);
             }
             option::EXPORT_NAME => {
                 let name = String::from_utf8_lossy(&data).into_owned();
-                let found = find(exports, &name).filter(|_| security != Security::Wanted);
+                let found = find(exports, &name).filter(|_| security != Security::TlsRequired);
                 let Some(export) = found else {
                     return Err(ServeError::NoExport(name));
                 };
@@ -120,7 +120,7 @@ where
                 stream.flush().await?;
                 chosen = Some((export, name));
             }
-            _ if security == Security::Wanted => {
+            _ if security == Security::TlsRequired => {
                 let why = "this server requires TLS (nbds://, tls-creds)";
                 replies.refuse(reply::TLS_REQUIRED, why);
             }
@@ -180,7 +180,7 @@ where
             replies.send(stream).await?;
         }
         if let Some((export, name)) = chosen {
-            return Ok(Chosen::Export(Session {
+            return Ok(Negotiated::Export(Session {
                 export: export.clone(),
                 structured,
                 allocation: allocation_of.as_ref() == Some(&name),
@@ -211,7 +211,7 @@ fn find<'a>(exports: &'a [Export], name: &str) -> Option<&'a Export> {
     }
 }
 
-/// The name in INFO and GO. What else the client wants to know it is told anyway.
+/// Parses the name in INFO and GO. The list of requests is ignored, because all information is always sent.
 fn parse_name(data: &[u8]) -> Option<&str> {
     let mut fields = Fields(data);
     let name = fields.text()?;
@@ -219,15 +219,15 @@ fn parse_name(data: &[u8]) -> Option<&str> {
     (fields.0.len() == 2 * usize::from(count)).then_some(name)
 }
 
-/// The export's name, and whether a query asks for our context. To list, none at all means every one, and so does the
-/// namespace alone.
+/// Returns the export's name, and whether a query selects `base:allocation`. In a listing, no query or the bare
+/// namespace selects it too.
 fn parse_contexts(data: &[u8], list: bool) -> Option<(&str, bool)> {
     let mut fields = Fields(data);
     let name = fields.text()?;
     let count = fields.u32()?;
     let mut wanted = list && count == 0;
     for _ in 0..count {
-        // Each takes at least four bytes of an option of bounded size.
+        // The loop is bounded, because each query consumes at least four bytes.
         let query = fields.text()?;
         wanted |= query == ALLOCATION || (list && query == "base:");
     }

@@ -17,20 +17,20 @@ const MIB: u64 = 1 << 20;
 const SIZE: u64 = 16 * MIB;
 
 /// A disk in a directory, as an export.
-struct Scene {
+struct Fixture {
     _directory: tempfile::TempDir,
     export: Export,
 }
 
-impl Scene {
-    async fn new() -> Scene {
+impl Fixture {
+    async fn new() -> Fixture {
         let directory = tempfile::tempdir().unwrap();
         let file = std::fs::File::create(directory.path().join("d.raw")).unwrap();
         file.set_len(SIZE).unwrap();
         let volume = VolumeUrl::Dir(directory.path().to_owned());
         let spec = DiskSpec::new(volume, "d.raw".parse().unwrap(), 1000, Token(5));
         let disk = open_disk(&spec, &Dialer::default()).await.unwrap();
-        Scene {
+        Fixture {
             _directory: directory,
             export: Export {
                 name: "d".into(),
@@ -51,7 +51,7 @@ impl Scene {
         NbdDisk::connect(client, name).await
     }
 
-    /// Sends these bytes and nothing more; answers how the server took it, and what it said.
+    /// Sends `bytes` and closes the stream. Returns the server's result and output.
     async fn pour(&self, bytes: &[u8]) -> (Result<(), ServeError>, Vec<u8>) {
         let (mut client, server) = duplex(1 << 20);
         client.write_all(bytes).await.unwrap();
@@ -69,9 +69,9 @@ fn block(value: u8, bytes: u64) -> Bytes {
 }
 
 #[tokio::test]
-async fn what_is_written_is_read_back_zeroed_and_told_as_a_hole() {
-    let scene = Scene::new().await;
-    let disk = scene.connect().await;
+async fn write_read_zero_and_extents_round_trip() {
+    let fixture = Fixture::new().await;
+    let disk = fixture.connect().await;
     assert_eq!(disk.size_bytes(), SIZE);
     assert!(disk.knows_extents() && disk.can_multi_conn() && !disk.is_read_only());
     disk.write(MIB, block(1, 2 * MIB)).await.unwrap();
@@ -93,10 +93,10 @@ async fn what_is_written_is_read_back_zeroed_and_told_as_a_hole() {
 }
 
 #[tokio::test]
-async fn a_client_that_is_dropped_takes_its_leave_and_what_it_had_asked_for_is_done() {
-    let scene = Scene::new().await;
+async fn dropped_client_finishes_its_requests() {
+    let fixture = Fixture::new().await;
     let (client, server) = duplex(256 << 10);
-    let exports = [scene.export.clone()];
+    let exports = [fixture.export.clone()];
     let visit = async {
         let disk = NbdDisk::connect(client, "d").await.unwrap();
         let write = disk.write(0, block(3, 2 * MIB));
@@ -105,14 +105,14 @@ async fn a_client_that_is_dropped_takes_its_leave_and_what_it_had_asked_for_is_d
     };
     let (served, ()) = tokio::join!(serve(server, &exports), visit);
     served.unwrap();
-    let data = scene.export.disk.read(0, 2 << 20).await.unwrap();
+    let data = fixture.export.disk.read(0, 2 << 20).await.unwrap();
     assert_eq!(data, block(3, 2 * MIB));
 }
 
 #[tokio::test]
-async fn many_large_requests_are_on_their_way_at_once() {
-    let scene = Scene::new().await;
-    let disk = scene.connect().await;
+async fn large_requests_run_concurrently() {
+    let fixture = Fixture::new().await;
+    let disk = fixture.connect().await;
     let writes = (0..64).map(|n| disk.write(n % 16 * MIB, block(n as u8 % 16, MIB)));
     for written in futures::future::join_all(writes).await {
         written.unwrap();
@@ -128,23 +128,23 @@ async fn many_large_requests_are_on_their_way_at_once() {
 }
 
 #[tokio::test]
-async fn an_export_of_a_held_disk_tells_its_size_and_answers_when_it_is_released() {
-    let scene = Scene::new().await;
-    scene.export.disk.hold();
-    let disk = scene.connect().await;
+async fn held_disk_reports_size_and_delays_io() {
+    let fixture = Fixture::new().await;
+    fixture.export.disk.hold();
+    let disk = fixture.connect().await;
     assert_eq!(disk.size_bytes(), SIZE);
     let mut write = std::pin::pin!(disk.write(0, block(1, 512)));
     let early = tokio::time::timeout(Duration::from_millis(50), &mut write).await;
     assert!(early.is_err());
-    scene.export.disk.release();
+    fixture.export.disk.release();
     write.await.unwrap();
 }
 
 #[tokio::test]
 async fn a_read_only_export_refuses_every_change() {
-    let mut scene = Scene::new().await;
-    scene.export.read_only = true;
-    let disk = scene.connect().await;
+    let mut fixture = Fixture::new().await;
+    fixture.export.read_only = true;
+    let disk = fixture.connect().await;
     assert!(disk.is_read_only());
     disk.read(0, 512).await.unwrap();
     for refused in [
@@ -165,11 +165,11 @@ fn refused_with(result: Result<(), NbdError>) -> u32 {
 }
 
 #[tokio::test]
-async fn an_export_that_is_not_there_is_refused_and_no_name_means_the_only_one() {
-    let scene = Scene::new().await;
-    let error = scene.try_connect("other").await.unwrap_err().to_string();
+async fn export_name_must_match_or_be_empty() {
+    let fixture = Fixture::new().await;
+    let error = fixture.try_connect("other").await.unwrap_err().to_string();
     assert!(error.contains("no such export"), "{error}");
-    scene.try_connect("").await.unwrap();
+    fixture.try_connect("").await.unwrap();
 }
 
 fn with_option(number: u32, data: &[u8]) -> Vec<u8> {
@@ -184,8 +184,8 @@ fn with_option(number: u32, data: &[u8]) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn a_client_that_breaks_the_protocol_loses_its_connection_alone() {
-    let scene = Scene::new().await;
+async fn protocol_error_closes_only_its_connection() {
+    let fixture = Fixture::new().await;
     let entered = with_option(option::EXPORT_NAME, b"d");
     let request = |command, length| Request {
         flags: 0,
@@ -211,15 +211,18 @@ async fn a_client_that_breaks_the_protocol_loses_its_connection_alone() {
         ),
     ];
     for (what, bytes) in cases {
-        let (served, _) = scene.pour(&bytes).await;
+        let (served, _) = fixture.pour(&bytes).await;
         assert!(served.is_err(), "{what}");
     }
-    assert_eq!(scene.connect().await.read(0, 8).await.unwrap(), &[0; 8][..]);
+    assert_eq!(
+        fixture.connect().await.read(0, 8).await.unwrap(),
+        &[0; 8][..]
+    );
 }
 
 #[tokio::test]
-async fn malformed_options_are_refused_and_requests_too() {
-    let scene = Scene::new().await;
+async fn malformed_options_and_requests_are_refused() {
+    let fixture = Fixture::new().await;
     for (number, data, expected) in [
         (option::GO, &b"\xff\xff\xff\xffd"[..], reply::INVALID),
         (option::GO, b"\0\0\0\x01d\0\x09", reply::INVALID),
@@ -233,7 +236,7 @@ async fn malformed_options_are_refused_and_requests_too() {
         ),
         (99, b"d", reply::UNSUPPORTED),
     ] {
-        let (served, said) = scene.pour(&with_option(number, data)).await;
+        let (served, said) = fixture.pour(&with_option(number, data)).await;
         assert!(served.is_err(), "the stream ended amid the options");
         assert_eq!(said[18 + 12..18 + 16], expected.to_be_bytes(), "{number}");
     }
@@ -255,7 +258,7 @@ async fn malformed_options_are_refused_and_requests_too() {
             length,
         };
         let entered = with_option(option::EXPORT_NAME, b"d");
-        let (served, said) = scene
+        let (served, said) = fixture
             .pour(&[&entered, request.encode().as_bytes()].concat())
             .await;
         served.unwrap();
@@ -266,10 +269,10 @@ async fn malformed_options_are_refused_and_requests_too() {
 }
 
 #[tokio::test]
-async fn a_child_that_stands_still_amid_a_request_is_waited_for_and_nobody_else() {
+async fn only_a_child_may_stall_mid_request() {
     const DAY: Duration = Duration::from_secs(86_400);
-    let scene = Scene::new().await;
-    let exports = [scene.export.clone()];
+    let fixture = Fixture::new().await;
+    let exports = [fixture.export.clone()];
     let begun = [&with_option(option::EXPORT_NAME, b"d")[..], &[0x25]].concat();
     let [(mut child, of_child), (mut other, of_other)] = [(); 2].map(|()| duplex(1 << 10));
     child.write_all(&begun).await.unwrap();

@@ -20,36 +20,36 @@ use super::handshake::{ALLOCATION_ID, Session};
 use crate::frame::{Frame, read_payload, within, write_all};
 use crate::wire::{Head, PAYLOAD_BYTES_MAX, Request, chunk, command, errno, flag, magic, state};
 
-/// Requests of one client that are not answered, at most.
+/// The limit on unanswered requests per client.
 const REQUESTS_MAX: usize = 128;
 
-/// Their payloads, both ways, in bytes at most: two of the largest, or 64 of 1 MiB.
+/// The limit on their payloads in both directions: two of the largest, or 64 of 1 MiB.
 const PAYLOADS_BYTES_MAX: u32 = 2 * PAYLOAD_BYTES_MAX;
 
-/// A client that has begun a request goes on with it, and takes what it asked for. This is for one that hangs: a slow one
-/// moves the largest payload within it at 100 KiB/s.
+/// The time that a client has to finish a request or read a reply. It targets only hung clients: about 100 KiB/s
+/// suffices for the largest payload.
 pub(super) const CLIENT_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// After the client has said its last word its open requests are answered for so long; the disk may be held.
+/// The time for pending requests after the client disconnects. It is limited because the disk may be held.
 const LAST_REPLIES_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Heads of requests are read so many bytes at a time.
+/// The size of the buffer for request headers.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// What a request holds of the bounds until its reply has been written.
-type Held = (OwnedSemaphorePermit, OwnedSemaphorePermit);
+/// A request's share of the limits, held until its reply has been written.
+type Permits = (OwnedSemaphorePermit, OwnedSemaphorePermit);
 
 struct Job {
     request: Request,
     payload: Bytes,
-    held: Held,
+    held: Permits,
 }
 
-/// Serves requests until the client leaves.
+/// Serves requests until the client disconnects.
 pub(super) async fn run<S>(
     stream: S,
     session: &Session,
-    patience: Duration,
+    client_timeout: Duration,
 ) -> Result<(), ServeError>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send,
@@ -59,7 +59,7 @@ where
     let (replies, outbox) = mpsc::channel(REQUESTS_MAX);
     let (leaves, left) = oneshot::channel();
     let read = async {
-        read_requests(reader, jobs, patience).await?;
+        read_requests(reader, jobs, client_timeout).await?;
         let _ = leaves.send(());
         Ok(())
     };
@@ -71,7 +71,7 @@ where
                     Some(job) => open.push(answer(session, job)),
                     None => break,
                 },
-                // Who has left wants no reply, and its requests are done all the same.
+                // Requests are executed even if the client no longer reads replies.
                 Some(reply) = open.next() => drop(replies.send(reply).await),
             }
         }
@@ -84,14 +84,14 @@ where
         Ok(())
     };
     let write = async {
-        if let Err(error) = write_all(outbox, &mut writer, patience).await {
-            // It may have left: then its last word is still to be read.
+        if let Err(error) = write_all(outbox, &mut writer, client_timeout).await {
+            // The client may have left cleanly, with its DISCONNECT still unread.
             return match tokio::time::timeout(LAST_REPLIES_TIMEOUT, left).await {
                 Ok(Ok(())) => Ok(()),
                 _ => Err(ServeError::from(error)),
             };
         }
-        // Nobody may be there any more to see the end.
+        // The client may already have closed the stream.
         let _ = within(LAST_REPLIES_TIMEOUT, writer.shutdown()).await;
         Ok(())
     };
@@ -99,17 +99,17 @@ where
     Ok(())
 }
 
-/// Takes requests off the stream; ends when the client disconnects or is gone.
+/// Reads requests until the client disconnects or the stream ends.
 async fn read_requests(
     reader: impl AsyncRead + Unpin,
     jobs: mpsc::Sender<Job>,
-    patience: Duration,
+    client_timeout: Duration,
 ) -> Result<(), ServeError> {
     let mut reader = BufReader::with_capacity(BUFFER_BYTES, reader);
     let requests = Arc::new(Semaphore::new(REQUESTS_MAX));
     let payloads = Arc::new(Semaphore::new(PAYLOADS_BYTES_MAX as usize));
     loop {
-        // An idle client may stay so.
+        // There is no timeout between requests.
         match reader.fill_buf().await {
             Ok([]) => return Ok(()),
             Ok(_) => {}
@@ -117,7 +117,7 @@ async fn read_requests(
             Err(error) => return Err(error.into()),
         }
         let mut head = [0; Request::BYTES];
-        within(patience, reader.read_exact(&mut head)).await?;
+        within(client_timeout, reader.read_exact(&mut head)).await?;
         let request =
             Request::decode(&head).ok_or(ServeError::Protocol("invalid request magic"))?;
         let bytes = match request.command {
@@ -140,7 +140,9 @@ async fn read_requests(
                 .map_err(closed)?,
         );
         let payload = match request.command {
-            command::WRITE => within(patience, read_payload(&mut reader, request.length)).await?,
+            command::WRITE => {
+                within(client_timeout, read_payload(&mut reader, request.length)).await?
+            }
             _ => Bytes::new(),
         };
         let job = Job {
@@ -154,7 +156,7 @@ async fn read_requests(
     }
 }
 
-/// What a request gets.
+/// The result of a request.
 enum Answer {
     Done,
     Data(Bytes),
@@ -174,7 +176,7 @@ impl From<DiskError> for Answer {
     }
 }
 
-async fn answer(session: &Session, job: Job) -> Frame<Held> {
+async fn answer(session: &Session, job: Job) -> Frame<Permits> {
     let request = job.request;
     let answer = execute(session, &request, job.payload)
         .await
@@ -187,7 +189,7 @@ async fn answer(session: &Session, job: Job) -> Frame<Held> {
     }
 }
 
-/// Which flags a command may have.
+/// Returns the flags that are valid for a command.
 fn known_flags(command: u16) -> u16 {
     flag::FUA
         | match command {
@@ -289,7 +291,7 @@ fn encode(session: &Session, request: &Request, answer: Answer) -> (Head, Bytes)
             let mut list = BytesMut::with_capacity(4 + 8 * extents.len());
             list.put_u32(ALLOCATION_ID);
             for extent in extents {
-                // Within a request, whose length has 32 bits.
+                // The extent lies within a request, so its length fits in 32 bits.
                 list.put_u32(extent.length as u32);
                 list.put_u32(if extent.zeroes {
                     state::HOLE | state::ZERO

@@ -6,17 +6,18 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
+use host_util::lock::RwLockExt;
 use nfs3_types::nfs3::nfsstat3;
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 
-use super::super::convert::{now_ns, status_of};
-use super::super::files::Node;
-use super::super::journal::Record;
-use super::super::permission::{Attributes, Caller, Change, READ, SEARCH, WRITE, initial};
-use super::tree::{DEPTH_MAX, NODES_MAX, Tree, identity, unknown};
-use super::{Export, LINKS_MAX, NAME_BYTES_MAX, OWN_DIRECTORY};
+use super::tree::{DEPTH_MAX, NODES_MAX, Tree, identity, record_from_disk};
+use super::{Export, LINKS_MAX, NAME_BYTES_MAX, STATE_DIRECTORY};
+use crate::convert::{now_ns, status_of};
+use crate::journal::Record;
+use crate::node::Node;
+use crate::permission::{Attributes, Caller, Change, READ, SEARCH, WRITE, initial};
 
 /// One entry of a directory.
 #[derive(Debug)]
@@ -26,27 +27,26 @@ pub(crate) struct Listed {
     pub(crate) metadata: Metadata,
 }
 
-/// How CREATE treats a name that is taken (RFC 1813, section 3.3.8).
+/// The behavior of CREATE if the name exists (RFC 1813, section 3.3.8).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Existing {
-    /// It is the result.
+    /// UNCHECKED: return the existing file.
     Take,
-    /// It is an error.
+    /// GUARDED: fail.
     Refuse,
-    /// It is the result if it was made with this verifier.
+    /// EXCLUSIVE: return the file only if it was created with this verifier.
     TakeIfMadeWith(u64),
 }
 
 impl Export {
-    /// The entry of a directory with a name.
     pub(crate) fn lookup(
         &self,
         directory: &Node,
         caller: &Caller,
         name: &[u8],
     ) -> Result<Arc<Node>, nfsstat3> {
-        demand_directory(directory)?;
-        directory.attributes().demand(caller, SEARCH)?;
+        require_directory(directory)?;
+        directory.attributes().require(caller, SEARCH)?;
         match name {
             b"." => return self.node_of(directory.identity.inode),
             b".." => return self.parent(directory),
@@ -56,7 +56,7 @@ impl Export {
         self.find(directory, name).map(|(node, _)| node)
     }
 
-    /// A name as clients may use it.
+    /// Validates a name from a client.
     fn entry_name<'a>(&self, directory: &Node, name: &'a [u8]) -> Result<&'a OsStr, nfsstat3> {
         if name.len() > NAME_BYTES_MAX {
             return Err(nfsstat3::NFS3ERR_NAMETOOLONG);
@@ -66,7 +66,7 @@ impl Export {
         if invalid {
             return Err(nfsstat3::NFS3ERR_INVAL);
         }
-        if directory.identity.inode == self.root_inode && name == OWN_DIRECTORY.as_bytes() {
+        if directory.identity.inode == self.root_inode && name == STATE_DIRECTORY.as_bytes() {
             return Err(nfsstat3::NFS3ERR_ACCES);
         }
         Ok(OsStr::from_bytes(name))
@@ -82,7 +82,7 @@ impl Export {
         Ok((node, metadata))
     }
 
-    /// The node of an entry just seen on the disk, which may have come there behind our back.
+    /// Returns the node for an entry found on disk, and indexes it if it was created outside the server.
     fn register(
         &self,
         directory: &Node,
@@ -92,7 +92,7 @@ impl Export {
         let identity = identity(metadata);
         let parent = directory.identity.inode;
         {
-            let tree = self.tree.read().unwrap_or_else(PoisonError::into_inner);
+            let tree = self.tree.read_locked();
             if let Some(place) = tree.nodes.get(&identity.inode)
                 && place.node.identity == identity
                 && place.is_at(parent, name)
@@ -100,8 +100,8 @@ impl Export {
                 return Ok(place.node.clone());
             }
         }
-        let mut tree = self.tree.write().unwrap_or_else(PoisonError::into_inner);
-        // It may have gone, or been moved by a call, since it was seen.
+        let mut tree = self.tree.write_locked();
+        // The entry may have been removed or renamed meanwhile.
         let path = tree
             .path(&self.root, self.root_inode, directory)?
             .join(name);
@@ -119,17 +119,17 @@ impl Export {
         if tree.nodes.len() >= NODES_MAX {
             return Err(nfsstat3::NFS3ERR_SERVERFAULT);
         }
-        let record = unknown(metadata);
+        let record = record_from_disk(metadata);
         self.journal
             .put(record)
             .map_err(|error| status_of(&error))?;
         Ok(tree.add(record, metadata.is_dir(), parent, name.to_owned()))
     }
 
-    /// What lies in a directory, in the order of inodes, which is the order of READDIR's cookies.
+    /// Lists a directory in inode order, which is the order of READDIR's cookies.
     pub(crate) fn list(&self, directory: &Node, caller: &Caller) -> Result<Vec<Listed>, nfsstat3> {
-        demand_directory(directory)?;
-        directory.attributes().demand(caller, READ)?;
+        require_directory(directory)?;
+        directory.attributes().require(caller, READ)?;
         let names: Vec<OsString> = self.at_path(directory, |path| {
             std::fs::read_dir(path)?
                 .map(|entry| entry.map(|entry| entry.file_name()))
@@ -146,7 +146,7 @@ impl Export {
                     node,
                     metadata,
                 }),
-                // Gone since the directory was read, or nothing that is shown.
+                // The entry was removed meanwhile, or is of a hidden type.
                 Err(nfsstat3::NFS3ERR_NOENT | nfsstat3::NFS3ERR_STALE) => {}
                 Err(status) => return Err(status),
             }
@@ -155,7 +155,7 @@ impl Export {
         Ok(listed)
     }
 
-    /// CREATE: the file, and whether it is new.
+    /// Executes CREATE. Returns the file, and whether it is new.
     pub(crate) fn create(
         &self,
         directory: &Node,
@@ -164,7 +164,7 @@ impl Export {
         wanted: &Change,
         existing: Existing,
     ) -> Result<(Arc<Node>, bool), nfsstat3> {
-        self.demand_writable()?;
+        self.require_writable()?;
         let name = self.new_name(directory, caller, name)?;
         if let Some(found) = self.taken(directory, name, existing)? {
             return Ok((found, false));
@@ -197,7 +197,7 @@ impl Export {
         }
     }
 
-    /// What CREATE does about a name that is taken; `None` if it is free.
+    /// Applies `existing` if the name exists. Returns `None` if it does not.
     fn taken(
         &self,
         directory: &Node,
@@ -221,7 +221,6 @@ impl Export {
         }
     }
 
-    /// MKDIR.
     pub(crate) fn make_directory(
         &self,
         directory: &Node,
@@ -229,9 +228,9 @@ impl Export {
         name: &[u8],
         wanted: &Change,
     ) -> Result<Arc<Node>, nfsstat3> {
-        self.demand_writable()?;
+        self.require_writable()?;
         let name = self.new_name(directory, caller, name)?;
-        self.demand_depth(directory)?;
+        self.require_depth(directory)?;
         let attributes = initial(&directory.attributes(), caller, wanted, 0o700, now_ns())?;
         self.make(directory, name, attributes, 0, |temporary| {
             std::fs::DirBuilder::new().mode(0o700).create(temporary)?;
@@ -245,13 +244,13 @@ impl Export {
         caller: &Caller,
         name: &'a [u8],
     ) -> Result<&'a OsStr, nfsstat3> {
-        demand_directory(directory)?;
+        require_directory(directory)?;
         let name = self.entry_name(directory, name)?;
-        directory.attributes().demand(caller, WRITE | SEARCH)?;
+        directory.attributes().require(caller, WRITE | SEARCH)?;
         Ok(name)
     }
 
-    /// Makes something under a temporary name, records whose it is, and gives it its name.
+    /// Creates a file or directory under a temporary name, journals its attributes, and then renames it.
     fn make(
         &self,
         directory: &Node,
@@ -262,7 +261,7 @@ impl Export {
     ) -> Result<Arc<Node>, nfsstat3> {
         let temporary = self
             .root
-            .join(OWN_DIRECTORY)
+            .join(STATE_DIRECTORY)
             .join(format!("new-{:016x}", rand::random::<u64>()));
         let result = self.make_named(
             directory,
@@ -299,7 +298,7 @@ impl Export {
             .put(record)
             .map_err(|error| status_of(&error))?;
         let (node, path) = {
-            let mut tree = self.tree.write().unwrap_or_else(PoisonError::into_inner);
+            let mut tree = self.tree.write_locked();
             if tree.nodes.len() >= NODES_MAX {
                 return Err(nfsstat3::NFS3ERR_NOSPC);
             }
@@ -318,7 +317,7 @@ impl Export {
         Ok(node)
     }
 
-    /// REMOVE and RMDIR.
+    /// Executes REMOVE or RMDIR.
     pub(crate) fn remove(
         &self,
         directory: &Node,
@@ -326,22 +325,22 @@ impl Export {
         name: &[u8],
         is_directory: bool,
     ) -> Result<(), nfsstat3> {
-        self.demand_writable()?;
-        demand_directory(directory)?;
+        self.require_writable()?;
+        require_directory(directory)?;
         let name = self.entry_name(directory, name)?;
-        directory.attributes().demand(caller, SEARCH)?;
+        directory.attributes().require(caller, SEARCH)?;
         let (node, _) = self.find(directory, name)?;
         directory
             .attributes()
-            .demand_removal(caller, node.attributes().uid)?;
+            .require_removal(caller, node.attributes().uid)?;
         match (node.is_directory, is_directory) {
             (true, false) => return Err(nfsstat3::NFS3ERR_ISDIR),
             (false, true) => return Err(nfsstat3::NFS3ERR_NOTDIR),
             _ => {}
         }
         let path = {
-            let mut tree = self.tree.write().unwrap_or_else(PoisonError::into_inner);
-            tree.demand_at(&node, directory, name)?;
+            let mut tree = self.tree.write_locked();
+            tree.require_at(&node, directory, name)?;
             let path = tree.path(&self.root, self.root_inode, directory)?;
             let entry = path.join(name);
             let removed = if is_directory {
@@ -363,22 +362,22 @@ impl Export {
         }
     }
 
-    /// LINK: a further name for a file, which must be free.
+    /// Executes LINK. The new name must not exist.
     pub(crate) fn link(
         &self,
         caller: &Caller,
         node: &Node,
         (directory, name): (&Node, &[u8]),
     ) -> Result<(), nfsstat3> {
-        self.demand_writable()?;
+        self.require_writable()?;
         let name = self.new_name(directory, caller, name)?;
         if node.is_directory {
             return Err(nfsstat3::NFS3ERR_INVAL);
         }
-        // Nobody keeps another's file alive.
-        node.attributes().demand_owner(caller)?;
+        // Only the owner may link, so that no user can keep another's file alive.
+        node.attributes().require_owner(caller)?;
         let path = {
-            let mut tree = self.tree.write().unwrap_or_else(PoisonError::into_inner);
+            let mut tree = self.tree.write_locked();
             let file = tree.path(&self.root, self.root_inode, node)?;
             let path = tree.path(&self.root, self.root_inode, directory)?;
             let known = std::fs::symlink_metadata(&file).map_err(|error| status_of(&error))?;
@@ -392,22 +391,22 @@ impl Export {
         sync_directory(&path)
     }
 
-    /// RENAME: an existing target of the same kind is replaced in the same step.
+    /// Executes RENAME, which atomically replaces a target of the same type.
     pub(crate) fn rename(
         &self,
         caller: &Caller,
         (from_directory, from): (&Node, &[u8]),
         (to_directory, to): (&Node, &[u8]),
     ) -> Result<(), nfsstat3> {
-        self.demand_writable()?;
-        demand_directory(from_directory)?;
+        self.require_writable()?;
+        require_directory(from_directory)?;
         let from = self.entry_name(from_directory, from)?;
         let to = self.new_name(to_directory, caller, to)?;
-        from_directory.attributes().demand(caller, SEARCH)?;
+        from_directory.attributes().require(caller, SEARCH)?;
         let (node, _) = self.find(from_directory, from)?;
         from_directory
             .attributes()
-            .demand_removal(caller, node.attributes().uid)?;
+            .require_removal(caller, node.attributes().uid)?;
         let replaced = match self.find(to_directory, to) {
             Ok((replaced, _)) => Some(replaced),
             Err(nfsstat3::NFS3ERR_NOENT) => None,
@@ -419,11 +418,11 @@ impl Export {
             }
             to_directory
                 .attributes()
-                .demand_removal(caller, replaced.attributes().uid)?;
+                .require_removal(caller, replaced.attributes().uid)?;
         }
         let (from_path, to_path) = {
-            let mut tree = self.tree.write().unwrap_or_else(PoisonError::into_inner);
-            tree.demand_at(&node, from_directory, from)?;
+            let mut tree = self.tree.write_locked();
+            tree.require_at(&node, from_directory, from)?;
             let from_path = tree.path(&self.root, self.root_inode, from_directory)?;
             let to_path = tree.path(&self.root, self.root_inode, to_directory)?;
             if node.is_directory && tree.depth(self.root_inode, to_directory)? + 1 >= DEPTH_MAX {
@@ -431,7 +430,7 @@ impl Export {
             }
             match &replaced {
                 Some(replaced) => {
-                    tree.demand_at(replaced, to_directory, to)?;
+                    tree.require_at(replaced, to_directory, to)?;
                     std::fs::rename(from_path.join(from), to_path.join(to))
                 }
                 None => rename_to_free_name(&from_path.join(from), &to_path.join(to)),
@@ -452,8 +451,8 @@ impl Export {
         }
     }
 
-    fn demand_depth(&self, directory: &Node) -> Result<(), nfsstat3> {
-        let tree = self.tree.read().unwrap_or_else(PoisonError::into_inner);
+    fn require_depth(&self, directory: &Node) -> Result<(), nfsstat3> {
+        let tree = self.tree.read_locked();
         let depth = tree.depth(self.root_inode, directory)?;
         if depth + 1 < DEPTH_MAX {
             Ok(())
@@ -473,7 +472,7 @@ fn sync_directory(path: &Path) -> Result<(), nfsstat3> {
         .map_err(|error| status_of(&error))
 }
 
-fn demand_directory(node: &Node) -> Result<(), nfsstat3> {
+fn require_directory(node: &Node) -> Result<(), nfsstat3> {
     if node.is_directory {
         Ok(())
     } else {

@@ -11,36 +11,36 @@ use std::time::UNIX_EPOCH;
 
 use nfs3_types::nfs3::nfsstat3;
 
-use super::super::convert::now_ns;
-use super::super::files::Node;
-use super::super::journal::{Identity, Record};
-use super::super::permission::Attributes;
-use super::OWN_DIRECTORY;
+use super::STATE_DIRECTORY;
+use crate::convert::now_ns;
+use crate::journal::{Identity, Record};
+use crate::node::Node;
+use crate::permission::Attributes;
 
-/// How deep directories may lie in each other: bounds the walk from a file to the root.
+/// The limit on nesting, which bounds the walk from a file to the root.
 pub(super) const DEPTH_MAX: usize = 64;
 
-/// Files and directories served at most: each takes some hundred bytes of memory.
+/// The limit on files and directories. Each takes a few hundred bytes of memory.
 pub(super) const NODES_MAX: usize = 1 << 20;
 
-/// The names known, and what they stand for.
+/// All known files, by inode.
 #[derive(Debug, Default)]
 pub(super) struct Tree {
-    pub(super) nodes: HashMap<u64, Place>,
+    pub(super) nodes: HashMap<u64, TreeEntry>,
 }
 
-/// Where a file lies.
+/// A file and its names.
 #[derive(Debug)]
-pub(super) struct Place {
+pub(super) struct TreeEntry {
     pub(super) node: Arc<Node>,
-    /// Inode of the directory it lies in; the root's is its own.
+    /// The parent directory's inode. The root is its own parent.
     pub(super) parent: u64,
     pub(super) name: OsString,
-    /// Its further names (LINK), each with its directory.
+    /// Additional hard links, each with its directory.
     links: Vec<(u64, OsString)>,
 }
 
-impl Place {
+impl TreeEntry {
     pub(super) fn is_at(&self, parent: u64, name: &OsStr) -> bool {
         let mut links = self.links.iter();
         (self.parent, self.name.as_os_str()) == (parent, name)
@@ -49,14 +49,14 @@ impl Place {
 }
 
 impl Tree {
-    /// Takes in a further name of a file.
+    /// Records another name of a file.
     pub(super) fn link(&mut self, node: &Node, parent: u64, name: &OsStr) {
         if let Some(place) = self.nodes.get_mut(&node.identity.inode) {
             place.links.push((parent, name.to_owned()));
         }
     }
 
-    /// Forgets a name of a file, and the file with its last one; says whether it was the last.
+    /// Removes a name. Returns whether it was the last, in which case the file leaves the index.
     pub(super) fn unlink(&mut self, node: &Node, parent: u64, name: &OsStr) -> bool {
         let Some(place) = self.nodes.get_mut(&node.identity.inode) else {
             return true;
@@ -74,7 +74,7 @@ impl Tree {
         false
     }
 
-    /// Takes a file in; it replaces what was known of another one with its inode.
+    /// Adds a file, replacing any earlier one with the same inode.
     pub(super) fn add(
         &mut self,
         record: Record,
@@ -83,7 +83,7 @@ impl Tree {
         name: OsString,
     ) -> Arc<Node> {
         let node = Arc::new(Node::new(record, is_directory));
-        let place = Place {
+        let place = TreeEntry {
             node: node.clone(),
             parent,
             name,
@@ -95,7 +95,7 @@ impl Tree {
         node
     }
 
-    /// The names from the root to a file.
+    /// Returns the path components from a file up to the root.
     fn names(&self, root_inode: u64, node: &Node) -> Result<Vec<&OsStr>, nfsstat3> {
         let mut names = Vec::new();
         let mut inode = node.identity.inode;
@@ -117,7 +117,7 @@ impl Tree {
         Ok(names)
     }
 
-    /// Where a file lies on this host.
+    /// Returns a file's local path.
     pub(super) fn path(
         &self,
         root: &Path,
@@ -129,13 +129,12 @@ impl Tree {
         Ok(path)
     }
 
-    /// How many directories a file lies below the root.
     pub(super) fn depth(&self, root_inode: u64, node: &Node) -> Result<usize, nfsstat3> {
         self.names(root_inode, node).map(|names| names.len())
     }
 
-    /// That a file found a moment ago still has that name.
-    pub(super) fn demand_at(
+    /// Checks that a file that was just looked up still has that name.
+    pub(super) fn require_at(
         &self,
         node: &Node,
         directory: &Node,
@@ -153,7 +152,7 @@ impl Tree {
     }
 }
 
-/// Takes in what lies below a directory; records that fit no file are left behind.
+/// Indexes a directory recursively. Records that match no file are not used.
 pub(super) fn scan(
     directory: &Path,
     directory_inode: u64,
@@ -165,7 +164,7 @@ pub(super) fn scan(
         for entry in std::fs::read_dir(&directory)? {
             let entry = entry?;
             let metadata = std::fs::symlink_metadata(entry.path())?;
-            let own = depth == 0 && entry.file_name() == OWN_DIRECTORY;
+            let own = depth == 0 && entry.file_name() == STATE_DIRECTORY;
             if own || !metadata.is_file() && !metadata.is_dir() {
                 continue;
             }
@@ -179,7 +178,8 @@ pub(super) fn scan(
                 tree.link(&node, directory_inode, &entry.file_name());
                 continue;
             }
-            let record = known(records, &metadata).unwrap_or_else(|| unknown(&metadata));
+            let record =
+                take_record(records, &metadata).unwrap_or_else(|| record_from_disk(&metadata));
             tree.add(
                 record,
                 metadata.is_dir(),
@@ -194,16 +194,19 @@ pub(super) fn scan(
     Ok(())
 }
 
-/// What the journal says of a file, if it means this one.
-pub(super) fn known(records: &mut HashMap<u64, Record>, metadata: &Metadata) -> Option<Record> {
+/// Takes the journal's record for a file, unless it describes an earlier file with the same inode.
+pub(super) fn take_record(
+    records: &mut HashMap<u64, Record>,
+    metadata: &Metadata,
+) -> Option<Record> {
     let identity = identity(metadata);
     records
         .remove(&identity.inode)
         .filter(|record| record.identity == identity)
 }
 
-/// The record of a file that came there behind our back: it is whose the disk says it is.
-pub(super) fn unknown(metadata: &Metadata) -> Record {
+/// Creates the record for a file that was added outside the server, from its on-disk owner and mode.
+pub(super) fn record_from_disk(metadata: &Metadata) -> Record {
     Record {
         identity: identity(metadata),
         generation: rand::random(),
@@ -217,7 +220,7 @@ pub(super) fn unknown(metadata: &Metadata) -> Record {
     }
 }
 
-/// Which file this is, whatever it is called.
+/// Identifies a file independently of its name.
 pub(super) fn identity(metadata: &Metadata) -> Identity {
     let born = metadata
         .created()

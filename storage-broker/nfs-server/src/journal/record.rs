@@ -5,7 +5,7 @@
 //!    4  │  4   │   8   │    8    │     8      │  4  │  4  │     8      │       8         │    8
 //! ```
 
-use super::super::permission::Attributes;
+use crate::permission::Attributes;
 
 pub(super) const RECORD_BYTES: usize = 64;
 pub(super) const VERSION: u32 = 1;
@@ -15,33 +15,32 @@ const FORGET: u32 = 2;
 /// Marks the first record of a batch.
 const FIRST: u32 = 0x100;
 
-/// Which of the files that ever had this inode number.
+/// Identifies a file even if its inode number is reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Identity {
     pub(crate) inode: u64,
-    /// When the file system under us says it was made, in nanoseconds since 1970; 0 if it cannot say.
+    /// The creation time in nanoseconds since 1970, or 0 if the file system does not record it.
     pub(crate) born_ns: u64,
 }
 
-/// What is kept of one file.
+/// The durable state of one file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Record {
     pub(crate) identity: Identity,
-    /// Drawn when the file is made or first seen; part of its handle.
+    /// A random number, chosen when the file is created or first seen. It is part of the handle.
     pub(crate) generation: u64,
     pub(crate) attributes: Attributes,
-    /// What an EXCLUSIVE create was asked with; 0 otherwise.
+    /// The verifier of an EXCLUSIVE create; otherwise 0.
     pub(crate) create_verifier: u64,
 }
 
-/// What is written: the last entry of an inode holds.
+/// A journal entry. The last one for an inode wins.
 #[derive(Debug)]
 pub(super) enum Entry {
     Put(Record),
     Forget(Identity),
 }
 
-/// The head of a journal: whose export it is.
 pub(super) fn encode_header(export_id: u128) -> [u8; RECORD_BYTES] {
     let mut bytes = [0; RECORD_BYTES];
     bytes[..8].copy_from_slice(MAGIC);
@@ -56,7 +55,6 @@ pub(super) fn decode_header(bytes: &[u8; RECORD_BYTES]) -> Option<u128> {
         .flatten()
 }
 
-/// An entry as it stands in the journal, marked if a batch begins with it.
 pub(super) fn encode(entry: &Entry, first_of_batch: bool) -> [u8; RECORD_BYTES] {
     let mut bytes = [0; RECORD_BYTES];
     let (kind, identity) = match entry {
@@ -78,7 +76,7 @@ pub(super) fn encode(entry: &Entry, first_of_batch: bool) -> [u8; RECORD_BYTES] 
     seal(bytes)
 }
 
-/// The entry that stands there, if what stands there is whole.
+/// Decodes an entry. Returns `None` if it is torn or invalid.
 pub(super) fn decode(bytes: &[u8]) -> Option<Entry> {
     if !is_sealed(bytes) {
         return None;
@@ -104,7 +102,7 @@ pub(super) fn decode(bytes: &[u8]) -> Option<Entry> {
     }
 }
 
-/// A field of a record; 0 beyond its end.
+/// Reads a field, or 0 beyond the record's end.
 fn u32_at(bytes: &[u8], at: usize) -> u32 {
     bytes
         .get(at..)
@@ -119,7 +117,7 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
         .map_or(0, |field| u64::from_le_bytes(*field))
 }
 
-/// Whether a batch begins with the record that stands there.
+/// Whether a record is intact and the first of its batch.
 pub(super) fn begins_batch(bytes: &[u8]) -> bool {
     is_sealed(bytes) && u32_at(bytes, 0) & FIRST != 0
 }
@@ -137,7 +135,7 @@ fn is_sealed(bytes: &[u8]) -> bool {
     }
 }
 
-/// FNV-1a, 64 bits: against torn writes, not against anybody's intent.
+/// Computes 64-bit FNV-1a, which detects torn writes but not tampering.
 fn checksum(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |sum, byte| {
         (sum ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3)

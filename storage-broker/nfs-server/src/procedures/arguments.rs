@@ -4,16 +4,16 @@ use bytes::Bytes;
 use nfs3_types::nfs3::{self, NFS_PROGRAM, Nfs3Option};
 use nfs3_types::xdr_codec::{Pack, Unpack};
 
-use super::super::export::{Existing, NAME_BYTES_MAX};
-use super::super::listing;
-use super::super::permission::{Change, TimeChange};
 use super::TRANSFER_BYTES_MAX;
-use storage_disk::nfs::xdr::{Decoder, XdrError};
+use super::listing;
+use crate::export::{Existing, NAME_BYTES_MAX};
+use crate::permission::{Change, TimeChange};
+use storage_disk::xdr::{Decoder, XdrError};
 
-/// A name may be sent longer than it may be, to be told so; longer than this it is garbage.
+/// An overlong name up to this size gets NAMETOOLONG. A longer one is a decoding error.
 const NAME_FIELD_BYTES_MAX: u32 = 4 * NAME_BYTES_MAX as u32;
 
-/// A call's arguments, understood.
+/// The decoded arguments of a call.
 pub(super) enum Request {
     Write {
         file: Bytes,
@@ -35,7 +35,7 @@ pub(super) enum Request {
     Plain(Plain),
 }
 
-/// Those that need no gate.
+/// A call that needs no gate.
 pub(super) enum Plain {
     Null,
     /// GETATTR, FSSTAT, FSINFO, PATHCONF, COMMIT, READLINK.
@@ -67,7 +67,7 @@ pub(super) enum Plain {
     Unsupported,
 }
 
-/// The arguments of a call; what follows them is of no interest.
+/// Decodes a call's arguments, and ignores trailing bytes.
 pub(super) fn decode(procedure: NFS_PROGRAM, arguments: &mut Decoder) -> Result<Request, XdrError> {
     use NFS_PROGRAM as P;
     Ok(Request::Plain(match procedure {
@@ -77,7 +77,7 @@ pub(super) fn decode(procedure: NFS_PROGRAM, arguments: &mut Decoder) -> Result<
         | P::NFSPROC3_FSINFO
         | P::NFSPROC3_PATHCONF
         | P::NFSPROC3_READLINK
-        // The range of a COMMIT is of no interest: all of the file is committed.
+        // A COMMIT's range is ignored, because the whole file is committed.
         | P::NFSPROC3_COMMIT => Plain::Of(handle(arguments)?),
         P::NFSPROC3_ACCESS => {
             Plain::Access { object: handle(arguments)?, wanted: arguments.u32()? }
@@ -128,7 +128,6 @@ pub(super) fn decode(procedure: NFS_PROGRAM, arguments: &mut Decoder) -> Result<
     }))
 }
 
-/// A file handle.
 pub(crate) fn handle(arguments: &mut Decoder) -> Result<Bytes, XdrError> {
     arguments.opaque(nfs3::NFS3_FHSIZE as u32)
 }

@@ -5,18 +5,18 @@ use std::sync::Arc;
 use nfs3_types::nfs3::{self, Nfs3Option, Nfs3Result, nfsstat3, post_op_attr, wcc_data};
 use nfs3_types::xdr_codec::{Opaque, Pack};
 
-use super::super::export::Export;
-use super::super::files::Node;
-use super::super::rpc::{self, Refusal};
+use crate::export::Export;
+use crate::node::Node;
+use crate::rpc::{self, Refusal};
 
-/// A reply with these results.
+/// Encodes a successful RPC reply.
 pub(crate) fn reply(xid: u32, results: &impl Pack) -> Result<Vec<u8>, Refusal> {
     let mut reply = rpc::accepted(xid, results.packed_size());
     results.pack(&mut reply).map_err(|_| Refusal::SystemError)?;
     Ok(reply)
 }
 
-/// The attributes that a reply carries beside its result; left out when they cannot be had.
+/// Returns the optional attributes for a reply, omitting them on an error.
 pub(crate) fn attributes(export: &Export, node: &Node) -> post_op_attr {
     export
         .wire_attributes(node)
@@ -53,7 +53,7 @@ pub(super) fn wire_handle(export: &Export, node: &Node) -> nfs3::nfs_fh3 {
     }
 }
 
-/// CREATE's results; MKDIR's are the same on the wire.
+/// Builds the result of CREATE, or of MKDIR, which has the same encoding.
 pub(super) fn created(
     export: &Export,
     directory: Option<Arc<Node>>,

@@ -1,4 +1,4 @@
-//! A client that requires TLS, against servers and people in the path who do everything but that.
+//! Tests a client that requires TLS against misbehaving servers and proxies.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -81,19 +81,19 @@ fn acceptor(
     TlsAcceptor::from(Arc::new(config))
 }
 
-/// What a scripted server does with a connection, when it has read the question.
+/// A scripted server's response to the TLS probe.
 enum Then {
-    /// Answers with these words behind the xid, and reads on.
+    /// Replies with these words after the xid, and keeps reading.
     Say(Vec<u32>),
-    /// Answers STARTTLS, then says this in clear.
+    /// Answers STARTTLS, then sends these bytes unencrypted.
     StartAndSay(Vec<u8>),
     /// Answers STARTTLS and closes.
     StartAndClose,
-    /// Answers STARTTLS and shakes hands.
+    /// Answers STARTTLS and performs the handshake.
     StartAnd(TlsAcceptor),
 }
 
-/// A server that serves one connection; gives what it received in clear besides the question.
+/// Serves one connection. The task returns the plaintext received after the probe.
 async fn scripted(then: Then) -> (SocketAddr, tokio::task::JoinHandle<Vec<u8>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -112,7 +112,7 @@ async fn scripted(then: Then) -> (SocketAddr, tokio::task::JoinHandle<Vec<u8>>) 
             Then::StartAndSay(bytes) => {
                 let said = [record(xid, &start), bytes].concat();
                 stream.write_all(&said).await.unwrap();
-                // A ClientHello goes by in clear, as it must: what follows it counts.
+                // The ClientHello is necessarily unencrypted, so only later bytes count.
                 let _ = stream.read_to_end(&mut clear).await;
                 clear = after_handshake_records(&clear);
             }
@@ -130,7 +130,7 @@ async fn scripted(then: Then) -> (SocketAddr, tokio::task::JoinHandle<Vec<u8>>) 
     (address, serving)
 }
 
-/// What is left of a byte stream behind its TLS records (types 20 to 22: no application data).
+/// Skips the leading TLS records of types 20 to 22, which carry no application data.
 fn after_handshake_records(mut bytes: &[u8]) -> Vec<u8> {
     while let [20..=22, 3, _, high, low, rest @ ..] = bytes {
         let length = usize::from(*high) << 8 | usize::from(*low);
@@ -155,7 +155,7 @@ fn url(address: SocketAddr) -> storage_disk::volume::NfsUrl {
     url
 }
 
-/// Mounts through a client that must not go on; gives the error.
+/// Attempts a mount that must fail for lack of TLS, and returns the error.
 async fn refused(address: SocketAddr, client: &Dialer) -> String {
     let mounted = tokio::time::timeout(SOON, mount(&url(address), client, SOON)).await;
     match mounted.expect("an end") {
@@ -176,9 +176,9 @@ async fn embedded(tls: TlsArgs) -> (Server, tempfile::TempDir) {
 }
 
 #[tokio::test]
-async fn a_server_that_offers_no_tls_is_left_before_a_call_is_sent() {
+async fn no_call_is_sent_without_a_tls_offer() {
     for words in [
-        // NULL executed as if nothing had been asked: the embedded server, or an offer stripped on the way.
+        // A plain NULL reply: the embedded server without TLS, or a stripped offer.
         vec![1, 0, 0, 0, 0],
         // AUTH_ERROR: AUTH_BADCRED, AUTH_REJECTEDCRED; PROG_UNAVAIL.
         vec![1, 1, 1, 1],
@@ -196,7 +196,7 @@ async fn a_server_that_offers_no_tls_is_left_before_a_call_is_sent() {
 }
 
 #[tokio::test]
-async fn an_answer_that_is_none_is_told_apart_from_no() {
+async fn invalid_probe_reply_is_not_a_refusal() {
     for words in [vec![0, 0, 0, 0, 0], vec![1, 7], vec![0; 200]] {
         let (address, server) = scripted(Then::Say(words.clone())).await;
         let error = refused(address, &TestAuthority::new().client()).await;
@@ -206,7 +206,7 @@ async fn an_answer_that_is_none_is_told_apart_from_no() {
 }
 
 #[tokio::test]
-async fn a_server_that_starts_tls_and_speaks_plain_is_left() {
+async fn plaintext_after_starttls_is_refused() {
     // A reply to a call that was never made, garbage, and the whole of an answer to MOUNT.
     for bytes in [
         record(7, &[1, 0, 0, 0, 0]),
@@ -228,7 +228,7 @@ async fn a_server_that_starts_tls_and_speaks_plain_is_left() {
 }
 
 #[tokio::test]
-async fn only_the_right_authority_name_and_time_are_trusted() {
+async fn authority_name_and_validity_are_checked() {
     let (ours, foreign) = (TestAuthority::new(), TestAuthority::new());
     for (certificate, says) in [
         (
@@ -257,7 +257,7 @@ async fn a_server_of_tls_1_2_is_refused() {
     assert!(error.contains("TLS 1.3"), "{error}");
 }
 
-/// Passes bytes on, and takes the offer out of the server's first answer.
+/// Starts a proxy that removes the TLS offer from the server's first reply.
 async fn strip(server: SocketAddr) -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -284,12 +284,12 @@ async fn strip(server: SocketAddr) -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
 }
 
 #[tokio::test]
-async fn somebody_in_the_path_who_strips_the_offer_gets_nothing() {
+async fn stripped_offer_leaks_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let (server, _root) = embedded(self_signed_args(&directory)).await;
     let authority = std::fs::read_to_string(directory.path().join("ca.pem")).unwrap();
     let client = Dialer::default().with_tls(Some(ClientTls::trusting(&authority).unwrap()));
-    // Without anybody between, the same client and server agree.
+    // The mount succeeds without the proxy.
     mount(&url(server.addr), &client, SOON).await.unwrap();
     let (between, seen) = strip(server.addr).await;
     let error = refused(between, &client).await;
@@ -298,7 +298,7 @@ async fn somebody_in_the_path_who_strips_the_offer_gets_nothing() {
         seen.lock().unwrap().is_empty(),
         "something was sent in clear"
     );
-    // And a client that says nothing of TLS still learns that the server offers it.
+    // A client without TLS can still detect the offer.
     let plain = Dialer::default();
     let host = server.addr.ip().to_string();
     assert!(plain.offers_tls(&host, server.addr.port()).await.unwrap());
@@ -313,7 +313,7 @@ fn self_signed_args(directory: &tempfile::TempDir) -> TlsArgs {
 }
 
 #[tokio::test]
-async fn an_address_that_requires_tls_is_not_mounted_without_an_authority() {
+async fn required_tls_needs_an_authority() {
     let (server, _root) = embedded(TlsArgs::default()).await;
     let error = mount(&url(server.addr), &Dialer::default(), SOON)
         .await
@@ -323,7 +323,7 @@ async fn an_address_that_requires_tls_is_not_mounted_without_an_authority() {
 }
 
 #[test]
-fn an_authority_is_parsed_at_the_door() {
+fn authority_is_validated_up_front() {
     let authority = TestAuthority::new().pem;
     assert!(ClientTls::trusting(&authority).is_ok());
     let key = KeyPair::generate().unwrap().serialize_pem();
@@ -338,13 +338,13 @@ fn an_authority_is_parsed_at_the_door() {
 }
 
 #[tokio::test]
-async fn a_root_that_was_asked_for_in_clear_once_is_used_under_tls_without_mount() {
+async fn pinned_root_needs_no_mount_service() {
     use storage_disk::nfs::Credential;
     use storage_disk::store::{Store, VolumeRef};
     let directory = tempfile::tempdir().unwrap();
     let (secure, _root) = embedded(self_signed_args(&directory)).await;
     let authority = std::fs::read_to_string(directory.path().join("ca.pem")).unwrap();
-    // MOUNT behind somebody who strips the offer stands for a MOUNT service without TLS.
+    // The stripping proxy simulates a MOUNT service without TLS.
     let (mount_port, seen) = strip(secure.addr).await;
     let text = format!(
         "nfs://{}/?mountport={}&tls=require",
@@ -357,7 +357,7 @@ async fn a_root_that_was_asked_for_in_clear_once_is_used_under_tls_without_mount
     assert!(error.contains("--mount-in-clear"), "{error}");
     assert!(seen.lock().unwrap().is_empty(), "sent in clear unasked");
 
-    // Asked once through a port that answers in clear; then that port may be anything.
+    // After one unencrypted lookup, the MOUNT port no longer matters.
     let text = format!("nfs://{}/?tls=require", secure.addr);
     let volume = VolumeRef::parse(&text, &authority, "cluster-one", 50_000).unwrap();
     let pinned = store.pin(&volume).await.unwrap();

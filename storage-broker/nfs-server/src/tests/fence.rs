@@ -1,4 +1,4 @@
-//! The fence: who reads, writes and changes a disk, and that nothing lands late.
+//! Tests fencing: access to a disk by token, and that no write takes effect after a token change.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -32,7 +32,7 @@ async fn write(client: &NfsClient, as_whom: Credential, file: &FileHandle) -> Op
 }
 
 #[tokio::test]
-async fn a_disk_obeys_its_token_as_on_servers_that_are_not_ours() {
+async fn disk_access_follows_the_token() {
     let root = tempfile::tempdir().unwrap();
     let server = serve(&root).await;
     let client = connect(&server).await;
@@ -81,7 +81,7 @@ async fn a_disk_obeys_its_token_as_on_servers_that_are_not_ours() {
 }
 
 #[tokio::test]
-async fn root_is_root_only_when_it_is_not_squashed() {
+async fn unsquashed_root_has_full_access() {
     let root = tempfile::tempdir().unwrap();
     let mut config = Config::new("127.0.0.1:0".parse().unwrap(), root.path());
     config.no_root_squash = true;
@@ -94,7 +94,7 @@ async fn root_is_root_only_when_it_is_not_squashed() {
 }
 
 #[tokio::test]
-async fn a_guarded_change_happens_only_if_nothing_changed_before_it() {
+async fn guarded_setattr_detects_other_changes() {
     let root = tempfile::tempdir().unwrap();
     let server = serve(&root).await;
     let client = connect(&server).await;
@@ -146,14 +146,14 @@ async fn a_guarded_change_happens_only_if_nothing_changed_before_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_write_under_an_old_token_lands_after_the_swap_is_answered() {
+async fn no_old_write_lands_after_a_token_change() {
     swap_under_flood(tempfile::tempdir().unwrap(), 200).await;
 }
 
-/// Where syncs cost nothing a swap is so fast that writes of before are still about: without the
-/// gate one round in some hundred goes wrong.
+/// On tmpfs, a token change is fast enough to overtake earlier writes. Without the gate, about one round in a few
+/// hundred fails.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_write_lands_late_where_a_swap_is_as_fast_as_memory() {
+async fn no_old_write_lands_late_on_tmpfs() {
     match tempfile::tempdir_in("/dev/shm") {
         Ok(root) => swap_under_flood(root, 500).await,
         Err(error) => host_util::skip!("the flood in memory", "no /dev/shm: {error}"),

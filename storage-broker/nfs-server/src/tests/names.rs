@@ -1,4 +1,4 @@
-//! Names: made once, found, listed in pieces, moved and removed; handles of what is gone.
+//! Tests creating, listing, renaming and removing entries, and stale handles.
 
 use std::collections::BTreeSet;
 
@@ -28,7 +28,7 @@ async fn create(
 }
 
 #[tokio::test]
-async fn of_many_who_create_a_name_at_once_one_succeeds() {
+async fn only_one_concurrent_create_succeeds() {
     let root = tempfile::tempdir().unwrap();
     let server = serve(&root).await;
     let client = connect(&server).await;
@@ -59,7 +59,7 @@ async fn of_many_who_create_a_name_at_once_one_succeeds() {
 }
 
 #[tokio::test]
-async fn an_exclusive_create_may_be_asked_again_by_its_asker_only() {
+async fn exclusive_create_is_idempotent_by_verifier() {
     let root = tempfile::tempdir().unwrap();
     let server = serve(&root).await;
     let client = connect(&server).await;
@@ -79,7 +79,7 @@ async fn an_exclusive_create_may_be_asked_again_by_its_asker_only() {
 }
 
 #[tokio::test]
-async fn an_unchecked_create_takes_what_is_there_and_cuts_it_if_the_caller_may_write() {
+async fn unchecked_create_truncates_if_permitted() {
     let root = tempfile::tempdir().unwrap();
     let server = serve(&root).await;
     let client = connect(&server).await;
@@ -138,7 +138,7 @@ async fn list(client: &NfsClient, directory: &FileHandle, bytes_max: u32) -> Vec
 }
 
 #[tokio::test]
-async fn a_directory_is_listed_whole_in_small_pieces_without_the_servers_own_files() {
+async fn paged_listing_is_complete_and_hides_state() {
     let root = tempfile::tempdir().unwrap();
     let server = serve(&root).await;
     let client = connect(&server).await;
@@ -151,7 +151,7 @@ async fn a_directory_is_listed_whole_in_small_pieces_without_the_servers_own_fil
             .unwrap();
         expected.insert(name);
     }
-    // Put there behind the server's back: a file is shown, a symbolic link is not.
+    // Among entries added outside the server, files are visible and symbolic links are not.
     std::fs::write(root.path().join("put"), b"there").unwrap();
     std::os::unix::fs::symlink("/etc/passwd", root.path().join("link")).unwrap();
     expected.insert("put".to_owned());
@@ -178,7 +178,7 @@ async fn a_directory_is_listed_whole_in_small_pieces_without_the_servers_own_fil
 }
 
 #[tokio::test]
-async fn names_that_lead_elsewhere_are_refused() {
+async fn unsafe_names_are_refused() {
     let root = tempfile::tempdir().unwrap();
     let server = serve(&root).await;
     let client = connect(&server).await;
@@ -206,7 +206,7 @@ async fn names_that_lead_elsewhere_are_refused() {
 }
 
 #[tokio::test]
-async fn a_handle_of_a_removed_file_is_stale_even_if_its_inode_is_used_again() {
+async fn handle_stays_stale_after_inode_reuse() {
     let root = tempfile::tempdir().unwrap();
     let server = serve(&root).await;
     let client = connect(&server).await;
@@ -250,7 +250,7 @@ async fn a_handle_of_a_removed_file_is_stale_even_if_its_inode_is_used_again() {
 }
 
 #[tokio::test]
-async fn a_renamed_file_keeps_its_handle_and_replaces_what_was_there() {
+async fn rename_keeps_handle_and_replaces_target() {
     let root = tempfile::tempdir().unwrap();
     let server = serve(&root).await;
     let client = connect(&server).await;
@@ -306,7 +306,7 @@ async fn a_renamed_file_keeps_its_handle_and_replaces_what_was_there() {
 }
 
 #[tokio::test]
-async fn a_file_with_two_names_lives_until_both_are_gone_also_over_a_restart() {
+async fn hard_links_survive_a_restart() {
     let root = tempfile::tempdir().unwrap();
     let server = serve(&root).await;
     let client = connect(&server).await;
@@ -342,7 +342,7 @@ async fn a_file_with_two_names_lives_until_both_are_gone_also_over_a_restart() {
 }
 
 #[tokio::test]
-async fn a_directory_is_searched_listed_and_changed_by_its_own_bits() {
+async fn directory_mode_is_enforced() {
     let root = tempfile::tempdir().unwrap();
     let server = serve(&root).await;
     let client = connect(&server).await;

@@ -12,13 +12,13 @@ use super::wire::{head, record, reply, send, words};
 use super::*;
 use crate::ServerTls;
 use crate::export::Export;
-use crate::greeting::greet;
+use crate::handshake::establish;
 use crate::{Shared, TlsArgs};
 use storage_disk::tls::ClientTls;
 
 const ME: Credential = user(BROKER, 7);
 
-/// A server with a certificate of its own making, and the authority that vouches for it.
+/// Starts a server with a self-signed certificate, and returns it with its authority.
 async fn secure(root: &TempDir, more: impl FnOnce(&mut TlsArgs)) -> (Server, String) {
     let directory = root.path().with_extension("tls");
     let mut config = Config::new("127.0.0.1:0".parse().unwrap(), root.path());
@@ -57,14 +57,14 @@ fn auth_error(status: u32) -> Vec<u32> {
 }
 
 #[tokio::test]
-async fn the_question_is_answered_with_the_token_for_both_programs() {
+async fn nfs_and_mount_accept_the_probe() {
     let root = tempfile::tempdir().unwrap();
     let (server, _) = secure(&root, |_| {}).await;
     for program in [NFS, MOUNT] {
         let mut stream = send(&server, &question(1, program, 3, 0)).await;
         assert_eq!(reply(&mut stream).await, START);
     }
-    // For others there is none.
+    // Other programs and versions get no offer.
     let mut stream = send(&server, &question(1, 100_000, 2, 0)).await;
     assert_eq!(reply(&mut stream).await, [1, 1, 0, 0, 0, 1]);
     let mut stream = send(&server, &question(1, NFS, 4, 0)).await;
@@ -72,7 +72,7 @@ async fn the_question_is_answered_with_the_token_for_both_programs() {
 }
 
 #[tokio::test]
-async fn a_server_without_tls_answers_the_question_as_a_plain_null() {
+async fn probe_is_a_plain_null_without_tls() {
     let root = tempfile::tempdir().unwrap();
     let server = serve(&root).await;
     let mut stream = send(&server, &question(1, NFS, 3, 0)).await;
@@ -80,7 +80,7 @@ async fn a_server_without_tls_answers_the_question_as_a_plain_null() {
 }
 
 #[tokio::test]
-async fn a_question_that_is_not_rfc_9289s_is_an_auth_error() {
+async fn invalid_probe_is_an_auth_error() {
     const BADCRED: u32 = 1;
     const BADVERF: u32 = 3;
     let root = tempfile::tempdir().unwrap();
@@ -101,7 +101,7 @@ async fn a_question_that_is_not_rfc_9289s_is_an_auth_error() {
         let mut stream = send(&server, &call).await;
         assert_eq!(reply(&mut stream).await, auth_error(status), "{call:?}");
     }
-    // After a call in clear.
+    // After an unencrypted call.
     let mut stream = send(&server, &record(&head(2, NFS, 3, 0))).await;
     assert_eq!(reply(&mut stream).await[0], 2);
     let asked = question(1, NFS, 3, 0);
@@ -125,14 +125,14 @@ async fn a_question_that_is_not_rfc_9289s_is_an_auth_error() {
 }
 
 #[tokio::test]
-async fn what_is_sent_in_clear_behind_the_question_is_never_executed() {
+async fn plaintext_after_the_probe_is_not_executed() {
     let root = tempfile::tempdir().unwrap();
     let (server, _) = secure(&root, |_| {}).await;
-    // A NULL as user 7, in the same segment: it has no answer, and the connection ends.
+    // A call in the same segment gets no reply, and the connection closes.
     let call = record(&head(2, NFS, 3, 0));
     let mut stream = send(&server, &[question(1, NFS, 3, 0), call.clone()].concat()).await;
     assert!(reply(&mut stream).await.is_empty());
-    // In a segment of its own, behind the token: the handshake refuses it.
+    // A call after the STARTTLS reply fails the handshake.
     let mut stream = send(&server, &question(1, NFS, 3, 0)).await;
     assert_eq!(reply(&mut stream).await, START);
     tokio::io::AsyncWriteExt::write_all(&mut stream, &call)
@@ -149,7 +149,7 @@ async fn what_is_sent_in_clear_behind_the_question_is_never_executed() {
 }
 
 #[tokio::test]
-async fn a_client_that_falls_silent_in_the_handshake_is_closed() {
+async fn stalled_handshake_times_out() {
     let root = tempfile::tempdir().unwrap();
     let args = TlsArgs {
         tls_self_signed: Some(root.path().join("tls")),
@@ -175,14 +175,16 @@ async fn a_client_that_falls_silent_in_the_handshake_is_closed() {
     tokio::io::AsyncWriteExt::write_all(&mut client, &asked)
         .await
         .unwrap();
-    let greeted = timeout(CALL_TIMEOUT, greet(stream, &shared)).await.unwrap();
-    assert!(greeted.is_err());
+    let established = timeout(CALL_TIMEOUT, establish(stream, &shared))
+        .await
+        .unwrap();
+    assert!(established.is_err());
     assert_eq!(reply(&mut client).await, START);
     assert!(reply(&mut client).await.is_empty(), "closed");
 }
 
 #[tokio::test]
-async fn where_tls_is_demanded_calls_in_clear_are_too_weak_and_null_is_answered() {
+async fn tls_only_allows_just_null_unencrypted() {
     const TOOWEAK: u32 = 5;
     let root = tempfile::tempdir().unwrap();
     let (server, authority) = secure(&root, |args| args.tls_only = true).await;
@@ -198,7 +200,7 @@ async fn where_tls_is_demanded_calls_in_clear_are_too_weak_and_null_is_answered(
 }
 
 #[tokio::test]
-async fn large_and_many_calls_go_through_tls_in_flight_together() {
+async fn large_calls_are_pipelined_over_tls() {
     const PIECE: usize = 1 << 20;
     let root = tempfile::tempdir().unwrap();
     let (server, authority) = secure(&root, |_| {}).await;
@@ -245,7 +247,7 @@ fn written(directory: &Path, name: &str, text: &str) -> std::path::PathBuf {
 }
 
 #[tokio::test]
-async fn a_server_with_a_client_authority_serves_only_those_whom_it_signed() {
+async fn client_authority_is_enforced() {
     let (root, files) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (servers, clients, foreign) = (
         TestAuthority::new(),
@@ -281,7 +283,7 @@ async fn a_server_with_a_client_authority_serves_only_those_whom_it_signed() {
 }
 
 #[tokio::test]
-async fn half_of_a_certificate_and_files_that_are_none_say_what_is_missing() {
+async fn bad_certificate_files_give_a_reason() {
     let (root, files) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let TestCertificate { chain, key } = TestAuthority::new().certify("127.0.0.1");
     let other = TestAuthority::new().certify("127.0.0.1").key;

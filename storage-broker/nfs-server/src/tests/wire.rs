@@ -1,4 +1,4 @@
-//! What arrives on the port and is not as it should be: it costs its connection or its call, no more.
+//! Tests that invalid input affects only its own call or connection.
 
 use super::*;
 use crate::start_bounded;
@@ -15,7 +15,7 @@ pub(super) fn record(content: &[u8]) -> Vec<u8> {
     [&(content.len() as u32 | 1 << 31).to_be_bytes(), content].concat()
 }
 
-/// The head of a call with the credential of user 7.
+/// Encodes a call header with the credential of user 7.
 pub(super) fn head(xid: u32, program: u32, version: u32, procedure: u32) -> Vec<u8> {
     words(&[
         xid, 0, 2, program, version, procedure, 1, 20, 0, 0, 7, 7, 0, 0, 0,
@@ -24,7 +24,7 @@ pub(super) fn head(xid: u32, program: u32, version: u32, procedure: u32) -> Vec<
 
 pub(super) async fn send(server: &Server, bytes: &[u8]) -> TcpStream {
     let mut stream = TcpStream::connect(server.addr).await.unwrap();
-    // It may be closed while we are still sending.
+    // The server may close the connection during the write.
     let _ = stream.write_all(bytes).await;
     stream
 }
@@ -73,7 +73,7 @@ async fn garbage_closes_its_connection_and_no_other() {
 }
 
 #[tokio::test]
-async fn a_call_that_is_not_served_is_answered_with_the_reason() {
+async fn unserved_call_gets_a_reason() {
     let root = tempfile::tempdir().unwrap();
     let server = serve(&root).await;
     let no_credential = words(&[9, 0, 2, 100_003, 3, 1, 0, 0, 0, 0]);
@@ -101,7 +101,7 @@ async fn a_call_that_is_not_served_is_answered_with_the_reason() {
 }
 
 #[tokio::test]
-async fn symbolic_links_are_not_supported_and_say_so() {
+async fn symbolic_links_are_unsupported() {
     let root = tempfile::tempdir().unwrap();
     let server = serve(&root).await;
     let client = connect(&server).await;
@@ -155,7 +155,7 @@ async fn a_call_in_many_fragments_is_one_call() {
 }
 
 #[tokio::test]
-async fn connections_beyond_the_bound_are_closed_and_places_come_free() {
+async fn connection_limit_is_enforced_and_released() {
     let root = tempfile::tempdir().unwrap();
     let config = Config::new("127.0.0.1:0".parse().unwrap(), root.path());
     let server = start_bounded(config, 3).await.unwrap();
@@ -182,9 +182,8 @@ async fn connections_beyond_the_bound_are_closed_and_places_come_free() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
-    /// Any bytes as the arguments of any procedure are answered, and the server goes on.
     #[test]
-    fn no_arguments_make_the_server_fall(
+    fn arbitrary_arguments_get_a_reply(
         procedure in 0_u32..24,
         program in prop_oneof![Just(100_003_u32), Just(100_005)],
         bytes in proptest::collection::vec(any::<u8>(), 0..200),

@@ -9,12 +9,12 @@
 //! The authority's key is discarded after it signs one certificate. To change the names, or to renew after ten years, move the
 //! directory away and configure the volume with the new `ca.pem`.
 
-use std::io::{self, Write as _};
+use std::io;
 use std::net::IpAddr;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use host_util::atomic_file;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose,
@@ -26,66 +26,39 @@ use rustls::server::ParsedCertificate;
 
 use storage_disk::tls::server_name;
 
-/// For how many years the certificates are made.
+/// The certificates' validity period.
 const YEARS: i32 = 10;
 
 const AUTHORITY: &str = "ca.pem";
 const CERTIFICATE: &str = "server.pem";
 const KEY: &str = "server.key";
 
-/// Why there is no certificate of the server's own making.
+/// A failure to generate or reuse a self-signed certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum SelfSignedError {
-    /// A certificate without names serves nobody.
     #[error(
         "the server listens on every address ({listen}): use --tls-name to specify the names and addresses that clients connect to"
     )]
-    NoName {
-        /// As given.
-        listen: IpAddr,
-    },
-    /// A name that no certificate can have.
+    NoName { listen: IpAddr },
     #[error("`{name}` is neither an IP address nor a host name")]
-    BadName {
-        /// As given.
-        name: String,
-    },
-    /// The certificate there is has other names.
+    BadName { name: String },
     #[error(
         "the certificate in {} does not include `{name}`: move the directory away to generate a new certificate, and configure the volumes with the new ca.pem",
         directory.display()
     )]
-    OtherName {
-        /// Where.
-        directory: PathBuf,
-        /// What it should name.
-        name: String,
-    },
-    /// What is there is no certificate.
+    OtherName { directory: PathBuf, name: String },
     #[error("{} contains no usable certificate: {problem}; move it away", path.display())]
-    Unusable {
-        /// Which file.
-        path: PathBuf,
-        /// What is wrong.
-        problem: String,
-    },
-    /// It could not be made.
+    Unusable { path: PathBuf, problem: String },
     #[error("cannot generate a certificate: {problem}")]
-    Make {
-        /// Why.
-        problem: String,
-    },
-    /// The file system.
+    Make { problem: String },
     #[error("cannot store the certificate in {}: {source}", directory.display())]
     Io {
-        /// Where.
         directory: PathBuf,
-        /// What it said.
         source: io::Error,
     },
 }
 
-/// The names that the certificate is to have: the listen address, if it is one, and those given.
+/// Returns the certificate's names: those given, and the listen address unless it is a wildcard.
 pub(super) fn names(listen: IpAddr, given: &[String]) -> Result<Vec<String>, SelfSignedError> {
     let mut names: Vec<String> = given.to_vec();
     if !listen.is_unspecified() {
@@ -100,7 +73,7 @@ pub(super) fn names(listen: IpAddr, given: &[String]) -> Result<Vec<String>, Sel
     Ok(names)
 }
 
-/// The certificate and key files of `directory`, made if there are none.
+/// Returns the paths of the certificate and key, and generates them if necessary.
 pub(crate) fn ensure(
     directory: &Path,
     names: &[String],
@@ -150,33 +123,20 @@ fn check(directory: &Path, path: &Path, names: &[String]) -> Result<(), SelfSign
     Ok(())
 }
 
-/// Complete or not there at all.
+/// Writes a file atomically.
 fn write(directory: &Path, name: &str, text: &str, mode: u32) -> io::Result<()> {
     let part = directory.join(format!("{name}.part"));
-    // A leftover may have another mode, which opening it would keep.
-    match std::fs::remove_file(&part) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    let mut file = std::fs::OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(mode)
-        .open(&part)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    std::fs::rename(&part, directory.join(name))?;
-    std::fs::File::open(directory)?.sync_all()
+    atomic_file::write_through(&part, &directory.join(name), text.as_bytes(), mode)
 }
 
 /// PEM texts.
-struct Made {
+struct Generated {
     authority: String,
     certificate: String,
     key: String,
 }
 
-fn make(names: &[String]) -> Result<Made, SelfSignedError> {
+fn make(names: &[String]) -> Result<Generated, SelfSignedError> {
     let failed = |error: rcgen::Error| SelfSignedError::Make {
         problem: error.to_string(),
     };
@@ -198,19 +158,19 @@ fn make(names: &[String]) -> Result<Made, SelfSignedError> {
     let key = KeyPair::generate().map_err(failed)?;
     let issuer = Issuer::new(authority, authority_key);
     let certificate = server.signed_by(&key, &issuer).map_err(failed)?;
-    Ok(Made {
+    Ok(Generated {
         authority: authority_certificate.pem(),
         certificate: certificate.pem(),
         key: key.serialize_pem(),
     })
 }
 
-/// From the beginning of last year, so that no node's clock is behind it.
+/// Sets the validity period. It starts at the beginning of last year, to tolerate slow clocks.
 fn valid(params: &mut CertificateParams) {
     const YEAR_SECONDS: u64 = 31_556_952;
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     let years = since.map_or(0, |since| since.as_secs() / YEAR_SECONDS);
-    // A clock beyond the year 9000 has other troubles.
+    // Clamped, so that an absurd clock still yields a valid date.
     let year = 1970 + i32::try_from(years.min(7000)).unwrap_or(0);
     params.not_before = rcgen::date_time_ymd(year - 1, 1, 1);
     params.not_after = rcgen::date_time_ymd(year + YEARS, 1, 1);
@@ -227,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_made_once_and_its_key_is_for_its_user_only() {
+    fn certificate_is_reused_and_key_is_private() {
         let parent = tempfile::tempdir().unwrap();
         let directory = parent.path().join("tls");
         let names = ["127.0.0.1".to_owned(), "nas.example".to_owned()];
@@ -241,7 +201,7 @@ mod tests {
                 "{public}"
             );
         }
-        // A second start, also under fewer names, takes what is there.
+        // A second start reuses the files, even with fewer names.
         ensure(&directory, &names[..1]).unwrap();
         assert_eq!((read(&certificate), read(&key)), first);
         assert_eq!(std::fs::read_dir(&directory).unwrap().count(), 3);
@@ -253,10 +213,10 @@ mod tests {
     }
 
     #[test]
-    fn a_death_while_it_was_made_leaves_nothing_that_is_taken_for_whole() {
+    fn interrupted_generation_starts_again() {
         let directory = tempfile::tempdir().unwrap();
         let names = ["127.0.0.1".to_owned()];
-        // The authority is written last: without it the rest is made anew, whatever its mode was.
+        // The authority is written last. Without it, the other files are regenerated with the correct modes.
         std::fs::write(directory.path().join(KEY), "half").unwrap();
         std::fs::write(directory.path().join("server.key.part"), "half").unwrap();
         let (_, key) = ensure(directory.path(), &names).unwrap();

@@ -1,21 +1,24 @@
-//! Selects the requests that may be sent now, and sends them.
+//! Selects the requests that may be sent now, and sends them. The engine calls this before it waits for each event.
+//!
+//! Nothing is sent while the disk needs a new fencing token. While the monitor *holds* the disk, only the *replay*
+//! proceeds: the writes that are resent under a newly confirmed token.
 
 use futures::FutureExt;
 use tokio::time::Instant;
 
-use super::{COMMIT_FROM_BYTES, Done, Drained, Engine, Link, Stable};
+use super::{COMMIT_FROM_BYTES, Completion, Drained, Engine, Link, Stable};
 use crate::disk::DrainError;
 use crate::nfs::NfsClient;
 use crate::nfs::connection::Slot;
 
 impl Engine {
-    /// Sends whatever may be sent, and answers whoever waited for what has come about.
+    /// Sends every eligible request, and completes the replay, flushes and drains that have finished.
     pub(super) fn pump(&mut self) {
         self.give_back_refused();
-        self.cut_zeroes();
+        self.queue_zeroes();
         self.send_all();
         self.finish_replay();
-        // The end of a replay lets reads go that waited for it.
+        // The end of a replay unblocks the reads.
         self.send_all();
         self.finish_flushes();
         self.finish_drains();
@@ -26,7 +29,7 @@ impl Engine {
             .stall
             .as_ref()
             .is_some_and(|s| s.until > Instant::now());
-        if self.rekey_wanted.is_some() || self.waits_for_stall || self.leaves_by.is_some() {
+        if self.rekey_wanted.is_some() || self.waits_for_stall || self.close_deadline.is_some() {
             return;
         }
         let Link::Up { client } = &self.link else {
@@ -36,17 +39,17 @@ impl Engine {
             return;
         }
         let client = client.clone();
-        // The gate stays locked while requests are handed over: when `hold` has returned, none is.
+        // The gate stays locked while requests are sent, so that no new guest request is sent after `hold` returns.
         let shared = self.shared.clone();
         let held = shared.gate();
-        if self.verify {
+        if self.must_check_verifier {
             if !*held || self.replay.is_some() {
                 self.send_commit(&client);
             }
             return;
         }
         loop {
-            // Turn and turn about, so that neither kind starves the other; COMMITs are rare.
+            // Reads and writes alternate so that neither starves. COMMITs are rare.
             let commit = !*held && self.commit_due() && self.send_commit(&client);
             let write = self.send_write(&client, *held);
             let read = !*held && self.replay.is_none() && self.send_read(&client);
@@ -60,7 +63,7 @@ impl Engine {
         let Some((sequence, offset, data)) = self.writes.next_sendable() else {
             return false;
         };
-        // A replay goes on while the disk is held (its token was confirmed); nothing newer does.
+        // A replay continues while the disk is held, because its token was confirmed. Newer writes wait.
         let replayed = self
             .replay
             .as_ref()
@@ -84,7 +87,7 @@ impl Engine {
         );
         self.writes.mark_sent(sequence);
         self.calls.push(
-            call.map(move |result| Done::Write {
+            call.map(move |result| Completion::Write {
                 sequence,
                 sent,
                 result,
@@ -111,12 +114,14 @@ impl Engine {
             piece.offset,
             piece.length,
         );
-        self.calls
-            .push(call.map(move |result| Done::Read { piece, result }).boxed());
+        self.calls.push(
+            call.map(move |result| Completion::Read { piece, result })
+                .boxed(),
+        );
         true
     }
 
-    /// Whether somebody waits for a COMMIT whose data is all on the server, or much is uncommitted.
+    /// Whether all writes of a flush or drain have been answered, or the uncommitted data has reached its threshold.
     fn commit_due(&self) -> bool {
         if self.commit_sent || self.writes.unstable_bytes() == 0 {
             return false;
@@ -140,14 +145,17 @@ impl Engine {
         let call = client.start_commit(slot, self.credential(), &self.file);
         self.commit_sent = true;
         self.calls.push(
-            call.map(move |result| Done::Commit { stamp, result })
+            call.map(move |result| Completion::Commit { stamp, result })
                 .boxed(),
         );
         true
     }
 
     fn finish_replay(&mut self) {
-        if !matches!(self.link, Link::Up { .. }) || self.rekey_wanted.is_some() || self.verify {
+        if !matches!(self.link, Link::Up { .. })
+            || self.rekey_wanted.is_some()
+            || self.must_check_verifier
+        {
             return;
         }
         if let Some(replay) = self.replay.take_if(|r| self.writes.answered_before(r.end)) {
@@ -158,7 +166,7 @@ impl Engine {
     }
 
     fn finish_flushes(&mut self) {
-        // In the order in which they were asked for: an earlier one's writes are a later one's too.
+        // Flushes complete in order, because each covers the writes of all earlier ones.
         while let Some(flush) = self.flushes.front()
             && self.writes.committed_before(flush.end)
         {
@@ -169,7 +177,7 @@ impl Engine {
     }
 
     fn finish_drains(&mut self) {
-        // Whoever gave up waiting must not make us commit for ever.
+        // An abandoned drain must not keep triggering COMMITs.
         self.drains.retain(|reply| !reply.is_closed());
         if self.drains.is_empty() {
             return;

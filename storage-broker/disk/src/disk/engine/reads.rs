@@ -15,20 +15,20 @@ pub(super) struct Piece {
 }
 
 #[derive(Debug)]
-struct Open {
-    /// What has arrived of each piece.
-    pieces: Vec<BytesOrParts>,
+struct PendingRead {
+    /// The data received so far for each piece.
+    pieces: Vec<Fragments>,
     pieces_left: usize,
     reply: oneshot::Sender<Bytes>,
 }
 
 #[derive(Debug, Default)]
-struct BytesOrParts(Vec<Bytes>);
+struct Fragments(Vec<Bytes>);
 
 /// The READs of one disk.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
-    open: HashMap<u64, Open>,
+    open: HashMap<u64, PendingRead>,
     waiting: VecDeque<Piece>,
     sent: Vec<Piece>,
     next: u64,
@@ -54,10 +54,10 @@ impl Reads {
                 length: piece_max.min(length - start),
             });
         }
-        let pieces = (0..count).map(|_| BytesOrParts::default()).collect();
+        let pieces = (0..count).map(|_| Fragments::default()).collect();
         self.open.insert(
             request,
-            Open {
+            PendingRead {
                 pieces,
                 pieces_left: count,
                 reply,
@@ -80,20 +80,20 @@ impl Reads {
         Some(piece)
     }
 
-    /// The piece was not read: it is to be sent again, first.
+    /// Requeues a failed piece at the front.
     pub(super) fn again(&mut self, piece: Piece) {
         self.sent.retain(|sent| *sent != piece);
         self.waiting.push_front(piece);
     }
 
-    /// Everything that was sent is to be sent again.
+    /// Requeues all pieces in flight, in their original order.
     pub(super) fn resend(&mut self) {
         for piece in self.sent.drain(..).rev() {
             self.waiting.push_front(piece);
         }
     }
 
-    /// Some or all of a piece has arrived; answers the guest when it was the last.
+    /// Records a full or short reply, and answers the guest once all pieces are complete.
     pub(super) fn arrived(&mut self, mut piece: Piece, data: Bytes, eof: bool) {
         self.sent.retain(|sent| *sent != piece);
         let Some(open) = self.open.get_mut(&piece.request) else {
@@ -113,7 +113,7 @@ impl Reads {
                 self.waiting.push_front(piece);
                 return;
             }
-            // The file is shorter than it was when it was opened; what is not there is zeroes.
+            // The file has shrunk since it was opened. The missing part reads as zeroes.
             parts.0.push(Bytes::from(vec![0; piece.length as usize]));
         }
         open.pieces_left -= 1;
@@ -130,7 +130,7 @@ impl Reads {
                 rest.for_each(|part| whole.extend_from_slice(&part));
                 whole.freeze()
             };
-            // The guest's side may have lost interest.
+            // The caller may have dropped its future.
             let _ = open.reply.send(data);
         }
     }
@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pieces_come_together_in_order_however_they_arrive() {
+    fn pieces_are_reassembled_in_order() {
         let mut reads = Reads::default();
         let (reply, mut answer) = oneshot::channel();
         reads.push(100, 10, 4, reply);
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_ends_early_reads_as_zeroes() {
+    fn short_file_reads_as_zeroes() {
         let mut reads = Reads::default();
         let (reply, mut answer) = oneshot::channel();
         reads.push(0, 4, 1024, reply);
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_sent_is_sent_again_in_its_old_order() {
+    fn resend_keeps_the_order() {
         let mut reads = Reads::default();
         for offset in [0, 10, 20] {
             reads.push(offset, 10, 1024, oneshot::channel().0);

@@ -1,80 +1,86 @@
-//! Updates the disk's state for each reply or timeout.
+//! Updates the engine's state for each reply or timeout. A failed call is requeued, so the guest sees only a delay.
+//!
+//! The disk needs a *re-key* (a new fencing token) if the server rejects the token, if a WRITE's outcome is unknown, or
+//! if the *write verifier* changes, which means that the server restarted and may have lost uncommitted data.
 
 use std::sync::atomic::Ordering;
 use std::time::Instant as Clock;
 
+use host_util::lock::MutexExt;
 use tokio::time::Instant;
 
-use super::{CallError, Done, Engine, Kind, LATER_PAUSE, NfsError, STALL_PAUSE, Stall, Status};
+use super::{
+    CallError, Completion, Engine, JUKEBOX_PAUSE, Kind, NfsError, STALL_PAUSE, Stall, Status,
+};
 use crate::disk::engine::Link;
 use crate::disk::{DiskError, RekeyReason};
 
-/// What an unsuccessful answer asks for.
-enum Judgement {
-    /// A fresh token (and handle).
+/// The response to a failed call.
+enum Recovery {
+    /// Request a new token, and look up the file handle again.
     Rekey(RekeyReason),
-    /// The same again after a pause, told to watchers.
+    /// Report the reason, and retry after a pause.
     Stall(String),
-    /// The same again after a short pause.
+    /// Retry silently after a short pause.
     Later,
-    /// The same again on the next connection; the present one has ended.
+    /// Close the connection, and retry on the next one.
     NextConnection,
 }
 
-fn judge(error: &NfsError, volume: &str) -> Judgement {
+fn recovery_for(error: &NfsError, volume: &str) -> Recovery {
     match error {
         NfsError::Status { status, .. } => match status {
             Status::NFS3ERR_ACCES
             | Status::NFS3ERR_PERM
             | Status::NFS3ERR_STALE
             | Status::NFS3ERR_BADHANDLE => {
-                Judgement::Rekey(RekeyReason::Refused { status: *status })
+                Recovery::Rekey(RekeyReason::Refused { status: *status })
             }
-            Status::NFS3ERR_JUKEBOX => Judgement::Later,
-            Status::NFS3ERR_NOSPC => Judgement::Stall(format!(
+            Status::NFS3ERR_JUKEBOX => Recovery::Later,
+            Status::NFS3ERR_NOSPC => Recovery::Stall(format!(
                 "volume {volume} is full: I/O resumes automatically when it has free space"
             )),
-            Status::NFS3ERR_DQUOT => Judgement::Stall(format!(
+            Status::NFS3ERR_DQUOT => Recovery::Stall(format!(
                 "a quota on volume {volume} is exhausted: raise it, and I/O resumes automatically"
             )),
-            Status::NFS3ERR_ROFS => Judgement::Stall(format!(
+            Status::NFS3ERR_ROFS => Recovery::Stall(format!(
                 "volume {volume} is exported read-only: export it read-write, and I/O resumes automatically"
             )),
-            _ => Judgement::Stall(format!(
+            _ => Recovery::Stall(format!(
                 "volume {volume}: {error}; see the server's log. I/O resumes when the server recovers"
             )),
         },
         NfsError::Call {
             source: CallError::Denied { .. },
             ..
-        } => Judgement::Stall(format!("volume {volume}: {error}")),
-        NfsError::Call { .. } | NfsError::BadReply { .. } => Judgement::NextConnection,
+        } => Recovery::Stall(format!("volume {volume}: {error}")),
+        NfsError::Call { .. } | NfsError::BadReply { .. } => Recovery::NextConnection,
     }
 }
 
 impl Engine {
-    pub(super) fn finished(&mut self, done: Done) {
+    pub(super) fn finished(&mut self, done: Completion) {
         match done {
-            Done::Read {
+            Completion::Read {
                 piece,
                 result: Ok(reply),
             } => {
-                self.went_well(Kind::Read);
+                self.clear_stall(Kind::Read);
                 self.reads.arrived(piece, reply.data, reply.eof);
             }
-            Done::Read {
+            Completion::Read {
                 piece,
                 result: Err(error),
             } => {
                 self.reads.again(piece);
-                self.went_wrong(Kind::Read, &error);
+                self.handle_error(Kind::Read, &error);
             }
-            Done::Write {
+            Completion::Write {
                 sequence,
                 sent,
                 result: Ok(reply),
             } => {
-                self.went_well(Kind::Write);
+                self.clear_stall(Kind::Write);
                 self.shared.latency.record(Clock::now(), sent.elapsed());
                 let answered = self.writes.answered(
                     sequence,
@@ -82,7 +88,7 @@ impl Engine {
                     reply.committed,
                     reply.verifier,
                 );
-                self.moved_on(reply.count.into());
+                self.record_progress(reply.count.into());
                 if answered.complete {
                     self.acknowledge(sequence);
                 }
@@ -90,26 +96,26 @@ impl Engine {
                     self.want_rekey(RekeyReason::VerifierChanged);
                 }
             }
-            Done::Write {
+            Completion::Write {
                 sequence,
                 result: Err(error),
                 ..
             } => {
                 self.in_doubt |= error.is_unknown();
                 self.writes.mark_waiting(sequence);
-                self.went_wrong(Kind::Write, &error);
+                self.handle_error(Kind::Write, &error);
             }
-            Done::Commit {
+            Completion::Commit {
                 stamp,
                 result: Ok(reply),
             } => {
-                self.went_well(Kind::Commit);
+                self.clear_stall(Kind::Commit);
                 self.commit_sent = false;
-                let verified = std::mem::take(&mut self.verify);
+                let verified = std::mem::take(&mut self.must_check_verifier);
                 let committed = self.writes.committed(stamp, reply.verifier);
                 if verified && self.replay.is_some() {
-                    // Nothing but this COMMIT has been sent under the new token, so all may be sent again under it.
-                    self.moved_on(1);
+                    // Only this COMMIT has been sent under the new token, so a full replay needs no further re-key.
+                    self.record_progress(1);
                     if !committed {
                         self.writes.replay();
                     }
@@ -117,24 +123,22 @@ impl Engine {
                     self.want_rekey(RekeyReason::VerifierChanged);
                 }
             }
-            Done::Commit {
+            Completion::Commit {
                 result: Err(error), ..
             } => {
                 self.commit_sent = false;
-                self.went_wrong(Kind::Commit, &error);
+                self.handle_error(Kind::Commit, &error);
             }
         }
     }
 
-    /// Tells the guest, once all pieces of its request are on the server. A piece that is sent
-    /// again after it was acknowledged has nobody to tell.
+    /// Answers the guest once the server has all pieces of its write. A replayed piece may already have been
+    /// acknowledged.
     fn acknowledge(&mut self, sequence: super::Sequence) {
         let Some(shared) = self.write_requests.remove(&sequence) else {
             return;
         };
-        let mut slot = shared
-            .lock()
-            .unwrap_or_else(|poisoned| poisoned.into_inner());
+        let mut slot = shared.locked();
         if let Some(request) = slot.as_mut() {
             request.pieces_left -= 1;
         }
@@ -143,8 +147,8 @@ impl Engine {
         }
     }
 
-    /// Whether nothing is refused but writes that nobody was told of.
-    pub(super) fn waits_unpromised(&self) -> bool {
+    /// Whether the server is refusing writes, and the guest has no acknowledgement for any that are queued.
+    pub(super) fn only_unacknowledged_writes_wait(&self) -> bool {
         let refused = |stall: &Stall| stall.of == Kind::Write && stall.reason.is_some();
         self.stall.as_ref().is_some_and(refused)
             && self
@@ -153,11 +157,11 @@ impl Engine {
                 .all(|sequence| self.write_requests.contains_key(&sequence))
     }
 
-    /// Gives refused writes back, if that is asked. Whatever was acknowledged stays until it is on stable storage.
+    /// Returns refused writes to the caller, if it requested that. Acknowledged writes stay until they are durable.
     pub(super) fn give_back_refused(&mut self) {
         if !self.shared.gives_back.load(Ordering::SeqCst)
             || self.writes.any_sent()
-            || !self.waits_unpromised()
+            || !self.only_unacknowledged_writes_wait()
         {
             return;
         }
@@ -167,40 +171,37 @@ impl Engine {
             let Some(shared) = self.write_requests.remove(&sequence) else {
                 continue;
             };
-            // The first of its pieces speaks for all.
-            let request = shared
-                .lock()
-                .unwrap_or_else(|poisoned| poisoned.into_inner())
-                .take();
+            // The first piece fails the whole request.
+            let request = shared.locked().take();
             if let Some(request) = request {
                 let _ = request.reply.send(Err(DiskError::GivenBack));
             }
         }
-        // What is left can go on at once.
+        // The remaining requests need not wait.
         self.stall = None;
     }
 
-    /// Tells whoever waits for a replay that it is getting on.
-    fn moved_on(&self, by: u64) {
+    /// Advances the counter that keeps a re-key from timing out.
+    fn record_progress(&self, by: u64) {
         self.shared.progress.fetch_add(by, Ordering::Relaxed);
     }
 
-    fn went_well(&mut self, kind: Kind) {
+    fn clear_stall(&mut self, kind: Kind) {
         self.stall.take_if(|stall| stall.of == kind);
     }
 
-    fn went_wrong(&mut self, kind: Kind, error: &NfsError) {
-        let (pause, reason) = match judge(error, &self.url.to_string()) {
-            Judgement::Rekey(reason) => return self.want_rekey(reason),
-            Judgement::NextConnection => {
-                // A reply that makes no sense leaves a connection that cannot be trusted.
+    fn handle_error(&mut self, kind: Kind, error: &NfsError) {
+        let (pause, reason) = match recovery_for(error, &self.url.to_string()) {
+            Recovery::Rekey(reason) => return self.want_rekey(reason),
+            Recovery::NextConnection => {
+                // The connection cannot be trusted after a malformed reply.
                 if let Link::Up { client } = &self.link {
                     client.connection().close(&error.to_string());
                 }
                 return;
             }
-            Judgement::Later => (LATER_PAUSE, None),
-            Judgement::Stall(reason) => (STALL_PAUSE, Some(reason)),
+            Recovery::Later => (JUKEBOX_PAUSE, None),
+            Recovery::Stall(reason) => (STALL_PAUSE, Some(reason)),
         };
         if let Some(reason) = &reason
             && self
@@ -210,15 +211,15 @@ impl Engine {
         {
             tracing::warn!(disk = %self.spec.path, reason, "stalled");
         }
-        // A "later" between two tries does not make a told reason untrue.
-        let told = self
+        // NFS3ERR_JUKEBOX between two attempts does not clear the reported reason.
+        let reported = self
             .stall
             .take()
             .filter(|stall| stall.of == kind)
             .and_then(|s| s.reason);
         self.stall = Some(Stall {
             until: Instant::now() + pause,
-            reason: reason.or(told),
+            reason: reason.or(reported),
             of: kind,
         });
     }

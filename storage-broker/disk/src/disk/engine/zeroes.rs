@@ -3,21 +3,22 @@
 
 use std::sync::{Arc, Mutex};
 
+use host_util::lock::MutexExt;
 use tokio::sync::oneshot;
 
 use super::{Engine, SharedRequest, WriteRequest};
 use crate::disk::{DiskError, UNCOMMITTED_BYTES_MAX, zeroes::zeroes};
 
-/// No piece is cut while so much is uncommitted: the rest is for the guest's other writes. More than what the engine
-/// commits by itself, so that it goes on.
-const CUT_BELOW_BYTES: usize = UNCOMMITTED_BYTES_MAX / 4 * 3;
+/// Zeroes are queued only below this much uncommitted data, which leaves space for other writes. It must exceed the
+/// engine's commit threshold, or zeroing would stall.
+const QUEUE_BELOW_BYTES: usize = UNCOMMITTED_BYTES_MAX / 4 * 3;
 
-/// What is left of a range.
+/// The part of a range that has not been queued yet.
 #[derive(Debug)]
 pub(super) struct Zeroes {
     offset: u64,
     length: u64,
-    /// The rest counts as one piece.
+    /// The remainder counts as one piece of this request.
     request: SharedRequest,
 }
 
@@ -40,19 +41,15 @@ impl Zeroes {
 }
 
 impl Engine {
-    /// Cuts as many pieces as may be on their way; from then on they are WRITEs like others.
-    pub(super) fn cut_zeroes(&mut self) {
-        while self.writes.bytes() < CUT_BELOW_BYTES
+    /// Queues pieces up to the limit. From then on they are ordinary WRITEs.
+    pub(super) fn queue_zeroes(&mut self) {
+        while self.writes.bytes() < QUEUE_BELOW_BYTES
             && let Some(rest) = self.zeroes.front_mut()
         {
             let piece = zeroes(rest.length.min(self.limits.write_bytes_max.into()));
             let cut = piece.len() as u64;
             let is_last = cut == rest.length;
-            let given_back = match &mut *rest
-                .request
-                .lock()
-                .unwrap_or_else(|poisoned| poisoned.into_inner())
-            {
+            let given_back = match &mut *rest.request.locked() {
                 Some(request) => {
                     request.pieces_left += usize::from(!is_last);
                     false

@@ -11,10 +11,10 @@ use nix::unistd::{Whence, lseek};
 use super::super::Extent;
 use super::super::zeroes::pieces;
 
-/// Stretches told at once: a file with a hole in every other block could have millions.
+/// The limit on extents per call. A file with a hole in every other block could have millions.
 const EXTENTS_MAX: usize = 4096;
 
-/// Makes a range read as zeroes, in the cheapest way that the file system has; with `may_free` its room may be given back.
+/// Zeroes a range by the cheapest method that the file system supports. With `may_free`, it may be deallocated.
 pub(super) fn write_zeroes(
     file: &File,
     offset: u64,
@@ -33,7 +33,7 @@ pub(super) fn write_zeroes(
     Ok(())
 }
 
-/// Gives a range's room back, where the file system can do that.
+/// Deallocates a range, if the file system supports that.
 pub(super) fn discard(file: &File, offset: u64, length: u64) -> io::Result<()> {
     if length > 0 {
         allocate(file, FallocateFlags::FALLOC_FL_PUNCH_HOLE, offset, length)?;
@@ -41,7 +41,7 @@ pub(super) fn discard(file: &File, offset: u64, length: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// False where the file system cannot do it.
+/// Calls `fallocate`. Returns `false` if the file system does not support the mode.
 fn allocate(file: &File, how: FallocateFlags, offset: u64, length: u64) -> io::Result<bool> {
     let how = how | FallocateFlags::FALLOC_FL_KEEP_SIZE;
     match fallocate(file, how, offset as i64, length as i64) {
@@ -51,7 +51,7 @@ fn allocate(file: &File, how: FallocateFlags, offset: u64, length: u64) -> io::R
     }
 }
 
-/// Holes and data in turn. What the file system does not tell is data.
+/// Lists holes and data. Ranges of unknown status count as data.
 pub(super) fn extents(file: &File, offset: u64, length: u64) -> io::Result<Vec<Extent>> {
     let end = offset + length;
     let mut at = offset;
@@ -59,7 +59,7 @@ pub(super) fn extents(file: &File, offset: u64, length: u64) -> io::Result<Vec<E
     while at < end && found.len() < EXTENTS_MAX {
         let data = match lseek(file, at as i64, Whence::SeekData) {
             Ok(data) => (data as u64).clamp(at, end),
-            // Nothing but a hole up to the file's end.
+            // The rest of the file is a hole.
             Err(Errno::ENXIO) => end,
             Err(Errno::EINVAL | Errno::EOPNOTSUPP) => at,
             Err(error) => return Err(error.into()),
@@ -70,7 +70,7 @@ pub(super) fn extents(file: &File, offset: u64, length: u64) -> io::Result<Vec<E
         } else {
             match lseek(file, at as i64, Whence::SeekHole) {
                 Ok(hole) if hole as u64 > at => end.min(hole as u64),
-                // A hole that was made since the question before is taken for data.
+                // A hole that appeared since the previous seek counts as data.
                 _ => end,
             }
         };

@@ -1,9 +1,9 @@
-//! When a disk reconnects, and with which limits.
+//! Tests when a disk reconnects, and with which transfer limits.
 
 use super::*;
 
 #[tokio::test]
-async fn an_idle_disk_reconnects_only_for_its_next_request() {
+async fn idle_disk_reconnects_on_demand() {
     let server = server().await;
     let (idle, busy) = (disk(&server).await, disk(&server).await);
     let per_disk = server.world().connections / 2;

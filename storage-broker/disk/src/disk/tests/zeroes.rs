@@ -1,10 +1,10 @@
-//! Ranges that are made to read as zeroes: over NFS with all that holds for writes, in a directory as holes.
+//! Tests zeroing: as ordinary writes on NFS, and as holes in a directory.
 
 use super::*;
 
 const MIB: u64 = 1 << 20;
 
-/// A disk full of ones, larger than what may be uncommitted of zeroes at once.
+/// Creates a disk of ones that is larger than the limit on uncommitted zeroes.
 async fn large() -> (ScriptedServer, Arc<dyn Disk>, u64) {
     let size_bytes = 56 * MIB;
     let server = ScriptedServer::start(size_bytes as usize, FIRST.gid()).await;
@@ -28,7 +28,7 @@ fn are_zeroes(bytes: &[u8]) -> bool {
 }
 
 #[tokio::test]
-async fn a_server_without_a_call_for_zeroes_is_written_them_within_the_bounds() {
+async fn nfs_zeroes_are_written_within_limits() {
     let (server, disk, size_bytes) = large().await;
     let zeroed = disk.write_zeroes(3, size_bytes - 4, true);
     soon("the zeroes", zeroed).await.unwrap();
@@ -48,9 +48,9 @@ async fn a_server_without_a_call_for_zeroes_is_written_them_within_the_bounds() 
 }
 
 #[tokio::test]
-async fn zeroes_on_their_way_are_held_drained_and_sent_again_like_writes() {
+async fn zeroes_are_held_drained_and_replayed() {
     let (server, disk, size_bytes) = large().await;
-    server.mood(Mood::Stuck);
+    server.behavior(Behavior::Stuck);
     let zeroes = spawn_zeroes(&disk, 0, size_bytes);
     server
         .until("a WRITE inside the server", |world| world.open > 0)
@@ -63,7 +63,7 @@ async fn zeroes_on_their_way_are_held_drained_and_sent_again_like_writes() {
     })
     .await;
     server.world().gid = SECOND.gid();
-    server.mood(Mood::Normal);
+    server.behavior(Behavior::Normal);
     disk.rekey(SECOND, SOON).await.unwrap();
     assert!(!zeroes.is_finished(), "the rest waits for the release");
     disk.release();
@@ -73,9 +73,9 @@ async fn zeroes_on_their_way_are_held_drained_and_sent_again_like_writes() {
 }
 
 #[tokio::test]
-async fn zeroes_that_a_full_volume_refuses_are_given_back_whole() {
+async fn full_volume_returns_refused_zeroes() {
     let (server, disk, size_bytes) = large().await;
-    server.mood(Mood::Refuse(nfsstat3::NFS3ERR_NOSPC));
+    server.behavior(Behavior::Refuse(nfsstat3::NFS3ERR_NOSPC));
     let zeroes = spawn_zeroes(&disk, 0, size_bytes);
     state(&disk, "stalled", |s| matches!(s, DiskState::Stalled { .. })).await;
     disk.give_back(true);
@@ -85,7 +85,7 @@ async fn zeroes_that_a_full_volume_refuses_are_given_back_whole() {
 }
 
 #[tokio::test]
-async fn a_directory_knows_its_holes_and_makes_them() {
+async fn local_disk_punches_and_reports_holes() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("d.raw");
     std::fs::write(&file, vec![1; 4 * MIB as usize]).unwrap();

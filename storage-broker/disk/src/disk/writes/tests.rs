@@ -16,7 +16,7 @@ fn send(log: &mut WriteLog) -> Option<(Sequence, u64, Bytes)> {
 }
 
 #[test]
-fn overlapping_writes_wait_for_each_other_and_others_do_not() {
+fn only_overlapping_writes_wait() {
     let mut log = WriteLog::default();
     log.push(0, data(1, 8));
     log.push(100, data(2, 8));
@@ -33,7 +33,7 @@ fn overlapping_writes_wait_for_each_other_and_others_do_not() {
 }
 
 #[test]
-fn a_commit_lets_go_only_what_was_answered_before_it_was_sent() {
+fn commit_covers_only_earlier_replies() {
     let mut log = WriteLog::default();
     log.push(0, data(1, 8));
     send(&mut log);
@@ -48,7 +48,7 @@ fn a_commit_lets_go_only_what_was_answered_before_it_was_sent() {
 }
 
 #[test]
-fn another_verifier_keeps_everything_and_says_so() {
+fn verifier_change_keeps_all_writes() {
     let mut log = WriteLog::default();
     log.push(0, data(1, 8));
     log.push(8, data(2, 8));
@@ -67,7 +67,7 @@ fn another_verifier_keeps_everything_and_says_so() {
 }
 
 #[test]
-fn a_short_write_goes_on_where_the_server_stopped_and_a_replay_begins_anew() {
+fn short_write_continues_and_replay_restarts() {
     let mut log = WriteLog::default();
     log.push(100, data(1, 10));
     send(&mut log);
@@ -80,7 +80,7 @@ fn a_short_write_goes_on_where_the_server_stopped_and_a_replay_begins_anew() {
 }
 
 #[test]
-fn after_a_re_key_only_what_had_no_answer_is_sent_again_unless_the_server_forgot() {
+fn resume_resends_only_unanswered_writes() {
     let mut log = WriteLog::default();
     log.push(0, data(1, 8));
     log.push(8, data(2, 8));
@@ -94,7 +94,7 @@ fn after_a_re_key_only_what_had_no_answer_is_sent_again_unless_the_server_forgot
 }
 
 #[test]
-fn a_write_taken_in_parts_by_two_lives_of_a_server_is_not_taken_for_whole() {
+fn write_split_by_a_restart_is_not_committed() {
     let mut log = WriteLog::default();
     log.push(0, data(1, 8));
     send(&mut log);
@@ -106,7 +106,7 @@ fn a_write_taken_in_parts_by_two_lives_of_a_server_is_not_taken_for_whole() {
 }
 
 #[test]
-fn a_stable_write_over_an_uncommitted_one_is_kept_to_be_sent_again_after_it() {
+fn stable_overwrite_is_kept_for_replay() {
     let mut log = WriteLog::default();
     log.push(0, data(1, 8));
     send(&mut log);
@@ -122,7 +122,7 @@ fn a_stable_write_over_an_uncommitted_one_is_kept_to_be_sent_again_after_it() {
         1,
         "else the older data would stand"
     );
-    // Alone, a stable write is done at once.
+    // Without an overlap, a stable write is released at once.
     let mut log = WriteLog::default();
     log.push(0, data(1, 8));
     send(&mut log);
@@ -130,11 +130,10 @@ fn a_stable_write_over_an_uncommitted_one_is_kept_to_be_sent_again_after_it() {
     assert!(log.is_empty());
 }
 
-/// A server in miniature: executes what is in flight in random order, restarts at random and
-/// forgets what was not committed. Whatever happens, after a final replay and commit the file is
-/// what the guest wrote, in the guest's order.
+/// Simulates a server that executes calls in random order, and loses uncommitted data in random restarts. After a final
+/// replay and commit, the file must hold what the guest wrote.
 #[test]
-fn the_file_ends_as_the_guest_wrote_it_however_server_and_links_behave() {
+fn file_survives_reordering_and_restarts() {
     const SIZE: usize = 64;
     for seed in 0..400u64 {
         let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
@@ -161,7 +160,7 @@ fn the_file_ends_as_the_guest_wrote_it_however_server_and_links_behave() {
                     log.push(offset as u64, data(value, length));
                 }
                 4 if !ending && random(2) == 0 => {
-                    // The server restarts; the log hears of it by the next answer.
+                    // The server restarts. The log detects that at the next reply.
                     volatile = durable;
                     verifier = verifier.wrapping_add(1);
                 }
@@ -190,7 +189,7 @@ fn the_file_ends_as_the_guest_wrote_it_however_server_and_links_behave() {
                 _ => in_flight.extend(send(&mut log)),
             }
             if std::mem::take(&mut rekey) {
-                // What was in flight may have been executed or not, but is refused from now on.
+                // Calls in flight may or may not have been executed, and are rejected from now on.
                 for (_, offset, data) in in_flight.drain(..) {
                     if random(2) == 0 {
                         let offset = offset as usize;

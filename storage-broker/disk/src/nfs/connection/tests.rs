@@ -8,7 +8,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
 use crate::dialer::Dialer;
-use crate::nfs::scripted_server::{Mood, ScriptedServer};
+use crate::nfs::scripted_server::{Behavior, ScriptedServer};
 use crate::nfs::{Stable, mount};
 
 const ME: Credential = Credential { uid: 1000, gid: 7 };
@@ -34,7 +34,7 @@ async fn null_call(connection: &Connection) -> Result<Bytes, CallError> {
         .await
 }
 
-/// Reads one whole call and gives its xid.
+/// Reads one call and returns its xid.
 async fn read_call(server: &mut TcpStream) -> [u8; 4] {
     let length = server.read_u32().await.unwrap() & !(1 << 31);
     let mut call = vec![0; length as usize];
@@ -51,7 +51,7 @@ fn reply(xid: [u8; 4], body: &[u32]) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn replies_find_their_callers_in_any_order() {
+async fn replies_are_matched_in_any_order() {
     let (connection, mut server) = raw_pair(Duration::from_secs(5)).await;
     let calls: Vec<_> = (0..3)
         .map(|_| {
@@ -75,7 +75,7 @@ async fn replies_find_their_callers_in_any_order() {
 }
 
 #[tokio::test]
-async fn an_unanswered_call_closes_the_connection_and_all_others_become_unknown() {
+async fn timeout_makes_all_pending_calls_unknown() {
     let (connection, mut server) = raw_pair(Duration::from_millis(100)).await;
     let (one, two) = tokio::join!(null_call(&connection), null_call(&connection));
     assert!(matches!(one, Err(CallError::Unknown { .. })), "{one:?}");
@@ -85,14 +85,14 @@ async fn an_unanswered_call_closes_the_connection_and_all_others_become_unknown(
         null_call(&connection).await,
         Err(CallError::NotSent { .. })
     ));
-    // The socket is closed too, not only forgotten.
+    // The socket must be closed too.
     let mut rest = Vec::new();
     let read = tokio::time::timeout(Duration::from_secs(5), server.read_to_end(&mut rest));
     read.await.expect("the socket stays open").unwrap();
 }
 
 #[tokio::test]
-async fn garbage_from_the_server_ends_the_connection_and_nothing_else() {
+async fn garbage_reply_makes_the_call_unknown() {
     for garbage in [
         vec![0xff; 64],
         reply(*b"nope", &[1, 0, 0, 0, 0]),
@@ -114,7 +114,7 @@ async fn garbage_from_the_server_ends_the_connection_and_nothing_else() {
 }
 
 #[tokio::test]
-async fn a_refusal_of_the_rpc_layer_is_told_apart_from_silence() {
+async fn rpc_denial_keeps_the_connection_open() {
     let (connection, mut server) = raw_pair(Duration::from_secs(5)).await;
     let serve = async {
         let xid = read_call(&mut server).await;
@@ -139,7 +139,7 @@ async fn a_refusal_of_the_rpc_layer_is_told_apart_from_silence() {
 }
 
 #[tokio::test]
-async fn futures_dropped_in_the_middle_of_their_calls_corrupt_nothing() {
+async fn dropped_futures_do_not_corrupt_the_stream() {
     let server = ScriptedServer::start(1 << 20, ME.gid).await;
     let client = mount(&server.url(), &Dialer::default(), Duration::from_secs(10))
         .await
@@ -154,14 +154,14 @@ async fn futures_dropped_in_the_middle_of_their_calls_corrupt_nothing() {
                 .write(ME, &file, offset, &data, Stable::UNSTABLE)
                 .await
         };
-        // Dropped at a different point of its life each time.
+        // Each round drops the future at a different point.
         tokio::select! {
             biased;
             _ = write => {}
             () = async { for _ in 0..round % 7 { tokio::task::yield_now().await } } => {}
         }
     }
-    // The stream is still in step: every later call gets its own answer.
+    // The stream is still synchronized: every later call gets its own reply.
     for index in 0..64u64 {
         let data = block(index as u8 ^ 0x5a);
         let offset = index * (16 << 10);
@@ -186,13 +186,13 @@ async fn futures_dropped_in_the_middle_of_their_calls_corrupt_nothing() {
 }
 
 #[tokio::test]
-async fn sixty_four_calls_are_in_flight_and_no_more() {
+async fn calls_in_flight_are_limited() {
     let server = ScriptedServer::start(1 << 20, ME.gid).await;
     let client = mount(&server.url(), &Dialer::default(), Duration::from_secs(10))
         .await
         .unwrap();
     let file = client.lookup(ME, client.root(), "disk.raw").await.unwrap();
-    server.mood(Mood::Stuck);
+    server.behavior(Behavior::Stuck);
     let calls: Vec<_> = (0..100u64)
         .map(|index| {
             let (client, file) = (client.clone(), file.clone());
@@ -210,7 +210,7 @@ async fn sixty_four_calls_are_in_flight_and_no_more() {
         })
         .await;
     assert!(client.connection().try_slot().is_none());
-    server.mood(Mood::Normal);
+    server.behavior(Behavior::Normal);
     for call in calls {
         assert_eq!(call.await.unwrap().unwrap().count, 512);
     }
@@ -220,19 +220,19 @@ async fn sixty_four_calls_are_in_flight_and_no_more() {
 }
 
 #[tokio::test]
-async fn a_dropped_callers_slot_stays_taken_until_the_server_has_answered() {
+async fn dropped_call_keeps_its_slot_until_answered() {
     let server = ScriptedServer::start(1 << 20, ME.gid).await;
     let client = mount(&server.url(), &Dialer::default(), Duration::from_secs(10))
         .await
         .unwrap();
     let file = client.lookup(ME, client.root(), "disk.raw").await.unwrap();
-    server.mood(Mood::Stuck);
+    server.behavior(Behavior::Stuck);
     for _ in 0..IN_FLIGHT_MAX {
         let slot = client.connection().try_slot().unwrap();
         drop(client.start_read(slot, ME, &file, 0, 512));
     }
     assert!(client.connection().try_slot().is_none());
-    server.mood(Mood::Normal);
+    server.behavior(Behavior::Normal);
     tokio::time::timeout(Duration::from_secs(5), client.connection().slot())
         .await
         .unwrap()

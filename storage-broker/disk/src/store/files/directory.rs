@@ -24,7 +24,7 @@ impl DirVolume {
         self.work("list files", move |volume| {
             volume.check_ours()?;
             let failed = volume.failed("list files");
-            let entries = match volume.place(&directory.to_string()).read_dir() {
+            let entries = match volume.host_path(&directory.to_string()).read_dir() {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
                 entries => entries.map_err(&failed)?,
             };
@@ -98,8 +98,8 @@ impl DirVolume {
     pub(super) async fn rename_file(&self, from: PrivatePath, to: PrivatePath) -> Result<()> {
         self.work("rename a file", move |volume| {
             volume.check_ours()?;
-            let place = |path: &PrivatePath| volume.place(&path.to_string());
-            std::fs::rename(place(&from), place(&to))
+            let host_path = |path: &PrivatePath| volume.host_path(&path.to_string());
+            std::fs::rename(host_path(&from), host_path(&to))
                 .and_then(|()| volume.sync_parents(&to))
                 .map_err(volume.failed("rename a file"))
         })
@@ -109,33 +109,33 @@ impl DirVolume {
     pub(super) async fn remove_file(&self, path: PrivatePath) -> Result<()> {
         self.work("remove a file", move |volume| {
             volume.check_ours()?;
-            remove(&volume.place(&path.to_string())).map_err(volume.failed("remove a file"))
+            remove(&volume.host_path(&path.to_string())).map_err(volume.failed("remove a file"))
         })
         .await
     }
 
     fn label(&self) -> String {
-        format!("dir:{}", self.place("").display())
+        format!("dir:{}", self.host_path("").display())
     }
 
     fn open_private(&self, path: &PrivatePath, flags: OFlag, mode: Mode) -> io::Result<File> {
-        open_beneath(&self.place(""), &path.to_string(), flags, mode)
+        open_beneath(&self.host_path(""), &path.to_string(), flags, mode)
     }
 
     fn create_private(&self, path: &PrivatePath) -> io::Result<File> {
         DirBuilder::new()
             .recursive(true)
             .mode(DIRECTORY_MODE)
-            .create(self.place(&path.parents().join("/")))?;
-        remove(&self.place(&path.to_string()))?;
+            .create(self.host_path(&path.parents().join("/")))?;
+        remove(&self.host_path(&path.to_string()))?;
         let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL;
         self.open_private(path, flags, Mode::from_bits_truncate(FILE_MODE))
     }
 
     fn sync_parents(&self, path: &PrivatePath) -> io::Result<()> {
         let parents = path.parents();
-        (0..=parents.len())
-            .rev()
-            .try_for_each(|depth| File::open(self.place(&parents[..depth].join("/")))?.sync_all())
+        (0..=parents.len()).rev().try_for_each(|depth| {
+            File::open(self.host_path(&parents[..depth].join("/")))?.sync_all()
+        })
     }
 }

@@ -16,14 +16,14 @@ async fn disk(directory: &tempfile::TempDir, size_bytes: u64) -> Arc<WatchedDisk
     Arc::new(WatchedDisk::new(Arc::new(disk), Vec::new()))
 }
 
-fn taken(written: &Written, max_bytes: u64) -> Vec<(u64, u64)> {
+fn taken(written: &DirtyBitmap, max_bytes: u64) -> Vec<(u64, u64)> {
     std::iter::from_fn(|| written.take(max_bytes)).collect()
 }
 
 #[test]
-fn all_of_a_disk_is_taken_out_once_in_runs_and_then_what_is_noted() {
+fn take_returns_each_dirty_run_once() {
     let size_bytes = 9 * MIB + 512;
-    let written = Written::everything(size_bytes);
+    let written = DirtyBitmap::all_dirty(size_bytes);
     assert_eq!(written.bytes(), 9 * MIB + PIECE_BYTES);
     let runs = taken(&written, 4 * MIB);
     assert_eq!(
@@ -39,14 +39,14 @@ fn all_of_a_disk_is_taken_out_once_in_runs_and_then_what_is_noted() {
         taken(&written, MIB),
         [(4 * PIECE_BYTES, 2 * PIECE_BYTES), (9 * MIB, 512)]
     );
-    assert_eq!(Written::everything(0).take(MIB), None);
+    assert_eq!(DirtyBitmap::all_dirty(0).take(MIB), None);
 }
 
 #[tokio::test]
-async fn what_is_written_while_a_disk_is_copied_is_copied_again() {
+async fn writes_during_a_copy_are_copied_again() {
     let directory = tempfile::tempdir().unwrap();
     let disk = disk(&directory, 4 * MIB).await;
-    let written = disk.look();
+    let written = disk.start_tracking();
     let mut copy = vec![0xff; 4 * MIB as usize];
     let writer = disk.clone();
     let writing = tokio::spawn(async move {
@@ -69,10 +69,10 @@ async fn what_is_written_while_a_disk_is_copied_is_copied_again() {
 }
 
 #[tokio::test]
-async fn a_write_that_nobody_waits_for_counts_again_when_the_disk_has_been_drained() {
+async fn abandoned_write_is_marked_again_after_drain() {
     let directory = tempfile::tempdir().unwrap();
     let disk = disk(&directory, MIB).await;
-    let written = disk.look();
+    let written = disk.start_tracking();
     taken(&written, MIB);
     disk.hold();
     let write = disk.write(0, Bytes::from_static(&[1; 512]));
@@ -85,10 +85,10 @@ async fn a_write_that_nobody_waits_for_counts_again_when_the_disk_has_been_drain
 }
 
 #[tokio::test]
-async fn a_guest_that_writes_faster_than_its_disk_is_copied_waits_and_goes_on() {
+async fn fast_writer_is_throttled() {
     let directory = tempfile::tempdir().unwrap();
     let disk = disk(&directory, 4 * MIB).await;
-    let written = disk.look();
+    let written = disk.start_tracking();
     written.hold_back(Some(MIB));
     let data = Bytes::from_static(&[1; 512]);
     let mut write = Box::pin(disk.write(0, data.clone()));
@@ -98,8 +98,8 @@ async fn a_guest_that_writes_faster_than_its_disk_is_copied_waits_and_goes_on() 
     }
     write.await.unwrap();
     assert!(written.held_back() > Duration::ZERO);
-    // Nobody copies any more: nobody waits.
+    // Throttling ends with the tracking.
     written.hold_back(Some(0));
-    disk.look_away();
+    disk.stop_tracking();
     disk.write(0, data).await.unwrap();
 }

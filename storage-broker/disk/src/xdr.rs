@@ -6,45 +6,29 @@
 use bytes::{Buf, Bytes};
 use nfs3_types::xdr_codec::{Pack, Unpack};
 
-/// Why a reply could not be understood.
+/// A failure to decode or encode a message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum XdrError {
-    /// It ends too early.
     #[error("the message ends in the middle of a field")]
     Short,
-    /// A length field exceeds its bound.
     #[error("a field of {length} bytes exceeds the limit of {bound}")]
-    TooLong {
-        /// As announced.
-        length: u32,
-        /// As allowed.
-        bound: u32,
-    },
-    /// A value outside its set.
+    TooLong { length: u32, bound: u32 },
     #[error("invalid enum value")]
     BadValue,
-    /// Something follows the end.
     #[error("trailing bytes after the message")]
     Trailing,
 }
 
-/// Takes fields off the front of a message.
+/// Consumes fields from the front of a message.
 #[derive(Debug)]
 pub struct Decoder(pub Bytes);
 
 impl Decoder {
-    /// A number.
-    ///
-    /// # Errors
-    /// See [`XdrError`], here and below.
     pub fn u32(&mut self) -> Result<u32, XdrError> {
         self.0.try_get_u32().map_err(|_| XdrError::Short)
     }
 
-    /// A boolean: 0 or 1.
-    ///
-    /// # Errors
-    /// For any other number.
+    /// Decodes a boolean, which must be 0 or 1.
     pub fn bool(&mut self) -> Result<bool, XdrError> {
         match self.u32()? {
             0 => Ok(false),
@@ -53,7 +37,7 @@ impl Decoder {
         }
     }
 
-    /// A byte string of at most `bound` bytes, without copying it.
+    /// Decodes a byte string of at most `bound` bytes, without copying it.
     pub fn opaque(&mut self, bound: u32) -> Result<Bytes, XdrError> {
         let length = self.u32()?;
         if length > bound {
@@ -68,7 +52,7 @@ impl Decoder {
         Ok(field)
     }
 
-    /// A structure in which no length is the server's choice.
+    /// Decodes a structure that contains no length chosen by the peer.
     pub fn fixed<T: Unpack>(&mut self) -> Result<T, XdrError> {
         let mut rest: &[u8] = &self.0;
         let (value, used) = T::unpack(&mut rest).map_err(|error| match error {
@@ -79,7 +63,7 @@ impl Decoder {
         Ok(value)
     }
 
-    /// An optional structure of fixed size.
+    /// Decodes an optional structure of fixed size.
     pub fn optional<T: Unpack>(&mut self) -> Result<Option<T>, XdrError> {
         if self.bool()? {
             self.fixed().map(Some)
@@ -88,10 +72,7 @@ impl Decoder {
         }
     }
 
-    /// That nothing follows.
-    ///
-    /// # Errors
-    /// When something does.
+    /// Checks that no bytes remain.
     pub fn end(&self) -> Result<(), XdrError> {
         if self.0.is_empty() {
             Ok(())
@@ -114,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_length_beyond_its_bound_or_its_message_is_refused() {
+    fn excessive_length_is_refused() {
         let mut decoder = Decoder(Bytes::from_static(&[0xff, 0xff, 0xff, 0xff, 1, 2, 3, 4]));
         assert!(matches!(decoder.opaque(64), Err(XdrError::TooLong { .. })));
         let mut decoder = Decoder(Bytes::from_static(&[0, 0, 0, 9, 1, 2, 3, 4]));
@@ -122,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn padding_is_taken_and_not_shown() {
+    fn padding_is_skipped() {
         let mut decoder = Decoder(Bytes::from_static(&[
             0, 0, 0, 5, 1, 2, 3, 4, 5, 0, 0, 0, 0, 0, 0, 1,
         ]));

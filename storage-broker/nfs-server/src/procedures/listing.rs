@@ -7,24 +7,25 @@ use bytes::Bytes;
 use nfs3_types::nfs3::{self, Nfs3Option, nfsstat3};
 use nfs3_types::xdr_codec::{BoundedList, Opaque};
 
-use super::export::{Export, Listed};
-use super::permission::Caller;
-use super::procedures::{attributes, handle, reply};
-use super::rpc::Refusal;
-use storage_disk::nfs::xdr::{Decoder, XdrError};
+use super::arguments::handle;
+use super::results::{attributes, reply};
+use crate::export::{Export, Listed};
+use crate::permission::Caller;
+use crate::rpc::Refusal;
+use storage_disk::xdr::{Decoder, XdrError};
 
-/// The largest reply to a READDIR, whatever the caller would take.
+/// The limit on a READDIR reply, even if the caller accepts more.
 pub(super) const REPLY_BYTES_MAX: u32 = 256 << 10;
 
-/// What a reply holds beside its entries: status, attributes, verifier, and the end.
+/// The space for a reply's status, attributes, verifier and end marker.
 const REPLY_HEAD_BYTES: u32 = 128;
 
-/// Cookies of `.` and `..`; those of entries are their inodes plus this many.
+/// The cookies of `.` and `..`. Any other entry's cookie is its inode plus `ENTRY_COOKIES`.
 const SELF_COOKIE: u64 = 1;
 const PARENT_COOKIE: u64 = 2;
 const ENTRY_COOKIES: u64 = 2;
 
-/// A piece of a directory, asked for.
+/// A request for one page of a directory.
 pub(super) struct Request {
     directory: Bytes,
     cookie: u64,
@@ -123,7 +124,7 @@ fn list<T: nfs3_types::xdr_codec::Pack>(
     let directory = export.resolve(&request.directory)?;
     let entries = export.list(&directory, caller)?;
     let parent = export.parent(&directory)?;
-    let itself = |name: &str, node: &std::sync::Arc<super::files::Node>| {
+    let itself = |name: &str, node: &std::sync::Arc<crate::node::Node>| {
         let metadata = export.metadata(node)?;
         Ok(Listed {
             name: name.into(),
@@ -148,7 +149,7 @@ fn list<T: nfs3_types::xdr_codec::Pack>(
             continue;
         }
         if piece.try_push(wire(export, entry, cookie)).is_err() {
-            // Not even one entry fits into what the caller takes.
+            // The page is full. That is an error if not even one entry fits.
             let too_small = Err(nfsstat3::NFS3ERR_TOOSMALL);
             return if first {
                 too_small

@@ -7,28 +7,32 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::Shared;
-use super::rpc::{self, Call, Claim, Message};
-use super::wire::{End, GATHER_BYTES, STALL_TIMEOUT};
+use super::rpc::{self, Auth, Call, Message};
+use super::wire::{CloseReason, GATHER_BYTES, STALL_TIMEOUT};
 use storage_disk::tls::Stream;
 use storage_disk::tls::starttls::QUESTION_BYTES;
 
-/// A connection that has begun.
-pub(super) struct Greeted {
+/// A connection that is ready for calls.
+pub(super) struct Established {
     pub(super) stream: Stream,
-    /// What has been received of its calls already; nothing under TLS.
+    /// The bytes of calls that were already read; empty with TLS.
     pub(super) received: BytesMut,
 }
 
-/// Waits for the first bytes of a connection and secures it, if that is what they ask for. `None`: it was closed.
-pub(super) async fn greet(mut stream: TcpStream, shared: &Shared) -> Result<Option<Greeted>, End> {
+/// Reads the first bytes of a connection, and starts TLS if they are a probe. Returns `None` if the client
+/// disconnected.
+pub(super) async fn establish(
+    mut stream: TcpStream,
+    shared: &Shared,
+) -> Result<Option<Established>, CloseReason> {
     let mut received = BytesMut::new();
     let Some(tls) = &shared.tls else {
-        return Ok(Some(Greeted {
+        return Ok(Some(Established {
             stream: stream.into(),
             received,
         }));
     };
-    // Only as many bytes as the question has: what is longer is another call, which its reader reads.
+    // Wait only for enough bytes to recognize a probe. The connection's reader handles any other call.
     while received.len() < QUESTION_BYTES {
         received.reserve(GATHER_BYTES);
         let read = if received.is_empty() {
@@ -36,25 +40,24 @@ pub(super) async fn greet(mut stream: TcpStream, shared: &Shared) -> Result<Opti
         } else {
             timeout(STALL_TIMEOUT, stream.read_buf(&mut received))
                 .await
-                .map_err(|_| End::Stalled)?
+                .map_err(|_| CloseReason::Stalled)?
         };
         if read? == 0 {
             return Ok(None);
         }
-        if !may_be_question(&received) {
+        if !may_be_probe(&received) {
             break;
         }
     }
-    let Some(xid) = question(&received) else {
-        return Ok(Some(Greeted {
+    let Some(xid) = probe_xid(&received) else {
+        return Ok(Some(Established {
             stream: stream.into(),
             received,
         }));
     };
-    // What follows the question in clear would otherwise be taken for something said under TLS, or
-    // for a handshake that somebody else began.
+    // Plaintext after the probe could be mistaken for protected data, or for a handshake that a third party started.
     if received.len() > QUESTION_BYTES {
-        return Err(End::InClear);
+        return Err(CloseReason::Unencrypted);
     }
     let secured = async {
         stream.write_all(&rpc::finish(rpc::start_tls(xid))).await?;
@@ -62,23 +65,23 @@ pub(super) async fn greet(mut stream: TcpStream, shared: &Shared) -> Result<Opti
     };
     let stream = timeout(tls.handshake_timeout, secured)
         .await
-        .map_err(|_| End::Stalled)?
-        .map_err(End::Handshake)?;
-    Ok(Some(Greeted {
+        .map_err(|_| CloseReason::Stalled)?
+        .map_err(CloseReason::Handshake)?;
+    Ok(Some(Established {
         stream,
         received: BytesMut::new(),
     }))
 }
 
-/// Whether a record of the question's length begins here, as far as has been received.
-fn may_be_question(received: &[u8]) -> bool {
+/// Whether the bytes so far match the record mark of a probe.
+fn may_be_probe(received: &[u8]) -> bool {
     let mark = ((QUESTION_BYTES as u32 - 4) | 1 << 31).to_be_bytes();
     received.iter().zip(mark).all(|(byte, mark)| *byte == mark)
 }
 
-/// The xid of the question for TLS, if it is that, for a program served here.
-fn question(received: &BytesMut) -> Option<u32> {
-    if received.len() < QUESTION_BYTES || !may_be_question(received) {
+/// Returns the xid if the bytes start with a TLS probe for NFS or MOUNT.
+fn probe_xid(received: &BytesMut) -> Option<u32> {
+    if received.len() < QUESTION_BYTES || !may_be_probe(received) {
         return None;
     }
     let mut record = received.clone().split_to(QUESTION_BYTES);
@@ -89,7 +92,7 @@ fn question(received: &BytesMut) -> Option<u32> {
             program: nfs3::PROGRAM | mount3::PROGRAM,
             version: nfs3::VERSION,
             procedure: 0,
-            from: Claim::Tls,
+            from: Auth::Tls,
             ..
         })) => Some(xid),
         _ => None,

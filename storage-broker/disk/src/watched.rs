@@ -1,8 +1,8 @@
-//! Tracks the blocks that a guest writes, so that a disk can be copied while it is in use.
+//! Tracks the blocks that a guest writes, so that the monitor can copy a disk in use during a storage migration.
 //!
 //! ```text
 //!  guest ── write ──► WatchedDisk ──► Disk
-//!                         └─ on completion: marks its blocks ──► Written ──► the copier unmarks a block,
+//!                         └─ on completion: marks its blocks ──► bitmap ───► the copier unmarks a block,
 //!                                                                            then reads it, then sends it
 //! ```
 //! A block is marked after its write completes and unmarked before it is read, so any write that the copier misses marks it again.
@@ -10,50 +10,50 @@
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use cluster_model::ids::Token;
+use host_util::lock::MutexExt;
 use tokio::sync::{Notify, watch};
 
-use super::{
+use crate::disk::{
     Disk, DiskError, DiskStatistics, DiskStatus, DrainError, Drained, Extent, RekeyError,
     StorageRoutes,
 };
 use crate::snapshot::{CowDisk, SnapshotWriter};
 
-/// What is noted at a time, bytes: small enough that a small write costs little to copy, large enough that the notes of a
-/// disk of 1 TiB take 2 MiB.
+/// The tracking granularity: small enough that a small write is cheap to copy, and large enough that the bitmap of a 1
+/// TiB disk takes 2 MiB.
 pub const PIECE_BYTES: u64 = 64 << 10;
 
-/// A write that waits for the copy to catch up waits no longer than this.
-const HELD_BACK_MAX: Duration = Duration::from_secs(1);
+/// The longest time that a write waits for the copy to catch up.
+const THROTTLE_MAX: Duration = Duration::from_secs(1);
 
-/// What has been written on a disk, and not been taken out yet.
+/// The blocks of a disk that still have to be copied.
 #[derive(Debug)]
-pub struct Written {
+pub struct DirtyBitmap {
     size_bytes: u64,
     pieces: Vec<AtomicU64>,
-    /// How many pieces are noted; below 0 for a moment, while one that is being noted is taken out.
-    noted: AtomicI64,
-    /// Where [`Written::take`] goes on.
+    /// The number of marked blocks. Briefly negative if a block is taken while it is being marked.
+    dirty_blocks: AtomicI64,
+    /// The block at which [`DirtyBitmap::take`] continues.
     next: AtomicU64,
-    /// Told when something is noted.
+    /// Notified when blocks are marked.
     more: Notify,
-    /// Told when something is taken out.
+    /// Notified when blocks are taken.
     less: Notify,
-    /// Writes wait while more than this is noted, bytes.
+    /// Writes wait while more than this many bytes are dirty.
     limit: AtomicU64,
     held_back_us: AtomicU64,
-    /// Writes that nobody waited for: whether they have ended is known when the disk has been drained.
+    /// The ranges of writes whose futures were dropped. They are known to be complete only after a drain.
     abandoned: Mutex<Vec<(u64, u64)>>,
 }
 
-impl Written {
-    /// Of a disk of that size, as if all of it had just been written.
-    fn everything(size_bytes: u64) -> Written {
+impl DirtyBitmap {
+    fn all_dirty(size_bytes: u64) -> DirtyBitmap {
         let pieces = size_bytes.div_ceil(PIECE_BYTES);
         let words = (0..pieces.div_ceil(64)).map(|word| {
             let left = pieces - word * 64;
@@ -63,10 +63,10 @@ impl Written {
                 (1 << left) - 1
             })
         });
-        Written {
+        DirtyBitmap {
             size_bytes,
             pieces: words.collect(),
-            noted: AtomicI64::new(pieces as i64),
+            dirty_blocks: AtomicI64::new(pieces as i64),
             next: AtomicU64::new(0),
             more: Notify::new(),
             less: Notify::new(),
@@ -76,7 +76,7 @@ impl Written {
         }
     }
 
-    /// Notes that these bytes have changed.
+    /// Marks a range as dirty.
     pub fn note(&self, offset: u64, length: u64) {
         let end = offset.saturating_add(length).min(self.size_bytes);
         if offset >= end {
@@ -89,21 +89,21 @@ impl Written {
                 new += i64::from(word.fetch_or(bit, Ordering::SeqCst) & bit == 0);
             }
         }
-        self.noted.fetch_add(new, Ordering::SeqCst);
+        self.dirty_blocks.fetch_add(new, Ordering::SeqCst);
         self.more.notify_one();
     }
 
-    /// Takes out the next pieces that lie side by side, `max_bytes` of them at most: where they begin and how long they
-    /// are. They must be read after this, and [noted](Self::note) again if they do not arrive.
+    /// Unmarks the next run of dirty blocks, up to `max_bytes`, and returns its offset and length. The caller must read
+    /// the run afterwards, and [mark](Self::note) it again if the transfer fails.
     pub fn take(&self, max_bytes: u64) -> Option<(u64, u64)> {
         let max = (max_bytes / PIECE_BYTES).max(1);
         let first = self.find(self.next.load(Ordering::Relaxed))?;
         let mut piece = first;
-        while piece < first + max && self.take_out(piece) {
+        while piece < first + max && self.clear(piece) {
             piece += 1;
         }
         self.next.store(piece, Ordering::Relaxed);
-        self.noted
+        self.dirty_blocks
             .fetch_sub((piece - first) as i64, Ordering::SeqCst);
         self.less.notify_waiters();
         let offset = first * PIECE_BYTES;
@@ -111,13 +111,13 @@ impl Written {
         (piece > first).then_some((offset, end.saturating_sub(offset)))
     }
 
-    fn take_out(&self, piece: u64) -> bool {
+    fn clear(&self, piece: u64) -> bool {
         let bit = 1 << (piece % 64);
         let word = self.pieces.get((piece / 64) as usize);
         word.is_some_and(|word| word.fetch_and(!bit, Ordering::SeqCst) & bit != 0)
     }
 
-    /// The next noted piece from there on, and from the beginning.
+    /// Finds the next dirty block, wrapping around at the end.
     fn find(&self, from: u64) -> Option<u64> {
         let words = self.pieces.len();
         if words == 0 {
@@ -136,31 +136,31 @@ impl Written {
         })
     }
 
-    /// How much is noted, bytes.
+    /// Returns the number of dirty bytes.
     pub fn bytes(&self) -> u64 {
-        self.noted.load(Ordering::SeqCst).max(0) as u64 * PIECE_BYTES
+        self.dirty_blocks.load(Ordering::SeqCst).max(0) as u64 * PIECE_BYTES
     }
 
-    /// Waits until something is noted.
+    /// Waits until a block is dirty.
     pub async fn more(&self) {
         while self.bytes() == 0 {
             self.more.notified().await;
         }
     }
 
-    /// From now on the guest's writes wait while more than `limit_bytes` is noted, each for a second at most; `None`: none does.
+    /// Delays each guest write by up to a second while more than `limit_bytes` are dirty. `None` ends the throttling.
     pub fn hold_back(&self, limit_bytes: Option<u64>) {
         self.limit
             .store(limit_bytes.unwrap_or(u64::MAX), Ordering::SeqCst);
         self.less.notify_waiters();
     }
 
-    /// For how long writes have waited for the copy in all.
+    /// Returns the total time for which writes were throttled.
     pub fn held_back(&self) -> Duration {
         Duration::from_micros(self.held_back_us.load(Ordering::Relaxed))
     }
 
-    /// The disk has been drained: writes that were given up by who had asked for them have ended, too.
+    /// Marks the ranges of abandoned writes again. Call this after a drain, when they have completed.
     pub fn drained(&self) {
         for (offset, length) in std::mem::take(&mut *self.abandoned()) {
             self.note(offset, length);
@@ -168,12 +168,10 @@ impl Written {
     }
 
     fn abandoned(&self) -> MutexGuard<'_, Vec<(u64, u64)>> {
-        self.abandoned
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.abandoned.locked()
     }
 
-    async fn wait_for_room(&self) {
+    async fn throttle(&self) {
         if self.bytes() <= self.limit.load(Ordering::SeqCst) {
             return;
         }
@@ -187,23 +185,23 @@ impl Written {
                 less.await;
             }
         };
-        let _ = tokio::time::timeout(HELD_BACK_MAX, room).await;
+        let _ = tokio::time::timeout(THROTTLE_MAX, room).await;
         let waited_us = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
         self.held_back_us.fetch_add(waited_us, Ordering::Relaxed);
     }
 }
 
-/// Notes a write when it has ended, or when nobody waits for it any more.
-struct Noting<'a> {
+/// Marks a write's blocks when it completes or its future is dropped.
+struct MarkOnDrop<'a> {
     disk: &'a WatchedDisk,
     offset: u64,
     length: u64,
     ended: bool,
 }
 
-impl Drop for Noting<'_> {
+impl Drop for MarkOnDrop<'_> {
     fn drop(&mut self) {
-        // Whoever began to look while it was under way hears of it, too.
+        // Looked up only now, because tracking may have started during the write.
         let Some(written) = self.disk.written() else {
             return;
         };
@@ -214,11 +212,11 @@ impl Drop for Noting<'_> {
     }
 }
 
-/// See the [module](self).
+/// A disk whose writes can be tracked in a [`DirtyBitmap`].
 pub struct WatchedDisk {
     disk: CowDisk,
     is_watched: AtomicBool,
-    written: Mutex<Option<Arc<Written>>>,
+    written: Mutex<Option<Arc<DirtyBitmap>>>,
 }
 
 impl fmt::Debug for WatchedDisk {
@@ -228,7 +226,7 @@ impl fmt::Debug for WatchedDisk {
 }
 
 impl WatchedDisk {
-    /// That disk, with these snapshots of it, which nobody looks at yet.
+    /// Wraps a disk and its snapshot files. Tracking is initially off.
     pub fn new(disk: Arc<dyn Disk>, kept: Vec<SnapshotWriter>) -> WatchedDisk {
         WatchedDisk {
             disk: CowDisk::new(disk, kept),
@@ -237,55 +235,55 @@ impl WatchedDisk {
         }
     }
 
-    /// What is written from now on; all that is there counts as written. Whoever looked before hears no more.
-    pub fn look(&self) -> Arc<Written> {
-        let written = Arc::new(Written::everything(self.disk.size_bytes()));
+    /// Starts tracking in a new bitmap, with every block dirty. Any earlier bitmap gets no further updates.
+    pub fn start_tracking(&self) -> Arc<DirtyBitmap> {
+        let written = Arc::new(DirtyBitmap::all_dirty(self.disk.size_bytes()));
         *self.lock() = Some(written.clone());
         self.is_watched.store(true, Ordering::SeqCst);
         written
     }
 
-    /// Nobody looks any more.
-    pub fn look_away(&self) {
+    /// Stops tracking and throttling.
+    pub fn stop_tracking(&self) {
         self.is_watched.store(false, Ordering::SeqCst);
         if let Some(written) = self.lock().take() {
             written.hold_back(None);
         }
     }
 
-    /// Whether somebody looks.
+    /// Whether writes are being tracked.
     pub fn is_watched(&self) -> bool {
         self.is_watched.load(Ordering::SeqCst)
     }
 
-    /// The disk, for whoever takes snapshots.
-    pub fn keeping(&self) -> &CowDisk {
+    /// Returns the snapshot layer below this one.
+    pub fn cow_disk(&self) -> &CowDisk {
         &self.disk
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<Arc<Written>>> {
-        self.written.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Option<Arc<DirtyBitmap>>> {
+        self.written.locked()
     }
 
-    /// Carries out a change of these bytes, and notes it.
-    async fn noting(
+    /// Runs a change to a range, and then marks the range.
+    async fn tracked(
         &self,
         offset: u64,
         length: u64,
         change: impl Future<Output = Result<(), DiskError>>,
     ) -> Result<(), DiskError> {
-        let mut noting = Noting {
+        let mut tracked = MarkOnDrop {
             disk: self,
             offset,
             length,
             ended: false,
         };
         let result = change.await;
-        noting.ended = true;
+        tracked.ended = true;
         result
     }
 
-    fn written(&self) -> Option<Arc<Written>> {
+    fn written(&self) -> Option<Arc<DirtyBitmap>> {
         if !self.is_watched.load(Ordering::SeqCst) {
             return None;
         }
@@ -309,11 +307,11 @@ impl Disk for WatchedDisk {
 
     async fn write(&self, offset: u64, data: Bytes) -> Result<(), DiskError> {
         if let Some(written) = self.written() {
-            written.wait_for_room().await;
+            written.throttle().await;
         }
         let length = data.len() as u64;
         let change = self.disk.write(offset, data);
-        self.noting(offset, length, change).await
+        self.tracked(offset, length, change).await
     }
 
     async fn write_zeroes(
@@ -323,12 +321,12 @@ impl Disk for WatchedDisk {
         may_free: bool,
     ) -> Result<(), DiskError> {
         let change = self.disk.write_zeroes(offset, length, may_free);
-        self.noting(offset, length, change).await
+        self.tracked(offset, length, change).await
     }
 
     async fn discard(&self, offset: u64, length: u64) -> Result<(), DiskError> {
         let change = self.disk.discard(offset, length);
-        self.noting(offset, length, change).await
+        self.tracked(offset, length, change).await
     }
 
     async fn extents(&self, offset: u64, length: u64) -> Result<Vec<Extent>, DiskError> {
@@ -379,6 +377,10 @@ impl Disk for WatchedDisk {
         self.disk.statistics()
     }
 }
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use self::DirtyBitmap as Written;
 
 #[cfg(test)]
 mod tests;
