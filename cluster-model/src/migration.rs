@@ -3,6 +3,7 @@
 pub mod arrival;
 pub mod networks;
 pub mod queue;
+pub mod request;
 pub mod summary;
 pub mod supervisor;
 pub mod support;
