@@ -17,14 +17,13 @@ mod executor;
 mod handover;
 mod imports;
 mod limits;
-mod measurements;
 pub mod permit;
 mod readiness_timer;
 mod report;
+mod step_error;
 pub mod summary;
 mod view;
 
-pub use measurements::{Handover, Measured, Measurements};
 pub use summary::put_together;
 pub(crate) use summary::used_transport;
 
@@ -41,13 +40,10 @@ use tokio::task::JoinSet;
 use crate::host::Host;
 use crate::host::monitors::Table;
 use crate::identity::Identity;
-use crate::lease::Lease;
 use crate::log::Log;
+use crate::member;
 use crate::net::Dialer;
-
-// Former names, kept for programs that use them.
-#[doc(hidden)]
-pub use self::AgentContext as Means;
+use crate::node_lease::Lease;
 
 /// The agent looks at everything at least this often.
 const TICK: Duration = Duration::from_millis(500);
@@ -68,7 +64,7 @@ pub struct AgentContext {
     /// Its way to other nodes.
     pub dialer: Dialer,
     /// What it measures of migrations.
-    pub measured: Measurements,
+    pub measured: member::Measurements,
 }
 
 /// Runs the agent until its task is dropped.
@@ -141,3 +137,9 @@ impl Agent {
         });
     }
 }
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use self::AgentContext as Means;
+#[doc(hidden)]
+pub use crate::member::{Handover, Measured, Measurements};

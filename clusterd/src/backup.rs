@@ -12,10 +12,10 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use cluster_model::{ClusterState, Settings};
+use host_util::atomic_file;
 
 use crate::clock::Clock;
 use crate::log::Log;
-use crate::node::write_whole;
 use crate::raft::{self, DecodeError};
 
 /// How their names end.
@@ -23,7 +23,7 @@ const SUFFIX: &str = "backup";
 /// The largest that is read, bytes: what a snapshot may have.
 const BYTES_MAX: u64 = 1 << 30;
 /// How often it is looked at whether one is due.
-const LOOK: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// Bytes of one that are read at once.
 pub const CHUNK_BYTES: usize = 1 << 20;
 
@@ -115,7 +115,7 @@ impl Backups {
             path: path.clone(),
             why,
         })?;
-        write_whole(&path, &content).map_err(failed(&path))?;
+        atomic_file::write(&path, &content, atomic_file::DEFAULT).map_err(failed(&path))?;
         for old in spare(self.list()?, now_ms, kept) {
             let path = self.folder.join(&old.name);
             std::fs::remove_file(&path).map_err(failed(&path))?;
@@ -243,7 +243,7 @@ pub fn read(path: &Path) -> Result<ClusterState, BackupError> {
 /// Writes a backup whenever one is due.
 pub async fn keep(backups: Backups, log: Log, clock: Clock) {
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let (state, now_ms) = (log.state(), clock.wall_ms());
         if state.cluster.is_none() {
             continue;

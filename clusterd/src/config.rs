@@ -12,18 +12,18 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
-use cluster_model::{CpuFeatures, LEVELS, Name, NodeFacts, Transport, scheduling::memory};
+use cluster_model::scheduling::memory;
+use cluster_model::{CpuFeatures, LEVELS, Name, NodeFacts, Transport};
 use serde::Deserialize;
 
+use self::host_info::host_cpu;
 use crate::fencing::FenceAgent;
-use crate::host::confine::UidRange;
-use crate::host::qemu::Accel;
-use crate::host::watchdog;
-use crate::webhook::WebhookConfig;
+use crate::option_types::accel::Accel;
+use crate::option_types::{UidRange, WebhookConfig};
+use crate::watchdog_device;
 
 pub use self::web::WebConfig;
 pub use cli::{Action, Cli, DEFAULT_FILE, Stop};
-use host_info::host_cpu;
 pub(crate) use host_info::host_memory_mib;
 pub use values::{ADDRESSES_MAX, PortRange};
 
@@ -159,7 +159,7 @@ impl Config {
             watchdog: self
                 .watchdog
                 .as_deref()
-                .is_some_and(|path| !watchdog::is_software(path)),
+                .is_some_and(|path| !watchdog_device::is_software(path)),
             kvm: host_util::guests::in_user_mode() || host_util::guests::kvm().is_ok(),
             levels: LEVELS,
             // The monitor's program says it.

@@ -11,32 +11,32 @@ use crate::log::Log;
 pub async fn write(log: Log) {
     let mut states = log.raft.state();
     let newest = states.borrow().clone();
-    let mut event_seen = newest.events.back().map(|event| place(event));
+    let mut event_seen = newest.events.back().map(|event| position(event));
     let mut audit_seen = newest.trust.audit.back().map(|record| record.index);
     drop(newest);
     while states.changed().await.is_ok() {
         let state = states.borrow_and_update().clone();
         let leads = log.raft.is_leader();
         let events = state.events.iter().rev();
-        let new = events.take_while(|event| Some(place(event)) > event_seen);
+        let new = events.take_while(|event| Some(position(event)) > event_seen);
         let new: Vec<_> = new.cloned().collect();
-        event_seen = new.first().map(|event| place(event)).or(event_seen);
+        event_seen = new.first().map(|event| position(event)).or(event_seen);
         let records = state.trust.audit.iter().rev();
         let asked = records.take_while(|record| Some(record.index) > audit_seen);
         let asked: Vec<_> = asked.cloned().collect();
         audit_seen = asked.first().map(|record| record.index).or(audit_seen);
         if leads {
-            new.iter().rev().for_each(|event| tell(event));
-            asked.iter().rev().for_each(|record| tell_asked(record));
+            new.iter().rev().for_each(|event| log_event(event));
+            asked.iter().rev().for_each(|record| log_audit(record));
         }
     }
 }
 
-fn place(event: &Event) -> (u64, u32) {
+fn position(event: &Event) -> (u64, u32) {
     (event.index.0, event.sequence)
 }
 
-fn tell(event: &Event) {
+fn log_event(event: &Event) {
     let Event {
         index,
         actor,
@@ -52,7 +52,7 @@ fn tell(event: &Event) {
     }
 }
 
-fn tell_asked(record: &AuditRecord) {
+fn log_audit(record: &AuditRecord) {
     tracing::info!(
         target: "audit",
         index = %record.index,

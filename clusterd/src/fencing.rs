@@ -23,11 +23,11 @@ use tokio::process::Command;
 /// How long an agent may take for one action: some wait for a host to stop.
 const ACTION_TIMEOUT: Duration = Duration::from_secs(60);
 /// A host that was told to go off is looked at so often...
-const LOOKS: u32 = 30;
+const STATUS_POLLS: u32 = 30;
 /// ...with this pause.
-const LOOK_PAUSE: Duration = Duration::from_millis(if cfg!(test) { 1 } else { 1_000 });
+const STATUS_INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 1 } else { 1_000 });
 /// What an agent says goes into events and errors up to here, bytes.
-const SAID_BYTES_MAX: usize = 300;
+const OUTPUT_BYTES_MAX: usize = 300;
 
 /// Whether a host has power.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -117,7 +117,7 @@ pub enum FenceError {
 }
 
 /// How a program ended, and what it said.
-struct Ended {
+struct AgentOutput {
     code: Option<i32>,
     said: String,
 }
@@ -133,7 +133,7 @@ impl FenceAgent {
         file.and_then(|file| file.to_str()).unwrap_or(program)
     }
 
-    async fn act(&self, action: &'static str) -> Result<Ended, FenceError> {
+    async fn act(&self, action: &'static str) -> Result<AgentOutput, FenceError> {
         let program = || self.name().to_owned();
         let (mut command, input) = match self {
             FenceAgent::Agent { agent, options } => {
@@ -178,14 +178,14 @@ impl FenceAgent {
             [] => output.stderr.trim_ascii(),
             said => said,
         };
-        let said = &said[..said.len().min(SAID_BYTES_MAX)];
-        Ok(Ended {
+        let said = &said[..said.len().min(OUTPUT_BYTES_MAX)];
+        Ok(AgentOutput {
             code: output.status.code(),
             said: String::from_utf8_lossy(said).into_owned(),
         })
     }
 
-    fn failed(&self, action: &'static str, ended: Ended) -> FenceError {
+    fn failed(&self, action: &'static str, ended: AgentOutput) -> FenceError {
         let code = ended
             .code
             .map_or("a signal".to_owned(), |code| code.to_string());
@@ -224,11 +224,11 @@ impl FenceAgent {
         if ended.code != Some(0) {
             return Err(self.failed("power off the host", ended));
         }
-        for _ in 0..LOOKS {
+        for _ in 0..STATUS_POLLS {
             if self.status().await? == Power::Off {
                 return Ok(());
             }
-            tokio::time::sleep(LOOK_PAUSE).await;
+            tokio::time::sleep(STATUS_INTERVAL).await;
         }
         Err(FenceError::StillOn)
     }

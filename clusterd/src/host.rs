@@ -39,7 +39,6 @@ pub mod monitors;
 pub mod networks;
 pub mod pressure;
 pub mod process;
-pub mod qemu;
 pub mod relays;
 pub mod reserved_ports;
 pub mod retries;
@@ -54,10 +53,6 @@ use monitors::Monitors;
 use networks::OffNetworks;
 use retries::Retries;
 use watchdog::Watchdog;
-
-// Former names, kept for programs that use them.
-#[doc(hidden)]
-pub use {monitor_config as machine_file, storage_paths as ways};
 
 /// What a successful probe found out about a volume.
 #[derive(Clone, Copy, Debug)]
@@ -92,3 +87,9 @@ pub struct Host {
     /// Its watchdog.
     pub watchdog: Watchdog,
 }
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use self::{monitor_config as machine_file, storage_paths as ways};
+#[doc(hidden)]
+pub use crate::option_types::accel as qemu;

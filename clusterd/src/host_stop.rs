@@ -25,19 +25,18 @@ use tonic::transport::Channel;
 use self::record::Record;
 use crate::config::{Config, OnHostStop, Stop};
 use crate::local_client::{self, NoDaemon};
+use crate::service::shutdown;
 
 /// Added to a guest's shutdown timeout, for flushing its disks.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long requests are retried while the host stops: enough for an election or a restart of the daemon.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long VMs may take to migrate away.
-const STOP_PATIENCE: Duration = Duration::from_secs(600);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long a host that is back waits for its cluster.
-const BACK_PATIENCE: Duration = Duration::from_secs(900);
-/// How long systemd may take to list its jobs.
-const ASK_TIMEOUT: Duration = Duration::from_secs(3);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(900);
 /// How often is looked meanwhile.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Why, for the record.
 const STOPS: &str = "host shutdown";
 const BACK: &str = "host startup";
@@ -76,34 +75,6 @@ fn moves(policy: OnHostStop, stop: Stop) -> Option<bool> {
     }
 }
 
-/// How the host stops, by the jobs that systemd has queued; `None`: it does not.
-fn stop_of_jobs(jobs: &str) -> Option<Stop> {
-    let queued = |target: &str| {
-        jobs.lines().any(|line| {
-            let mut words = line.split_whitespace();
-            words.any(|word| word == target) && words.any(|word| word == "start")
-        })
-    };
-    if queued("reboot.target") || queued("kexec.target") || queued("soft-reboot.target") {
-        Some(Stop::Reboot)
-    } else if queued("poweroff.target") || queued("halt.target") {
-        Some(Stop::PowerOff)
-    } else {
-        None
-    }
-}
-
-/// How this host is stopping, by systemd's word; `None` where it goes on, or nobody says.
-pub async fn of_host() -> Option<Stop> {
-    let jobs = tokio::process::Command::new("systemctl")
-        .args(["list-jobs", "--no-legend", "--plain"])
-        .stdin(std::process::Stdio::null())
-        .kill_on_drop(true)
-        .output();
-    let jobs = tokio::time::timeout(ASK_TIMEOUT, jobs).await.ok()?.ok()?;
-    stop_of_jobs(&String::from_utf8_lossy(&jobs.stdout))
-}
-
 fn file_error(config: &Config) -> impl FnOnce(std::io::Error) -> HostStopError {
     let path = Record::path(&config.data_dir);
     |source| HostStopError::File { path, source }
@@ -120,7 +91,7 @@ fn save(config: &Config, record: &Record) -> Result<(), HostStopError> {
 pub async fn before(config: &Config, stop: Option<Stop>) -> Result<String, HostStopError> {
     let stop = match stop {
         Some(stop) => Some(stop),
-        None => of_host().await,
+        None => shutdown::of_host().await,
     };
     let Some(stop) = stop else {
         return Ok("this host is not shutting down; its VMs are unaffected".into());
@@ -176,7 +147,7 @@ async fn retry<T>(mut request: impl AsyncFnMut() -> Result<T, Status>) -> Result
                     Cancelled | DeadlineExceeded | Unavailable | Unknown
                 ) && Instant::now() < deadline =>
             {
-                tokio::time::sleep(LOOK).await
+                tokio::time::sleep(POLL_INTERVAL).await
             }
             result => return result,
         }
@@ -200,7 +171,7 @@ async fn drain(api: &mut AdminClient<Channel>, node: &str) -> Result<u32, Status
         ..Default::default()
     };
     retry(async || api.node_drain(request.clone()).await).await?;
-    let deadline = Instant::now() + STOP_PATIENCE;
+    let deadline = Instant::now() + DRAIN_TIMEOUT;
     loop {
         let request = NodeDrainStatusRequest {
             node: node.to_owned(),
@@ -211,7 +182,7 @@ async fn drain(api: &mut AdminClient<Channel>, node: &str) -> Result<u32, Status
         if status.state() != DrainState::Draining || Instant::now() > deadline {
             return Ok(status.gone);
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -269,7 +240,7 @@ async fn shut_down(
             }
             return Ok(asked);
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -300,7 +271,7 @@ async fn start(
 
 /// Waits for machines that run elsewhere and have memory left here: they would begin anew without this host.
 async fn serve_to_the_end(api: &mut AdminClient<Channel>, node: &str) -> Result<(), HostStopError> {
-    let deadline = Instant::now() + STOP_PATIENCE;
+    let deadline = Instant::now() + DRAIN_TIMEOUT;
     loop {
         let request = NodeListRequest::default();
         let nodes = api.node_list(stale_ok(request)).await?.into_inner().nodes;
@@ -308,7 +279,7 @@ async fn serve_to_the_end(api: &mut AdminClient<Channel>, node: &str) -> Result<
         if !nodes.iter().any(serves) || Instant::now() > deadline {
             return Ok(());
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -325,7 +296,7 @@ pub async fn after(config: &Config) -> Result<String, HostStopError> {
             format!("this node is uncordoned and its migrated VMs return; VMs started: {count}")
         }
     };
-    let deadline = Instant::now() + BACK_PATIENCE;
+    let deadline = Instant::now() + STARTUP_TIMEOUT;
     let mut reported = String::new();
     while let Err(error) = undo(config, &mut record).await {
         if Instant::now() > deadline {
@@ -335,7 +306,7 @@ pub async fn after(config: &Config) -> Result<String, HostStopError> {
             reported = error.to_string();
             eprintln!("retrying: {reported}");
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(summary)
 }
@@ -368,6 +339,10 @@ async fn undo(config: &Config, record: &mut Record) -> Result<(), HostStopError>
     result
 }
 
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use crate::service::shutdown::of_host;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -380,17 +355,5 @@ mod tests {
         assert_eq!(of(Stay), [Some(false); 2]);
         assert_eq!(of(Failover), [None; 2]);
         assert_eq!(of(Conditional), [Some(true), Some(false)]);
-    }
-
-    #[test]
-    fn a_host_stops_when_systemd_has_a_job_for_it() {
-        let jobs =
-            "7791 reboot.target                start waiting\n7801 clusterd.service stop running\n";
-        assert_eq!(stop_of_jobs(jobs), Some(Stop::Reboot));
-        let off = "1 poweroff.target start waiting";
-        assert_eq!(stop_of_jobs(off), Some(Stop::PowerOff));
-        for none in ["", "No jobs running.", "3 clusterd.service restart running"] {
-            assert_eq!(stop_of_jobs(none), None, "{none}");
-        }
     }
 }

@@ -6,7 +6,6 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
@@ -16,9 +15,9 @@ use tower::ServiceExt;
 use web::{Origin, Protocol, Server};
 
 use self::certificates::Certificates;
-pub use self::certificates::{CertificateError, OwnCertificate};
-use crate::node::NodeHandle;
-use crate::trust::{Authorizer, Caller, CertificateStore, Credential};
+use crate::certificates::CertificateStore;
+use crate::member::NodeHandle;
+use crate::net::{Authorizer, Caller, Credential, HttpsConnection, HttpsServer};
 
 /// The node's HTTPS server.
 pub(crate) struct Https {
@@ -56,26 +55,6 @@ impl Https {
         }
     }
 
-    pub(crate) fn tls_config(&self) -> io::Result<Arc<rustls::ServerConfig>> {
-        self.certificates.current().map_err(io::Error::other)
-    }
-
-    /// Serves a connection that has completed its handshake.
-    pub(crate) async fn serve<S>(&self, stream: S, is_http2: bool, from: SocketAddr)
-    where
-        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    {
-        let protocol = if is_http2 {
-            Protocol::Http2
-        } else {
-            Protocol::Http1
-        };
-        match self.server.get_or_try_init(|| self.start()).await {
-            Ok(server) => server.clone().serve(stream, protocol, from).await,
-            Err(error) => tracing::error!(%error, "cannot start the HTTPS server"),
-        }
-    }
-
     async fn start(&self) -> io::Result<Server> {
         let (backend, node) = (self.backend.clone(), &self.backend.node);
         let options = web::Options {
@@ -86,6 +65,25 @@ impl Https {
         };
         let built = tokio::task::spawn_blocking(|| Server::new(backend, options)).await?;
         built.map_err(io::Error::other)
+    }
+}
+
+#[tonic::async_trait]
+impl HttpsServer for Https {
+    fn tls_config(&self) -> io::Result<Arc<rustls::ServerConfig>> {
+        self.certificates.current().map_err(io::Error::other)
+    }
+
+    async fn serve(&self, stream: HttpsConnection, is_http2: bool, from: SocketAddr) {
+        let protocol = if is_http2 {
+            Protocol::Http2
+        } else {
+            Protocol::Http1
+        };
+        match self.server.get_or_try_init(|| self.start()).await {
+            Ok(server) => server.clone().serve(stream, protocol, from).await,
+            Err(error) => tracing::error!(%error, "cannot start the HTTPS server"),
+        }
     }
 }
 
@@ -136,3 +134,7 @@ impl web::Backend for Gateway {
         self.node.clock().wall_ms()
     }
 }
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use crate::option_types::{CertificateError, OwnCertificate};

@@ -15,13 +15,14 @@ mod deadlines;
 pub mod disarm;
 pub mod heartbeat;
 pub mod leader;
-mod node_lease;
 mod qemu_detection;
 pub(crate) mod removal;
 pub mod report;
 mod report_store;
 
-pub use node_lease::{Lease, LeaseView};
-
 #[cfg(test)]
 mod tests;
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use crate::node_lease::{Lease, LeaseView};

@@ -1,34 +1,54 @@
 //! The node daemon, which replicates the cluster state and runs this host's VMs accordingly.
 //!
-//! ```text
-//!  node                startup, cluster creation, joining and shutdown
-//!  ├ raft, net         the Raft log; all connections between nodes
-//!  ├ trust             certificates, the TLS listener and the issuing key
-//!  ├ lease             both sides of the node lease, and node reports
-//!  ├ agent             reconciles this host with the state; only `permit` lets a guest run
-//!  ├ host              monitors, their confinement and the storage broker
-//!  ├ controllers       the leader's background decisions
-//!  ├ check, join       host checks, before and after joining
-//!  ├ backup            backups of the cluster state
-//!  ├ operations        copies the data of clones, VM backups and restores
-//!  ├ remote            communicates with paired clusters
-//!  ├ volume_files      private files on volumes, through the storage broker
-//!  ├ event_logger      writes events and audit records to the daemon log
-//!  ├ metrics, load     Prometheus metrics; the recent load of each VM
-//!  ├ telemetry         logging and traces
-//!  ├ webhook           notifications about alerts
-//!  ├ service           notifications to systemd
-//!  ├ https               connects the REST API and web console of the `web` crate
-//!  ├ peer_service      the API for other nodes
-//!  └ admin             the API for clusterctl
-//! ```
-//! `join`, `recover` and `host_stop` run as separate processes, and call the daemon through `local_client`.
+//! | Module | Purpose | Layer |
+//! |---|---|---|
+//! | [`clock`] | Boot time and wall time | Base |
+//! | [`fencing`] | Runs fence agents | Base |
+//! | [`watchdog_device`] | The Linux watchdog API | Base |
+//! | [`option_types`] | Option types that `config` shares with higher layers | Base |
+//! | [`config`] | Command line and configuration file | Base |
+//! | [`identity`] | The node's ID and incarnation | Base |
+//! | [`log`] | Proposals to the Raft log, and reads of its state | Base |
+//! | [`telemetry`] | Logging and traces | Base |
+//! | [`certificates`] | Keys, certificates and the certificate authority | Resources |
+//! | [`net`] | All connections between nodes, and the TLS listener | Resources |
+//! | [`node_lease`] | The lease that this node holds | Resources |
+//! | [`host`] | Monitors, their confinement, the storage broker and the watchdog | Resources |
+//! | [`lease`] | Renews and grants leases; node reports | Resources |
+//! | [`trust`] | Joins, certificate renewal and peer authorization | Resources |
+//! | [`check`] | Host checks, before and after joining | Resources |
+//! | [`volume_files`] | Private files on volumes, through the storage broker | Resources |
+//! | [`backup`] | Backups of the cluster state | Resources |
+//! | [`member`] | Handles that the tasks and APIs of a running node share | Member |
+//! | `load` | The recent load of each VM | Tasks |
+//! | `remote` | Sends requests to paired clusters | Tasks |
+//! | [`agent`] | Reconciles this host with the state; only `permit` lets a guest run | Tasks |
+//! | [`controllers`] | The leader's background decisions | Tasks |
+//! | `operations` | Copies the data of clones, VM backups and restores | Tasks |
+//! | [`event_logger`] | Writes events and audit records to the daemon log | Tasks |
+//! | [`service`] | Communicates with systemd | Tasks |
+//! | [`peer_service`] | The API for other nodes | APIs |
+//! | `remote_service` | The API for paired clusters | APIs |
+//! | [`admin`] | The API for `clusterctl` | APIs |
+//! | [`https`] | Connects the REST API and console of the `web` crate | APIs |
+//! | [`metrics`] | Prometheus metrics | APIs |
+//! | [`webhook`] | Notifications about alerts | APIs |
+//! | [`node`] | Startup, cluster creation, joining and shutdown | Startup |
+//! | [`local_client`] | Calls the daemon from another process on its host | Subcommands |
+//! | [`join`] | `clusterd join` | Subcommands |
+//! | [`recover`] | Recovery of trust or quorum | Subcommands |
+//! | [`host_stop`] | Evacuates or stops VMs when the host shuts down | Subcommands |
+//!
+//! Each module imports only from earlier rows. The layers are not directories, because users' log filters match module
+//! paths.
 
 pub mod admin;
 pub mod agent;
 pub mod backup;
+pub mod certificates;
 pub mod check;
 pub mod clock;
+mod compat;
 pub mod config;
 pub mod controllers;
 pub mod event_logger;
@@ -42,21 +62,23 @@ pub mod lease;
 mod load;
 pub mod local_client;
 pub mod log;
+pub mod member;
 pub mod metrics;
 pub mod net;
 pub mod node;
+pub mod node_lease;
 mod operations;
+pub mod option_types;
 pub mod peer_service;
 pub mod recover;
 mod remote;
+mod remote_service;
 pub mod service;
 pub mod telemetry;
 pub mod trust;
 pub mod volume_files;
+pub mod watchdog_device;
 pub mod webhook;
 
+pub use compat::*;
 pub use raft;
-
-// Former names, kept for programs that use them.
-#[doc(hidden)]
-pub use {event_logger as chronicle, local_client as own_daemon};

@@ -3,15 +3,17 @@
 mod history;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use cluster_model::VmId;
+use host_util::lock::MutexExt;
 
-pub use self::history::{COARSE, FINE, Resolution, Sample, resolution};
 use self::history::{Histories, Reading};
 use crate::host::taps;
-use crate::node::{Member, NodeHandle};
+use crate::member::{Member, NodeHandle};
+
+pub use self::history::{COARSE, FINE, Resolution, Sample, resolution};
 
 /// The load history of the VMs that ran on this node. Clones share it.
 #[derive(Clone, Debug, Default)]
@@ -24,7 +26,7 @@ impl LoadHistory {
     }
 
     fn lock(&self) -> MutexGuard<'_, Histories> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.locked()
     }
 }
 

@@ -5,7 +5,7 @@
 
 mod catalogue;
 mod cluster;
-mod error;
+
 mod local;
 mod page;
 mod recorder;
@@ -24,11 +24,10 @@ use tokio::net::TcpListener;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-pub use self::error::MetricsError;
 use self::page::Page;
 use crate::admin::soft_state::SoftState;
 use crate::admin::{NodeBackend, readiness};
-use crate::node::NodeHandle;
+use crate::member::{self, NodeHandle};
 
 const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 /// The recorder keeps every histogram value until its next upkeep, even if nobody scrapes.
@@ -54,14 +53,14 @@ struct Confirmation {
 /// Listens on `address`, and returns a future that serves until it is dropped.
 ///
 /// # Errors
-/// See [`MetricsError`].
+/// See [`member::MetricsError`].
 pub async fn serve(
     address: SocketAddr,
     node: NodeHandle,
-) -> Result<impl Future<Output = ()> + Send + 'static, MetricsError> {
+) -> Result<impl Future<Output = ()> + Send + 'static, member::MetricsError> {
     let recorder = recorder::recorder()?;
     let listener = TcpListener::bind(address).await;
-    let listener = listener.map_err(|source| MetricsError::Listen { address, source })?;
+    let listener = listener.map_err(|source| member::MetricsError::Listen { address, source })?;
     let exporter = Exporter {
         backend: NodeBackend::new(node.clone()),
         node,
@@ -136,3 +135,7 @@ fn measure(node: &NodeHandle, soft: Option<&SoftState>) -> Page {
     }
     page
 }
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use crate::member::MetricsError;

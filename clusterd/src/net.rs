@@ -4,17 +4,21 @@
 //! `TCP_NODELAY`, size limits and peer authentication are therefore configured in one place.
 
 mod breakable;
+mod caller;
 mod keepalive;
+mod removed;
+mod tls_listener;
 
 use std::collections::HashMap;
 use std::future::Future;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cluster_model::NodeId;
+use host_util::lock::MutexExt;
 use hyper_util::rt::TokioIo;
 use proto::tls;
 use rustls::ClientConfig;
@@ -24,13 +28,16 @@ use tonic::service::Routes;
 use tonic::transport::{Channel, Endpoint, Server, Uri};
 use tower::Layer;
 
-pub use self::breakable::Breakable;
-pub(crate) use self::keepalive::keepalive;
 use self::keepalive::{KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT};
-use crate::trust::{
-    AuthorizationLayer, Authorizer, CertificateStore, CertificateStoreError, TlsClientSetup,
-    TlsListener,
-};
+use crate::certificates::{CertificateStore, CertificateStoreError, TlsClientSetup};
+
+pub use self::breakable::Breakable;
+pub use self::caller::{Caller, Credential};
+pub(crate) use self::keepalive::keepalive;
+pub(crate) use self::removed::removed_status;
+pub use self::removed::says_removed;
+pub use self::tls_listener::{AuthorizationLayer, Authorizer, TlsConnection, TlsListener};
+pub(crate) use self::tls_listener::{HttpsConnection, HttpsServer};
 /// The largest message either side takes, bytes: the log's largest; a node's report is smaller.
 pub use raft::MESSAGE_BYTES_MAX;
 
@@ -96,11 +103,11 @@ impl Dialer {
     /// # Errors
     /// When `address` is not `host:port`.
     pub fn channel(&self, address: &str) -> Result<Channel, AddressError> {
-        if let Some(channel) = lock(&self.inner.shared).get(address) {
+        if let Some(channel) = self.inner.shared.locked().get(address) {
             return Ok(channel.clone());
         }
         let channel = self.dedicated(address)?;
-        let mut shared = lock(&self.inner.shared);
+        let mut shared = self.inner.shared.locked();
         if shared.len() >= CHANNELS_MAX {
             shared.clear();
         }
@@ -138,7 +145,7 @@ impl Dialer {
         address: &str,
     ) -> Result<Channel, AddressError> {
         let key = (cluster.to_owned(), address.to_owned());
-        let mut channels = lock(&self.inner.remote);
+        let mut channels = self.inner.remote.locked();
         if let Some(channel) = channels.get(&key) {
             return Ok(channel.clone());
         }
@@ -152,15 +159,21 @@ impl Dialer {
 
     /// Makes the next call to that node use a new connection.
     pub(crate) fn forget_remote_channel(&self, cluster: &str, address: &str) {
-        lock(&self.inner.remote).remove(&(cluster.to_owned(), address.to_owned()));
+        self.inner
+            .remote
+            .locked()
+            .remove(&(cluster.to_owned(), address.to_owned()));
     }
 
     pub(crate) fn remote_leader(&self, cluster: &str) -> Option<String> {
-        lock(&self.inner.remote_leaders).get(cluster).cloned()
+        self.inner.remote_leaders.locked().get(cluster).cloned()
     }
 
     pub(crate) fn set_remote_leader(&self, cluster: &str, address: String) {
-        lock(&self.inner.remote_leaders).insert(cluster.to_owned(), address);
+        self.inner
+            .remote_leaders
+            .locked()
+            .insert(cluster.to_owned(), address);
     }
 
     fn connecting(
@@ -335,11 +348,11 @@ impl Links {
     /// Heals it.
     pub fn heal(&self, address: SocketAddr) {
         // Connections of the time before stay broken: they hold the old switch.
-        lock(&self.switches).remove(&address);
+        self.switches.locked().remove(&address);
     }
 
     fn switch(&self, address: SocketAddr) -> Arc<AtomicBool> {
-        lock(&self.switches).entry(address).or_default().clone()
+        self.switches.locked().entry(address).or_default().clone()
     }
 }
 
@@ -415,18 +428,13 @@ impl raft::Dial for Dialer {
     }
 }
 
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    // The maps behind these locks are whole after any panic.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[tokio::test]
     async fn an_address_without_a_port_is_refused() {
-        let authority = crate::trust::ephemeral::Authority::new().unwrap();
+        let authority = crate::certificates::ephemeral::Authority::new().unwrap();
         let keeper = authority
             .keeper(cluster_model::NodeId(1), cluster_model::NodeRole::Voter)
             .unwrap();

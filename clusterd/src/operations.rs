@@ -18,11 +18,12 @@ use cluster_model::operations::{Operation, Report, Task};
 use cluster_model::{ClusterState, Image, OperationId, Vm};
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::member::NodeHandle;
+
 pub(crate) use self::attempt::Attempt;
 pub(crate) use self::fault::Fault;
 pub(crate) use self::fill::fill;
 pub(crate) use self::stream::Source;
-use crate::node::NodeHandle;
 
 /// How often a node that has not joined a cluster checks again.
 const JOIN_POLL: Duration = Duration::from_millis(200);

@@ -17,15 +17,14 @@ use proto::peer::{
 use tonic::{Request, Response, Status};
 
 use crate::agent::summary;
-use crate::check;
 use crate::host::monitors::{MonitorError, Monitors};
 use crate::host::networks::addresses_on;
 use crate::host::storage_paths;
 use crate::identity::Identity;
 use crate::lease::leader;
-use crate::net::MESSAGE_BYTES_MAX;
-use crate::node::{Member, NodeHandle};
-use crate::trust::{self, Caller, Credential};
+use crate::member::{Member, NodeHandle};
+use crate::net::{Caller, Credential, MESSAGE_BYTES_MAX};
+use crate::{check, trust};
 
 /// A leader that leads confirms it within that time.
 const LED_WITHIN: Duration = Duration::from_secs(2);

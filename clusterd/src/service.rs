@@ -2,19 +2,21 @@
 //!
 //! Without a service manager, the notifications are discarded.
 
+pub mod shutdown;
+
 use std::time::Duration;
 
 use sd_notify::NotifyState;
 use tokio::time::Instant;
 
-use crate::node::{Member, NodeHandle};
+use crate::member::{Member, NodeHandle};
 
 /// How long a node that starts waits for its lease before it is said to serve: others may start even later.
-const LEASE_PATIENCE: Duration = Duration::from_secs(60);
+const LEASE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often its state is told.
-const LOOK: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-fn tell(states: &[NotifyState<'_>]) {
+fn notify(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
         tracing::debug!(%error, "cannot notify the service manager");
     }
@@ -27,30 +29,30 @@ pub async fn keep_told(node: NodeHandle) {
     let mut told = String::new();
     // Half of the time after which the manager would restart it.
     let watchdog = sd_notify::watchdog_enabled().map(|within| within / 2);
-    let pause = watchdog.map_or(LOOK, |within| within.min(LOOK));
+    let pause = watchdog.map_or(POLL_INTERVAL, |within| within.min(POLL_INTERVAL));
     loop {
         let member = node.member();
         let serves = member.as_ref().is_none_or(|member| member.lease_is_valid());
-        if !ready && (serves || began.elapsed() > LEASE_PATIENCE) {
+        if !ready && (serves || began.elapsed() > LEASE_TIMEOUT) {
             ready = true;
-            tell(&[NotifyState::Ready]);
+            notify(&[NotifyState::Ready]);
         } else if !ready {
             // It starts as long as it says so.
-            tell(&[NotifyState::ExtendTimeoutUsec(30_000_000)]);
+            notify(&[NotifyState::ExtendTimeoutUsec(30_000_000)]);
         }
-        let now = words(member.as_deref());
+        let now = status_text(member.as_deref());
         if now != told {
-            tell(&[NotifyState::Status(&now)]);
+            notify(&[NotifyState::Status(&now)]);
             told = now;
         }
         if watchdog.is_some() {
-            tell(&[NotifyState::Watchdog]);
+            notify(&[NotifyState::Watchdog]);
         }
         tokio::time::sleep(pause).await;
     }
 }
 
-fn words(member: Option<&Member>) -> String {
+fn status_text(member: Option<&Member>) -> String {
     let Some(member) = member else {
         return "not in a cluster yet; run clusterctl cluster init, or clusterd join".into();
     };
@@ -66,5 +68,5 @@ fn words(member: Option<&Member>) -> String {
 
 /// Tells that the daemon stops.
 pub fn stops() {
-    tell(&[NotifyState::Stopping]);
+    notify(&[NotifyState::Stopping]);
 }

@@ -30,7 +30,7 @@ const ENDPOINT: &str = "OTEL_EXPORTER_OTLP_ENDPOINT";
 /// `json` makes the log one JSON object a line.
 const LOG_FORMAT: &str = "BATON_LOG_FORMAT";
 /// How long the end of the process waits for a collector, which may be dead.
-const GOODBYE_MAX: Duration = Duration::from_millis(500);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
 
 static TRACES: OnceLock<SdkTracerProvider> = OnceLock::new();
 
@@ -80,7 +80,7 @@ pub fn init() {
 /// Sends what is left, for a moment at most.
 pub fn stop() {
     if let Some(traces) = TRACES.get()
-        && let Err(error) = traces.shutdown_with_timeout(GOODBYE_MAX)
+        && let Err(error) = traces.shutdown_with_timeout(SHUTDOWN_TIMEOUT)
     {
         tracing::debug!(%error, "cannot export the last traces");
     }

@@ -5,19 +5,19 @@
 //! delivered.
 
 mod outbox;
-mod receiver;
 mod tracker;
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use host_util::lock::MutexExt;
 use tokio::sync::Notify;
 
 use self::outbox::{Outbox, Outcome};
-pub use self::receiver::WebhookConfig;
 use self::tracker::{Notification, Role, Tracker};
 use crate::admin::{NodeBackend, alerts};
-use crate::node::NodeHandle;
+use crate::member::NodeHandle;
+use crate::option_types;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Each check of a follower costs the leader two calls. This is still often enough to see every alert that is sent.
@@ -34,7 +34,7 @@ struct Queue {
 
 impl Queue {
     fn update<T>(&self, change: impl FnOnce(&mut Outbox) -> T) -> T {
-        let mut outbox = self.outbox.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut outbox = self.outbox.locked();
         let result = change(&mut outbox);
         if let dropped @ 1.. = outbox.take_dropped() {
             tracing::warn!(dropped, "dropped alert notifications");
@@ -50,7 +50,7 @@ fn count(result: &'static str, notifications: u64) {
 }
 
 /// Sends notifications until it is dropped.
-pub async fn run(node: NodeHandle, config: WebhookConfig) {
+pub async fn run(node: NodeHandle, config: option_types::WebhookConfig) {
     let queue = Queue::default();
     tokio::join!(watch(&node, &queue), deliver(&node, &config, &queue));
 }
@@ -86,7 +86,7 @@ async fn watch(node: &NodeHandle, queue: &Queue) {
     }
 }
 
-async fn deliver(node: &NodeHandle, config: &WebhookConfig, queue: &Queue) {
+async fn deliver(node: &NodeHandle, config: &option_types::WebhookConfig, queue: &Queue) {
     let mut pause = RETRY_PAUSE_MIN;
     loop {
         let Some((id, notification)) = queue.update(|outbox| outbox.oldest(Instant::now())) else {
@@ -144,3 +144,7 @@ fn body(node: &NodeHandle, id: uuid::Uuid, notification: &Notification) -> Strin
     });
     body.to_string()
 }
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use crate::option_types::WebhookConfig;

@@ -52,7 +52,7 @@ const EDGES: &[&str] = &[
     "clusterd/src/lease/leader.rs", // a heartbeat becomes the model's, its grant the reply
     "clusterd/src/lease/removal.rs", // calls the voters
     "clusterd/src/lease/report_store.rs", // keeps the monitors' statuses
-    "clusterd/src/node/handle.rs",  // asks the leader for what nodes report
+    "clusterd/src/member/handle.rs", // asks the leader for what nodes report
     "clusterd/src/node/predecessor.rs", // asks the broker whose a volume was
     "clusterd/src/operations/snapshot_reader.rs", // turns the broker's pieces into extents
     "clusterd/src/operations/source.rs", // reads through another node
@@ -63,6 +63,7 @@ const EDGES: &[&str] = &[
     "clusterd/src/recover.rs",        // a client of its own daemon
     "clusterd/src/recover/quorum.rs", // asks the other survivors
     "clusterd/src/remote/",
+    "clusterd/src/remote_service.rs",
     "clusterd/src/trust/exchange.rs",
     "clusterd/src/trust/renewal.rs", // asks those that sign
     "monitor-core/src/control.rs",
@@ -79,7 +80,7 @@ const EDGES: &[&str] = &[
 /// Files within that name generated types all the same.
 const GENERATED_INSIDE: &[&str] = &[
     // Work with a monitor's figures as it sent them: types of our own would have the same fields.
-    "clusterd/src/agent/measurements.rs",
+    "clusterd/src/member/measurements.rs",
     "clusterd/src/agent/summary.rs",
     "clusterd/src/lease/report.rs",
     // Judge what the broker and a monitor found out, field by field.
@@ -117,7 +118,7 @@ const CONFINED: [Confined; 5] = [
         places: &[
             "clusterd/src/check/kvm.rs",                     // one ioctl of /dev/kvm
             "clusterd/src/host/reserved_ports/peer_lock.rs", // SO_LOCK_FILTER
-            "clusterd/src/host/watchdog/device.rs",          // watchdog ioctls
+            "clusterd/src/watchdog_device.rs",               // watchdog ioctls
             "migration-core/rdma/src/verbs.rs",              // libibverbs, and all below it
             "vmm/src/confine/privileges.rs",                 // capabilities, descriptors
             "vmm/src/tap.rs",                                // a tap's ioctls
@@ -158,7 +159,7 @@ const CONFINED: [Confined; 5] = [
             "clusterd/src/agent/handover.rs", // looks which port is free, and lets go of it
             "clusterd/src/metrics.rs",       // the metrics port
             "clusterd/src/node/start.rs",    // binds the node's port
-            "clusterd/src/trust/tls_listener.rs", // accepts on the node's port
+            "clusterd/src/net/tls_listener.rs", // accepts on the node's port
             "migration-core/src/net.rs",     // memory channels
             "monitor-core/src/monitor/migration/listeners.rs", // their ports
             "proto/src/unix.rs",             // sockets for the same host

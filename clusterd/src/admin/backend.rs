@@ -12,15 +12,16 @@ use proto::admin::{NodeCheckReply, VmBackupPart, VmBackupRequest, VmConsoleOutpu
 use tokio::sync::{mpsc, watch};
 use tonic::Status;
 
-pub use error::BackendError;
-
 use super::principal::Principal;
 use super::soft_state::SoftState;
 use crate::backup::Backups;
+use crate::certificates::{NodeCertificates, RecoveryKey};
 use crate::host::broker::{Broker, DiskPart};
-use crate::node::{NewCluster, NodeHandle, OldVolume};
+use crate::member::{NewCluster, NodeHandle, OldVolume};
 use crate::raft::RaftStatus;
-use crate::trust::{NodeCertificates, Prepared, RecoveryKey};
+use crate::trust::Prepared;
+
+pub use error::BackendError;
 
 /// Parts of a disk, or why there are no more.
 pub type DiskParts = mpsc::Receiver<Result<VmBackupPart, Status>>;

@@ -1,18 +1,27 @@
 //! API calls that create the cluster and report its status.
 
-use cluster_model::{Liveness, MigrationState, NodeId, NodeRole, scheduling::admission};
+pub(super) mod backups;
+pub(super) mod cpus;
+pub(super) mod events;
+pub(super) mod ha;
+pub(super) mod rules;
+pub(super) mod settings;
+pub(super) mod upgrade;
+
+use cluster_model::scheduling::admission;
+use cluster_model::{Liveness, MigrationState, NodeId, NodeRole};
 use proto::admin::{
     Alert, ClusterInitReply, ClusterInitRequest, ClusterStatusReply, ClusterStatusRequest,
     VersionReply, VersionRequest,
 };
 use tonic::{Code, Status};
 
+use super::access::visibility::Hidden;
 use super::error::invalid;
 use super::principal::Principal;
-use super::service::{AdminService, asked, name};
-use super::visibility::Hidden;
-use super::volume_security::Security;
-use crate::node::OldVolume;
+use super::service::{AdminService, name, parse_change};
+use super::storage::volume_security::Security;
+use crate::member::OldVolume;
 
 /// Whether only this host reaches an address, `host:port`.
 fn is_loopback(address: &str) -> bool {
@@ -43,7 +52,7 @@ impl AdminService {
         principal: &Principal,
         request: ClusterInitRequest,
     ) -> Result<ClusterInitReply, Status> {
-        let change = asked(principal, request.change)?;
+        let change = parse_change(principal, request.change)?;
         let cluster_name = name(&request.name)?;
         let address = self.backend.address();
         if is_loopback(&address) && !request.loopback {

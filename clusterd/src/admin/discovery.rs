@@ -14,7 +14,7 @@ use tonic_reflection::server::{Builder, Error};
 
 use super::service::Answers;
 use super::{Backend, BackendError, NodeBackend};
-use crate::node::NodeHandle;
+use crate::member::NodeHandle;
 
 /// The services for clients. The others are for nodes.
 const SERVICES: [&str; 6] = [

@@ -15,7 +15,7 @@ use super::error::invalid;
 use super::service::{answer, vm_named};
 use super::{AdminService, NodeBackend, Principal};
 use crate::load::{self, LoadHistory, Sample};
-use crate::node::NodeHandle;
+use crate::member::NodeHandle;
 
 /// A slower node is left out, so that one failed host does not block every graph.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -120,7 +120,7 @@ impl MonitoringService {
             ..request.clone()
         });
         let metadata = request.metadata_mut();
-        principal.hand_on(metadata);
+        principal.forward_credentials(metadata);
         // This node has already confirmed the read, if the caller wanted that.
         metadata.insert(proto::confirm::STALE_OK, MetadataValue::from_static("1"));
         let mut client = MonitoringClient::new(self.node.node_channel(node).ok()?);

@@ -19,19 +19,21 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
-use super::backend::{Backend, BackendError, ConsoleChunks, DiskAnswers};
-use super::backend::{DiskParts, Served, Wanted};
-use super::disk_parts;
+use super::backend::{
+    Backend, BackendError, ConsoleChunks, DiskAnswers, DiskParts, Served, Wanted,
+};
 use super::principal::Principal;
 use super::soft_state::{NodeSoftState, SoftState};
+use super::storage::disk_parts;
 use crate::backup::Backups;
+use crate::certificates::{NodeCertificates, RecoveryKey};
 use crate::check;
 use crate::host::broker::Broker;
 use crate::lease::report::{NodeReport, Reporter, Reports};
 use crate::log::PROPOSE_TIMEOUT;
-use crate::node::{AskError, BeginError, NewCluster, NodeHandle, OldVolume};
+use crate::member::{AskError, BeginError, NewCluster, NodeHandle, OldVolume};
 use crate::raft::RaftStatus;
-use crate::trust::{self, NodeCertificates, Prepared, RecoveryKey};
+use crate::trust::{self, Prepared};
 
 /// How long an entry that the leader applied may take to be applied here.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(8);
@@ -40,8 +42,8 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long the leader may take to tell the nodes' soft state.
 const REPORTS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a plan waits for a leader to tell what it rests on, and how often it asks meanwhile.
-const LEADER_PATIENCE: Duration = Duration::from_secs(5);
-const ASK_AGAIN: Duration = Duration::from_millis(200);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a node may take to look at itself: its volumes above all.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(25);
 /// Chunks of console output that wait for a slow reader.
@@ -69,7 +71,7 @@ impl NodeBackend {
         Some(self.soft_of(&[]).await)
     }
 
-    fn soft_from(&self, reports: Result<Reports, String>) -> SoftState {
+    fn soft_from(&self, reports: Result<Reports, LeaderError>) -> SoftState {
         let heartbeat_ms = self.node.state().settings.heartbeat_ms;
         let mut soft = SoftState::default();
         match reports {
@@ -88,7 +90,7 @@ impl NodeBackend {
                 }
             }
             Err(why) => {
-                soft.unknown = Some(why);
+                soft.unknown = Some(why.to_string());
                 // Missing reports are the first sign of a failed leader.
                 let raft = self.raft();
                 let leader = raft.and_then(|raft| raft.leadership.leader);
@@ -126,15 +128,18 @@ impl NodeBackend {
     }
 }
 
+#[derive(Debug, thiserror::Error)]
+enum LeaderError {
+    #[error(transparent)]
+    Request(#[from] AskError),
+    #[error("the leader did not answer within {} s", REPORTS_TIMEOUT.as_secs())]
+    TimedOut,
+}
+
 /// What the leader tells, or why it is not known.
-async fn in_time<T>(asked: impl Future<Output = Result<T, AskError>>) -> Result<T, String> {
-    match tokio::time::timeout(REPORTS_TIMEOUT, asked).await {
-        Ok(told) => told.map_err(|error| error.to_string()),
-        Err(_) => Err(format!(
-            "the leader did not answer within {} s",
-            REPORTS_TIMEOUT.as_secs()
-        )),
-    }
+async fn in_time<T>(asked: impl Future<Output = Result<T, AskError>>) -> Result<T, LeaderError> {
+    let reply = tokio::time::timeout(REPORTS_TIMEOUT, asked).await;
+    Ok(reply.map_err(|_| LeaderError::TimedOut)??)
 }
 
 /// A report as views want it.
@@ -194,12 +199,12 @@ impl Backend for NodeBackend {
     async fn observed(&self) -> Result<Observed, BackendError> {
         let member = self.node.member().ok_or(BackendError::NoCluster)?;
         let mut leadership = member.log.raft.leadership();
-        let until = tokio::time::Instant::now() + LEADER_PATIENCE;
+        let until = tokio::time::Instant::now() + LEADER_TIMEOUT;
         // While a leader is being chosen a plan waits for it, as a change does.
         loop {
             let why = match in_time(self.node.observed()).await {
                 Ok(observed) => return Ok(observed),
-                Err(why) => why,
+                Err(error) => error.to_string(),
             };
             if tokio::time::Instant::now() >= until {
                 return Err(BackendError::NoReports(why));
@@ -208,7 +213,7 @@ impl Backend for NodeBackend {
                 changed = leadership.changed() => if changed.is_err() {
                     return Err(BackendError::NoReports(why));
                 },
-                () = tokio::time::sleep(ASK_AGAIN) => {}
+                () = tokio::time::sleep(RETRY_INTERVAL) => {}
             }
         }
     }
@@ -298,7 +303,10 @@ impl Backend for NodeBackend {
                 .map(|(node, report)| (*node, report.trust.generation))
                 .collect(),
             Err(why) => {
-                tracing::info!(why, "the nodes' certificates are unavailable");
+                tracing::info!(
+                    why = why.to_string(),
+                    "the nodes' certificates are unavailable"
+                );
                 Vec::new()
             }
         }
@@ -414,7 +422,7 @@ impl Backend for NodeBackend {
         let mut request = tonic::Request::new(NodeCheckRequest {
             node: String::new(),
         });
-        principal.hand_on(request.metadata_mut());
+        principal.forward_credentials(request.metadata_mut());
         let mut client = AdminClient::new(channel);
         let asked = tokio::time::timeout(CHECK_TIMEOUT, client.node_check(request)).await;
         match asked {
@@ -458,7 +466,7 @@ impl Backend for NodeBackend {
             name,
             data,
         }));
-        principal.hand_on(request.metadata_mut());
+        principal.forward_credentials(request.metadata_mut());
         let mut owner = AdminClient::new(self.channel_to_owner(vm)?);
         let output = owner.vm_console(request).await.map_err(failed)?;
         Ok(pass_on(output.into_inner(), |chunk| chunk))
@@ -484,7 +492,7 @@ impl Backend for NodeBackend {
             name,
             data,
         }));
-        principal.hand_on(request.metadata_mut());
+        principal.forward_credentials(request.metadata_mut());
         let mut owner = AdminClient::new(self.channel_to_owner(vm)?);
         let output = match what {
             Served::Disks => owner.vm_disks(request).await,

@@ -22,7 +22,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 use super::error::status;
 use super::service::{Answers, ChangeRequest, answer};
 use super::{AdminService, BackendError, NodeBackend, Principal, views};
-use crate::node::{Member, NodeHandle};
+use crate::member::{Member, NodeHandle};
 
 /// Adds the node's API to its routes, and starts the task that runs its operations.
 pub fn serve(node: &NodeHandle, routes: Routes) -> Routes {
@@ -36,7 +36,7 @@ pub fn serve(node: &NodeHandle, routes: Routes) -> Routes {
     super::remotes::serve(node, routes)
         .add_service(AdminService::of(node.clone()))
         .add_service(OperationsServer::new(operations))
-        .add_service(super::sessions::service(node))
+        .add_service(super::access::sessions::service(node))
         .add_service(super::discovery::health(node))
         .add_service(super::discovery::reflection(|builder| builder.build_v1()))
         .add_service(super::discovery::reflection(|builder| {
@@ -68,7 +68,7 @@ fn denied(denied: cluster_model::Denied) -> Status {
 /// A request that another node answers in the caller's name.
 fn forwarded<T>(principal: &Principal, message: T) -> Request<T> {
     let mut request = Request::new(message);
-    principal.hand_on(request.metadata_mut());
+    principal.forward_credentials(request.metadata_mut());
     request
 }
 

@@ -14,7 +14,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Status};
 
 use super::error::{invalid, status};
-use crate::trust::{Caller, Credential};
+use crate::net::{Caller, Credential};
 
 /// Where a node that hands a call on says for which local user it does so.
 const FOR_LOCAL: &str = "baton-for-local";
@@ -105,7 +105,7 @@ impl Principal {
     }
 
     /// Says to another node for whom the call is handed on to it.
-    pub(super) fn hand_on(&self, metadata: &mut MetadataMap) {
+    pub(super) fn forward_credentials(&self, metadata: &mut MetadataMap) {
         let (key, value) = match (&self.credential, &self.who) {
             (Some(credential), _) => ("authorization", credential.clone()),
             (None, Who::Local { uid }) => (FOR_LOCAL, uid.to_string()),
@@ -159,7 +159,7 @@ impl Principal {
     }
 
     /// Whether they are shown what is about a machine that may be gone: whoever is narrowed to some is not.
-    pub(super) fn sees_what_is_of(&self, vm: Option<&Vm>) -> bool {
+    pub(super) fn sees_records_of(&self, vm: Option<&Vm>) -> bool {
         vm.map_or(self.narrowed_to().is_none(), |vm| self.sees(vm))
     }
 

@@ -16,8 +16,9 @@ use tonic::{Code, Request, Response, Status};
 use super::error::{not_found, status};
 use super::service::answer;
 use super::{AdminService, NodeBackend};
-use crate::node::NodeHandle;
-use crate::remote::{client, driver, service};
+use crate::member::NodeHandle;
+use crate::remote::{client, driver};
+use crate::remote_service;
 
 /// Adds the services for administrators and for paired clusters, and starts the task that sends requests to those.
 pub(super) fn serve(node: &NodeHandle, routes: Routes) -> Routes {
@@ -28,7 +29,7 @@ pub(super) fn serve(node: &NodeHandle, routes: Routes) -> Routes {
     };
     routes
         .add_service(RemotesServer::new(remotes))
-        .add_service(service::service(node.clone()))
+        .add_service(remote_service::service(node.clone()))
 }
 
 struct RemotesService {
@@ -36,8 +37,8 @@ struct RemotesService {
     node: NodeHandle,
 }
 
-fn refused(message: impl Into<String>) -> Status {
-    status(Code::FailedPrecondition, "E-REMOTE", message)
+fn refused(message: impl ToString) -> Status {
+    status(Code::FailedPrecondition, "E-REMOTE", message.to_string())
 }
 
 /// The remote with this name or cluster ID.
@@ -53,21 +54,31 @@ fn peer_named<'s>(state: &'s ClusterState, text: &str) -> Result<&'s Peer, Statu
     })
 }
 
+#[derive(Debug, thiserror::Error)]
+enum StatusError {
+    #[error("{label} refused: {why}")]
+    Refused { label: String, why: String },
+    #[error("{label} sent an unexpected response")]
+    Unexpected { label: String },
+    #[error(transparent)]
+    Unreachable(#[from] client::Unreachable),
+}
+
 impl RemotesService {
-    /// Asks a remote for its status. The error is a message for the user.
+    /// Asks a remote for its status.
     async fn status_of(
         &self,
         state: &ClusterState,
         cluster: &str,
-    ) -> Result<remote::Status, String> {
+    ) -> Result<remote::Status, StatusError> {
         let label = state.remotes.label(cluster);
         match client::exchange(self.node.dialer(), state, cluster, &remote::Request::Status).await {
             Ok(remote::Response::Status(status)) => Ok(*status),
             Ok(remote::Response::Refused(why) | remote::Response::Busy(why)) => {
-                Err(format!("{label} refused: {why}"))
+                Err(StatusError::Refused { label, why })
             }
-            Ok(_) => Err(format!("{label} sent an unexpected response")),
-            Err(error) => Err(error.to_string()),
+            Ok(_) => Err(StatusError::Unexpected { label }),
+            Err(error) => Err(error.into()),
         }
     }
 }

@@ -62,10 +62,12 @@ impl AdminService {
     }
 
     /// The API of a running node, ready to be served.
-    pub fn of(node: crate::node::NodeHandle) -> AdminServer<AdminService> {
+    pub fn of(node: crate::member::NodeHandle) -> AdminServer<AdminService> {
         let mut tasks = JoinSet::new();
-        tasks.spawn(super::volumes::maintenance::measure(node.clone()));
-        tasks.spawn(super::volumes::maintenance::store_definitions(node.clone()));
+        tasks.spawn(super::storage::volumes::maintenance::measure(node.clone()));
+        tasks.spawn(super::storage::volumes::maintenance::store_definitions(
+            node.clone(),
+        ));
         AdminServer::new(AdminService {
             _tasks: Arc::new(tasks),
             ..AdminService::new(Arc::new(super::NodeBackend::new(node)))
@@ -244,7 +246,7 @@ pub(super) struct ChangeRequest<'a> {
 }
 
 /// Parses what every change carries.
-pub(super) fn asked(
+pub(super) fn parse_change(
     principal: &Principal,
     change: Option<Change>,
 ) -> Result<ChangeRequest<'_>, Status> {
@@ -323,7 +325,7 @@ pub(super) fn answer<T>(reply: T, unconfirmed_since_ms: Option<u64>) -> Response
 }
 
 /// Writes the methods that only hand on.
-macro_rules! hand_on {
+macro_rules! delegate_rpcs {
     ($($method:ident($request:ty) -> $reply:ty;)*) => {
         #[tonic::async_trait]
         impl Admin for AdminService {
@@ -426,7 +428,7 @@ macro_rules! hand_on {
     };
 }
 
-hand_on! {
+delegate_rpcs! {
     version(VersionRequest) -> VersionReply;
     cluster_init(ClusterInitRequest) -> ClusterInitReply;
     cluster_status(ClusterStatusRequest) -> ClusterStatusReply;

@@ -7,10 +7,6 @@ use proto::monitor::{MonitorStatus, Phase};
 
 use crate::host::retries::Retry;
 
-// Former names, kept for programs that use them.
-#[doc(hidden)]
-pub use self::{NodeSoftState as SoftNode, SoftState as Soft};
-
 /// The soft state of every node that has sent a heartbeat recently.
 #[derive(Clone, Debug, Default)]
 pub struct SoftState {
@@ -134,3 +130,7 @@ impl SoftState {
         (!said.is_empty()).then_some(said)
     }
 }
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use self::{NodeSoftState as SoftNode, SoftState as Soft};

@@ -26,12 +26,14 @@ use super::backend::{DiskParts, Wanted};
 use super::soft_state::SoftState;
 use super::{AdminService, Backend, BackendError, ConsoleChunks, DiskAnswers, Principal, Served};
 use crate::backup::Backups;
+use crate::certificates::{NodeCertificates, RecoveryKey};
 use crate::host::broker::Broker;
-use crate::node::{NewCluster, NodeHandle, OldVolume};
+use crate::member::{NewCluster, NodeHandle, OldVolume};
+use crate::net::{Caller, Credential};
 use crate::raft::RaftStatus;
-use crate::trust::{Caller, Credential, NodeCertificates, Prepared, RecoveryKey};
+use crate::trust::Prepared;
 
-struct Fixed {
+struct FakeBackend {
     state: watch::Sender<Arc<ClusterState>>,
     /// What the leader tells, or why it does not.
     observed: Result<Observed, String>,
@@ -42,7 +44,7 @@ fn none<T>() -> Result<T, BackendError> {
 }
 
 #[async_trait]
-impl Backend for Fixed {
+impl Backend for FakeBackend {
     fn name(&self) -> String {
         "n1".into()
     }
@@ -323,7 +325,7 @@ fn volume_down_at_2() -> Observed {
 
 fn api(state: ClusterState, observed: Result<Observed, String>) -> AdminService {
     let (state, _) = watch::channel(Arc::new(state));
-    AdminService::new(Arc::new(Fixed { state, observed }))
+    AdminService::new(Arc::new(FakeBackend { state, observed }))
 }
 
 fn unknown() -> Result<Observed, String> {
@@ -490,7 +492,7 @@ async fn who_asks_decides_what_is_shown_in_any_task() {
 async fn an_export_waits_until_a_recovered_volume_has_been_measured() {
     let mut state = cluster();
     state.unmeasured_volumes = state.volumes.keys().copied().collect();
-    let backend = Arc::new(Fixed {
+    let backend = Arc::new(FakeBackend {
         state: watch::channel(Arc::new(state)).0,
         observed: unknown(),
     });

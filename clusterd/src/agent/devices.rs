@@ -5,7 +5,8 @@ use cluster_model::{MigrationId, Token, Vm, VmId};
 use host_util::failpoint;
 use proto::machine_file::MachineDevices;
 
-use super::executor::{Executor, StepError, along};
+use super::executor::{Executor, copied_disks};
+use super::step_error::StepError;
 use crate::host::monitor_config;
 use crate::host::monitors::CopyTargets;
 
@@ -16,7 +17,7 @@ impl Executor {
         Ok(monitor_config::devices(
             &self.state,
             vm,
-            self.place(),
+            self.host_context(),
             bridges,
         )?)
     }
@@ -58,7 +59,7 @@ impl Executor {
         let monitor = monitors.get(nonce)?;
         let moved = self.received(monitor.vm(), Some(id))?;
         let all = self.devices(&moved)?.disks.into_iter().enumerate();
-        let numbers: Vec<usize> = along(&moved).collect();
+        let numbers: Vec<usize> = copied_disks(&moved).collect();
         let targets = CopyTargets {
             disks: all.filter(|(number, _)| numbers.contains(number)).collect(),
             token: (numbers.first()).map_or(Token::NONE, |number| moved.disks[*number].since),

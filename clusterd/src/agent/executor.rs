@@ -5,111 +5,28 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cluster_model::node::agent::{Act, Ended};
-use cluster_model::node::flow::{
-    Answer, DiskPosition, Failure, FailureKind, Flow, Next, Remark, Seen, Step, Waits,
-};
+use cluster_model::node::flow::{Answer, DiskPosition, Flow, Next, Remark, Seen, Step, Waits};
 use cluster_model::replicated::level::POST_COPY;
 use cluster_model::{
     ClusterState, Command, MigrationId, ReleaseReason, Snapshot, SnapshotId, Token, Vm, VmId,
 };
-use host_util::failpoint::{self, Tripped};
+use host_util::failpoint;
 use tokio::task::JoinHandle;
 
 use super::readiness_timer::ReadinessTimer;
-use super::{AgentContext, view};
-use crate::agent::permit;
+use super::step_error::StepError;
+use super::{AgentContext, permit, view};
 use crate::host::broker::{BrokerError, Writer};
-use crate::host::monitor_config::{self, Incoming, Place};
-use crate::host::monitors::{self, Monitor, MonitorError};
+use crate::host::monitor_config::{self, HostContext, Incoming};
+use crate::host::monitors::{self, Monitor};
 use crate::host::retries::Subject;
-use crate::host::watchdog::{NotArmed, WatchedCall};
-use crate::log::CommandError;
-use crate::raft::ReadError;
-use crate::remote::files::FetchError;
+use crate::host::watchdog::WatchedCall;
 
 /// How long a monitor that is ended may take to say what it measured.
-const LAST_WORD: Duration = Duration::from_millis(300);
+const FINAL_STATUS_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// How far above a foreign token the next one begins at most.
-const DRAWN_MAX: u32 = 1 << 20;
-
-/// Why a step was not carried out.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum StepError {
-    #[error("the command was not applied: {0}")]
-    Command(#[from] CommandError),
-    #[error("{0}")]
-    Monitor(#[from] MonitorError),
-    #[error("{0}")]
-    Broker(#[from] BrokerError),
-    #[error("cannot confirm the state with a quorum: {0}")]
-    Read(#[from] ReadError),
-    #[error("{0}")]
-    Tripped(#[from] Tripped),
-    #[error("{vm} no longer exists")]
-    NoMachine { vm: VmId },
-    #[error("no monitor was being started")]
-    NotBuilding,
-    #[error("the start of its monitor was interrupted")]
-    BuildEnded,
-    #[error("no migration port is free between {first} and {last}")]
-    NoPort { first: u16, last: u16 },
-    #[error("this node has no address on the migration networks ({networks})")]
-    OffNetworks { networks: String },
-    #[error(
-        "this node has no route to the destination on the migration networks ({networks}); give both nodes an address of the same family, IPv4 or IPv6"
-    )]
-    NoWay { networks: String },
-    #[error(
-        "two disks would be copied into one file, {path}; finish the upgrade first: clusterctl cluster upgrade finalize"
-    )]
-    SharedFile { path: String },
-    #[error("the migration's ticket is missing or malformed")]
-    BadTicket,
-    #[error("{0}")]
-    DeviceRefused(String),
-    #[error(transparent)]
-    NotArmed(#[from] NotArmed),
-    #[error(transparent)]
-    Fetch(#[from] FetchError),
-    #[error("the source cluster's decision is not known yet")]
-    Undecided,
-}
-
-impl StepError {
-    /// What it means to the flow.
-    fn failure(&self) -> Failure {
-        let kind = match self {
-            StepError::Broker(BrokerError::Burnt { .. }) => FailureKind::Burnt,
-            StepError::Broker(BrokerError::ClaimRefused { .. }) | StepError::DeviceRefused(_) => {
-                FailureKind::RefusedForGood
-            }
-            StepError::Broker(error) if error.is_passing() => FailureKind::Storage,
-            StepError::Command(_)
-            | StepError::Read(_)
-            | StepError::Tripped(_)
-            | StepError::Undecided => FailureKind::Log,
-            StepError::Broker(
-                BrokerError::NotStarted { .. }
-                | BrokerError::TimedOut { .. }
-                | BrokerError::Refused { .. }
-                | BrokerError::NoVolume { .. },
-            )
-            | StepError::Monitor(_)
-            | StepError::NoMachine { .. }
-            | StepError::NotBuilding
-            | StepError::BuildEnded
-            | StepError::NoPort { .. }
-            | StepError::OffNetworks { .. }
-            | StepError::NoWay { .. }
-            | StepError::SharedFile { .. }
-            | StepError::NotArmed(_)
-            | StepError::Fetch(_)
-            | StepError::BadTicket => FailureKind::Host,
-        };
-        Failure::new(kind, chain(self))
-    }
-}
+const TOKEN_GAP_MAX: u32 = 1 << 20;
 
 /// Carries out one flow to its end. What the agent takes in comes after the flow's pause.
 pub(super) async fn run(context: AgentContext, mut flow: Flow) -> Ended {
@@ -170,10 +87,10 @@ impl Executor {
         let state = self.context.log.state();
         let table = self.context.host.monitors.table().borrow().clone();
         let now_ns = self.context.host.clock.boottime_ns();
-        let of_machine = table.values().filter(|monitor| monitor.vm() == vm);
+        let of_vm = table.values().filter(|monitor| monitor.vm() == vm);
         Seen {
             lease_deadline_ns,
-            monitors: of_machine
+            monitors: of_vm
                 .map(|monitor| view::monitor_view(self.context.me.node, &state, monitor, now_ns))
                 .collect(),
             state,
@@ -231,7 +148,7 @@ impl Executor {
             Step::LookAtDisks { vm } => {
                 let (vm, broker) = (self.vm(vm)?, &context.host.broker);
                 if let Some(token) = broker.look_at_disks(&self.state, vm).await? {
-                    let apart = rand::random_range(1..DRAWN_MAX);
+                    let apart = rand::random_range(1..TOKEN_GAP_MAX);
                     return Ok(Answer::Newest { token, apart });
                 }
             }
@@ -239,7 +156,7 @@ impl Executor {
                 vm,
                 token,
                 incoming,
-            } => self.begin_to_build(vm, token, incoming)?,
+            } => self.spawn_monitor(vm, token, incoming)?,
             Step::Revert {
                 vm,
                 token,
@@ -299,7 +216,7 @@ impl Executor {
                     self.view(&context.host.monitors.get(nonce)?),
                 ));
             }
-            Step::Run(permit) => self.hand_over(act, permit).await?,
+            Step::Run(permit) => self.use_permit(act, permit).await?,
             Step::End { nonce, why } => self.end(nonce, &why).await?,
             Step::Stop {
                 nonce,
@@ -336,7 +253,7 @@ impl Executor {
     }
 
     pub(super) fn vm(&self, vm: VmId) -> Result<&Vm, StepError> {
-        self.state.vms.get(&vm).ok_or(StepError::NoMachine { vm })
+        self.state.vms.get(&vm).ok_or(StepError::NoVm { vm })
     }
 
     /// Puts the next part of a VM's disks back. What the log says of its snapshots has changed since this flow was decided.
@@ -348,13 +265,13 @@ impl Executor {
         deadline_ns: u64,
     ) -> Result<Answer, StepError> {
         let state = self.context.log.state();
-        let machine = state.vms.get(&vm).ok_or(StepError::NoMachine { vm })?;
+        let record = state.vms.get(&vm).ok_or(StepError::NoVm { vm })?;
         if from == DiskPosition::default() {
             tracing::info!(%vm, %token, "reverting the disks to a snapshot");
         }
-        let (_watched, writer) = self.begin_writing(machine, deadline_ns).await?;
+        let (_watched, writer) = self.begin_writing(record, deadline_ns).await?;
         let broker = &self.context.host.broker;
-        let reverted = broker.revert_part(&state, machine, writer, token, from);
+        let reverted = broker.revert_part(&state, record, writer, token, from);
         let next = self.renewing(writer, reverted).await?;
         Ok(next.map_or(Answer::Done, Answer::RevertFrom))
     }
@@ -410,10 +327,10 @@ impl Executor {
     async fn keep_snapshots(&self, nonce: u64, snapshots: &[SnapshotId]) -> Result<(), StepError> {
         let monitors = &self.context.host.monitors;
         let monitor = monitors.get(nonce)?;
-        let machine = self.vm(monitor.vm())?;
-        let wanted = snapshots.iter().filter_map(|id| machine.snapshot(*id));
+        let record = self.vm(monitor.vm())?;
+        let wanted = snapshots.iter().filter_map(|id| record.snapshot(*id));
         let wanted: Vec<&Snapshot> = wanted.collect();
-        let kept = monitor.keep_snapshots(&self.state, machine, &wanted).await;
+        let kept = monitor.keep_snapshots(&self.state, record, &wanted).await;
         monitors.refresh(nonce).await;
         Ok(kept?)
     }
@@ -425,7 +342,7 @@ impl Executor {
         incoming: Option<MigrationId>,
     ) -> Result<Cow<'_, Vm>, StepError> {
         let received = self.state.as_received(vm, incoming);
-        received.ok_or(StepError::NoMachine { vm })
+        received.ok_or(StepError::NoVm { vm })
     }
 
     fn view(&self, monitor: &Monitor) -> cluster_model::MonitorView {
@@ -498,8 +415,8 @@ impl Executor {
         Ok(())
     }
 
-    pub(super) fn place(&self) -> Place<'_> {
-        Place {
+    pub(super) fn host_context(&self) -> HostContext<'_> {
+        HostContext {
             node: self.context.me.node,
             address: self.context.me.config.storage_source(),
             relays: self.context.host.broker.relays(),
@@ -507,7 +424,7 @@ impl Executor {
         }
     }
 
-    fn begin_to_build(
+    fn spawn_monitor(
         &mut self,
         vm: VmId,
         token: Token,
@@ -524,7 +441,7 @@ impl Executor {
                     .to_owned(),
                 listen: self.free_addresses()?,
                 post_copy: self.state.level >= POST_COPY && self.may_use_post_copy(vm, migration),
-                disks: along(vm).collect(),
+                disks: copied_disks(vm).collect(),
             }),
             None => None,
         };
@@ -533,7 +450,14 @@ impl Executor {
             None => monitors::name_of_start(vm.id, token),
         };
         let bridges = &self.context.me.config.bridges;
-        let file = monitor_config::write(&self.state, vm, token, self.place(), bridges, incoming)?;
+        let file = monitor_config::write(
+            &self.state,
+            vm,
+            token,
+            self.host_context(),
+            bridges,
+            incoming,
+        )?;
         let monitors = self.context.host.monitors.clone();
         // A task of its own, which does not end with its flow: broken off in the middle it would leave a process that
         // no table has until this daemon starts again. Whatever it makes comes into the table, and a monitor there
@@ -545,7 +469,7 @@ impl Executor {
     }
 
     /// Uses the permit up; when it returns, the monitor's entry shows what came of it.
-    async fn hand_over(
+    async fn use_permit(
         &self,
         act: Option<&Act>,
         permit: cluster_model::ownership::permit::RunPermit,
@@ -554,8 +478,8 @@ impl Executor {
         let permit_ns = context.host.clock.monotonic_ns();
         failpoint::reach("agent.before_permit").await?;
         let monitor = context.host.monitors.get(permit.nonce())?;
-        let machine = self.state.vms.get(&vm);
-        if machine.is_some_and(|vm| self.state.shared_directories(vm).next().is_some()) {
+        let record = self.state.vms.get(&vm);
+        if record.is_some_and(|vm| self.state.shared_directories(vm).next().is_some()) {
             context.host.watchdog.armed().await?;
         }
         let ran = permit::send(permit, context.lease.session(), &monitor).await;
@@ -588,7 +512,7 @@ impl Executor {
 
     /// A source's measurements go with its process; its summary still needs them.
     async fn keep_measurements(&self, monitor: &Monitor) {
-        let described = tokio::time::timeout(LAST_WORD, monitor.describe()).await;
+        let described = tokio::time::timeout(FINAL_STATUS_TIMEOUT, monitor.describe()).await;
         let status = described.ok().and_then(Result::ok);
         let progress = status.as_ref().unwrap_or(&monitor.status).migration.clone();
         if let Some(progress) = progress {
@@ -601,25 +525,11 @@ impl Executor {
 }
 
 /// The numbers of the disks that go along with a machine that moves.
-pub(super) fn along(vm: &Vm) -> impl Iterator<Item = usize> + '_ {
+pub(super) fn copied_disks(vm: &Vm) -> impl Iterator<Item = usize> + '_ {
     let disks = vm.disks.iter().enumerate();
     disks
         .filter(|(_, disk)| !disk.made)
         .map(|(number, _)| number)
-}
-
-fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        let cause_text = cause.to_string();
-        if !text.contains(&cause_text) {
-            text.push_str(": ");
-            text.push_str(&cause_text);
-        }
-        source = cause.source();
-    }
-    text
 }
 
 fn name(act: &Act) -> &'static str {

@@ -11,13 +11,13 @@ use cluster_model::{
     HotGuest, Migration, MigrationId, MigrationOptions, MigrationState, NodeId, Transport, Vm,
 };
 use host_util::failpoint;
-use proto::monitor as wire;
-use proto::peer as peer_wire;
 use proto::peer::peer_client::PeerClient;
 use proto::peer::remote_client::RemoteClient;
+use proto::{monitor as wire, peer as peer_wire};
 
-use super::executor::{Executor, StepError};
+use super::executor::Executor;
 use super::readiness_timer::ReadinessTimer;
+use super::step_error::StepError;
 use crate::config::ADDRESSES_MAX;
 use crate::host::networks::{addresses_on, ways_to};
 
@@ -200,7 +200,7 @@ impl Executor {
         received: &Vm,
     ) -> Result<Vec<wire::MovedSnapshotFile>, StepError> {
         let (vm, host) = (self.vm(received.id)?, &self.context.host);
-        let moved: Vec<usize> = super::executor::along(received).collect();
+        let moved: Vec<usize> = super::executor::copied_disks(received).collect();
         let mut offered = Vec::new();
         for disk in moved {
             for snapshot in vm
@@ -234,7 +234,9 @@ impl Executor {
         ready: Ready,
         options: MigrationOptions,
     ) -> Result<(), StepError> {
-        let ticket = self.ticket(migration).and_then(unhex);
+        let ticket = self
+            .ticket(migration)
+            .and_then(|text| hex::decode(text).ok());
         let ticket = ticket.ok_or(StepError::BadTicket)?;
         failpoint::reach("agent.before_send").await?;
         let hot_guest = options.hot_guest.unwrap_or_default();
@@ -244,7 +246,7 @@ impl Executor {
         let (addresses, from_addresses) = ways_to(&networks, ready.addresses);
         if addresses.is_empty() {
             let networks = self.state.settings.migration_networks.clone();
-            return Err(StepError::NoWay { networks });
+            return Err(StepError::NoRoute { networks });
         }
         if let Some(disk) =
             known.and_then(|known| cluster_model::storage::file_names::shared_file(&known.disks))
@@ -254,7 +256,7 @@ impl Executor {
             });
         }
         let vm = known.and_then(|known| self.state.as_received(known.vm, Some(migration)));
-        let disks = vm.iter().flat_map(|vm| super::executor::along(vm));
+        let disks = vm.iter().flat_map(|vm| super::executor::copied_disks(vm));
         let disks = disks
             .filter_map(|number| u32::try_from(number).ok())
             .collect();
@@ -295,29 +297,5 @@ impl Executor {
             .await;
         self.context.host.monitors.refresh(nonce).await;
         Ok(sent?)
-    }
-}
-
-fn unhex(text: &str) -> Option<Vec<u8>> {
-    let bytes = text.as_bytes();
-    if !bytes.len().is_multiple_of(2) {
-        return None;
-    }
-    bytes
-        .chunks(2)
-        .map(|pair| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok())
-        .collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn hexadecimal_reads_back_and_nonsense_is_refused() {
-        assert_eq!(unhex("00ffA1"), Some(vec![0, 255, 161]));
-        assert_eq!(unhex("0"), None);
-        assert_eq!(unhex("zz"), None);
-        assert_eq!(unhex("é"), None);
     }
 }

@@ -5,7 +5,8 @@ use cluster_model::remote::{RemoteCommand, Request, Response};
 use cluster_model::{MigrationId, Token};
 use host_util::failpoint;
 
-use super::executor::{Executor, StepError};
+use super::executor::Executor;
+use super::step_error::StepError;
 use crate::remote::client::exchange;
 use crate::remote::files::Fetch;
 

@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 use crate::host::monitors::Table;
 
 /// A monitor that has not done what it was asked is asked again after so long.
-const AGAIN: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// What each monitor was last asked to keep to, bytes a second, and when.
 #[derive(Debug, Default)]
@@ -36,7 +36,8 @@ impl Limits {
                 continue;
             };
             let share = state.bandwidth_of(migration);
-            let was_asked = |(asked, at): &(u64, Instant)| *asked == share && at.elapsed() < AGAIN;
+            let was_asked =
+                |(asked, at): &(u64, Instant)| *asked == share && at.elapsed() < RETRY_INTERVAL;
             if progress.bandwidth_max_bytes_s == share || self.0.get(&nonce).is_some_and(was_asked)
             {
                 continue;

@@ -8,7 +8,8 @@ use proto::monitor as wire;
 use proto::peer::SourceProgressRequest;
 use proto::peer::peer_client::PeerClient;
 
-use super::executor::{Executor, StepError};
+use super::executor::Executor;
+use super::step_error::StepError;
 use super::summary::{is_whole, put_together, used_transport};
 use crate::remote::client::{exchange, node_client};
 use crate::remote::keys;

@@ -4,9 +4,9 @@ use cluster_model::migration::summary::{MigrationSummary, Part, Round};
 use cluster_model::{MigrationId, Transport};
 use proto::monitor as wire;
 
-use super::measurements::{Handover, Measurements};
 use crate::host::monitors::Monitors;
 use crate::log::Log;
+use crate::member::{Handover, Measurements};
 
 /// Rounds that go into the log; the last ones tell how the copying ended.
 const ROUNDS_MAX: usize = 40;

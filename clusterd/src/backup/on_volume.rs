@@ -3,9 +3,10 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use cluster_model::{ClusterState, Volume, cluster::alert};
+use cluster_model::cluster::alert;
+use cluster_model::{ClusterState, Volume};
 
-use super::{Backups, LOOK, Listed, SUFFIX, due, spare, written_at};
+use super::{Backups, Listed, POLL_INTERVAL, SUFFIX, due, spare, written_at};
 use crate::clock::Clock;
 use crate::host::broker::{Broker, BrokerError};
 use crate::log::Log;
@@ -64,7 +65,7 @@ pub async fn keep(backups: Backups, log: Log, broker: Broker, clock: Clock) {
     // Since when it has failed, of the monotonic clock.
     let mut failing: Option<Instant> = None;
     loop {
-        tokio::time::sleep(LOOK + Duration::from_secs(5)).await;
+        tokio::time::sleep(POLL_INTERVAL + Duration::from_secs(5)).await;
         let (state, now_ms) = (log.state(), clock.wall_ms());
         let volume = volume(&state).filter(|_| log.raft.leadership().borrow().is_me);
         let Some(volume) = volume else {

@@ -1,13 +1,13 @@
 //! Checks which confinement this host supports, and compares each monitor's reported confinement with the kernel's
 //! view.
 
+use proto::machine_file::Measure;
 use proto::monitor as wire;
 
 use super::Finding;
 use crate::host::cgroups::{Controller, Groups};
-use crate::host::confine::UidRange;
 use crate::host::process;
-use proto::machine_file::Measure;
+use crate::option_types::UidRange;
 
 /// What this host lets clusterd do to its monitors.
 #[derive(Clone, Debug)]
@@ -289,7 +289,7 @@ mod tests {
     fn what_a_host_does_not_allow_is_told_and_stops_nothing() {
         let nothing = Possible {
             is_root: false,
-            uids: crate::host::confine::MONITOR_UIDS,
+            uids: crate::option_types::MONITOR_UIDS,
             uids_of: Vec::new(),
             namespace: Err("EPERM".into()),
             limits: vec![(Controller::Memory, Err("read-only".into()))],

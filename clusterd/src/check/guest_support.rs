@@ -9,7 +9,7 @@ use cluster_model::{ClusterState, Firmware, QemuFacts};
 
 use super::Finding;
 use crate::config::Config;
-use crate::host::monitors::missing_certificates;
+use crate::host::monitors::{HelperError, missing_certificates};
 
 const VHOST_NET: &str = "/dev/vhost-net";
 
@@ -50,7 +50,7 @@ fn vhost_net(opened: io::Result<()>) -> Finding {
     }
 }
 
-fn secure_boot(missing: Result<Vec<String>, String>, is_used: bool) -> Finding {
+fn secure_boot(missing: Result<Vec<String>, HelperError>, is_used: bool) -> Finding {
     const NAME: &str = "secure boot";
     match missing.map(|names| names.join(", ")) {
         Ok(names) if names.is_empty() => {

@@ -9,12 +9,9 @@ use super::confinement::{self, Possible};
 use super::{Finding, kvm};
 use crate::config::Config;
 use crate::host::cgroups::Groups;
+use crate::host::confine;
 use crate::host::monitors::qemu_facts;
-use crate::host::{confine, watchdog};
-
-// Former names, kept for programs that use them.
-#[doc(hidden)]
-pub use self::DiskSpace as Room;
+use crate::watchdog_device;
 
 /// A processor, as /proc/cpuinfo has it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -120,7 +117,7 @@ impl HostFacts {
             findings.push(super::huge_pages(&self.huge_pages));
         }
         if let Some(path) = &config.watchdog {
-            findings.push(super::watchdog(path, watchdog::is_software(path)));
+            findings.push(super::watchdog(path, watchdog_device::is_software(path)));
         }
         findings.extend(confinement::possible(&self.confinement));
         findings
@@ -147,13 +144,13 @@ pub async fn link(config: &Config) -> Result<Link, String> {
     };
     let known = nix::ifaddrs::getifaddrs()
         .map_err(|error| format!("cannot list the host's interfaces: {error}"))?;
-    let known: Vec<Held> = known
+    let known: Vec<InterfaceAddress> = known
         .filter_map(|interface| {
             let ip = |address: nix::sys::socket::SockaddrStorage| {
                 let v4 = address.as_sockaddr_in().map(|v4| IpAddr::from(v4.ip()));
                 v4.or_else(|| address.as_sockaddr_in6().map(|v6| IpAddr::from(v6.ip())))
             };
-            Some(Held {
+            Some(InterfaceAddress {
                 address: ip(interface.address?)?,
                 mask: interface.netmask.and_then(ip),
                 name: interface.interface_name,
@@ -171,13 +168,13 @@ pub async fn link(config: &Config) -> Result<Link, String> {
 }
 
 /// An address that an interface holds.
-struct Held {
+struct InterfaceAddress {
     name: String,
     address: IpAddr,
     mask: Option<IpAddr>,
 }
 
-fn interface_of(address: IpAddr, known: &[Held]) -> Option<&str> {
+fn interface_of(address: IpAddr, known: &[InterfaceAddress]) -> Option<&str> {
     let exactly = known.iter().find(|held| held.address == address);
     // Of a loopback network every address is the host's own.
     let around = || {
@@ -258,13 +255,17 @@ fn file_system(magic: u32) -> (String, bool, bool) {
     (name.to_owned(), in_memory, remote)
 }
 
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use self::DiskSpace as Room;
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn an_address_belongs_to_the_interface_that_holds_it() {
-        let held = |name: &str, address: [u8; 4], mask: [u8; 4]| Held {
+        let held = |name: &str, address: [u8; 4], mask: [u8; 4]| InterfaceAddress {
             name: name.into(),
             address: address.into(),
             mask: Some(mask.into()),

@@ -7,12 +7,14 @@ use cluster_model::replicated::level::DISK_BOOTS;
 use cluster_model::{ClusterState, Liveness, NodeId, NodeRole, VmId};
 use proto::admin::FindingState;
 use proto::broker::ProbeVolumeRequest;
+use proto::machine_file::Measure;
 use proto::peer::peer_client::PeerClient;
 use proto::peer::{HostFactsReply, HostFactsRequest};
 
 use super::confinement::{self, Seen};
 use super::host::{self, Cpu, HostFacts};
 use super::{Finding, State};
+use crate::certificates::CertificateStore;
 use crate::clock::Clock;
 use crate::config::Config;
 use crate::host::Host;
@@ -20,8 +22,6 @@ use crate::host::monitors::qemu_probe_with_cpu;
 use crate::identity::Identity;
 use crate::log::Log;
 use crate::net::Dialer;
-use crate::trust::CertificateStore;
-use proto::machine_file::Measure;
 
 /// How long another node may take to answer.
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);

@@ -4,6 +4,7 @@ use cluster_model::replicated::state::HardwareFacts;
 use cluster_model::{Firmware, QemuFacts};
 
 use super::Finding;
+use crate::host::monitors::HelperError;
 
 /// `now`: what the host has, or why nothing. `told`: what the log has of it.
 pub(super) fn judge(now: Result<&QemuFacts, &String>, told: Option<&QemuFacts>) -> Finding {
@@ -66,7 +67,7 @@ pub(super) fn judge(now: Result<&QemuFacts, &String>, told: Option<&QemuFacts>) 
 }
 
 /// Reports whether QEMU starts with the hardware of each guest profile.
-pub(super) fn judge_probe(failures: Result<Vec<String>, String>) -> Finding {
+pub(super) fn judge_probe(failures: Result<Vec<String>, HelperError>) -> Finding {
     const NAME: &str = "qemu devices";
     match failures {
         Ok(failures) if failures.is_empty() => {

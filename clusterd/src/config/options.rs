@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use cluster_model::{Name, Transport, scheduling::memory};
+use cluster_model::scheduling::memory;
+use cluster_model::{Name, Transport};
 use proto::address::host_port;
 use serde::Deserialize;
 use user_text::file;
@@ -13,10 +14,9 @@ use super::host_info::{host_cpus, host_memory_mib, host_name};
 use super::values::{Addresses, Bridge, Mib, PortRange, transport};
 use super::{Config, ConfigError, OnHostStop, WebConfig};
 use crate::fencing::FenceAgent;
-use crate::host::confine::{MONITOR_UIDS, UidRange};
-use crate::host::qemu::Accel;
-use crate::host::watchdog;
-use crate::webhook::WebhookConfig;
+use crate::option_types::accel::Accel;
+use crate::option_types::{MONITOR_UIDS, UidRange, WebhookConfig};
+use crate::watchdog_device;
 
 /// The default QEMU executable, which is searched in PATH.
 const QEMU: &str = "qemu-system-x86_64";
@@ -269,7 +269,7 @@ impl Options {
             None => host_cpus(),
         };
         if let Some(path) = &self.watchdog {
-            watchdog::check(path).map_err(|problem| value("watchdog", problem))?;
+            watchdog_device::check(path).map_err(|problem| value("watchdog", problem))?;
         }
         Ok(Config {
             data_dir,

@@ -8,10 +8,21 @@ use cluster_model::Transport;
 use serde::Deserialize;
 use user_text::quantity::{self, QuantityError};
 
-pub(super) fn transport(word: &str) -> Result<Transport, String> {
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ValueError {
+    #[error("expected tcp, compression, multichannel or rdma")]
+    Transport,
+    #[error("`{0}` is not an IP address; use a value such as 10.0.1.11 or 10.0.1.11,10.0.2.11")]
+    Address(String),
+    #[error("{0} addresses exceed the limit of {ADDRESSES_MAX}")]
+    TooManyAddresses(usize),
+    #[error("`{0}` is not a bridge mapping; use NAME=BRIDGE, such as lan=br0")]
+    Bridge(String),
+}
+
+pub(super) fn transport(word: &str) -> Result<Transport, ValueError> {
     let word = serde_json::Value::from(word);
-    serde_json::from_value(word)
-        .map_err(|_| "expected tcp, compression, multichannel or rdma".into())
+    serde_json::from_value(word).map_err(|_| ValueError::Transport)
 }
 
 /// A size in MiB, written as a number or with a unit.
@@ -45,28 +56,24 @@ pub const ADDRESSES_MAX: usize = 8;
 pub(super) struct Addresses(pub(super) Vec<IpAddr>);
 
 impl FromStr for Addresses {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Addresses, String> {
+    type Err = ValueError;
+    fn from_str(text: &str) -> Result<Addresses, ValueError> {
         let address = |word: &str| {
             let word = word.trim();
-            word.parse().map_err(|_| {
-                format!("`{word}` is not an IP address; use a value such as 10.0.1.11 or 10.0.1.11,10.0.2.11")
-            })
+            word.parse()
+                .map_err(|_| ValueError::Address(word.to_owned()))
         };
         let addresses: Vec<IpAddr> = text.split(',').map(address).collect::<Result<_, _>>()?;
         if addresses.len() > ADDRESSES_MAX {
-            return Err(format!(
-                "{} addresses exceed the limit of {ADDRESSES_MAX}",
-                addresses.len()
-            ));
+            return Err(ValueError::TooManyAddresses(addresses.len()));
         }
         Ok(Addresses(addresses))
     }
 }
 
 impl TryFrom<String> for Addresses {
-    type Error = String;
-    fn try_from(text: String) -> Result<Addresses, String> {
+    type Error = ValueError;
+    fn try_from(text: String) -> Result<Addresses, ValueError> {
         text.parse()
     }
 }
@@ -80,23 +87,21 @@ pub(super) struct Bridge {
 }
 
 impl FromStr for Bridge {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Bridge, String> {
+    type Err = ValueError;
+    fn from_str(text: &str) -> Result<Bridge, ValueError> {
         match text.split_once('=') {
             Some((name, here)) if !name.is_empty() && !here.is_empty() => Ok(Bridge {
                 name: name.into(),
                 here: here.into(),
             }),
-            _ => Err(format!(
-                "`{text}` is not a bridge mapping; use NAME=BRIDGE, such as lan=br0"
-            )),
+            _ => Err(ValueError::Bridge(text.to_owned())),
         }
     }
 }
 
 impl TryFrom<String> for Bridge {
-    type Error = String;
-    fn try_from(text: String) -> Result<Bridge, String> {
+    type Error = ValueError;
+    fn try_from(text: String) -> Result<Bridge, ValueError> {
         text.parse()
     }
 }

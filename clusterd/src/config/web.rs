@@ -5,8 +5,7 @@ use std::path::PathBuf;
 use web::OidcConfig;
 
 use super::{Config, ConfigError};
-use crate::https::OwnCertificate;
-use crate::trust::names;
+use crate::option_types::{OwnCertificate, tls_names};
 
 /// The checked options of the HTTPS server.
 #[derive(Clone, Debug)]
@@ -54,15 +53,15 @@ impl WebConfig {
 }
 
 pub(super) fn tls_names(names: Vec<String>) -> Result<Vec<String>, ConfigError> {
-    if names.len() > names::EXTRA_NAMES_MAX {
+    if names.len() > tls_names::EXTRA_NAMES_MAX {
         return Err(invalid(
             "tls-names",
-            format!("at most {} names", names::EXTRA_NAMES_MAX),
+            format!("at most {} names", tls_names::EXTRA_NAMES_MAX),
         ));
     }
     let check = |name: String| {
         let bare = name.trim().trim_matches(['[', ']']).trim_end_matches('.');
-        match names::is_valid(bare) {
+        match tls_names::is_valid(bare) {
             true => Ok(bare.to_ascii_lowercase()),
             false => Err(invalid(
                 "tls-names",
@@ -84,7 +83,7 @@ impl Config {
     /// The names in a voter's certificate.
     pub(crate) fn certificate_names(&self) -> Vec<String> {
         [
-            names::basic(self.name.as_str(), &self.advertise),
+            tls_names::basic(self.name.as_str(), &self.advertise),
             self.tls_names.clone(),
         ]
         .concat()

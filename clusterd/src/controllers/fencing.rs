@@ -12,9 +12,9 @@ use crate::config::Config;
 use crate::log::Log;
 
 /// How often it is looked.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A host that could not be switched off is tried again after this pause.
-const AGAIN: Duration = Duration::from_secs(15);
+const RETRY_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Switches off while this node leads, one host after another: each agent has its own time limit.
 pub async fn run(log: Log, config: Arc<Config>) {
@@ -25,7 +25,7 @@ pub async fn run(log: Log, config: Arc<Config>) {
     // When each was tried last.
     let mut tried: BTreeMap<Unfenced, tokio::time::Instant> = BTreeMap::new();
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         if !leads(&log, &mut led).await {
             continue;
         }
@@ -44,7 +44,10 @@ pub async fn run(log: Log, config: Arc<Config>) {
                 break;
             }
             let is_first = !tried.contains_key(&host);
-            if tried.get(&host).is_some_and(|at| at.elapsed() < AGAIN) {
+            if tried
+                .get(&host)
+                .is_some_and(|at| at.elapsed() < RETRY_INTERVAL)
+            {
                 continue;
             }
             tracing::warn!(node = %node.name, agent = agent.name(), "powering off the node's host");

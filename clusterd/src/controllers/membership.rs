@@ -14,7 +14,7 @@ use crate::log::Log;
 use crate::raft::{MembershipError, RaftStatus};
 
 /// Followers come and go without an entry that says so.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a new voter may take to catch up before it is looked at anew.
 const CATCH_UP: Duration = Duration::from_secs(2);
 /// How long another voter may take to lead.
@@ -33,7 +33,7 @@ pub async fn run(log: Log, leader: Leader, clock: Clock) {
         if !changed {
             tokio::select! {
                 changed = state.changed() => if changed.is_err() { return },
-                () = tokio::time::sleep(LOOK) => {}
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
         }
         state.mark_unchanged();
@@ -45,7 +45,7 @@ pub async fn run(log: Log, leader: Leader, clock: Clock) {
             Ok(more) => changed = more,
             Err(error) => {
                 tracing::info!(%error, "cannot change the Raft membership");
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
     }

@@ -21,7 +21,7 @@ use crate::log::Log;
 const PROGRESS_EVERY_MS: u64 = 1_000;
 
 /// Time alone makes some plans due.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A pass that takes longer is followed by an equal pause, so that entries are handled in batches.
 const QUICK: Duration = Duration::from_millis(2);
 
@@ -45,7 +45,7 @@ pub async fn run(log: Log, leader: Leader, clock: Clock) {
         tokio::select! {
             changed = state.changed() => if changed.is_err() { return },
             changed = leadership.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(LOOK) => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
         let is_leader = leads(&log, &mut led).await;
         state.mark_unchanged();
@@ -63,7 +63,7 @@ pub async fn run(log: Log, leader: Leader, clock: Clock) {
         let took;
         (proposer, took) = pass.await;
         if took > QUICK {
-            tokio::time::sleep(took.min(LOOK)).await;
+            tokio::time::sleep(took.min(POLL_INTERVAL)).await;
         }
     }
 }
@@ -145,7 +145,7 @@ impl Planners {
 /// 32 random bytes in hex.
 fn ticket() -> String {
     let bytes: [u8; 32] = rand::random();
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(bytes)
 }
 
 #[cfg(test)]

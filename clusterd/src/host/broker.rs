@@ -24,7 +24,7 @@ pub use requests::{files, volume};
 pub use snapshots::{DiskPart, Writer};
 
 /// A server that does not answer by then is taken for silent.
-const LOOK_TIMEOUT: Duration = Duration::from_secs(4);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The timeout for creating a disk, excluding the time to copy an image.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(600);
 /// A part of a disk as it was is read or put back within seconds, where its storage answers.

@@ -312,7 +312,9 @@ impl Groups {
                     "this host has no cgroup controller `{}`; boot with it enabled (cgroup_enable={0}), or delegate it to clusterd's unit (Delegate=yes)",
                     controller.as_str()
                 )),
-                Some(hierarchy) => self.limit(hierarchy, name, controller, limits),
+                Some(hierarchy) => self
+                    .limit(hierarchy, name, controller, limits)
+                    .map_err(|error| error.to_string()),
             };
             measures.push(match set {
                 Ok(detail) => Measure::applied(controller.measure(), detail),
@@ -328,35 +330,26 @@ impl Groups {
         name: &str,
         controller: Controller,
         limits: &Limits,
-    ) -> Result<String, String> {
+    ) -> Result<String, LimitError> {
         let group = self.group(hierarchy, name);
-        let failed = |path: &Path, error: &io::Error| {
-            let advice = match error.kind() {
-                io::ErrorKind::PermissionDenied => {
-                    "; run clusterd as root, or delegate its cgroup to it (Delegate=yes)"
-                }
-                io::ErrorKind::ReadOnlyFilesystem => "; mount the cgroup file systems writable",
-                io::ErrorKind::ResourceBusy => {
-                    "; run clusterd in its own subgroup (DelegateSubgroup=daemon)"
-                }
-                _ => "",
-            };
-            format!("{}: {error}{advice}", path.display())
+        let failed = |path: &Path, error| LimitError {
+            path: path.to_owned(),
+            error,
         };
         let folder = self.folder(hierarchy);
         let above = [hierarchy.base.clone(), hierarchy.base.join(FOLDER), folder];
         for (level, path) in above.iter().enumerate() {
             if level > 0 {
-                make_directory(path).map_err(|error| failed(path, &error))?;
+                make_directory(path).map_err(|error| failed(path, error))?;
             }
             if hierarchy.version == Version::V2 {
-                hand_down(path, &hierarchy.controllers).map_err(|error| failed(path, &error))?;
+                hand_down(path, &hierarchy.controllers).map_err(|error| failed(path, error))?;
             }
         }
-        make_directory(&group).map_err(|error| failed(&group, &error))?;
+        make_directory(&group).map_err(|error| failed(&group, error))?;
         for (file, value) in settings(hierarchy.version, controller, limits) {
             let file = group.join(file);
-            std::fs::write(&file, value).map_err(|error| failed(&file, &error))?;
+            std::fs::write(&file, value).map_err(|error| failed(&file, error))?;
         }
         Ok(format!(
             "{}, set in {}",
@@ -457,6 +450,26 @@ pub struct JoinError {
     pid: u32,
     group: PathBuf,
     source: io::Error,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("{}: {error}{}", path.display(), advice(error))]
+struct LimitError {
+    path: PathBuf,
+    error: io::Error,
+}
+
+fn advice(error: &io::Error) -> &'static str {
+    match error.kind() {
+        io::ErrorKind::PermissionDenied => {
+            "; run clusterd as root, or delegate its cgroup to it (Delegate=yes)"
+        }
+        io::ErrorKind::ReadOnlyFilesystem => "; mount the cgroup file systems writable",
+        io::ErrorKind::ResourceBusy => {
+            "; run clusterd in its own subgroup (DelegateSubgroup=daemon)"
+        }
+        _ => "",
+    }
 }
 
 fn group_name(folder: &str) -> String {

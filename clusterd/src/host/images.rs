@@ -1,19 +1,16 @@
 //! Tracks the image imports that run through this node, and cleans up abandoned ones.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cluster_model::{Command, ImageChange, Name, NodeId};
+use host_util::lock::MutexExt;
 
 use crate::log::Log;
 
-// Former names, kept for programs that use them.
-#[doc(hidden)]
-pub use self::ImageImports as Carried;
-
 /// How often it is looked whether one is stranded.
-const LOOK: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The image imports in progress on this node. Clones share the set.
 #[derive(Clone, Debug, Default)]
@@ -21,27 +18,27 @@ pub struct ImageImports(Arc<Mutex<BTreeSet<Name>>>);
 
 /// While it lives, an image comes.
 #[derive(Debug)]
-pub struct Carrying {
+pub struct ImportGuard {
     all: ImageImports,
     name: Name,
 }
 
 impl ImageImports {
     fn names(&self) -> std::sync::MutexGuard<'_, BTreeSet<Name>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.locked()
     }
 
     /// Begins to bring one in, before the log knows of it; `None`: one of that name comes already.
-    pub fn carry(&self, name: &Name) -> Option<Carrying> {
+    pub fn carry(&self, name: &Name) -> Option<ImportGuard> {
         let is_new = self.names().insert(name.clone());
-        is_new.then(|| Carrying {
+        is_new.then(|| ImportGuard {
             all: self.clone(),
             name: name.clone(),
         })
     }
 }
 
-impl Drop for Carrying {
+impl Drop for ImportGuard {
     fn drop(&mut self) {
         self.all.names().remove(&self.name);
     }
@@ -50,7 +47,7 @@ impl Drop for Carrying {
 /// Gives up what is stranded, again and again.
 pub async fn give_up_stranded(me: NodeId, log: Log, carried: ImageImports) {
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let state = log.state();
         if state.images.is_empty() {
             continue;
@@ -74,3 +71,7 @@ pub async fn give_up_stranded(me: NodeId, log: Log, carried: ImageImports) {
         }
     }
 }
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use self::{ImageImports as Carried, ImportGuard as Carrying};

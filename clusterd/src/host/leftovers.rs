@@ -10,13 +10,13 @@ use super::retries::Subject;
 use crate::log::Log;
 
 /// How often it is looked what is to be deleted.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A file that could not be deleted is tried again after this, and then ever later.
 const PAUSE: Duration = Duration::from_secs(2);
 const PAUSE_MAX: Duration = Duration::from_secs(300);
 
 /// A file that this node has seen waiting.
-struct Waiting {
+struct PendingDeletion {
     /// Whose turn comes later begins later: the first usually does it all.
     due: tokio::time::Instant,
     pause: Duration,
@@ -24,9 +24,9 @@ struct Waiting {
 
 /// Deletes what is left, again and again. Two nodes may try the same file: it is gone once.
 pub async fn delete(me: NodeId, log: Log, host: Host) {
-    let mut waiting: BTreeMap<String, Waiting> = BTreeMap::new();
+    let mut waiting: BTreeMap<String, PendingDeletion> = BTreeMap::new();
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let state = log.state();
         let leader = log.raft.leader();
         let mut known = std::mem::take(&mut waiting);
@@ -35,8 +35,8 @@ pub async fn delete(me: NodeId, log: Log, host: Host) {
                 continue;
             };
             let now = tokio::time::Instant::now();
-            let mut wait = known.remove(key).unwrap_or(Waiting {
-                due: now + PAUSE_MAX.min(turn * 15 * LOOK),
+            let mut wait = known.remove(key).unwrap_or(PendingDeletion {
+                due: now + PAUSE_MAX.min(turn * 15 * POLL_INTERVAL),
                 pause: PAUSE,
             });
             if wait.due <= now

@@ -13,31 +13,31 @@ const LOG_BYTES_MAX: u64 = 16 << 20;
 /// ...and this much of its end is kept beside it.
 const KEPT_BYTES: u64 = 1 << 20;
 /// How often logs are looked at.
-const LOOK: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Cuts logs for as long as its task lives.
 pub async fn keep_short(data_dir: PathBuf) {
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let folder = data_dir.clone();
         // Files of a slow disk are nothing for the tasks that renew leases.
-        let _ = tokio::task::spawn_blocking(move || look(&folder)).await;
+        let _ = tokio::task::spawn_blocking(move || rotate_all(&folder)).await;
     }
 }
 
-fn look(data_dir: &Path) {
+fn rotate_all(data_dir: &Path) {
     let machines = std::fs::read_dir(data_dir.join("vms"));
     let machines = machines.into_iter().flatten().flatten();
     let logs = machines.map(|machine| machine.path().join("log"));
     for log in logs.chain([data_dir.join("broker.log")]) {
-        if let Err(error) = cut(&log, LOG_BYTES_MAX, KEPT_BYTES) {
+        if let Err(error) = rotate(&log, LOG_BYTES_MAX, KEPT_BYTES) {
             tracing::debug!(log = %log.display(), %error, "cannot rotate a log file");
         }
     }
 }
 
 /// Cuts one that is too long; its end goes to `<log>.old`.
-fn cut(log: &Path, longest: u64, kept: u64) -> io::Result<()> {
+fn rotate(log: &Path, longest: u64, kept: u64) -> io::Result<()> {
     let mut file = File::options().read(true).write(true).open(log)?;
     let length = file.metadata()?.len();
     if length <= longest {
@@ -67,10 +67,10 @@ mod tests {
             .open(&log)
             .expect("a log");
         writer.write_all(&[b'a'; 90]).expect("written");
-        cut(&log, 100, 10).expect("looked at");
+        rotate(&log, 100, 10).expect("looked at");
         assert_eq!(std::fs::read(&log).expect("there").len(), 90);
         writer.write_all(&[b'b'; 20]).expect("written");
-        cut(&log, 100, 10).expect("cut");
+        rotate(&log, 100, 10).expect("cut");
         writer.write_all(b"more").expect("written");
         assert_eq!(std::fs::read(&log).expect("there"), b"more");
         let old = std::fs::read(folder.path().join("log.old")).expect("kept");

@@ -54,7 +54,7 @@ impl MachineFile {
 
 /// Where the machine is to run.
 #[derive(Clone, Copy, Debug)]
-pub struct Place<'r> {
+pub struct HostContext<'r> {
     /// This node.
     pub node: NodeId,
     /// The address its connections come from.
@@ -148,7 +148,11 @@ impl Files<'_> {
         })
     }
 
-    fn qemu(self, place: Place<'_>, token: Token) -> Result<Option<MachineQemu>, BrokerError> {
+    fn qemu(
+        self,
+        host_context: HostContext<'_>,
+        token: Token,
+    ) -> Result<Option<MachineQemu>, BrokerError> {
         let Some(pc) = self.vm.pc() else {
             return Ok(None);
         };
@@ -156,12 +160,12 @@ impl Files<'_> {
         let facts = self
             .state
             .nodes
-            .get(&place.node)
+            .get(&host_context.node)
             .and_then(|node| node.facts.qemu.as_ref());
         let memory = self.vm.resumed().and_then(Snapshot::memory_file);
         let memory = memory.map(|it| self.file(it.volume, &it.path, it.size_bytes));
         Ok(Some(MachineQemu {
-            program: place.qemu.to_owned(),
+            program: host_context.qemu.to_owned(),
             kvm: facts.is_some_and(|facts| facts.qemu.kvm),
             cpu: self.vm.qemu_cpu.clone(),
             cpu_extras: self.vm.qemu_cpu_extras.clone(),
@@ -239,13 +243,13 @@ fn nics(
 pub(crate) fn devices(
     state: &ClusterState,
     vm: &Vm,
-    place: Place<'_>,
+    host_context: HostContext<'_>,
     bridges: &BTreeMap<String, String>,
 ) -> Result<MachineDevices, BrokerError> {
-    let relays = place.relays;
+    let relays = host_context.relays;
     Ok(MachineDevices {
         disks: Files { state, vm, relays }.disks(false)?,
-        nics: nics(state, vm, (place.node, vm.ownership.token), bridges),
+        nics: nics(state, vm, (host_context.node, vm.ownership.token), bridges),
         removed: state.device_changes(vm).removed,
         attaching: vm.hotplug.attaching,
         problem: None,
@@ -261,18 +265,19 @@ pub fn write(
     state: &ClusterState,
     vm: &Vm,
     token: Token,
-    place: Place<'_>,
+    host_context: HostContext<'_>,
     bridges: &BTreeMap<String, String>,
     incoming: Option<Incoming>,
 ) -> Result<MachineFile, BrokerError> {
     let files = Files {
         state,
         vm,
-        relays: place.relays,
+        relays: host_context.relays,
     };
     let disks = files.disks(incoming.is_none())?;
-    let nics = nics(state, vm, (place.node, token), bridges);
-    let has_vlan = (vm.spec.nics.iter()).any(|nic| state.port_of(nic, place.node).1.is_some());
+    let nics = nics(state, vm, (host_context.node, token), bridges);
+    let has_vlan =
+        (vm.spec.nics.iter()).any(|nic| state.port_of(nic, host_context.node).1.is_some());
     let has_device_options = vm.pc().is_some_and(|pc| pc.smbios_serial.is_some())
         || disks
             .iter()
@@ -291,9 +296,12 @@ pub fn write(
         vm_id: vm.id,
         birth_id: Some(state.birth_of(vm.id).vm).filter(|id| *id != vm.id),
         vm_name: vm.name.as_str().to_owned(),
-        node_id: place.node,
-        node_uid: state.nodes.get(&place.node).map_or(0, |node| node.uid),
-        node_address: (!place.address.is_unspecified()).then_some(place.address),
+        node_id: host_context.node,
+        node_uid: state
+            .nodes
+            .get(&host_context.node)
+            .map_or(0, |node| node.uid),
+        node_address: (!host_context.address.is_unspecified()).then_some(host_context.address),
         token,
         memory_mib: vm.spec.memory_mib,
         vcpus: vm.spec.vcpus,
@@ -307,8 +315,8 @@ pub fn write(
         witness: vm.spec.witness.as_ref().map(Into::into),
         on_isolation: vm.spec.on_isolation,
         on_reboot: vm.spec.on_reboot,
-        wishes: wishes(state, vm, place.relays)?,
-        qemu: files.qemu(place, token)?,
+        wishes: wishes(state, vm, host_context.relays)?,
+        qemu: files.qemu(host_context, token)?,
         incoming,
         // The environment of `clusterd` is its monitors' too.
         log: None,
@@ -341,6 +349,10 @@ const SPARE_DISKS: u64 = 8;
 pub fn tap_name(token: Token, number: usize) -> String {
     format!("bt{}n{number}", token.0)
 }
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use self::HostContext as Place;
 
 #[cfg(test)]
 mod tests {
@@ -416,7 +428,7 @@ mod tests {
     fn a_monitor_reads_what_the_log_says_whom_it_becomes_and_what_was_done_to_it() {
         let state = state();
         let vm = state.vms.values().next().expect("the machine was let in");
-        let place = Place {
+        let host_context = HostContext {
             node: NodeId(1),
             address: "127.0.0.9".parse().unwrap(),
             relays: &Relays::default(),
@@ -435,7 +447,7 @@ mod tests {
             &state,
             vm,
             Token(5),
-            place,
+            host_context,
             &bridges,
             Some(incoming.clone()),
         )
@@ -450,7 +462,7 @@ mod tests {
         assert_eq!((read.token, read.memory_mib, read.vcpus), (Token(5), 64, 2));
         assert_eq!(read.boot, vm.spec.boot);
         assert_eq!(read.witness.as_deref(), Some("/w".as_ref()));
-        assert_eq!(read.node_address, Some(place.address));
+        assert_eq!(read.node_address, Some(host_context.address));
         let disk = &read.disks[0];
         assert_eq!(
             (disk.volume.as_str(), disk.path.as_str()),

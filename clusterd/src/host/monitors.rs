@@ -19,9 +19,11 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::host::confine::Confiner;
-use crate::host::process;
-use crate::host::reserved_ports::ReservedPorts;
+use self::directory::{client, private_directory};
+use self::spawn::first_status;
+use super::confine::Confiner;
+use super::process;
+use super::reserved_ports::ReservedPorts;
 
 mod devices;
 mod directory;
@@ -34,10 +36,8 @@ pub(crate) use devices::CopyTargets;
 pub use directory::{name_of_incoming, name_of_start};
 pub use monitor::{Monitor, MonitorError};
 
-use directory::{client, private_folder};
-use spawn::first_status;
+pub(crate) use spawn::{HelperError, missing_certificates, qemu_probe_with_cpu};
 pub use spawn::{cpu_features, migration_support, qemu_facts, qemu_probe};
-pub(crate) use spawn::{missing_certificates, qemu_probe_with_cpu};
 
 /// A monitor found at start that does not answer for this long is ended: nothing is known of it.
 const FOUND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -75,7 +75,7 @@ impl Monitors {
         confiner: Confiner,
     ) -> std::io::Result<Monitors> {
         let folder = data_dir.join("vms");
-        private_folder(&folder)?;
+        private_directory(&folder)?;
         let monitors = Monitors {
             inner: Arc::new(Inner {
                 program,
@@ -90,7 +90,7 @@ impl Monitors {
         for entry in std::fs::read_dir(&folder)? {
             let folder: Arc<Path> = entry?.path().into();
             for pid in process::of_folder(&folder) {
-                found.push(monitors.find_again(folder.clone(), pid));
+                found.push(monitors.reconnect(folder.clone(), pid));
             }
         }
         futures::future::join_all(found).await;
@@ -100,7 +100,7 @@ impl Monitors {
         Ok(monitors)
     }
 
-    async fn find_again(&self, folder: Arc<Path>, pid: u32) {
+    async fn reconnect(&self, folder: Arc<Path>, pid: u32) {
         let client = client(&folder);
         let is_alive = || process::belongs(pid, &folder);
         match first_status(&client, is_alive, FOUND_TIMEOUT).await {
@@ -109,7 +109,7 @@ impl Monitors {
                 self.watch(folder, pid, status, client);
             }
             Err(why) => {
-                tracing::warn!(pid, folder = %folder.display(), why, "stopping a monitor that does not answer");
+                tracing::warn!(pid, folder = %folder.display(), why = why.to_string(), "stopping a monitor that does not answer");
                 process::kill(pid, &folder);
                 process::wait_gone(pid, &folder, KILL_TIMEOUT).await;
             }

@@ -1,10 +1,11 @@
 //! Finds this host's addresses on the migration networks.
 
 use std::net::{IpAddr, SocketAddr, TcpListener};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use cluster_model::migration::networks::Networks;
+use host_util::lock::MutexExt;
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
 
@@ -63,7 +64,7 @@ impl OffNetworks {
     /// Whether that lasts, being so or not now.
     pub fn lasts(&self, is_off: bool) -> bool {
         const PATIENCE: Duration = Duration::from_secs(5);
-        let mut since = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut since = self.0.locked();
         match is_off {
             true => since.get_or_insert_with(Instant::now).elapsed() >= PATIENCE,
             false => {

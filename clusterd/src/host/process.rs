@@ -10,7 +10,7 @@ use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
 /// How often a wait looks.
-const LOOK: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Whether `pid` surely lives and its command line names something inside `folder`.
 pub fn belongs(pid: u32, folder: &Path) -> bool {
@@ -94,7 +94,7 @@ pub async fn wait_gone(pid: u32, folder: &Path, within: Duration) -> bool {
         if tokio::time::Instant::now() >= deadline {
             return false;
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     true
 }

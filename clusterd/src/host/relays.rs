@@ -1,9 +1,10 @@
 //! The nodes through which this node reaches storage servers, as determined by [`super::storage_paths`].
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use cluster_model::VolumeId;
+use host_util::lock::MutexExt;
 use proto::broker::Relay;
 
 /// By volume; the servers of those that are not there are reached directly. Clones are the same.
@@ -22,6 +23,6 @@ impl Relays {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<VolumeId, Relay>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.locked()
     }
 }

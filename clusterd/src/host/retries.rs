@@ -3,10 +3,11 @@
 //! Heartbeats carry them to `vm show`, `why` and `status`. They are not stored: after a restart, the next failure records them again.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use cluster_model::VmId;
+use host_util::lock::MutexExt;
 use serde::{Deserialize, Serialize};
 
 /// An operation that is not retried within this time after it was due has been abandoned.
@@ -96,7 +97,7 @@ impl Retries {
     }
 
     fn entries(&self) -> MutexGuard<'_, BTreeMap<Subject, Entry>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.locked()
     }
 }
 

@@ -27,9 +27,9 @@ use crate::log::Log;
 use crate::net::Dialer;
 
 /// How often it is all said again, while a way leads through a node...
-const LOOK: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// ...and until one is found.
-const LOOK_SOON: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// How long another node may take to say where it lets us through.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -39,7 +39,7 @@ fn redirected(
 ) -> impl Iterator<Item = (NodeId, &Volume, &cluster_model::replicated::state::Redirect)> {
     state.volumes.values().flat_map(|volume| {
         let ways = volume.redirected.iter();
-        ways.map(move |(node, way)| (*node, volume, way))
+        ways.map(move |(node, redirect)| (*node, volume, redirect))
     })
 }
 
@@ -53,9 +53,9 @@ pub async fn let_through(
     state: &ClusterState,
     host: &Host,
 ) -> Result<LetThroughReply, BrokerError> {
-    let through_me = redirected(state).filter(|(_, _, way)| way.through == me);
-    let relayed = through_me.map(|(_, volume, way)| Relayed {
-        ticket: way.ticket.clone(),
+    let through_me = redirected(state).filter(|(_, _, redirect)| redirect.through == me);
+    let relayed = through_me.map(|(_, volume, redirect)| Relayed {
+        ticket: redirect.ticket.clone(),
         url: volume.url.clone(),
     });
     let own = config.source_address();
@@ -85,15 +85,15 @@ pub async fn keep(me: NodeId, config: Arc<Config>, log: Log, host: Host, dialer:
         config,
         host,
         dialer,
-        lets_through: false,
-        told: HashMap::new(),
+        is_relaying: false,
+        sent: HashMap::new(),
     };
     loop {
         let now = state.borrow_and_update().clone();
-        let again = reconciler.look(&now).await;
+        let again = reconciler.reconcile(&now).await;
         if again.is_some() {
             // The log may be busy, and others are asked each time.
-            tokio::time::sleep(LOOK_SOON).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
         let again = async {
             match again {
@@ -115,21 +115,21 @@ struct PathReconciler {
     host: Host,
     dialer: Dialer,
     /// Somebody may have been let through.
-    lets_through: bool,
+    is_relaying: bool,
     /// What each monitor was told last, by nonce; who was told nothing reaches all directly, or as its machine file says.
-    told: HashMap<u64, Vec<Way>>,
+    sent: HashMap<u64, Vec<Way>>,
 }
 
 impl PathReconciler {
     /// Says after what time it is to be said again if nothing changes.
-    async fn look(&mut self, state: &ClusterState) -> Option<Duration> {
-        let through_me = redirected(state).any(|(_, _, way)| way.through == self.me);
-        if through_me || self.lets_through {
+    async fn reconcile(&mut self, state: &ClusterState) -> Option<Duration> {
+        let through_me = redirected(state).any(|(_, _, redirect)| redirect.through == self.me);
+        if through_me || self.is_relaying {
             let done = let_through(self.me, &self.config, state, &self.host).await;
             if let Err(error) = &done {
                 tracing::warn!(%error, "cannot relay storage I/O for other nodes");
             }
-            self.lets_through = through_me || done.is_err();
+            self.is_relaying = through_me || done.is_err();
         }
         let own: Vec<_> = redirected(state)
             .filter(|(node, ..)| *node == self.me)
@@ -137,22 +137,22 @@ impl PathReconciler {
         let mut offers = BTreeMap::new();
         for through in own
             .iter()
-            .map(|(_, _, way)| way.through)
+            .map(|(_, _, redirect)| redirect.through)
             .collect::<BTreeSet<_>>()
         {
             offers.insert(through, self.ask(state, through).await);
         }
-        let ways = own.iter().filter_map(|(_, volume, way)| {
+        let ways = own.iter().filter_map(|(_, volume, redirect)| {
             // Who does not answer may let us through all the same: a `clusterd` that starts anew cuts nobody off.
-            let offer = offers.get(&way.through)?.as_ref();
+            let offer = offers.get(&redirect.through)?.as_ref();
             let known = self.host.broker.relays().to(volume.id);
             let relay = offer.map_or_else(
-                || known.filter(|known| known.ticket == way.ticket),
+                || known.filter(|known| known.ticket == redirect.ticket),
                 |(address, certificate)| {
                     Some(Relay {
                         address: address.to_string(),
                         certificate: certificate.clone(),
-                        ticket: way.ticket.clone(),
+                        ticket: redirect.ticket.clone(),
                     })
                 },
             );
@@ -171,10 +171,10 @@ impl PathReconciler {
         self.host.broker.relays().set(ways);
         if for_monitors.len() < own.len() {
             // Monitors may have a way that works, of before this daemon started: they are told nothing that takes it away.
-            return Some(LOOK_SOON);
+            return Some(RETRY_INTERVAL);
         }
-        let all_told = self.tell(&for_monitors).await;
-        (!own.is_empty() || self.lets_through || !all_told).then_some(LOOK)
+        let all_updated = self.update_monitors(&for_monitors).await;
+        (!own.is_empty() || self.is_relaying || !all_updated).then_some(POLL_INTERVAL)
     }
 
     /// Where that node lets us through.
@@ -199,22 +199,22 @@ impl PathReconciler {
     }
 
     /// Tells every monitor that does not know; says whether all do now.
-    async fn tell(&mut self, ways: &[Way]) -> bool {
+    async fn update_monitors(&mut self, ways: &[Way]) -> bool {
         let table = self.host.monitors.table().borrow().clone();
-        self.told.retain(|nonce, _| table.contains_key(nonce));
+        self.sent.retain(|nonce, _| table.contains_key(nonce));
         let mut telling = JoinSet::new();
         for (nonce, monitor) in table.iter() {
-            if self.told.get(nonce).is_some_and(|told| told == ways) {
+            if self.sent.get(nonce).is_some_and(|sent| sent == ways) {
                 continue;
             }
             let (nonce, monitor, ways) = (*nonce, monitor.clone(), ways.to_vec());
             telling.spawn(async move { (nonce, monitor.take_ways(ways).await) });
         }
         let mut all = true;
-        while let Some(told) = telling.join_next().await {
-            match told {
+        while let Some(sent) = telling.join_next().await {
+            match sent {
                 Ok((nonce, Ok(()))) => {
-                    self.told.insert(nonce, ways.to_vec());
+                    self.sent.insert(nonce, ways.to_vec());
                 }
                 Ok((_, Err(error))) => {
                     all = false;

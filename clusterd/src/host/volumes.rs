@@ -11,15 +11,15 @@ use super::{Host, VolumeProbe};
 use crate::log::Log;
 
 /// How often every volume is looked at; with what follows, a way that is cut is known within 5 s.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// One that did not answer is looked at again after this.
-const AGAIN: Duration = Duration::from_millis(400);
+const RETRY_INTERVAL: Duration = Duration::from_millis(400);
 /// A server that takes longer to say anything is taken for silent.
-const PATIENCE: Duration = Duration::from_millis(1_500);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// A volume that did not answer this often in a row is down: one lost packet is no news.
 const FAILURES: u8 = 2;
 /// Volumes that are looked at at once.
-const TOGETHER: usize = 8;
+const CONCURRENT_MAX: usize = 8;
 
 /// Looks at every volume, again and again.
 pub async fn watch(me: NodeId, log: Log, host: Host) {
@@ -27,7 +27,7 @@ pub async fn watch(me: NodeId, log: Log, host: Host) {
     loop {
         let is_new = |count: &u8| *count < FAILURES;
         let again = failures.values().any(is_new);
-        tokio::time::sleep(if again { AGAIN } else { LOOK }).await;
+        tokio::time::sleep(if again { RETRY_INTERVAL } else { POLL_INTERVAL }).await;
         let state = log.state();
         let here: Vec<&cluster_model::Volume> = state
             .volumes
@@ -38,7 +38,7 @@ pub async fn watch(me: NodeId, log: Log, host: Host) {
         host.volume_probes.send_modify(|probes| {
             probes.retain(|id, _| here.iter().any(|volume| volume.id == *id));
         });
-        for volumes in here.chunks(TOGETHER) {
+        for volumes in here.chunks(CONCURRENT_MAX) {
             let looks = volumes.iter().map(|volume| {
                 let owner = state.volume_owner(volume.id);
                 let request = ProbeVolumeRequest {
@@ -51,7 +51,8 @@ pub async fn watch(me: NodeId, log: Log, host: Host) {
                 let broker = &host.broker;
                 async move {
                     let begun = Instant::now();
-                    let probe = tokio::time::timeout(PATIENCE, broker.probe_volume(request)).await;
+                    let probe =
+                        tokio::time::timeout(PROBE_TIMEOUT, broker.probe_volume(request)).await;
                     (volume.id, probe, begun.elapsed())
                 }
             });

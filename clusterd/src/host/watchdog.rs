@@ -4,7 +4,6 @@
 //! process, which feeds the device. `cluster_model::ownership::watchdog` has the rules and the timing.
 
 mod broker_writes;
-mod device;
 pub mod holder;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,20 +19,20 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use self::broker_writes::BrokerWrites;
-pub use self::broker_writes::WatchedCall;
-use self::device::Device;
-pub use self::device::{check, is_software};
 use self::holder::Request;
 use super::Host;
 use super::broker::Broker;
 use super::monitors::Monitor;
-use crate::lease::Lease;
 use crate::log::Log;
+use crate::node_lease::Lease;
+use crate::watchdog_device::Device;
+
+pub use self::broker_writes::WatchedCall;
 
 /// How often it is fed: a fraction of the shortest time that one may wait.
-const PAUSE: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A machine that is to run waits for it no longer than this.
-const SOON: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// For so long a file system may take to write out what it has been given; without an answer the watchdog is not fed.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 /// For so long a machine's start waits until the watchdog is armed.
@@ -54,18 +53,18 @@ pub struct NotArmed {
 pub struct Watchdog {
     path: Option<Arc<Path>>,
     /// Is there while it is armed, and says which: a daemon that has died left it so, and the next one goes on.
-    mark: PathBuf,
+    marker: PathBuf,
     /// The holder's socket.
     socket: PathBuf,
     /// Why it is not armed; `None` while it is.
     idle: Arc<watch::Sender<Option<String>>>,
     broker_writes: BrokerWrites,
     /// This node and its broker, once [`keep`] runs.
-    keeper: Arc<OnceLock<(NodeId, Broker)>>,
+    node: Arc<OnceLock<(NodeId, Broker)>>,
 }
 
 /// A line that is another one after each boot of this host.
-fn boot() -> String {
+fn boot_id() -> String {
     std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default()
 }
 
@@ -83,18 +82,18 @@ impl Watchdog {
     /// # Errors
     /// When it cannot be opened: a node with a watchdog that it cannot arm would be trusted with what it cannot keep.
     pub fn new(path: Option<&Path>, data_dir: &Path) -> Result<Watchdog, Unusable> {
-        let mark = data_dir.join("watchdog");
-        let armed = std::fs::read_to_string(&mark).ok();
+        let marker = data_dir.join("watchdog");
+        let armed = std::fs::read_to_string(&marker).ok();
         // A host that has booted since has it disarmed.
-        let armed = armed.and_then(|text| Some(text.strip_prefix(&boot())?.into()));
+        let armed = armed.and_then(|text| Some(text.strip_prefix(&boot_id())?.into()));
         let armed: Option<PathBuf> = armed;
         let watchdog = Watchdog {
             path: armed.as_deref().or(path).map(Arc::from),
-            mark,
+            marker,
             idle: Arc::new(watch::Sender::new(Some("no VM has needed it yet".into()))),
             socket: data_dir.join("watchdog.sock"),
             broker_writes: BrokerWrites::default(),
-            keeper: Arc::default(),
+            node: Arc::default(),
         };
         let Some(path) = &watchdog.path else {
             return Ok(watchdog);
@@ -120,7 +119,7 @@ impl Watchdog {
                 .and_then(|_| device.feed());
             usable.and(device.disarm())
         });
-        result.and(std::fs::remove_file(&self.mark))
+        result.and(std::fs::remove_file(&self.marker))
     }
 
     /// Waits until it is armed, where there is one.
@@ -165,14 +164,14 @@ impl Watchdog {
     }
 
     fn is_armed(&self) -> bool {
-        self.path.is_some() && self.mark.exists()
+        self.path.is_some() && self.marker.exists()
     }
 
     /// Called before the device is opened, so that a daemon that restarts in between takes care of it.
     fn mark_armed(&self, path: &Path) -> io::Result<()> {
-        let partial = self.mark.with_extension("new");
-        std::fs::write(&partial, format!("{}{}", boot(), path.display()))?;
-        std::fs::rename(partial, &self.mark)
+        let partial = self.marker.with_extension("new");
+        std::fs::write(&partial, format!("{}{}", boot_id(), path.display()))?;
+        std::fs::rename(partial, &self.marker)
     }
 
     async fn feed(&self, path: &Path, safe_at_ns: u64) -> io::Result<()> {
@@ -194,7 +193,7 @@ impl Watchdog {
         if !holder::call(&self.socket, Request::Disarm).await? {
             Device::open(path)?.disarm()?;
         }
-        std::fs::remove_file(&self.mark)
+        std::fs::remove_file(&self.marker)
     }
 
     /// Applies the result of the safety check that began at `checked_at_ns`.
@@ -230,26 +229,26 @@ impl Watchdog {
     /// Waits briefly for the broker to end the calls that this daemon has abandoned.
     async fn broker_has_finished(&self) -> bool {
         let has_written = !self.broker_writes.current().directories.is_empty();
-        let Some((_, broker)) = self.keeper.get().filter(|_| has_written) else {
+        let Some((_, broker)) = self.node.get().filter(|_| has_written) else {
             return true;
         };
         let finished = async {
             while !broker.is_idle().await {
-                tokio::time::sleep(SOON).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
         tokio::time::timeout(SYNC_TIMEOUT, finished).await.is_ok()
     }
 
     /// Disarms the watchdog if the stopping daemon leaves no writer behind. Otherwise the timer keeps running.
-    pub async fn end(&self, machines: usize, state: &ClusterState) {
-        let keeper = self.keeper.get();
-        if machines == 0 && self.is_armed() && self.broker_has_finished().await {
-            let mut synced = Synced {
-                owed: all_shared(state, keeper.map(|(me, _)| *me)),
-                ..Synced::default()
+    pub async fn end(&self, monitors: usize, state: &ClusterState) {
+        let node = self.node.get();
+        if monitors == 0 && self.is_armed() && self.broker_has_finished().await {
+            let mut syncs = PendingSyncs {
+                dirty: all_shared(state, node.map(|(me, _)| *me)),
+                ..PendingSyncs::default()
             };
-            if synced.is_all_out().await {
+            if syncs.flush_all().await {
                 self.set(WatchdogState::Disarmed, host_util::clock::boottime_ns())
                     .await;
             }
@@ -264,44 +263,44 @@ impl Watchdog {
 
 /// Directories in which something may have been written that has not left this host.
 #[derive(Debug, Default)]
-struct Synced {
-    owed: BTreeSet<PathBuf>,
+struct PendingSyncs {
+    dirty: BTreeSet<PathBuf>,
     /// One at a time: a file system that takes nothing takes a thread.
-    under_way: Option<(BTreeSet<PathBuf>, JoinHandle<io::Result<()>>)>,
+    in_progress: Option<(BTreeSet<PathBuf>, JoinHandle<io::Result<()>>)>,
 }
 
-impl Synced {
+impl PendingSyncs {
     /// Has all that was written there leave this host; whether it has.
-    async fn is_all_out(&mut self) -> bool {
-        if self.under_way.is_none() && !self.owed.is_empty() {
-            let folders = std::mem::take(&mut self.owed);
-            let all = folders.clone();
+    async fn flush_all(&mut self) -> bool {
+        if self.in_progress.is_none() && !self.dirty.is_empty() {
+            let directories = std::mem::take(&mut self.dirty);
+            let all = directories.clone();
             let syncing = tokio::task::spawn_blocking(move || {
                 all.iter()
-                    .try_for_each(|folder| Ok(nix::unistd::syncfs(File::open(folder)?)?))
+                    .try_for_each(|directory| Ok(nix::unistd::syncfs(File::open(directory)?)?))
             });
-            self.under_way = Some((folders, syncing));
+            self.in_progress = Some((directories, syncing));
         }
-        let Some((folders, syncing)) = &mut self.under_way else {
+        let Some((directories, syncing)) = &mut self.in_progress else {
             return true;
         };
-        let Ok(synced) = tokio::time::timeout(SYNC_TIMEOUT, syncing).await else {
+        let Ok(syncs) = tokio::time::timeout(SYNC_TIMEOUT, syncing).await else {
             tracing::error!("VM writes to a shared directory have not been flushed yet");
             return false;
         };
-        let failed = match synced {
+        let failed = match syncs {
             Ok(Ok(())) => None,
             Ok(Err(error)) => Some(error.to_string()),
             Err(error) => Some(error.to_string()),
         };
-        let folders = std::mem::take(folders);
-        self.under_way = None;
+        let directories = std::mem::take(directories);
+        self.in_progress = None;
         if let Some(error) = failed {
             tracing::error!(error, "cannot flush VM writes to a shared directory");
-            self.owed.extend(folders);
+            self.dirty.extend(directories);
             return false;
         }
-        self.owed.is_empty()
+        self.dirty.is_empty()
     }
 }
 
@@ -309,12 +308,12 @@ impl Synced {
 fn all_shared(state: &ClusterState, me: Option<NodeId>) -> BTreeSet<PathBuf> {
     let volumes = state.volumes.values();
     let volumes = volumes.filter(|volume| me.is_none_or(|me| volume.reaches(me)));
-    let folders = volumes.filter_map(|volume| state.shared_directory(volume));
-    folders.map(PathBuf::from).collect()
+    let directories = volumes.filter_map(|volume| state.shared_directory(volume));
+    directories.map(PathBuf::from).collect()
 }
 
 /// What the watchdog is to be about.
-struct Look {
+struct SafetyCheck {
     me: NodeId,
     log: Log,
     host: Host,
@@ -322,19 +321,19 @@ struct Look {
     /// Machines of the last look, and where they write.
     known: BTreeMap<u64, BTreeSet<PathBuf>>,
     /// Of them, those that stand still without a lease, and whose directories have been owed since: they write nothing more.
-    rest: BTreeSet<u64>,
-    synced: Synced,
+    quiesced: BTreeSet<u64>,
+    syncs: PendingSyncs,
     /// Whether the lease has lapsed since the broker was last seen idle.
     broker_outlived_lease: bool,
 }
 
-impl Look {
+impl SafetyCheck {
     /// Whether a machine writes by this node's lease, or by what it was given of it.
     fn is_covered(&self, state: &ClusterState, monitor: &Monitor) -> bool {
         let owner = state.vms.get(&monitor.vm()).map(|vm| vm.ownership.owner);
         let now_ns = self.host.clock.boottime_ns();
-        let given = monitor.status.lease_deadline_ns > now_ns;
-        owner == Some(Some(self.me)) && (given || self.lease.is_valid(now_ns))
+        let within_deadline = monitor.status.lease_deadline_ns > now_ns;
+        owner == Some(Some(self.me)) && (within_deadline || self.lease.is_valid(now_ns))
     }
 
     /// Whether the broker may be writing to a shared directory, and whether the lease covers that.
@@ -349,7 +348,7 @@ impl Look {
         if must_ask && self.host.broker.is_idle().await {
             // A call that is still on its way will find its deadline expired.
             self.broker_outlived_lease = false;
-            self.synced.owed.extend(tracked.finish(&writes));
+            self.syncs.dirty.extend(tracked.finish(&writes));
         }
         (true, !self.broker_outlived_lease)
     }
@@ -362,47 +361,47 @@ impl Look {
         let mut known = BTreeMap::new();
         for monitor in table.values() {
             let vm = state.vms.get(&monitor.vm()).into_iter();
-            let folders = vm.flat_map(|vm| state.shared_directories(vm));
-            let folders: BTreeSet<PathBuf> = folders.map(PathBuf::from).collect();
+            let directories = vm.flat_map(|vm| state.shared_directories(vm));
+            let directories: BTreeSet<PathBuf> = directories.map(PathBuf::from).collect();
             // After a restart the state may not have caught up with the VM yet.
             let is_unknown = is_new && state.vms.get(&monitor.vm()).is_none();
-            if !folders.is_empty() || is_unknown {
-                known.insert(monitor.nonce(), folders);
+            if !directories.is_empty() || is_unknown {
+                known.insert(monitor.nonce(), directories);
             }
         }
         let before = std::mem::replace(&mut self.known, known);
-        self.rest.retain(|nonce| self.known.contains_key(nonce));
+        self.quiesced.retain(|nonce| self.known.contains_key(nonce));
         let gone = before
             .into_iter()
             .filter(|(nonce, _)| !self.known.contains_key(nonce));
-        self.synced
-            .owed
-            .extend(gone.flat_map(|(_, folders)| folders));
-        let mut still = true;
+        self.syncs
+            .dirty
+            .extend(gone.flat_map(|(_, directories)| directories));
+        let mut monitors_safe = true;
         for nonce in self.known.keys() {
-            let covered = |look: &Look| {
-                let table = look.host.monitors.table();
+            let covered = |checker: &SafetyCheck| {
+                let table = checker.host.monitors.table();
                 let monitor = table.borrow().get(nonce).cloned();
                 monitor.map_or((false, true), |monitor| {
-                    (look.is_covered(&state, &monitor), monitor.stands_still())
+                    (checker.is_covered(&state, &monitor), monitor.stands_still())
                 })
             };
             if covered(self).0 {
-                self.rest.remove(nonce);
+                self.quiesced.remove(nonce);
                 continue;
             }
             self.host.monitors.refresh(*nonce).await;
-            let (covered, rests) = covered(self);
-            still &= covered || rests;
+            let (covered, is_quiesced) = covered(self);
+            monitors_safe &= covered || is_quiesced;
             // Once: others write there all the time, and have it take long.
-            if covered || !rests {
-                self.rest.remove(nonce);
-            } else if self.rest.insert(*nonce) {
-                self.synced.owed.extend(self.known[nonce].clone());
+            if covered || !is_quiesced {
+                self.quiesced.remove(nonce);
+            } else if self.quiesced.insert(*nonce) {
+                self.syncs.dirty.extend(self.known[nonce].clone());
             }
         }
         let (broker_writes, broker_covered) = self.check_broker().await;
-        let safe = still && broker_covered && self.synced.is_all_out().await;
+        let safe = monitors_safe && broker_covered && self.syncs.flush_all().await;
         dog(!self.known.is_empty() || is_new || broker_writes, safe)
     }
 }
@@ -412,62 +411,66 @@ pub async fn keep(me: NodeId, log: Log, host: Host, lease: Lease) {
     if host.watchdog.path.is_none() {
         return;
     }
-    host.watchdog
-        .keeper
-        .get_or_init(|| (me, host.broker.clone()));
+    host.watchdog.node.get_or_init(|| (me, host.broker.clone()));
     let mut table = host.monitors.table();
-    let mut look = Look {
+    let mut checker = SafetyCheck {
         me,
         log,
         host,
         lease,
         known: BTreeMap::new(),
-        rest: BTreeSet::new(),
-        synced: Synced::default(),
+        quiesced: BTreeSet::new(),
+        syncs: PendingSyncs::default(),
         broker_outlived_lease: false,
     };
-    if look.host.watchdog.is_armed() {
+    if checker.host.watchdog.is_armed() {
         // The life before may have owed it, and its broker may still be writing.
-        look.synced.owed = all_shared(&look.log.state(), Some(me));
+        checker.syncs.dirty = all_shared(&checker.log.state(), Some(me));
         drop(
-            look.host
+            checker
+                .host
                 .watchdog
                 .broker_writes
-                .begin(look.synced.owed.clone()),
+                .begin(checker.syncs.dirty.clone()),
         );
     }
     let mut was = None;
     loop {
         let checked_at_ns = host_util::clock::boottime_ns();
-        let wanted = look.now().await;
+        let wanted = checker.now().await;
         if wanted == WatchdogState::Left && was != Some(WatchdogState::Left) {
             tracing::error!(
                 "a VM could write to a shared directory without a lease; the watchdog is no longer fed, and resets this host within a minute unless the condition clears"
             );
         }
         was = Some(wanted);
-        look.host.watchdog.set(wanted, checked_at_ns).await;
+        checker.host.watchdog.set(wanted, checked_at_ns).await;
         tokio::select! {
-            () = tokio::time::sleep(PAUSE) => {}
-            () = look.host.watchdog.broker_writes.begun() => {}
+            () = tokio::time::sleep(CHECK_INTERVAL) => {}
+            () = checker.host.watchdog.broker_writes.begun() => {}
             changed = table.changed() => match changed {
                 // What was asked of monitors changes it, too.
-                Ok(()) => tokio::time::sleep(SOON).await,
+                Ok(()) => tokio::time::sleep(POLL_INTERVAL).await,
                 Err(_) => return,
             },
         }
     }
 }
 
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use crate::watchdog_device::{check, is_software};
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::watchdog_device::check;
 
     #[tokio::test]
     async fn a_starting_daemon_probes_an_idle_watchdog_and_does_not_feed_an_armed_one() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("device");
-        let new = |path| Watchdog::new(path, folder.path());
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("device");
+        let new = |path| Watchdog::new(path, directory.path());
         let refused = new(Some(&path)).unwrap_err().to_string();
         assert!(refused.contains("No such file"), "{refused}");
         std::fs::write(&path, "").unwrap();

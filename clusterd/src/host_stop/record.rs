@@ -1,10 +1,11 @@
 //! The file in which `host-stops` records what `host-started` must undo.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 
+use host_util::atomic_file;
 use serde::{Deserialize, Serialize};
 
 /// What remains to be undone.
@@ -52,12 +53,7 @@ impl Record {
             (false, false) => Stored::ShutDown(self.stopped.clone()),
             (true, false) => Stored::DrainedAndShutDown(self.stopped.clone()),
         };
-        let partial = path.with_extension("new");
-        let mut file = File::create(&partial)?;
-        file.write_all(&serde_json::to_vec(&stored)?)?;
-        file.sync_all()?;
-        fs::rename(partial, path)?;
-        File::open(data_dir)?.sync_all()
+        atomic_file::write(&path, &serde_json::to_vec(&stored)?, atomic_file::DEFAULT)
     }
 }
 

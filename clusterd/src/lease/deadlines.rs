@@ -6,8 +6,8 @@ use cluster_model::ownership::lease::is_renewed;
 use cluster_model::{ClusterState, Command, Grant, LogIndex, Node, NodeId, VmId};
 use tokio::task::JoinSet;
 
-use super::Lease;
 use crate::host::monitors::{Monitor, MonitorError};
+use crate::node_lease::Lease;
 
 /// Monitors' deadlines that are being moved at once.
 const EXTENSIONS_MAX: usize = 4_096;
@@ -125,7 +125,7 @@ impl Deadlines {
 
     /// Moves back what was not yet after an absence of the node `known`; gives the command that ends the absence when
     /// nothing is left.
-    pub(super) fn come_back<M: Deadline>(
+    pub(super) fn end_absence<M: Deadline>(
         &mut self,
         known: &Node,
         monitors: &BTreeMap<u64, M>,

@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use cluster_model::{Command, LogIndex};
 
-use super::{Lease, deadlines};
+use super::deadlines;
 use crate::host::Host;
 use crate::identity::Identity;
 use crate::log::Log;
+use crate::node_lease::Lease;
 
 /// VMs that start or arrive during a disarming get the late deadline within this time.
 const INTERVAL: Duration = Duration::from_millis(500);

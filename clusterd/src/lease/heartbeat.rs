@@ -23,21 +23,21 @@ use tokio_util::sync::CancellationToken;
 
 use super::deadlines::{self, Deadlines};
 use super::leader::{self, Leader};
-use super::{Lease, LeaseView, qemu_detection};
+use super::qemu_detection;
 use crate::clock::Clock;
 use crate::host::networks::link_mbit_s;
 use crate::host::{Host, monitors};
 use crate::identity::Identity;
 use crate::log::{CommandError, Log};
-use crate::net::Dialer;
-use crate::trust;
+use crate::net::{self, Dialer};
+use crate::node_lease::{Lease, LeaseView};
 
 /// Heartbeats under way at once: a slow leader must not keep the node from asking its successor.
-const BEATS_MAX: usize = 8;
+const IN_FLIGHT_MAX: usize = 8;
 /// The histogram of how long a renewal takes, seconds.
 pub const RENEWALS: &str = "clusterd_lease_renew_duration_seconds";
 /// How long a granted node waits for its replica to catch up with the grant.
-const CATCH_UP: Duration = Duration::from_secs(2);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// A registration that failed is tried again after this pause.
 const REGISTER_PAUSE: Duration = Duration::from_millis(300);
 /// Without a cluster's settings yet.
@@ -109,7 +109,7 @@ pub async fn register(me: Identity, log: Log, lease: Lease) {
 }
 
 /// An answered heartbeat; no grant if it was refused, or this replica cannot use it.
-struct Beat {
+struct HeartbeatResult {
     sequence: u64,
     grant: Option<Grant>,
 }
@@ -145,7 +145,7 @@ pub async fn renew(renewal: Renewal, mut report: impl FnMut() -> Vec<u8>) {
         removed,
     } = renewal;
     let mut deadlines = Deadlines::new(lease.clone());
-    let mut beats: JoinSet<Beat> = JoinSet::new();
+    let mut beats: JoinSet<HeartbeatResult> = JoinSet::new();
     let mut returning: JoinSet<()> = JoinSet::new();
     let mut leadership = log.raft.leadership();
     let mut state = log.raft.state();
@@ -167,28 +167,28 @@ pub async fn renew(renewal: Renewal, mut report: impl FnMut() -> Vec<u8>) {
                 if lease.held().deadline_ns() != 0 || !up { continue }
             }
             Some(beat) = beats.join_next() => {
-                if let Ok(Beat { sequence, grant: Some(grant) }) = beat {
+                if let Ok(HeartbeatResult { sequence, grant: Some(grant) }) = beat {
                     let now_ns = host.clock.boottime_ns();
                     let table = host.monitors.table().borrow().clone();
                     if deadlines.granted(me.node, &log.state(), &*table, sequence, grant, now_ns) {
-                        come_back(&me, &log, &host, &mut deadlines, &mut returning);
+                        end_absence(&me, &log, &host, &mut deadlines, &mut returning);
                     }
                 }
                 continue;
             }
             shortened = deadlines.next() => {
                 if shortened {
-                    come_back(&me, &log, &host, &mut deadlines, &mut returning);
+                    end_absence(&me, &log, &host, &mut deadlines, &mut returning);
                 }
                 continue;
             }
             Some(_) = returning.join_next() => continue,
         }
         if log.state().peer_standing(me.node) == MemberStatus::Removed {
-            say_removed(&me, &removed);
+            mark_removed(&me, &removed);
         }
         next = tokio::time::Instant::now() + interval(&log.state(), lease.view());
-        if beats.len() >= BEATS_MAX {
+        if beats.len() >= IN_FLIGHT_MAX {
             continue;
         }
         // Before the time is taken: the lease counts from then.
@@ -211,11 +211,11 @@ pub async fn renew(renewal: Renewal, mut report: impl FnMut() -> Vec<u8>) {
         let (me, removed) = (me.clone(), removed.clone());
         beats.spawn(async move {
             let begun = std::time::Instant::now();
-            let grant = match ask(&log, &leader, &clock, &dialer, request).await {
+            let grant = match send_heartbeat(&log, &leader, &clock, &dialer, request).await {
                 Err(status) => {
                     // A member's word, over a connection that proves it: numbers are never given twice.
-                    if trust::says_removed(&status) {
-                        say_removed(&me, &removed);
+                    if net::says_removed(&status) {
+                        mark_removed(&me, &removed);
                     }
                     None
                 }
@@ -225,15 +225,15 @@ pub async fn renew(renewal: Renewal, mut report: impl FnMut() -> Vec<u8>) {
                     held.held().answered(sequence);
                     held.acknowledge_digest(reply.monitors_digest);
                     metrics::histogram!(RENEWALS).record(begun.elapsed().as_secs_f64());
-                    usable(&log, reply).await
+                    applied_grant(&log, reply).await
                 }
             };
-            Beat { sequence, grant }
+            HeartbeatResult { sequence, grant }
         });
     }
 }
 
-pub(super) fn say_removed(me: &Identity, removed: &CancellationToken) {
+pub(super) fn mark_removed(me: &Identity, removed: &CancellationToken) {
     if !removed.is_cancelled() {
         tracing::error!(
             node = %me.config.name,
@@ -250,7 +250,7 @@ fn interval(state: &ClusterState, lease: LeaseView) -> Duration {
     Duration::from_millis(u64::from(state.settings.heartbeat_ms))
 }
 
-async fn ask(
+async fn send_heartbeat(
     log: &Log,
     own: &Leader,
     clock: &Clock,
@@ -268,8 +268,8 @@ async fn ask(
     let mut client =
         PeerClient::new(channel).max_encoding_message_size(crate::net::MESSAGE_BYTES_MAX);
     // A reply later than the lease's length grants nothing.
-    let patience = Duration::from_millis(u64::from(log.state().settings.freeze_ms));
-    match tokio::time::timeout(patience, client.heartbeat(request)).await {
+    let timeout = Duration::from_millis(u64::from(log.state().settings.freeze_ms));
+    match tokio::time::timeout(timeout, client.heartbeat(request)).await {
         Ok(Ok(reply)) => Ok(Some(reply.into_inner())),
         Ok(Err(status)) => {
             tracing::debug!(leader = ?leader.leader, status = status.message(), "a heartbeat failed");
@@ -280,13 +280,17 @@ async fn ask(
 }
 
 /// The grant of a reply, once this replica has applied what it needs.
-async fn usable(log: &Log, reply: HeartbeatReply) -> Option<Grant> {
+async fn applied_grant(log: &Log, reply: HeartbeatReply) -> Option<Grant> {
     if reply.lease_ms == 0 {
         metrics::counter!("clusterd_lease_refusals_total").increment(1);
         tracing::debug!(why = reply.refused, "no lease");
         return None;
     }
-    if let Err(error) = log.raft.wait_applied(reply.read_index, CATCH_UP).await {
+    if let Err(error) = log
+        .raft
+        .wait_applied(reply.read_index, CATCH_UP_TIMEOUT)
+        .await
+    {
         tracing::warn!(%error, "the lease was granted, but this replica lags behind the grant");
         return None;
     }
@@ -296,7 +300,7 @@ async fn usable(log: &Log, reply: HeartbeatReply) -> Option<Grant> {
 }
 
 /// On the way back from an absence: moves back what was not yet, and says when nothing is left.
-fn come_back(
+fn end_absence(
     me: &Identity,
     log: &Log,
     host: &Host,
@@ -309,7 +313,7 @@ fn come_back(
         return;
     };
     let table = host.monitors.table().borrow().clone();
-    let end = deadlines.come_back(known, &*table, host.clock.boottime_ns());
+    let end = deadlines.end_absence(known, &*table, host.clock.boottime_ns());
     if let Some(end) = end
         && returning.is_empty()
     {

@@ -2,30 +2,32 @@
 //! [`cluster_model::Term`] decides what to grant and which nodes are lost.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cluster_model::ownership::lease::ANSWER_NS;
+use cluster_model::scheduling::decision;
 use cluster_model::{
     ClusterState, Command, Envelope, Heartbeat, Incarnation, Liveness, LogIndex, Loss, LossOutcome,
-    NodeId, Observed, Reply, Term, VmId, scheduling::decision,
+    NodeId, Observed, Reply, Term, VmId,
 };
+use host_util::lock::MutexExt;
 use proto::peer::{HeartbeatReply, HeartbeatRequest};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use super::report::{NodeReport, Reports};
+use super::report_store::ReportStore;
 use crate::clock::Clock;
-use crate::lease::report::{NodeReport, Reports};
-use crate::lease::report_store::ReportStore;
 use crate::log::Log;
 use crate::raft::{Confirmed, ProposeError, ReadError, WaitError};
 
 /// How long the leader's own replica may take to catch up with its confirm.
-const CATCH_UP: Duration = Duration::from_secs(2);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// A loss that is not answered by then is given up; the term takes it for one of unknown fate.
-const ANSWER: Duration = Duration::from_nanos(ANSWER_NS);
+const PROPOSAL_TIMEOUT: Duration = Duration::from_nanos(ANSWER_NS);
 /// The leader looks for lost nodes this often.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What a node keeps for when it leads. Clones are the same.
 #[derive(Clone, Debug, Default)]
@@ -66,7 +68,7 @@ impl Quorum for Log {
     }
 
     async fn applied(&self, index: u64) -> Result<(), WaitError> {
-        self.raft.wait_applied(index, CATCH_UP).await
+        self.raft.wait_applied(index, CATCH_UP_TIMEOUT).await
     }
 }
 
@@ -93,7 +95,7 @@ impl Leader {
         now_ns: u64,
         work: impl FnOnce(&mut Term) -> T,
     ) -> Option<T> {
-        let mut term = self.term.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut term = self.term.locked();
         if term.as_ref().is_none_or(|known| known.number() < number) {
             *term = Some(Term::new(number, now_ns));
         }
@@ -171,11 +173,11 @@ pub async fn answer(
 /// keeps nobody from looking.
 pub async fn declare_lost(log: Log, leader: Leader, clock: Clock) {
     let mut losses = JoinSet::new();
-    let mut looks = tokio::time::interval(LOOK);
-    looks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut ticks = tokio::time::interval(POLL_INTERVAL);
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         tokio::select! {
-            _ = looks.tick() => {}
+            _ = ticks.tick() => {}
             Some(_) = losses.join_next() => continue,
         }
         let leadership = log.raft.leadership().borrow().clone();
@@ -199,17 +201,22 @@ pub async fn declare_lost(log: Log, leader: Leader, clock: Clock) {
                 leadership.term,
                 loss,
             );
-            losses.spawn(tokio::time::timeout(ANSWER, declaring));
+            losses.spawn(tokio::time::timeout(PROPOSAL_TIMEOUT, declaring));
         }
         if let Some(command) = look.longer_ended {
-            let ending = end_longer(log.clone(), clock.wall_ms(), leadership.term, command);
-            losses.spawn(tokio::time::timeout(ANSWER, ending));
+            let ending = record_longer_leases_expired(
+                log.clone(),
+                clock.wall_ms(),
+                leadership.term,
+                command,
+            );
+            losses.spawn(tokio::time::timeout(PROPOSAL_TIMEOUT, ending));
         }
     }
 }
 
 /// Has the log forget the longer settings that no lease rests on any more; what fails is asked for again by the term.
-async fn end_longer(log: Log, at_ms: u64, term: u64, command: Command) {
+async fn record_longer_leases_expired(log: Log, at_ms: u64, term: u64, command: Command) {
     let envelope = Envelope {
         request: decision::request_id("leases", &command, &log.state()),
         actor: "controller/leases".to_owned(),

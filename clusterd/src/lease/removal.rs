@@ -8,13 +8,12 @@ use proto::peer::LogEndRequest;
 use proto::peer::peer_client::PeerClient;
 use tokio_util::sync::CancellationToken;
 
-use super::Lease;
-use super::heartbeat::say_removed;
+use super::heartbeat::mark_removed;
 use crate::clock::Clock;
 use crate::identity::Identity;
 use crate::log::Log;
-use crate::net::Dialer;
-use crate::trust;
+use crate::net::{self, Dialer};
+use crate::node_lease::Lease;
 
 /// The pause between rounds, and the timeout of each call.
 const INTERVAL: Duration = Duration::from_secs(3);
@@ -40,11 +39,11 @@ pub(crate) async fn watch(
             // Any call for members will do; this one changes nothing.
             let mut client = PeerClient::new(channel);
             let call = client.log_end(LogEndRequest::default());
-            matches!(tokio::time::timeout(INTERVAL, call).await, Ok(Err(status)) if trust::says_removed(&status))
+            matches!(tokio::time::timeout(INTERVAL, call).await, Ok(Err(status)) if net::says_removed(&status))
         });
         let calls: Vec<_> = calls.collect();
         if futures::future::join_all(calls).await.contains(&true) {
-            return say_removed(&me, &removed);
+            return mark_removed(&me, &removed);
         }
     }
 }

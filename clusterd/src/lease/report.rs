@@ -12,9 +12,9 @@ use prost::Message;
 use proto::monitor::{MonitorStatus, Phase};
 use serde::{Deserialize, Serialize};
 
-use super::LeaseView;
 use crate::host::pressure::Pressure;
 use crate::host::retries::Retry;
+use crate::node_lease::LeaseView;
 
 /// Processor use is averaged over at least this long.
 const CPU_WINDOW_NS: u64 = 1_000_000_000;

@@ -3,9 +3,10 @@
 //! The part that grows with a node's VMs is kept apart, so that a heartbeat or a look at the nodes never copies it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use cluster_model::{ClusterState, Liveness, NodeId, Observed, VmId};
+use host_util::lock::MutexExt;
 use proto::monitor::MonitorStatus;
 use tokio::sync::watch;
 
@@ -38,7 +39,7 @@ impl Default for ReportStore {
 impl ReportStore {
     /// Stores a report, and returns the digest of the monitors that the store now has of the node.
     pub(super) fn insert(&self, node: NodeId, mut report: NodeReport) -> u64 {
-        let mut all = self.details.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.details.locked();
         let known = all.entry(node).or_default();
         let (digest, monitors) = match report.monitors_omitted {
             true => (known.digest, known.monitors.clone()),
@@ -73,10 +74,7 @@ impl ReportStore {
     }
 
     fn details(&self) -> BTreeMap<NodeId, Arc<Details>> {
-        self.details
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.details.locked().clone()
     }
 
     pub(super) fn detailed(&self, now_ns: u64, vms: Option<&BTreeSet<VmId>>) -> Reports {

@@ -12,12 +12,12 @@ use proto::peer::{HeartbeatReply, HeartbeatRequest};
 use super::deadlines::{Deadline, Deadlines};
 use super::leader::{Leader, Quorum, answer};
 use super::report::NodeReport;
-use super::{Lease, LeaseView};
 use crate::clock::Clock;
 use crate::host::monitors::MonitorError;
+use crate::node_lease::{Lease, LeaseView};
 use crate::raft::{Confirmed, ReadError, WaitError};
 
-const LIFE: Incarnation = Incarnation(7);
+const INCARNATION: Incarnation = Incarnation(7);
 const ABSENCE_MS: u32 = 60_000;
 
 fn name(text: &str) -> Name {
@@ -52,7 +52,7 @@ fn cluster() -> (ClusterState, VmId) {
     done(&mut state, init);
     let register = Command::RegisterNode {
         node: FIRST_NODE,
-        incarnation: LIFE,
+        incarnation: INCARNATION,
         replaces: Incarnation(0),
         address,
         facts: NodeFacts {
@@ -105,13 +105,13 @@ fn cluster() -> (ClusterState, VmId) {
 }
 
 /// A log whose quorum answers as it is told to.
-struct Told {
+struct FakeQuorum {
     state: Arc<ClusterState>,
     confirmed: Result<Confirmed, ReadError>,
     applied: Result<(), WaitError>,
 }
 
-impl Quorum for Told {
+impl Quorum for FakeQuorum {
     fn me(&self) -> NodeId {
         FIRST_NODE
     }
@@ -133,9 +133,9 @@ impl Quorum for Told {
     }
 }
 
-impl Told {
-    fn led(term: u64) -> Told {
-        Told {
+impl FakeQuorum {
+    fn led(term: u64) -> FakeQuorum {
+        FakeQuorum {
             state: Arc::new(cluster().0),
             confirmed: Ok(Confirmed { term, index: 3 }),
             applied: Ok(()),
@@ -145,7 +145,7 @@ impl Told {
     async fn answer(&self, leader: &Leader) -> HeartbeatReply {
         let request = HeartbeatRequest {
             node_id: FIRST_NODE.0,
-            incarnation: LIFE.0,
+            incarnation: INCARNATION.0,
             sequence: 1,
             report: serde_json::to_vec(&NodeReport::default()).unwrap(),
             applied: self.state.applied.0,
@@ -158,21 +158,21 @@ impl Told {
 #[tokio::test]
 async fn a_lease_is_granted_only_after_a_quorum_has_confirmed_the_leader() {
     let leader = Leader::default();
-    let granted = Told::led(2).answer(&leader).await;
+    let granted = FakeQuorum::led(2).answer(&leader).await;
     let freeze_ms = cluster().0.settings.freeze_ms;
     assert_eq!((granted.lease_ms, granted.read_index), (freeze_ms, 3));
-    let unconfirmed = Told {
+    let unconfirmed = FakeQuorum {
         confirmed: Err(ReadError::NoQuorum {
             why: "two of three are silent".into(),
         }),
-        ..Told::led(2)
+        ..FakeQuorum::led(2)
     };
-    let behind = Told {
+    let behind = FakeQuorum {
         applied: Err(WaitError::Stopped),
-        ..Told::led(2)
+        ..FakeQuorum::led(2)
     };
     // It has granted in term 2: a confirm of an earlier term came late.
-    let earlier = Told::led(1);
+    let earlier = FakeQuorum::led(1);
     for (log, why) in [
         (unconfirmed, "two of three"),
         (behind, "stopped"),
@@ -188,28 +188,28 @@ async fn a_lease_is_granted_only_after_a_quorum_has_confirmed_the_leader() {
 
 /// What is done to a monitor.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Done {
+enum Call {
     Extended { deadline_ns: u64, session: u64 },
     Shortened { deadline_ns: u64, session: u64 },
 }
 
 #[derive(Clone)]
-struct Written {
+struct FakeMonitor {
     vm: VmId,
-    done: Arc<Mutex<Vec<Done>>>,
+    done: Arc<Mutex<Vec<Call>>>,
     obeys: bool,
 }
 
-impl Written {
-    fn of(vm: VmId) -> Written {
-        Written {
+impl FakeMonitor {
+    fn of(vm: VmId) -> FakeMonitor {
+        FakeMonitor {
             vm,
             done: Arc::default(),
             obeys: true,
         }
     }
 
-    fn write(&self, done: Done) -> Result<(), MonitorError> {
+    fn write(&self, done: Call) -> Result<(), MonitorError> {
         if !self.obeys {
             return Err(MonitorError::Gone { nonce: 0 });
         }
@@ -217,25 +217,25 @@ impl Written {
         Ok(())
     }
 
-    fn take(&self) -> Vec<Done> {
+    fn take(&self) -> Vec<Call> {
         std::mem::take(&mut self.done.lock().unwrap())
     }
 }
 
-impl Deadline for Written {
+impl Deadline for FakeMonitor {
     fn vm(&self) -> VmId {
         self.vm
     }
 
     async fn extend(&self, deadline_ns: u64, session: u64) -> Result<(), MonitorError> {
-        self.write(Done::Extended {
+        self.write(Call::Extended {
             deadline_ns,
             session,
         })
     }
 
     async fn shorten(&self, deadline_ns: u64, session: u64) -> Result<(), MonitorError> {
-        self.write(Done::Shortened {
+        self.write(Call::Shortened {
             deadline_ns,
             session,
         })
@@ -252,7 +252,7 @@ async fn a_grant_moves_on_the_deadlines_of_this_nodes_machines_and_no_others() {
     let lease = Lease::default();
     lease.registered(LogIndex(4));
     lease.registered(LogIndex(5));
-    let (ours, taken) = (Written::of(vm), Written::of(VmId(vm.0 + 100)));
+    let (ours, taken) = (FakeMonitor::of(vm), FakeMonitor::of(VmId(vm.0 + 100)));
     let monitors = BTreeMap::from([(1, ours.clone()), (2, taken.clone())]);
     let mut deadlines = Deadlines::new(lease.clone());
     let sequence = lease.held().sending(SENT_NS);
@@ -264,7 +264,7 @@ async fn a_grant_moves_on_the_deadlines_of_this_nodes_machines_and_no_others() {
     };
     assert_eq!(lease.view(), shown);
     assert!(!deadlines.next().await, "no deadline was moved back");
-    let moved = Done::Extended {
+    let moved = Call::Extended {
         deadline_ns: DEADLINE_NS,
         session: 4,
     };
@@ -280,7 +280,7 @@ async fn an_absence_is_over_when_every_monitor_has_moved_its_deadline_back() {
     let (mut state, vm) = cluster();
     let absent = Command::Absent {
         node: FIRST_NODE,
-        incarnation: LIFE,
+        incarnation: INCARNATION,
         duration_ms: ABSENCE_MS,
     };
     done(&mut state, absent);
@@ -288,36 +288,36 @@ async fn an_absence_is_over_when_every_monitor_has_moved_its_deadline_back() {
     let lease = Lease::default();
     let mut deadlines = Deadlines::new(lease.clone());
     // One of a machine that was taken from this node comes back too; one that does not obey keeps the absence open.
-    let (ours, taken) = (Written::of(vm), Written::of(VmId(vm.0 + 100)));
-    let deaf = Written {
+    let (ours, taken) = (FakeMonitor::of(vm), FakeMonitor::of(VmId(vm.0 + 100)));
+    let deaf = FakeMonitor {
         obeys: false,
-        ..Written::of(vm)
+        ..FakeMonitor::of(vm)
     };
     let mut monitors = BTreeMap::from([(1, ours.clone()), (2, taken.clone()), (3, deaf)]);
     let now_ns = SENT_NS + 1;
-    assert_eq!(deadlines.come_back(me, &monitors, now_ns), None);
+    assert_eq!(deadlines.end_absence(me, &monitors, now_ns), None);
     assert_eq!(ours.take(), [], "this life is not registered");
     lease.registered(LogIndex(6));
     let sequence = lease.held().sending(SENT_NS);
     assert!(deadlines.granted(NodeId(2), &state, &monitors, sequence, GRANT, now_ns));
-    assert_eq!(deadlines.come_back(me, &monitors, now_ns), None);
+    assert_eq!(deadlines.end_absence(me, &monitors, now_ns), None);
     let moved = [
         deadlines.next().await,
         deadlines.next().await,
         deadlines.next().await,
     ];
     assert_eq!(moved.iter().filter(|moved| **moved).count(), 2);
-    let back = Done::Shortened {
+    let back = Call::Shortened {
         deadline_ns: DEADLINE_NS,
         session: 6,
     };
     assert_eq!((ours.take(), taken.take()), (vec![back], vec![back]));
     assert_eq!(
-        deadlines.come_back(me, &monitors, now_ns),
+        deadlines.end_absence(me, &monitors, now_ns),
         None,
         "one monitor still goes by the absence"
     );
     monitors.remove(&3);
-    let end = deadlines.come_back(me, &monitors, now_ns);
+    let end = deadlines.end_absence(me, &monitors, now_ns);
     assert!(matches!(end, Some(Command::Returned { .. })), "{end:?}");
 }

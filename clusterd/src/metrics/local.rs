@@ -6,7 +6,7 @@ use super::catalogue::*;
 use super::page::Page;
 use crate::backup::Backups;
 use crate::host::taps;
-use crate::node::Member;
+use crate::member::Member;
 
 /// Adds them. Reads files, so it must not run on the async runtime.
 pub fn measure(page: &mut Page, member: &Member, state: &ClusterState, quorum: bool) {

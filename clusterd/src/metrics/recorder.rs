@@ -6,7 +6,7 @@ use metrics::Label;
 use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
 
 use super::catalogue::{Family, Kind, RECORDED, initial_values};
-use super::error::MetricsError;
+use crate::member::MetricsError;
 
 /// The recorder, which the first call installs.
 pub(super) fn recorder() -> Result<PrometheusHandle, MetricsError> {

@@ -3,33 +3,23 @@
 use std::sync::Arc;
 
 use cluster_model::access::{Authority, Role, Sha256};
-use cluster_model::{ClusterInfo, Command, FIRST_NODE, Name, NodeRole, RequestId, Settings};
+use cluster_model::{Command, FIRST_NODE, Name, NodeRole, RequestId, Settings};
 use proto::token::{AccessToken, Secret};
 
-use super::handle::to_its_end;
 use super::predecessor::Predecessor;
-use super::{BeginError, Member, NodeError, NodeHandle, OldVolume};
-use crate::host::confine::BROKER_UIDS;
+use super::run_to_completion;
+use crate::certificates::authority::{self, AuthorityError, RootKey};
+use crate::certificates::{self, NodeCertificates, RecoveryKey};
 use crate::log::CommandError;
-use crate::trust::authority::{self, AuthorityError, RootKey};
-use crate::trust::{self, NodeCertificates, RecoveryKey};
+use crate::member::{BeginError, Member, NewCluster, NodeError, NodeHandle, OldVolume};
+use crate::option_types::BROKER_UIDS;
+use crate::trust;
 
 /// How long the first administrator's token is good, ms: 90 days.
 const FIRST_TOKEN_MS: u64 = 90 * 24 * 3_600 * 1_000;
 
-/// A newly created cluster, with the secrets that are shown only once.
-#[derive(Debug)]
-pub struct NewCluster {
-    /// The cluster.
-    pub cluster: ClusterInfo,
-    /// Opens its root's key.
-    pub recovery_key: RecoveryKey,
-    /// The first administrator's.
-    pub access_token: AccessToken,
-}
-
 /// What the first node makes before there is a log.
-struct Own {
+struct NewAuthority {
     /// The cluster's id.
     cluster: String,
     /// The fingerprint of its root's certificate.
@@ -58,7 +48,7 @@ impl NodeHandle {
         takes_over: Option<&OldVolume>,
     ) -> Result<NewCluster, BeginError> {
         let (node, actor, takes_over) = (self.clone(), actor.to_owned(), takes_over.cloned());
-        to_its_end(async move {
+        run_to_completion(async move {
             let takes_over = takes_over.as_ref();
             node.init_now(&actor, name, settings, takes_over).await
         })
@@ -73,15 +63,15 @@ impl NodeHandle {
         takes_over: Option<&OldVolume>,
     ) -> Result<NewCluster, BeginError> {
         settings.validate()?;
-        let _one = self.shared.beginning.lock().await;
+        let _one = self.shared.initialization.lock().await;
         self.may_found()?;
         let predecessor = match takes_over {
             Some(volume) => Some(self.predecessor(volume).await?),
             None => None,
         };
-        self.go_on_as_begun(predecessor.as_ref())?;
+        self.record_takeover(predecessor.as_ref())?;
         let recovery_key = RecoveryKey::new().map_err(AuthorityError::from)?;
-        let Own {
+        let NewAuthority {
             cluster,
             root,
             founding,
@@ -104,7 +94,7 @@ impl NodeHandle {
         }
         let (access_token, entry) = self.first_token(root)?;
         propose("token", entry).await?;
-        self.place_is_taken();
+        self.finish_takeover();
         let state = member.state();
         let cluster = state.cluster.clone().ok_or(CommandError::Rejected(
             cluster_model::Rejection::NotInitialised,
@@ -136,7 +126,7 @@ impl NodeHandle {
         &self,
         recovery: &RecoveryKey,
         predecessor: Option<&Predecessor>,
-    ) -> Result<Own, BeginError> {
+    ) -> Result<NewAuthority, BeginError> {
         let keeper = &self.shared.keeper;
         let now_ms = self.shared.clock.wall_ms();
         let earlier = keeper.papers().map(|papers| papers.cluster);
@@ -153,7 +143,7 @@ impl NodeHandle {
         let identity = authority::identity(&cluster, FIRST_NODE, NodeRole::Voter);
         let certified =
             issuing.certify_named(&identity, &self.config().certificate_names(), &key, now_ms)?;
-        let own = Own {
+        let own = NewAuthority {
             cluster: cluster.clone(),
             root: root.root.fingerprint,
             founding: Command::FoundTrust {
@@ -209,7 +199,7 @@ impl NodeHandle {
         let token = AccessToken {
             ca_sha256: root.to_string(),
             id: trust::new_id()?,
-            secret: Secret::new(&trust::random()?),
+            secret: Secret::new(&certificates::random()?),
         };
         let now_ms = self.shared.clock.wall_ms();
         let entry = Command::CreateAccessToken {

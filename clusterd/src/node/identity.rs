@@ -5,16 +5,17 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use cluster_model::{Incarnation, Name, NodeId};
+use host_util::atomic_file;
 use serde::{Deserialize, Serialize};
 
-use super::NodeError;
 use crate::host::confine::Confiner;
 use crate::host::monitors::Monitors;
+use crate::member::NodeError;
 
 /// What a node keeps of itself beside its log.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Kept {
+pub(super) struct StoredIdentity {
     pub(super) node: NodeId,
     pub(super) name: Name,
     /// Whether its log was made: from then on it is never made anew under this number.
@@ -33,12 +34,12 @@ pub(super) fn incarnation() -> Incarnation {
 /// # Errors
 /// When what it keeps of itself cannot be read.
 pub fn kept_identity(data_dir: &Path) -> Result<Option<NodeId>, NodeError> {
-    Ok(read_identity(data_dir)?.map(|kept| kept.node))
+    Ok(read_identity(data_dir)?.map(|stored| stored.node))
 }
 
 /// How long a start waits for the lock. A child of a killed daemon shares the daemon's files and sockets until it has
 /// executed its own program.
-const LOCK_PATIENCE: Duration = Duration::from_secs(3);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 const LOCK_RETRY: Duration = Duration::from_millis(20);
 
 /// Keeps every other process of this program off a folder, for as long as the file is held.
@@ -56,7 +57,7 @@ fn claim_folder_with(data_dir: &Path, mut pause: impl FnMut()) -> Result<std::fs
     };
     std::fs::create_dir_all(data_dir).map_err(in_dir)?;
     let lock = std::fs::File::create(data_dir.join("lock")).map_err(in_dir)?;
-    let deadline = Instant::now() + LOCK_PATIENCE;
+    let deadline = Instant::now() + LOCK_TIMEOUT;
     while lock.try_lock().is_err() {
         if Instant::now() >= deadline {
             return Err(NodeError::Locked {
@@ -72,7 +73,7 @@ fn identity_path(data_dir: &Path) -> PathBuf {
     data_dir.join("node.json")
 }
 
-pub(super) fn read_identity(data_dir: &Path) -> Result<Option<Kept>, NodeError> {
+pub(super) fn read_identity(data_dir: &Path) -> Result<Option<StoredIdentity>, NodeError> {
     let path = identity_path(data_dir);
     let text = match std::fs::read(&path) {
         Ok(text) => text,
@@ -87,30 +88,16 @@ pub(super) fn read_identity(data_dir: &Path) -> Result<Option<Kept>, NodeError> 
         })
 }
 
-pub(super) fn write_identity(data_dir: &Path, kept: &Kept) -> io::Result<()> {
-    write_whole(&identity_path(data_dir), &serde_json::to_vec_pretty(kept)?)
-}
-
-/// Writes a file whole or not at all.
-///
-/// # Errors
-/// When the file system refuses.
-pub fn write_whole(path: &Path, content: &[u8]) -> io::Result<()> {
-    use std::io::Write;
-    let new = path.with_extension("new");
-    let write = || {
-        let mut file = std::fs::File::create(&new)?;
-        file.write_all(content)?;
-        file.sync_all()?;
-        std::fs::rename(&new, path)
-    };
-    // Half of it would only take room.
-    write().inspect_err(|_| drop(std::fs::remove_file(&new)))?;
-    std::fs::File::open(path.parent().unwrap_or(Path::new(".")))?.sync_all()
+pub(super) fn write_identity(data_dir: &Path, stored: &StoredIdentity) -> io::Result<()> {
+    atomic_file::write(
+        &identity_path(data_dir),
+        &serde_json::to_vec_pretty(stored)?,
+        atomic_file::DEFAULT,
+    )
 }
 
 /// What a member keeps in its folder of its cluster.
-const OF_MEMBER: [&str; 4] = ["node.json", "age.json", "raft", "trust"];
+const MEMBER_FILES: [&str; 4] = ["node.json", "age.json", "raft", "trust"];
 
 /// Ends the membership of a node whose daemon is stopped, as [`super::Node::forget`] does for one that runs.
 ///
@@ -135,7 +122,7 @@ pub async fn begin_anew(config: &crate::config::Config) -> Result<(), NodeError>
 
 /// Moves what a former member kept into `former-1`, `former-2`, …: nothing reads it, and a person may look into it.
 pub(super) fn put_aside(data_dir: &Path) -> io::Result<()> {
-    move_aside(data_dir, &OF_MEMBER)
+    move_aside(data_dir, &MEMBER_FILES)
 }
 
 /// Moves a log there that no member has taken up, if there is one.
@@ -179,13 +166,13 @@ mod tests {
     #[test]
     fn what_a_former_member_kept_is_put_aside_each_time() {
         let folder = tempfile::tempdir().unwrap();
-        let kept = Kept {
+        let stored = StoredIdentity {
             node: NodeId(3),
             name: Name::new("n3").unwrap(),
             has_log: true,
         };
         for number in 1..=2 {
-            write_identity(folder.path(), &kept).unwrap();
+            write_identity(folder.path(), &stored).unwrap();
             std::fs::create_dir(folder.path().join("raft")).unwrap();
             put_aside(folder.path()).unwrap();
             assert!(read_identity(folder.path()).unwrap().is_none());

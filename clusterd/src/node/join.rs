@@ -3,8 +3,8 @@
 use cluster_model::{ClusterInfo, NodeId};
 use proto::token::JoinToken;
 
-use super::handle::to_its_end;
-use super::{BEGIN_TIMEOUT, BeginError, NodeError, NodeHandle};
+use super::run_to_completion;
+use crate::member::{BEGIN_TIMEOUT, BeginError, NodeError, NodeHandle};
 use crate::trust;
 
 impl NodeHandle {
@@ -14,12 +14,12 @@ impl NodeHandle {
     /// See [`BeginError`].
     pub async fn join(&self, line: &str) -> Result<(NodeId, ClusterInfo), BeginError> {
         let (node, line) = (self.clone(), line.to_owned());
-        to_its_end(async move { node.join_now(&line).await }).await
+        run_to_completion(async move { node.join_now(&line).await }).await
     }
 
     async fn join_now(&self, line: &str) -> Result<(NodeId, ClusterInfo), BeginError> {
         let token = JoinToken::parse(line).map_err(|error| BeginError::Token(error.to_string()))?;
-        let _one = self.shared.beginning.lock().await;
+        let _one = self.shared.initialization.lock().await;
         if let Some(member) = self.member() {
             return Err(BeginError::AlreadyMember {
                 node: member.me.node,

@@ -3,22 +3,13 @@
 use cluster_model::{Command, Name};
 use proto::broker::{ProbeVolumeRequest, VolumeProbe};
 
-use super::{BeginError, NodeHandle};
+use super::takeover;
 use crate::host::broker::Broker;
-use crate::host::confine::BROKER_UIDS;
-use crate::recover::quorum;
+use crate::member::{BeginError, NodeHandle, OldVolume};
+use crate::option_types::BROKER_UIDS;
 
 /// Asks for a volume's identity, which everybody may read.
-const STRANGER_UID: u32 = BROKER_UIDS.start;
-
-/// Where a cluster that is gone is looked for: one of its volumes.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OldVolume {
-    /// Its address.
-    pub url: String,
-    /// The authority (PEM) that vouches for its server; empty without TLS.
-    pub tls_ca: String,
-}
+const PROBE_UID: u32 = BROKER_UIDS.start;
 
 /// What the new cluster takes from it: storage knows a cluster by these two.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,29 +20,39 @@ pub(super) struct Predecessor {
     pub(super) broker_uid: Option<u32>,
 }
 
+#[derive(Debug, PartialEq, thiserror::Error)]
+enum PredecessorError {
+    #[error("{0}")]
+    Probe(String),
+    #[error(
+        "this volume has never belonged to a cluster; omit --takes-over to create a new cluster"
+    )]
+    NeverOwned,
+    #[error("its .baton-volume.json names no cluster")]
+    InvalidClusterId,
+    #[error(
+        "its .baton-volume.json is owned by uid {0}, which is not a cluster's uid; if the file was copied, give it the same owner as the disk files next to it"
+    )]
+    InvalidOwner(u32),
+}
+
 impl Predecessor {
     /// Reads what was found on its volume.
-    fn read(url: &str, probe: &VolumeProbe) -> Result<Predecessor, String> {
+    fn read(url: &str, probe: &VolumeProbe) -> Result<Predecessor, PredecessorError> {
         if !probe.reachable || !probe.error.is_empty() {
-            return Err(probe.error.clone());
+            return Err(PredecessorError::Probe(probe.error.clone()));
         }
         let cluster = probe.owner_cluster_id.clone();
         if cluster.is_empty() {
-            return Err(
-                "this volume has never belonged to a cluster; omit --takes-over to create a new cluster"
-                    .into(),
-            );
+            return Err(PredecessorError::NeverOwned);
         }
         // It stands in a file that others can write, and goes into certificates.
         if uuid::Uuid::parse_str(&cluster).is_err() {
-            return Err("its .baton-volume.json names no cluster".into());
+            return Err(PredecessorError::InvalidClusterId);
         }
         let owned = BROKER_UIDS.contains(&probe.owner_uid);
         if !owned && url.starts_with("nfs:") {
-            return Err(format!(
-                "its .baton-volume.json is owned by uid {}, which is not a cluster's uid; if the file was copied, give it the same owner as the disk files next to it",
-                probe.owner_uid
-            ));
+            return Err(PredecessorError::InvalidOwner(probe.owner_uid));
         }
         Ok(Predecessor {
             cluster,
@@ -64,7 +65,7 @@ impl Predecessor {
         Command::Recover {
             gone: Default::default(),
             heir: None,
-            leaves_out: quorum::leaves_out(),
+            leaves_out: takeover::leaves_out(),
             says: format!(
                 "{name} replaced the lost cluster {}; to find the VMs on its volumes: clusterctl cluster recover --scan VOLUME",
                 self.cluster
@@ -75,12 +76,12 @@ impl Predecessor {
 
 /// Says in the data directory whose place is being taken: who tries again must say so again, or the tokens would begin anew
 /// among those that the old hosts still have.
-const BEGUN: &str = "takes-over";
+const TAKEOVER_MARKER: &str = "takes-over";
 
 impl NodeHandle {
     /// Refuses a second try that says something else than the first, which got half-way.
-    pub(super) fn go_on_as_begun(&self, now: Option<&Predecessor>) -> Result<(), BeginError> {
-        let path = self.shared.config.data_dir.join(BEGUN);
+    pub(super) fn record_takeover(&self, now: Option<&Predecessor>) -> Result<(), BeginError> {
+        let path = self.shared.config.data_dir.join(TAKEOVER_MARKER);
         match (now, std::fs::read_to_string(&path)) {
             (None, Ok(begun)) => Err(BeginError::HalfWay(begun)),
             (Some(now), _) => {
@@ -94,9 +95,9 @@ impl NodeHandle {
     }
 
     /// The cluster is made, whole.
-    pub(super) fn place_is_taken(&self) {
+    pub(super) fn finish_takeover(&self) {
         // Mostly there is none.
-        let _ = std::fs::remove_file(self.shared.config.data_dir.join(BEGUN));
+        let _ = std::fs::remove_file(self.shared.config.data_dir.join(TAKEOVER_MARKER));
     }
 
     /// Looks at the volume of a cluster that is gone.
@@ -114,13 +115,13 @@ impl NodeHandle {
         let request = ProbeVolumeRequest {
             url: old.url.clone(),
             cluster_id: "unknown".into(),
-            broker_uid: STRANGER_UID,
+            broker_uid: PROBE_UID,
             tls_ca: old.tls_ca.clone(),
             ..Default::default()
         };
         let probe = broker.probe_volume(request).await;
         let probe = probe.map_err(|error| failed(error.to_string()))?;
-        Predecessor::read(&old.url, &probe).map_err(failed)
+        Predecessor::read(&old.url, &probe).map_err(|error| failed(error.to_string()))
     }
 }
 
@@ -166,7 +167,7 @@ mod tests {
                 "no route",
             ),
         ] {
-            let refused = read(change).unwrap_err();
+            let refused = read(change).unwrap_err().to_string();
             assert!(refused.contains(why), "{refused}");
         }
     }

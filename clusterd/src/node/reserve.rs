@@ -15,7 +15,7 @@ const BYTES: u64 = 64 << 20;
 /// With less room than that, bytes, a start takes it.
 const NEEDED_BYTES: u64 = 32 << 20;
 /// How often it is looked at whether it can be kept again.
-const LOOK: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_secs(60);
 
 fn path(data_dir: &Path) -> PathBuf {
     data_dir.join("reserve")
@@ -34,11 +34,11 @@ pub(super) fn release_if_needed(data_dir: &Path) {
 pub(super) async fn keep(data_dir: PathBuf) {
     loop {
         let folder = data_dir.clone();
-        let kept = tokio::task::spawn_blocking(move || reserve(&folder)).await;
-        if let Ok(Err(error)) = kept {
+        let stored = tokio::task::spawn_blocking(move || reserve(&folder)).await;
+        if let Ok(Err(error)) = stored {
             tracing::debug!(%error, "cannot reserve disk space for the Raft log");
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -6,13 +6,12 @@ use std::sync::Arc;
 use cluster_model::cluster::recovery::RecoveryNode;
 use cluster_model::{ClusterState, Command, NodeId, NodeRole};
 
-use super::handle::to_its_end;
-use super::identity::{Kept, put_log_aside};
-use super::{BEGIN_TIMEOUT, BeginError, NodeError, NodeHandle};
+use super::identity::{StoredIdentity, put_log_aside};
+use super::{run_to_completion, takeover};
+use crate::certificates::authority::{self, RootKey};
+use crate::certificates::{NodeCertificates, RecoveryKey};
+use crate::member::{BEGIN_TIMEOUT, BeginError, NodeError, NodeHandle};
 use crate::raft::{self, GroupMember, StartError};
-use crate::recover::quorum;
-use crate::trust::authority::{self, RootKey};
-use crate::trust::{NodeCertificates, RecoveryKey};
 use crate::{backup, net};
 
 impl NodeHandle {
@@ -30,7 +29,7 @@ impl NodeHandle {
     ) -> Result<Arc<ClusterState>, BeginError> {
         let (node, file, reason) = (self.clone(), file.to_owned(), reason.to_owned());
         let recovery = recovery.clone();
-        to_its_end(async move {
+        run_to_completion(async move {
             node.restore_now(&file, &recovery, &reason, hosts_are_off)
                 .await
         })
@@ -44,7 +43,7 @@ impl NodeHandle {
         reason: &str,
         hosts_are_off: bool,
     ) -> Result<Arc<ClusterState>, BeginError> {
-        let _one = self.shared.beginning.lock().await;
+        let _one = self.shared.initialization.lock().await;
         if let Some(member) = self.member() {
             return Err(BeginError::AlreadyMember {
                 node: member.me.node,
@@ -90,7 +89,7 @@ impl NodeHandle {
         };
         keeper.install(papers).map_err(NodeError::from)?;
         // Until then a machine may run on a host that only this one does not reach.
-        tokio::time::sleep(quorum::leases(&state, hosts_are_off)).await;
+        tokio::time::sleep(takeover::leases(&state, hosts_are_off)).await;
         let says = format!(
             "{} replaced all nodes, from a backup of entry {}; later changes are lost",
             config.name, state.applied
@@ -98,10 +97,10 @@ impl NodeHandle {
         let recover = Command::Recover {
             gone: Default::default(),
             heir: Some(heir),
-            leaves_out: quorum::leaves_out(),
+            leaves_out: takeover::leaves_out(),
             says,
         };
-        let envelope = quorum::entry(reason, recover);
+        let envelope = takeover::entry(reason, recover);
         let member = GroupMember {
             name: config.name.to_string(),
             address: config.advertise.clone(),
@@ -118,7 +117,7 @@ impl NodeHandle {
         });
         let node = begun.await.map_err(ended)??;
         let member = self
-            .become_member(Kept {
+            .become_member(StoredIdentity {
                 node,
                 name: config.name.clone(),
                 has_log: true,

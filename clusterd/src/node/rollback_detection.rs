@@ -10,14 +10,14 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use host_util::atomic_file;
 use serde::{Deserialize, Serialize};
 
-use super::NodeError;
-use super::identity::write_whole;
 use crate::log::Log;
+use crate::member::NodeError;
 
 /// How often the count goes up while the log grows.
-const BEAT: Duration = Duration::from_secs(10);
+const UPDATE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The marker that is stored both in the data directory and next to it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -51,7 +51,7 @@ fn read(path: &Path) -> io::Result<Option<RollbackMarker>> {
 }
 
 fn write(path: &Path, age: &RollbackMarker) -> io::Result<()> {
-    write_whole(path, &serde_json::to_vec(age)?)
+    atomic_file::write(path, &serde_json::to_vec(age)?, atomic_file::DEFAULT)
 }
 
 fn journal(data_dir: &Path) -> io::Result<u64> {
@@ -59,7 +59,7 @@ fn journal(data_dir: &Path) -> io::Result<u64> {
 }
 
 /// Why a folder is not what the node left there; `None`: it is.
-fn doubt(data_dir: &Path) -> io::Result<Option<String>> {
+fn rollback_evidence(data_dir: &Path) -> io::Result<Option<String>> {
     let Some(age) = read(&inside(data_dir))? else {
         return Ok(None);
     };
@@ -82,7 +82,7 @@ pub(super) fn check(data_dir: &Path) -> Result<(), NodeError> {
         path: data_dir.to_owned(),
         source,
     };
-    match doubt(data_dir).map_err(failed)? {
+    match rollback_evidence(data_dir).map_err(failed)? {
         None => Ok(()),
         Some(why) => Err(NodeError::PutBack {
             path: data_dir.to_owned(),
@@ -96,7 +96,7 @@ pub(super) fn check(data_dir: &Path) -> Result<(), NodeError> {
 /// # Errors
 /// When it cannot be read.
 pub fn put_back(data_dir: &Path) -> Result<Option<String>, NodeError> {
-    doubt(data_dir).map_err(|source| NodeError::DataDir {
+    rollback_evidence(data_dir).map_err(|source| NodeError::DataDir {
         path: data_dir.to_owned(),
         source,
     })
@@ -130,12 +130,12 @@ pub(super) fn accept(data_dir: &Path) -> io::Result<()> {
         journal: journal(data_dir)?,
     };
     write(&inside(data_dir), &age)?;
-    tell(data_dir, &age);
+    write_outer_marker(data_dir, &age);
     Ok(())
 }
 
 /// Writes the file beside the folder: after the one in it, which is never behind.
-fn tell(data_dir: &Path, age: &RollbackMarker) {
+fn write_outer_marker(data_dir: &Path, age: &RollbackMarker) {
     let path = beside(data_dir);
     if let Err(error) = write(&path, age) {
         tracing::debug!(path = %path.display(), %error, "cannot write the rollback marker next to the data directory");
@@ -146,7 +146,7 @@ fn tell(data_dir: &Path, age: &RollbackMarker) {
 pub(super) async fn count(data_dir: PathBuf, log: Log) {
     let mut seen = log.raft.applied();
     loop {
-        tokio::time::sleep(BEAT).await;
+        tokio::time::sleep(UPDATE_INTERVAL).await;
         let now = log.raft.applied();
         if std::mem::replace(&mut seen, now) == now {
             continue;

@@ -6,8 +6,8 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
-use super::NodeHandle;
 use crate::https::Https;
+use crate::member::NodeHandle;
 use crate::{net, trust};
 
 /// Serves the same to peers on the network and to `clusterctl` on this host.
@@ -18,7 +18,7 @@ pub(super) fn serve(
     routes: Routes,
     stop: &CancellationToken,
 ) -> tokio::task::JoinHandle<()> {
-    let authorizer: trust::Authorizer = {
+    let authorizer: net::Authorizer = {
         let node = node.clone();
         Arc::new(move |caller, path| trust::authorize_peer(&node.state(), caller, path))
     };
@@ -50,7 +50,7 @@ pub(super) fn serve(
         }
     };
     let for_host = tonic::transport::Server::builder()
-        .layer(trust::AuthorizationLayer::new(authorizer))
+        .layer(net::AuthorizationLayer::new(authorizer))
         .add_routes(routes)
         .serve_with_incoming_shutdown(
             trust::local_connections(local),

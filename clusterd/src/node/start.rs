@@ -8,14 +8,11 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
-use super::deferred_service::DeferredService;
-use super::handle::Shared;
-use super::identity::{Kept, claim_folder, incarnation, read_identity, write_identity};
-use super::rollback_detection;
+use super::identity::{StoredIdentity, claim_folder, incarnation, read_identity, write_identity};
 use super::serve::serve;
-use super::{Member, NodeError, NodeHandle, reserve};
-use crate::agent::Measurements;
+use super::{reserve, rollback_detection};
 use crate::backup::{self, Backups};
+use crate::certificates::CertificateStore;
 use crate::clock::Clock;
 use crate::config::Config;
 use crate::host::broker::Broker;
@@ -26,12 +23,14 @@ use crate::host::reserved_ports::ReservedPorts;
 use crate::host::watchdog::{self, Watchdog};
 use crate::host::{Host, leftovers, logs, storage_paths, volumes};
 use crate::identity::Identity;
+use crate::lease::heartbeat;
 use crate::lease::leader::{self, Leader};
 use crate::lease::report::Reporter;
-use crate::lease::{Lease, heartbeat};
 use crate::log::Log;
-use crate::net::Dialer;
-use crate::trust::{CertificateStore, TlsListener};
+use crate::member::deferred_service::DeferredService;
+use crate::member::{Measurements, Member, NodeError, NodeHandle, Shared};
+use crate::net::{Dialer, TlsListener};
+use crate::node_lease::Lease;
 use crate::{agent, controllers, event_logger, peer_service, raft, trust};
 
 /// A running node.
@@ -75,7 +74,7 @@ impl Node {
                 clock: Clock::default(),
                 member: watch::channel(None).0,
                 raft_service: DeferredService::default(),
-                beginning: tokio::sync::Mutex::default(),
+                initialization: tokio::sync::Mutex::default(),
                 removed: CancellationToken::new(),
                 started: CancellationToken::new(),
                 tasks: Mutex::default(),
@@ -89,7 +88,7 @@ impl Node {
         let routes = more(&handle, routes);
         // Whoever asks it to join as it starts is answered when it knows whether it is a member.
         let starting = handle.clone();
-        let _one = starting.shared.beginning.lock().await;
+        let _one = starting.shared.initialization.lock().await;
         let stop_serving = CancellationToken::new();
         let socket = config.admin_socket();
         let local = proto::unix::listen(&socket)
@@ -147,8 +146,8 @@ impl Node {
 }
 
 impl NodeHandle {
-    pub(super) fn identity(&self, node: NodeId) -> Kept {
-        Kept {
+    pub(super) fn identity(&self, node: NodeId) -> StoredIdentity {
+        StoredIdentity {
             node,
             name: self.shared.config.name.clone(),
             has_log: false,
@@ -156,7 +155,10 @@ impl NodeHandle {
     }
 
     /// Takes up this node's place: its log, its monitors, and the tasks that keep them in agreement.
-    pub(super) async fn become_member(&self, mut kept: Kept) -> Result<Arc<Member>, NodeError> {
+    pub(super) async fn become_member(
+        &self,
+        mut stored: StoredIdentity,
+    ) -> Result<Arc<Member>, NodeError> {
         let shared = &self.shared;
         let config = &shared.config;
         let data_dir = &config.data_dir;
@@ -164,13 +166,13 @@ impl NodeHandle {
             path: data_dir.clone(),
             source,
         };
-        write_identity(data_dir, &kept).map_err(failed)?;
-        let mut options = raft::Options::new(kept.node, data_dir.join("raft"));
-        options.create = !kept.has_log;
+        write_identity(data_dir, &stored).map_err(failed)?;
+        let mut options = raft::Options::new(stored.node, data_dir.join("raft"));
+        options.create = !stored.has_log;
         let broker = Broker::new(config.broker.clone(), data_dir, config.storage_source());
         broker.end_if_reconfigured().await;
         let confiner = Confiner::of_host(config.monitor_uids, data_dir);
-        if kept.has_log {
+        if stored.has_log {
             rollback_detection::check(data_dir)?;
         }
         let (raft, monitors) = tokio::join!(
@@ -180,16 +182,16 @@ impl NodeHandle {
         let raft = raft?;
         let monitors = monitors.map_err(failed)?;
         monitors.provide(ReservedPorts::new(config.storage_source(), raft.state()));
-        if !kept.has_log {
-            kept.has_log = true;
-            write_identity(data_dir, &kept).map_err(failed)?;
+        if !stored.has_log {
+            stored.has_log = true;
+            write_identity(data_dir, &stored).map_err(failed)?;
         }
         rollback_detection::accept(data_dir).map_err(failed)?;
         shared.raft_service.set(raft.service());
         let (clock, dialer) = (shared.clock.clone(), shared.dialer.clone());
         let member = Arc::new(Member {
             me: Identity {
-                node: kept.node,
+                node: stored.node,
                 incarnation: incarnation(),
                 config: config.clone(),
             },
@@ -211,7 +213,7 @@ impl NodeHandle {
             keeper: shared.keeper.clone(),
             measured: Measurements::default(),
         });
-        tracing::info!(node = %kept.node, name = %config.name, address = config.advertise, "this node is a member");
+        tracing::info!(node = %stored.node, name = %config.name, address = config.advertise, "this node is a member");
         self.begin(&member);
         shared.member.send_replace(Some(member.clone()));
         Ok(member)

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Member, Node, NodeError, NodeHandle, identity};
-use crate::host_stop;
+use super::{Node, identity};
 use crate::lease::heartbeat;
+use crate::member::{Member, NodeError, NodeHandle};
+use crate::service::shutdown;
 
 /// A planned stop: as long as the log may wait for `clusterd` to come back.
 const ABSENCE: Duration = Duration::from_millis(cluster_model::ABSENT_MS_MAX as u64);
@@ -19,7 +20,7 @@ impl Node {
     pub async fn stop(self) {
         let member = self.handle.member();
         if let Some(member) = &member {
-            let ends = host_stop::of_host().await.is_some();
+            let ends = shutdown::of_host().await.is_some();
             let leave = self.handle.leave(member, ends);
             if tokio::time::timeout(STOP_TIMEOUT, leave).await.is_err() {
                 tracing::warn!("the shutdown was not announced in time; guests may pause");

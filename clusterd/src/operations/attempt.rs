@@ -9,7 +9,7 @@ use cluster_model::{ClusterState, Command, VolumeId};
 
 use super::Fault;
 use crate::log::CommandError;
-use crate::node::{Member, NodeHandle};
+use crate::member::{Member, NodeHandle};
 use crate::volume_files::VolumeFiles;
 
 /// Progress is written to the log this often, if there is any.

@@ -10,7 +10,7 @@ use vm_backup::Directory;
 
 use super::Fault;
 use super::attempt::files_of;
-use crate::node::Member;
+use crate::member::Member;
 use crate::volume_files::{Chunks, VolumeFiles};
 
 const ROOT: &str = ".baton-vm-backups";

@@ -10,7 +10,7 @@ use super::Fault;
 use super::attempt::uid_of;
 use super::stream::{Extents, send};
 use crate::host::broker::DiskPart;
-use crate::node::Member;
+use crate::member::Member;
 
 /// The node that should read a VM's disks. On a shared directory only the writer is sure to see the latest data.
 pub(crate) fn reader(state: &ClusterState, vm: &Vm, me: NodeId) -> Option<NodeId> {

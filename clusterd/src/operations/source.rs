@@ -14,7 +14,7 @@ use super::attempt::{files_of, uid_of};
 use super::stream::{Extents, Source, send};
 use super::{Attempt, Fault, repository, snapshot_reader};
 use crate::host::broker::DiskPart;
-use crate::node::Member;
+use crate::member::Member;
 
 /// A read that fails without progress is repeated this often before the attempt ends.
 const TRIES_MAX: u32 = 20;

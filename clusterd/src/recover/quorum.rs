@@ -7,17 +7,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use cluster_model::access::Asked;
-use cluster_model::cluster::recovery::{self, RecoveryRefusal, Survivor, TOKENS_LEFT_OUT};
-use cluster_model::{ClusterState, Command, Envelope, Name, NodeId, RequestId};
+use cluster_model::cluster::recovery::{self, RecoveryRefusal, Survivor};
+use cluster_model::{ClusterState, Command, Name, NodeId};
 use proto::peer::LogEndRequest;
 use proto::peer::peer_client::PeerClient;
 
+use crate::certificates::{CertificateStore, CertificateStoreError};
 use crate::config::Config;
+use crate::member::NodeError;
 use crate::net::Dialer;
-use crate::node::{self, NodeError, claim_folder, kept_identity};
+use crate::node::takeover::{entry, leases, leaves_out};
+use crate::node::{self, claim_folder, kept_identity};
 use crate::raft::{self, GroupMember, StoreError};
-use crate::trust::{CertificateStore, CertificateStoreError};
 
 /// How long another node may take to say how far its log goes.
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -138,27 +139,6 @@ pub async fn go_on(
     ))
 }
 
-/// How many tokens a recovery leaves out: another number each time, so that two that begin with one state do not go on alike.
-pub(crate) fn leaves_out() -> u32 {
-    TOKENS_LEFT_OUT + rand::random_range(0..TOKENS_LEFT_OUT)
-}
-
-/// The entry that a person writes on this host.
-pub(crate) fn entry(reason: &str, command: Command) -> Envelope {
-    Envelope {
-        request: RequestId(format!("recover/{}", uuid::Uuid::new_v4())),
-        actor: "local".into(),
-        at_ms: host_util::clock::realtime_ns() / 1_000_000,
-        asked: Some(Asked {
-            from: "local".into(),
-            reason: reason.into(),
-            method: "Recover".into(),
-            content: 0,
-        }),
-        command,
-    }
-}
-
 fn named(state: &ClusterState, names: &[String]) -> Result<BTreeSet<NodeId>, QuorumError> {
     let node = |text: &String| {
         let name =
@@ -176,15 +156,6 @@ fn named(state: &ClusterState, names: &[String]) -> Result<BTreeSet<NodeId>, Quo
         })
     };
     names.iter().map(node).collect()
-}
-
-/// How long is waited for the leases of whoever is out of reach: not at all for hosts that are off.
-pub(crate) fn leases(state: &ClusterState, hosts_are_off: bool) -> Duration {
-    Duration::from_millis(if hosts_are_off {
-        0
-    } else {
-        recovery::leases_end_ms(state)
-    })
 }
 
 /// Whether that is a node's own answer, and not the network's.

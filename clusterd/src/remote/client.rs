@@ -11,7 +11,7 @@ use proto::tls::{self, Expect};
 use proto::token::PairingToken;
 use tonic::transport::Channel;
 
-use crate::net::Dialer;
+use crate::net::{AddressError, Dialer};
 
 /// The size of a response. The largest are 8 MiB of a file, and a list of 100,000 VMs.
 const MESSAGE_BYTES_MAX: usize = 16 << 20;
@@ -42,12 +42,9 @@ pub(crate) fn node_client(
     dialer: &Dialer,
     cluster: &str,
     address: &str,
-) -> Result<RemoteClient<Channel>, String> {
+) -> Result<RemoteClient<Channel>, AddressError> {
     let channel = dialer.remote_channel(cluster, address);
-    Ok(
-        RemoteClient::new(channel.map_err(|error| error.to_string())?)
-            .max_decoding_message_size(MESSAGE_BYTES_MAX),
-    )
+    Ok(RemoteClient::new(channel?).max_decoding_message_size(MESSAGE_BYTES_MAX))
 }
 
 /// Sends a request to the cluster's voters, its last known leader first, until one responds.
@@ -83,12 +80,24 @@ pub(crate) async fn exchange(
         tokio::select! {
             ended = attempts.next() => match ended {
                 Some(Ok(response)) => return Ok(response),
-                Some(Err(error)) => why = error,
+                Some(Err(error)) => why = error.to_string(),
                 None => return Err(unreachable(why)),
             },
             () = tokio::time::sleep(HEAD_START), if addresses.len() > 0 => {}
         }
     }
+}
+
+#[derive(Debug, thiserror::Error)]
+enum AttemptError {
+    #[error(transparent)]
+    Address(#[from] AddressError),
+    #[error("{address}: {cause}")]
+    Failed { address: String, cause: String },
+    #[error("{address} did not answer within {} s", timeout.as_secs())]
+    TimedOut { address: String, timeout: Duration },
+    #[error("the response of {address} cannot be read; upgrade this cluster")]
+    Unreadable { address: String },
 }
 
 async fn attempt(
@@ -97,7 +106,7 @@ async fn attempt(
     address: &str,
     json: &[u8],
     timeout: Duration,
-) -> Result<Response, String> {
+) -> Result<Response, AttemptError> {
     let message = RemoteMessage {
         json: json.to_vec(),
         leader: String::new(),
@@ -109,15 +118,22 @@ async fn attempt(
             // A connection that has lost packets for a long time retransmits too slowly once the link is back.
             dialer.forget_remote_channel(cluster, address);
             return Err(match failed {
-                Ok(Err(status)) => format!("{address}: {}", describe(&status)),
-                _ => format!("{address} did not answer within {} s", timeout.as_secs()),
+                Ok(Err(status)) => AttemptError::Failed {
+                    address: address.to_owned(),
+                    cause: describe(&status),
+                },
+                _ => AttemptError::TimedOut {
+                    address: address.to_owned(),
+                    timeout,
+                },
             });
         }
     };
     dialer.set_remote_leader(cluster, reply.leader);
     let response = serde_json::from_slice(&reply.json);
-    let response = response
-        .map_err(|_| format!("the response of {address} cannot be read; upgrade this cluster"))?;
+    let response = response.map_err(|_| AttemptError::Unreadable {
+        address: address.to_owned(),
+    })?;
     let clean = |texts: &mut Vec<String>| texts.iter_mut().for_each(|text| *text = printable(text));
     Ok(match response {
         Response::Busy(why) => Response::Busy(printable(&why)),
@@ -143,6 +159,24 @@ pub(crate) fn describe(status: &tonic::Status) -> String {
     }
 }
 
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PairError {
+    #[error(transparent)]
+    Token(#[from] proto::token::TokenError),
+    #[error(transparent)]
+    Tls(#[from] tls::TlsError),
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    #[error("{}", printable(&.0.to_string()))]
+    Address(#[from] AddressError),
+    #[error("the reply of {address} is invalid")]
+    InvalidReply { address: String },
+    #[error("{}", printable(.0))]
+    Refused(String),
+    #[error("{}", printable(&format!("cannot reach the other cluster ({})", .0.join("; "))))]
+    Unreachable(Vec<String>),
+}
+
 /// Redeems a pairing token, and returns the identity of the cluster that issued it.
 ///
 /// # Errors
@@ -151,31 +185,30 @@ pub(crate) async fn pair(
     dialer: &Dialer,
     token: &PairingToken,
     own: &ClusterIdentity,
-) -> Result<ClusterIdentity, String> {
-    let root = token.root().map_err(|error| error.to_string())?;
-    let config = tls::client(Expect::Root(root), None).map_err(|error| error.to_string())?;
+) -> Result<ClusterIdentity, PairError> {
+    let root = token.root()?;
+    let config = tls::client(Expect::Root(root), None)?;
     let request = PairRequest {
         name: token.name.clone(),
         secret: token.secret.expose().to_owned(),
-        identity: serde_json::to_vec(own).map_err(|error| error.to_string())?,
+        identity: serde_json::to_vec(own)?,
     };
     let mut errors = Vec::new();
     for address in &token.addresses {
         let channel = dialer.with_config(address, config.clone());
-        let mut client = RemoteClient::new(channel.map_err(|error| printable(&error.to_string()))?);
+        let mut client = RemoteClient::new(channel?);
         match tokio::time::timeout(TIMEOUT, client.pair(request.clone())).await {
             Ok(Ok(reply)) if reply.get_ref().refused.is_empty() => {
                 let identity = serde_json::from_slice(&reply.get_ref().identity).ok();
                 let identity = identity.filter(|it: &ClusterIdentity| it.id == token.cluster);
-                return identity.ok_or_else(|| format!("the reply of {address} is invalid"));
+                return identity.ok_or_else(|| PairError::InvalidReply {
+                    address: address.clone(),
+                });
             }
-            Ok(Ok(reply)) => return Err(printable(&reply.get_ref().refused)),
+            Ok(Ok(reply)) => return Err(PairError::Refused(reply.into_inner().refused)),
             Ok(Err(status)) => errors.push(format!("{address}: {}", describe(&status))),
             Err(_) => errors.push(format!("{address} did not answer")),
         }
     }
-    Err(printable(&format!(
-        "cannot reach the other cluster ({})",
-        errors.join("; ")
-    )))
+    Err(PairError::Unreachable(errors))
 }

@@ -11,7 +11,7 @@ use host_util::failpoint;
 use tokio::task::JoinSet;
 
 use super::client::exchange;
-use crate::node::{Member, NodeHandle};
+use crate::member::{Member, NodeHandle};
 
 /// The pause before a request is repeated, and between checks of this node's role.
 const RETRY: Duration = Duration::from_millis(400);

@@ -54,7 +54,7 @@ fn uid_of(state: &ClusterState, node: NodeId) -> u32 {
 }
 
 /// Reads part of a file that an active export copies.
-pub(super) async fn read(
+pub(crate) async fn read(
     log: &Log,
     host: &Host,
     cluster: &str,
@@ -219,8 +219,8 @@ impl Fetch<'_> {
                 file_id: file.0,
                 offset,
             };
-            let mut client =
-                client::node_client(self.dialer, cluster, &remote.address).map_err(unreachable)?;
+            let mut client = client::node_client(self.dialer, cluster, &remote.address)
+                .map_err(|error| unreachable(error.to_string()))?;
             let (why, is_final) =
                 match tokio::time::timeout(READ_TIMEOUT, client.read_file(request)).await {
                     Ok(Ok(reply)) => return Ok(reply.into_inner()),

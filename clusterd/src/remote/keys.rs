@@ -11,7 +11,7 @@ pub(crate) fn to_wire(key: MoveKey) -> wire::MoveKey {
     }
 }
 
-pub(super) fn from_wire(key: Option<wire::MoveKey>) -> MoveKey {
+pub(crate) fn from_wire(key: Option<wire::MoveKey>) -> MoveKey {
     let key = key.unwrap_or_default();
     MoveKey {
         epoch: key.epoch,

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use cluster_model::access::Sha256;
 use cluster_model::{ClusterState, Command, Name, NodeId, Outcome, RequestId};
+use host_util::error_chain;
 use proto::peer::peer_client::PeerClient;
 use proto::peer::{
     Certificate, IssuingKeyReply, IssuingKeyRequest, JoinReply, JoinRequest, RenewReply,
@@ -12,12 +13,11 @@ use proto::peer::{
 use proto::tls::{self, Expect};
 use proto::token::{JoinToken, Secret};
 
-use super::authority::{Certified, PublicKey, identity};
-use super::caller::{Caller, Credential};
-use super::certificate_store::{CertificateStore, NodeCertificates};
+use crate::certificates::authority::{AuthorityError, Certified, PublicKey, identity};
+use crate::certificates::{CertificateStore, NodeCertificates};
 use crate::clock::Clock;
-use crate::log::{Log, PROPOSE_TIMEOUT};
-use crate::net::Dialer;
+use crate::log::{CommandError, Log, PROPOSE_TIMEOUT};
+use crate::net::{Caller, Credential, Dialer};
 
 /// How long an answer to a join may take: the entry, and the certificate.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(5).saturating_add(PROPOSE_TIMEOUT);
@@ -42,6 +42,30 @@ impl From<Certificate> for Certified {
     }
 }
 
+#[derive(Debug, thiserror::Error)]
+enum IssueError {
+    #[error("this node does not have the issuing key yet; try another voter")]
+    NoIssuingKeyYet,
+    #[error("this node does not have the issuing key; another node will be tried")]
+    NoIssuingKey,
+    #[error("there is no such node in the cluster; if it was removed, join it again")]
+    UnknownNode,
+    #[error("the cluster has a different key on record for this node")]
+    DifferentKey,
+    #[error("there is no cluster yet")]
+    NoCluster,
+    #[error("the cluster has no certificate authority")]
+    NoAuthority,
+    #[error("admitting a node returned {0:?}")]
+    Unexpected(Outcome),
+    #[error(transparent)]
+    Name(#[from] cluster_model::NameError),
+    #[error(transparent)]
+    Authority(#[from] AuthorityError),
+    #[error(transparent)]
+    Command(#[from] CommandError),
+}
+
 /// Certifies `node` by the issuing key that this node has.
 fn certify(
     keeper: &CertificateStore,
@@ -49,26 +73,21 @@ fn certify(
     node: NodeId,
     (key, extra_names): (&PublicKey, &[String]),
     now_ms: u64,
-) -> Result<Certified, String> {
-    let issuing = keeper
-        .signing(now_ms)
-        .ok_or("this node does not have the issuing key yet; try another voter")?;
-    let known = state
-        .nodes
-        .get(&node)
-        .ok_or("there is no such node in the cluster; if it was removed, join it again")?;
+) -> Result<Certified, IssueError> {
+    let issuing = keeper.signing(now_ms).ok_or(IssueError::NoIssuingKeyYet)?;
+    let known = state.nodes.get(&node).ok_or(IssueError::UnknownNode)?;
     if known.key != Some(key.hash()) {
-        return Err("the cluster has a different key on record for this node".into());
+        return Err(IssueError::DifferentKey);
     }
-    let cluster = state.cluster.as_ref().ok_or("there is no cluster yet")?;
+    let cluster = state.cluster.as_ref().ok_or(IssueError::NoCluster)?;
     issuing
         .certify_named(
             &identity(&cluster.id, node, known.role),
-            &super::names::of(known, extra_names),
+            &crate::option_types::tls_names::of(known, extra_names),
             key,
             now_ms,
         )
-        .map_err(|error| error.to_string())
+        .map_err(IssueError::from)
 }
 
 /// Answers a node that shows a join token.
@@ -81,7 +100,7 @@ pub async fn answer_join(
 ) -> JoinReply {
     let let_in = let_in(log, keeper, clock, request, from).await;
     let_in.unwrap_or_else(|refused| JoinReply {
-        refused,
+        refused: refused.to_string(),
         ..JoinReply::default()
     })
 }
@@ -92,12 +111,12 @@ async fn let_in(
     clock: &Clock,
     request: JoinRequest,
     from: &str,
-) -> Result<JoinReply, String> {
-    let name = Name::new(request.name).map_err(|error| error.to_string())?;
-    let key = PublicKey::parse(&request.public_key).map_err(|error| error.to_string())?;
+) -> Result<JoinReply, IssueError> {
+    let name = Name::new(request.name)?;
+    let key = PublicKey::parse(&request.public_key)?;
     // Asked before the token is spent: who cannot sign lets nobody in.
     if keeper.issuing().is_none() {
-        return Err("this node does not have the issuing key; another node will be tried".into());
+        return Err(IssueError::NoIssuingKey);
     }
     let command = Command::JoinNode {
         token: request.token_id,
@@ -110,19 +129,16 @@ async fn let_in(
     let (_, outcome) = log
         .propose(&log.actor(), id, command)
         .await
-        .map_err(|error| {
-            tracing::warn!(from, %error, "refused a join request");
-            error.to_string()
-        })?;
+        .inspect_err(|error| tracing::warn!(from, %error, "refused a join request"))?;
     let Outcome::Node(node) = outcome else {
-        return Err(format!("admitting a node returned {outcome:?}"));
+        return Err(IssueError::Unexpected(outcome));
     };
     let state = log.state();
     let authority = state
         .trust
         .authority
         .as_ref()
-        .ok_or("the cluster has no certificate authority")?;
+        .ok_or(IssueError::NoAuthority)?;
     let certified = certify(keeper, &state, node, (&key, &[]), clock.wall_ms())?;
     Ok(JoinReply {
         node_id: node.0,
@@ -144,7 +160,7 @@ pub fn answer_renew(
     now_ms: u64,
     request: &RenewRequest,
 ) -> RenewReply {
-    let key = PublicKey::parse(&request.public_key).map_err(|error| error.to_string());
+    let key = PublicKey::parse(&request.public_key).map_err(IssueError::from);
     let certified = key.and_then(|key| {
         certify(
             keeper,
@@ -161,7 +177,7 @@ pub fn answer_renew(
         },
         Err(refused) => RenewReply {
             certificate: None,
-            refused,
+            refused: refused.to_string(),
         },
     }
 }
@@ -239,7 +255,7 @@ pub async fn ask_to_join(
         let refused = match asked {
             Ok(Ok(reply)) => match joined(token, reply.into_inner()) {
                 Ok(joined) => return Ok(joined),
-                Err(refused) => refused,
+                Err(error) => error.to_string(),
             },
             Ok(Err(status)) => deepest(&status),
             Err(_) => "no answer".to_owned(),
@@ -249,15 +265,26 @@ pub async fn ask_to_join(
     Err(said.join("; "))
 }
 
-fn joined(token: &JoinToken, reply: JoinReply) -> Result<(NodeId, NodeCertificates), String> {
+#[derive(Debug, thiserror::Error)]
+enum JoinReplyError {
+    #[error("{0}")]
+    Refused(String),
+    #[error("the member admitted this node but returned no certificate")]
+    NoCertificate,
+    #[error("the member is not in the cluster that issued the token")]
+    OtherCluster,
+}
+
+fn joined(
+    token: &JoinToken,
+    reply: JoinReply,
+) -> Result<(NodeId, NodeCertificates), JoinReplyError> {
     if !reply.refused.is_empty() {
-        return Err(reply.refused);
+        return Err(JoinReplyError::Refused(reply.refused));
     }
-    let certificate = reply
-        .certificate
-        .ok_or("the member admitted this node but returned no certificate")?;
+    let certificate = reply.certificate.ok_or(JoinReplyError::NoCertificate)?;
     if reply.cluster_id != token.cluster {
-        return Err("the member is not in the cluster that issued the token".into());
+        return Err(JoinReplyError::OtherCluster);
     }
     let papers = NodeCertificates {
         cluster: reply.cluster_id,
@@ -272,11 +299,6 @@ fn joined(token: &JoinToken, reply: JoinReply) -> Result<(NodeId, NodeCertificat
 
 /// The innermost cause: a connection's errors are wrapped in several that say nothing.
 pub fn deepest(status: &tonic::Status) -> String {
-    let mut cause: Option<&(dyn std::error::Error + 'static)> = std::error::Error::source(status);
-    let mut said = status.message().to_owned();
-    while let Some(error) = cause {
-        said = error.to_string();
-        cause = error.source();
-    }
-    said
+    let cause = error_chain::iter(status).skip(1).last();
+    cause.map_or_else(|| status.message().to_owned(), ToString::to_string)
 }

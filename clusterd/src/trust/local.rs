@@ -13,7 +13,7 @@ use tokio_stream::wrappers::UnixListenerStream;
 use tonic::transport::server::Connected;
 
 use self::authority::AuthorityFilter;
-use super::caller::{Caller, Credential};
+use crate::net::{Caller, Credential};
 
 /// A connection of a process on this host.
 #[derive(Debug)]

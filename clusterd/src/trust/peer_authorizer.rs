@@ -3,9 +3,8 @@
 use cluster_model::ClusterState;
 use cluster_model::access::{MemberStatus, Sha256};
 use tonic::Status;
-use tonic::metadata::MetadataValue;
 
-use super::caller::{Caller, Credential};
+use crate::net::{Caller, Credential, removed_status};
 
 /// The services, as their paths begin.
 const RAFT: &str = "/baton.peer.v1.Raft/";
@@ -18,16 +17,6 @@ const OPEN: [&str; 4] = [
     "/baton.peer.v1.Peer/JoinCheck",
     "/baton.peer.v1.Peer/Renew",
 ];
-
-/// How a member says to a former one that it is none any more.
-const CODE: &str = "baton-code";
-const REMOVED: &str = "E-REMOVED";
-
-/// Whether that answer of a member means that the caller was taken out of the cluster.
-pub fn says_removed(status: &Status) -> bool {
-    let code = status.metadata().get(CODE);
-    code.is_some_and(|code| code == REMOVED)
-}
 
 /// Checks that `caller` may make the call `path`. The admin API performs its own, finer checks.
 ///
@@ -59,13 +48,7 @@ pub fn authorize_peer(state: &ClusterState, caller: &Caller, path: &str) -> Resu
         ))),
         // This replica lags behind the entry that let it in; the certificate says that there is one.
         MemberStatus::NotYetKnown => Ok(()),
-        MemberStatus::Removed => {
-            let mut status =
-                Status::permission_denied(format!("{node} was removed from the cluster"));
-            let removed = MetadataValue::from_static(REMOVED);
-            status.metadata_mut().insert(CODE, removed);
-            Err(status)
-        }
+        MemberStatus::Removed => Err(removed_status(node)),
     }
 }
 

@@ -13,23 +13,49 @@ use cluster_model::{ClusterState, NodeId};
 use proto::peer::peer_client::PeerClient;
 use proto::peer::{IssuingKeyRequest, RenewRequest};
 
-use super::authority::{Above, BACKDATED, Certified, IssuingKey, NODE_LIFE};
-use super::certificate_store::CertificateStore;
-use super::tls_listener::TlsListener;
-use super::{names, rotation};
+use super::rotation;
+use crate::certificates::authority::{
+    AuthorityError, BACKDATED, Certified, IntermediateCa, IssuingKey, NODE_LIFE,
+};
+use crate::certificates::{CertificateStore, CertificateStoreError};
 use crate::clock::Clock;
 use crate::lease::report::Reports;
 use crate::log::Log;
-use crate::net::Dialer;
+use crate::net::{AddressError, Dialer, TlsListener};
+use crate::option_types::tls_names;
 
 /// How often it looks although the log says nothing new.
-const LOOK: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// How often it looks while the root is being changed: reports say how far the others are.
-const ROTATION_LOOK: Duration = Duration::from_millis(500);
-/// The pause after something could not be had: doubled up to [`LOOK`].
+const ROTATION_INTERVAL: Duration = Duration::from_millis(500);
+/// The pause after something could not be had: doubled up to [`POLL_INTERVAL`].
 const PAUSE: Duration = Duration::from_millis(250);
 /// How long another node may take to answer.
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Debug, thiserror::Error)]
+enum RenewalError {
+    #[error("the voter that answered has an older release or key, or a wrong clock")]
+    UnsuitableSigner,
+    #[error("this node has no certificates")]
+    NoCertificates,
+    #[error("the issued certificate is expired or not yet valid; check the nodes' clocks")]
+    WrongValidity,
+    #[error("no answer in time")]
+    TimedOut,
+    #[error("no voter provided the issuing key: {}", .0.join("; "))]
+    NoIssuingKey(Vec<String>),
+    #[error("no voter renewed the certificate: {}", .0.join("; "))]
+    NotRenewed(Vec<String>),
+    #[error("{}", .0.message())]
+    Call(Box<tonic::Status>),
+    #[error(transparent)]
+    Address(#[from] AddressError),
+    #[error(transparent)]
+    Store(#[from] CertificateStoreError),
+    #[error(transparent)]
+    Authority(#[from] AuthorityError),
+}
 
 /// Whether a certificate is to be renewed: of its life a third or less is left, or its issuer is not the one
 /// that signs now.
@@ -38,11 +64,11 @@ pub fn is_due(ends_at_ms: u64, generation: u64, authority: &Authority, now_ms: u
     let left_ms = ends_at_ms.saturating_sub(now_ms);
     generation < authority.issuing.generation
         || left_ms <= third_ms
-        || !is_of_this_time(ends_at_ms, now_ms)
+        || !validity_has_begun(ends_at_ms, now_ms)
 }
 
 /// Whether a certificate of the usual life has begun by now: one that was made under a clock far ahead has not.
-fn is_of_this_time(ends_at_ms: u64, now_ms: u64) -> bool {
+fn validity_has_begun(ends_at_ms: u64, now_ms: u64) -> bool {
     let longest = (NODE_LIFE + BACKDATED).as_millis();
     u128::from(ends_at_ms.saturating_sub(now_ms)) <= longest
 }
@@ -80,27 +106,33 @@ pub async fn keep_current<R: Future<Output = Option<Reports>>>(
         let addresses = now.nodes.values().map(|node| node.address.parse());
         tls_listener.expect(addresses.flatten().map(|address: SocketAddr| address.ip()));
         tls_listener.break_removed(|node| now.peer_standing(node) == MemberStatus::Removed);
-        let wait = match look(&context).await {
+        let wait = match reconcile(&context).await {
             Ok(()) => {
                 if names_due.elapsed() > Duration::ZERO && now.nodes.contains_key(&context.node) {
                     if let Err(why) = add_names(&context, &now).await {
-                        tracing::info!(why, "this node's certificate lacks host names");
+                        tracing::info!(
+                            why = why.to_string(),
+                            "this node's certificate lacks host names"
+                        );
                     }
-                    names_due = tokio::time::Instant::now() + LOOK;
+                    names_due = tokio::time::Instant::now() + POLL_INTERVAL;
                 }
                 pause = PAUSE;
                 if rotates(&now) {
                     if let Some(reports) = reports().await {
-                        rotation::go_on(&context.keeper, &context.log, &now, &reports).await;
+                        rotation::advance(&context.keeper, &context.log, &now, &reports).await;
                     }
-                    ROTATION_LOOK
+                    ROTATION_INTERVAL
                 } else {
-                    LOOK
+                    POLL_INTERVAL
                 }
             }
             Err(why) => {
-                tracing::info!(why, "this node's certificates are not up to date yet");
-                pause = (pause * 2).min(LOOK);
+                tracing::info!(
+                    why = why.to_string(),
+                    "this node's certificates are not up to date yet"
+                );
+                pause = (pause * 2).min(POLL_INTERVAL);
                 pause
             }
         };
@@ -112,28 +144,26 @@ pub async fn keep_current<R: Future<Output = Option<Reports>>>(
 }
 
 /// Renews a certificate that lacks names: one from an older release, or from before a change of address or `tls-names`.
-async fn add_names(context: &RenewalContext, state: &ClusterState) -> Result<(), String> {
+async fn add_names(context: &RenewalContext, state: &ClusterState) -> Result<(), RenewalError> {
     let (Some(own), Some(current)) = (state.nodes.get(&context.node), context.keeper.papers())
     else {
         return Ok(());
     };
-    let wanted = names::of(own, context.keeper.extra_names());
-    if names::are_in(&current.chain_pem, &wanted) {
+    let wanted = tls_names::of(own, context.keeper.extra_names());
+    if tls_names::are_in(&current.chain_pem, &wanted) {
         return Ok(());
     }
     let certified = renew(context).await?;
     let now_ms = context.clock.wall_ms();
-    let is_valid = certified.ends_at_ms > now_ms && is_of_this_time(certified.ends_at_ms, now_ms);
+    let is_valid =
+        certified.ends_at_ms > now_ms && validity_has_begun(certified.ends_at_ms, now_ms);
     if !is_valid
         || certified.generation < current.generation
-        || !names::are_in(&certified.chain_pem, &wanted)
+        || !tls_names::are_in(&certified.chain_pem, &wanted)
     {
-        return Err("the voter that answered has an older release or key, or a wrong clock".into());
+        return Err(RenewalError::UnsuitableSigner);
     }
-    context
-        .keeper
-        .renewed(certified)
-        .map_err(|error| error.to_string())?;
+    context.keeper.renewed(certified)?;
     tracing::info!(names = ?wanted, "added host names to this node's certificate");
     Ok(())
 }
@@ -144,43 +174,40 @@ fn rotates(state: &ClusterState) -> bool {
     authority.is_some_and(|authority| authority.roots.len() > 1)
 }
 
-async fn look(context: &RenewalContext) -> Result<(), String> {
+async fn reconcile(context: &RenewalContext) -> Result<(), RenewalError> {
     let state = context.log.state();
     let (Some(authority), Some(own)) = (&state.trust.authority, state.nodes.get(&context.node))
     else {
         return Ok(());
     };
-    let failed = |error: super::CertificateStoreError| error.to_string();
+
     let held = context.keeper.issuing();
-    let mut lacks = Ok(());
+    let mut key_fetch = Ok(());
     if !own.role.may_lead() {
         if held.is_some() {
-            context.keeper.forget_issuing().map_err(failed)?;
+            context.keeper.forget_issuing()?;
         }
     } else if held.is_none_or(|held| held.issuing != authority.issuing)
-        && !context
-            .keeper
-            .promote_next(&authority.issuing)
-            .map_err(failed)?
+        && !context.keeper.promote_next(&authority.issuing)?
     {
         match ask_for_issuing_key(context, authority).await {
             Ok(key) => {
-                context.keeper.keep_issuing(key).map_err(failed)?;
+                context.keeper.keep_issuing(key)?;
                 tracing::info!(
                     generation = authority.issuing.generation,
                     "received the issuing key"
                 );
             }
             // Whoever made it may be gone for good. The one before signs as well, until it ends.
-            Err(why) => lacks = Err(why),
+            Err(why) => key_fetch = Err(why),
         }
     }
     let papers = context
         .keeper
         .papers()
-        .ok_or("this node has no certificates")?;
+        .ok_or(RenewalError::NoCertificates)?;
     let now_ms = context.clock.wall_ms();
-    let generation = match lacks {
+    let generation = match key_fetch {
         Ok(()) => papers.generation,
         // Another of the same key would be no newer.
         Err(_) => authority.issuing.generation,
@@ -189,30 +216,27 @@ async fn look(context: &RenewalContext) -> Result<(), String> {
         let certified = renew(context).await?;
         // What a signer with a wrong clock made would cut this node off; what is no longer than before is no renewal.
         let from_now_ms = certified.ends_at_ms.saturating_sub(now_ms);
-        if !is_of_this_time(certified.ends_at_ms, now_ms) || from_now_ms == 0 {
-            return Err(
-                "the issued certificate is expired or not yet valid; check the nodes' clocks"
-                    .into(),
-            );
+        if !validity_has_begun(certified.ends_at_ms, now_ms) || from_now_ms == 0 {
+            return Err(RenewalError::WrongValidity);
         }
         if certified.ends_at_ms > papers.ends_at_ms
             || certified.generation > papers.generation
-            || !is_of_this_time(papers.ends_at_ms, now_ms)
+            || !validity_has_begun(papers.ends_at_ms, now_ms)
         {
-            context.keeper.renewed(certified).map_err(failed)?;
+            context.keeper.renewed(certified)?;
             tracing::info!("renewed this node's certificate");
         }
     }
     let leads = context.log.raft.leadership().borrow().is_me;
     let next = rotation::succession(&context.keeper, context.node, leads, &state, now_ms);
-    if let Some(command) = next.map_err(failed)? {
+    if let Some(command) = next? {
         match context.log.propose_own(command).await {
             Ok((entry, _)) => tracing::info!(%entry, "replaced the issuing key"),
             // Another node was faster, or the next look tries again.
             Err(error) => tracing::info!(%error, "cannot replace the issuing key yet"),
         }
     }
-    lacks
+    key_fetch
 }
 
 /// Nodes that may hold the issuing key, likeliest first.
@@ -233,8 +257,8 @@ fn signers(context: &RenewalContext, first: NodeId) -> Vec<String> {
 async fn ask_for_issuing_key(
     context: &RenewalContext,
     authority: &Authority,
-) -> Result<IssuingKey, String> {
-    let mut said = Vec::new();
+) -> Result<IssuingKey, RenewalError> {
+    let mut refusals = Vec::new();
     for address in signers(context, authority.issuing.made_by) {
         let request = IssuingKeyRequest {
             generation: authority.issuing.generation,
@@ -245,31 +269,25 @@ async fn ask_for_issuing_key(
         .await;
         let refused = match answer {
             Ok(reply) if reply.refused.is_empty() => {
-                let above = Above {
+                let above = IntermediateCa {
                     key_der: reply.intermediate_key_der,
                     certificate_pem: reply.intermediate_pem,
                     ends_at_ms: reply.intermediate_ends_at_ms,
                     root_pem: reply.root_pem,
                 };
                 let key = IssuingKey::from_parts(authority.issuing.clone(), reply.key_der, above);
-                return key.map_err(|error| error.to_string());
+                return Ok(key?);
             }
             Ok(reply) => reply.refused,
-            Err(why) => why,
+            Err(error) => error.to_string(),
         };
-        said.push(format!("{address}: {refused}"));
+        refusals.push(format!("{address}: {refused}"));
     }
-    Err(format!(
-        "no voter provided the issuing key: {}",
-        said.join("; ")
-    ))
+    Err(RenewalError::NoIssuingKey(refusals))
 }
 
-async fn renew(context: &RenewalContext) -> Result<Certified, String> {
-    let key = context
-        .keeper
-        .public_key()
-        .map_err(|error| error.to_string())?;
+async fn renew(context: &RenewalContext) -> Result<Certified, RenewalError> {
+    let key = context.keeper.public_key()?;
     let request = RenewRequest {
         node_id: context.node.0,
         public_key: key.bytes().to_vec(),
@@ -284,7 +302,7 @@ async fn renew(context: &RenewalContext) -> Result<Certified, String> {
     if let Some(certificate) = own.certificate {
         return Ok(certificate.into());
     }
-    let mut said = Vec::new();
+    let mut refusals = Vec::new();
     for address in signers(context, context.log.raft.leader().unwrap_or_default()) {
         let request = request.clone();
         let answer = ask(context, &address, |mut client| async move {
@@ -296,31 +314,25 @@ async fn renew(context: &RenewalContext) -> Result<Certified, String> {
                 Some(certificate) => return Ok(certificate.into()),
                 None => reply.refused,
             },
-            Err(why) => why,
+            Err(error) => error.to_string(),
         };
-        said.push(format!("{address}: {refused}"));
+        refusals.push(format!("{address}: {refused}"));
     }
-    Err(format!(
-        "no voter renewed the certificate: {}",
-        said.join("; ")
-    ))
+    Err(RenewalError::NotRenewed(refusals))
 }
 
 async fn ask<T, F>(
     context: &RenewalContext,
     address: &str,
     call: impl FnOnce(PeerClient<tonic::transport::Channel>) -> F,
-) -> Result<T, String>
+) -> Result<T, RenewalError>
 where
     F: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
 {
-    let channel = context
-        .dialer
-        .channel(address)
-        .map_err(|error| error.to_string())?;
+    let channel = context.dialer.channel(address)?;
     match tokio::time::timeout(ASK_TIMEOUT, call(PeerClient::new(channel))).await {
         Ok(Ok(reply)) => Ok(reply.into_inner()),
-        Ok(Err(status)) => Err(status.message().to_owned()),
-        Err(_) => Err("no answer in time".into()),
+        Ok(Err(status)) => Err(RenewalError::Call(Box::new(status))),
+        Err(_) => Err(RenewalError::TimedOut),
     }
 }

@@ -14,9 +14,8 @@ use std::sync::Arc;
 use cluster_model::access::{Authority, Issuing, Root, Sha256};
 use cluster_model::{ClusterState, Command, Liveness, NodeId};
 
-use super::authority::{ISSUING_LIFE, IssuingKey, RootKey};
-use super::certificate_store::{CertificateStore, CertificateStoreError};
-use super::sealed::RecoveryKey;
+use crate::certificates::authority::{ISSUING_LIFE, IssuingKey, RootKey};
+use crate::certificates::{CertificateStore, CertificateStoreError, RecoveryKey};
 use crate::lease::report::{Reports, TrustReport};
 use crate::log::Log;
 
@@ -65,7 +64,8 @@ pub fn prepare_rotation(
             fingerprint: newest.fingerprint,
         });
     }
-    let new_recovery = RecoveryKey::new().map_err(super::authority::AuthorityError::from)?;
+    let new_recovery =
+        RecoveryKey::new().map_err(crate::certificates::authority::AuthorityError::from)?;
     let root = RootKey::make(&new_recovery, now_ms)?;
     keeper.keep_next(&Arc::new(root.issue(generation, node, now_ms)?))?;
     Ok(Prepared {
@@ -190,7 +190,7 @@ pub fn succession(
 }
 
 /// Proposes [`next_step`], if there is one.
-pub(super) async fn go_on(
+pub(super) async fn advance(
     keeper: &CertificateStore,
     log: &Log,
     state: &ClusterState,

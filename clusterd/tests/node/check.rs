@@ -2,7 +2,7 @@
 
 use cluster_model::{NodeRole, Settings};
 use clusterd::check::{self, Finding, State};
-use clusterd::node::NodeHandle;
+use clusterd::member::NodeHandle;
 use proto::admin::admin_client::AdminClient;
 use proto::admin::{FindingState, NodeCheckReply, NodeCheckRequest};
 use proto::token::Secret;

@@ -108,7 +108,7 @@ async fn a_second_daemon_on_one_folder_is_refused() {
     let second = clusterd::node::Node::start(config, |_, routes| routes).await;
     assert!(matches!(
         second,
-        Err(clusterd::node::NodeError::Locked { .. })
+        Err(clusterd::member::NodeError::Locked { .. })
     ));
     first.stop().await;
 }

@@ -3,5 +3,6 @@
 mod check;
 mod formation;
 mod machines;
+mod raft;
 mod rig;
 mod trust;

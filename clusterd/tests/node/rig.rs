@@ -8,9 +8,10 @@ use std::time::Duration;
 use clap::Parser;
 use cluster_model::access::Sha256;
 use cluster_model::{ClusterState, Command, Name, NodeId, NodeRole, RequestId, Settings};
+use clusterd::certificates::RecoveryKey;
 use clusterd::config::{Cli, Config};
-use clusterd::node::{Node, NodeHandle};
-use clusterd::trust::RecoveryKey;
+use clusterd::member::NodeHandle;
+use clusterd::node::Node;
 use proto::token::{JoinToken, Secret};
 
 /// No condition of these tests takes longer on a loaded machine.
@@ -164,7 +165,7 @@ impl Rig {
             ca_sha256: root.fingerprint.to_string(),
             addresses: vec![self.address(1).to_string()],
             id: format!("for-{node}"),
-            secret: Secret::new(&clusterd::trust::random().unwrap()),
+            secret: Secret::new(&clusterd::certificates::random().unwrap()),
             node: node.to_owned(),
             expires_at_ms: first.clock().wall_ms() + 600_000,
         };

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use cluster_model::access::{Role, Sha256};
 use cluster_model::{Command, Envelope, Name, NodeId, NodeRole, RequestId, Settings};
+use clusterd::certificates::authority::{PublicKey, identity, new_key};
+use clusterd::certificates::ephemeral::Authority;
 use clusterd::net::Dialer;
-use clusterd::trust::authority::{PublicKey, identity, new_key};
-use clusterd::trust::ephemeral::Authority;
 use proto::admin::admin_client::AdminClient;
 use proto::admin::{Change, NodeAddRequest, NodeListRequest, SettingsSetRequest, TokenListRequest};
 use proto::peer::peer_client::PeerClient;
@@ -77,7 +77,7 @@ impl Rig {
 
     /// An access token, as a header.
     async fn access(&self, id: &str, role: Role, tags: &[&str], expires_at_ms: u64) -> String {
-        let secret = Secret::new(&clusterd::trust::random().unwrap());
+        let secret = Secret::new(&clusterd::certificates::random().unwrap());
         let command = Command::CreateAccessToken {
             id: id.into(),
             user: Name::new(format!("user-{id}")).unwrap(),
@@ -474,7 +474,7 @@ async fn the_issuing_ca_and_the_root_are_rotated_and_no_lease_runs_out() {
     }
     let member = rig.handle(2).member().unwrap();
     let before = member.state().trust.authority.clone().unwrap();
-    let rotate = async |recovery: &clusterd::trust::RecoveryKey, root: bool, id: &str| {
+    let rotate = async |recovery: &clusterd::certificates::RecoveryKey, root: bool, id: &str| {
         let authority = member.state().trust.authority.clone().unwrap();
         let prepared = clusterd::trust::prepare_rotation(
             &member.keeper,
@@ -504,7 +504,7 @@ async fn the_issuing_ca_and_the_root_are_rotated_and_no_lease_runs_out() {
         })
         .await;
     }
-    let other = clusterd::trust::RecoveryKey::new().unwrap();
+    let other = clusterd::certificates::RecoveryKey::new().unwrap();
     let authority = member.state().trust.authority.clone().unwrap();
     assert!(
         clusterd::trust::prepare_rotation(

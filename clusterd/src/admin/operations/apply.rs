@@ -11,8 +11,9 @@ use tonic::{Code, Status};
 use super::OperationsService;
 use super::copies::desired;
 use crate::admin::error::{invalid, rejected, status};
-use crate::admin::service::{ChangeRequest, asked, name};
-use crate::admin::{Principal, spec, views};
+use crate::admin::service::{ChangeRequest, name, parse_change};
+use crate::admin::vm::spec;
+use crate::admin::{Principal, views};
 
 /// Gives disks without a file and NICs without an address those of the VM, in order. Any beyond them are new.
 fn match_existing(spec: &mut VmSpec, existing: &VmSpec) -> Result<(), Status> {
@@ -108,7 +109,7 @@ impl OperationsService {
         request: VmApplyRequest,
     ) -> Result<VmApplyReply, Status> {
         let (change, state) = (
-            asked(principal, request.change.clone())?,
+            parse_change(principal, request.change.clone())?,
             self.admin.cluster_state()?,
         );
         let name = name(&request.name)?;

@@ -2,10 +2,11 @@
 
 use cluster_model::operations::{Repository, Retention, Task};
 use cluster_model::{ClusterState, Name, parse_mac};
+use proto::admin as wire;
 use proto::admin::operations_client::OperationsClient;
 use proto::admin::vm_spec::Boot;
 use proto::admin::{
-    self as wire, OperationView, VmBackupCreateRequest, VmBackupListReply, VmBackupListRequest,
+    OperationView, VmBackupCreateRequest, VmBackupListReply, VmBackupListRequest,
     VmBackupPruneRequest, VmBackupVerifyRequest, VmBackupView, VmRestoreRequest, VmSpec,
 };
 use tonic::transport::Channel;
@@ -13,10 +14,11 @@ use tonic::{Code, Status};
 use vm_backup::{BackupError, Listing, Manifest};
 
 use super::{OperationsService, denied, forwarded};
-use crate::admin::disk_parts::fault_status;
+use crate::admin::Principal;
 use crate::admin::error::{invalid, status};
-use crate::admin::service::{asked, name, vm_named, volume_named};
-use crate::admin::{Principal, spec};
+use crate::admin::service::{name, parse_change, vm_named, volume_named};
+use crate::admin::storage::disk_parts::fault_status;
+use crate::admin::vm::spec;
 use crate::operations::repository;
 use crate::volume_files::VolumeFiles;
 
@@ -97,13 +99,13 @@ fn views(
 }
 
 /// Where a request about a repository is answered.
-enum Place {
+enum BackupLocation {
     Here(Repository, Box<VolumeFiles>),
     Elsewhere(OperationsClient<Channel>),
 }
 
 impl OperationsService {
-    async fn locate(&self, principal: &Principal, from: &str) -> Result<Place, Status> {
+    async fn locate(&self, principal: &Principal, from: &str) -> Result<BackupLocation, Status> {
         if from.is_empty() {
             return Err(invalid(NO_SOURCE));
         }
@@ -116,7 +118,7 @@ impl OperationsService {
             let volume = volume_named(&state, from)?;
             match repository::node_reaching(&state, volume, me) {
                 Some(node) if node == me => Repository::Volume(volume.id),
-                Some(node) => return self.client_of(node).map(Place::Elsewhere),
+                Some(node) => return self.client_of(node).map(BackupLocation::Elsewhere),
                 None => {
                     let message = format!("no online node can reach {from}");
                     return Err(status(Code::Unavailable, "E-STORAGE", message));
@@ -125,7 +127,10 @@ impl OperationsService {
         };
         repository.authorize(principal.who()).map_err(denied)?;
         let files = repository::files(&member, &repository).await;
-        Ok(Place::Here(repository, files.map_err(fault_status)?.into()))
+        Ok(BackupLocation::Here(
+            repository,
+            files.map_err(fault_status)?.into(),
+        ))
     }
 
     pub(super) async fn vm_backup_create(
@@ -134,7 +139,7 @@ impl OperationsService {
         request: VmBackupCreateRequest,
     ) -> Result<OperationView, Status> {
         let (change, state) = (
-            asked(principal, request.change)?,
+            parse_change(principal, request.change)?,
             self.admin.cluster_state()?,
         );
         if let Some(operation) = self.started_before(&change)? {
@@ -157,8 +162,8 @@ impl OperationsService {
         request: VmBackupListRequest,
     ) -> Result<VmBackupListReply, Status> {
         let files = match self.locate(principal, &request.from).await? {
-            Place::Here(_, files) => *files,
-            Place::Elsewhere(mut client) => {
+            BackupLocation::Here(_, files) => *files,
+            BackupLocation::Elsewhere(mut client) => {
                 let reply = client.vm_backup_list(forwarded(principal, request)).await?;
                 return Ok(reply.into_inner());
             }
@@ -194,10 +199,10 @@ impl OperationsService {
         principal: &Principal,
         request: VmBackupVerifyRequest,
     ) -> Result<OperationView, Status> {
-        let change = asked(principal, request.change.clone())?;
+        let change = parse_change(principal, request.change.clone())?;
         let from = match self.locate(principal, &request.from).await? {
-            Place::Here(from, _) => from,
-            Place::Elsewhere(mut client) => {
+            BackupLocation::Here(from, _) => from,
+            BackupLocation::Elsewhere(mut client) => {
                 let reply = client
                     .vm_backup_verify(forwarded(principal, request))
                     .await?;
@@ -214,7 +219,7 @@ impl OperationsService {
         principal: &Principal,
         request: VmBackupPruneRequest,
     ) -> Result<OperationView, Status> {
-        let change = asked(principal, request.change)?;
+        let change = parse_change(principal, request.change)?;
         let retention = retention(request.retention);
         if retention == Retention::default() {
             return Err(invalid("`retention` must keep some backups"));
@@ -232,7 +237,7 @@ impl OperationsService {
         principal: &Principal,
         request: VmRestoreRequest,
     ) -> Result<OperationView, Status> {
-        let change = asked(principal, request.change.clone())?;
+        let change = parse_change(principal, request.change.clone())?;
         if let Some(operation) = self.started_before(&change)? {
             return Ok(operation);
         }
@@ -244,11 +249,11 @@ impl OperationsService {
             (None, manifest.map_err(backup_status)?)
         } else {
             match self.locate(principal, &request.from).await? {
-                Place::Here(from, files) => (
+                BackupLocation::Here(from, files) => (
                     Some(from),
                     checked_manifest(principal, *files, &request.backup).await?,
                 ),
-                Place::Elsewhere(mut client) => {
+                BackupLocation::Elsewhere(mut client) => {
                     return Ok(client
                         .vm_restore(forwarded(principal, request))
                         .await?

@@ -10,9 +10,10 @@ use proto::admin::{
 use tonic::Status;
 
 use super::{OperationsService, spec_of};
+use crate::admin::Principal;
 use crate::admin::error::rejected;
-use crate::admin::service::{asked, name, vm_named, volume_named};
-use crate::admin::{Principal, spec};
+use crate::admin::service::{name, parse_change, vm_named, volume_named};
+use crate::admin::vm::spec;
 
 pub(super) fn desired(start: bool) -> Desired {
     match start {
@@ -56,7 +57,7 @@ impl OperationsService {
         principal: &Principal,
         request: VmCloneRequest,
     ) -> Result<OperationView, Status> {
-        let change = asked(principal, request.change)?;
+        let change = parse_change(principal, request.change)?;
         if let Some(operation) = self.started_before(&change)? {
             return Ok(operation);
         }
@@ -77,7 +78,7 @@ impl OperationsService {
         principal: &Principal,
         request: ImageImportRequest,
     ) -> Result<OperationView, Status> {
-        let change = asked(principal, request.change.clone())?;
+        let change = parse_change(principal, request.change.clone())?;
         let task = Task::ImportImage {
             name: name(&request.name)?,
             kind: request.kind().into(),
@@ -94,7 +95,7 @@ impl OperationsService {
         request: VmMoveDisksRequest,
     ) -> Result<OperationView, Status> {
         let (change, state) = (
-            asked(principal, request.change)?,
+            parse_change(principal, request.change)?,
             self.admin.cluster_state()?,
         );
         let task = Task::MoveDisks {
@@ -136,7 +137,7 @@ impl OperationsService {
         principal: &Principal,
         request: VmShutdownRequest,
     ) -> Result<OperationView, Status> {
-        let change = asked(principal, request.change)?;
+        let change = parse_change(principal, request.change)?;
         let task = Task::Shutdown {
             vm: vm_named(principal, &*self.admin.cluster_state()?, &request.vm)?.id,
             timeout_s: request.timeout_s,

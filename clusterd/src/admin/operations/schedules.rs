@@ -2,9 +2,9 @@
 
 use cluster_model::operations::{OperationCommand, Schedule, ScheduleSpec};
 use cluster_model::{ClusterState, Name, worded};
+use proto::admin as wire;
 use proto::admin::{
-    self as wire, Done, ScheduleListReply, ScheduleListRequest, ScheduleResult, ScheduleSetRequest,
-    ScheduleView,
+    Done, ScheduleListReply, ScheduleListRequest, ScheduleResult, ScheduleSetRequest, ScheduleView,
 };
 use tonic::{Code, Status};
 
@@ -12,7 +12,7 @@ use super::OperationsService;
 use super::backups::retention;
 use crate::admin::error::status;
 use crate::admin::principal::{Principal, tags};
-use crate::admin::service::{asked, name, vm_named, volume_named};
+use crate::admin::service::{name, parse_change, vm_named, volume_named};
 
 fn parse(
     principal: &Principal,
@@ -84,7 +84,7 @@ impl OperationsService {
         request: ScheduleSetRequest,
     ) -> Result<Done, Status> {
         let (change, state) = (
-            asked(principal, request.change)?,
+            parse_change(principal, request.change)?,
             self.admin.cluster_state()?,
         );
         let name = name(&request.name)?;

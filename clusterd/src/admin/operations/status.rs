@@ -14,7 +14,7 @@ use tonic::{Code, Status};
 use super::{OperationsService, denied};
 use crate::admin::Principal;
 use crate::admin::error::{invalid, status};
-use crate::admin::service::{Answers, asked};
+use crate::admin::service::{Answers, parse_change};
 
 const DRAIN_PREFIX: &str = "drain-";
 
@@ -219,7 +219,7 @@ fn sees(who: &Who, operation: &Operation) -> bool {
 
 fn migrations_and_drains(state: &ClusterState, principal: &Principal) -> Vec<OperationView> {
     let migrations = state.migrations.values();
-    let migrations = migrations.filter(|it| principal.sees_what_is_of(state.vms.get(&it.vm)));
+    let migrations = migrations.filter(|it| principal.sees_records_of(state.vms.get(&it.vm)));
     let drains = state
         .drains
         .values()
@@ -308,7 +308,8 @@ impl OperationsService {
         let before = find(&state, principal, &request.id)?;
         if let Some(id) = parse_id(&request.id) {
             let command = OperationCommand::Cancel { id };
-            self.propose(&asked(principal, change)?, command).await?;
+            self.propose(&parse_change(principal, change)?, command)
+                .await?;
         } else if let Some(node) = request.id.strip_prefix(DRAIN_PREFIX) {
             cluster_model::authorise(principal.who(), Call::NodeUncordon, None).map_err(denied)?;
             if !is_open(&before) {

@@ -1,11 +1,12 @@
 //! The calls that carry an operation's data: uploads and reports from its client, and reads by its runner.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cluster_model::operations::{BackedUpDisk, Failure, OperationCommand, Report, Task};
 use cluster_model::{Name, OperationId, SnapshotId, Who};
+use host_util::lock::MutexExt;
 use proto::admin::operation_report_request::Report as Reported;
 use proto::admin::operations_client::OperationsClient;
 use proto::admin::{
@@ -18,12 +19,11 @@ use tonic::{Code, Status, Streaming};
 use super::status::{parse_id, unknown};
 use super::{OperationsService, denied, forwarded};
 use crate::admin::Principal;
-use crate::admin::disk_parts::fault_status;
 use crate::admin::error::{invalid, status};
 use crate::admin::service::Answers;
+use crate::admin::storage::disk_parts::fault_status;
 use crate::operations::source::{self, Part};
-use crate::operations::stream;
-use crate::operations::{Attempt, Fault, Source, fill};
+use crate::operations::{Attempt, Fault, Source, fill, stream};
 
 /// An upload that sends nothing for this long makes way for its client's next connection.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
@@ -39,18 +39,14 @@ struct Upload(Uploads, OperationId);
 
 impl Uploads {
     fn begin(&self, id: OperationId) -> Option<Upload> {
-        let is_first = self
-            .0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .insert(id);
+        let is_first = self.0.locked().insert(id);
         is_first.then(|| Upload(self.clone(), id))
     }
 }
 
 impl Drop for Upload {
     fn drop(&mut self) {
-        let mut uploads = self.0.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut uploads = self.0.0.locked();
         uploads.remove(&self.1);
     }
 }

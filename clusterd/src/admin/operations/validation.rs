@@ -12,7 +12,7 @@ use tonic::Status;
 use super::OperationsService;
 use crate::admin::Principal;
 use crate::admin::error::rejected;
-use crate::admin::service::{asked, name, node_named};
+use crate::admin::service::{name, node_named, parse_change};
 
 impl OperationsService {
     pub(super) async fn validation_start(
@@ -20,7 +20,7 @@ impl OperationsService {
         principal: &Principal,
         request: ValidationStartRequest,
     ) -> Result<OperationView, Status> {
-        let change = asked(principal, request.change.clone())?;
+        let change = parse_change(principal, request.change.clone())?;
         if let Some(operation) = self.started_before(&change)? {
             return Ok(operation);
         }

@@ -15,16 +15,43 @@ use proto::admin::{
 };
 use tonic::Status;
 
-use super::super::error::{invalid, not_found};
-use super::super::service::{asked, migration_named, name, node_named, vm_named, volume_named};
-use super::super::{Principal, spec};
 use super::{RemotesService, peer_named, refused};
+use crate::admin::Principal;
+use crate::admin::error::{invalid, not_found};
+use crate::admin::service::{
+    migration_named, name, node_named, parse_change, vm_named, volume_named,
+};
+use crate::admin::vm::spec;
 use crate::remote::client;
 
 /// The VMs of a drain that are checked at a time.
 const CHECKS_MAX: usize = 8;
 /// The moves that one balancing run considers. Each costs a request to its destination.
 const PROPOSALS_MAX: usize = 128;
+
+#[derive(Debug, thiserror::Error)]
+enum MoveError {
+    #[error("{vm} is already migrating ({migration})")]
+    Migrating { vm: Name, migration: MigrationId },
+    #[error("{0}")]
+    Rejected(String),
+    #[error(transparent)]
+    Unreachable(#[from] client::Unreachable),
+    #[error("{remote} refused {vm}: {why}")]
+    Refused {
+        remote: String,
+        vm: Name,
+        why: String,
+    },
+    #[error("{remote} cannot accept {vm} yet: {why}")]
+    Busy {
+        remote: String,
+        vm: Name,
+        why: String,
+    },
+    #[error("{remote} sent an unexpected response")]
+    Unexpected { remote: String },
+}
 
 fn optional_name(text: &str) -> Result<Option<Name>, Status> {
     (!text.is_empty()).then(|| name(text)).transpose()
@@ -66,7 +93,7 @@ impl RemotesService {
             ..RemoteMove::default()
         };
         if let Err(problem) = self.check(state, vm, (target, options), &mut plan).await {
-            plan.problem = problem;
+            plan.problem = problem.to_string();
         }
         plan
     }
@@ -77,27 +104,33 @@ impl RemotesService {
         vm: &Vm,
         (target, options): (&Target, &MigrationOptions),
         plan: &mut RemoteMove,
-    ) -> Result<(), String> {
+    ) -> Result<(), MoveError> {
         if let Some(open) = state.open_migration(vm.id) {
-            return Err(format!("{} is already migrating ({})", vm.name, open.id));
+            return Err(MoveError::Migrating {
+                vm: vm.name.clone(),
+                migration: open.id,
+            });
         }
         let key = MoveKey {
             epoch: state.remotes.epoch,
             migration: MigrationId(state.applied.0 + 1),
         };
         let offer = state.offer(vm.id, key, target, options);
-        let offer = offer.map_err(|rejection| rejection.in_words(state))?;
+        let offer = offer.map_err(|rejection| MoveError::Rejected(rejection.in_words(state)))?;
         if let Some(owner) = vm.ownership.owner
-            && let Some(Err(blocked)) = self
+            && vm.pc().is_some()
+            && let Err(blocked) = self
                 .admin
-                .sends(vm, (owner, cluster_model::NodeId::REMOTE))
+                .source_monitor(owner, vm.id)
                 .await
+                .check_unblocked(vm.id, cluster_model::NodeId::REMOTE)
         {
-            return Err(blocked.in_words(state));
+            return Err(MoveError::Rejected(blocked.in_words(state)));
         }
         let request = Request::Check(Box::new(offer));
         let response = client::exchange(self.node.dialer(), state, &target.cluster, &request).await;
-        match response.map_err(|error| error.to_string())? {
+        let (remote, vm) = (plan.remote.clone(), vm.name.clone());
+        match response? {
             Response::Placement(placement) => {
                 plan.node = placement.node.to_string();
                 plan.copied_bytes = placement.copied_bytes;
@@ -105,12 +138,9 @@ impl RemotesService {
                 plan.warnings.extend(placement.warnings);
                 Ok(())
             }
-            Response::Refused(why) => Err(format!("{} refused {}: {why}", plan.remote, vm.name)),
-            Response::Busy(why) => Err(format!(
-                "{} cannot accept {} yet: {why}",
-                plan.remote, vm.name
-            )),
-            _ => Err(format!("{} sent an unexpected response", plan.remote)),
+            Response::Refused(why) => Err(MoveError::Refused { remote, vm, why }),
+            Response::Busy(why) => Err(MoveError::Busy { remote, vm, why }),
+            _ => Err(MoveError::Unexpected { remote }),
         }
     }
 
@@ -120,7 +150,7 @@ impl RemotesService {
         request: VmMigrateRemoteRequest,
     ) -> Result<VmMigrateRemoteReply, Status> {
         let asked_for = request.migration.unwrap_or_default();
-        let change = asked(principal, asked_for.change)?;
+        let change = parse_change(principal, asked_for.change)?;
         let mut reply = VmMigrateRemoteReply::default();
         if let Some((_, Outcome::Migration(id))) = self.admin.answered(&change)? {
             reply.migration = self.admin.migration_view(id).await;
@@ -172,7 +202,7 @@ impl RemotesService {
         principal: &Principal,
         request: NodeDrainRemoteRequest,
     ) -> Result<RemotePlan, Status> {
-        let change = asked(principal, request.change)?;
+        let change = parse_change(principal, request.change)?;
         let state = self.admin.cluster_state()?;
         let node = node_named(&state, &request.node)?.id;
         let target = target(&state, &request.remote, request.mapping)?;
@@ -208,7 +238,7 @@ impl RemotesService {
         principal: &Principal,
         request: BalanceRemoteRequest,
     ) -> Result<RemotePlan, Status> {
-        let change = asked(principal, request.change)?;
+        let change = parse_change(principal, request.change)?;
         let state = self.admin.cluster_state()?;
         let own = state
             .cluster
@@ -306,7 +336,7 @@ impl RemotesService {
         principal: &Principal,
         request: MigrationResolveRequest,
     ) -> Result<MigrationView, Status> {
-        let change = asked(principal, request.change)?;
+        let change = parse_change(principal, request.change)?;
         let state = self.admin.cluster_state()?;
         let known = migration_named(principal, &state, &request.migration)?;
         let migration = known.id;

@@ -9,12 +9,13 @@ use proto::admin::{
 use proto::token::{PairingToken, Secret};
 use tonic::Status;
 
-use super::super::error::{invalid, rejected};
-use super::super::service::{ChangeRequest, asked, name, volume_named};
-use super::super::{BackendError, Principal, tokens};
 use super::{RemotesService, refused};
+use crate::admin::access::tokens;
+use crate::admin::error::{invalid, rejected};
+use crate::admin::service::{ChangeRequest, name, parse_change, volume_named};
+use crate::admin::{BackendError, Principal};
+use crate::certificates;
 use crate::remote::client;
-use crate::trust;
 
 fn parse_allowance(
     state: &ClusterState,
@@ -61,7 +62,7 @@ impl RemotesService {
         principal: &Principal,
         request: RemoteAddRequest,
     ) -> Result<RemoteAddReply, Status> {
-        let change = asked(principal, request.change)?;
+        let change = parse_change(principal, request.change)?;
         let (state, name) = (self.admin.cluster_state()?, name(&request.name)?);
         let allowance = parse_allowance(&state, request.allowance)?;
         let own = protocol::own_identity(&state).ok_or(BackendError::NoCluster)?;
@@ -116,9 +117,9 @@ impl RemotesService {
                 .map(|it| it.id.clone())
                 .unwrap_or_default(),
             ca_sha256: tokens::root(&state)?.to_string(),
-            addresses: tokens::doors(&state),
+            addresses: tokens::join_addresses(&state),
             name: name.to_string(),
-            secret: Secret::new(&trust::random().map_err(tokens::no_randomness)?),
+            secret: Secret::new(&certificates::random().map_err(tokens::no_randomness)?),
             expires_at_ms: self.admin.backend.wall_ms().saturating_add(ttl_s * 1_000),
         };
         let secret_hash = Sha256(token.secret.hash());
@@ -141,7 +142,7 @@ impl RemotesService {
         principal: &Principal,
         request: RemoteSetRequest,
     ) -> Result<Done, Status> {
-        let change = asked(principal, request.change)?;
+        let change = parse_change(principal, request.change)?;
         let command = RemoteCommand::Allow {
             name: name(&request.name)?,
             allowance: parse_allowance(&*self.admin.cluster_state()?, request.allowance)?,
@@ -155,7 +156,7 @@ impl RemotesService {
         principal: &Principal,
         request: RemoteRemoveRequest,
     ) -> Result<Done, Status> {
-        let change = asked(principal, request.change)?;
+        let change = parse_change(principal, request.change)?;
         let command = RemoteCommand::Remove {
             name: name(&request.name)?,
             force: request.force,
@@ -221,7 +222,7 @@ impl RemotesService {
             },
             Err(error) => RemoteView {
                 state: "unreachable".into(),
-                error,
+                error: error.to_string(),
                 ..view
             },
         }

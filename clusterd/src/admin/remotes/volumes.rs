@@ -6,12 +6,12 @@ use proto::admin::{Done, VolumeAddSharedRequest, VolumeShareRequest, VolumeView}
 use proto::broker::ProbeVolumeRequest;
 use tonic::Status;
 
-use super::super::error::invalid;
-use super::super::service::{asked, name, node_named, volume_named};
-use super::super::volume_security::Security;
-use super::super::volumes::{broker_failed, check_probe};
-use super::super::{Principal, views};
 use super::{RemotesService, peer_named, refused};
+use crate::admin::error::invalid;
+use crate::admin::service::{name, node_named, parse_change, volume_named};
+use crate::admin::storage::volume_security::Security;
+use crate::admin::storage::volumes::{broker_failed, check_probe};
+use crate::admin::{Principal, views};
 
 impl RemotesService {
     pub(super) async fn volume_share(
@@ -19,7 +19,7 @@ impl RemotesService {
         principal: &Principal,
         request: VolumeShareRequest,
     ) -> Result<Done, Status> {
-        let change = asked(principal, request.change)?;
+        let change = parse_change(principal, request.change)?;
         let state = self.admin.cluster_state()?;
         let volume = volume_named(&state, &request.volume)?;
         let cluster = match peer_named(&state, &request.remote) {
@@ -53,7 +53,7 @@ impl RemotesService {
         request: VolumeAddSharedRequest,
     ) -> Result<VolumeView, Status> {
         let (remote, request) = (request.remote, request.volume.unwrap_or_default());
-        let change = asked(principal, request.change)?;
+        let change = parse_change(principal, request.change)?;
         let state = self.admin.cluster_state()?;
         let cluster = peer_named(&state, &remote)?.identity.id.clone();
         let nodes = request

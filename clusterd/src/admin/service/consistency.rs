@@ -7,7 +7,7 @@ use tonic::{Code, Request, Status};
 use super::AdminService;
 use crate::admin::error::status;
 use crate::admin::principal::Principal;
-use crate::trust::{Caller, Credential};
+use crate::net::{Caller, Credential};
 
 impl AdminService {
     /// Confirms a read. Without a quorum it fails, unless the caller has asked to be told instead: then this returns

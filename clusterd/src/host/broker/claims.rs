@@ -7,7 +7,7 @@ use proto::broker as wire;
 
 use super::error::BrokerError;
 use super::requests::{file, files, wire_files};
-use super::{Broker, LOOK_TIMEOUT};
+use super::{Broker, PROBE_TIMEOUT};
 
 /// A claim that took longer burnt its token.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(5);
@@ -101,7 +101,7 @@ impl Broker {
         self.ensure().await?;
         let what = "inspect disks";
         let request = wire::StatDisksRequest { files };
-        let reply = self.call(what, LOOK_TIMEOUT, |mut client| async move {
+        let reply = self.call(what, PROBE_TIMEOUT, |mut client| async move {
             client.stat_disks(request).await
         });
         let stats = reply.await?.stats;

@@ -6,7 +6,7 @@ use proto::broker as wire;
 
 use super::error::{BrokerError, refused};
 use super::requests::{file, wire_files};
-use super::{Broker, CALL_TIMEOUT, LOOK_TIMEOUT, SNAPSHOT_TIMEOUT};
+use super::{Broker, CALL_TIMEOUT, PROBE_TIMEOUT, SNAPSHOT_TIMEOUT};
 
 /// How much of a disk is read at a time, bytes. Each call opens its files again.
 const READ_BYTES: u32 = 16 << 20;
@@ -183,7 +183,7 @@ impl Broker {
         self.ensure().await?;
         let measured = self.call(
             "measure a snapshot",
-            LOOK_TIMEOUT,
+            PROBE_TIMEOUT,
             |mut client| async move {
                 client
                     .measure_files(wire::MeasureFilesRequest { files })

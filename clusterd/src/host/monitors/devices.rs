@@ -9,7 +9,7 @@ use proto::monitor as wire;
 
 use super::directory::socket;
 use super::monitor::CALL_TIMEOUT;
-use super::{Monitor, MonitorError, Monitors};
+use super::{HelperError, Monitor, MonitorError, Monitors};
 
 /// Opening a disk may have to connect to its server first.
 const SET_TIMEOUT: Duration = Duration::from_secs(15);
@@ -89,7 +89,8 @@ impl Monitors {
         for nic in wanted.nics.iter_mut().filter(|nic| is_new(nic.device())) {
             // An earlier attempt may have created a tap that is in use by now.
             nic.tap = format!("bt{:08x}h", rand::random::<u32>());
-            wanted.problem = self.pass_tap(monitor, nic).await.err();
+            let error = self.pass_tap(monitor, nic).await.err();
+            wanted.problem = error.map(|it| it.to_string().trim_start_matches("vmm: ").to_owned());
         }
         let request = wire::SetDevicesRequest {
             nonce: monitor.nonce(),
@@ -108,8 +109,8 @@ impl Monitors {
         }
     }
 
-    async fn pass_tap(&self, monitor: &Monitor, nic: &MachineNic) -> Result<(), String> {
-        let nic = serde_json::to_string(nic).map_err(|error| error.to_string())?;
+    async fn pass_tap(&self, monitor: &Monitor, nic: &MachineNic) -> Result<(), HelperError> {
+        let nic = serde_json::to_string(nic)?;
         let (config, control) = (monitor.folder.join("config.json"), socket(&monitor.folder));
         let arguments = [
             "--pass-tap".as_ref(),
@@ -118,6 +119,6 @@ impl Monitors {
             nic.as_ref(),
         ];
         let passed = super::spawn::ask(&self.inner.program, &arguments).await;
-        (passed.map(drop)).map_err(|why| why.trim_start_matches("vmm: ").to_owned())
+        passed.map(drop)
     }
 }

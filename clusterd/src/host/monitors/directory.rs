@@ -61,7 +61,7 @@ pub(super) fn incoming_of(folder: &Path) -> Option<MigrationId> {
 }
 
 /// Makes a folder that nobody else may look into, or takes it from everybody else.
-pub(super) fn private_folder(folder: &Path) -> std::io::Result<()> {
+pub(super) fn private_directory(folder: &Path) -> std::io::Result<()> {
     std::fs::DirBuilder::new()
         .recursive(true)
         .mode(0o700)

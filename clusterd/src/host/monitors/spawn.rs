@@ -14,11 +14,11 @@ use proto::monitor as wire;
 use proto::monitor::monitor_client::MonitorClient;
 use tonic::transport::Channel;
 
-use super::directory::{client, log_tail, private_file, private_folder, socket};
+use super::directory::{client, log_tail, private_directory, private_file, socket};
 use super::{KILL_TIMEOUT, Monitor, MonitorError, Monitors};
 use crate::host::monitor_config::MachineFile;
-use crate::host::qemu::Accel;
 use crate::host::{confine, process};
+use crate::option_types::accel::Accel;
 
 /// How long a started monitor may take to describe itself: it reserves its memory first.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
@@ -31,11 +31,24 @@ const GROUP_PAUSE: Duration = Duration::from_millis(100);
 const FEATURES_TIMEOUT: Duration = Duration::from_secs(10);
 const STARTUP_PROBE_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// A one-shot run of the monitor program failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum HelperError {
+    #[error(transparent)]
+    Start(#[from] std::io::Error),
+    #[error("{stderr}")]
+    Failed { stderr: String },
+    #[error("no answer")]
+    TimedOut,
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+}
+
 /// What guests of this host can be told that their processor can do, as their monitor's `program` says; unknown, where it does
 /// not say it.
 pub async fn cpu_features(program: &Path) -> CpuFeatures {
     let answer = ask_at_startup(program, "--cpu-features").await;
-    let answer = answer.and_then(|said| {
+    let answer = answer.map_err(|error| error.to_string()).and_then(|said| {
         said.try_into()
             .map_err(|error: NoFeatures| error.to_string())
     });
@@ -68,7 +81,10 @@ pub async fn qemu_facts(
         qemu.as_os_str(),
         accel.here().as_ref(),
     ];
-    serde_json::from_str(&ask(program, &question).await?).map_err(|error| error.to_string())
+    let answer = ask(program, &question)
+        .await
+        .map_err(|error| error.to_string())?;
+    serde_json::from_str(&answer).map_err(|error| error.to_string())
 }
 
 /// Starts `qemu` with the hardware of each guest profile, and returns an error message for each one that fails.
@@ -76,7 +92,9 @@ pub async fn qemu_facts(
 /// # Errors
 /// When the probe itself cannot run.
 pub async fn qemu_probe(program: &Path, qemu: &Path, accel: Accel) -> Result<Vec<String>, String> {
-    qemu_probe_with_cpu(program, qemu, accel, None).await
+    qemu_probe_with_cpu(program, qemu, accel, None)
+        .await
+        .map_err(|error| error.to_string())
 }
 
 /// [`qemu_probe`] with a CPU model and its features.
@@ -85,7 +103,7 @@ pub(crate) async fn qemu_probe_with_cpu(
     qemu: &Path,
     accel: Accel,
     cpu: Option<(String, CpuExtras)>,
-) -> Result<Vec<String>, String> {
+) -> Result<Vec<String>, HelperError> {
     let cpu = serde_json::json!(cpu).to_string();
     let question = [
         "--qemu-probe".as_ref(),
@@ -93,21 +111,21 @@ pub(crate) async fn qemu_probe_with_cpu(
         accel.here().as_ref(),
         cpu.as_ref(),
     ];
-    serde_json::from_str(&ask(program, &question).await?).map_err(|error| error.to_string())
+    serde_json::from_str(&ask(program, &question).await?).map_err(HelperError::Json)
 }
 
 /// Lists the Secure Boot certificates that this host's firmware lacks.
-pub(crate) async fn missing_certificates(program: &Path) -> Result<Vec<String>, String> {
+pub(crate) async fn missing_certificates(program: &Path) -> Result<Vec<String>, HelperError> {
     let answer = ask(program, &["--missing-certificates".as_ref()]).await?;
-    serde_json::from_str(&answer).map_err(|error| error.to_string())
+    serde_json::from_str(&answer).map_err(HelperError::Json)
 }
 
 /// The answer holds until the daemon restarts, so an overloaded host gets more time.
-async fn ask_at_startup(program: &Path, option: &str) -> Result<String, String> {
+async fn ask_at_startup(program: &Path, option: &str) -> Result<String, HelperError> {
     ask_within(program, &[option.as_ref()], STARTUP_PROBE_TIMEOUT).await
 }
 
-pub(super) async fn ask(program: &Path, question: &[&OsStr]) -> Result<String, String> {
+pub(super) async fn ask(program: &Path, question: &[&OsStr]) -> Result<String, HelperError> {
     ask_within(program, question, FEATURES_TIMEOUT).await
 }
 
@@ -115,7 +133,7 @@ async fn ask_within(
     program: &Path,
     question: &[&OsStr],
     timeout: Duration,
-) -> Result<String, String> {
+) -> Result<String, HelperError> {
     let asked = tokio::process::Command::new(program)
         .args(question)
         .stdin(Stdio::null())
@@ -124,9 +142,11 @@ async fn ask_within(
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
     match tokio::time::timeout(timeout, asked).await {
         Ok(Ok(answer)) if answer.status.success() => Ok(text(&answer.stdout)),
-        Ok(Ok(answer)) => Err(text(&answer.stderr)),
-        Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err("no answer".to_owned()),
+        Ok(Ok(answer)) => Err(HelperError::Failed {
+            stderr: text(&answer.stderr),
+        }),
+        Ok(Err(error)) => Err(error.into()),
+        Err(_) => Err(HelperError::TimedOut),
     }
 }
 
@@ -193,7 +213,7 @@ impl Monitors {
         file: MachineFile,
         incoming: bool,
     ) -> std::io::Result<tokio::process::Child> {
-        private_folder(folder)?;
+        private_directory(folder)?;
         let confiner = &self.inner.confiner;
         let mut confinement = confiner.prepare(name, file.vm, &file.limits);
         let (groups, name) = (confiner.groups.clone(), name.to_owned());
@@ -252,12 +272,23 @@ impl Monitors {
     }
 }
 
+#[derive(Debug, thiserror::Error)]
+pub(super) enum NoStatus {
+    #[error("it exited")]
+    Exited,
+    #[error("it did not answer within {} s: {last_error}", within.as_secs())]
+    TimedOut {
+        within: Duration,
+        last_error: String,
+    },
+}
+
 /// How it describes itself for the first time, once it does.
 pub(super) async fn first_status(
     client: &MonitorClient<Channel>,
     mut is_alive: impl FnMut() -> bool,
     within: Duration,
-) -> Result<wire::MonitorStatus, String> {
+) -> Result<wire::MonitorStatus, NoStatus> {
     let deadline = tokio::time::Instant::now() + within;
     let mut pause = Duration::from_millis(2);
     loop {
@@ -270,13 +301,13 @@ pub(super) async fn first_status(
             Err(_) => "no answer".to_owned(),
         };
         if !is_alive() {
-            return Err("it exited".to_owned());
+            return Err(NoStatus::Exited);
         }
         if tokio::time::Instant::now() >= deadline {
-            return Err(format!(
-                "it did not answer within {} s: {why}",
-                within.as_secs()
-            ));
+            return Err(NoStatus::TimedOut {
+                within,
+                last_error: why,
+            });
         }
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(Duration::from_millis(50));

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_model::VmId;
+use host_util::lock::MutexExt;
 use proto::monitor as wire;
 use proto::monitor::monitor_client::MonitorClient;
 use tokio::task::JoinSet;
@@ -73,10 +74,7 @@ impl Monitors {
     }
 
     fn watches(&self) -> std::sync::MutexGuard<'_, JoinSet<()>> {
-        self.inner
-            .watches
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.inner.watches.locked()
     }
 
     /// Watches no monitor any more: this life of the daemon ends, the monitors go on.
@@ -92,13 +90,13 @@ impl Monitors {
         let mut stream = stream.into_inner();
         while let Ok(Ok(Some(status))) = tokio::time::timeout(WATCH_SILENCE, stream.message()).await
         {
-            if !self.take_in(status, monitor.nonce()) {
+            if !self.update_status(status, monitor.nonce()) {
                 return;
             }
         }
     }
 
-    fn take_in(&self, mut status: wire::MonitorStatus, nonce: u64) -> bool {
+    fn update_status(&self, mut status: wire::MonitorStatus, nonce: u64) -> bool {
         if status.nonce != nonce {
             tracing::warn!(
                 vm = status.vm_id,
@@ -126,7 +124,7 @@ impl Monitors {
         let Ok(monitor) = self.get(nonce) else { return };
         match monitor.describe().await {
             Ok(status) => {
-                self.take_in(status, nonce);
+                self.update_status(status, nonce);
             }
             Err(error) => tracing::debug!(%error, "cannot refresh a monitor's status"),
         }

@@ -26,7 +26,7 @@ use tokio::net::UnixStream;
 use tokio::time::timeout;
 use tokio_stream::StreamExt;
 
-use super::device::Device;
+use crate::watchdog_device::Device;
 
 /// The holder waits this long for a connection, or for its request, before it feeds the device again.
 const TICK: Duration = Duration::from_secs(1);

@@ -1,0 +1,97 @@
+//! The `Sessions` gRPC service: the caller's identity, and sign-in links for the web console.
+
+use std::sync::Arc;
+
+use cluster_model::Who;
+use proto::admin::sessions_server::{Sessions, SessionsServer};
+use proto::admin::{
+    SessionGetRequest, SessionView, SignInLinkCreateReply, SignInLinkCreateRequest,
+};
+use proto::token::Secret;
+use tonic::{Code, Request, Response, Status};
+use web::Grant;
+
+use super::tokens::no_randomness;
+use crate::admin::error::status;
+use crate::admin::{AdminService, NodeBackend};
+use crate::member::NodeHandle;
+
+pub(in crate::admin) fn service(node: &NodeHandle) -> SessionsServer<SessionsService> {
+    SessionsServer::new(SessionsService {
+        admin: AdminService::new(Arc::new(NodeBackend::new(node.clone()))),
+        node: node.clone(),
+    })
+}
+
+pub(in crate::admin) struct SessionsService {
+    admin: AdminService,
+    node: NodeHandle,
+}
+
+#[tonic::async_trait]
+impl Sessions for SessionsService {
+    // Not confirmed by a quorum, so that the console still opens without one.
+    async fn session_get(
+        &self,
+        request: Request<SessionGetRequest>,
+    ) -> Result<Response<SessionView>, Status> {
+        let principal = self.admin.principal("SessionGet", &request).await?;
+        let mut view = SessionView {
+            user: principal.name(""),
+            role: principal
+                .who()
+                .role()
+                .map_or("", |role| role.as_str())
+                .to_owned(),
+            ..SessionView::default()
+        };
+        if let Who::Bearer(bearer) = principal.who() {
+            let state = self.admin.state();
+            let token = state.trust.access_tokens.get(&bearer.token);
+            view.expires_at_ms = token.map_or(0, |token| token.expires_at_ms);
+            view.tags = bearer.tags.iter().map(ToString::to_string).collect();
+            view.token_id.clone_from(&bearer.token);
+        }
+        Ok(Response::new(view))
+    }
+
+    async fn sign_in_link_create(
+        &self,
+        request: Request<SignInLinkCreateRequest>,
+    ) -> Result<Response<SignInLinkCreateReply>, Status> {
+        let principal = self.admin.principal("SignInLinkCreate", &request).await?;
+        let (state, config) = (self.admin.cluster_state()?, self.node.config());
+        let refused = |why: &str| status(Code::FailedPrecondition, "E-REFUSED", why);
+        if !config.web.enabled {
+            return Err(refused(
+                "this node has `web = false` in its configuration; use another node",
+            ));
+        }
+        // Only a voter may create a token without showing one.
+        let is_voter = state
+            .node_named(&config.name)
+            .is_some_and(|node| node.role.may_lead());
+        let grant = match (principal.credential(), principal.who()) {
+            (Some(credential), _) => Grant::Token(credential.to_owned()),
+            (None, Who::Local { .. }) if is_voter => {
+                Grant::LocalUser(principal.name(&request.get_ref().actor))
+            }
+            (None, _) => {
+                return Err(refused(
+                    "on this node a sign-in link needs an access token; use a context, or run the command on a voter",
+                ));
+            }
+        };
+        let code = Secret::new(&crate::certificates::random().map_err(no_randomness)?);
+        let now_ms = self.node.clock().wall_ms();
+        Ok(Response::new(SignInLinkCreateReply {
+            expires_at_ms: self.node.sign_in_links().add(code.expose(), grant, now_ms),
+            // Browsers do not send the fragment, so the code appears in no log.
+            url: format!(
+                "https://{}/#/sign-in?code={}",
+                config.web_address(),
+                code.expose()
+            ),
+        }))
+    }
+}

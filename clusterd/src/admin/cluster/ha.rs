@@ -1,0 +1,119 @@
+//! API calls for high availability: its status, simulations, capacity, disarming, and the export for offline planning.
+
+use cluster_model::replicated::limits::MEMORY_MIB;
+use cluster_model::scheduling::description::Description;
+use cluster_model::{Command, Liveness, Node, SchedulingCommand};
+use proto::admin::{
+    CapacityReply, CapacityRequest, Done, HaArmRequest, HaDisarmRequest, HaSimulateReply,
+    HaSimulateRequest, HaStatusReply, HaStatusRequest, PlanExportReply, PlanExportRequest,
+};
+use proto::plans;
+use tonic::{Code, Status};
+
+use crate::admin::error::{invalid, status};
+use crate::admin::principal::Principal;
+use crate::admin::service::{AdminService, parse_change};
+
+impl AdminService {
+    pub(in crate::admin) async fn ha_status(
+        &self,
+        _: &Principal,
+        _: HaStatusRequest,
+    ) -> Result<HaStatusReply, Status> {
+        let soft = self.backend.soft_of(&[]).await;
+        self.plan(move |state| {
+            let is_pending = |node: &&Node| match &state.scheduling.disarmed {
+                Some(disarmed) => {
+                    soft.nodes.get(&node.id).and_then(|it| it.disarmed_since)
+                        != Some(disarmed.since)
+                }
+                None => node.absence.is_some(),
+            };
+            let up = state
+                .nodes
+                .values()
+                .filter(|node| node.liveness == Liveness::Up);
+            HaStatusReply {
+                pending_nodes: up
+                    .filter(is_pending)
+                    .map(|node| node.name.to_string())
+                    .collect(),
+                ..plans::ha_status(state, &soft.observed())
+            }
+        })
+        .await
+    }
+
+    pub(in crate::admin) async fn ha_simulate(
+        &self,
+        _: &Principal,
+        request: HaSimulateRequest,
+    ) -> Result<HaSimulateReply, Status> {
+        if request.nodes.is_empty() && request.domains.is_empty() {
+            return Err(invalid(
+                "name the nodes or fault domains that fail: --lose NODE",
+            ));
+        }
+        let observed = self.backend.observed().await?;
+        let simulation = self
+            .plan(move |state| plans::ha_simulation(state, &observed, &request))
+            .await?;
+        simulation.map_err(|unknown| status(Code::NotFound, "E-NOTFOUND", unknown.to_string()))
+    }
+
+    pub(in crate::admin) async fn ha_disarm(
+        &self,
+        principal: &Principal,
+        request: HaDisarmRequest,
+    ) -> Result<Done, Status> {
+        let command = Command::Scheduling(SchedulingCommand::Disarm {
+            duration_s: request.duration_s,
+        });
+        let (index, _) = self
+            .propose(&parse_change(principal, request.change)?, command)
+            .await?;
+        Ok(Done { log_index: index.0 })
+    }
+
+    pub(in crate::admin) async fn ha_arm(
+        &self,
+        principal: &Principal,
+        request: HaArmRequest,
+    ) -> Result<Done, Status> {
+        let command = Command::Scheduling(SchedulingCommand::Arm { since: None });
+        let (index, _) = self
+            .propose(&parse_change(principal, request.change)?, command)
+            .await?;
+        Ok(Done { log_index: index.0 })
+    }
+
+    pub(in crate::admin) async fn capacity(
+        &self,
+        _: &Principal,
+        request: CapacityRequest,
+    ) -> Result<CapacityReply, Status> {
+        if request.vcpus == 0 || !MEMORY_MIB.contains(&request.memory_mib) {
+            let (least, most) = (MEMORY_MIB.start(), MEMORY_MIB.end());
+            return Err(invalid(format!(
+                "a VM has at least 1 vCPU, and {least} to {most} MiB of memory"
+            )));
+        }
+        let observed = self.backend.soft_of(&[]).await.observed();
+        self.plan(move |state| plans::capacity(state, &observed, request.vcpus, request.memory_mib))
+            .await
+    }
+
+    pub(in crate::admin) async fn plan_export(
+        &self,
+        _: &Principal,
+        _: PlanExportRequest,
+    ) -> Result<PlanExportReply, Status> {
+        let observed = self.backend.observed().await?;
+        let json = self
+            .plan(move |state| serde_json::to_string(&Description::of(state, &observed)))
+            .await?;
+        Ok(PlanExportReply {
+            json: json.map_err(|error| Status::internal(error.to_string()))?,
+        })
+    }
+}

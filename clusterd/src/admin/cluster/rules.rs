@@ -1,0 +1,181 @@
+//! API calls for placement rules: affinity, anti-affinity, and possible and preferred owners.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cluster_model::replicated::limits::check_labels;
+use cluster_model::scheduling::rules::{check_conflicts, violations};
+use cluster_model::{ClusterState, Command, GeneralRule, Name, NodeId, Rule, RuleEffect, VmId};
+use proto::admin as wire;
+use proto::admin::{Done, RuleKind, RuleListReply, RuleListRequest, RuleSetRequest};
+use tonic::{Code, Status};
+
+use crate::admin::error::{invalid, status};
+use crate::admin::principal::Principal;
+use crate::admin::service::{AdminService, name, node_named, parse_change, vm_named};
+
+/// The VMs, tags, nodes and labels that one rule names at most.
+const NAMED_MAX: usize = 1_000;
+/// The violations that are listed for one rule.
+const VIOLATIONS_MAX: usize = 16;
+
+impl AdminService {
+    pub(in crate::admin) async fn rule_set(
+        &self,
+        principal: &Principal,
+        request: RuleSetRequest,
+    ) -> Result<Done, Status> {
+        let change = parse_change(principal, request.change)?;
+        if let Some((index, _)) = self.answered(&change)? {
+            return Ok(Done { log_index: index.0 });
+        }
+        let written = request.rule.unwrap_or_default();
+        let name = name(&written.name)?;
+        let rule = match request.remove {
+            true => None,
+            false => Some(parse(principal, &*self.cluster_state()?, &written)?),
+        };
+        let command = Command::SetRule {
+            name: name.clone(),
+            rule: rule.clone(),
+        };
+        if let Some(rule) = rule {
+            let checked = self
+                .plan(move |state| check_conflicts(state, &name, &rule))
+                .await?;
+            checked.map_err(|conflict| {
+                status(Code::FailedPrecondition, "E-RULE", conflict.to_string())
+            })?;
+            self.admit(&change, std::slice::from_ref(&command)).await?;
+        }
+        let (index, _) = self.propose(&change, command).await?;
+        Ok(Done { log_index: index.0 })
+    }
+
+    pub(in crate::admin) async fn rule_list(
+        &self,
+        principal: &Principal,
+        _: RuleListRequest,
+    ) -> Result<RuleListReply, Status> {
+        let principal = principal.clone();
+        self.plan(move |state| {
+            let sees = |vm: &VmId| principal.sees_records_of(state.vms.get(vm));
+            let mut rules: BTreeMap<&Name, wire::Rule> = state
+                .rules
+                .iter()
+                .map(|(name, rule)| (name, view(state, name, rule, sees)))
+                .collect();
+            let visible = violations(state).into_iter();
+            for violation in visible.filter(|it| it.vms.iter().all(|(vm, _)| sees(vm))) {
+                if let Some(rule) = rules
+                    .get_mut(&violation.rule)
+                    .filter(|rule| rule.violations.len() < VIOLATIONS_MAX)
+                {
+                    rule.violations.push(violation.describe(state));
+                }
+            }
+            RuleListReply {
+                rules: rules.into_values().collect(),
+            }
+        })
+        .await
+    }
+}
+
+fn view(
+    state: &ClusterState,
+    name: &Name,
+    rule: &Rule,
+    sees: impl Fn(&VmId) -> bool,
+) -> wire::Rule {
+    let terms = rule.terms();
+    let kind = match terms.effect {
+        RuleEffect::Affinity => RuleKind::Affinity,
+        RuleEffect::AntiAffinity | RuleEffect::DomainAntiAffinity => RuleKind::AntiAffinity,
+        RuleEffect::Nodes if terms.soft => RuleKind::PreferredOwners,
+        RuleEffect::Nodes => RuleKind::PossibleOwners,
+    };
+    wire::Rule {
+        name: name.to_string(),
+        kind: kind.into(),
+        vms: terms
+            .named_vms()
+            .filter(sees)
+            .map(|vm| state.vm_label(vm))
+            .collect(),
+        nodes: terms
+            .nodes
+            .iter()
+            .map(|node| state.node_label(*node))
+            .collect(),
+        soft: terms.soft,
+        tags: terms.tags.iter().map(Name::to_string).collect(),
+        labels: terms.labels.clone(),
+        by_domain: terms.effect == RuleEffect::DomainAntiAffinity,
+        violations: Vec::new(),
+    }
+}
+
+/// Resolves the names of a written rule.
+fn parse(principal: &Principal, state: &ClusterState, rule: &wire::Rule) -> Result<Rule, Status> {
+    if rule.vms.len() + rule.tags.len() + rule.nodes.len() + rule.labels.len() > NAMED_MAX {
+        return Err(invalid(format!(
+            "a rule can name at most {NAMED_MAX} VMs and nodes"
+        )));
+    }
+    let vms: Result<BTreeSet<VmId>, Status> = rule
+        .vms
+        .iter()
+        .map(|vm| Ok(vm_named(principal, state, vm)?.id))
+        .collect();
+    let nodes: Result<BTreeSet<NodeId>, Status> = rule
+        .nodes
+        .iter()
+        .map(|node| Ok(node_named(state, node)?.id))
+        .collect();
+    let tags: Result<BTreeSet<Name>, Status> = rule.tags.iter().map(|tag| name(tag)).collect();
+    let (vms, mut nodes, tags) = (vms?, nodes?, tags?);
+    check_labels(&rule.labels).map_err(|error| invalid(error.to_string()))?;
+    let effect = match (rule.kind(), rule.by_domain) {
+        (RuleKind::Unknown, _) => {
+            return Err(invalid(
+                "kind: expected affinity, anti-affinity, possible-owners or preferred-owners",
+            ));
+        }
+        (RuleKind::AntiAffinity, true) => RuleEffect::DomainAntiAffinity,
+        (_, true) => return Err(invalid("--by-domain is for anti-affinity rules")),
+        (RuleKind::AntiAffinity, _) => RuleEffect::AntiAffinity,
+        (RuleKind::Affinity, _) => RuleEffect::Affinity,
+        (RuleKind::PossibleOwners | RuleKind::PreferredOwners, _) => RuleEffect::Nodes,
+    };
+    if effect == RuleEffect::Nodes {
+        if vms.is_empty() && tags.is_empty() {
+            return Err(invalid("the rule needs a VM: --vm NAME, or --tag TAG"));
+        }
+        if nodes.is_empty() && rule.labels.is_empty() {
+            return Err(invalid(
+                "the rule needs a node: --node NAME, or --label KEY=VALUE",
+            ));
+        }
+    } else if vms.len() < 2 && tags.is_empty() {
+        return Err(invalid(
+            "the rule needs at least two VMs: --vm a,b, or --tag TAG",
+        ));
+    } else if !rule.labels.is_empty() {
+        return Err(invalid(
+            "--label is for possible-owners and preferred-owners rules",
+        ));
+    } else {
+        // Earlier releases accept and ignore them.
+        nodes.clear();
+    }
+    let soft = rule.soft || rule.kind() == RuleKind::PreferredOwners;
+    Ok(GeneralRule {
+        effect,
+        soft,
+        vms,
+        tags,
+        nodes,
+        labels: rule.labels.clone(),
+    }
+    .into())
+}

@@ -1,0 +1,71 @@
+//! API calls for named VM networks.
+
+pub(super) mod bridges;
+
+use cluster_model::{Command, Network};
+use proto::admin as wire;
+use proto::admin::{Done, NetworkListReply, NetworkListRequest, NetworkSetRequest};
+use tonic::Status;
+
+use super::error::not_found;
+use super::principal::Principal;
+use super::service::{AdminService, name, node_named, parse_change};
+use super::vm::spec::narrow;
+
+impl AdminService {
+    pub(super) async fn network_set(
+        &self,
+        principal: &Principal,
+        request: NetworkSetRequest,
+    ) -> Result<Done, Status> {
+        let change = parse_change(principal, request.change)?;
+        let (state, written) = (self.cluster_state()?, request.network.unwrap_or_default());
+        let elsewhere = written.elsewhere.into_iter();
+        let elsewhere = elsewhere.map(|(node, bridge)| Ok((node_named(&state, &node)?.id, bridge)));
+        let network = Network {
+            bridge: written.bridge,
+            elsewhere: elsewhere.collect::<Result<_, Status>>()?,
+            vlan: written.vlan.map(narrow),
+        };
+        let command = Command::SetNetwork {
+            name: name(&written.name)?,
+            network: (!request.remove).then_some(network),
+        };
+        let (index, _) = self.propose(&change, command).await?;
+        Ok(Done { log_index: index.0 })
+    }
+
+    pub(super) async fn network_list(
+        &self,
+        principal: &Principal,
+        request: NetworkListRequest,
+    ) -> Result<NetworkListReply, Status> {
+        let state = self.cluster_state()?;
+        let warnings = match request.check.as_str() {
+            "" => Vec::new(),
+            checked => {
+                let network = state.networks.get(&name(checked)?);
+                let network = network.ok_or_else(|| not_found(&state, "network", checked))?;
+                self.network_warnings(&state, network).await
+            }
+        };
+        let networks = state.networks.iter().map(|(name, network)| wire::Network {
+            name: name.to_string(),
+            bridge: network.bridge.clone(),
+            vlan: network.vlan.map(u32::from),
+            elsewhere: network
+                .elsewhere
+                .iter()
+                .map(|(node, bridge)| (state.node_label(*node), bridge.clone()))
+                .collect(),
+            vms: state
+                .plugged_into(name)
+                .filter(|vm| principal.sees(vm))
+                .count() as u32,
+        });
+        Ok(NetworkListReply {
+            networks: networks.collect(),
+            warnings,
+        })
+    }
+}

@@ -1,0 +1,294 @@
+//! API calls that list, add, remove and drain nodes.
+
+pub(super) mod plans;
+
+use std::time::Duration;
+
+use cluster_model::scheduling::failback;
+use cluster_model::scheduling::forecast::Forecast;
+use cluster_model::{
+    Command, Duty, Liveness, MigrationCause, MigrationState, Observed, Rejection,
+    SchedulingCommand, Vm, worded,
+};
+use proto::admin::{
+    DrainMove, DrainState, DrainStatus, NodeCheckReply, NodeCheckRequest, NodeConfirmOffRequest,
+    NodeDrainStatusRequest, NodeLabelRequest, NodeListReply, NodeListRequest, NodeRemoveRequest,
+    NodeUncordonReply, NodeUncordonRequest,
+};
+use tonic::{Code, Status};
+
+use self::plans::stranded_warning;
+use super::access::visibility::Hidden;
+use super::error::{rejected, status};
+use super::principal::Principal;
+use super::service::{AdminService, node_named, parse_change};
+use super::views;
+
+/// How long a node with a vote may take to leave: another has to catch up and get it.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(30);
+
+impl AdminService {
+    pub(super) async fn node_list(
+        &self,
+        principal: &Principal,
+        _: NodeListRequest,
+    ) -> Result<NodeListReply, Status> {
+        let state = self.cluster_state()?;
+        let soft = self.backend.soft_of(&[]).await;
+        let leader = self.backend.raft().and_then(|raft| raft.leadership.leader);
+        let hidden = Hidden::from(principal, &state);
+        let nodes = state
+            .nodes
+            .values()
+            .map(|node| hidden.filter_node(views::node(&state, &soft, leader, node)))
+            .collect();
+        Ok(NodeListReply { nodes })
+    }
+
+    pub(super) async fn node_check(
+        &self,
+        principal: &Principal,
+        request: NodeCheckRequest,
+    ) -> Result<NodeCheckReply, Status> {
+        let state = self.cluster_state()?;
+        let named = if request.node.is_empty() {
+            self.backend.name()
+        } else {
+            request.node
+        };
+        let node = node_named(&state, &named)?.id;
+        let mut reply = self.backend.node_check(principal, node).await?;
+        reply.monitors.retain(|monitor| {
+            let vm = state.vms.values().find(|vm| vm.name.as_str() == monitor.vm);
+            principal.sees_records_of(vm)
+        });
+        Ok(reply)
+    }
+
+    pub(super) async fn node_confirm_off(
+        &self,
+        principal: &Principal,
+        request: NodeConfirmOffRequest,
+    ) -> Result<proto::admin::Done, Status> {
+        let change = parse_change(principal, request.change)?;
+        if let Some((index, _)) = self.answered(&change)? {
+            return Ok(proto::admin::Done { log_index: index.0 });
+        }
+        let state = self.cluster_state()?;
+        let known = node_named(&state, &request.node)?;
+        // The log accepts this for a node with an announced absence, but cannot tell whether the node still answers.
+        if known.liveness == Liveness::Up {
+            let soft = self.backend.soft_of(&[]).await;
+            if !soft.nodes.get(&known.id).is_some_and(|node| node.suspect) {
+                let reason =
+                    "is not lost: it still responds, so its host is not powered off".into();
+                return Err(rejected(
+                    &state,
+                    &Rejection::NodeInUse {
+                        node: known.id,
+                        reason,
+                    },
+                ));
+            }
+        }
+        let command = Command::HostOff {
+            node: known.id,
+            incarnation: known.incarnation,
+            says: format!("confirmed by {}", change.actor),
+        };
+        let (index, _) = self.propose(&change, command).await?;
+        Ok(proto::admin::Done { log_index: index.0 })
+    }
+
+    pub(super) async fn node_remove(
+        &self,
+        principal: &Principal,
+        request: NodeRemoveRequest,
+    ) -> Result<proto::admin::Done, Status> {
+        let change = parse_change(principal, request.change)?;
+        if let Some((index, _)) = self.answered(&change)? {
+            return Ok(proto::admin::Done { log_index: index.0 });
+        }
+        let state = self.cluster_state()?;
+        let known = node_named(&state, &request.node)?;
+        let node = known.id;
+        // The disks of a lost node cannot be moved any more.
+        if !request.force
+            && known.liveness == Liveness::Up
+            && let Some(problem) = stranded_warning(&state, node)
+        {
+            let reason =
+                format!("cannot be removed: {problem}; to remove the node anyway, add --force");
+            return Err(rejected(&state, &Rejection::NodeInUse { node, reason }));
+        }
+        let (index, _) = self.propose(&change, Command::RemoveNode { node }).await?;
+        // One with a vote goes when another has it.
+        let mut states = self.backend.state();
+        let gone = states.wait_for(|state| !state.nodes.contains_key(&node));
+        match tokio::time::timeout(LEAVE_TIMEOUT, gone).await {
+            Ok(_) => Ok(proto::admin::Done { log_index: index.0 }),
+            Err(_) => Err(status(
+                Code::DeadlineExceeded,
+                "E-LEAVING",
+                format!(
+                    "{} is still leaving and has not given up its vote yet; see: clusterctl node list; to cancel: clusterctl uncordon {}",
+                    known.name, known.name
+                ),
+            )),
+        }
+    }
+
+    pub(super) async fn node_drain_status(
+        &self,
+        principal: &Principal,
+        request: NodeDrainStatusRequest,
+    ) -> Result<DrainStatus, Status> {
+        let mut status = self.drain_status(request).await?;
+        Hidden::from(principal, &self.state()).filter_drain(&mut status);
+        Ok(status)
+    }
+
+    async fn drain_status(&self, request: NodeDrainStatusRequest) -> Result<DrainStatus, Status> {
+        let state = self.cluster_state()?;
+        let node = node_named(&state, &request.node)?;
+        let mut status = DrainStatus {
+            node: node.name.to_string(),
+            ..DrainStatus::default()
+        };
+        let returning = state
+            .failbacks
+            .get(&node.id)
+            .into_iter()
+            .flat_map(|record| failback::away(&state, record));
+        status.returning = returning.map(|vm| vm.name.to_string()).collect();
+        let Some(drain) = state.drains.get(&node.id) else {
+            return Ok(status);
+        };
+        let soft = self.backend.soft_of(&[]).await;
+        status.power_off = cluster_model::cluster::quorum::may_power_off_without(
+            &state,
+            node.id,
+            &soft.suspect_nodes(),
+        )
+        .err()
+        .unwrap_or_default();
+        status.stranded = state
+            .stranded_without(node.id)
+            .map(|vm| vm.name.to_string())
+            .collect();
+        let left: Vec<&Vm> = match state.remotes.drains.contains_key(&node.id) {
+            true => state.leaving_with(node.id).collect(),
+            false => state.owned_by(node.id).collect(),
+        };
+        status.state = match (node.duty, drain.ended_at_ms) {
+            (Duty::Drained, _) if left.iter().any(|vm| drain.stuck.contains_key(&vm.id)) => {
+                DrainState::Incomplete
+            }
+            (Duty::Drained, _) => DrainState::Drained,
+            (_, 0) => DrainState::Draining,
+            _ => DrainState::Incomplete,
+        }
+        .into();
+        status.machines = u32::try_from(drain.machines.len()).unwrap_or(u32::MAX);
+        let gone = drain
+            .machines
+            .iter()
+            .filter(|vm| !left.iter().any(|left| left.id == **vm))
+            .count();
+        status.gone = u32::try_from(gone).unwrap_or(u32::MAX);
+        let restarts = state
+            .events
+            .iter()
+            .filter(|event| event.index > drain.since && event.kind == "vm.displaced");
+        let restarts = restarts.filter(|event| {
+            event
+                .objects
+                .contains(&cluster_model::Object::Node(node.id))
+        });
+        status.shut_down = u32::try_from(restarts.count())
+            .unwrap_or(u32::MAX)
+            .min(status.gone);
+        let now_ms = if drain.ended_at_ms == 0 {
+            self.backend.wall_ms()
+        } else {
+            drain.ended_at_ms
+        };
+        status.elapsed_ms = now_ms.saturating_sub(drain.started_at_ms);
+        for vm in left {
+            match state.open_migration(vm.id) {
+                Some(migration) if migration.is_active() => {
+                    status
+                        .moving
+                        .push(views::migration(&state, &soft, migration));
+                }
+                _ if drain.stuck.contains_key(&vm.id) => status.stuck.push(DrainMove {
+                    vm: vm.name.to_string(),
+                    how: "none".into(),
+                    why: worded(&drain.stuck[&vm.id]),
+                    ..DrainMove::default()
+                }),
+                _ => status.waiting.push(vm.name.to_string()),
+            }
+        }
+        let served = state.served_by(node.id).map(|vm| vm.name.to_string());
+        status.waiting.extend(served);
+        status.longest_blackout_us = state
+            .migrations
+            .values()
+            .filter(|migration| {
+                migration.cause == MigrationCause::Drain(node.id)
+                    && migration.queued_at_ms >= drain.started_at_ms
+                    && matches!(migration.state, MigrationState::CutOver { .. })
+            })
+            .map(|migration| views::migration(&state, &soft, migration).blackout_us)
+            .max()
+            .unwrap_or(0);
+        Ok(status)
+    }
+
+    pub(super) async fn node_uncordon(
+        &self,
+        principal: &Principal,
+        request: NodeUncordonRequest,
+    ) -> Result<NodeUncordonReply, Status> {
+        let change = parse_change(principal, request.change)?;
+        let state = self.cluster_state()?;
+        let node = node_named(&state, &request.node)?.clone();
+        // Known before anything is changed: what is shown below is what the leader is going to do.
+        let observed = match request.failback {
+            true => self.backend.observed().await?,
+            false => Observed::default(),
+        };
+        let command = Command::Uncordon {
+            node: node.id,
+            failback: request.failback,
+        };
+        self.propose(&change, command).await?;
+        let failback = self.plan(move |state| {
+            let forecast = Forecast::of(state);
+            let planned = failback::preview(state, &observed, node.id, &forecast);
+            planned
+                .iter()
+                .filter_map(|vm| proto::plans::drain_move(state, &observed, &forecast, vm))
+                .collect()
+        });
+        Ok(NodeUncordonReply {
+            failback: failback.await?,
+        })
+    }
+
+    pub(super) async fn node_label(
+        &self,
+        principal: &Principal,
+        request: NodeLabelRequest,
+    ) -> Result<proto::admin::Done, Status> {
+        let change = parse_change(principal, request.change)?;
+        let command = Command::Scheduling(SchedulingCommand::SetLabels {
+            node: node_named(&*self.cluster_state()?, &request.node)?.id,
+            set: request.set,
+            remove: request.remove.into_iter().collect(),
+        });
+        let (index, _) = self.propose(&change, command).await?;
+        Ok(proto::admin::Done { log_index: index.0 })
+    }
+}

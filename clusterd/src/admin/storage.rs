@@ -1,0 +1,6 @@
+//! API calls for volumes, images and disk contents.
+
+pub(super) mod disk_parts;
+pub(super) mod images;
+pub(super) mod volume_security;
+pub(super) mod volumes;

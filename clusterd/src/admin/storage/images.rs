@@ -1,0 +1,332 @@
+//! API calls that import and manage images, including the disks of VMs that are being imported.
+
+use std::time::Duration;
+
+use cluster_model::{
+    ClusterState, Command, Image, ImageChange, Liveness, Name, NodeId, Outcome, Volume,
+};
+use proto::admin::admin_client::AdminClient;
+use proto::admin::{
+    Done, ImageBegins, ImageDeleteRequest, ImageListReply, ImageListRequest, ImagePart,
+    ImageProgress, ImageVerifyRequest, ImageView,
+};
+use proto::broker::WriteDiskPart;
+use tokio::sync::mpsc;
+use tokio_stream::StreamExt;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Code, Status, Streaming};
+
+use crate::admin::BackendError;
+use crate::admin::error::{invalid, name, not_found, status};
+use crate::admin::principal::Principal;
+use crate::admin::service::{AdminService, Answers, parse_change, volume_named};
+
+/// Pieces that wait for a slow volume: some 8 MiB.
+const PARTS_MAX: usize = 8;
+/// Answers that wait for a slow reader.
+const ANSWERS_MAX: usize = 16;
+/// A machine's disk of which nothing more comes is asked for again so often...
+const TRIES_MAX: u32 = 60;
+/// ...with this pause.
+const TRY_PAUSE: Duration = Duration::from_millis(500);
+
+type Progress = mpsc::Sender<Result<ImageProgress, Status>>;
+
+fn view(state: &ClusterState, name: &Name, image: &Image) -> ImageView {
+    ImageView {
+        name: name.to_string(),
+        volume: state.volume_label(image.volume),
+        path: image.path.clone(),
+        size_bytes: image.size_bytes,
+        at_ms: image.at_ms,
+        kind: proto::admin::ImageKind::from(image.kind).into(),
+        sha256: image.content.map(|sum| sum.to_string()).unwrap_or_default(),
+    }
+}
+
+/// Says how far it is, if somebody listens: the next word says more.
+fn report_progress(progress: &Progress, bytes: u64) {
+    let _ = progress.try_send(Ok(ImageProgress { bytes, image: None }));
+}
+
+/// Who reads and writes there: this node if it reaches the volume, else the first that does.
+pub(in crate::admin) fn by(
+    state: &ClusterState,
+    volume: &Volume,
+    me: NodeId,
+) -> Result<NodeId, Status> {
+    let mut able = state
+        .nodes
+        .values()
+        .filter(|node| node.role != cluster_model::NodeRole::Witness)
+        .filter(|node| node.liveness == Liveness::Up && volume.reaches(node.id))
+        .map(|node| node.id);
+    let first = able.clone().next();
+    let by = able.find(|node| *node == me).or(first);
+    by.ok_or_else(|| {
+        status(
+            Code::Unavailable,
+            "E-STORAGE",
+            format!("no online node can reach {}", volume.name),
+        )
+    })
+}
+
+impl AdminService {
+    pub(in crate::admin) async fn image_list(
+        &self,
+        _: &Principal,
+        _: ImageListRequest,
+    ) -> Result<ImageListReply, Status> {
+        let state = self.cluster_state()?;
+        let images = state.images.iter();
+        Ok(ImageListReply {
+            images: images
+                .map(|(name, image)| view(&state, name, image))
+                .collect(),
+        })
+    }
+
+    pub(in crate::admin) async fn image_delete(
+        &self,
+        principal: &Principal,
+        request: ImageDeleteRequest,
+    ) -> Result<Done, Status> {
+        let change = parse_change(principal, request.change)?;
+        let command = Command::Image {
+            name: name(&request.name)?,
+            change: ImageChange::Delete,
+        };
+        let (index, _) = self.propose(&change, command).await?;
+        Ok(Done { log_index: index.0 })
+    }
+
+    /// The node that this API is of, and its number.
+    pub(in crate::admin) fn here(&self) -> Result<(crate::member::NodeHandle, NodeId), Status> {
+        let node = self.backend.node()?;
+        let member = node.member().ok_or(BackendError::NoCluster)?;
+        Ok((node, member.me.node))
+    }
+
+    pub(in crate::admin) async fn image_put(
+        &self,
+        principal: &Principal,
+        mut input: Streaming<ImagePart>,
+    ) -> Result<Answers<ImageProgress>, Status> {
+        let first = input.message().await?;
+        let begins = first.as_ref().and_then(|first| first.begins.clone());
+        let begins = begins.ok_or_else(|| invalid("the first message must describe the upload"))?;
+        let state = self.cluster_state()?;
+        let (node, me) = self.here()?;
+        let by = by(&state, volume_named(&state, &begins.volume)?, me)?;
+        if by != me {
+            let channel = node.node_channel(by);
+            let channel = channel.map_err(|error| BackendError::Failed(error.to_string()))?;
+            // One that breaks off does so there too.
+            let rest = input.take_while(Result::is_ok).filter_map(Result::ok);
+            let handed = tokio_stream::iter(first).chain(rest);
+            let mut handed = tonic::Request::new(handed);
+            principal.forward_credentials(handed.metadata_mut());
+            let answers = AdminClient::new(channel).image_put(handed).await?;
+            return Ok(Box::pin(answers.into_inner()));
+        }
+        let (progress, answers) = mpsc::channel(ANSWERS_MAX);
+        let (service, principal) = (self.clone(), principal.clone());
+        tokio::spawn(async move {
+            let put = service.import_image(&principal, begins, input, &progress);
+            let put = tokio::select! {
+                put = put => put,
+                // Whoever wanted it is gone.
+                () = progress.closed() => return,
+            };
+            let _ = progress.send(put).await;
+        });
+        Ok(Box::pin(ReceiverStream::new(answers)))
+    }
+
+    /// Makes an image's file, fills it, and says in the log what it has become.
+    async fn import_image(
+        &self,
+        principal: &Principal,
+        begins: ImageBegins,
+        input: Streaming<ImagePart>,
+        progress: &Progress,
+    ) -> Result<ImageProgress, Status> {
+        let change = parse_change(principal, begins.change.clone())?;
+        let state = self.cluster_state()?;
+        let name = name(&begins.name)?;
+        let volume = volume_named(&state, &begins.volume)?;
+        let (node, me) = self.here()?;
+        let member = node.member().ok_or(BackendError::NoCluster)?;
+        let _carrying = member.host.images.carry(&name).ok_or_else(|| {
+            let why = format!("image {name} is already being imported");
+            status(Code::AlreadyExists, "E-EXISTS", why)
+        })?;
+        let changes = |change| Command::Image {
+            name: name.clone(),
+            change,
+        };
+        let begin = changes(ImageChange::Begin {
+            volume: volume.id,
+            size_bytes: begins.size_bytes,
+            through: me,
+            kind: begins.kind().into(),
+        });
+        let is_again = self.answered(&change)?.is_some();
+        let (_, outcome) = self.propose(&change, begin).await?;
+        let state = self.cluster_state()?;
+        let image = state.images.get(&name);
+        let image = image.filter(|image| outcome == Outcome::Token(image.token));
+        let image = image.ok_or_else(|| not_found(&state, "image", name.as_str()))?;
+        if image.content.is_some() {
+            // Asked again, when it had all come.
+            return Ok(ImageProgress {
+                bytes: image.size_bytes,
+                image: Some(view(&state, &name, image)),
+            });
+        }
+        if is_again || image.through != me {
+            // What came of it before may lie where this one has zeroes.
+            let why = format!("an earlier import of image {name} is still being cleaned up");
+            return Err(status(Code::AlreadyExists, "E-EXISTS", why));
+        }
+        let (send, parts) = mpsc::channel(PARTS_MAX);
+        let broker = &member.host.broker;
+        let (fed, filled) = tokio::join!(
+            self.feed(principal, &begins, input, send, progress),
+            broker.fill_image(&state, image, parts)
+        );
+        let filled = filled
+            .map_err(|error| status(Code::Unavailable, "E-STORAGE", error.to_string()))
+            .and_then(|content| fed.map(|()| content));
+        let token = image.token;
+        let end = match &filled {
+            Ok(content) if !begins.as_disk => ImageChange::Whole {
+                token,
+                content: *content,
+            },
+            filled => ImageChange::Leave {
+                token,
+                keep: filled.is_ok(),
+            },
+        };
+        let ended = member.log.propose_own(changes(end)).await;
+        let content = filled?;
+        ended.map_err(|error| status(Code::Unavailable, "E-QUORUM", error.to_string()))?;
+        let whole = Image {
+            content: Some(content),
+            ..image.clone()
+        };
+        Ok(ImageProgress {
+            bytes: image.size_bytes,
+            image: Some(view(&state, &name, &whole)),
+        })
+    }
+
+    /// Hands on what comes, from whoever asks or of a machine's disk, up to its end.
+    async fn feed(
+        &self,
+        principal: &Principal,
+        begins: &ImageBegins,
+        mut input: Streaming<ImagePart>,
+        to: mpsc::Sender<WriteDiskPart>,
+        progress: &Progress,
+    ) -> Result<(), Status> {
+        let piece = |offset, data| WriteDiskPart {
+            disk: None,
+            offset,
+            data,
+        };
+        let Some(from) = &begins.from else {
+            let broken = || invalid("the upload ended early");
+            loop {
+                let part = input.message().await?.ok_or_else(broken)?;
+                if part.end {
+                    return Ok(());
+                }
+                report_progress(progress, part.offset + part.data.len() as u64);
+                if to.send(piece(part.offset, part.data)).await.is_err() {
+                    // Who writes it says why it takes no more.
+                    return Ok(());
+                }
+            }
+        };
+        let (mut from, mut tries) = (from.clone(), 0);
+        while tries < TRIES_MAX {
+            let (wanted, request) = self.wanted_part(principal, from.clone())?;
+            let parts = self.backend.disk_parts(principal, wanted, request).await;
+            let begun_at = from.offset;
+            if let Ok(mut parts) = parts {
+                while let Some(part) = parts.recv().await.transpose()? {
+                    if part.end {
+                        return Ok(());
+                    }
+                    from.offset = part.offset + u64::from(part.length);
+                    report_progress(progress, from.offset);
+                    if to.send(piece(part.offset, part.data)).await.is_err() {
+                        return Ok(());
+                    }
+                }
+            }
+            // Whoever read it does so no more: its machine has moved, or it died.
+            tries = if from.offset > begun_at { 0 } else { tries + 1 };
+            tokio::time::sleep(TRY_PAUSE).await;
+        }
+        Err(status(
+            Code::Unavailable,
+            "E-STORAGE",
+            format!("reading the disk of {} stopped early", from.name),
+        ))
+    }
+
+    pub(in crate::admin) async fn image_verify(
+        &self,
+        principal: &Principal,
+        request: ImageVerifyRequest,
+    ) -> Result<Answers<ImageProgress>, Status> {
+        let state = self.cluster_state()?;
+        let name = name(&request.name)?;
+        let image = state.images.get(&name).cloned();
+        let image = image.ok_or_else(|| not_found(&state, "image", name.as_str()))?;
+        let brought = image
+            .content
+            .ok_or_else(|| invalid(format!("{name} is still being imported")))?;
+        let volume = state.volumes.get(&image.volume);
+        let volume = volume.ok_or_else(|| not_found(&state, "volume", &request.name))?;
+        let (node, me) = self.here()?;
+        let by = by(&state, volume, me)?;
+        if by != me {
+            let channel = node.node_channel(by);
+            let channel = channel.map_err(|error| BackendError::Failed(error.to_string()))?;
+            let mut handed = tonic::Request::new(request);
+            principal.forward_credentials(handed.metadata_mut());
+            let answers = AdminClient::new(channel).image_verify(handed).await?;
+            return Ok(Box::pin(answers.into_inner()));
+        }
+        let broker = self.backend.broker()?;
+        let (progress, answers) = mpsc::channel(ANSWERS_MAX);
+        tokio::spawn(async move {
+            let read = broker.sum_image(&state, (&image, me), |bytes| {
+                report_progress(&progress, bytes)
+            });
+            let read = tokio::select! {
+                read = read => read,
+                () = progress.closed() => return,
+            };
+            let verdict = match read {
+                Ok(found) if found == brought => Ok(ImageProgress {
+                    bytes: image.size_bytes,
+                    image: Some(view(&state, &name, &image)),
+                }),
+                Ok(_) => Err(status(
+                    Code::DataLoss,
+                    "E-DAMAGED",
+                    format!("{name} no longer matches its checksum; delete it and import it again"),
+                )),
+                Err(error) => Err(status(Code::Unavailable, "E-STORAGE", error.to_string())),
+            };
+            let _ = progress.send(verdict).await;
+        });
+        Ok(Box::pin(ReceiverStream::new(answers)))
+    }
+}

@@ -1,0 +1,478 @@
+//! API calls for volumes and storage leases.
+
+mod definition_files;
+pub(in crate::admin) mod maintenance;
+
+use std::time::Duration;
+
+use cluster_model::{ClusterState, Command, FenceClass, Outcome, Token, Volume};
+use proto::admin::admin_client::AdminClient;
+use proto::admin::{
+    Done, FileState, LeaseListReply, LeaseListRequest, Page, VolumeAddRequest, VolumeCheckRequest,
+    VolumeFileLeaveRequest, VolumeFilesReply, VolumeFilesRequest, VolumeListReply,
+    VolumeListRequest, VolumeRemoveRequest, VolumeState, VolumeView,
+};
+use proto::broker::{
+    AdoptVolumeRequest, ListDisksRequest, ListedDisk, ProbeVolumeRequest, VolumeProbe,
+};
+use storage_disk::volume::VolumeUrl;
+use tonic::{Code, Status};
+
+use super::images;
+use super::volume_security::Security;
+use crate::admin::error::{invalid, status};
+use crate::admin::principal::Principal;
+use crate::admin::service::{AdminService, name, node_named, parse_change, vm_named, volume_named};
+use crate::admin::{BackendError, page, views};
+use crate::host::certify::{THOROUGH, USUAL, certify};
+use crate::host::{broker, connection_limits};
+use crate::volume_files::VolumeFiles;
+
+/// Files of a volume on a page at most. Each page asks the server for all of them, and a file takes little.
+const FILES_MAX: usize = 10_000;
+/// Definitions on a page. Each may hold 32 KiB of cloud-init text, and clients accept 4 MiB.
+const DEFINITIONS_MAX: usize = 50;
+/// Whoever lists volumes waits no longer for one that does not answer.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl AdminService {
+    /// Probes, adopts and certifies a volume, then records it.
+    pub(in crate::admin) async fn volume_add(
+        &self,
+        principal: &Principal,
+        request: VolumeAddRequest,
+    ) -> Result<VolumeView, Status> {
+        let change = parse_change(principal, request.change)?;
+        let state = self.cluster_state()?;
+        if let Some((_, Outcome::Volume(id))) = self.answered(&change)? {
+            let known = state.volumes.get(&id);
+            return Ok(
+                known.map_or_else(VolumeView::default, |volume| views::volume(&state, volume))
+            );
+        }
+        let volume_name = name(&request.name)?;
+        let cluster = state
+            .cluster
+            .clone()
+            .ok_or(crate::admin::BackendError::NoCluster)?;
+        let mut nodes = std::collections::BTreeSet::new();
+        for node in &request.nodes {
+            nodes.insert(node_named(&state, node)?.id);
+        }
+        let taken = state.volume_named(&volume_name);
+        if let Some(known) = taken.filter(|known| !known.is_orphan(&state)) {
+            return Err(status(
+                Code::AlreadyExists,
+                "E-EXISTS",
+                format!(
+                    "a volume named `{volume_name}` already exists ({}); choose another name",
+                    known.url
+                ),
+            ));
+        }
+        let security = Security::settle(user_text::volume::url(&request.url), &request.tls_ca)
+            .map_err(|error| invalid(error.to_string()))?;
+        if request.mount_in_clear && security.authority.is_none() {
+            return Err(invalid(
+                "mount-in-clear requires TLS (`--tls-ca`); without TLS, all traffic is already unencrypted",
+            ));
+        }
+        let tls_ca = security.authority.clone().unwrap_or_default();
+        let broker = self.backend.broker()?;
+        let probe = broker
+            .probe_volume(ProbeVolumeRequest {
+                url: security.url.clone(),
+                cluster_id: cluster.id.clone(),
+                broker_uid: cluster.broker_uid,
+                tls_ca: tls_ca.clone(),
+                ask_tls: security.asks(),
+                root_in_clear: request.mount_in_clear,
+            })
+            .await
+            .map_err(|error| broker_failed(&error))?;
+        check_probe(&security.url, &cluster.id, cluster.broker_uid, &probe)?;
+        let url = if request.mount_in_clear || security.is_device {
+            probe.url.clone()
+        } else {
+            security.url.clone()
+        };
+        let notices = security.notices(probe.offers_tls).join("\n");
+        let mut view = VolumeView {
+            name: volume_name.to_string(),
+            url: url.clone(),
+            size_bytes: probe.size_bytes,
+            free_bytes: probe.free_bytes,
+            state: VolumeState::Healthy.into(),
+            tls: security.authority.is_some(),
+            report: notices.clone(),
+            ..VolumeView::default()
+        };
+        if request.dry_run {
+            return Ok(view);
+        }
+        let adopted = broker
+            .adopt_volume(AdoptVolumeRequest {
+                volume: Some(proto::broker::Volume {
+                    url: url.clone(),
+                    cluster_id: cluster.id.clone(),
+                    broker_uid: cluster.broker_uid,
+                    fence_class: String::new(),
+                    tls_ca,
+                    relay: None,
+                }),
+                volume_uuid: uuid::Uuid::new_v4().to_string(),
+                swaps: 0,
+            })
+            .await
+            .map_err(|error| broker_failed(&error))?;
+        let fence = FenceClass::parse(&adopted.fence_class).ok_or_else(|| {
+            status(
+                Code::Internal,
+                "E-FAILED",
+                format!(
+                    "the storage broker reported an unknown fence class `{}`",
+                    adopted.fence_class
+                ),
+            )
+        })?;
+        let command = Command::AddVolume {
+            name: volume_name.clone(),
+            url,
+            uuid: adopted.volume_uuid.clone(),
+            fence,
+            settle_ms: adopted.settle_ms,
+            size_bytes: probe.size_bytes,
+            nodes,
+            tls_ca: security.authority,
+        };
+        let (_, outcome) = self.propose(&change, command).await?;
+        if let Outcome::Volume(id) = outcome
+            && let Some(volume) = self.state().volumes.get(&id)
+        {
+            let recorded = views::volume(&self.state(), volume);
+            view = VolumeView {
+                free_bytes: view.free_bytes,
+                state: view.state,
+                ..recorded
+            };
+        }
+        let report = adopted.report + &connection_limits::report(&self.state(), &view.url);
+        view.report = match notices.as_str() {
+            "" => report,
+            notices => format!("{}\n{notices}", report.trim_end()),
+        };
+        Ok(view)
+    }
+
+    /// Tries a volume's fence again.
+    pub(in crate::admin) async fn volume_check(
+        &self,
+        principal: &Principal,
+        request: VolumeCheckRequest,
+    ) -> Result<VolumeView, Status> {
+        let change = parse_change(principal, request.change.clone())?;
+        let state = self.cluster_state()?;
+        let volume = volume_named(&state, &request.name)?;
+        if request.dry_run {
+            let (node, me) = self.here()?;
+            let tester = images::by(&state, volume, me)?;
+            if tester != me {
+                let channel = node.node_channel(tester);
+                let channel = channel.map_err(|error| BackendError::Failed(error.to_string()))?;
+                let mut forwarded = tonic::Request::new(request);
+                principal.forward_credentials(forwarded.metadata_mut());
+                let reply = AdminClient::new(channel).volume_check(forwarded).await?;
+                return Ok(reply.into_inner());
+            }
+        }
+        let swaps = if request.thorough { THOROUGH } else { USUAL };
+        let broker = self.backend.broker()?;
+        let tried = certify(&broker, &state, volume, swaps).await;
+        let tried = tried.map_err(|error| broker_failed(&error))?;
+        let mut volume = volume.clone();
+        if let Some(Command::CertifyVolume {
+            fence, settle_ms, ..
+        }) = tried.command
+        {
+            (volume.fence, volume.settle_ms) = (fence, settle_ms);
+        }
+        if let Some(command) = tried.command.filter(|_| !request.dry_run) {
+            self.propose(&change, command).await?;
+        }
+        let (state, volume) = (self.state(), &volume);
+        Ok(VolumeView {
+            report: tried.report + &connection_limits::report(&state, &volume.url),
+            ..views::volume(&state, volume)
+        })
+    }
+
+    pub(in crate::admin) async fn volume_list(
+        &self,
+        _: &Principal,
+        _: VolumeListRequest,
+    ) -> Result<VolumeListReply, Status> {
+        let state = self.cluster_state()?;
+        let cluster = state
+            .cluster
+            .clone()
+            .ok_or(crate::admin::BackendError::NoCluster)?;
+        let broker = self.backend.broker().ok();
+        let views = state.volumes.values().map(|volume| {
+            let (broker, owner) = (broker.clone(), state.volume_owner(volume.id));
+            let mut view = views::volume(&state, volume);
+            let tls_ca = volume.tls_ca.clone().unwrap_or_default();
+            async move {
+                let Some(broker) = broker else {
+                    return view;
+                };
+                let probe = ProbeVolumeRequest {
+                    url: view.url.clone(),
+                    cluster_id: owner.cluster,
+                    broker_uid: owner.broker_uid,
+                    tls_ca,
+                    ..Default::default()
+                };
+                let probe = tokio::time::timeout(PROBE_TIMEOUT, broker.probe_volume(probe)).await;
+                let probe = probe.unwrap_or_else(|_| {
+                    Ok(VolumeProbe {
+                        error: "its server does not answer this node".into(),
+                        ..VolumeProbe::default()
+                    })
+                });
+                match probe {
+                    Ok(probe) if probe.reachable => {
+                        view.state = if probe.writable {
+                            VolumeState::Healthy
+                        } else {
+                            VolumeState::ReadOnly
+                        }
+                        .into();
+                        view.free_bytes = probe.free_bytes;
+                        view.size_bytes = probe.size_bytes;
+                    }
+                    Ok(probe) => {
+                        view.state = VolumeState::Unreachable.into();
+                        view.report = probe.error;
+                    }
+                    Err(error) => {
+                        view.report = error.to_string();
+                    }
+                }
+                view
+            }
+        });
+        Ok(VolumeListReply {
+            volumes: futures::future::join_all(views).await,
+            owner_uid: cluster.broker_uid,
+        })
+    }
+
+    pub(in crate::admin) async fn volume_remove(
+        &self,
+        principal: &Principal,
+        request: VolumeRemoveRequest,
+    ) -> Result<Done, Status> {
+        let change = parse_change(principal, request.change)?;
+        if let Some((index, _)) = self.answered(&change)? {
+            return Ok(Done { log_index: index.0 });
+        }
+        let volume = volume_named(&*self.cluster_state()?, &request.name)?.id;
+        let (index, _) = self
+            .propose(&change, Command::RemoveVolume { volume })
+            .await?;
+        Ok(Done { log_index: index.0 })
+    }
+
+    pub(in crate::admin) async fn volume_files(
+        &self,
+        _: &Principal,
+        request: VolumeFilesRequest,
+    ) -> Result<VolumeFilesReply, Status> {
+        let state = self.cluster_state()?;
+        let volume = volume_named(&state, &request.name)?;
+        if request.definitions {
+            return self
+                .orphaned_definitions(&state, volume, request.page)
+                .await;
+        }
+        let mut disks = self.disks_on(&state, volume).await?;
+        // On a shared volume, an unknown file may be another cluster's.
+        let is_known = |disk: &ListedDisk| {
+            views::volume_file(&state, volume, disk).state() != FileState::Unknown
+        };
+        disks.retain(|disk| !state.is_shared(volume.id) || is_known(disk));
+        disks.sort_unstable_by(|one, other| one.path.cmp(&other.path));
+        let disks = disks.into_iter().map(|disk| (disk.path.clone(), disk));
+        let (disks, next_page) = page::cut(request.page, FILES_MAX, disks)?;
+        let views = disks
+            .iter()
+            .map(|disk| views::volume_file(&state, volume, disk));
+        Ok(VolumeFilesReply {
+            files: views.collect(),
+            definitions: Vec::new(),
+            next_page,
+        })
+    }
+
+    /// The definitions on a volume whose VMs this cluster does not have.
+    async fn orphaned_definitions(
+        &self,
+        state: &ClusterState,
+        volume: &Volume,
+        page: Option<Page>,
+    ) -> Result<VolumeFilesReply, Status> {
+        if volume.is_device() || state.is_shared(volume.id) {
+            return Ok(VolumeFilesReply::default());
+        }
+        let broker = self.backend.broker()?;
+        let failed = |error: std::io::Error| {
+            let message = format!("cannot read the VM definitions on {}: {error}", volume.name);
+            status(Code::FailedPrecondition, "E-VOLUME", message)
+        };
+        let mut stored = definition_files::read(&VolumeFiles::new(&broker, state, volume))
+            .await
+            .map_err(failed)?;
+        let files = definition_files::file_sizes(&broker, state, volume)
+            .await
+            .map_err(failed)?;
+        let own = definition_files::wanted(state, volume);
+        stored.retain(|name, stored| {
+            !own.contains_key(name) && stored.is_needed(state, volume, &files)
+        });
+        let (stored, next_page) = page::cut(page, DEFINITIONS_MAX, stored)?;
+        let mut listings = [(volume.name.clone(), files)].into();
+        let mut definitions = Vec::new();
+        for stored in stored {
+            definitions.push(stored.view(&broker, state, &mut listings).await);
+        }
+        Ok(VolumeFilesReply {
+            files: Vec::new(),
+            next_page,
+            definitions,
+        })
+    }
+
+    pub(in crate::admin) async fn volume_file_leave(
+        &self,
+        principal: &Principal,
+        request: VolumeFileLeaveRequest,
+    ) -> Result<Done, Status> {
+        let change = parse_change(principal, request.change)?;
+        if let Some((index, _)) = self.answered(&change)? {
+            return Ok(Done { log_index: index.0 });
+        }
+        let state = self.cluster_state()?;
+        let volume = volume_named(&state, &request.volume)?;
+        let disks = self.disks_on(&state, volume).await?;
+        let Some(disk) = disks.into_iter().find(|disk| disk.path == request.path) else {
+            return Err(status(
+                Code::NotFound,
+                "E-NOTFOUND",
+                format!(
+                    "there is no disk file {} on {}; see: clusterctl volume files {}",
+                    request.path, volume.name, volume.name
+                ),
+            ));
+        };
+        let command = Command::LeaveFile {
+            volume: volume.id,
+            path: disk.path,
+            size_bytes: disk.size_bytes,
+            token: Token(disk.token),
+            keep: request.keep,
+        };
+        let (index, _) = self.propose(&change, command).await?;
+        Ok(Done { log_index: index.0 })
+    }
+
+    async fn disks_on(
+        &self,
+        state: &ClusterState,
+        volume: &Volume,
+    ) -> Result<Vec<ListedDisk>, Status> {
+        let broker = self.backend.broker()?;
+        let request = ListDisksRequest {
+            volume: Some(broker::volume(state, volume, broker.relays())),
+        };
+        let listed = broker.list_disks(request).await;
+        listed.map_err(|error| broker_failed(&error))
+    }
+
+    pub(in crate::admin) async fn lease_list(
+        &self,
+        principal: &Principal,
+        request: LeaseListRequest,
+    ) -> Result<LeaseListReply, Status> {
+        let state = self.cluster_state()?;
+        let soft = self.backend.soft_of(&[]).await;
+        let only = if request.vm.is_empty() {
+            None
+        } else {
+            Some(vm_named(principal, &state, &request.vm)?.id)
+        };
+        let vms = state
+            .vms
+            .values()
+            .filter(|vm| only.is_none_or(|only| only == vm.id) && principal.sees(vm))
+            .map(|vm| (vm.id.0, vm));
+        let (vms, next_page) = page::cut(request.page, page::OBJECTS_MAX, vms)?;
+        let leases = vms
+            .into_iter()
+            .flat_map(|vm| views::leases(&state, &soft, vm));
+        Ok(LeaseListReply {
+            leases: leases.collect(),
+            next_page,
+        })
+    }
+}
+
+pub(in crate::admin) fn broker_failed(error: &crate::host::broker::BrokerError) -> Status {
+    status(Code::FailedPrecondition, "E-VOLUME", error.to_string())
+}
+
+/// Refuses a volume that cannot be this cluster's.
+pub(in crate::admin) fn check_probe(
+    url: &str,
+    cluster_id: &str,
+    uid: u32,
+    probe: &VolumeProbe,
+) -> Result<(), Status> {
+    if !probe.reachable {
+        return Err(status(
+            Code::FailedPrecondition,
+            "E-VOLUME",
+            // The client's error names the volume by itself where it knows it.
+            match probe.error.strip_prefix(url) {
+                Some(rest) => format!("{url} cannot be reached{rest}"),
+                None => format!("{url} cannot be reached: {}", probe.error),
+            },
+        ));
+    }
+    if !probe.owner_cluster_id.is_empty() && probe.owner_cluster_id != cluster_id {
+        return Err(status(
+            Code::FailedPrecondition,
+            "E-FOREIGN",
+            format!(
+                "{url} is a volume of another cluster ({}); if that is a remote that shares it, add --shared-by REMOTE; if it is permanently gone, remove .baton-volume.json from the volume",
+                probe.owner_cluster_id
+            ),
+        ));
+    }
+    if !probe.writable {
+        if let (Ok(VolumeUrl::Nfs(nfs)), true) = (url.parse(), probe.error.is_empty()) {
+            return Err(invalid(format!(
+                "{url} cannot be written by uid {uid}: run `chown {uid} {}` on the server, and export it read-write to every node",
+                nfs.export
+            )));
+        }
+        let why = if probe.error.is_empty() {
+            "it is read-only, or another user owns its root directory"
+        } else {
+            &probe.error
+        };
+        return Err(invalid(format!(
+            "{url} cannot be written: {why}; export it read-write to every node, with a writable root directory"
+        )));
+    }
+    Ok(())
+}

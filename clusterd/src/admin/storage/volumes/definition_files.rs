@@ -1,0 +1,229 @@
+//! Keeps each VM's definition on every volume that holds one of its disks, for `cluster recover --scan`.
+//!
+//! A definition is the private file `.baton-vms/UUID.json`. One that names a disk file unknown to this cluster is never
+//! removed: after a restore from an older backup, or in a new cluster, it is all that is left of its VM.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use cluster_model::replicated::level::IDENTITY;
+use cluster_model::{ClusterState, Leftover, Name, Vm, Volume};
+use proto::admin::vm_spec::Boot;
+use proto::admin::{VmDefinition, VmSpec};
+use proto::broker::ListDisksRequest;
+use serde::{Deserialize, Serialize};
+
+use crate::admin::vm::spec;
+use crate::host::broker::{self, Broker};
+use crate::volume_files::VolumeFiles;
+
+/// The released name, which users' log filters match.
+const LOG_TARGET: &str = "clusterd::admin::volumes::definition_files";
+
+const DIRECTORY: &str = ".baton-vms";
+
+/// The definitions on one volume, by file name.
+pub type Definitions = BTreeMap<String, Stored>;
+
+/// The disk files on one volume, and their sizes in bytes.
+pub type FileSizes = BTreeMap<String, u64>;
+
+/// The contents of a definition file.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Stored {
+    name: String,
+    spec: VmSpec,
+    /// The UUID of each volume that `spec` names. Another cluster may use other names.
+    volumes: BTreeMap<String, String>,
+}
+
+impl Stored {
+    fn of(state: &ClusterState, vm: &Vm) -> Stored {
+        let wanted = vm.wanted();
+        let volumes = wanted
+            .disks
+            .iter()
+            .filter_map(|disk| state.volumes.get(&disk.volume));
+        Stored {
+            name: vm.name.to_string(),
+            volumes: volumes
+                .map(|volume| (volume.name.to_string(), volume.uuid.clone()))
+                .collect(),
+            spec: VmSpec {
+                uuid: Some(vm.uuid().to_string()),
+                ..spec::describe(state, &wanted.spec, &wanted.disks)
+            },
+        }
+    }
+
+    fn volume<'s>(&self, state: &'s ClusterState, name: &str) -> Option<&'s Volume> {
+        let uuid = self.volumes.get(name)?;
+        state.volumes.values().find(|volume| volume.uuid == *uuid)
+    }
+
+    /// Whether the volume has one of its disk files that this cluster does not account for.
+    pub fn is_needed(&self, state: &ClusterState, volume: &Volume, files: &FileSizes) -> bool {
+        let disks = self.spec.disks.iter();
+        let mut disks = disks.filter(|disk| self.volumes.get(&disk.volume) == Some(&volume.uuid));
+        disks.any(|disk| {
+            let left = state.leftovers.get(&Leftover::key(volume.id, &disk.path));
+            files.contains_key(&disk.path)
+                && state.disk_user(volume.id, &disk.path).is_none()
+                && left.is_none_or(|left| left.keep && left.of != self.name)
+        })
+    }
+
+    /// The request that recreates the VM in this cluster. `listings` caches the files of volumes.
+    pub async fn view(
+        &self,
+        broker: &Broker,
+        state: &ClusterState,
+        listings: &mut BTreeMap<Name, FileSizes>,
+    ) -> VmDefinition {
+        let mut spec = self.spec.clone();
+        if state.level < IDENTITY {
+            spec::omit_identity(&mut spec);
+        }
+        match &mut spec.boot {
+            // These are the test guest's own disks.
+            Some(Boot::SelfCheck(guest)) => guest.overwrite_disks = true,
+            Some(Boot::Disk(boot)) => {
+                boot.cdroms
+                    .retain(|name| state.images.keys().any(|image| image.as_str() == name));
+            }
+            Some(Boot::Linux(_)) | None => {}
+        }
+        let mut problems = Vec::new();
+        for disk in &mut spec.disks {
+            let Some(volume) = self.volume(state, &disk.volume) else {
+                problems.push(format!(
+                    "{} is on the former volume {}; add that first: clusterctl volume add",
+                    disk.path, disk.volume
+                ));
+                continue;
+            };
+            disk.volume = volume.name.to_string();
+            if volume.is_device() {
+                disk.existing = false;
+                continue;
+            }
+            if !listings.contains_key(&volume.name) {
+                match file_sizes(broker, state, volume).await {
+                    Ok(files) => drop(listings.insert(volume.name.clone(), files)),
+                    Err(error) => {
+                        problems.push(format!(
+                            "cannot list {}: {error}; scan through a node that reaches it",
+                            volume.name
+                        ));
+                        continue;
+                    }
+                }
+            }
+            match listings[&volume.name].get(&disk.path) {
+                Some(size_bytes) => (disk.existing, disk.size_bytes, disk.image) = (true, *size_bytes, String::new()),
+                None if disk.existing => problems.push(format!(
+                    "{} is missing on {}; attach the other files with: clusterctl vm create --disk VOLUME:existing:FILE",
+                    disk.path, volume.name
+                )),
+                None => disk.path.clear(),
+            }
+        }
+        VmDefinition {
+            name: self.name.clone(),
+            spec: Some(spec),
+            problem: problems.into_iter().next().unwrap_or_default(),
+        }
+    }
+}
+
+/// The definitions that belong on a volume.
+pub fn wanted(state: &ClusterState, volume: &Volume) -> Definitions {
+    let is_there = |vm: &&Vm| {
+        vm.disks_spoken_for()
+            .any(|disk| disk.made && disk.volume == volume.id)
+    };
+    let vms = state.vms.values().filter(is_there);
+    let vms = vms.filter(|vm| state.remotes.import_of(vm.id).is_none());
+    vms.map(|vm| (format!("{}.json", vm.uuid()), Stored::of(state, vm)))
+        .collect()
+}
+
+/// Reads the definitions on a volume, and skips those that are damaged or of a later release.
+pub async fn read(files: &VolumeFiles) -> io::Result<Definitions> {
+    let mut found = Definitions::new();
+    for (name, _) in files.list(DIRECTORY).await? {
+        if !name.ends_with(".json") {
+            continue;
+        }
+        let path = format!("{DIRECTORY}/{name}");
+        let read = match files.read_small(&path).await {
+            // NFS reports a stale handle if the file is replaced or removed during the read.
+            Err(error) if error.kind() != io::ErrorKind::TimedOut => files.read_small(&path).await,
+            read => read,
+        };
+        match read {
+            Ok(json) => match serde_json::from_slice(&json) {
+                Ok(stored) => drop(found.insert(name, stored)),
+                // The error's text could quote cloud-init secrets.
+                Err(_) => {
+                    tracing::warn!(target: LOG_TARGET, file = name, "cannot parse a VM definition")
+                }
+            },
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(found)
+}
+
+/// Brings a volume's definitions up to date. `stored` follows each step that succeeds.
+pub async fn update(
+    broker: &Broker,
+    state: &ClusterState,
+    volume: &Volume,
+    (stored, wanted): (&mut Definitions, Definitions),
+) -> io::Result<()> {
+    let files = VolumeFiles::new(broker, state, volume);
+    // Removals come first, because they succeed on a full volume.
+    let others: Vec<String> = stored
+        .keys()
+        .filter(|name| !wanted.contains_key(*name))
+        .cloned()
+        .collect();
+    if !others.is_empty() {
+        let disks = file_sizes(broker, state, volume).await?;
+        for name in others {
+            if !stored[&name].is_needed(state, volume, &disks) {
+                // An interrupted replacement leaves this file behind.
+                files.remove(&format!("{DIRECTORY}/{name}.new")).await?;
+                files.remove(&format!("{DIRECTORY}/{name}")).await?;
+                stored.remove(&name);
+            }
+        }
+    }
+    for (name, definition) in wanted {
+        if stored.get(&name) != Some(&definition) {
+            let json = serde_json::to_vec_pretty(&definition)?;
+            files
+                .replace(&format!("{DIRECTORY}/{name}"), json.into())
+                .await?;
+            stored.insert(name, definition);
+        }
+    }
+    Ok(())
+}
+
+/// Lists the disk files of a volume.
+pub async fn file_sizes(
+    broker: &Broker,
+    state: &ClusterState,
+    volume: &Volume,
+) -> io::Result<FileSizes> {
+    let volume = Some(broker::volume(state, volume, broker.relays()));
+    let files = broker.list_disks(ListDisksRequest { volume }).await;
+    let files = files.map_err(|error| io::Error::other(error.to_string()))?;
+    Ok(files
+        .into_iter()
+        .map(|file| (file.path, file.size_bytes))
+        .collect())
+}

@@ -1,0 +1,142 @@
+//! Background work on volumes: measures their files after a recovery, and stores VM definitions on them.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::time::{Duration, Instant};
+
+use cluster_model::{ClusterState, Liveness, LogIndex, NodeId, NodeRole, Volume, VolumeId};
+use futures::future::join_all;
+
+use super::definition_files::{self, Definitions, file_sizes};
+use crate::member::{Member, NodeHandle};
+use crate::volume_files::VolumeFiles;
+
+/// The released name, which users' log filters match.
+const LOG_TARGET: &str = "clusterd::admin::volumes::maintenance";
+
+/// Short, because VMs whose disks have grown cannot start before their volume is measured.
+const MEASURE_INTERVAL: Duration = Duration::from_millis(250);
+const DEFINITION_INTERVAL: Duration = Duration::from_millis(500);
+const RETRY: Duration = Duration::from_secs(5);
+/// How often definitions are read again, in case a former writer's last write arrived late.
+const REREAD: Duration = Duration::from_secs(600);
+
+/// Has the log adopt the real file sizes of each unmeasured volume that this node reaches.
+pub async fn measure(node: NodeHandle) {
+    loop {
+        tokio::time::sleep(MEASURE_INTERVAL).await;
+        let Some(member) = node.member() else {
+            continue;
+        };
+        let state = member.state();
+        let volumes = state
+            .unmeasured_volumes
+            .iter()
+            .filter_map(|id| state.volumes.get(id));
+        let reached = volumes.filter(|volume| volume.reaches(member.me.node));
+        join_all(reached.map(|volume| measure_volume(&member, &state, volume))).await;
+    }
+}
+
+async fn measure_volume(member: &Member, state: &ClusterState, volume: &Volume) {
+    let error = match file_sizes(&member.host.broker, state, volume).await {
+        Ok(files) => match member
+            .log
+            .propose_own(state.measurement(volume.id, files))
+            .await
+        {
+            Ok(_) => return,
+            Err(error) => error.to_string(),
+        },
+        Err(error) => error.to_string(),
+    };
+    tracing::debug!(target: LOG_TARGET, volume = %volume.name, error, "cannot measure the volume's files yet");
+}
+
+/// What this node knows of the definitions on one volume.
+struct Mirror {
+    /// `None` until they have been read.
+    stored: Option<Definitions>,
+    /// The state that they reflect.
+    applied: Option<LogIndex>,
+    since: Instant,
+    retry_at: Instant,
+}
+
+/// Keeps the VM definitions current on the volumes that this node is responsible for.
+pub async fn store_definitions(node: NodeHandle) {
+    let mut mirrors: BTreeMap<VolumeId, Mirror> = BTreeMap::new();
+    loop {
+        tokio::time::sleep(DEFINITION_INTERVAL).await;
+        let Some(member) = node.member() else {
+            continue;
+        };
+        let (state, now) = (member.state(), Instant::now());
+        let down = member.host.volumes_down.borrow().clone();
+        let mut previous = std::mem::take(&mut mirrors);
+        for volume in state.volumes.values() {
+            if writer(&member, &state, volume) == Some(member.me.node) && !down.contains(&volume.id)
+            {
+                let recent = previous
+                    .remove(&volume.id)
+                    .filter(|mirror| now - mirror.since < REREAD);
+                let fresh = Mirror {
+                    stored: None,
+                    applied: None,
+                    since: now,
+                    retry_at: now,
+                };
+                mirrors.insert(volume.id, recent.unwrap_or(fresh));
+            }
+        }
+        let due = mirrors
+            .iter_mut()
+            .filter(|(_, mirror)| mirror.applied != Some(state.applied) && mirror.retry_at <= now);
+        let (member, state) = (&*member, &*state);
+        join_all(due.map(|(id, mirror)| async move {
+            let volume = &state.volumes[id];
+            match update_mirror(member, state, volume, mirror).await {
+                Ok(()) => mirror.applied = Some(state.applied),
+                Err(error) => {
+                    tracing::info!(target: LOG_TARGET, volume = %volume.name, %error, "cannot store the VM definitions yet");
+                    // A write that got no reply may have been carried out.
+                    (mirror.stored, mirror.retry_at) = (None, Instant::now() + RETRY);
+                }
+            }
+        }))
+        .await;
+    }
+}
+
+/// The node that writes a volume's definitions: the leader if it can, or else the first one that can.
+fn writer(member: &Member, state: &ClusterState, volume: &Volume) -> Option<NodeId> {
+    let leader = member.log.raft.leader()?;
+    let able = state.nodes.values().filter(|node| {
+        node.liveness == Liveness::Up && node.role != NodeRole::Witness && volume.reaches(node.id)
+    });
+    let first = able.map(|node| node.id).min_by_key(|node| *node != leader);
+    first.filter(|_| !volume.is_device())
+}
+
+async fn update_mirror(
+    member: &Member,
+    state: &ClusterState,
+    volume: &Volume,
+    mirror: &mut Mirror,
+) -> io::Result<()> {
+    let broker = &member.host.broker;
+    let stored = match mirror.stored.take() {
+        Some(stored) => stored,
+        None => definition_files::read(&VolumeFiles::new(broker, state, volume)).await?,
+    };
+    let stored = mirror.stored.insert(stored);
+    if *stored == definition_files::wanted(state, volume) {
+        return Ok(());
+    }
+    // A node that lags or is cut off must not replace newer definitions.
+    let confirmed = member.log.raft.read_index().await;
+    confirmed.map_err(|error| io::Error::other(error.to_string()))?;
+    let state = member.state();
+    let wanted = definition_files::wanted(&state, volume);
+    definition_files::update(broker, &state, volume, (stored, wanted)).await
+}

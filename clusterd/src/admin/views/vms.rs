@@ -1,0 +1,245 @@
+//! Builds the views of VMs, their storage leases and their snapshots.
+
+use cluster_model::scheduling::machine_types::machine_type_warning;
+use cluster_model::{
+    ClusterState, Desired, Keeps, Liveness, MigrationId, OwnershipCause, Vm, worded,
+};
+use proto::admin::{GuestView, LeaseState, LeaseView, SnapshotView, VmState, VmView};
+use proto::monitor::{MonitorStatus, Phase};
+
+use super::migration;
+use crate::admin::soft_state::SoftState;
+use crate::admin::vm::spec;
+
+/// A machine as `vm list` and `vm show` show it.
+pub fn vm(state: &ClusterState, soft: &SoftState, vm: &Vm) -> VmView {
+    let owner = vm.ownership.owner;
+    let monitor = owner
+        .and_then(|owner| soft.monitor(owner, vm.id))
+        .filter(|monitor| monitor.token == vm.ownership.token.0);
+    let guest = monitor
+        .and_then(|monitor| monitor.guest.as_ref())
+        .filter(|guest| guest.present);
+    VmView {
+        id: vm.id.0,
+        name: vm.name.to_string(),
+        state: vm_state(state, vm, monitor).into(),
+        node: owner
+            .map(|owner| state.node_label(owner))
+            .unwrap_or_default(),
+        vcpus: vm.spec.vcpus,
+        memory_mib: vm.spec.memory_mib,
+        token: vm.ownership.token.0,
+        since_index: vm.ownership.since.0,
+        cause: ownership_cause(vm.ownership.cause).into(),
+        desired: match vm.desired {
+            Desired::Running => "running",
+            Desired::Stopped => "stopped",
+        }
+        .into(),
+        held: vm.held.as_deref().map(worded).unwrap_or_default(),
+        disks: leases(state, soft, vm),
+        priority: u32::from(vm.spec.priority),
+        failover: vm.spec.failover,
+        migration: state
+            .open_migration(vm.id)
+            .or(state
+                .remotes
+                .import_of(vm.id)
+                .and(state.migrations.get(&MigrationId(vm.id.0))))
+            .map(|open| migration(state, soft, open)),
+        guest: guest.map(|guest| GuestView {
+            steps: guest.steps,
+            flushed: guest.flushed,
+            found_at_boot: guest.found_at_boot,
+            memory_checks: guest.memory_checks,
+            disk_checks: guest.disk_checks,
+            errors: guest.errors,
+            error: guest.error.clone(),
+            longest_gap_us: guest.longest_gap_ns / 1_000,
+        }),
+        spec: Some(spec::of_vm(state, vm, &vm.spec, &vm.disks)),
+        next: vm
+            .pending
+            .as_ref()
+            .map(|pending| spec::of_vm(state, vm, &pending.spec, &vm.wanted().disks)),
+        hotplugging: hotplugging(state, vm),
+        hotplug_failure: vm.hotplug.failure.clone().unwrap_or_default(),
+        defined: vm.defined.0,
+        started: vm.started.0,
+        export: vm.export.map(|index| index.0),
+        resumes_from: vm
+            .resumed()
+            .map(|known| known.name.to_string())
+            .unwrap_or_default(),
+        wish_waits: monitor.and_then(|monitor| monitor.wishes).unwrap_or(0) < vm.wishes.since.0,
+        could_not: monitor
+            .map(|monitor| monitor.could_not.clone())
+            .unwrap_or_default(),
+        warnings: monitor.map_or_else(Vec::new, |monitor| monitor_warnings(vm, monitor)),
+        agent: monitor.is_some_and(|monitor| monitor.agent),
+        addresses: monitor
+            .map(|monitor| monitor.addresses.clone())
+            .unwrap_or_default(),
+        qemu_cpu: vm.qemu_cpu.clone().unwrap_or_default(),
+        qemu_cpu_flags: vm.qemu_cpu_extras.flags.iter().cloned().collect(),
+        qemu_cpu_removed: vm.qemu_cpu_extras.disabled.iter().cloned().collect(),
+        phys_bits: vm.qemu_cpu_extras.phys_bits.into(),
+        shutdown_timed_out: vm.shutdown_timed_out,
+        shutdown_timeout_s: vm.shutdown_timeout_s().unwrap_or(0),
+        freeze_timeout_s: vm.freeze_timeout_s().unwrap_or(0),
+        balloon_mib: vm.wishes.balloon_mib.unwrap_or(0),
+        monitor_pid: monitor.map_or(0, |monitor| monitor.pid),
+        cpu_load: soft.cpu_load(vm),
+        retrying: soft.retrying(vm).unwrap_or_default().to_owned(),
+        storage_says: soft.storage_says(state, vm).unwrap_or_default(),
+        snapshots: snapshots(vm),
+        reverts_to: vm
+            .reverts_to
+            .and_then(|id| vm.snapshot(id))
+            .map_or_else(String::new, |known| known.name.to_string()),
+        memory_on: vm
+            .remainder
+            .as_ref()
+            .map(|left| state.node_label(left.with))
+            .unwrap_or_default(),
+    }
+}
+
+/// Why an owner is the owner, in words.
+pub fn ownership_cause(cause: OwnershipCause) -> &'static str {
+    match cause {
+        OwnershipCause::Created => "created",
+        OwnershipCause::Start => "start",
+        OwnershipCause::Release => "released",
+        OwnershipCause::Cutover => "live migration",
+        OwnershipCause::Rekey => "re-key",
+        OwnershipCause::NodeLost => "its node was lost",
+        OwnershipCause::NodeRebooted => "its node rebooted",
+    }
+}
+
+/// A machine's leases.
+pub fn leases(state: &ClusterState, soft: &SoftState, vm: &Vm) -> Vec<LeaseView> {
+    let owner = vm.ownership.owner;
+    let left = owner
+        .and_then(|owner| soft.nodes.get(&owner))
+        .and_then(|node| node.lease_left_ms);
+    vm.disks
+        .iter()
+        .map(|disk| LeaseView {
+            vm: vm.name.to_string(),
+            holder: owner
+                .map(|owner| state.node_label(owner))
+                .unwrap_or_default(),
+            token: vm.ownership.token.0,
+            state: match (owner, left) {
+                (None, _) => LeaseState::Unowned,
+                (Some(_), Some(..=0)) => LeaseState::Frozen,
+                (Some(_), _) => LeaseState::Held,
+            }
+            .into(),
+            expires_in_ms: left.map_or(-1, |left| left.max(0)),
+            volume: state.volume_label(disk.volume),
+            path: state
+                .volumes
+                .get(&disk.volume)
+                .and_then(cluster_model::Volume::device_path)
+                .unwrap_or(&disk.path)
+                .to_owned(),
+            size_bytes: disk.size_bytes,
+            grows_to: disk.grows_to.unwrap_or(0),
+        })
+        .collect()
+}
+
+/// A machine's snapshots, without those that people have deleted.
+pub fn snapshots(vm: &Vm) -> Vec<SnapshotView> {
+    let wanted = vm.snapshots.iter().filter(|known| !known.deleted);
+    let views = wanted.map(|known| SnapshotView {
+        id: known.id.0,
+        name: known.name.to_string(),
+        temporary: known.temporary,
+        at_ms: known.at_ms,
+        taken: known.taken,
+        quiesced: known.quiesced,
+        memory: known.memory.is_some(),
+        changes_only: known.keeps == Keeps::Changes,
+        used_bytes: None,
+        deleting: false,
+    });
+    views.collect()
+}
+
+/// Like [`vm`], with the warnings that take a pass over all nodes.
+pub(in crate::admin) fn single_vm(state: &ClusterState, soft: &SoftState, known: &Vm) -> VmView {
+    let mut view = vm(state, soft, known);
+    view.warnings.extend(machine_type_warning(state, known));
+    view
+}
+
+fn monitor_warnings(vm: &Vm, monitor: &MonitorStatus) -> Vec<String> {
+    let mut warnings = monitor.warnings.clone();
+    if !monitor.watches_agent && vm.pc().is_some_and(|pc| pc.agent_timeout_s.is_some()) {
+        warnings.push(
+            "the VM's monitor is too old for the agent timeout; migrate or restart the VM".into(),
+        );
+    }
+    warnings
+}
+
+/// Names the devices that are being added or removed.
+fn hotplugging(state: &ClusterState, vm: &Vm) -> Vec<String> {
+    let mut changes = state.device_changes(vm);
+    changes
+        .removed
+        .extend(vm.hotplug.attaching.map(|(device, _)| device));
+    let is_changing = |device: Option<_>| device.is_some_and(|it| changes.removed.contains(&it));
+    let disks = vm.disks.iter().filter(|disk| is_changing(disk.device()));
+    let disks = disks.chain(&changes.new_disks).filter_map(|disk| {
+        let volume = &state.volumes.get(&disk.volume)?.name;
+        Some(format!("disk {volume}:{}", disk.path))
+    });
+    let nics = vm.spec.nics.iter().filter(|nic| is_changing(nic.device()));
+    let nics = nics
+        .chain(&changes.new_nics)
+        .map(|nic| format!("nic {}", nic.mac));
+    let names: std::collections::BTreeSet<String> = disks.chain(nics).collect();
+    names.into_iter().collect()
+}
+
+/// A machine's state: what should be, what the log says, what its monitor says.
+fn vm_state(state: &ClusterState, vm: &Vm, monitor: Option<&MonitorStatus>) -> VmState {
+    let Some(owner) = vm.ownership.owner else {
+        return match (vm.desired, &vm.held, vm.ownership.cause) {
+            _ if state.remotes.import_of(vm.id).is_some() => VmState::Migrating,
+            (Desired::Stopped, _, _) => VmState::Stopped,
+            (_, Some(_), _) => VmState::Held,
+            (_, _, OwnershipCause::NodeLost | OwnershipCause::NodeRebooted) => VmState::Lost,
+            _ => VmState::Waiting,
+        };
+    };
+    if vm.desired == Desired::Stopped {
+        return VmState::Stopping;
+    }
+    let alive = state
+        .nodes
+        .get(&owner)
+        .is_some_and(|node| node.liveness == Liveness::Up);
+    match monitor.map(MonitorStatus::phase) {
+        Some(Phase::Frozen) => VmState::Frozen,
+        Some(Phase::Refused) => VmState::Refused,
+        Some(Phase::Failed) => VmState::Failed,
+        _ if !vm.ownership.activated => VmState::Starting,
+        Some(Phase::Running) if state.active_migration(vm.id).is_some() => VmState::Migrating,
+        Some(Phase::Quiet) => VmState::Migrating,
+        _ if alive && vm.wishes.paused => VmState::Paused,
+        Some(Phase::Running | Phase::Ready) | None if alive && vm.exported => VmState::Exported,
+        // No report of it here (away from the leader): the log says that it runs.
+        Some(Phase::Running) | None if alive => VmState::Running,
+        Some(Phase::Stopped) => VmState::Stopping,
+        // The log says that it runs; the report is of before its move.
+        Some(Phase::Ready | Phase::Incoming | Phase::Complete) if alive => VmState::Running,
+        _ => VmState::Starting,
+    }
+}

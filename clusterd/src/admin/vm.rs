@@ -1,0 +1,287 @@
+//! API calls that create, start, stop, delete and migrate VMs, and attach to their consoles.
+
+mod console;
+pub(super) mod definitions;
+pub(super) mod exports;
+pub(super) mod mac_addresses;
+mod migrate;
+pub(super) mod migrations;
+pub(super) mod printable;
+pub(super) mod scheduling_policy;
+pub(super) mod snapshots;
+pub(super) mod spec;
+pub(super) mod test_guest;
+mod validation;
+
+use cluster_model::replicated::level::{GUEST_TIMEOUTS, IDENTITY};
+use cluster_model::{Command, Desired, DiskSpec, NodeId, Outcome, VmId, VmSpec, VmUuid};
+use proto::admin::{
+    Done, VmCreateRequest, VmDeleteRequest, VmListReply, VmListRequest, VmReply, VmStartRequest,
+    VmStopRequest,
+};
+use tonic::{Code, Status};
+
+use super::error::{invalid, status};
+use super::principal::Principal;
+use super::service::{AdminService, ChangeRequest, name, node_named, parse_change, vm_named};
+use super::{page, views};
+
+/// A request to start or stop a VM.
+enum Desire {
+    Start {
+        on: Option<NodeId>,
+        skip_admission: bool,
+    },
+    Stop {
+        forced: bool,
+    },
+}
+
+impl AdminService {
+    pub(super) async fn vm_create(
+        &self,
+        principal: &Principal,
+        request: VmCreateRequest,
+    ) -> Result<VmReply, Status> {
+        let principal = &principal
+            .clone()
+            .with_content(&mac_addresses::without_generated(&request));
+        let change = parse_change(principal, request.change)?;
+        if let Some((_, Outcome::Vm(id))) = self.answered(&change)? {
+            return self.vm_reply(id).await;
+        }
+        let vm_name = name(&request.name)?;
+        let spec = request.spec.ok_or_else(|| invalid("`spec` is missing"))?;
+        let (spec, disks) = self.new_vm(principal, &vm_name, spec, request.start)?;
+        let desired = if request.start {
+            Desired::Running
+        } else {
+            Desired::Stopped
+        };
+        let command = Command::CreateVm {
+            name: vm_name,
+            spec,
+            disks,
+            desired,
+        };
+        if request.start {
+            self.admit(&change, std::slice::from_ref(&command)).await?;
+        }
+        let (_, outcome) = self.propose(&change, command).await?;
+        match outcome {
+            Outcome::Vm(id) => self.vm_reply(id).await,
+            other => Err(status(
+                Code::Internal,
+                "E-INTERNAL",
+                format!("creating a VM returned {other:?}"),
+            )),
+        }
+    }
+
+    /// Completes the specification of a new VM with defaults, and checks that the caller may create it.
+    pub(super) fn new_vm(
+        &self,
+        principal: &Principal,
+        _name: &cluster_model::Name,
+        mut spec: proto::admin::VmSpec,
+        start: bool,
+    ) -> Result<(VmSpec, Vec<DiskSpec>), Status> {
+        let state = self.cluster_state()?;
+        proto::os_profile::apply(&mut spec).map_err(|error| invalid(error.to_string()))?;
+        mac_addresses::assign(&state, &mut spec);
+        spec::generate_cloud_init(&mut spec)?;
+        let needs_blank_disks = test_guest::needs_blank_disks(&spec);
+        let (mut spec, mut disks) = spec::parse(spec::with_revision(spec, &state, None))?;
+        if state.level >= IDENTITY {
+            spec.uuid
+                .get_or_insert_with(|| VmUuid(uuid::Uuid::new_v4().as_u128()));
+        }
+        spec::check_revision(&spec, &disks)?;
+        for disk in &mut disks {
+            self.measure(disk)?;
+        }
+        self.check_spec(principal, (&spec, &disks), None)?;
+        if needs_blank_disks {
+            test_guest::require_blank(&state, &disks)?;
+        }
+        if start {
+            self.check_startable(&spec)?;
+        }
+        Ok((spec, disks))
+    }
+
+    pub(super) async fn vm_reply(&self, id: VmId) -> Result<VmReply, Status> {
+        let soft = self.backend.soft_of(&[id]).await;
+        let state = self.state();
+        Ok(VmReply {
+            vm: state
+                .vms
+                .get(&id)
+                .map(|vm| views::single_vm(&state, &soft, vm)),
+        })
+    }
+
+    pub(super) async fn vm_list(
+        &self,
+        principal: &Principal,
+        request: VmListRequest,
+    ) -> Result<VmListReply, Status> {
+        let state = self.cluster_state()?;
+        let (vms, next_page) = match request.name.as_str() {
+            "" => {
+                let seen = state.vms.values().filter(|vm| principal.sees(vm));
+                page::cut(
+                    request.page,
+                    page::OBJECTS_MAX,
+                    seen.map(|vm| (vm.id.0, vm)),
+                )?
+            }
+            text => (vec![vm_named(principal, &state, text)?], String::new()),
+        };
+        let soft = self
+            .backend
+            .soft_of(&vms.iter().map(|vm| vm.id).collect::<Vec<_>>())
+            .await;
+        let views = vms.into_iter().map(|vm| match request.name.is_empty() {
+            true => views::vm(&state, &soft, vm),
+            false => views::single_vm(&state, &soft, vm),
+        });
+        Ok(VmListReply {
+            vms: views.collect(),
+            next_page,
+        })
+    }
+
+    pub(super) async fn vm_start(
+        &self,
+        principal: &Principal,
+        request: VmStartRequest,
+    ) -> Result<VmReply, Status> {
+        let change = parse_change(principal, request.change)?;
+        let on = match request.node.as_str() {
+            "" => None,
+            text => Some(node_named(&*self.cluster_state()?, text)?.id),
+        };
+        if request.skip_admission
+            && principal.who().role() < Some(cluster_model::access::Role::Admin)
+        {
+            return Err(super::error::status(
+                tonic::Code::PermissionDenied,
+                "E-DENIED",
+                "only an admin may skip admission control",
+            ));
+        }
+        self.desire(
+            change,
+            &request.name,
+            Desire::Start {
+                on,
+                skip_admission: request.skip_admission,
+            },
+        )
+        .await
+    }
+
+    pub(super) async fn vm_stop(
+        &self,
+        principal: &Principal,
+        request: VmStopRequest,
+    ) -> Result<VmReply, Status> {
+        // The monitor stops the processors, then drains and flushes the disks; forced, it does not wait
+        // for them: the way out where the storage does not answer.
+        let change = parse_change(principal, request.change)?;
+        let state = self.cluster_state()?;
+        if let Some(timeout_s) = request.timeout_s
+            && !request.force
+            && state.level >= GUEST_TIMEOUTS
+            && self.answered(&change)?.is_none()
+        {
+            let vm = vm_named(principal, &state, &request.name)?.id;
+            self.propose(&change, Command::StopVm { vm, timeout_s })
+                .await?;
+            return self.vm_reply(vm).await;
+        }
+        self.desire(
+            change,
+            &request.name,
+            Desire::Stop {
+                forced: request.force,
+            },
+        )
+        .await
+    }
+
+    async fn desire(
+        &self,
+        change: ChangeRequest<'_>,
+        text: &str,
+        desire: Desire,
+    ) -> Result<VmReply, Status> {
+        let (desired, forced, on, skip_admission) = match desire {
+            Desire::Start { on, skip_admission } => (Desired::Running, false, on, skip_admission),
+            Desire::Stop { forced } => (Desired::Stopped, forced, None, false),
+        };
+        if self.answered(&change)?.is_some() {
+            let state = self.cluster_state()?;
+            return match vm_named(change.principal, &state, text) {
+                Ok(vm) => self.vm_reply(vm.id).await,
+                // It did as it was told then, and is gone since.
+                Err(_) => Ok(VmReply::default()),
+            };
+        }
+        let state = self.cluster_state()?;
+        let vm = vm_named(change.principal, &state, text)?;
+        if desired == Desired::Running && !vm.goes_on() {
+            self.has_qemu(&vm.wanted().spec)?;
+        }
+        let is_new_start = desired == Desired::Running && vm.desired == Desired::Stopped;
+        let vm = vm.id;
+        let command = Command::SetDesired {
+            vm,
+            desired,
+            forced,
+            on,
+        };
+        drop(state);
+        if is_new_start && !skip_admission {
+            self.admit(&change, std::slice::from_ref(&command)).await?;
+        }
+        self.propose(&change, command).await?;
+        if skip_admission && self.state().scheduling.requested.contains(&vm) {
+            let admit = Command::Scheduling(cluster_model::SchedulingCommand::Admit { vm });
+            self.propose_part(&change, "admit", admit).await?;
+        }
+        self.vm_reply(vm).await
+    }
+
+    pub(super) async fn vm_delete(
+        &self,
+        principal: &Principal,
+        request: VmDeleteRequest,
+    ) -> Result<Done, Status> {
+        let change = parse_change(principal, request.change)?;
+        if let Some((index, _)) = self.answered(&change)? {
+            return Ok(Done { log_index: index.0 });
+        }
+        let state = self.cluster_state()?;
+        let vm = vm_named(principal, &state, &request.name)?.clone();
+        let runs = vm.desired == Desired::Running && vm.held.is_none();
+        if runs || vm.ownership.owner.is_some() {
+            return Err(status(
+                Code::FailedPrecondition,
+                "E-RUNNING",
+                format!(
+                    "{} is not stopped; stop it first: clusterctl vm stop {}",
+                    vm.name, vm.name
+                ),
+            ));
+        }
+        // Its files are deleted by whoever reaches their volumes, when they can be reached.
+        let command = Command::DeleteVm {
+            vm: vm.id,
+            keep_disks: request.keep_disks,
+        };
+        let (index, _) = self.propose(&change, command).await?;
+        Ok(Done { log_index: index.0 })
+    }
+}

@@ -1,0 +1,52 @@
+//! The API call that attaches to a VM's serial console.
+
+use proto::admin::{VmConsoleInput, VmConsoleOutput};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Status, Streaming};
+
+use crate::admin::error::{invalid, rejected};
+use crate::admin::principal::Principal;
+use crate::admin::service::{AdminService, Answers, vm_named};
+
+impl AdminService {
+    pub(in crate::admin) async fn vm_console(
+        &self,
+        principal: &Principal,
+        mut input: Streaming<VmConsoleInput>,
+    ) -> Result<Answers<VmConsoleOutput>, Status> {
+        let first = input
+            .message()
+            .await?
+            .ok_or_else(|| invalid("the first console message must name the VM"))?;
+        let state = self.cluster_state()?;
+        let vm = vm_named(principal, &state, &first.name)?;
+        if vm.ownership.owner.is_none() {
+            return Err(rejected(
+                &state,
+                &cluster_model::Rejection::NotRunning { vm: vm.id },
+            ));
+        }
+        let (typed, queue) = mpsc::channel(CONSOLE_QUEUE);
+        let output = self.backend.console(principal, vm.id, queue).await?;
+        let forward = async move {
+            if !first.data.is_empty() && typed.send(first.data).await.is_err() {
+                return;
+            }
+            while let Ok(Some(message)) = input.message().await {
+                if typed.send(message.data).await.is_err() {
+                    return;
+                }
+            }
+        };
+        self.spawn_while_authorized(principal, Some(vm.id), forward);
+        Ok(self.while_authorized(
+            principal,
+            Some(vm.id),
+            Box::pin(ReceiverStream::new(output)),
+        ))
+    }
+}
+
+/// Typed input that waits for a console at most.
+const CONSOLE_QUEUE: usize = 256;

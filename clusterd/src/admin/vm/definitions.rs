@@ -1,0 +1,166 @@
+//! API calls that change a VM's definition or request a power action.
+
+use cluster_model::replicated::level::DAILY_VERBS;
+use cluster_model::{Boot, ClusterState, Command, DiskSpec, LogIndex, Vm, VmChange, VmSpec, Wish};
+use proto::admin as wire;
+use proto::admin::{VmReply, VmSetRequest, VmWishRequest};
+use tonic::Status;
+
+use super::{mac_addresses, scheduling_policy, spec, test_guest};
+use crate::admin::error::{invalid, rejected};
+use crate::admin::principal::Principal;
+use crate::admin::service::{AdminService, name, parse_change, vm_named};
+use crate::admin::views;
+
+impl AdminService {
+    pub(in crate::admin) async fn vm_set(
+        &self,
+        principal: &Principal,
+        request: VmSetRequest,
+    ) -> Result<VmReply, Status> {
+        let asked = parse_change(principal, request.change)?;
+        let state = self.cluster_state()?;
+        let rename = Some(request.rename.as_str()).filter(|name| !name.is_empty());
+        if self.answered(&asked)?.is_some() {
+            let vm = vm_named(principal, &state, rename.unwrap_or(&request.name))?;
+            return self.vm_reply(vm.id).await;
+        }
+        let vm = vm_named(principal, &state, &request.name)?;
+        if request.if_defined.is_some_and(|it| it != vm.defined.0) {
+            return Err(crate::admin::error::changed_meanwhile(&vm.name));
+        }
+        let change = spec::change(&request.vm.unwrap_or_default());
+        let is_plain = request.spec.is_none() && rename.is_none() && !request.dry_run;
+        if is_plain && (change.accept_disks || state.level < DAILY_VERBS) {
+            self.fits_some_node(change.of(&vm.spec).memory_mib)?;
+            let command = Command::ChangeVm { vm: vm.id, change };
+            self.admit(&asked, std::slice::from_ref(&command)).await?;
+            self.propose(&asked, command).await?;
+            return self.vm_reply(vm.id).await;
+        }
+        if change.accept_disks {
+            return Err(invalid(
+                "--accept-disks cannot be combined with other changes",
+            ));
+        }
+        let expects = request.spec.as_ref().map_or(vm.defined, |_| {
+            LogIndex(request.if_defined.unwrap_or(request.defined))
+        });
+        let name = rename.map_or(Ok(vm.name.clone()), name)?;
+        let mut written = request.spec;
+        if let Some(spec) = written.as_mut().filter(|spec| spec.scheduling.is_none()) {
+            // An older client drops the policy, which it does not know.
+            spec.scheduling = scheduling_policy::of(&vm.spec.scheduling);
+        }
+        if let Some(written) = &mut written {
+            let current = vm.wanted();
+            spec::keep_device_options(written, &spec::of(&state, &current.spec, &current.disks));
+        }
+        let (spec, disks) = self.wanted(principal, (&state, vm), written, &change)?;
+        if request.dry_run {
+            let would =
+                state.defined_anew(LogIndex(state.applied.0 + 1), vm.id, &name, (&spec, &disks));
+            let would = would.map_err(|rejection| rejected(&state, &rejection))?;
+            return Ok(VmReply {
+                vm: Some(views::vm(&state, &Default::default(), &would)),
+            });
+        }
+        let command = Command::DefineVm {
+            vm: vm.id,
+            expects,
+            name,
+            spec,
+            disks,
+        };
+        self.admit(&asked, std::slice::from_ref(&command)).await?;
+        self.propose(&asked, command).await?;
+        self.vm_reply(vm.id).await
+    }
+
+    /// All that a machine is to be. What is new in it is held to what a new machine is.
+    pub(in crate::admin) fn wanted(
+        &self,
+        principal: &Principal,
+        (state, vm): (&ClusterState, &Vm),
+        written: Option<wire::VmSpec>,
+        change: &VmChange,
+    ) -> Result<(VmSpec, Vec<DiskSpec>), Status> {
+        let before = vm.wanted();
+        let mut written = written.unwrap_or_else(|| spec::of(state, &before.spec, &before.disks));
+        if written.os_defaults.is_some() {
+            return Err(invalid(format!(
+                "os_defaults is for new VMs, and would replace the hardware of {0}; start from: clusterctl vm show {0} -o yaml",
+                vm.name
+            )));
+        }
+        // A NIC keeps its slot by its MAC address, while the list may be stale after NICs were added or removed.
+        written.nic_slots.clear();
+        mac_addresses::assign(state, &mut written);
+        spec::generate_cloud_init(&mut written)?;
+        let needs_blank_disks = test_guest::needs_blank_disks(&written);
+        let written = spec::with_revision(written, state, before.spec.boot.pc());
+        let (spec, mut disks) = spec::parse(written)?;
+        let spec = change.of(&spec);
+        spec::check_revision(&spec, &disks)?;
+        for disk in &mut disks {
+            self.measure(disk)?;
+        }
+        let new = state.new_disks(vm.id, &disks);
+        self.check_spec(principal, (&spec, &new), Some(&before.spec))?;
+        // Those that it has were not looked at. Should one be gone when this is applied, it must not be made anew from what it names.
+        for disk in disks.iter_mut().filter(|disk| !new.contains(disk)) {
+            disk.source = cluster_model::DiskSource::Existing;
+        }
+        if needs_blank_disks {
+            let was_test_guest = matches!(before.spec.boot, Boot::SelfCheck { .. });
+            test_guest::require_blank(state, if was_test_guest { &new } else { &disks })?;
+        }
+        let is_new = |nic: &&cluster_model::NicSpec| {
+            before.spec.nics.iter().all(|had| had.bridge != nic.bridge)
+        };
+        self.has_bridges(spec.nics.iter().filter(is_new))?;
+        if spec.boot != before.spec.boot {
+            self.check_cpu_flags(&spec)?;
+        }
+        if spec.boot != before.spec.boot && vm.goes_on() {
+            self.has_qemu(&spec)?;
+        }
+        Ok((spec, disks))
+    }
+
+    pub(in crate::admin) async fn vm_wish(
+        &self,
+        principal: &Principal,
+        request: VmWishRequest,
+    ) -> Result<VmReply, Status> {
+        let wish = match request.wish() {
+            wire::Wish::Pause => Wish::Pause,
+            wire::Wish::Resume => Wish::Resume,
+            wire::Wish::Reset => Wish::Reset,
+            wire::Wish::Shutdown => Wish::Shutdown,
+            wire::Wish::Reboot => Wish::Reboot,
+            wire::Wish::Unknown => {
+                return Err(invalid(
+                    "`wish`: expected pause, resume, reset, shutdown or reboot",
+                ));
+            }
+        };
+        let change = parse_change(principal, request.change)?;
+        let state = self.cluster_state()?;
+        let vm = vm_named(principal, &state, &request.name)?;
+        let soft = self.backend.soft_of(&[vm.id]).await;
+        let monitor = vm
+            .ownership
+            .owner
+            .and_then(|owner| soft.monitor(owner, vm.id));
+        if monitor.is_some_and(|monitor| monitor.wishes.is_none()) {
+            return Err(invalid(format!(
+                "the monitor of {0} is from an older release; migrate the VM to replace it: clusterctl migrate {0}",
+                vm.name
+            )));
+        }
+        self.propose(&change, Command::Wish { vm: vm.id, wish })
+            .await?;
+        self.vm_reply(vm.id).await
+    }
+}

@@ -1,0 +1,237 @@
+//! API calls that manage VM snapshots and read their disk contents.
+
+use std::time::Duration;
+
+use cluster_model::replicated::level::TEMPORARY_SNAPSHOTS;
+use cluster_model::{ClusterState, Command, Keeps, NodeId, Snapshot, SnapshotChange, Vm};
+use proto::admin::admin_client::AdminClient;
+use proto::admin::{
+    SnapshotAction, VmBackupPart, VmBackupRequest, VmReply, VmResizeRequest, VmSnapshotRequest,
+};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Code, Status};
+
+use crate::admin::backend::Wanted;
+use crate::admin::error::{invalid, name, status};
+use crate::admin::principal::Principal;
+use crate::admin::service::{AdminService, Answers, parse_change, vm_named};
+use crate::admin::views;
+use crate::host::broker::DiskPart;
+
+/// How long a list waits for the sizes of snapshots before it is shown without them.
+const MEASURE_TIMEOUT: Duration = Duration::from_secs(5);
+
+fn snapshot_named<'s>(vm: &'s Vm, text: &str) -> Result<&'s Snapshot, Status> {
+    let mut wanted = vm.snapshots.iter().filter(|known| !known.deleted);
+    let found = wanted.find(|known| known.name.as_str() == text);
+    found.ok_or_else(|| {
+        status(
+            Code::NotFound,
+            "E-NOTFOUND",
+            format!(
+                "{0} has no snapshot {text}; see: clusterctl vm snapshot list {0}",
+                vm.name
+            ),
+        )
+    })
+}
+
+impl AdminService {
+    pub(in crate::admin) async fn vm_snapshot(
+        &self,
+        principal: &Principal,
+        request: VmSnapshotRequest,
+    ) -> Result<VmReply, Status> {
+        if request.action() == SnapshotAction::Measure {
+            return self.measure_snapshots(principal, request).await;
+        }
+        let change = parse_change(principal, request.change.clone())?;
+        let state = self.cluster_state()?;
+        let vm = vm_named(principal, &state, &request.name)?;
+        if self.answered(&change)?.is_none() {
+            let snapshot = || snapshot_named(vm, &request.snapshot).map(|known| known.id);
+            // A backup's first snapshot tracks changes. Cleaning up before it frees room for both.
+            if request.temporary || request.changes_only {
+                for snapshot in vm.abandoned_snapshots(self.backend.wall_ms()) {
+                    let command = Command::Snapshot {
+                        vm: vm.id,
+                        change: SnapshotChange::Delete { snapshot },
+                    };
+                    self.propose_part(&change, &snapshot.to_string(), command)
+                        .await?;
+                }
+            }
+            let temporary =
+                request.temporary && !request.changes_only && state.level >= TEMPORARY_SNAPSHOTS;
+            let wanted = match request.action() {
+                SnapshotAction::Take if temporary => SnapshotChange::TakeTemporary {
+                    name: name(&request.snapshot)?,
+                },
+                SnapshotAction::Take => SnapshotChange::Take {
+                    name: name(&request.snapshot)?,
+                    keeps: match request.changes_only {
+                        true => Keeps::Changes,
+                        false => Keeps::Contents,
+                    },
+                },
+                SnapshotAction::Delete => SnapshotChange::Delete {
+                    snapshot: snapshot()?,
+                },
+                SnapshotAction::Revert => SnapshotChange::Revert {
+                    snapshot: snapshot()?,
+                },
+                SnapshotAction::TakeWithMemory => SnapshotChange::TakeWithMemory {
+                    name: name(&request.snapshot)?,
+                },
+                SnapshotAction::Resume => SnapshotChange::Resume {
+                    snapshot: snapshot()?,
+                },
+                SnapshotAction::Stay => SnapshotChange::Stay,
+                SnapshotAction::Unknown | SnapshotAction::Measure => {
+                    return Err(invalid("`action`: expected take, delete or revert"));
+                }
+            };
+            let command = Command::Snapshot {
+                vm: vm.id,
+                change: wanted,
+            };
+            self.propose(&change, command).await?;
+        }
+        self.vm_reply(vm.id).await
+    }
+
+    /// Describes a VM with all of its snapshots, deleted ones included, and their sizes if the storage answers.
+    async fn measure_snapshots(
+        &self,
+        principal: &Principal,
+        request: VmSnapshotRequest,
+    ) -> Result<VmReply, Status> {
+        let state = self.cluster_state()?;
+        let vm = vm_named(principal, &state, &request.name)?;
+        let me = self.backend.node().ok().and_then(|node| node.member());
+        let reaches = |node: NodeId| {
+            let mut volumes = vm.disks.iter().map(|disk| state.volumes.get(&disk.volume));
+            volumes.all(|volume| volume.is_some_and(|volume| volume.reaches(node)))
+        };
+        let is_local = me.is_some_and(|member| reaches(member.me.node));
+        if !is_local
+            && !vm.snapshots.is_empty()
+            && let Some(node) = state.merging_node(vm).filter(|node| reaches(*node))
+            && let Some(reply) = self.measure_on(node, principal, request).await
+        {
+            return Ok(reply);
+        }
+        let (state, mut all) = (&*state, vm.clone());
+        for snapshot in &mut all.snapshots {
+            snapshot.deleted = false;
+        }
+        let listed = views::snapshots(&all).into_iter().zip(&vm.snapshots);
+        let listed = listed.map(|(mut view, snapshot)| async move {
+            view.deleting = snapshot.deleted;
+            if is_local {
+                view.used_bytes = self.used_bytes(state, vm, snapshot).await;
+            }
+            view
+        });
+        let snapshots = futures::future::join_all(listed.collect::<Vec<_>>()).await;
+        let mut reply = self.vm_reply(vm.id).await?;
+        if let Some(view) = &mut reply.vm {
+            view.snapshots = snapshots;
+        }
+        Ok(reply)
+    }
+
+    async fn used_bytes(&self, state: &ClusterState, vm: &Vm, snapshot: &Snapshot) -> Option<u64> {
+        let broker = self.backend.broker().ok()?;
+        broker.measure(state, vm.id, snapshot).await.ok()
+    }
+
+    /// Forwards the request to a node that reaches the VM's volumes.
+    async fn measure_on(
+        &self,
+        node: NodeId,
+        principal: &Principal,
+        request: VmSnapshotRequest,
+    ) -> Option<VmReply> {
+        let channel = self.backend.node().ok()?.node_channel(node).ok()?;
+        let mut forwarded = tonic::Request::new(request);
+        principal.forward_credentials(forwarded.metadata_mut());
+        let mut client = AdminClient::new(channel);
+        let reply = tokio::time::timeout(MEASURE_TIMEOUT, client.vm_snapshot(forwarded));
+        Some(reply.await.ok()?.ok()?.into_inner())
+    }
+
+    pub(in crate::admin) async fn vm_resize(
+        &self,
+        principal: &Principal,
+        request: VmResizeRequest,
+    ) -> Result<VmReply, Status> {
+        let change = parse_change(principal, request.change)?;
+        let state = self.cluster_state()?;
+        let vm = vm_named(principal, &state, &request.name)?.id;
+        if self.answered(&change)?.is_none() {
+            let command = Command::GrowDisk {
+                vm,
+                disk: request.disk,
+                size_bytes: request.size_bytes,
+            };
+            self.propose(&change, command).await?;
+        }
+        self.vm_reply(vm).await
+    }
+
+    pub(in crate::admin) async fn vm_backup(
+        &self,
+        principal: &Principal,
+        request: VmBackupRequest,
+    ) -> Result<Answers<VmBackupPart>, Status> {
+        let (wanted, request) = self.wanted_part(principal, request)?;
+        let parts = self.backend.disk_parts(principal, wanted, request).await?;
+        Ok(Box::pin(ReceiverStream::new(parts)))
+    }
+
+    /// Which part of which disk a request is about.
+    pub(in crate::admin) fn wanted_part(
+        &self,
+        principal: &Principal,
+        request: VmBackupRequest,
+    ) -> Result<(Wanted, VmBackupRequest), Status> {
+        let state = self.cluster_state()?;
+        let vm = vm_named(principal, &state, &request.name)?;
+        let snapshot = snapshot_named(vm, &request.snapshot)?;
+        if snapshot.keeps == Keeps::Changes || !snapshot.taken {
+            return Err(invalid(format!(
+                "{} only tracks changes, or has not been taken yet",
+                snapshot.name
+            )));
+        }
+        let since = match request.since.as_str() {
+            "" => None,
+            text => {
+                let since = snapshot_named(vm, text)?;
+                // One with contents stops noting when the next takes over.
+                if since.keeps != Keeps::Changes || !since.taken || since.id >= snapshot.id {
+                    return Err(invalid(format!(
+                        "{text} does not track the changes up to {}",
+                        snapshot.name
+                    )));
+                }
+                Some(since.id)
+            }
+        };
+        let disk = request.disk as usize;
+        if disk >= vm.disks.len() {
+            return Err(invalid(format!("{} has no disk {disk}", vm.name)));
+        }
+        let wanted = Wanted {
+            vm: vm.id,
+            part: DiskPart {
+                disk,
+                snapshot: snapshot.id,
+                since,
+                offset: request.offset,
+            },
+        };
+        Ok((wanted, request))
+    }
+}

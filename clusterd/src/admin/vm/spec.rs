@@ -1,0 +1,584 @@
+//! Converts VM specifications between the API and the replicated state. Performs no I/O.
+
+use std::collections::BTreeSet;
+
+use cluster_model::replicated::level::{HARDWARE_REVISIONS, IDENTITY};
+use cluster_model::replicated::state::HardwareRevision;
+use cluster_model::{
+    Boot, Bus, CloudInit, ClusterState, CpuModel, Disk, DiskSource, DiskSpec, HotGuest, Name,
+    NicSpec, OnEnd, OnIsolation, Pc, Transport, Vm, VmChange, VmId, VmSpec, VmUuid,
+};
+use proto::admin as wire;
+use tonic::Status;
+
+use crate::admin::error::{invalid, name};
+
+/// Where people say nothing of it.
+const PRIORITY: u32 = 500;
+
+/// What was asked for, and its disks.
+///
+/// # Errors
+/// Says what is missing or cannot be.
+pub fn parse(spec: wire::VmSpec) -> Result<(VmSpec, Vec<DiskSpec>), Status> {
+    let (on_isolation, on_reboot, on_crash) =
+        (spec.on_isolation(), spec.on_reboot(), spec.on_crash());
+    let cpu_model = cpu_model(spec.cpu_model());
+    let boot = match spec.boot {
+        Some(wire::vm_spec::Boot::SelfCheck(guest)) => Boot::SelfCheck {
+            working_set_mib: guest.working_set_mib,
+            dirty_mib_s: guest.dirty_mib_s,
+        },
+        Some(wire::vm_spec::Boot::Linux(linux)) => Boot::Linux {
+            kernel: linux.kernel,
+            initrd: linux.initrd,
+            cmdline: linux.cmdline,
+        },
+        Some(wire::vm_spec::Boot::Disk(disk)) => Boot::Disk(Box::new(pc(disk)?)),
+        None => {
+            return Err(invalid(
+                "the VM has nothing to boot: set `boot` to a disk, a Linux kernel or the self-checking guest",
+            ));
+        }
+    };
+    if !spec.nic_slots.is_empty() && spec.nic_slots.len() != spec.nics.len() {
+        return Err(invalid(
+            "nic_slots: give one slot for each NIC, or omit the list",
+        ));
+    }
+    let uuid = spec
+        .uuid
+        .filter(|text| !text.is_empty())
+        .map(|text| text.parse::<VmUuid>());
+    let uuid = uuid
+        .transpose()
+        .map_err(|error| invalid(format!("uuid: {error}")))?;
+    let mut nic_slots = spec.nic_slots.into_iter().map(slot);
+    let nic = |nic: wire::NicSpec| NicSpec {
+        model: nic.model().into(),
+        vlan: nic.vlan.map(narrow),
+        mtu: nic.mtu.map(narrow),
+        link_down: nic.link_down(),
+        slot: nic_slots.next(),
+        bridge: nic.bridge,
+        mac: nic.mac,
+    };
+    let tags: Result<BTreeSet<Name>, Status> = spec.tags.iter().map(|tag| name(tag)).collect();
+    let disks: Result<Vec<DiskSpec>, Status> = spec.disks.into_iter().map(disk).collect();
+    let spec = VmSpec {
+        vcpus: spec.vcpus,
+        memory_mib: spec.memory_mib,
+        boot,
+        nics: spec.nics.into_iter().map(nic).collect(),
+        priority: narrow(spec.priority.unwrap_or(PRIORITY)),
+        failover: spec.failover.unwrap_or(true),
+        on_isolation: match on_isolation {
+            wire::OnIsolation::Freeze => OnIsolation::Freeze,
+            wire::OnIsolation::RunUntilFenced => OnIsolation::RunUntilFenced,
+        },
+        on_reboot: on_end(on_reboot),
+        on_crash: on_end(on_crash),
+        downtime_max_ms: spec.downtime_max_ms,
+        hot_guest: hot_guest(spec.hot_guest),
+        migration_transport: transport(spec.migration_transport),
+        cpu_model,
+        witness: spec.witness,
+        tags: tags?,
+        uuid,
+        scheduling: super::scheduling_policy::parse(spec.scheduling)?,
+    };
+    Ok((spec, disks?))
+}
+
+/// Fills in the hardware revision if the request omits it: the VM's `current` one, or the newest that the cluster can run.
+pub fn with_revision(
+    mut spec: wire::VmSpec,
+    state: &ClusterState,
+    current: Option<&Pc>,
+) -> wire::VmSpec {
+    if let Some(wire::vm_spec::Boot::Disk(boot)) = &mut spec.boot {
+        let newest = HardwareRevision::newest_at(state.level);
+        let default = current.map_or(newest, |pc| pc.hardware_revision);
+        boot.hardware_revision.get_or_insert(default.into());
+    }
+    spec
+}
+
+/// Replaces cloud-init options with the text that they describe.
+pub(in crate::admin) fn generate_cloud_init(spec: &mut wire::VmSpec) -> Result<(), Status> {
+    if let Some(wire::vm_spec::Boot::Disk(boot)) = &mut spec.boot
+        && let Some(cloud_init) = &mut boot.cloud_init
+    {
+        proto::cloud_init::generate(cloud_init, &spec.nics)
+            .map_err(|error| invalid(error.to_string()))?;
+    }
+    Ok(())
+}
+
+/// Names the remedy when only its hardware revision keeps a VM from being this large.
+///
+/// # Errors
+/// When a newer revision is needed.
+pub fn check_revision(spec: &VmSpec, disks: &[DiskSpec]) -> Result<(), Status> {
+    let disks = disks.iter().filter(|disk| disk.bus != Bus::Nvram).count();
+    let fits = |revision: HardwareRevision| {
+        revision.vcpus().contains(&spec.vcpus) && disks <= revision.disks_max()
+    };
+    let newest = HardwareRevision::NEWEST;
+    match spec.boot.pc().map(|pc| pc.hardware_revision) {
+        Some(revision) if !fits(revision) && fits(newest) => Err(invalid(format!(
+            "hardware revision {revision} supports {} vCPUs and {} disks; add --hardware-revision {newest}",
+            revision.vcpus().end(),
+            revision.disks_max()
+        ))),
+        _ => Ok(()),
+    }
+}
+
+fn pc(boot: wire::DiskBoot) -> Result<Pc, Status> {
+    let revision = boot.hardware_revision.map(HardwareRevision::try_from);
+    let revision = revision
+        .transpose()
+        .map_err(|error| invalid(error.to_string()))?;
+    let cpu_flags = boot
+        .cpu_flags()
+        .parse::<cluster_model::replicated::state::CpuFlags>();
+    Ok(Pc {
+        cpu_flags: cpu_flags.map_err(|error| invalid(error.to_string()))?,
+        nested: boot.nested(),
+        hardware_revision: revision.unwrap_or_default(),
+        flash_kib: boot.flash_kib,
+        smbios_serial: boot
+            .smbios_serial
+            .clone()
+            .filter(|serial| !serial.is_empty()),
+        shutdown_timeout_s: boot.shutdown_timeout_s,
+        freeze_timeout_s: boot.freeze_timeout_s,
+        agent_timeout_s: boot.agent_timeout_s.filter(|timeout| *timeout != 0),
+        firmware: boot.firmware().into(),
+        os: boot.os().into(),
+        firmware_image: boot.firmware_image.as_deref().map(name).transpose()?,
+        cloud_init: boot.cloud_init.map(|told| CloudInit {
+            user_data: told.user_data,
+            network_config: told.network_config,
+        }),
+        tpm: boot.tpm,
+        local_time: boot.local_time,
+        vsock: boot.vsock,
+        cdroms: boot
+            .cdroms
+            .iter()
+            .map(|image| name(image))
+            .collect::<Result<_, _>>()?,
+        cdrom_first: boot.cdrom_first,
+        machine_type: boot.machine_type,
+        // Without a version QEMU means the first.
+        cpu: boot.cpu.map(|model| {
+            if model.contains("-v") {
+                model
+            } else {
+                format!("{model}-v1")
+            }
+        }),
+    })
+}
+
+fn pc_of(pc: Pc) -> wire::DiskBoot {
+    wire::DiskBoot {
+        hardware_revision: Some(pc.hardware_revision.into()),
+        flash_kib: pc.flash_kib,
+        smbios_serial: pc.smbios_serial,
+        shutdown_timeout_s: pc.shutdown_timeout_s,
+        freeze_timeout_s: pc.freeze_timeout_s,
+        agent_timeout_s: pc.agent_timeout_s,
+        firmware: wire::Firmware::from(pc.firmware).into(),
+        os: wire::Os::from(pc.os).into(),
+        firmware_image: pc.firmware_image.as_ref().map(Name::to_string),
+        cloud_init: pc.cloud_init.map(|told| wire::CloudInit {
+            user_data: told.user_data,
+            network_config: told.network_config,
+            options: None,
+        }),
+        tpm: pc.tpm,
+        local_time: pc.local_time,
+        vsock: pc.vsock,
+        cdroms: pc.cdroms.iter().map(Name::to_string).collect(),
+        cdrom_first: pc.cdrom_first,
+        machine_type: pc.machine_type,
+        cpu: pc.cpu,
+        cpu_flags: Some(pc.cpu_flags.to_string()).filter(|flags| !flags.is_empty()),
+        nested: pc.nested.then_some(true),
+    }
+}
+
+fn on_end(what: wire::OnEnd) -> OnEnd {
+    match what {
+        wire::OnEnd::Restart => OnEnd::Restart,
+        wire::OnEnd::Stop => OnEnd::Stop,
+    }
+}
+
+/// What becomes of a guest that writes too fast; none: as the next says who is asked.
+pub fn hot_guest(what: i32) -> Option<HotGuest> {
+    match wire::HotGuest::try_from(what).unwrap_or_default() {
+        wire::HotGuest::Usual => None,
+        wire::HotGuest::Slow => Some(HotGuest::Slow),
+        wire::HotGuest::Leave => Some(HotGuest::Leave),
+        wire::HotGuest::Stop => Some(HotGuest::Stop),
+        wire::HotGuest::PostCopy => Some(HotGuest::PostCopy),
+    }
+}
+
+/// How memory gets across; none: as the next says who is asked.
+pub fn transport(how: i32) -> Option<Transport> {
+    match wire::Transport::try_from(how).unwrap_or_default() {
+        wire::Transport::Usual => None,
+        wire::Transport::Tcp => Some(Transport::Tcp),
+        wire::Transport::Compression => Some(Transport::Compression),
+        wire::Transport::Multichannel => Some(Transport::Multichannel),
+        wire::Transport::Rdma => Some(Transport::Rdma),
+    }
+}
+
+/// The same in the API's words.
+pub fn transport_of(how: Option<Transport>) -> i32 {
+    let how = match how {
+        None => wire::Transport::Usual,
+        Some(Transport::Tcp) => wire::Transport::Tcp,
+        Some(Transport::Compression) => wire::Transport::Compression,
+        Some(Transport::Multichannel) => wire::Transport::Multichannel,
+        Some(Transport::Rdma) => wire::Transport::Rdma,
+    };
+    how.into()
+}
+
+fn cpu_model(what: wire::CpuModel) -> CpuModel {
+    match what {
+        wire::CpuModel::Common => CpuModel::Common,
+        wire::CpuModel::Host => CpuModel::Host,
+    }
+}
+
+/// What is to be otherwise.
+pub fn change(change: &wire::VmChange) -> VmChange {
+    let end = |word: Option<i32>| {
+        let known = word.and_then(|word| wire::OnEnd::try_from(word).ok());
+        known.map(on_end)
+    };
+    VmChange {
+        vcpus: change.vcpus,
+        memory_mib: change.memory_mib,
+        priority: change.priority.map(narrow),
+        failover: change.failover,
+        on_reboot: end(change.on_reboot),
+        on_crash: end(change.on_crash),
+        downtime_max_ms: change.downtime_max_ms,
+        hot_guest: hot_guest(change.hot_guest),
+        migration_transport: transport(change.migration_transport),
+        cpu_model: change.cpu_model.map(|_| cpu_model(change.cpu_model())),
+        accept_disks: change.accept_disks,
+    }
+}
+
+/// Beyond what it may be it stays so: the log says what it may be.
+pub fn narrow(number: u32) -> u16 {
+    u16::try_from(number).unwrap_or(u16::MAX)
+}
+
+/// A number that is too large stays too large, so that the log refuses it.
+fn slot(number: u32) -> u8 {
+    u8::try_from(number).unwrap_or(u8::MAX)
+}
+
+fn disk(disk: wire::DiskSpec) -> Result<DiskSpec, Status> {
+    let bus = disk.bus().into();
+    let source = match (disk.image.as_str(), disk.existing) {
+        ("", false) => DiskSource::Blank,
+        ("", true) => DiskSource::Existing,
+        (_, false) => DiskSource::Image(disk.image),
+        (_, true) => {
+            return Err(invalid(format!(
+                "{}:{} already exists and cannot be filled from an image",
+                disk.volume, disk.path
+            )));
+        }
+    };
+    Ok(DiskSpec {
+        volume: name(&disk.volume)?,
+        path: disk.path,
+        size_bytes: disk.size_bytes,
+        source,
+        bus,
+        slot: disk.slot.map(slot),
+        serial: disk.serial.filter(|serial| !serial.is_empty()),
+        read_only: disk.read_only.unwrap_or_default(),
+    })
+}
+
+/// What a machine is by the log, in the API's words.
+pub fn of(state: &ClusterState, spec: &VmSpec, disks: &[Disk]) -> wire::VmSpec {
+    // Clients of the previous release refuse unknown keys, and may return until the level is raised.
+    let mut described = describe(state, spec, disks);
+    if state.level < IDENTITY {
+        omit_identity(&mut described);
+    }
+    if let Some(wire::vm_spec::Boot::Disk(boot)) = &mut described.boot
+        && state.level < HARDWARE_REVISIONS
+    {
+        boot.hardware_revision = None;
+    }
+    described
+}
+
+/// Removes the fields that a cluster below level 3 cannot record.
+pub(in crate::admin) fn omit_identity(spec: &mut wire::VmSpec) {
+    spec.uuid = None;
+    spec.nic_slots.clear();
+    for disk in &mut spec.disks {
+        disk.slot = None;
+    }
+}
+
+/// As [`of`], with the UUID that the guest sees even if none is recorded. Save this form to restore the same VM.
+pub fn of_vm(state: &ClusterState, vm: &Vm, spec: &VmSpec, disks: &[Disk]) -> wire::VmSpec {
+    wire::VmSpec {
+        uuid: (state.level >= IDENTITY).then(|| vm.uuid().to_string()),
+        ..of(state, spec, disks)
+    }
+}
+
+/// The complete specification, whatever the cluster's level.
+pub(in crate::admin) fn describe(
+    state: &ClusterState,
+    spec: &VmSpec,
+    disks: &[Disk],
+) -> wire::VmSpec {
+    let boot = match spec.boot.clone() {
+        Boot::SelfCheck {
+            working_set_mib,
+            dirty_mib_s,
+        } => wire::vm_spec::Boot::SelfCheck(wire::SelfCheckBoot {
+            working_set_mib,
+            dirty_mib_s,
+            overwrite_disks: false,
+        }),
+        Boot::Disk(pc) => wire::vm_spec::Boot::Disk(pc_of(*pc)),
+        Boot::Linux {
+            kernel,
+            initrd,
+            cmdline,
+        } => wire::vm_spec::Boot::Linux(wire::LinuxBoot {
+            kernel,
+            initrd,
+            cmdline,
+        }),
+    };
+    let on_end = |what: OnEnd| match what {
+        OnEnd::Restart => wire::OnEnd::Restart,
+        OnEnd::Stop => wire::OnEnd::Stop,
+    };
+    let has_slots = spec.boot.pc().is_some();
+    let nic_slots = spec.nics.iter().zip(0..);
+    let mut nic_slots: Vec<u32> = nic_slots
+        .map(|(nic, number)| nic.slot.map_or(number, u32::from))
+        .collect();
+    if !has_slots
+        || nic_slots
+            .iter()
+            .zip(0..)
+            .all(|(slot, number)| *slot == number)
+    {
+        nic_slots.clear();
+    }
+    let disks = disks.iter().zip(0..).map(|(disk, number)| wire::DiskSpec {
+        slot: (has_slots && disk.bus != Bus::Nvram).then(|| disk.slot.map_or(number, u32::from)),
+        bus: wire::Bus::from(disk.bus).into(),
+        volume: state.volume_label(disk.volume),
+        path: disk.path.clone(),
+        size_bytes: disk.size_bytes,
+        image: disk.image.clone().unwrap_or_default(),
+        existing: disk.made,
+        serial: disk.serial.clone(),
+        read_only: disk.read_only.then_some(true),
+    });
+    let nics = spec.nics.iter().map(|nic| wire::NicSpec {
+        bridge: nic.bridge.clone(),
+        mac: nic.mac.clone(),
+        mac_generated: false,
+        vlan: nic.vlan.map(u32::from),
+        mtu: nic.mtu.map(u32::from),
+        link_down: nic.link_down.then_some(true),
+        model: wire::NicModel::from(nic.model).into(),
+    });
+    wire::VmSpec {
+        vcpus: spec.vcpus,
+        memory_mib: spec.memory_mib,
+        boot: Some(boot),
+        disks: disks.collect(),
+        nics: nics.collect(),
+        priority: Some(spec.priority.into()),
+        failover: Some(spec.failover),
+        on_isolation: match spec.on_isolation {
+            OnIsolation::Freeze => wire::OnIsolation::Freeze,
+            OnIsolation::RunUntilFenced => wire::OnIsolation::RunUntilFenced,
+        }
+        .into(),
+        on_reboot: on_end(spec.on_reboot).into(),
+        on_crash: on_end(spec.on_crash).into(),
+        downtime_max_ms: spec.downtime_max_ms,
+        hot_guest: match spec.hot_guest {
+            None => wire::HotGuest::Usual,
+            Some(HotGuest::Slow) => wire::HotGuest::Slow,
+            Some(HotGuest::Leave) => wire::HotGuest::Leave,
+            Some(HotGuest::Stop) => wire::HotGuest::Stop,
+            Some(HotGuest::PostCopy) => wire::HotGuest::PostCopy,
+        }
+        .into(),
+        migration_transport: transport_of(spec.migration_transport),
+        cpu_model: match spec.cpu_model {
+            CpuModel::Common => wire::CpuModel::Common,
+            CpuModel::Host => wire::CpuModel::Host,
+        }
+        .into(),
+        witness: spec.witness.clone(),
+        tags: spec.tags.iter().map(Name::to_string).collect(),
+        uuid: spec.uuid.map(String::from),
+        scheduling: super::scheduling_policy::of(&spec.scheduling),
+        nic_slots,
+        os_defaults: None,
+    }
+}
+
+/// Gives a specification that was saved below level 3 the UUID that its guest saw, if its file names tell:
+/// the cluster names a new VM's disks `NAME-NUMBER-DISK.raw`, and the UUID was derived from that number.
+pub(in crate::admin) fn infer_uuid(spec: &mut wire::VmSpec) {
+    let number = |disk: &wire::DiskSpec| {
+        let path = cluster_model::replicated::state::first_path(&disk.path);
+        let (rest, position) = path.strip_suffix(".raw")?.rsplit_once('-')?;
+        position.parse::<u8>().ok()?;
+        rest.rsplit_once('-')?.1.parse().ok().map(VmId)
+    };
+    if spec.uuid.is_none() {
+        let vm = spec.disks.iter().filter_map(number).min();
+        spec.uuid = vm.map(|vm| VmUuid::derived(vm).to_string());
+    }
+}
+
+/// Fills in the device options that a request leaves unset, as an older client does because it does not know them.
+pub(in crate::admin) fn keep_device_options(spec: &mut wire::VmSpec, current: &wire::VmSpec) {
+    use wire::vm_spec::Boot::Disk;
+    if let (Some(Disk(boot)), Some(Disk(current))) = (&mut spec.boot, &current.boot) {
+        boot.cpu_flags = boot.cpu_flags.take().or(current.cpu_flags.clone());
+        boot.nested = boot.nested.or(current.nested);
+        boot.smbios_serial = boot.smbios_serial.take().or(current.smbios_serial.clone());
+        boot.agent_timeout_s = boot.agent_timeout_s.or(current.agent_timeout_s);
+    }
+    for disk in &mut spec.disks {
+        let mut known = current.disks.iter();
+        if let Some(known) = known.find(|it| it.volume == disk.volume && it.path == disk.path) {
+            disk.serial = disk.serial.take().or(known.serial.clone());
+            disk.read_only = disk.read_only.or(known.read_only);
+        }
+    }
+    for nic in &mut spec.nics {
+        let known = current.nics.iter().find(|it| it.mac == nic.mac);
+        nic.link_down = nic.link_down.or(known.and_then(|it| it.link_down));
+    }
+}
+
+/// Removes what identifies a VM from its specification, so that a copy gets an identity of its own.
+pub(in crate::admin) fn forget_identity(spec: &mut wire::VmSpec) {
+    for nic in &mut spec.nics {
+        nic.mac.clear();
+    }
+    // A static address belongs to the original.
+    if let Some(wire::vm_spec::Boot::Disk(boot)) = &mut spec.boot
+        && let Some(cloud_init) = &mut boot.cloud_init
+    {
+        cloud_init.network_config.clear();
+    }
+    if let Some(wire::vm_spec::Boot::Disk(boot)) = &mut spec.boot {
+        boot.smbios_serial = None;
+    }
+    spec.witness = None;
+    spec.uuid = None;
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn written(spec: serde_json::Value) -> Result<(VmSpec, Vec<DiskSpec>), Status> {
+        parse(serde_json::from_value(spec).expect("a spec"))
+    }
+
+    #[test]
+    fn what_is_left_out_has_its_usual_value() {
+        let boot = json!({"self-check": {"working_set_mib": 16}});
+        let (spec, disks) =
+            written(json!({"vcpus": 1, "memory_mib": 64, "boot": boot})).expect("enough");
+        assert_eq!((spec.priority, spec.failover), (500, true));
+        assert_eq!(spec.on_reboot, OnEnd::Restart);
+        assert!(disks.is_empty() && spec.downtime_max_ms.is_none());
+    }
+
+    #[test]
+    fn what_cannot_be_is_named() {
+        let boot = json!({"self-check": {}});
+        let cases = [
+            (json!({"vcpus": 1}), "nothing to boot"),
+            (json!({"boot": boot, "tags": ["A B"]}), "A B"),
+            (
+                json!({"boot": boot, "disks": [{"volume": "v", "image": "/i", "existing": true}]}),
+                "already exists",
+            ),
+        ];
+        for (spec, word) in cases {
+            let refused = written(spec).expect_err(word);
+            assert!(refused.message().contains(word), "{refused:?}");
+        }
+    }
+
+    #[test]
+    fn a_client_that_does_not_know_the_device_options_keeps_them() {
+        let spec = |boot, disk: Option<bool>, link: Option<bool>| -> wire::VmSpec {
+            let spec = json!({
+                "boot": {"disk": boot}, "disks": [{"path": "a", "read_only": disk}], "nics": [{"mac": "m", "link_down": link}],
+            });
+            serde_json::from_value(spec).expect("a spec")
+        };
+        let current = spec(json!({"smbios_serial": "S"}), Some(true), Some(true));
+        let cleared = spec(json!({"smbios_serial": ""}), Some(false), Some(false));
+        for (mut written, expected) in [
+            (spec(json!({}), None, None), &current),
+            (cleared.clone(), &cleared),
+        ] {
+            keep_device_options(&mut written, &current);
+            assert_eq!(&written, expected);
+        }
+    }
+
+    #[test]
+    fn an_old_backup_gets_the_uuid_that_its_guest_saw() {
+        let inferred = |paths: &[&str]| {
+            let disks = paths.iter().map(|path| wire::DiskSpec {
+                path: (*path).into(),
+                ..Default::default()
+            });
+            let mut spec = wire::VmSpec {
+                disks: disks.collect(),
+                ..Default::default()
+            };
+            infer_uuid(&mut spec);
+            spec.uuid
+        };
+        let expected = VmUuid::derived(VmId(40)).to_string();
+        assert_eq!(
+            inferred(&["db-1-77-0.raw", "db-1-40-1.m90.raw"]),
+            Some(expected)
+        );
+        assert_eq!(inferred(&["db.raw", "image-db-disk0-1234-t4.raw"]), None);
+    }
+}

@@ -1,0 +1,201 @@
+//! Checks a VM specification against the caller and the nodes before it is proposed.
+
+use cluster_model::{
+    Boot, ClusterState, DiskSource, DiskSpec, Leftover, Liveness, NicSpec, Node, NodeRole, VmSpec,
+};
+use tonic::{Code, Status};
+
+use crate::admin::error::{invalid, rejected, status};
+use crate::admin::principal::Principal;
+use crate::admin::service::{AdminService, node_named};
+
+impl AdminService {
+    /// Whether who asks may have a machine be so, with these new disks, and whether it can be. Files of the hosts that it named
+    /// `before` were looked at then.
+    pub(in crate::admin) fn check_spec(
+        &self,
+        principal: &Principal,
+        (spec, disks): (&VmSpec, &[DiskSpec]),
+        before: Option<&VmSpec>,
+    ) -> Result<(), Status> {
+        super::printable::check(spec, disks, before)?;
+        // Others are the cluster's own, which the log knows.
+        let mut images = disks
+            .iter()
+            .filter_map(DiskSpec::image)
+            .filter(|path| path.starts_with('/'));
+        let known = before.map(kernels).unwrap_or_default();
+        let new = kernels(spec)
+            .into_iter()
+            .filter(|path| !known.contains(path));
+        let witness = spec
+            .witness
+            .clone()
+            .filter(|_| before.is_none_or(|it| it.witness != spec.witness));
+        principal.may_create(
+            &self.state(),
+            before,
+            (
+                &VmSpec {
+                    witness,
+                    ..spec.clone()
+                },
+                disks,
+            ),
+            new.chain(images.clone()),
+        )?;
+        self.fits_some_node(self.state().new_footprint_mib(spec))?;
+        match images.find(|path| !std::path::Path::new(path).is_file()) {
+            None => Ok(()),
+            Some(path) => Err(status(
+                Code::NotFound,
+                "E-IMAGE",
+                format!(
+                    "there is no image {path} on this node ({}); specify a raw or qcow2 file that exists on every node, or import one: clusterctl image import",
+                    self.backend.name()
+                ),
+            )),
+        }
+    }
+
+    /// Refuses a machine that no node's hypervisor can run: it would wait for ever.
+    pub(in crate::admin) fn has_qemu(&self, spec: &VmSpec) -> Result<(), Status> {
+        let state = self.cluster_state()?;
+        let Some(pc) = spec.boot.pc() else {
+            if hosts(&state).next().is_some() && !hosts(&state).any(|node| node.facts.kvm) {
+                let why = "no node has /dev/kvm, which the built-in VMM needs; a VM that boots from a disk (--image) runs on QEMU without it";
+                return Err(status(Code::FailedPrecondition, "E-KVM", why));
+            }
+            return Ok(());
+        };
+        let offers = hosts(&state)
+            .filter(|node| !state.lacks_kvm(node))
+            .map(|node| (node, cluster_model::scheduling::qemu::offers(node, pc)));
+        match offers.min_by_key(|(node, offer)| (offer.is_err(), node.facts.qemu.is_none())) {
+            Some((node, Err(why))) => Err(status(
+                Code::FailedPrecondition,
+                "E-QEMU",
+                format!("no node can run this VM; on {}: {why}", node.name),
+            )),
+            Some((_, Ok(_))) | None => Ok(()),
+        }
+    }
+
+    /// A kept file that becomes a disk has the size that it has, and so has a device; any other disk needs one.
+    pub(in crate::admin) fn measure(&self, disk: &mut DiskSpec) -> Result<(), Status> {
+        let state = self.cluster_state()?;
+        if disk.source != DiskSource::Existing {
+            let volume = state.volume_named(&disk.volume);
+            return match volume.filter(|volume| disk.size_bytes == 0 && !volume.is_device()) {
+                None => Ok(()),
+                Some(volume) => Err(invalid(format!(
+                    "the disk on {0} needs a size, such as --disk {0}:40GiB (only device volumes have a size of their own)",
+                    volume.name
+                ))),
+            };
+        }
+        let volume = state.volume_named(&disk.volume);
+        let known =
+            volume.and_then(|volume| state.leftovers.get(&Leftover::key(volume.id, &disk.path)));
+        if let Some(known) = known {
+            disk.size_bytes = known.size_bytes;
+        } else if disk.size_bytes == 0 && !volume.is_some_and(|volume| volume.is_device()) {
+            if let Some(volume) = volume
+                && state.disk_user(volume.id, &disk.path).is_none()
+                && state.image_at(volume.id, &disk.path).is_none()
+            {
+                let problem = format!(
+                    "{} was not found among the kept files of {1}; see: clusterctl volume files {1}",
+                    user_text::escape::line(&disk.path),
+                    volume.name
+                );
+                let field = "disks".to_owned();
+                return Err(rejected(
+                    &state,
+                    &cluster_model::Rejection::BadSpec { field, problem },
+                ));
+            }
+            // The log checks sizes first. With a valid one, it names the missing volume or the file's user.
+            disk.size_bytes = 1 << 20;
+        }
+        Ok(())
+    }
+
+    /// Refuses to start what this node, which stands for all of them here, has not got: a start would fail three times
+    /// and then hold the machine.
+    pub(in crate::admin) fn check_startable(&self, spec: &VmSpec) -> Result<(), Status> {
+        let here = self.backend.name();
+        if let Some(path) = kernels(spec)
+            .into_iter()
+            .find(|path| !std::path::Path::new(path).is_file())
+        {
+            let what = format!(
+                "there is no {path} on this node ({here}); the kernel and initramfs must have the same path on every node. Use --no-start to create the VM anyway"
+            );
+            return Err(status(Code::NotFound, "E-KERNEL", what));
+        }
+        self.check_cpu_flags(spec)?;
+        self.has_qemu(spec)?;
+        self.has_bridges(spec.nics.iter())
+    }
+
+    pub(in crate::admin) fn has_bridges<'n>(
+        &self,
+        nics: impl Iterator<Item = &'n NicSpec>,
+    ) -> Result<(), Status> {
+        let (state, here) = (self.cluster_state()?, self.backend.name());
+        let me = node_named(&state, &here).ok();
+        // A witness runs no VMs, so its bridges say nothing about the hosts'.
+        if me.is_some_and(|node| node.role == NodeRole::Witness) {
+            return Ok(());
+        }
+        let me = me.map(|node| node.id).unwrap_or_default();
+        for nic in nics {
+            let (bridge, _) = state.port_of(nic, me);
+            if !self.backend.has_bridge(bridge) {
+                let what = format!(
+                    "there is no bridge {bridge} on this node ({here}); create it on every node, or define a network for it: clusterctl network add. `vm create --no-start` skips this check"
+                );
+                return Err(status(Code::NotFound, "E-BRIDGE", what));
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses a machine that is larger than every node: it could never run. One that only waits for room
+    /// is let in.
+    pub(in crate::admin) fn fits_some_node(&self, memory_mib: u64) -> Result<(), Status> {
+        let state = self.cluster_state()?;
+        let largest = hosts(&state).max_by_key(|node| node.facts.memory_mib);
+        match largest {
+            Some(node) if node.facts.memory_mib < memory_mib => Err(status(
+                Code::ResourceExhausted,
+                "E-ROOM",
+                format!(
+                    "no node has capacity for {} MiB of memory: the largest, {}, offers {} MiB (QEMU overhead counts too); reduce the memory, or add a node: clusterctl node add",
+                    memory_mib, node.name, node.facts.memory_mib
+                ),
+            )),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// The nodes that run machines, and have said what they have.
+fn hosts(state: &ClusterState) -> impl Iterator<Item = &Node> {
+    state
+        .nodes
+        .values()
+        .filter(|node| node.role != NodeRole::Witness && node.liveness != Liveness::Joining)
+}
+
+/// The files of the hosts that a machine boots.
+fn kernels(spec: &VmSpec) -> Vec<&str> {
+    match &spec.boot {
+        Boot::SelfCheck { .. } | Boot::Disk(_) => Vec::new(),
+        Boot::Linux { kernel, initrd, .. } => std::iter::once(kernel)
+            .chain(initrd)
+            .map(String::as_str)
+            .collect(),
+    }
+}

@@ -1,0 +1,104 @@
+//! The errors of the agent's steps, and their meaning to a flow.
+
+use cluster_model::VmId;
+use cluster_model::node::flow::{Failure, FailureKind};
+use host_util::error_chain;
+use host_util::failpoint::Tripped;
+
+use crate::host::broker::BrokerError;
+use crate::host::monitors::MonitorError;
+use crate::host::watchdog::NotArmed;
+use crate::log::CommandError;
+use crate::raft::ReadError;
+use crate::remote::files::FetchError;
+
+/// Why a step was not carried out.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum StepError {
+    #[error("the command was not applied: {0}")]
+    Command(#[from] CommandError),
+    #[error("{0}")]
+    Monitor(#[from] MonitorError),
+    #[error("{0}")]
+    Broker(#[from] BrokerError),
+    #[error("cannot confirm the state with a quorum: {0}")]
+    Read(#[from] ReadError),
+    #[error("{0}")]
+    Tripped(#[from] Tripped),
+    #[error("{vm} no longer exists")]
+    NoVm { vm: VmId },
+    #[error("no monitor was being started")]
+    NotBuilding,
+    #[error("the start of its monitor was interrupted")]
+    BuildEnded,
+    #[error("no migration port is free between {first} and {last}")]
+    NoPort { first: u16, last: u16 },
+    #[error("this node has no address on the migration networks ({networks})")]
+    OffNetworks { networks: String },
+    #[error(
+        "this node has no route to the destination on the migration networks ({networks}); give both nodes an address of the same family, IPv4 or IPv6"
+    )]
+    NoRoute { networks: String },
+    #[error(
+        "two disks would be copied into one file, {path}; finish the upgrade first: clusterctl cluster upgrade finalize"
+    )]
+    SharedFile { path: String },
+    #[error("the migration's ticket is missing or malformed")]
+    BadTicket,
+    #[error("{0}")]
+    DeviceRefused(String),
+    #[error(transparent)]
+    NotArmed(#[from] NotArmed),
+    #[error(transparent)]
+    Fetch(#[from] FetchError),
+    #[error("the source cluster's decision is not known yet")]
+    Undecided,
+}
+
+impl StepError {
+    /// What it means to the flow.
+    pub(super) fn failure(&self) -> Failure {
+        let kind = match self {
+            StepError::Broker(BrokerError::Burnt { .. }) => FailureKind::Burnt,
+            StepError::Broker(BrokerError::ClaimRefused { .. }) | StepError::DeviceRefused(_) => {
+                FailureKind::RefusedForGood
+            }
+            StepError::Broker(error) if error.is_passing() => FailureKind::Storage,
+            StepError::Command(_)
+            | StepError::Read(_)
+            | StepError::Tripped(_)
+            | StepError::Undecided => FailureKind::Log,
+            StepError::Broker(
+                BrokerError::NotStarted { .. }
+                | BrokerError::TimedOut { .. }
+                | BrokerError::Refused { .. }
+                | BrokerError::NoVolume { .. },
+            )
+            | StepError::Monitor(_)
+            | StepError::NoVm { .. }
+            | StepError::NotBuilding
+            | StepError::BuildEnded
+            | StepError::NoPort { .. }
+            | StepError::OffNetworks { .. }
+            | StepError::NoRoute { .. }
+            | StepError::SharedFile { .. }
+            | StepError::NotArmed(_)
+            | StepError::Fetch(_)
+            | StepError::BadTicket => FailureKind::Host,
+        };
+        Failure::new(kind, chain(self))
+    }
+}
+
+/// Formats an error with those of its causes that its text does not already include.
+fn chain(error: &StepError) -> String {
+    let mut text = error.to_string();
+    for cause in error_chain::iter(error).skip(1) {
+        let cause_text = cause.to_string();
+        if !text.contains(&cause_text) {
+            text.push_str(": ");
+            text.push_str(&cause_text);
+        }
+    }
+    text
+}

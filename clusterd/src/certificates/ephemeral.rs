@@ -1,0 +1,79 @@
+//! An in-memory certificate authority, for tests and benchmarks that run without a whole node.
+
+use std::collections::BTreeMap;
+
+use cluster_model::{NodeId, NodeRole};
+
+use super::authority::{IssuingKey, RootKey, identity, new_key};
+use super::{CertificateStore, CertificateStoreError, NodeCertificates, RecoveryKey};
+
+/// A certificate authority that nobody else believes.
+#[derive(Debug)]
+pub struct Authority {
+    issuing: IssuingKey,
+    cluster: String,
+}
+
+impl Authority {
+    /// A new one.
+    ///
+    /// # Errors
+    /// See [`CertificateStoreError`].
+    pub fn new() -> Result<Authority, CertificateStoreError> {
+        let now_ms = now_ms();
+        let recovery = RecoveryKey::new().map_err(super::authority::AuthorityError::from)?;
+        let root = RootKey::make(&recovery, now_ms)?;
+        Ok(Authority {
+            issuing: root.issue(1, NodeId(1), now_ms)?,
+            cluster: uuid::Uuid::new_v4().to_string(),
+        })
+    }
+
+    /// What a node of this cluster shows.
+    ///
+    /// # Errors
+    /// See [`CertificateStoreError`].
+    pub fn credentials(
+        &self,
+        node: NodeId,
+    ) -> Result<proto::tls::Credentials, CertificateStoreError> {
+        let key = new_key()?;
+        let identity = identity(&self.cluster, node, NodeRole::Voter);
+        let public = super::authority::PublicKey::of(&key)?;
+        let certified = self.issuing.certify(&identity, &public, now_ms())?;
+        let pem = key.serialize_pem();
+        Ok(proto::tls::Credentials::from_pem(
+            &certified.chain_pem,
+            &pem,
+        )?)
+    }
+
+    /// The certificates of a node.
+    ///
+    /// # Errors
+    /// See [`CertificateStoreError`].
+    pub fn keeper(
+        &self,
+        node: NodeId,
+        role: NodeRole,
+    ) -> Result<CertificateStore, CertificateStoreError> {
+        let keeper = CertificateStore::with_key(None, new_key()?);
+        let identity = identity(&self.cluster, node, role);
+        let certified = self
+            .issuing
+            .certify(&identity, &keeper.public_key()?, now_ms())?;
+        keeper.install(NodeCertificates {
+            cluster: self.cluster.clone(),
+            chain_pem: certified.chain_pem,
+            ends_at_ms: certified.ends_at_ms,
+            generation: certified.generation,
+            roots: vec![self.issuing.root_pem().to_owned()],
+            foreign: BTreeMap::new(),
+        })?;
+        Ok(keeper)
+    }
+}
+
+fn now_ms() -> u64 {
+    host_util::clock::realtime_ns() / 1_000_000
+}

@@ -1,0 +1,617 @@
+//! Stores this node's keys and certificates on disk, and builds its TLS configurations from them.
+
+use std::collections::{BTreeMap, HashMap};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+
+use cluster_model::access::{Issuing, Trust};
+use cluster_model::{ClusterState, Name, NodeId};
+use host_util::atomic_file;
+use host_util::lock::MutexExt;
+use proto::tls::{self, Anchors, Credentials, Expect, Identity, RemoteAnchors};
+use rcgen::KeyPair;
+use rustls::{ClientConfig, ServerConfig};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+use super::authority::{AuthorityError, Certified, IntermediateCa, IssuingKey, PublicKey, new_key};
+use super::sealed::{SealError, SealingKey};
+
+/// What binds a sealed issuing key to its use.
+const ISSUING_CONTEXT: &str = "baton issuing key";
+/// The file of the key that signs now.
+const ISSUING: &str = "issuing.json";
+/// The file of one that was made here and is not in the log yet.
+const NEXT: &str = "issuing-next.json";
+
+/// An error in loading, storing or using this node's certificates.
+#[derive(Debug, thiserror::Error)]
+pub enum CertificateStoreError {
+    /// The files.
+    #[error("cannot use {}: {source}", path.display())]
+    File {
+        /// Which.
+        path: PathBuf,
+        /// Why.
+        source: io::Error,
+    },
+    /// A file says something else than it should.
+    #[error("{} is damaged: {why}; remove this node from its cluster and join it again", path.display())]
+    Damaged {
+        /// Which.
+        path: PathBuf,
+        /// How.
+        why: String,
+    },
+    /// Keys or certificates.
+    #[error(transparent)]
+    Authority(#[from] AuthorityError),
+    /// TLS refuses them.
+    #[error(transparent)]
+    Tls(#[from] tls::TlsError),
+    /// There are none yet.
+    #[error("this node has no certificate, because it is not in a cluster yet")]
+    NoPapers,
+}
+
+/// A node's certificates and trusted roots, as stored on disk. They contain no secrets.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct NodeCertificates {
+    /// The cluster's id.
+    pub cluster: String,
+    /// Its certificate and those above it.
+    pub chain_pem: String,
+    /// When it ends, ms since the Unix epoch.
+    pub ends_at_ms: u64,
+    /// Of the issuing CA that made it.
+    pub generation: u64,
+    /// The roots that this node believes.
+    pub roots: Vec<String>,
+    /// Roots of other clusters, by the names they are trusted under.
+    #[serde(default)]
+    pub foreign: BTreeMap<Name, String>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct SealedIssuing {
+    issuing: Issuing,
+    /// Both keys, and what vouches for them: [`Keys`].
+    sealed: String,
+}
+
+/// The same file at level 0, where the root signed the issuing CA directly. The next rotation replaces it.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Level0Issuing {
+    issuing: serde_json::Value,
+    root_pem: String,
+    sealed_key: String,
+}
+
+impl Level0Issuing {
+    fn open(self, sealing: &SealingKey) -> Option<IssuingKey> {
+        let sealed = hex::decode(&self.sealed_key).ok()?;
+        let key_der = sealing.open(ISSUING_CONTEXT, &sealed).ok()?;
+        let certificate_pem = self.issuing["certificate_pem"].as_str()?.to_owned();
+        let issuing = raft::level0_issuing(self.issuing)?;
+        let above = IntermediateCa {
+            key_der: key_der.clone(),
+            certificate_pem,
+            ends_at_ms: issuing.ends_at_ms,
+            root_pem: self.root_pem,
+        };
+        IssuingKey::from_parts(issuing, key_der, above).ok()
+    }
+}
+
+/// What a voter signs with, as it is sealed.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Keys {
+    key_der: Vec<u8>,
+    above: IntermediateCa,
+}
+
+/// What TLS uses now.
+#[derive(Debug)]
+struct Current {
+    papers: NodeCertificates,
+    identity: Identity,
+    credentials: Credentials,
+    anchors: Anchors,
+    server: Arc<ServerConfig>,
+}
+
+/// This node's keys, certificates and TLS configurations. Clones share them.
+#[derive(Clone, Debug)]
+pub struct CertificateStore {
+    inner: Arc<Inner>,
+}
+
+struct Inner {
+    /// `None`: nothing is kept (measurements and tests of the network alone).
+    folder: Option<PathBuf>,
+    key: KeyPair,
+    current: watch::Sender<Option<Arc<Current>>>,
+    issuing: Mutex<Option<Arc<IssuingKey>>>,
+    /// Made here for a rotation, until the log has taken it.
+    next: Mutex<Option<Arc<IssuingKey>>>,
+    /// Which node answers where, as the log says.
+    addresses: Mutex<Arc<HashMap<String, NodeId>>>,
+    /// Set, and another laid in its place, when there are new certificates.
+    outdated: Mutex<Arc<AtomicBool>>,
+    remotes: RemoteAnchors,
+    /// The configured `tls-names`.
+    extra_names: OnceLock<Vec<String>>,
+}
+
+/// The TLS configuration for one outgoing connection.
+#[derive(Clone, Debug)]
+pub struct TlsClientSetup {
+    /// Whom to expect, and what to show.
+    pub config: Arc<ClientConfig>,
+    /// Set when the connection is to be given up. One that was made without a certificate has no rights for as long as
+    /// it stands, and peers keep theirs for weeks: it must not outlive the want of one.
+    pub outdated: Arc<AtomicBool>,
+}
+
+impl From<Arc<ClientConfig>> for TlsClientSetup {
+    fn from(config: Arc<ClientConfig>) -> TlsClientSetup {
+        TlsClientSetup {
+            config,
+            outdated: Arc::default(),
+        }
+    }
+}
+
+impl std::fmt::Debug for Inner {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Inner")
+            .field("folder", &self.folder)
+            .field("key", &"(secret)")
+            .finish_non_exhaustive()
+    }
+}
+
+impl CertificateStore {
+    /// Opens what `data_dir` has; a key is made when there is none.
+    ///
+    /// # Errors
+    /// See [`CertificateStoreError`].
+    pub fn open(data_dir: &Path) -> Result<CertificateStore, CertificateStoreError> {
+        let folder = data_dir.join("trust");
+        make_private(&folder)?;
+        let key_path = folder.join("node.key");
+        let key = match read(&key_path)? {
+            Some(pem) => KeyPair::from_pem(&pem).map_err(|_| CertificateStoreError::Damaged {
+                path: key_path,
+                why: "the file contains no key".into(),
+            })?,
+            None => {
+                let key = new_key()?;
+                write(&key_path, key.serialize_pem().as_bytes())?;
+                key
+            }
+        };
+        let keeper = CertificateStore::with_key(Some(folder.clone()), key);
+        let papers: Option<NodeCertificates> = read_json(&folder.join("papers.json"))?;
+        if let Some(papers) = papers {
+            keeper.publish(papers)?;
+        }
+        *keeper.inner.issuing.locked() = keeper.open_issuing(ISSUING)?.map(Arc::new);
+        *keeper.inner.next.locked() = keeper.open_issuing(NEXT)?.map(Arc::new);
+        Ok(keeper)
+    }
+
+    fn open_issuing(&self, name: &str) -> Result<Option<IssuingKey>, CertificateStoreError> {
+        let Some(folder) = &self.inner.folder else {
+            return Ok(None);
+        };
+        let path = folder.join(name);
+        if let Ok(Some(old)) = read_json::<Level0Issuing>(&path)
+            && let Some(key) = old.open(&self.sealing())
+        {
+            return Ok(Some(key));
+        }
+        let Some(sealed) = read_json::<SealedIssuing>(&path)? else {
+            return Ok(None);
+        };
+        let damaged = |error: SealError| CertificateStoreError::Damaged {
+            path: path.clone(),
+            why: error.to_string(),
+        };
+        let bytes = hex::decode(&sealed.sealed).map_err(|_| damaged(SealError))?;
+        let opened = self
+            .sealing()
+            .open(ISSUING_CONTEXT, &bytes)
+            .map_err(damaged)?;
+        let Keys { key_der, above } =
+            serde_json::from_slice(&opened).map_err(|_| damaged(SealError))?;
+        let key = IssuingKey::from_parts(sealed.issuing, key_der, above)?;
+        Ok(Some(key))
+    }
+
+    fn seal_issuing(&self, name: &str, key: &IssuingKey) -> Result<(), CertificateStoreError> {
+        let Some(folder) = &self.inner.folder else {
+            return Ok(());
+        };
+        let keys = serde_json::to_vec(&Keys {
+            key_der: key.key_der(),
+            above: key.above().clone(),
+        })
+        .unwrap_or_default();
+        let sealed = self
+            .sealing()
+            .seal(ISSUING_CONTEXT, &keys)
+            .map_err(AuthorityError::from)?;
+        let text = serde_json::to_vec_pretty(&SealedIssuing {
+            issuing: key.issuing.clone(),
+            sealed: hex::encode(sealed),
+        })
+        .unwrap_or_default();
+        write(&folder.join(name), &text)
+    }
+
+    fn remove(&self, name: &str) -> Result<(), CertificateStoreError> {
+        let Some(folder) = &self.inner.folder else {
+            return Ok(());
+        };
+        let path = folder.join(name);
+        match std::fs::remove_file(&path) {
+            Err(source) if source.kind() != io::ErrorKind::NotFound => {
+                Err(CertificateStoreError::File { path, source })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// One that keeps nothing on a disk.
+    pub(crate) fn with_key(folder: Option<PathBuf>, key: KeyPair) -> CertificateStore {
+        CertificateStore {
+            inner: Arc::new(Inner {
+                folder,
+                key,
+                current: watch::channel(None).0,
+                issuing: Mutex::default(),
+                next: Mutex::default(),
+                addresses: Mutex::default(),
+                outdated: Mutex::default(),
+                remotes: RemoteAnchors::default(),
+                extra_names: OnceLock::new(),
+            }),
+        }
+    }
+
+    /// This node's public key.
+    ///
+    /// # Errors
+    /// When its key is of another kind.
+    pub fn public_key(&self) -> Result<PublicKey, CertificateStoreError> {
+        Ok(PublicKey::of(&self.inner.key)?)
+    }
+
+    fn sealing(&self) -> SealingKey {
+        SealingKey::derived(&self.inner.key.serialize_der(), b"issuing key at rest")
+    }
+
+    /// Takes certificates up: kept first, then used.
+    ///
+    /// # Errors
+    /// See [`CertificateStoreError`].
+    pub fn install(&self, papers: NodeCertificates) -> Result<(), CertificateStoreError> {
+        // Tried before they replace what works.
+        self.current_of(&papers)?;
+        if let Some(folder) = &self.inner.folder {
+            let text = serde_json::to_vec_pretty(&papers).unwrap_or_default();
+            write(&folder.join("papers.json"), &text)?;
+        }
+        self.publish(papers)
+    }
+
+    fn current_of(&self, papers: &NodeCertificates) -> Result<Current, CertificateStoreError> {
+        let key_pem = self.inner.key.serialize_pem();
+        let credentials = Credentials::from_pem(&papers.chain_pem, &key_pem)?;
+        let identity = credentials.identity().map_err(tls::TlsError::from)?;
+        let roots = tls::root_store(papers.roots.iter().map(String::as_str))?;
+        let foreign = papers
+            .foreign
+            .iter()
+            .map(|(name, pem)| {
+                let store = tls::root_store([pem.as_str()])?;
+                Ok((name.clone(), Arc::new(store)))
+            })
+            .collect::<Result<_, tls::TlsError>>()?;
+        let anchors = Anchors {
+            cluster: papers.cluster.clone(),
+            roots: Arc::new(roots),
+            foreign,
+        };
+        let server = tls::server_with_remotes(anchors.clone(), self.remotes(), &credentials)?;
+        Ok(Current {
+            papers: papers.clone(),
+            identity,
+            credentials,
+            anchors,
+            server,
+        })
+    }
+
+    fn publish(&self, papers: NodeCertificates) -> Result<(), CertificateStoreError> {
+        let current = self.current_of(&papers)?;
+        self.inner.current.send_replace(Some(Arc::new(current)));
+        std::mem::take(&mut *self.inner.outdated.locked()).store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Its certificates; `None` before it belongs to a cluster.
+    pub fn papers(&self) -> Option<NodeCertificates> {
+        let current = self.inner.current.borrow();
+        current.as_ref().map(|current| current.papers.clone())
+    }
+
+    /// Whom its certificate names.
+    pub fn identity(&self) -> Option<Identity> {
+        let current = self.inner.current.borrow();
+        current.as_ref().map(|current| current.identity.clone())
+    }
+
+    /// Takes up a new certificate.
+    ///
+    /// # Errors
+    /// See [`CertificateStoreError`].
+    pub fn renewed(&self, certified: Certified) -> Result<(), CertificateStoreError> {
+        let papers = self.papers().ok_or(CertificateStoreError::NoPapers)?;
+        self.install(NodeCertificates {
+            chain_pem: certified.chain_pem,
+            ends_at_ms: certified.ends_at_ms,
+            generation: certified.generation,
+            ..papers
+        })
+    }
+
+    /// Believes what the log says now: whose roots, and which node answers where.
+    ///
+    /// # Errors
+    /// See [`CertificateStoreError`].
+    pub fn believe(&self, state: &ClusterState) -> Result<(), CertificateStoreError> {
+        let addresses = state
+            .nodes
+            .values()
+            .map(|node| (node.address.clone(), node.id))
+            .collect();
+        *self.inner.addresses.locked() = Arc::new(addresses);
+        self.inner.remotes.set(state.remotes.peers.values());
+        let Some(papers) = self.papers() else {
+            return Ok(());
+        };
+        let Trust {
+            authority: Some(authority),
+            clusters,
+            ..
+        } = &state.trust
+        else {
+            return Ok(());
+        };
+        let roots: Vec<String> = authority
+            .roots
+            .iter()
+            .map(|root| root.certificate_pem.clone())
+            .collect();
+        let foreign: BTreeMap<Name, String> = clusters
+            .iter()
+            .map(|(name, cluster)| (name.clone(), cluster.root_pem.clone()))
+            .collect();
+        if papers.roots == roots && papers.foreign == foreign {
+            return Ok(());
+        }
+        self.install(NodeCertificates {
+            roots,
+            foreign,
+            ..papers
+        })
+    }
+
+    /// Keeps the issuing CA's key, sealed.
+    ///
+    /// # Errors
+    /// See [`CertificateStoreError`].
+    pub fn keep_issuing(&self, key: IssuingKey) -> Result<(), CertificateStoreError> {
+        self.seal_issuing(ISSUING, &key)?;
+        *self.inner.issuing.locked() = Some(Arc::new(key));
+        Ok(())
+    }
+
+    /// Keeps a key that was made here, before the log is asked to let it sign.
+    ///
+    /// # Errors
+    /// See [`CertificateStoreError`].
+    pub fn keep_next(&self, key: &Arc<IssuingKey>) -> Result<(), CertificateStoreError> {
+        self.seal_issuing(NEXT, key)?;
+        *self.inner.next.locked() = Some(key.clone());
+        Ok(())
+    }
+
+    /// The key that was made here and does not sign yet.
+    pub fn next(&self) -> Option<Arc<IssuingKey>> {
+        self.inner.next.locked().clone()
+    }
+
+    /// Lets the key that was made here sign, if it is the one that the log names; whether it does.
+    ///
+    /// # Errors
+    /// See [`CertificateStoreError`].
+    pub fn promote_next(&self, issuing: &Issuing) -> Result<bool, CertificateStoreError> {
+        let Some(next) = self.next().filter(|next| next.issuing == *issuing) else {
+            return Ok(false);
+        };
+        self.seal_issuing(ISSUING, &next)?;
+        self.remove(NEXT)?;
+        *self.inner.issuing.locked() = Some(next);
+        *self.inner.next.locked() = None;
+        Ok(true)
+    }
+
+    /// Forgets the issuing CA's key: this node does not vote any more.
+    ///
+    /// # Errors
+    /// See [`CertificateStoreError`].
+    pub fn forget_issuing(&self) -> Result<(), CertificateStoreError> {
+        *self.inner.issuing.locked() = None;
+        *self.inner.next.locked() = None;
+        self.remove(ISSUING)?;
+        self.remove(NEXT)
+    }
+
+    /// The issuing CA's key, if this node has it.
+    pub fn issuing(&self) -> Option<Arc<IssuingKey>> {
+        self.inner.issuing.locked().clone()
+    }
+
+    /// The key to sign with at that time: the log's, or where nothing vouches for it any more the one that was made to
+    /// recover from that.
+    pub fn signing(&self, now_ms: u64) -> Option<Arc<IssuingKey>> {
+        let good = |key: &Arc<IssuingKey>| !key.has_ended(now_ms);
+        let held = self.issuing();
+        match held.clone().filter(good) {
+            Some(held) => Some(held),
+            None => self.next().filter(good).or(held),
+        }
+    }
+
+    /// How connections are accepted; `None` before the node belongs to a cluster.
+    pub fn server_config(&self) -> Option<Arc<ServerConfig>> {
+        let current = self.inner.current.borrow();
+        current.as_ref().map(|current| current.server.clone())
+    }
+
+    /// Sets the further names that this node requests for its certificate.
+    pub(crate) fn request_names(&self, names: &[String]) {
+        self.inner.extra_names.get_or_init(|| names.to_vec());
+    }
+
+    pub(crate) fn extra_names(&self) -> &[String] {
+        self.inner.extra_names.get().map_or(&[], Vec::as_slice)
+    }
+
+    /// This node's private key, in PEM.
+    pub(crate) fn key_pem(&self) -> String {
+        self.inner.key.serialize_pem()
+    }
+
+    /// Whom a client's chain names, once TLS has taken it.
+    pub(crate) fn anchors(&self) -> Option<Anchors> {
+        let current = self.inner.current.borrow();
+        current.as_ref().map(|current| current.anchors.clone())
+    }
+
+    /// Where the log has that node.
+    pub fn address_of(&self, node: NodeId) -> Option<String> {
+        let addresses = self.inner.addresses.locked().clone();
+        let mut known = addresses.iter();
+        known
+            .find(|(_, known)| **known == node)
+            .map(|(address, _)| address.clone())
+    }
+
+    /// How to connect to the node at `address`: where the log knows it, to that very node.
+    ///
+    /// # Errors
+    /// When this node has no certificates.
+    pub fn introduction(&self, address: &str) -> Result<TlsClientSetup, CertificateStoreError> {
+        // Taken first: certificates that come meanwhile set it.
+        let outdated = self.inner.outdated.locked().clone();
+        let current = self
+            .inner
+            .current
+            .borrow()
+            .clone()
+            .ok_or(CertificateStoreError::NoPapers)?;
+        let meant = self.inner.addresses.locked().get(address).copied();
+        let expect = Expect::Node(
+            current.anchors.clone(),
+            Arc::new(move |found| meant.is_none_or(|meant| meant == found.node)),
+        );
+        // An expired certificate would end the handshake; without one a new one can still be asked for.
+        let good = current.papers.ends_at_ms > host_util::clock::realtime_ns() / 1_000_000;
+        let config = tls::client(expect, good.then_some(&current.credentials))?;
+        Ok(if good {
+            config.into()
+        } else {
+            TlsClientSetup { config, outdated }
+        })
+    }
+
+    /// The paired clusters' roots and keys.
+    pub(crate) fn remotes(&self) -> RemoteAnchors {
+        self.inner.remotes.clone()
+    }
+
+    /// The configuration for connecting to a node of the paired cluster with this ID.
+    pub(crate) fn remote_introduction(
+        &self,
+        cluster: &str,
+    ) -> Result<TlsClientSetup, CertificateStoreError> {
+        let current = self.inner.current.borrow().clone();
+        let current = current.ok_or(CertificateStoreError::NoPapers)?;
+        let expect = Expect::Remote(self.remotes(), cluster.to_owned());
+        Ok(tls::client(expect, Some(&current.credentials))?.into())
+    }
+
+    /// Waits until the node has certificates.
+    pub async fn until_papers(&self) {
+        let mut current = self.inner.current.subscribe();
+        // The sender lives in `self`.
+        let _ = current.wait_for(Option::is_some).await;
+    }
+}
+
+fn make_private(folder: &Path) -> Result<(), CertificateStoreError> {
+    use std::os::unix::fs::DirBuilderExt;
+    let made = std::fs::DirBuilder::new()
+        .mode(0o700)
+        .recursive(true)
+        .create(folder);
+    made.map_err(|source| CertificateStoreError::File {
+        path: folder.to_owned(),
+        source,
+    })
+}
+
+fn read(path: &Path) -> Result<Option<String>, CertificateStoreError> {
+    match std::fs::read_to_string(path) {
+        Ok(text) => Ok(Some(text)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(source) => Err(CertificateStoreError::File {
+            path: path.to_owned(),
+            source,
+        }),
+    }
+}
+
+fn read_json<T: serde::de::DeserializeOwned>(
+    path: &Path,
+) -> Result<Option<T>, CertificateStoreError> {
+    read(path)?
+        .map(|text| {
+            serde_json::from_str(&text).map_err(|error| CertificateStoreError::Damaged {
+                path: path.to_owned(),
+                // Where, not what: the file may hold a sealed key.
+                why: format!("line {}, column {}", error.line(), error.column()),
+            })
+        })
+        .transpose()
+}
+
+/// Written whole or not at all, for its owner only.
+fn write(path: &Path, content: &[u8]) -> Result<(), CertificateStoreError> {
+    atomic_file::write(path, content, atomic_file::PRIVATE).map_err(|source| {
+        CertificateStoreError::File {
+            path: path.to_owned(),
+            source,
+        }
+    })
+}

@@ -1,0 +1,4 @@
+//! Public paths of earlier releases.
+
+#[doc(hidden)]
+pub use crate::{event_logger as chronicle, local_client as own_daemon};

@@ -1,0 +1,274 @@
+//! The handle through which the admin API and the peer service use the node.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use cluster_model::{ClusterState, Command, LogIndex, NodeId, Observed, Outcome, RequestId, VmId};
+use host_util::lock::MutexExt;
+use proto::peer::ObservedRequest;
+use proto::peer::peer_client::PeerClient;
+use proto::peer::raft_server::RaftServer;
+use serde::de::DeserializeOwned;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+use tonic::transport::Channel;
+
+use super::Member;
+use super::deferred_service::DeferredService;
+use crate::certificates::CertificateStore;
+use crate::clock::Clock;
+use crate::config::Config;
+use crate::host::monitors::Monitor;
+use crate::lease::report::Reports;
+use crate::log::{CommandError, Log};
+use crate::net::{self, Dialer, TlsListener};
+use crate::raft::RaftService;
+
+/// How long a question to another node may take.
+const ASK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Why soft state is not known.
+#[derive(Debug, thiserror::Error)]
+pub enum AskError {
+    /// This node is in no cluster.
+    #[error("this node is not in a cluster yet; try: clusterctl cluster init")]
+    NotMember,
+    /// Nobody leads.
+    #[error("the cluster has no known leader at the moment")]
+    NoLeader,
+    /// The other node does not answer.
+    #[error("{address} does not answer: {why}")]
+    Silent {
+        /// Which.
+        address: String,
+        /// Why.
+        why: String,
+    },
+}
+
+/// What the admin API and the peer service work with. Clones are the same node.
+#[derive(Clone, Debug)]
+pub struct NodeHandle {
+    pub(crate) shared: Arc<Shared>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Shared {
+    pub(crate) config: Arc<Config>,
+    pub(crate) clock: Clock,
+    pub(crate) keeper: CertificateStore,
+    pub(crate) tls_listener: TlsListener,
+    pub(crate) dialer: Dialer,
+    pub(crate) member: watch::Sender<Option<Arc<Member>>>,
+    pub(crate) raft_service: DeferredService<RaftServer<RaftService<ClusterState>>>,
+    /// One beginning at a time.
+    pub(crate) initialization: tokio::sync::Mutex<()>,
+    /// The cluster has taken this node out.
+    pub(crate) removed: CancellationToken,
+    /// Cancelled once the node has opened its log, or found that it has none.
+    pub(crate) started: CancellationToken,
+    pub(crate) tasks: Mutex<JoinSet<()>>,
+    pub(crate) sign_in_links: web::SignInLinks,
+}
+
+impl NodeHandle {
+    /// The unused sign-in links of this node's web console.
+    pub(crate) fn sign_in_links(&self) -> &web::SignInLinks {
+        &self.shared.sign_in_links
+    }
+
+    /// What this node was started with.
+    pub fn config(&self) -> &Config {
+        &self.shared.config
+    }
+
+    /// Its clocks.
+    pub fn clock(&self) -> &Clock {
+        &self.shared.clock
+    }
+
+    /// Its way to other nodes.
+    pub fn dialer(&self) -> &Dialer {
+        &self.shared.dialer
+    }
+
+    /// Its membership, once it belongs to a cluster.
+    pub fn member(&self) -> Option<Arc<Member>> {
+        self.shared.member.borrow().clone()
+    }
+
+    /// Waits until [`NodeHandle::member`] tells whether this node is in a cluster.
+    pub async fn started(&self) {
+        self.shared.started.cancelled().await;
+    }
+
+    /// The newest state applied here; empty before the node belongs to a cluster.
+    pub fn state(&self) -> Arc<ClusterState> {
+        self.member()
+            .map(|member| member.state())
+            .unwrap_or_default()
+    }
+
+    /// Proposes a command for `actor`; done once for one `request`.
+    ///
+    /// # Errors
+    /// See [`CommandError`].
+    pub async fn propose(
+        &self,
+        actor: &str,
+        request: RequestId,
+        command: Command,
+    ) -> Result<(LogIndex, Outcome), CommandError> {
+        let member = self.member().ok_or(CommandError::Rejected(
+            cluster_model::Rejection::NotInitialised,
+        ))?;
+        member.log.propose(actor, request, command).await
+    }
+
+    /// What nodes reported to the leader lately.
+    ///
+    /// # Errors
+    /// See [`AskError`].
+    pub async fn reports(&self) -> Result<Reports, AskError> {
+        self.filtered_reports(None).await
+    }
+
+    /// The same, describing only these VMs and those that migrate or wait for storage.
+    ///
+    /// # Errors
+    /// See [`AskError`].
+    pub async fn reports_of(&self, vms: &BTreeSet<VmId>) -> Result<Reports, AskError> {
+        self.filtered_reports(Some(vms)).await
+    }
+
+    async fn filtered_reports(&self, vms: Option<&BTreeSet<VmId>>) -> Result<Reports, AskError> {
+        let member = self.member().ok_or(AskError::NotMember)?;
+        if member.log.raft.leadership().borrow().is_me {
+            return Ok(member
+                .leader
+                .detailed_reports(member.host.clock.boottime_ns(), vms));
+        }
+        let request = ObservedRequest {
+            for_plans: false,
+            filtered: vms.is_some(),
+            vms: vms.into_iter().flatten().map(|vm| vm.0).collect(),
+        };
+        self.query_leader(&member.log, request).await.map(Arc::new)
+    }
+
+    /// What the leader's planners are fed with at the moment.
+    ///
+    /// # Errors
+    /// See [`AskError`].
+    pub async fn observed(&self) -> Result<Observed, AskError> {
+        let member = self.member().ok_or(AskError::NotMember)?;
+        if member.log.raft.leadership().borrow().is_me {
+            return Ok(member
+                .leader
+                .observed(&member.state(), &member.host.clock, true));
+        }
+        let request = ObservedRequest {
+            for_plans: true,
+            ..ObservedRequest::default()
+        };
+        self.query_leader(&member.log, request).await
+    }
+
+    async fn query_leader<T: DeserializeOwned>(
+        &self,
+        log: &Log,
+        request: ObservedRequest,
+    ) -> Result<T, AskError> {
+        let address = log.raft.leadership().borrow().address.clone();
+        let address = address.ok_or(AskError::NoLeader)?;
+        let mut client = PeerClient::new(self.channel(&address)?)
+            .max_decoding_message_size(net::MESSAGE_BYTES_MAX);
+        let reply = ask(&address, client.observed(request)).await?;
+        if !reply.not_leader.is_empty() {
+            return Err(AskError::NoLeader);
+        }
+        serde_json::from_slice(&reply.observed).map_err(|error| AskError::Silent {
+            address,
+            why: error.to_string(),
+        })
+    }
+
+    /// This node's monitor of a machine that it owns, for its console.
+    pub fn monitor_of(&self, vm: VmId) -> Option<Monitor> {
+        let member = self.member()?;
+        let state = member.state();
+        let owned = state.vms.get(&vm)?.ownership.owner == Some(member.me.node);
+        let table = member.host.monitors.table().borrow().clone();
+        table
+            .values()
+            .filter(|monitor| owned && monitor.vm() == vm)
+            .max_by_key(|monitor| monitor.token())
+            .cloned()
+    }
+
+    /// The channel to the node that owns a machine, to pass a request on to it. `None` if no other node owns it:
+    /// a request that this node forwarded to itself would loop.
+    ///
+    /// # Errors
+    /// When its address cannot be.
+    pub fn owner_channel(&self, vm: VmId) -> Result<Option<Channel>, AskError> {
+        let state = self.state();
+        let owner = state
+            .vms
+            .get(&vm)
+            .and_then(|vm| vm.ownership.owner)
+            .filter(|owner| self.member().is_none_or(|member| member.me.node != *owner))
+            .and_then(|owner| state.nodes.get(&owner));
+        owner.map(|owner| self.channel(&owner.address)).transpose()
+    }
+
+    /// The channel to a node, to pass a request on to it.
+    ///
+    /// # Errors
+    /// When there is none of that number, or its address cannot be.
+    pub fn node_channel(&self, node: NodeId) -> Result<Channel, AskError> {
+        let state = self.state();
+        let node = state.nodes.get(&node).ok_or_else(|| AskError::Silent {
+            address: node.to_string(),
+            why: "the node is not in the cluster".into(),
+        })?;
+        self.channel(&node.address)
+    }
+
+    fn channel(&self, address: &str) -> Result<Channel, AskError> {
+        self.shared
+            .dialer
+            .channel(address)
+            .map_err(|error| AskError::Silent {
+                address: address.to_owned(),
+                why: error.to_string(),
+            })
+    }
+
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let mut tasks = self.shared.tasks.locked();
+        tasks.spawn(task);
+    }
+
+    pub(crate) fn abort_tasks(&self) {
+        let mut tasks = self.shared.tasks.locked();
+        *tasks = JoinSet::new();
+    }
+}
+
+async fn ask<T>(
+    address: &str,
+    call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
+) -> Result<T, AskError> {
+    let silent = |why: String| AskError::Silent {
+        address: address.to_owned(),
+        why,
+    };
+    match tokio::time::timeout(ASK_TIMEOUT, call).await {
+        Ok(Ok(reply)) => Ok(reply.into_inner()),
+        Ok(Err(status)) => Err(silent(status.message().to_owned())),
+        Err(_) => Err(silent("no answer in time".to_owned())),
+    }
+}

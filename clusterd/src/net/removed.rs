@@ -1,0 +1,24 @@
+//! The status with which members refuse a node that was removed from the cluster.
+
+use cluster_model::NodeId;
+use tonic::Status;
+use tonic::metadata::MetadataValue;
+
+/// How a member says to a former one that it is none any more.
+const CODE: &str = "baton-code";
+
+const REMOVED: &str = "E-REMOVED";
+
+/// Whether that answer of a member means that the caller was taken out of the cluster.
+pub fn says_removed(status: &Status) -> bool {
+    let code = status.metadata().get(CODE);
+    code.is_some_and(|code| code == REMOVED)
+}
+
+pub(crate) fn removed_status(node: NodeId) -> Status {
+    let mut status = Status::permission_denied(format!("{node} was removed from the cluster"));
+    status
+        .metadata_mut()
+        .insert(CODE, MetadataValue::from_static(REMOVED));
+    status
+}

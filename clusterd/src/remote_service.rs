@@ -1,0 +1,251 @@
+//! The gRPC service that paired clusters call.
+
+use std::sync::Arc;
+
+use cluster_model::remote::{self, ClusterIdentity, RemoteCommand, protocol};
+use cluster_model::{Command, DiskId, MigrationState, Name, RequestId, Sha256, worded};
+use host_util::failpoint;
+use proto::peer::remote_server::{Remote, RemoteServer};
+use proto::peer::{
+    MoveKey, PairReply, PairRequest, PrepareIncomingReply, PrepareIncomingRequest, ReadFileReply,
+    ReadFileRequest, RemoteIncomingRequest, RemoteMessage, SourceProgressReply,
+};
+use proto::token::Secret;
+use tonic::{Request, Response, Status};
+
+use crate::agent::summary;
+use crate::certificates;
+use crate::log::CommandError;
+use crate::member::{Member, NodeHandle};
+use crate::net::{Caller, Credential};
+use crate::remote::client::exchange;
+use crate::remote::{files, keys};
+
+/// The largest identity that a caller without a certificate can have parsed.
+const IDENTITY_BYTES_MAX: usize = 512 << 10;
+
+pub(crate) fn service(node: NodeHandle) -> RemoteServer<RemoteService> {
+    RemoteServer::new(RemoteService { node })
+}
+
+pub(crate) struct RemoteService {
+    node: NodeHandle,
+}
+
+fn unavailable(error: impl ToString) -> Status {
+    Status::unavailable(error.to_string())
+}
+
+impl RemoteService {
+    fn member(&self) -> Result<Arc<Member>, Status> {
+        let member = self.node.member();
+        member.ok_or_else(|| unavailable("this node is not in a cluster"))
+    }
+}
+
+/// The calling cluster's ID. The listener has checked that it is paired.
+fn cluster_of<T>(request: &Request<T>) -> Result<String, Status> {
+    match request.extensions().get::<Caller>().map(|it| &it.shown) {
+        Some(Credential::Remote(node)) => Ok(node.cluster.clone()),
+        _ => Err(Status::unauthenticated(
+            "this call is only for paired clusters",
+        )),
+    }
+}
+
+/// Proposes a command on a peer's behalf. The inner error is the log's rejection.
+async fn propose(
+    member: &Member,
+    peer: &str,
+    command: Command,
+) -> Result<Result<(), remote::Response>, Status> {
+    let request = RequestId(format!("{}/{}", member.me.node, uuid::Uuid::new_v4()));
+    match member
+        .log
+        .propose(&format!("remote/{peer}"), request, command)
+        .await
+    {
+        Ok(_) => Ok(Ok(())),
+        Err(CommandError::Rejected(rejection)) => {
+            Ok(Err(protocol::refusal(&member.state(), &rejection)))
+        }
+        Err(error) => Err(unavailable(error)),
+    }
+}
+
+async fn respond(
+    member: &Member,
+    cluster: &str,
+    request: remote::Request,
+) -> Result<remote::Response, Status> {
+    let is_commit = matches!(request, remote::Request::Commit { .. });
+    let ticket = Sha256(certificates::random().map_err(unavailable)?).to_string();
+    let effect = || protocol::effect(&member.state(), cluster, &request, &ticket);
+    // The guest is paused during a commit. Its entry makes the answer current, so the quorum read is skipped.
+    let command = match is_commit.then(effect) {
+        Some(Ok(Some(command))) => Ok(Some(command)),
+        _ => {
+            member.log.raft.read_index().await.map_err(unavailable)?;
+            effect()
+        }
+    };
+    let [before, after] = match request {
+        remote::Request::Offer(_) => ["remote.before_prepare", "remote.after_prepare"],
+        remote::Request::Commit { .. } => ["remote.before_commit", "remote.after_commit"],
+        _ => ["", ""],
+    };
+    match command {
+        Ok(None) => {}
+        Ok(Some(command)) => {
+            failpoint::reach(before).await.map_err(unavailable)?;
+            let peer = member.state().remotes.label(cluster);
+            if let Err(refusal) = propose(member, &peer, command).await? {
+                return Ok(refusal);
+            }
+            failpoint::reach(after).await.map_err(unavailable)?;
+        }
+        Err(refusal) => return Ok(refusal),
+    }
+    Ok(protocol::answer(&member.state(), cluster, &request))
+}
+
+/// Pairs with a caller that has a valid token. The inner error is the refusal.
+async fn accept(member: &Member, request: PairRequest) -> Result<Result<(), String>, Status> {
+    let identity = (request.identity.len() <= IDENTITY_BYTES_MAX).then_some(&request.identity);
+    let identity = identity.and_then(|json| serde_json::from_slice::<ClusterIdentity>(json).ok());
+    let Some((name, identity)) = Name::new(request.name).ok().zip(identity) else {
+        return Ok(Err("the pairing request is invalid".into()));
+    };
+    let secret_hash = Sha256(Secret::from_text(&request.secret).hash());
+    // Anyone can call this, so a wrong token costs neither a log entry nor a quorum read.
+    let (state, now_ms) = (member.state(), member.host.clock.wall_ms());
+    if let Err(rejection) = state.invitation(&name, &secret_hash, &identity.id, now_ms) {
+        return Ok(Err(rejection.to_string()));
+    }
+    let peer = name.to_string();
+    let command = RemoteCommand::Accept {
+        name,
+        secret_hash,
+        identity,
+    };
+    Ok(match propose(member, &peer, command.into()).await? {
+        Err(remote::Response::Refused(why) | remote::Response::Busy(why)) => Err(why),
+        _ => Ok(()),
+    })
+}
+
+#[tonic::async_trait]
+impl Remote for RemoteService {
+    async fn pair(&self, request: Request<PairRequest>) -> Result<Response<PairReply>, Status> {
+        let member = self.member()?;
+        let mut reply = PairReply::default();
+        match accept(&member, request.into_inner()).await? {
+            Ok(()) => {
+                let state = member.state();
+                member.keeper.believe(&state).map_err(unavailable)?;
+                let identity = serde_json::to_vec(&protocol::own_identity(&state));
+                reply.identity = identity.map_err(unavailable)?;
+            }
+            Err(why) => reply.refused = why,
+        }
+        Ok(Response::new(reply))
+    }
+
+    async fn exchange(
+        &self,
+        request: Request<RemoteMessage>,
+    ) -> Result<Response<RemoteMessage>, Status> {
+        let (member, cluster) = (self.member()?, cluster_of(&request)?);
+        let response = match serde_json::from_slice(&request.get_ref().json) {
+            Ok(request) => respond(&member, &cluster, request).await?,
+            Err(_) => remote::Response::Refused(
+                "it cannot read the request, and probably runs an older release; upgrade it first"
+                    .into(),
+            ),
+        };
+        let leader = member.log.raft.leadership().borrow().address.clone();
+        Ok(Response::new(RemoteMessage {
+            json: serde_json::to_vec(&response).map_err(unavailable)?,
+            leader: leader.unwrap_or_default(),
+        }))
+    }
+
+    async fn remote_incoming(
+        &self,
+        request: Request<RemoteIncomingRequest>,
+    ) -> Result<Response<PrepareIncomingReply>, Status> {
+        let (member, cluster) = (self.member()?, cluster_of(&request)?);
+        let (request, state) = (request.into_inner(), member.state());
+        let key = keys::from_wire(request.key);
+        let Some((migration, _)) = state.remotes.import(&cluster, key) else {
+            // Without a receipt, this node has yet to apply the import.
+            let has_ended = state
+                .remotes
+                .peer(&cluster)
+                .is_some_and(|(_, it)| it.receipt(key).is_some());
+            return Ok(Response::new(PrepareIncomingReply {
+                refused: if has_ended { "the move has ended" } else { "" }.into(),
+                ..PrepareIncomingReply::default()
+            }));
+        };
+        // The source may abort on this answer before it hears the cause in another way.
+        if let Some(MigrationState::Aborted { reason, .. }) =
+            state.migrations.get(&migration).map(|it| &it.state)
+        {
+            return Ok(Response::new(PrepareIncomingReply {
+                refused: worded(reason),
+                ..PrepareIncomingReply::default()
+            }));
+        }
+        let request = PrepareIncomingRequest {
+            migration_id: migration.0,
+            from_node: cluster_model::NodeId::REMOTE.0,
+            source_fingerprint: request.source_fingerprint,
+        };
+        let reply =
+            crate::peer_service::incoming(&member.me, &state, &member.host.monitors, request).await;
+        if reply.ready {
+            // The first request finds the source's leader and the second connects to it, so the commit needs one round trip.
+            tokio::spawn(async move {
+                for _ in 0..2 {
+                    let _ =
+                        exchange(&member.dialer, &state, &cluster, &remote::Request::Status).await;
+                }
+            });
+        }
+        Ok(Response::new(reply))
+    }
+
+    async fn remote_progress(
+        &self,
+        request: Request<MoveKey>,
+    ) -> Result<Response<SourceProgressReply>, Status> {
+        let (member, cluster) = (self.member()?, cluster_of(&request)?);
+        let key = keys::from_wire(Some(request.into_inner()));
+        if member.state().migration_to(&cluster, key).is_none() {
+            return Err(Status::not_found("there is no such move"));
+        }
+        let progress = summary::of_source(
+            &member.log,
+            &member.host.monitors,
+            &member.measured,
+            key.migration,
+        )
+        .await;
+        let progress = progress.and_then(|progress| serde_json::to_vec(&progress).ok());
+        Ok(Response::new(SourceProgressReply {
+            progress: progress.unwrap_or_default(),
+        }))
+    }
+
+    async fn read_file(
+        &self,
+        request: Request<ReadFileRequest>,
+    ) -> Result<Response<ReadFileReply>, Status> {
+        let (member, cluster) = (self.member()?, cluster_of(&request)?);
+        let request = request.into_inner();
+        let file = (keys::from_wire(request.key), DiskId(request.file_id));
+        let reply = files::read(&member.log, &member.host, &cluster, file, request.offset);
+        Ok(Response::new(reply.await?))
+    }
+}
