@@ -2,6 +2,9 @@
 //!
 //! Requests are parsed into the model's types at this boundary. An error gives the cause and the next step, and carries
 //! a stable code in the metadata key `baton-code`.
+//!
+//! The handlers are grouped by resource: `vm`, `node`, `storage`, `network`, `cluster`, `access`, `operations` and
+//! `remotes`. `service` dispatches to them, `principal` authorizes callers, and `views` builds replies.
 
 mod access;
 pub(crate) mod alerts;

@@ -45,25 +45,19 @@ use crate::member;
 use crate::net::Dialer;
 use crate::node_lease::Lease;
 
-/// The agent looks at everything at least this often.
+/// The longest interval between passes.
 const TICK: Duration = Duration::from_millis(500);
-/// Flows that may end at once without waiting for the agent.
+/// The capacity of the queue of finished flows.
 const ENDED_MAX: usize = 1_024;
 
 /// The resources that the agent uses. Clones share them.
 #[derive(Clone, Debug)]
 pub struct AgentContext {
-    /// Who this node is.
     pub me: Identity,
-    /// Its log.
     pub log: Log,
-    /// Its means on its host.
     pub host: Host,
-    /// Its lease.
     pub lease: Lease,
-    /// Its way to other nodes.
     pub dialer: Dialer,
-    /// What it measures of migrations.
     pub measured: member::Measurements,
 }
 
@@ -84,7 +78,7 @@ pub async fn run(context: AgentContext) {
     let mut tick = tokio::time::interval(TICK);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
-        // The table before the state: a monitor that is here knows no more than the log had then.
+        // Read the table first, so that the state is at least as new as every monitor's status.
         let monitors = table.borrow_and_update().clone();
         let now = state.borrow_and_update().clone();
         session.mark_unchanged();
@@ -92,7 +86,7 @@ pub async fn run(context: AgentContext) {
         agent.look(&now, &monitors);
         tokio::select! {
             changed = state.changed() => if changed.is_err() {
-                // The log has stopped: nothing may be decided any more.
+                // Without the log, no decision is safe.
                 tracing::error!("the Raft log has stopped; stopping the node agent");
                 return std::future::pending().await;
             },
@@ -103,7 +97,7 @@ pub async fn run(context: AgentContext) {
             Some(_) = agent.tasks.join_next() => {}
             _ = tick.tick() => {}
         }
-        // Everything that is there already, before the next look.
+        // Collect all finished flows before the next pass.
         while let Ok(flow) = ended.try_recv() {
             agent.memory.take_in(flow);
         }

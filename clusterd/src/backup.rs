@@ -18,47 +18,29 @@ use crate::clock::Clock;
 use crate::log::Log;
 use crate::raft::{self, DecodeError};
 
-/// How their names end.
 const SUFFIX: &str = "backup";
-/// The largest that is read, bytes: what a snapshot may have.
+/// The size limit of a Raft snapshot.
 const BYTES_MAX: u64 = 1 << 30;
-/// How often it is looked at whether one is due.
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
-/// Bytes of one that are read at once.
+/// The size of one part of a download.
 pub const CHUNK_BYTES: usize = 1 << 20;
 
-/// Why there is no backup.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    /// The file system.
     #[error("cannot use {}: {source}", path.display())]
-    File {
-        /// Which file or folder.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
-    /// It is no whole backup.
+    File { path: PathBuf, source: io::Error },
     #[error("{} is not a valid backup: {why}", path.display())]
-    Damaged {
-        /// Which.
-        path: PathBuf,
-        /// How.
-        why: DecodeError,
-    },
-    /// The name is none of a backup.
+    Damaged { path: PathBuf, why: DecodeError },
     #[error("there is no backup `{0}` on this node; see: clusterctl cluster backup list")]
     NoSuch(String),
 }
 
-/// A backup as it is listed.
+/// An entry in the list of backups.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listed {
-    /// Its file's name.
     pub name: String,
-    /// When it was written, ms since the Unix epoch.
+    /// The creation time, since the Unix epoch.
     pub at_ms: u64,
-    /// Bytes.
     pub bytes: u64,
 }
 
@@ -75,7 +57,7 @@ fn failed(path: &Path) -> impl FnOnce(io::Error) -> BackupError + '_ {
     }
 }
 
-/// When a backup was written, ms since the Unix epoch: its name says so, whatever became of the file since.
+/// Parses the creation time from a backup's name, which survives copying, unlike the file's timestamps.
 fn written_at(name: &str) -> Option<u64> {
     name.rsplit('-').nth(1)?.parse().ok()
 }
@@ -87,17 +69,13 @@ fn modified_at(file: &std::fs::Metadata) -> u64 {
 }
 
 impl Backups {
-    /// Those in a node's folder.
     pub fn of(data_dir: &Path) -> Backups {
         Backups {
             folder: data_dir.join("backups"),
         }
     }
 
-    /// Writes one, and removes the oldest beyond `kept`.
-    ///
-    /// # Errors
-    /// See [`BackupError`].
+    /// Writes a backup, and removes the oldest beyond `kept`.
     pub fn write(
         &self,
         state: &ClusterState,
@@ -107,7 +85,7 @@ impl Backups {
         std::fs::create_dir_all(&self.folder).map_err(failed(&self.folder))?;
         let cluster = state.cluster.as_ref();
         let cluster = cluster.map_or("cluster", |cluster| cluster.name.as_str());
-        // Names sort as times do.
+        // The padding makes names sort by time.
         let name = format!("{cluster}-{now_ms:015}-{}.{SUFFIX}", state.applied.0);
         let path = self.folder.join(&name);
         self.sweep()?;
@@ -127,7 +105,7 @@ impl Backups {
         })
     }
 
-    /// Removes what was not finished.
+    /// Removes incomplete files.
     fn sweep(&self) -> Result<(), BackupError> {
         for entry in std::fs::read_dir(&self.folder).map_err(failed(&self.folder))? {
             let path = entry.map_err(failed(&self.folder))?.path();
@@ -138,10 +116,7 @@ impl Backups {
         Ok(())
     }
 
-    /// All of them, oldest first.
-    ///
-    /// # Errors
-    /// When the folder cannot be read.
+    /// Lists the backups, oldest first.
     pub fn list(&self) -> Result<Vec<Listed>, BackupError> {
         let entries = match std::fs::read_dir(&self.folder) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -169,10 +144,7 @@ impl Backups {
         Ok(all)
     }
 
-    /// Where that one lies: a name from the list, or a path on this host.
-    ///
-    /// # Errors
-    /// When it can be neither.
+    /// Resolves a listed name or an absolute path.
     pub fn find(&self, name: &str) -> Result<PathBuf, BackupError> {
         if name.starts_with('/') {
             return Ok(name.into());
@@ -183,10 +155,7 @@ impl Backups {
         Ok(self.folder.join(known.name))
     }
 
-    /// A part of one of the list.
-    ///
-    /// # Errors
-    /// See [`BackupError`].
+    /// Reads one chunk of a listed backup. Paths are refused.
     pub fn part(&self, name: &str, offset: u64) -> Result<Vec<u8>, BackupError> {
         if name.starts_with('/') {
             return Err(BackupError::NoSuch(name.to_owned()));
@@ -203,14 +172,14 @@ impl Backups {
     }
 }
 
-/// The oldest beyond those that are kept. Those that were written under a clock that was ahead go first.
+/// Selects the backups to remove: first those dated in the future, then the oldest.
 fn spare(mut all: Vec<Listed>, now_ms: u64, kept: usize) -> Vec<Listed> {
     all.sort_by_key(|one| (one.at_ms <= now_ms, one.at_ms));
     all.truncate(all.len().saturating_sub(kept.max(1)));
     all
 }
 
-/// Whether another is due. One from the future was written under a clock that was wrong.
+/// Whether a backup is due. Backups dated in the future come from a wrong clock and do not count.
 fn due(all: &[Listed], now_ms: u64, settings: &Settings) -> bool {
     let every_ms = u64::from(settings.backup_every_h) * 3_600_000;
     let last = all.iter().map(|one| one.at_ms).filter(|at| *at <= now_ms);
@@ -218,9 +187,6 @@ fn due(all: &[Listed], now_ms: u64, settings: &Settings) -> bool {
 }
 
 /// Reads a backup and checks it.
-///
-/// # Errors
-/// See [`BackupError`].
 pub fn read(path: &Path) -> Result<ClusterState, BackupError> {
     let metadata = path.metadata().map_err(failed(path))?;
     if !metadata.is_file() || metadata.len() > BYTES_MAX {
@@ -269,7 +235,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_backup_is_due_when_none_of_the_past_is_young_enough() {
+    fn backup_is_due_without_a_recent_one() {
         let settings = Settings::default();
         let hour = 3_600_000;
         let at = |at_ms| Listed {
@@ -288,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backup_reads_back_and_only_the_newest_are_kept() {
+    fn newest_backups_are_kept_and_readable() {
         let folder = tempfile::tempdir().unwrap();
         let backups = Backups::of(folder.path());
         assert!(backups.list().unwrap().is_empty());

@@ -33,25 +33,25 @@ use host::{Cpu, DiskSpace, Link};
 
 /// The only version of the KVM API that there has been since Linux 2.6.22.
 const KVM_API: i32 = 12;
-/// The data directory holds the log; with less room, bytes, it is full soon...
+/// With less free space, the Raft log will soon fill the data directory.
 const ROOM_WARN_BYTES: u64 = 1 << 30;
-/// ...and with less than this at once.
+/// With less free space, the check fails.
 const ROOM_MIN_BYTES: u64 = 128 << 20;
 /// The least MTU that IPv6 works with; Ethernet's is 1,500.
 const MTU_MIN: u32 = 1_280;
-/// What every Ethernet carries.
+/// Ethernet's default.
 const MTU_USUAL: u32 = 1_500;
-/// Clocks that differ by more, ms, make times in events and audit hard to compare, and are no clocks kept by NTP...
+/// A larger offset suggests that NTP is off, and makes event and audit times hard to compare.
 const CLOCK_WARN_MS: u64 = 100;
-/// An end that nothing puts off is warned of this long ahead, ms.
+/// The warning period for the root CA, which does not renew itself.
 const ENDS_SOON_MS: u64 = 30 * 24 * 3_600 * 1_000;
-/// ...and by more than this certificates are not valid yet, or no more.
+/// A larger offset puts the validity of certificates at risk.
 const CLOCK_MAX_MS: u64 = 3_600_000;
 
 const ENABLE_KVM: &str = "enable virtualization in the firmware, then run: modprobe kvm_intel (or kvm_amd); if this host is a VM, enable nested virtualization";
 const SET_LISTEN: &str = "set listen = \"ADDRESS:7440\" in /etc/baton/clusterd.toml, with this host's management address; then: systemctl restart clusterd";
 
-/// Whether machines can run here; `needed` is false for a node that only votes, `without` says that guests run without it.
+/// Checks KVM. `needed` is false for a witness, and `without` is true in user mode.
 fn kvm(version: &Result<i32, String>, needed: bool, without: bool) -> Finding {
     let (name, advice) = ("kvm", ENABLE_KVM);
     match version {
@@ -101,7 +101,7 @@ pub fn loopback(config: &Config) -> Option<Finding> {
     })
 }
 
-/// Whether machines can come from and go to the other nodes.
+/// Checks that VMs can migrate between this CPU and the other nodes'.
 fn cpu(own: &Cpu, others: &[(String, Cpu)]) -> Finding {
     let name = "cpu";
     let names = |differs: &dyn Fn(&Cpu) -> bool| -> Vec<String> {
@@ -135,7 +135,7 @@ fn cpu(own: &Cpu, others: &[(String, Cpu)]) -> Finding {
     Finding::ok(name, format!("{told}, {as_all}"))
 }
 
-/// Whether what is offered to machines leaves the host enough.
+/// Checks that the memory offered to VMs leaves enough for the host.
 fn memory(total_mib: Option<u64>, offered_mib: u64, committed_mib: Option<u64>) -> Finding {
     let name = "memory";
     let advice = |mib: u64| format!("reduce the offer: set memory-mib = {mib} in clusterd.toml");
@@ -169,7 +169,7 @@ fn memory(total_mib: Option<u64>, offered_mib: u64, committed_mib: Option<u64>) 
     }
 }
 
-/// Whether the log survives a crash of the host, and has room.
+/// Checks that the Raft log has durable storage and free space.
 fn data_dir(path: &Path, room: &Result<DiskSpace, String>) -> Finding {
     let name = "data directory";
     let room = match room {
@@ -254,7 +254,7 @@ fn huge_pages(enabled: &str) -> Finding {
     }
 }
 
-/// Whether the interface carries what the others' do; `others` are nodes and their MTUs.
+/// Compares this interface's MTU with those of the other nodes.
 fn mtu(link: &Result<Link, String>, others: &[(String, u32)]) -> Finding {
     let name = "mtu";
     let link = match link {
@@ -301,7 +301,8 @@ fn mtu(link: &Result<Link, String>, others: &[(String, u32)]) -> Finding {
     }
 }
 
-/// Whether this host's clock agrees with `whose`; by how much theirs is ahead, ms, `None` where nobody said.
+/// Checks the offset from the clock of `whose`. `ahead_ms` is positive if that clock is ahead, and `None` without a
+/// reply.
 fn clock(ahead_ms: Option<i64>, whose: &str) -> Finding {
     let (name, advice) = ("clock", "enable NTP: timedatectl set-ntp true");
     let Some(ahead_ms) = ahead_ms else {
@@ -326,7 +327,7 @@ fn clock(ahead_ms: Option<i64>, whose: &str) -> Finding {
     }
 }
 
-/// Whether this node's certificate is good, and for how long the root is that it leads to. Both in ms since the Unix epoch.
+/// Checks the expiry of the node and root certificates. Times count from the Unix epoch.
 fn certificates(ends_at_ms: u64, root_ends_at_ms: u64, now_ms: u64) -> Finding {
     let name = "certificates";
     let days = |end_ms: u64| end_ms.saturating_sub(now_ms) / (24 * 3_600 * 1_000);
@@ -349,7 +350,7 @@ fn certificates(ends_at_ms: u64, root_ends_at_ms: u64, now_ms: u64) -> Finding {
     }
 }
 
-/// Whether a volume is reached from here and can be used by this cluster.
+/// Checks that a volume is reachable, writable and owned by this cluster.
 fn volume(
     volume: &str,
     url: &str,

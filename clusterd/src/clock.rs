@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use host_util::clock;
 
-/// A node's clocks. Clones are the same clocks; a test may shift their boot time.
+/// A node's clocks. Clones share the boot time offset, which tests can change.
 #[derive(Clone, Debug, Default)]
 pub struct Clock {
     boottime_offset_ns: Arc<AtomicI64>,
@@ -26,7 +26,7 @@ impl Clock {
         clock::monotonic_ns()
     }
 
-    /// Milliseconds since the Unix epoch; shown to people, decides nothing of safety.
+    /// Milliseconds since the Unix epoch. Leases never depend on this clock.
     pub fn wall_ms(&self) -> u64 {
         clock::realtime_ns() / 1_000_000
     }
@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shift_moves_boot_time_alone_and_for_every_clone() {
+    fn shift_affects_only_boot_time() {
         let clock = Clock::default();
         let clone = clock.clone();
         let (boot, monotonic) = (clock.boottime_ns(), clock.monotonic_ns());

@@ -27,61 +27,55 @@ pub use cli::{Action, Cli, DEFAULT_FILE, Stop};
 pub(crate) use host_info::host_memory_mib;
 pub use values::{ADDRESSES_MAX, PortRange};
 
-/// The oldest and newest migration stream that the monitors of this version speak; a test holds it against theirs.
+/// The range of migration stream versions that the monitors support. A test compares it with theirs.
 const STREAM_VERSIONS: (u16, u16) = (1, 1);
 
-/// A node's configuration, checked.
+/// A node's validated configuration.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Log, machines, sockets.
+    /// Holds the Raft log, the monitors' directories and sockets.
     pub data_dir: PathBuf,
-    /// The node's name.
     pub name: Name,
-    /// Where peers and `clusterctl` are served.
+    /// The listen address for peers and `clusterctl`.
     pub listen: SocketAddr,
-    /// What others are told, `host:port`.
+    /// The `host:port` that peers and clients connect to.
     pub advertise: String,
     /// Further DNS names and IP addresses for this node's certificate.
     pub tls_names: Vec<String>,
     /// The REST API and the web console.
     pub web: WebConfig,
-    /// Where metrics are served.
     pub metrics_listen: Option<SocketAddr>,
-    /// Where notifications about alerts are sent.
     pub alert_webhook: Option<WebhookConfig>,
     /// The configured source address for connections to NFS servers.
     pub storage_address: Option<IpAddr>,
-    /// Memory offered, MiB.
+    /// Memory offered to VMs.
     pub memory_mib: u64,
     /// Whether `memory_mib` is the default rather than a configured value.
     pub memory_is_default: bool,
-    /// Logical processors offered.
+    /// Logical CPUs offered to VMs.
     pub cpus: u32,
-    /// Where incoming monitors listen.
+    /// The listen addresses for incoming migrations.
     pub migration_listen: Vec<IpAddr>,
-    /// How memory leaves this host, if it says so.
+    /// The default transport for outgoing migrations.
     pub migration_transport: Option<Transport>,
-    /// On which ports.
     pub migration_ports: PortRange,
-    /// The host that sources are told, if it is not the address listened on.
+    /// The host that migration sources connect to, if it differs from the listen address.
     pub migration_advertise: Option<String>,
     /// The monitor's program.
     pub vmm: PathBuf,
     /// The broker's program.
     pub broker: PathBuf,
-    /// Bridges that machines name otherwise than this host does: their name to this host's.
+    /// Maps the bridge names that VMs use to this host's names.
     pub bridges: BTreeMap<String, String>,
-    /// The users that monitors become.
+    /// The uids under which monitors run.
     pub monitor_uids: UidRange,
-    /// What machines do when this host stops.
     pub on_host_stop: OnHostStop,
-    /// What resets this host when its machines might write without a lease.
+    /// The device that resets this host if its VMs could write without a lease.
     pub watchdog: Option<PathBuf>,
-    /// The QEMU of machines that boot from their disks.
+    /// The QEMU of VMs that boot from their disks.
     pub qemu: PathBuf,
-    /// What executes their guests.
     pub qemu_accel: Accel,
-    /// How the hosts of other nodes are switched off, by the node's name.
+    /// Fence agents, by the name of the node that they power off.
     pub fence: BTreeMap<String, FenceAgent>,
 }
 
@@ -100,53 +94,32 @@ pub enum OnHostStop {
     Conditional,
 }
 
-/// Why a node cannot be configured so.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// The file cannot be read.
     #[error("cannot read the configuration file {}: {source}", path.display())]
     Read {
-        /// Which file.
         path: PathBuf,
-        /// Why.
         source: std::io::Error,
     },
-    /// The file is not what it should be.
     #[error("the configuration file {} is invalid: {why}", path.display())]
-    Parse {
-        /// Which file.
-        path: PathBuf,
-        /// Line, key and what would be right.
-        why: String,
-    },
-    /// The table `[oidc]` is invalid.
+    Parse { path: PathBuf, why: String },
     #[error("[oidc]: {0}")]
     Oidc(#[from] ::web::OidcConfigError),
-    /// The table `[alert-webhook]` is invalid.
     #[error("[alert-webhook]: {0}")]
     Webhook(String),
-    /// A value cannot be.
     #[error("--{flag}: {problem}")]
-    Value {
-        /// Which flag or key.
-        flag: &'static str,
-        /// What is wrong and what to try.
-        problem: String,
-    },
+    Value { flag: &'static str, problem: String },
 }
 
 impl Config {
     /// Checks the settings that the daemon can run without, and only warns about.
-    ///
-    /// # Errors
-    /// The first problem.
     pub fn check_optional(&self) -> Result<(), ConfigError> {
         self.web.check()?;
         let webhook = self.alert_webhook.as_ref();
         (webhook.map_or(Ok(()), WebhookConfig::check)).map_err(ConfigError::Webhook)
     }
 
-    /// What this node says of itself to the cluster.
+    /// Returns the facts that this node registers, except for those that need a probe.
     pub fn facts(&self) -> NodeFacts {
         let (cpu_vendor, cpu_model) = host_cpu();
         NodeFacts {
@@ -162,11 +135,11 @@ impl Config {
                 .is_some_and(|path| !watchdog_device::is_software(path)),
             kvm: host_util::guests::in_user_mode() || host_util::guests::kvm().is_ok(),
             levels: LEVELS,
-            // The monitor's program says it.
+            // The monitor program detects these.
             cpu_features: CpuFeatures::default(),
             qemu: None,
             migration_transport: self.migration_transport,
-            // Which links count is the cluster's to say.
+            // This depends on the cluster's migration networks.
             link_mbit_s: 0,
             migration_support: None,
         }
@@ -180,12 +153,12 @@ impl Config {
         })
     }
 
-    /// Where this node serves `clusterctl` on this host.
+    /// Returns the path of the local API socket.
     pub fn admin_socket(&self) -> PathBuf {
         self.data_dir.join("clusterd.sock")
     }
 
-    /// The address this node's connections come from: it is known by one.
+    /// Returns the source address for connections to peers, which know a node by one address.
     pub fn source_address(&self) -> IpAddr {
         self.listen.ip()
     }

@@ -22,7 +22,7 @@ use crate::log::{CommandError, Log};
 
 /// Whether this node leads, with a state that holds everything its predecessors committed.
 ///
-/// `led` is the term for which that was made sure of before.
+/// `led` caches the last term for which this was confirmed.
 async fn leads(log: &Log, led: &mut u64) -> bool {
     let leadership = log.raft.leadership().borrow().clone();
     if !leadership.is_me {

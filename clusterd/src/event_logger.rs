@@ -7,7 +7,7 @@ use cluster_model::{AuditRecord, Event, Severity, worded};
 
 use crate::log::Log;
 
-/// Writes for as long as its task lives.
+/// Logs new events and audit records until the task is dropped.
 pub async fn write(log: Log) {
     let mut states = log.raft.state();
     let newest = states.borrow().clone();

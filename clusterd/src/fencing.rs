@@ -1,5 +1,8 @@
 //! Runs fence agents, which power off the host of a lost node and confirm that it is off.
 //!
+//! The leader's fencing controller uses them for VMs whose storage cannot reject a former owner. Such a VM fails over
+//! once the host is known to be off, so success requires reading the power state back.
+//!
 //! ```toml
 //! [fence.n2]
 //! agent = "fence_ipmilan"                # any program of the fence-agents project: fence_redfish, fence_apc, …
@@ -20,25 +23,21 @@ use serde::Deserialize;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
-/// How long an agent may take for one action: some wait for a host to stop.
+/// The timeout of one action. Some agents wait for the host to stop.
 const ACTION_TIMEOUT: Duration = Duration::from_secs(60);
-/// A host that was told to go off is looked at so often...
+/// The number of times that the power state is read after a power-off.
 const STATUS_POLLS: u32 = 30;
-/// ...with this pause.
 const STATUS_INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 1 } else { 1_000 });
-/// What an agent says goes into events and errors up to here, bytes.
+/// Limits the agent output that events and errors quote.
 const OUTPUT_BYTES_MAX: usize = 300;
 
-/// Whether a host has power.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Power {
-    /// It has.
     On,
-    /// It has not.
     Off,
 }
 
-/// How one host is switched off.
+/// The method for powering off one host.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(
     untagged,
@@ -46,15 +45,15 @@ pub enum Power {
     expecting = "expected either `command` (a list of strings) or `agent` with `options` (single-line strings, numbers or booleans)"
 )]
 pub enum FenceAgent {
-    /// By a program of the fence-agents project.
+    /// A program of the fence-agents project.
     Agent {
-        /// Its name, or where it is.
+        /// The program's name or path.
         agent: String,
-        /// What it is told, by the names of its manual; `action` is ours.
+        /// Options as named in the agent's manual. `action` is ignored.
         #[serde(default, deserialize_with = "options")]
         options: BTreeMap<String, String>,
     },
-    /// By a command of one's own.
+    /// A custom command.
     Command {
         /// The program and its first arguments.
         command: Vec<String>,
@@ -82,48 +81,36 @@ fn options<'de, D: serde::Deserializer<'de>>(
         .collect()
 }
 
-/// Why a host is not known to be off.
+/// The host is not known to be off.
 #[derive(Debug, thiserror::Error)]
 pub enum FenceError {
-    /// The program cannot be run.
     #[error("cannot run the fence agent {program}: {source}")]
     Run {
-        /// Which.
         program: String,
-        /// Why.
         source: std::io::Error,
     },
-    /// It takes too long.
     #[error("the fence agent {program} did not {action} within {} s", ACTION_TIMEOUT.as_secs())]
     TimedOut {
-        /// Which.
         program: String,
-        /// What it was to do.
         action: &'static str,
     },
-    /// It says that it could not.
     #[error("the fence agent {program} could not {action}: {said}")]
     Failed {
-        /// Which.
         program: String,
-        /// What it was to do.
         action: &'static str,
-        /// Its words.
         said: String,
     },
-    /// It says that the host still has power.
     #[error("the host is still on after the power-off command")]
     StillOn,
 }
 
-/// How a program ended, and what it said.
 struct AgentOutput {
     code: Option<i32>,
     said: String,
 }
 
 impl FenceAgent {
-    /// What it is called, for people.
+    /// Returns the program's file name, for messages.
     pub fn name(&self) -> &str {
         let program = match self {
             FenceAgent::Agent { agent, .. } => agent.as_str(),
@@ -163,7 +150,7 @@ impl FenceAgent {
             .map_err(failed)?;
         let run = async {
             if let Some(mut stdin) = child.stdin.take() {
-                // One that does not read it may have ended already.
+                // A program that ignores its input may have exited already.
                 let _ = stdin.write_all(input.as_bytes()).await;
             }
             child.wait_with_output().await
@@ -199,10 +186,7 @@ impl FenceAgent {
         }
     }
 
-    /// Whether the host has power.
-    ///
-    /// # Errors
-    /// When it does not say.
+    /// Reads the host's power state.
     pub async fn status(&self) -> Result<Power, FenceError> {
         let ended = self.act("status").await?;
         let power = match (self, ended.code, ended.said.as_str()) {
@@ -215,10 +199,7 @@ impl FenceAgent {
         power.ok_or_else(|| self.failed("read the host's power state", ended))
     }
 
-    /// Switches the host off, and waits until it is read back as off: what was told proves nothing.
-    ///
-    /// # Errors
-    /// When it is not known to be off.
+    /// Powers off the host and waits until it reads as off, because an accepted command proves nothing.
     pub async fn switch_off(&self) -> Result<(), FenceError> {
         let ended = self.act("off").await?;
         if ended.code != Some(0) {
@@ -240,7 +221,7 @@ mod tests {
 
     use super::*;
 
-    /// A host in a folder: `power` has `on` or `off`, `told` what an agent was told.
+    /// Simulates a host with two files: `power` holds `on` or `off`, and `told` records the agent's input.
     fn program(folder: &Path, script: &str) -> String {
         let path = folder.join("fence_test");
         let text = format!("#!/bin/sh\ncd {}\n{script}\n", folder.display());
@@ -250,7 +231,7 @@ mod tests {
         path.display().to_string()
     }
 
-    /// As the programs of the fence-agents project behave.
+    /// Imitates a program of the fence-agents project.
     const AGENT: &str = r#"
 cat >told
 case $(sed -n 's/^action=//p' told) in
@@ -267,7 +248,7 @@ esac"#;
     }
 
     #[tokio::test]
-    async fn an_agent_is_told_on_its_standard_input_and_the_host_is_read_back_as_off() {
+    async fn agent_reads_its_options_from_stdin() {
         let folder = tempfile::tempdir().unwrap();
         let path = program(folder.path(), AGENT);
         let wrong = agent(path.clone(), "guessed").switch_off().await;
@@ -283,7 +264,7 @@ esac"#;
     }
 
     #[tokio::test]
-    async fn a_host_that_stays_on_is_not_taken_for_off() {
+    async fn host_that_stays_on_is_not_fenced() {
         let folder = tempfile::tempdir().unwrap();
         let path = program(folder.path(), r#"[ "$2" = off ] || cat power"#);
         let own = |words: &[&str]| FenceAgent::Command {

@@ -54,37 +54,29 @@ use networks::OffNetworks;
 use retries::Retries;
 use watchdog::Watchdog;
 
-/// What a successful probe found out about a volume.
+/// The result of a successful volume probe.
 #[derive(Clone, Copy, Debug)]
 pub struct VolumeProbe {
-    /// Its size.
     pub size_bytes: u64,
-    /// Its free space.
     pub free_bytes: u64,
     /// The duration of the probe.
     pub took: std::time::Duration,
 }
 
-/// A member's means on its host. Clones are the same.
+/// A member's resources on its host. Clones share them.
 #[derive(Clone, Debug)]
 pub struct Host {
-    /// Its clocks.
     pub clock: Clock,
-    /// Its storage broker.
     pub broker: Broker,
-    /// Its monitors.
     pub monitors: Monitors,
     /// Operations that keep failing.
     pub retries: Retries,
-    /// Volumes that it does not reach at the moment.
+    /// Volumes that are currently unreachable.
     pub volumes_down: Arc<watch::Sender<BTreeSet<VolumeId>>>,
     /// The last successful probe of each volume.
     pub volume_probes: Arc<watch::Sender<BTreeMap<VolumeId, VolumeProbe>>>,
-    /// Whether it is on the migration networks.
     pub off_networks: Arc<OffNetworks>,
-    /// Images that come through it.
     pub images: ImageImports,
-    /// Its watchdog.
     pub watchdog: Watchdog,
 }
 

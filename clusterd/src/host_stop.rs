@@ -29,33 +29,25 @@ use crate::service::shutdown;
 
 /// Added to a guest's shutdown timeout, for flushing its disks.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long requests are retried while the host stops: enough for an election or a restart of the daemon.
+/// Long enough for an election or a daemon restart.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long VMs may take to migrate away.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(600);
-/// How long a host that is back waits for its cluster.
+/// The time that a booted host waits for its cluster.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(900);
-/// How often is looked meanwhile.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Why, for the record.
+/// The reasons in the audit log.
 const STOPS: &str = "host shutdown";
 const BACK: &str = "host startup";
 
-/// Why it was not done.
 #[derive(Debug, thiserror::Error)]
 pub enum HostStopError {
-    /// No daemon runs here.
     #[error(transparent)]
     NoDaemon(#[from] NoDaemon),
-    /// It refused.
     #[error("{}", .0.message())]
     Refused(Box<Status>),
-    /// What was done cannot be kept, or read back.
     #[error("cannot use {}: {source}", path.display())]
     File {
-        /// Which file.
         path: PathBuf,
-        /// Why.
         source: std::io::Error,
     },
 }
@@ -66,7 +58,7 @@ impl From<Status> for HostStopError {
     }
 }
 
-/// What follows from the policy; `None`: nothing.
+/// Returns whether the VMs migrate or stay, or `None` if the policy takes no action.
 fn moves(policy: OnHostStop, stop: Stop) -> Option<bool> {
     match (policy, stop) {
         (OnHostStop::Migrate, _) | (OnHostStop::Conditional, Stop::PowerOff) => Some(true),
@@ -84,10 +76,8 @@ fn save(config: &Config, record: &Record) -> Result<(), HostStopError> {
     record.save(&config.data_dir).map_err(file_error(config))
 }
 
-/// Does what the policy says before this host stops: as `stop` says, or as systemd does. Says what was done.
-///
-/// # Errors
-/// See [`HostStopError`].
+/// Applies the policy before the host stops, and returns a summary. Without `stop`, systemd provides the type of
+/// shutdown.
 pub async fn before(config: &Config, stop: Option<Stop>) -> Result<String, HostStopError> {
     let stop = match stop {
         Some(stop) => Some(stop),
@@ -186,7 +176,7 @@ async fn drain(api: &mut AdminClient<Channel>, node: &str) -> Result<u32, Status
     }
 }
 
-/// The machines that run on a node.
+/// The VMs that run on a node.
 async fn running(api: &mut AdminClient<Channel>, node: &str) -> Result<Vec<VmView>, Status> {
     let all = proto::pages::all(async |page| {
         let request = VmListRequest {
@@ -244,7 +234,7 @@ async fn shut_down(
     }
 }
 
-/// How long the VM's monitor waits for the guest to shut down.
+/// Returns the time that the VM's monitor waits for the guest to shut down.
 fn shutdown_timeout(vm: &VmView) -> Duration {
     Duration::from_secs(vm.shutdown_timeout_s.into())
 }
@@ -269,7 +259,7 @@ async fn start(
     }
 }
 
-/// Waits for machines that run elsewhere and have memory left here: they would begin anew without this host.
+/// Waits for post-copy migrations that still read memory from this host, because their VMs would otherwise restart.
 async fn serve_to_the_end(api: &mut AdminClient<Channel>, node: &str) -> Result<(), HostStopError> {
     let deadline = Instant::now() + DRAIN_TIMEOUT;
     loop {
@@ -283,10 +273,7 @@ async fn serve_to_the_end(api: &mut AdminClient<Channel>, node: &str) -> Result<
     }
 }
 
-/// Undoes it, now that the host is back; waits for the cluster.
-///
-/// # Errors
-/// See [`HostStopError`].
+/// Undoes [`before`] after a boot, and waits for the cluster if necessary.
 pub async fn after(config: &Config) -> Result<String, HostStopError> {
     let mut record = Record::load(&config.data_dir).map_err(file_error(config))?;
     let summary = match (record.drained, record.stopped.len()) {
@@ -348,7 +335,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn machines_move_stay_or_are_left_as_the_policy_says() {
+    fn policy_decides_whether_vms_migrate() {
         use OnHostStop::{Conditional, Failover, Migrate, Stay};
         let of = |policy| [Stop::PowerOff, Stop::Reboot].map(|stop| moves(policy, stop));
         assert_eq!(of(Migrate), [Some(true); 2]);

@@ -6,13 +6,11 @@ use cluster_model::{Incarnation, NodeId};
 
 use crate::config::Config;
 
-/// A node that belongs to a cluster, as it says of itself. Clones are the same.
+/// A member's identity and configuration.
 #[derive(Clone, Debug)]
 pub struct Identity {
-    /// Its number.
     pub node: NodeId,
-    /// The life of its host.
+    /// Identifies the current boot of the host.
     pub incarnation: Incarnation,
-    /// What it was started with.
     pub config: Arc<Config>,
 }

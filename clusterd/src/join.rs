@@ -11,40 +11,29 @@ use crate::check::{self, Finding};
 use crate::config::Config;
 use crate::local_client::{self, NoDaemon};
 
-/// How long a join may take: the entry, the certificate, the log's way here.
+/// Covers the log entry, the certificate and the replication of the log.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
-/// The longest input read, bytes: a token is a line.
+/// A token is one line.
 const INPUT_BYTES_MAX: u64 = 8 * 1024;
 
-/// Why this host's daemon did not join.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
-    /// The token cannot be read.
     #[error("cannot read the join token{}: {source}", path.as_ref().map(|path| format!(" from {}", path.display())).unwrap_or_default())]
     Read {
-        /// From where, if not standard input.
         path: Option<PathBuf>,
-        /// Why.
         source: std::io::Error,
     },
-    /// It is not one.
     #[error(
         "{0}\n  try: clusterctl node add NAME   (on a cluster member; it prints the command to paste here)"
     )]
     Token(#[from] proto::token::TokenError),
-    /// The check found that it would not work.
     #[error(
         "{}\nthis host failed the join checks; nothing was changed, and the token is still valid\n  try: fix the failed checks above, then run clusterd join again; --skip-check joins anyway",
         check::table(findings)
     )]
-    Unfit {
-        /// All that was found.
-        findings: Vec<Finding>,
-    },
-    /// No daemon runs here.
+    Unfit { findings: Vec<Finding> },
     #[error(transparent)]
     NoDaemon(#[from] NoDaemon),
-    /// It, or the cluster, refused.
     #[error("{0}")]
     Refused(String),
 }
@@ -71,10 +60,9 @@ fn with_restart_hint(error: &str) -> String {
     }
 }
 
-/// Only checks this host, with the token that comes on standard input or in the file, or without one.
+/// Checks this host without joining. The token is optional, and comes from the file or standard input.
 ///
-/// # Errors
-/// See [`JoinError`]; what is found is no error.
+/// Failed checks are findings, not errors.
 pub async fn check(config: &Config, token_file: Option<&Path>) -> Result<Vec<Finding>, JoinError> {
     let line = if token_file.is_none() && std::io::stdin().is_terminal() {
         String::new()
@@ -89,17 +77,14 @@ pub async fn check(config: &Config, token_file: Option<&Path>) -> Result<Vec<Fin
     Ok(check::join::check(config, parsed.as_ref()).await)
 }
 
-/// Joins, and says what came of it.
-///
-/// # Errors
-/// See [`JoinError`].
+/// Joins the cluster, and returns a message for the user.
 pub async fn run(
     config: &Config,
     token_file: Option<&Path>,
     skip_check: bool,
 ) -> Result<String, JoinError> {
     let line = token(token_file)?;
-    // Read here first: a mistyped line is told before anything is asked.
+    // Report a mistyped token before contacting the daemon.
     let parsed = JoinToken::parse(&line)?;
     if !skip_check {
         let mut findings = check::join::check(config, Some(&parsed)).await;

@@ -1,14 +1,18 @@
-//! Both sides of the node lease, and the reports that travel with its renewals.
+//! Renews and grants node leases, and handles the reports that travel with heartbeats.
+//!
+//! A node may run VMs only until its lease deadline. Each VM's monitor process holds a copy of the deadline and pauses
+//! the guest by itself. The leader declares a node lost, which lets its VMs restart elsewhere, only after every lease
+//! granted to it has expired. [`crate::node_lease`] stores this node's lease.
 //!
 //! ```text
-//!  heartbeat    the node registers, renews its lease and passes each renewal to its monitors
-//!  deadlines    extends the monitors' deadlines, and shortens them after a planned absence
-//!  disarm       lets the VMs run without renewals while failover is disarmed
-//!  leader       the leader grants leases, and declares silent nodes lost
-//!  node_lease   the lease that this node holds
-//!  removal      a node without a lease asks the voters whether it was removed
-//!  report       the status that a node sends with each heartbeat
-//!  report_store the reports that the leader keeps
+//!  heartbeat       the node registers, renews its lease and passes each renewal to its monitors
+//!  deadlines       extends the monitors' deadlines, and shortens them after a planned absence
+//!  disarm          lets the VMs run without renewals while failover is disarmed
+//!  leader          the leader grants leases, and declares silent nodes lost
+//!  qemu_detection  probes QEMU without delaying the registration
+//!  removal         a node without a lease asks the voters whether it was removed
+//!  report          the status that a node sends with each heartbeat
+//!  report_store    the reports that the leader keeps
 //! ```
 
 mod deadlines;

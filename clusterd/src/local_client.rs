@@ -8,22 +8,16 @@ use tonic::transport::Channel;
 
 use crate::config::Config;
 
-/// No daemon runs here.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "no clusterd answers at {}: {why}\n  try: systemctl start clusterd, then repeat this command; if the daemon uses another --data-dir, specify it here too", socket.display()
 )]
 pub struct NoDaemon {
-    /// Its socket.
     pub socket: PathBuf,
-    /// What the system said.
     pub why: std::io::Error,
 }
 
-/// Its API.
-///
-/// # Errors
-/// When nobody answers.
+/// Connects to the local daemon's admin API.
 pub async fn api(config: &Config) -> Result<AdminClient<Channel>, NoDaemon> {
     let socket = config.admin_socket();
     match tokio::net::UnixStream::connect(&socket).await {
@@ -32,7 +26,7 @@ pub async fn api(config: &Config) -> Result<AdminClient<Channel>, NoDaemon> {
     }
 }
 
-/// What a change carries that is made for that reason.
+/// Creates the metadata of a change, with a new request ID.
 pub fn change(reason: &str) -> Option<Change> {
     Some(Change {
         request_id: uuid::Uuid::new_v4().to_string(),

@@ -11,37 +11,33 @@ use cluster_model::{
 use crate::clock::Clock;
 use crate::raft::{ProposeError, RaftHandle, WaitError};
 
-/// How long a proposal may take, over changes of the leader, before its outcome is called unknown.
+/// After this time, which may span leader changes, a proposal's outcome is unknown.
 pub const PROPOSE_TIMEOUT: Duration = Duration::from_secs(8);
-/// How long an entry that the leader has applied may take to be applied here.
+/// The time allowed for this replica to apply an entry after the leader has.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// A member's log. Clones are the same one.
+/// A member's log. Clones share the state.
 #[derive(Clone, Debug)]
 pub struct Log {
-    /// Its part in the Raft group.
     pub raft: RaftHandle,
     name: Name,
     clock: Clock,
     cluster: Arc<OnceLock<String>>,
 }
 
-/// Why a command has no outcome.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum CommandError {
-    /// The log refused it.
     #[error(transparent)]
     Rejected(#[from] Rejection),
-    /// It may or may not be applied, or nobody could be asked.
+    /// The command may or may not have been applied.
     #[error(transparent)]
     Propose(#[from] ProposeError),
-    /// It was applied by the leader, and is not applied here yet.
+    /// The leader applied the command, but this replica has not yet.
     #[error(transparent)]
     Behind(#[from] WaitError),
 }
 
 impl Log {
-    /// The log of the node called `name`.
     pub fn new(raft: RaftHandle, name: Name, clock: Clock) -> Log {
         Log {
             raft,
@@ -66,7 +62,7 @@ impl Log {
         self.cluster.get().map_or("", String::as_str)
     }
 
-    /// What this node calls itself as an actor.
+    /// Returns this node's actor name for events.
     pub fn actor(&self) -> String {
         format!("node/{}", self.name)
     }
@@ -83,9 +79,6 @@ impl Log {
     }
 
     /// Proposes a command under a request id and waits until its entry is applied here too.
-    ///
-    /// # Errors
-    /// See [`CommandError`].
     pub async fn propose(
         &self,
         actor: &str,
@@ -104,11 +97,8 @@ impl Log {
         }
     }
 
-    /// Proposes what this node decided as the leader of `term`, and nothing if it is that no longer: its
-    /// successor knows more, and decides itself.
-    ///
-    /// # Errors
-    /// See [`CommandError`].
+    /// Proposes a command only if this node is still the leader of `term`. A successor knows more and decides for
+    /// itself.
     pub async fn propose_in_term(
         &self,
         term: u64,
@@ -123,11 +113,8 @@ impl Log {
         }
     }
 
-    /// Proposes a command of this node's own. Each call has a request id of its own: what must happen
-    /// once is a compare-and-set on the token.
-    ///
-    /// # Errors
-    /// See [`CommandError`].
+    /// Proposes a command as this node, under a new request ID. Commands that must apply only once compare the fencing
+    /// token.
     pub async fn propose_own(&self, command: Command) -> Result<(LogIndex, Outcome), CommandError> {
         let request = RequestId(format!("{}/{}", self.raft.node(), uuid::Uuid::new_v4()));
         self.propose(&self.actor(), request, command).await

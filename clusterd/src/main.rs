@@ -13,11 +13,11 @@ use clusterd::{check, host_stop, join, recover, service};
 use tokio::signal::unix::{SignalKind, signal};
 use user_text::escape;
 
-/// With glibc's a commit on a busy log takes about a fifth longer.
+/// With glibc's allocator, commits on a busy log take about 20% longer.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// What a service manager takes for "do not start it again like this" (EX_CONFIG of sysexits.h).
+/// EX_CONFIG of sysexits.h, after which the service manager does not restart the daemon.
 const EXIT_CONFIG: u8 = 78;
 
 fn main() -> ExitCode {
@@ -69,7 +69,7 @@ async fn configured(cli: Cli) -> ExitCode {
     ended.unwrap_or_else(|error| {
         report(&error);
         match error.downcast_ref() {
-            // It takes a person: to start it again like this helps nobody.
+            // An administrator must intervene, so a restart would not help.
             Some(NodeError::PutBack { .. } | NodeError::Identity { .. }) => {
                 ExitCode::from(EXIT_CONFIG)
             }
@@ -166,13 +166,13 @@ async fn run(config: Config) -> anyhow::Result<ExitCode> {
             _ = interrupt.recv() => {}
             () = service::keep_told(node.handle()) => {}
             () = node.broken() => {
-                // Guests run on for as long as their lease; whoever started this daemon starts it again.
+                // Guests run until their lease expires, and the service manager restarts the daemon.
                 tracing::error!("this node's Raft log has stopped, possibly because its disk is full; exiting so that the service restarts");
                 node.crash().await;
                 break ExitCode::FAILURE;
             }
             () = node.removed() => {
-                // From then on it is a node that belongs to no cluster.
+                // Start over as a node without a cluster.
                 node.forget().await?;
                 continue;
             }

@@ -1,4 +1,4 @@
-//! The resources of a node that is in a cluster. Each task receives only the parts that it uses.
+//! The resources and handles that the tasks and APIs of a running node share.
 
 pub(crate) mod deferred_service;
 mod handle;
@@ -29,21 +29,13 @@ use crate::{check, trust};
 /// A node that belongs to a cluster.
 #[derive(Clone, Debug)]
 pub struct Member {
-    /// Who it is.
     pub me: Identity,
-    /// Its log.
     pub log: Log,
-    /// Its means on its host.
     pub host: Host,
-    /// Its lease.
     pub lease: Lease,
-    /// What it keeps for when it leads.
     pub leader: Leader,
-    /// Its way to other nodes.
     pub dialer: Dialer,
-    /// Its certificate, and whom it believes.
     pub keeper: CertificateStore,
-    /// What it measured of migrations.
     pub measured: Measurements,
 }
 
@@ -58,14 +50,14 @@ impl Member {
         self.lease.is_valid(self.host.clock.boottime_ns())
     }
 
-    /// Whether it has had no address on the migration networks for a while.
+    /// Whether the host has lacked an address on the migration networks for a while.
     fn is_off_networks(&self) -> bool {
         let networks = self.state().migration_networks();
         let is_off = !networks.none_named() && addresses_on(&networks).is_empty();
         self.host.off_networks.lasts(is_off)
     }
 
-    /// What it sees of itself now, for a report.
+    /// Samples the node's status for a heartbeat report.
     pub fn seen(&self) -> Seen {
         let table = self.host.monitors.table().borrow().clone();
         let state = self.state();

@@ -30,7 +30,7 @@ use crate::admin::{NodeBackend, readiness};
 use crate::member::{self, NodeHandle};
 
 const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
-/// The recorder keeps every histogram value until its next upkeep, even if nobody scrapes.
+/// The recorder keeps every histogram value until its next upkeep, even without scrapes.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 /// Scrapes are unauthenticated, so they share the leader's answers for this long.
 const CONFIRMATION_AGE_MAX: Duration = Duration::from_millis(500);
@@ -51,9 +51,6 @@ struct Confirmation {
 }
 
 /// Listens on `address`, and returns a future that serves until it is dropped.
-///
-/// # Errors
-/// See [`member::MetricsError`].
 pub async fn serve(
     address: SocketAddr,
     node: NodeHandle,

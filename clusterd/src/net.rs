@@ -38,24 +38,23 @@ pub(crate) use self::removed::removed_status;
 pub use self::removed::says_removed;
 pub use self::tls_listener::{AuthorizationLayer, Authorizer, TlsConnection, TlsListener};
 pub(crate) use self::tls_listener::{HttpsConnection, HttpsServer};
-/// The largest message either side takes, bytes: the log's largest; a node's report is smaller.
+/// The message size limit, set by the Raft log. Node reports are smaller.
 pub use raft::MESSAGE_BYTES_MAX;
 
-/// How long a connect may take, the handshake included.
+/// Includes the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// How long open requests may keep a stopping server.
+/// The time for open requests to finish at shutdown.
 const STOP_GRACE: Duration = Duration::from_secs(1);
-/// Requests that one peer may have under way: it uses some dozens.
+/// The limit on one peer's concurrent requests. A few dozen are normal.
 const STREAMS_MAX: u32 = 1_024;
 /// HTTP/2 window, bytes: a whole batch of entries goes out without waiting for an update.
 const WINDOW_BYTES: u32 = 4 << 20;
 /// The largest HTTP/2 frame that is accepted: efficient for uploads, and short enough not to delay a heartbeat.
 const FRAME_BYTES_MAX: u32 = 256 << 10;
-/// Addresses that a dialer keeps channels to; a cluster has at most 1,000 nodes.
+/// The limit on cached channels. A cluster has at most 1,000 nodes.
 const CHANNELS_MAX: usize = 4_096;
-/// Why a connection of a cut link breaks.
 const LINK_CUT: &str = "this link was cut deliberately";
-/// What breaks a connection that was made while this node had no certificate.
+/// The error that ends a connection made without a valid certificate.
 const NEW_CERTIFICATE: &str = "reconnecting with this node's new certificate";
 
 /// Connects to other nodes, always from this node's own address. Clones share their channels.
@@ -77,8 +76,8 @@ struct DialerInner {
 }
 
 impl Dialer {
-    /// A dialer whose connections come from `local`, the address this node listens on: peers and packet
-    /// filters then know the node by one address. They show `keeper`'s certificates.
+    /// Creates a dialer that presents the certificate in `keeper`. Connections come from the listen address `local`, so
+    /// that peers and packet filters know the node by one address.
     pub fn new(local: IpAddr, keeper: CertificateStore) -> Dialer {
         Dialer {
             inner: Arc::new(DialerInner {
@@ -92,16 +91,13 @@ impl Dialer {
         }
     }
 
-    /// Where the log has that node, once this one has applied it.
+    /// Returns a node's address according to this replica.
     pub fn address_of(&self, node: NodeId) -> Option<String> {
         self.inner.keeper.address_of(node)
     }
 
-    /// The channel to `address` (`host:port`) that everything short shares. It connects at first use and
-    /// again after a failure; while it cannot, requests fail at once with `Unavailable`.
-    ///
-    /// # Errors
-    /// When `address` is not `host:port`.
+    /// Returns the shared channel to `host:port`, for short requests. It connects on first use and after failures;
+    /// while it cannot, requests fail at once with `Unavailable`.
     pub fn channel(&self, address: &str) -> Result<Channel, AddressError> {
         if let Some(channel) = self.inner.shared.locked().get(address) {
             return Ok(channel.clone());
@@ -114,22 +110,15 @@ impl Dialer {
         Ok(shared.entry(address.to_owned()).or_insert(channel).clone())
     }
 
-    /// A channel to `address` with a connection of its own, for traffic that others must not delay.
-    ///
-    /// # Errors
-    /// When `address` is not `host:port`.
+    /// Opens a separate connection to `host:port`, for traffic that other requests must not delay.
     pub fn dedicated(&self, address: &str) -> Result<Channel, AddressError> {
         let keeper = self.inner.keeper.clone();
         let told = address.to_owned();
-        // Asked at each connect: certificates are renewed, and the log learns of other nodes.
+        // Evaluated for each connection, because certificates and node addresses change.
         self.connecting(address, move || keeper.introduction(&told))
     }
 
-    /// A channel with a connection of its own whose other end is checked by `config` alone: for a node that
-    /// has no certificates yet.
-    ///
-    /// # Errors
-    /// When `address` is not `host:port`.
+    /// Opens a separate connection that only `config` verifies, for a node that has no certificate yet.
     pub fn with_config(
         &self,
         address: &str,
@@ -193,16 +182,13 @@ impl Dialer {
         )
     }
 
-    /// Which links are cut on purpose; for fault tests.
+    /// Returns the switches with which tests cut links.
     pub fn links(&self) -> &Links {
         &self.inner.links
     }
 }
 
-/// A channel from `local` to `address` whose other end is checked by `config` alone: for a host that is no node.
-///
-/// # Errors
-/// When `address` is not `host:port`.
+/// Opens a channel that only `config` verifies, from a host that is not a node.
 pub fn stranger(
     local: IpAddr,
     address: &str,
@@ -261,7 +247,7 @@ fn channel_from(
     )
 }
 
-/// Those of some addresses at which anybody takes a connection.
+/// Returns the addresses that accept a TCP connection.
 pub async fn listening(local: IpAddr, addresses: impl Iterator<Item = String>) -> Vec<String> {
     let links = Links::default();
     let asked = addresses.map(|address| {
@@ -280,7 +266,6 @@ pub async fn listening(local: IpAddr, addresses: impl Iterator<Item = String>) -
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("`{address}` is not an address: use host:port")]
 pub struct AddressError {
-    /// What was given.
     pub address: String,
 }
 
@@ -331,23 +316,23 @@ async fn connect_to(
     Ok(Breakable::new(stream, cut, LINK_CUT))
 }
 
-/// Links that were cut on purpose: nothing is sent to or taken from these addresses.
+/// Links that tests have cut. No data passes to or from these addresses.
 ///
-/// A partition is made by cutting both ways, each side in its own dialer.
+/// A partition requires cutting the link in both nodes' dialers.
 #[derive(Clone, Debug, Default)]
 pub struct Links {
     switches: Arc<Mutex<HashMap<SocketAddr, Arc<AtomicBool>>>>,
 }
 
 impl Links {
-    /// Cuts the link to `address`; connections that stand break at their next use.
+    /// Cuts the link to `address`. Open connections fail at their next use.
     pub fn cut(&self, address: SocketAddr) {
         self.switch(address).store(true, Ordering::Relaxed);
     }
 
-    /// Heals it.
+    /// Allows new connections to `address`.
     pub fn heal(&self, address: SocketAddr) {
-        // Connections of the time before stay broken: they hold the old switch.
+        // Earlier connections stay broken, because they hold the old switch.
         self.switches.locked().remove(&address);
     }
 
@@ -356,7 +341,6 @@ impl Links {
     }
 }
 
-/// Why peers can no longer be served.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot serve peers on {address}")]
 pub struct ServeError {
@@ -365,11 +349,7 @@ pub struct ServeError {
     source: tonic::transport::Error,
 }
 
-/// Serves `routes` on `listener` to whoever comes through `tls_listener` and whom `authorizer` lets pass, until `stop`
-/// resolves; requests under way then get one second to end.
-///
-/// # Errors
-/// When the listener fails.
+/// Serves `routes` to authorized TLS clients until `stop` resolves. Open requests then get one second to finish.
 pub async fn serve(
     listener: TcpListener,
     tls_listener: &TlsListener,
@@ -397,7 +377,7 @@ pub async fn serve(
     let server = server.serve_with_incoming_shutdown(service, arriving, signal);
     let overdue = async move {
         if stopped.wait_for(|stopped| *stopped).await.is_err() {
-            // The server ended by itself and took the signal along.
+            // The server has ended by itself and dropped the signal.
             std::future::pending::<()>().await;
         }
         tokio::time::sleep(STOP_GRACE).await;
@@ -411,7 +391,6 @@ pub async fn serve(
     }
 }
 
-/// The log's way to other nodes.
 impl raft::Dial for Dialer {
     fn address_of(&self, node: NodeId) -> Option<String> {
         Dialer::address_of(self, node)
@@ -446,7 +425,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn connections_come_from_the_nodes_own_address_and_a_cut_link_breaks_them() {
+    async fn cut_link_breaks_its_connections() {
         use tokio::io::AsyncWriteExt;
         let listener = TcpListener::bind("127.0.0.3:0").await.unwrap();
         let address = listener.local_addr().unwrap();

@@ -4,16 +4,15 @@
 //!  uninitialized ──init_cluster──► member of a new cluster
 //!        └────────join──────────► member of an existing cluster
 //! ```
-//! `<data>/node.json` records which state the node is in. The admin API uses [`NodeHandle`].
+//! `<data>/node.json` records which state the node is in. The admin API uses [`member::NodeHandle`].
 //!
 //! ```text
-//!  start, serve, deferred_service   start the services and the member's tasks
-//!  bootstrap, restore, join         create a cluster, restore one from a backup, or join one
-//!  predecessor                      the lost cluster whose volumes a new one takes over
-//!  handle                           the node's interface to the rest of the daemon
-//!  identity, rollback_detection     its stored identity, and whether the data directory is current
-//!  member                           the resources of a cluster member
-//!  stop                             shutdown
+//!  start, serve                   start the services and the member's tasks
+//!  bootstrap, restore, join       create a cluster, restore one from a backup, or join one
+//!  predecessor, takeover          replace a lost cluster or its lost voters
+//!  identity, rollback_detection   the stored identity, and whether the data directory is current
+//!  reserve                        spare disk space for the Raft log
+//!  stop                           shutdown
 //! ```
 
 use crate::member;
@@ -34,8 +33,8 @@ pub use identity::{begin_anew, claim_folder, kept_identity};
 pub use rollback_detection::{accept_folder, put_back};
 pub use start::Node;
 
-/// Brings a beginning to its end, whether or not whoever asked for it still waits: half of one would hold the log and stand in
-/// the way of the next.
+/// Finishes an initialization even if its caller disconnects. A partial one would hold the log and block the next
+/// attempt.
 async fn run_to_completion<T: Send + 'static>(
     initialization: impl Future<Output = Result<T, member::BeginError>> + Send + 'static,
 ) -> Result<T, member::BeginError> {
@@ -43,7 +42,7 @@ async fn run_to_completion<T: Send + 'static>(
         Ok(ended) => ended,
         Err(error) => match error.try_into_panic() {
             Ok(panic) => std::panic::resume_unwind(panic),
-            // The program ends, and this with it.
+            // The runtime is shutting down.
             Err(_) => std::future::pending().await,
         },
     }

@@ -1,4 +1,10 @@
-//! The lease that this node holds, and the incarnation of `clusterd` that holds it.
+//! The lease that this node holds: the deadline until which it may run VMs.
+//!
+//! Only [`crate::lease`] changes it, after a grant from the leader. The agent, the watchdog and the APIs read the
+//! published [`LeaseView`]. That view never includes the extra time of a *planned absence* (a daemon restart or
+//! disarmed failover), which only the VMs' monitor processes receive.
+//!
+//! A *session* identifies one run of the daemon by a log index, so that monitors can reject calls from an earlier run.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -13,13 +19,13 @@ const LOG_TARGET: &str = "clusterd::lease::node_lease";
 /// The node's right to let guests run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LeaseView {
-    /// Absolute CLOCK_BOOTTIME, ns; 0 before the first grant of this life.
+    /// On CLOCK_BOOTTIME; 0 before this daemon's first grant.
     pub deadline_ns: u64,
     /// The time that was left at the last renewal, ms; `None` before the second one.
     pub slack_ms: Option<u64>,
 }
 
-/// A node's lease. Clones are the same one.
+/// A node's lease. Clones share the state.
 #[derive(Clone, Debug)]
 pub struct Lease {
     inner: Arc<Inner>,
@@ -27,13 +33,11 @@ pub struct Lease {
 
 #[derive(Debug)]
 struct Inner {
-    /// The one owner of the deadline.
+    /// Computes the deadline from the heartbeats' send times and grants.
     held: Mutex<HeldLease>,
-    /// As the rest of the node sees it.
     view: watch::Sender<LeaseView>,
-    /// The entry by which this life registered, once it is applied here.
     session_since: watch::Sender<Option<LogIndex>>,
-    /// The absence that this life last began to return from.
+    /// The last absence that this daemon began to end.
     returned_from: AtomicU64,
     /// See [`Lease::disarmed_since`]; 0: none.
     disarmed_since: AtomicU64,
@@ -56,38 +60,35 @@ impl Default for Lease {
 }
 
 impl Lease {
-    /// The lease, to move it.
     pub(crate) fn held(&self) -> MutexGuard<'_, HeldLease> {
         self.inner.held.locked()
     }
 
-    /// As it is now.
     pub fn view(&self) -> LeaseView {
         *self.inner.view.borrow()
     }
 
-    /// As it changes.
     pub fn watch(&self) -> watch::Receiver<LeaseView> {
         self.inner.view.subscribe()
     }
 
-    /// Whether the node holds it at `now_ns` of its boot time.
+    /// Whether the lease is valid at `now_ns` on CLOCK_BOOTTIME.
     pub fn is_valid(&self, now_ns: u64) -> bool {
         self.view().deadline_ns > now_ns
     }
 
-    /// The entry by which this life of `clusterd` registered, once it is applied here.
+    /// Returns the entry that registered this daemon, once this replica has applied it.
     pub fn session_since(&self) -> Option<LogIndex> {
         *self.inner.session_since.borrow()
     }
 
-    /// The same, as it changes.
+    /// Watches [`Lease::session_since`].
     pub fn watch_session(&self) -> watch::Receiver<Option<LogIndex>> {
         self.inner.session_since.subscribe()
     }
 
-    /// The number by which monitors tell this life of `clusterd` from earlier ones: the entry by which it registered, 0
-    /// before that. It grows when the life returns from an absence of its own.
+    /// Returns the session number: the registration's index, or 0 before it. The number also increases when the daemon
+    /// ends an absence that it announced itself.
     pub fn session(&self) -> u64 {
         let returned_from = self.inner.returned_from.load(Ordering::SeqCst);
         self.session_since()
@@ -124,7 +125,8 @@ impl Lease {
             .store(digest, Ordering::Relaxed);
     }
 
-    /// This life registered. The first time counts: what lies before it an earlier life may have begun.
+    /// Records a registration. Only the first counts, because it marks the entries that an earlier daemon may have
+    /// acted on.
     pub(crate) fn registered(&self, index: LogIndex) {
         self.inner.session_since.send_if_modified(|since| {
             let first = since.is_none();
@@ -135,7 +137,7 @@ impl Lease {
         });
     }
 
-    /// Shows the rest of the node a deadline that was granted, at `now_ns`.
+    /// Publishes a granted deadline to the rest of the daemon.
     pub(crate) fn publish(&self, deadline_ns: u64, now_ns: u64) {
         self.inner.view.send_modify(|view| {
             let slack_ns = view.deadline_ns.saturating_sub(now_ns);

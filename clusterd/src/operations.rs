@@ -25,7 +25,7 @@ pub(crate) use self::fault::Fault;
 pub(crate) use self::fill::fill;
 pub(crate) use self::stream::Source;
 
-/// How often a node that has not joined a cluster checks again.
+/// The polling interval while the node has no cluster or quorum.
 const JOIN_POLL: Duration = Duration::from_millis(200);
 
 /// The pause before a retry grows by one second with each attempt, up to this.

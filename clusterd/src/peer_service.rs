@@ -26,7 +26,7 @@ use crate::member::{Member, NodeHandle};
 use crate::net::{Caller, Credential, MESSAGE_BYTES_MAX};
 use crate::{check, trust};
 
-/// A leader that leads confirms it within that time.
+/// A working leader confirms its quorum within this time.
 const LED_WITHIN: Duration = Duration::from_secs(2);
 
 /// The service, for the routes of [`crate::net::serve`].
@@ -36,7 +36,6 @@ pub fn service(node: NodeHandle) -> PeerServer<PeerService> {
         .max_encoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-/// Answers peers.
 #[derive(Debug)]
 pub struct PeerService {
     node: NodeHandle,
@@ -50,7 +49,7 @@ impl PeerService {
     }
 }
 
-/// Who calls; every connection says.
+/// Returns the caller that the listener attached to the request.
 fn caller<T>(request: &Request<T>) -> Result<Caller, Status> {
     request
         .extensions()
@@ -59,7 +58,7 @@ fn caller<T>(request: &Request<T>) -> Result<Caller, Status> {
         .ok_or_else(|| Status::unauthenticated("cannot identify the caller"))
 }
 
-/// The node that calls, by its certificate, which must be the one that it says it is.
+/// Checks that the caller's certificate matches the node ID in its request.
 fn node_of<T>(request: &Request<T>, says: u64) -> Result<NodeId, Status> {
     match caller(request)?.shown {
         Credential::Node(identity) if identity.node.0 == says => Ok(identity.node),
@@ -209,7 +208,7 @@ impl Peer for PeerService {
         let member = self.member()?;
         let raft = &member.log.raft;
         let end = raft.log_end();
-        // Whom a node follows it knows for long after that one is gone: only a majority's answer says that there is one.
+        // A follower remembers its leader long after that has failed. Only a quorum read proves that there is one.
         let led = tokio::time::timeout(LED_WITHIN, raft.read_index()).await;
         let leader = raft.leader().filter(|_| matches!(led, Ok(Ok(_))));
         Ok(Response::new(LogEndReply {
@@ -293,7 +292,7 @@ impl Peer for PeerService {
     }
 }
 
-/// Whether a node may hand this command on; what it may is the log's own rule.
+/// Checks that a node may forward this command, by the model's rules.
 fn may_propose(
     state: &ClusterState,
     now_ms: u64,
@@ -315,13 +314,13 @@ fn may_propose(
         .may_propose(from, who.as_ref(), &envelope)
         .map_err(|refusal| {
             tracing::warn!(node = %from, %refusal, "refused an unauthorized proposal from a node");
-            // `InvalidArgument` says that nothing was written: asking again does not help.
+            // `InvalidArgument` tells the caller that nothing was written and a retry is useless.
             Status::invalid_argument(refusal.to_string())
         })
 }
 
-/// Where the monitor of an incoming migration listens, once it knows whom to let in. The agent makes it as soon as
-/// the migration's start is applied here; until then, and while it is built, the answer is "not yet".
+/// Gives an incoming migration's monitor the source's fingerprint, and returns its addresses. The reply is "not ready"
+/// until this replica has applied the migration's start and the agent has started the monitor.
 pub(crate) async fn incoming(
     me: &Identity,
     state: &ClusterState,
@@ -346,7 +345,7 @@ pub(crate) async fn incoming(
     else {
         let networks = state.migration_networks();
         if !networks.none_named() && addresses_on(&networks).is_empty() {
-            // None will be built, and nobody has to wait to hear why.
+            // No monitor will start, so report the cause now.
             let networks = &state.settings.migration_networks;
             return refused(format!(
                 "it has no address on the migration networks ({networks})"
@@ -358,14 +357,14 @@ pub(crate) async fn incoming(
         Ok(()) => {}
         Err(error) if is_final(&error) => return refused(error.to_string()),
         Err(error) => {
-            // Busy, or on its way out: the source asks again.
+            // The monitor is busy or exiting, and the source will retry.
             tracing::debug!(%error, migration = %id, "cannot pass the migration source to the incoming monitor");
             return PrepareIncomingReply::default();
         }
     }
     let addresses = monitor.status.incoming_addresses.iter();
     let advertised = me.config.migration_advertise.as_ref();
-    // It stands for what the node was started with, and not for what the cluster's networks have it listen on.
+    // `migration-advertise` replaces only the configured addresses, not those on the cluster's migration networks.
     let started_with = monitor.status.incoming_addresses.iter().all(|address| {
         let address: Option<SocketAddr> = address.parse().ok();
         address.is_some_and(|address| me.config.migration_listen.contains(&address.ip()))
@@ -384,7 +383,7 @@ pub(crate) async fn incoming(
     }
 }
 
-/// Whether the monitor would answer the same again.
+/// Whether a retry would get the same refusal.
 fn is_final(error: &MonitorError) -> bool {
     use tonic::Code::{FailedPrecondition, InvalidArgument};
     matches!(error, MonitorError::Refused { status, .. }

@@ -14,32 +14,23 @@ use proto::admin::CaRotateRequest;
 use crate::config::Config;
 use crate::local_client::{self, NoDaemon};
 
-/// The longest input read, bytes: a key is a line.
+/// A key is one line.
 const INPUT_BYTES_MAX: u64 = 4 * 1024;
 
-/// Why nothing was made.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
-    /// The recovery key cannot be read.
     #[error("cannot read the recovery key from {}: {source}", path.display())]
     Read {
-        /// From where.
         path: PathBuf,
-        /// Why.
         source: std::io::Error,
     },
-    /// No daemon runs here.
     #[error(transparent)]
     NoDaemon(#[from] NoDaemon),
-    /// It refused.
     #[error("{0}")]
     Refused(String),
 }
 
-/// Has this host's daemon, which must vote, make a new issuing key; says what to do next.
-///
-/// # Errors
-/// See [`RecoverError`].
+/// Makes the local daemon, which must be a voter, create a new issuing key. Returns instructions for the user.
 pub async fn trust(config: &Config, key_file: &Path) -> Result<String, RecoverError> {
     let failed = |source| RecoverError::Read {
         path: key_file.to_owned(),

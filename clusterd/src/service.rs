@@ -11,9 +11,8 @@ use tokio::time::Instant;
 
 use crate::member::{Member, NodeHandle};
 
-/// How long a node that starts waits for its lease before it is said to serve: others may start even later.
+/// The daemon reports readiness after this time even without a lease, because other nodes may start later.
 const LEASE_TIMEOUT: Duration = Duration::from_secs(60);
-/// How often its state is told.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 fn notify(states: &[NotifyState<'_>]) {
@@ -22,12 +21,12 @@ fn notify(states: &[NotifyState<'_>]) {
     }
 }
 
-/// Tells how the node stands for as long as it is polled. It is ready when it holds its lease, or belongs to no cluster.
+/// Reports the node's status until it is dropped. The node is ready once it has a lease, or if it is in no cluster.
 pub async fn keep_told(node: NodeHandle) {
     let began = Instant::now();
     let mut ready = false;
     let mut told = String::new();
-    // Half of the time after which the manager would restart it.
+    // Notify at half of systemd's watchdog timeout.
     let watchdog = sd_notify::watchdog_enabled().map(|within| within / 2);
     let pause = watchdog.map_or(POLL_INTERVAL, |within| within.min(POLL_INTERVAL));
     loop {
@@ -37,7 +36,7 @@ pub async fn keep_told(node: NodeHandle) {
             ready = true;
             notify(&[NotifyState::Ready]);
         } else if !ready {
-            // It starts as long as it says so.
+            // Keep extending the startup timeout.
             notify(&[NotifyState::ExtendTimeoutUsec(30_000_000)]);
         }
         let now = status_text(member.as_deref());
@@ -66,7 +65,7 @@ fn status_text(member: Option<&Member>) -> String {
     format!("{stands}, term {}, {machines} VMs", leadership.term)
 }
 
-/// Tells that the daemon stops.
+/// Reports that the daemon is stopping.
 pub fn stops() {
     notify(&[NotifyState::Stopping]);
 }

@@ -25,11 +25,11 @@ use self::workflows::{Record, Workflows, migration_attributes};
 use crate::clock::Clock;
 use crate::log::Log;
 
-/// Set to a collector's address, it turns traces on (OpenTelemetry's own variable).
+/// OpenTelemetry's variable for the collector's address. Setting it enables traces.
 const ENDPOINT: &str = "OTEL_EXPORTER_OTLP_ENDPOINT";
-/// `json` makes the log one JSON object a line.
+/// The value `json` selects one JSON object per line.
 const LOG_FORMAT: &str = "BATON_LOG_FORMAT";
-/// How long the end of the process waits for a collector, which may be dead.
+/// Short, because the collector may be down.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
 
 static TRACES: OnceLock<SdkTracerProvider> = OnceLock::new();
@@ -39,11 +39,10 @@ thread_local! {
     static PLANNED: Cell<Option<(TraceId, SpanId)>> = const { Cell::new(None) };
 }
 
-/// Sets up logging to stderr (`RUST_LOG` says what), and traces if a collector is configured. Needs a
-/// tokio runtime.
+/// Sets up logging to stderr, filtered by `RUST_LOG`, and traces if a collector is configured. Needs a tokio runtime.
 pub fn init() {
     use tracing_subscriber::EnvFilter;
-    // openraft reports every retry; what matters of it reaches us as errors.
+    // openraft logs every retry, and returns the important failures as errors anyway.
     let filter =
         EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info,openraft=error"));
     let builder = tracing_subscriber::fmt()
@@ -77,7 +76,7 @@ pub fn init() {
     }
 }
 
-/// Sends what is left, for a moment at most.
+/// Flushes the remaining spans, with a short timeout.
 pub fn stop() {
     if let Some(traces) = TRACES.get()
         && let Err(error) = traces.shutdown_with_timeout(SHUTDOWN_TIMEOUT)
@@ -104,10 +103,10 @@ impl IdGenerator for Ids {
     }
 }
 
-/// The trace of a migration and the span that all others of it lie under.
+/// Derives a migration's trace ID and root span ID.
 fn ids(cluster: &str, migration: MigrationId) -> (TraceId, SpanId) {
     let name = format!("baton/{cluster}/{migration}");
-    // Zero is no id; it comes up about never.
+    // Zero is not a valid ID.
     let trace = xxh3_128(name.as_bytes()).max(1);
     let span = xxh3_64(name.as_bytes()).max(1);
     (
@@ -130,7 +129,7 @@ pub fn traceparent(cluster: &str, migration: MigrationId) -> String {
     format!("00-{trace}-{span}-01")
 }
 
-/// Adds a step of this node to a migration's trace: what it was, when it began and how long it took.
+/// Adds a span for one of this node's steps to a migration's trace.
 pub fn step(
     cluster: &str,
     migration: MigrationId,
@@ -151,8 +150,7 @@ pub fn step(
     span.end_with_timestamp(begun + took);
 }
 
-/// A migration is through: its figures go to the metrics, and the root and the parts of its blackout to
-/// its trace. Called by the destination `node`.
+/// Records a completed migration's metrics, root span and downtime spans. The destination `node` calls this.
 pub fn migration_ended(
     cluster: &str,
     node: &str,
@@ -192,7 +190,7 @@ pub fn migration_ended(
     }
 }
 
-/// Span names are of the program, not of the data.
+/// Maps a part to a fixed span name, so that data cannot create new names.
 fn part_name(name: &str) -> &'static str {
     match name {
         "drain" => "blackout: drain",
@@ -297,7 +295,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_nodes_derive_the_same_trace_and_another_migration_another_one() {
+    fn trace_ids_are_stable_and_distinct() {
         let (trace, span) = ids("c1", MigrationId(7));
         assert_eq!(ids("c1", MigrationId(7)), (trace, span));
         assert_ne!(ids("c1", MigrationId(8)).0, trace);

@@ -16,10 +16,7 @@ pub use peer_authorizer::authorize_peer;
 pub use renewal::{RenewalContext, keep_current};
 pub use rotation::{Prepared, prepare_rotation, report};
 
-/// An id for a token: 10 random bytes in hexadecimal digits.
-///
-/// # Errors
-/// When the kernel gives no random numbers.
+/// Generates a token ID: 10 random bytes in hex.
 pub fn new_id() -> Result<String, certificates::NoRandomness> {
     certificates::random::<10>().map(hex::encode)
 }

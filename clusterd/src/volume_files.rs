@@ -17,7 +17,7 @@ use tonic::{Code, Response, Status};
 
 use crate::host::broker::{self, Broker};
 
-/// How long the storage may take for anything but a stream of writes.
+/// The timeout of all calls except write streams.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The longest reply: a read of 8 MiB, or the names of 100,000 files.
 const REPLY_BYTES_MAX: usize = 32 << 20;
@@ -211,7 +211,7 @@ impl VolumeFiles {
         }
     }
 
-    /// Reads the next part of a disk or snapshot file that nobody writes, as the node with that uid.
+    /// Reads the next part of an idle disk or snapshot file, as the node with that uid.
     pub async fn read_disk(
         &self,
         (path, size_bytes): (&str, u64),

@@ -1,5 +1,9 @@
 //! A Linux watchdog device (Documentation/watchdog/watchdog-api.rst in the kernel sources).
 //!
+//! The device resets the host unless it is fed in time, and other nodes rely on that before they take over VMs in
+//! shared directories. The configuration check and [`crate::host::watchdog`] use this module to reject drivers that
+//! cannot guarantee the reset, and to operate the others.
+//!
 //! Opening the device, setting its timeout and closing it without the magic character all restart the timer.
 
 // The identity and the timeout are available for every driver only through ioctls.
@@ -130,9 +134,6 @@ impl Device {
 }
 
 /// Checks that `path` is a usable watchdog, without opening it.
-///
-/// # Errors
-/// The problem and its fix.
 pub fn check(path: &Path) -> Result<(), String> {
     let metadata =
         std::fs::metadata(path).map_err(|error| format!("{}: {error}", path.display()))?;

@@ -23,30 +23,28 @@ use crate::trust::Prepared;
 
 pub use error::BackendError;
 
-/// Parts of a disk, or why there are no more.
+/// A stream of disk contents.
 pub type DiskParts = mpsc::Receiver<Result<VmBackupPart, Status>>;
 
-/// What is read of a machine.
+/// The part of a VM's disk to read.
 #[derive(Clone, Copy, Debug)]
 pub struct Wanted {
-    /// Whose disk.
     pub vm: VmId,
-    /// Which, and from where on.
     pub part: DiskPart,
 }
 
-/// Output of a console, or why it ended.
+/// A stream of console output.
 pub type ConsoleChunks = mpsc::Receiver<Result<VmConsoleOutput, Status>>;
 
-/// What a program hears that has disks, or why that ended.
+/// The server's side of an NBD or RFB connection.
 pub type DiskAnswers = mpsc::Receiver<Result<VmDisksOutput, Status>>;
 
-/// What a program has of a machine.
+/// The service of a VM to which a client connects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Served {
-    /// Its disks, by NBD.
+    /// The disks, over NBD.
     Disks,
-    /// Its screen, by RFB.
+    /// The screen, over RFB.
     Screen,
 }
 
@@ -63,25 +61,23 @@ pub trait Backend: Send + Sync + 'static {
     fn state(&self) -> watch::Receiver<Arc<ClusterState>>;
     /// The log's status here; `None` while the node is in no cluster.
     fn raft(&self) -> Option<RaftStatus>;
-    /// The nodes' soft state: the leader's, or where no leader answers what this node knows itself; then it says
-    /// so ([`SoftState::unknown`]).
+    /// Returns the leader's soft state. Without a leader, it covers only this node and sets [`SoftState::unknown`].
     async fn soft(&self) -> SoftState;
-    /// The same, which may omit all VMs but these and those that migrate or wait for storage.
+    /// Like [`Backend::soft`], but may omit VMs other than these and those that migrate or wait for storage.
     async fn soft_of(&self, _vms: &[VmId]) -> SoftState {
         self.soft().await
     }
-    /// What the leader's planners are fed with: a plan that is shown is the one that it would carry out.
+    /// Returns the input of the leader's planners, so that a displayed plan matches the leader's.
     async fn observed(&self) -> Result<Observed, BackendError>;
-    /// Hands a command to the leader and waits until it was applied here too.
-    /// `credential`: what the person behind it showed.
+    /// Proposes a command with the caller's `credential`, and waits until this node has applied it.
     async fn propose(
         &self,
         envelope: Envelope,
         credential: Option<&str>,
     ) -> Result<Reply, BackendError>;
-    /// Whether a quorum confirms, now, that what this node has applied is current.
+    /// Confirms with a quorum that this node's state is current.
     async fn confirm(&self) -> Result<(), BackendError>;
-    /// Makes a cluster of this node.
+    /// Creates a cluster with this node as its first member.
     async fn init_cluster(
         &self,
         name: cluster_model::Name,
@@ -93,24 +89,24 @@ pub trait Backend: Send + Sync + 'static {
     async fn join(&self, token: &str) -> Result<NodeId, BackendError>;
     /// This node's certificates; `None` before it belongs to a cluster.
     fn papers(&self) -> Option<NodeCertificates>;
-    /// The generation of the CA that made its certificate, of each node of which it is known.
+    /// Returns the issuing CA's generation for each node that has reported its certificate.
     async fn certificate_generations(&self) -> Vec<(NodeId, u64)>;
-    /// Makes a new issuing CA, and a new root if asked, and keeps its key here until the log lets it sign.
+    /// Creates an issuing CA and optionally a root, and stores the key until the log activates it.
     async fn prepare_rotation(
         &self,
         authority: &Authority,
         recovery: &RecoveryKey,
         new_root: bool,
     ) -> Result<Prepared, BackendError>;
-    /// Where this node says that it is reached, `host:port`.
+    /// Returns the advertised `host:port`.
     fn address(&self) -> String;
-    /// Whether this host has the bridge that machines call so.
+    /// Whether this host has the bridge that VMs know by this name.
     fn has_bridge(&self, name: &str) -> bool;
-    /// When this node last heard that most voters are there, ms since the Unix epoch.
+    /// Returns the time of this node's last contact with a quorum, since the Unix epoch.
     fn majority_heard_ms(&self) -> u64;
     /// The backups that this node keeps.
     fn backups(&self) -> Backups;
-    /// Makes a cluster of this node from a backup on its host.
+    /// Restores a cluster from a backup on this host.
     async fn restore(
         &self,
         backup: &Path,
@@ -118,31 +114,30 @@ pub trait Backend: Send + Sync + 'static {
         reason: &str,
         hosts_are_off: bool,
     ) -> Result<Arc<ClusterState>, BackendError>;
-    /// The running node behind this.
     fn node(&self) -> Result<NodeHandle, BackendError>;
     /// This node's storage broker.
     fn broker(&self) -> Result<Broker, BackendError>;
-    /// Looks at the host of a node, there.
+    /// Runs the host checks on the given node.
     async fn node_check(
         &self,
         principal: &Principal,
         node: NodeId,
     ) -> Result<NodeCheckReply, BackendError>;
-    /// What a machine's disk held at a snapshot, read by whoever can; `request` is what it was asked for with.
+    /// Reads a disk snapshot. If another node must read it, `request` is forwarded there.
     async fn disk_parts(
         &self,
         principal: &Principal,
         wanted: Wanted,
         request: VmBackupRequest,
     ) -> Result<DiskParts, BackendError>;
-    /// The serial console of a machine, wherever it runs; what arrives on `typed` is sent to it.
+    /// Attaches to a VM's serial console on any node. `typed` carries the input.
     async fn console(
         &self,
         principal: &Principal,
         vm: VmId,
         typed: mpsc::Receiver<Vec<u8>>,
     ) -> Result<ConsoleChunks, BackendError>;
-    /// One program that has a machine's disks or its screen, wherever it runs: what it says comes on `asks`.
+    /// Connects a client to a VM's disks or screen on any node. `asks` carries the client's bytes.
     async fn serve(
         &self,
         principal: &Principal,

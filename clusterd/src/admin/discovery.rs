@@ -25,7 +25,6 @@ const SERVICES: [&str; 6] = [
     monitoring_server::SERVICE_NAME,
     health_server::SERVICE_NAME,
 ];
-/// How often a health watch checks the node.
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Whether the node is in a cluster and reaches a quorum.

@@ -3,7 +3,7 @@
 use cluster_model::{ClusterState, Name, NameError, Rejection, TrustRefusal};
 use tonic::{Code, Status};
 
-/// A status with a stable code that programs may compare and people may look up.
+/// Builds a status with a stable code, which scripts can compare and users can look up.
 pub fn status(code: Code, stable: &'static str, message: impl Into<String>) -> Status {
     let mut status = Status::new(code, message.into());
     status.metadata_mut().insert(
@@ -13,7 +13,6 @@ pub fn status(code: Code, stable: &'static str, message: impl Into<String>) -> S
     status
 }
 
-/// Bad input.
 pub fn invalid(message: impl Into<String>) -> Status {
     status(Code::InvalidArgument, "E-INVALID", message)
 }
@@ -25,7 +24,7 @@ pub fn changed_meanwhile(vm: &Name) -> Status {
     status(Code::Aborted, "E-STALE", message)
 }
 
-/// No such thing; names the one that was probably meant.
+/// Reports a missing object, and suggests a similar name.
 pub fn not_found(state: &ClusterState, kind: &str, name: &str) -> Status {
     status(
         Code::NotFound,
@@ -76,7 +75,7 @@ fn meant(known: Vec<String>, name: &str) -> Option<String> {
         .map(|(_, candidate)| candidate)
 }
 
-/// How many letters must be put in, left out, changed, or swapped with their neighbour.
+/// Computes the edit distance: insertions, deletions, substitutions and adjacent transpositions.
 fn distance(one: &str, other: &str) -> usize {
     let (one, other): (Vec<char>, Vec<char>) = (one.chars().collect(), other.chars().collect());
     let mut before_last: Vec<usize> = Vec::new();
@@ -97,15 +96,11 @@ fn distance(one: &str, other: &str) -> usize {
     last[other.len()]
 }
 
-/// Parses a name.
-///
-/// # Errors
-/// Says what a name may be.
 pub fn name(text: &str) -> Result<Name, Status> {
     Name::new(text).map_err(|error| bad_name(&error))
 }
 
-/// What a person may write as a name.
+/// Reports an invalid name, and suggests a valid one.
 fn bad_name(error: &NameError) -> Status {
     let message = match user_text::name::suggest(&error.text) {
         Some(name) => format!("{error}; did you mean {name}?"),
@@ -114,7 +109,7 @@ fn bad_name(error: &NameError) -> Status {
     status(Code::InvalidArgument, "E-NAME", message)
 }
 
-/// A refused command, in people's names.
+/// Converts a rejection to a status, with names in place of IDs.
 pub fn rejected(state: &ClusterState, rejection: &Rejection) -> Status {
     if let Rejection::Unknown { kind, what } = rejection {
         return not_found(state, kind, what);
@@ -203,7 +198,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_misspelt_name_is_recognised_and_a_wild_one_is_not() {
+    fn only_similar_names_are_suggested() {
         let known = || vec!["web-1".to_owned(), "db-1".to_owned(), "n1".to_owned()];
         for (typed, expected) in [
             ("wbe-1", Some("web-1")),

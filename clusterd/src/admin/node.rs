@@ -24,7 +24,7 @@ use super::principal::Principal;
 use super::service::{AdminService, node_named, parse_change};
 use super::views;
 
-/// How long a node with a vote may take to leave: another has to catch up and get it.
+/// Removing a voter takes time, because its replacement must catch up.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl AdminService {
@@ -122,7 +122,7 @@ impl AdminService {
             return Err(rejected(&state, &Rejection::NodeInUse { node, reason }));
         }
         let (index, _) = self.propose(&change, Command::RemoveNode { node }).await?;
-        // One with a vote goes when another has it.
+        // A voter leaves only after it has given up its vote.
         let mut states = self.backend.state();
         let gone = states.wait_for(|state| !state.nodes.contains_key(&node));
         match tokio::time::timeout(LEAVE_TIMEOUT, gone).await {
@@ -254,7 +254,7 @@ impl AdminService {
         let change = parse_change(principal, request.change)?;
         let state = self.cluster_state()?;
         let node = node_named(&state, &request.node)?.clone();
-        // Known before anything is changed: what is shown below is what the leader is going to do.
+        // Fetch the reports before any change, so that the reply shows the leader's actual plan.
         let observed = match request.failback {
             true => self.backend.observed().await?,
             false => Observed::default(),

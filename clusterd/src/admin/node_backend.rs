@@ -35,21 +35,19 @@ use crate::member::{AskError, BeginError, NewCluster, NodeHandle, OldVolume};
 use crate::raft::RaftStatus;
 use crate::trust::{self, Prepared};
 
-/// How long an entry that the leader applied may take to be applied here.
+/// The time allowed for this replica to apply an entry after the leader has.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(8);
-/// How long a linearizable read may take before the answer is that there is no quorum.
+/// A slower linearizable read is reported as a lack of quorum.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long the leader may take to tell the nodes' soft state.
 const REPORTS_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a plan waits for a leader to tell what it rests on, and how often it asks meanwhile.
+/// The time that a plan waits for a leader's reports.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// How long a node may take to look at itself: its volumes above all.
+/// Volume probes take most of a node check's time.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(25);
 /// Chunks of console output that wait for a slow reader.
 const CONSOLE_QUEUE: usize = 64;
 
-/// That node.
 pub struct NodeBackend {
     node: NodeHandle,
     /// Shown as the state of a node that is in no cluster yet.
@@ -57,7 +55,6 @@ pub struct NodeBackend {
 }
 
 impl NodeBackend {
-    /// That node.
     pub fn new(node: NodeHandle) -> NodeBackend {
         NodeBackend {
             node,
@@ -103,7 +100,7 @@ impl NodeBackend {
                 }
             }
         }
-        // What this node knows of itself is newer than what the leader was told.
+        // This node's own status is newer than its last heartbeat.
         if let Some(member) = self.node.member() {
             let report = Reporter::default().report(member.seen());
             let mut own = soft_node(&report, heartbeat_ms);
@@ -136,13 +133,13 @@ enum LeaderError {
     TimedOut,
 }
 
-/// What the leader tells, or why it is not known.
+/// Applies the timeout for requests to the leader.
 async fn in_time<T>(asked: impl Future<Output = Result<T, AskError>>) -> Result<T, LeaderError> {
     let reply = tokio::time::timeout(REPORTS_TIMEOUT, asked).await;
     Ok(reply.map_err(|_| LeaderError::TimedOut)??)
 }
 
-/// A report as views want it.
+/// Converts a heartbeat report for the views.
 fn soft_node(report: &NodeReport, heartbeat_ms: u32) -> NodeSoftState {
     let age_ms = report.age_ms;
     let is_late = report.is_late(heartbeat_ms);
@@ -200,7 +197,7 @@ impl Backend for NodeBackend {
         let member = self.node.member().ok_or(BackendError::NoCluster)?;
         let mut leadership = member.log.raft.leadership();
         let until = tokio::time::Instant::now() + LEADER_TIMEOUT;
-        // While a leader is being chosen a plan waits for it, as a change does.
+        // Like a change, a plan waits for an election to finish.
         loop {
             let why = match in_time(self.node.observed()).await {
                 Ok(observed) => return Ok(observed),
@@ -339,7 +336,7 @@ impl Backend for NodeBackend {
         let Some(member) = self.node.member() else {
             return 0;
         };
-        // A lease is granted by a leader that has just heard most voters.
+        // Each lease grant proves that the leader had a quorum at that time.
         let freeze_ms = u64::from(member.state().settings.freeze_ms);
         let granted_ms = (member.lease.view().deadline_ns / 1_000_000).saturating_sub(freeze_ms);
         let clock = &member.host.clock;
@@ -418,7 +415,7 @@ impl Backend for NodeBackend {
             .node
             .node_channel(node)
             .map_err(|error| silent(error.to_string()))?;
-        // It answers for itself: whoever it is by the log, it is not handed on a second time.
+        // An empty name makes the node check itself, so the request is never forwarded twice.
         let mut request = tonic::Request::new(NodeCheckRequest {
             node: String::new(),
         });
@@ -511,7 +508,7 @@ impl NodeBackend {
     }
 }
 
-/// What a machine's owner is sent, which answers for it: the first message names the machine.
+/// Builds the stream to forward to a VM's owner. The first message names the VM.
 fn for_owner<T>(
     vm: VmId,
     data: mpsc::Receiver<Vec<u8>>,

@@ -9,14 +9,11 @@ use tonic::Status;
 
 use super::error::invalid;
 
-/// Objects of the state on a page at most: a machine's view may take some 5 KiB, and clients read messages of 4 MiB.
+/// A VM's view can take about 5 KiB, and clients accept messages of 4 MiB.
 pub(super) const OBJECTS_MAX: usize = 500;
 
-/// Takes the page that was asked for out of `objects`, which go up by their keys, and the next one's token: empty after the
-/// last.
-///
-/// # Errors
-/// When the token was never given out.
+/// Returns the requested page of `objects`, which must be sorted by key, and the next page's token, which is empty at
+/// the end.
 pub(super) fn cut<K, T>(
     page: Option<Page>,
     max: usize,
@@ -67,17 +64,17 @@ mod tests {
     }
 
     #[test]
-    fn pages_follow_each_other_and_what_goes_between_them_costs_nothing_else() {
+    fn concurrent_changes_do_not_shift_pages() {
         let all = [1, 3, 5, 7, 9];
         assert_eq!(of(&all, page(2, "")), (vec![1, 3], "3".into()));
-        // 3 is gone by now, and 4 has come.
+        // 3 was removed and 4 was added.
         assert_eq!(of(&[1, 4, 5, 7, 9], page(2, "3")), (vec![4, 5], "5".into()));
         assert_eq!(of(&all, page(2, "5")), (vec![7, 9], String::new()));
         assert_eq!(of(&all, page(2, "9")), (vec![], String::new()));
     }
 
     #[test]
-    fn nobody_gets_more_than_a_page_may_have() {
+    fn page_size_is_capped() {
         let all = [1, 2, 3, 4, 5, 6];
         for asked in [None, page(0, ""), page(u32::MAX, "")] {
             assert_eq!(of(&all, asked), (vec![1, 2, 3, 4], "4".into()));
@@ -85,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_that_is_none_is_refused() {
+    fn invalid_page_token_is_refused() {
         let refused = cut(page(2, "x\n"), 4, [(1_u64, ())]).unwrap_err();
         assert!(refused.message().contains("next_page"), "{refused}");
     }

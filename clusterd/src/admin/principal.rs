@@ -16,9 +16,9 @@ use tonic::{Code, Request, Status};
 use super::error::{invalid, status};
 use crate::net::{Caller, Credential};
 
-/// Where a node that hands a call on says for which local user it does so.
+/// The metadata key in which a forwarding node names the local user.
 const FOR_LOCAL: &str = "baton-for-local";
-/// Images and kernels that a person who is no admin may name lie here, on every node.
+/// The only host directory from which non-admins may use images and kernels.
 const IMAGE_FOLDER: &str = "/var/lib/baton/images/";
 
 /// From this format level, a request's digest covers its call, because a start and a stop have the same encoding. Below
@@ -33,7 +33,7 @@ pub struct Principal {
     call: Call,
     from: String,
     credential: Option<String>,
-    /// A digest of all that is asked.
+    /// A digest of the request.
     content: u64,
     /// The call's part of `content`.
     call_digest: u64,
@@ -42,8 +42,7 @@ pub struct Principal {
 }
 
 impl Principal {
-    /// Proves who makes the call of that name, and refuses it where they may not. `state`: as applied here;
-    /// `now_ms`: the wall clock, by which tokens end.
+    /// Authenticates and authorizes the call `name`. `now_ms` is the wall time for token expiry.
     pub(super) fn prove<T>(
         name: &str,
         request: &Request<T>,
@@ -70,14 +69,13 @@ impl Principal {
             },
             warning: Arc::default(),
         };
-        // What narrowed tokens may do to a machine is looked at where the machine is known.
+        // A token that is limited to tags is checked later, when the VM is known.
         if !(principal.who.narrowed_to().is_some() && call.concerns_machine()) {
             allowed(&principal, None)?;
         }
         Ok(principal)
     }
 
-    /// Somebody, proved by a test.
     #[cfg(test)]
     pub(super) fn of(who: Who, call: Call) -> Principal {
         Principal {
@@ -91,7 +89,7 @@ impl Principal {
         }
     }
 
-    /// The same who asks for that: a request that is repeated says the same again.
+    /// Adds the request's digest, by which the log recognizes a retry.
     pub(super) fn with_content(self, request: &impl Message) -> Principal {
         Principal {
             content: self.call_digest ^ xxhash_rust::xxh3::xxh3_64(&request.encode_to_vec()),
@@ -99,12 +97,11 @@ impl Principal {
         }
     }
 
-    /// The digest of all that they ask.
     pub(super) fn content(&self) -> u64 {
         self.content
     }
 
-    /// Says to another node for whom the call is handed on to it.
+    /// Identifies the caller in a request that is forwarded to another node.
     pub(super) fn forward_credentials(&self, metadata: &mut MetadataMap) {
         let (key, value) = match (&self.credential, &self.who) {
             (Some(credential), _) => ("authorization", credential.clone()),
@@ -116,8 +113,8 @@ impl Principal {
         }
     }
 
-    /// What they are called in the log. A local user says so themselves; whoever may open the socket is root or
-    /// the daemon, and could say anything.
+    /// Returns the actor's name for the log. A local user's own claim is accepted, because only root and the daemon's
+    /// user can open the socket.
     pub(super) fn name(&self, says: &str) -> String {
         match &self.who {
             Who::Bearer(bearer) => bearer.user.to_string(),
@@ -128,7 +125,7 @@ impl Principal {
         }
     }
 
-    /// What the audit keeps of a change that they ask for.
+    /// Builds the audit data for a change.
     pub(super) fn record(&self, reason: &str) -> trust::Asked {
         trust::Asked {
             from: self.from.clone(),
@@ -143,28 +140,28 @@ impl Principal {
         &self.who
     }
 
-    /// What they showed, for the leader to look at.
+    /// Returns the caller's access token, for the leader to verify.
     pub(super) fn credential(&self) -> Option<&str> {
         self.credential.as_deref()
     }
 
-    /// The tags of the machines that they are narrowed to, if they are.
+    /// Returns the tags to which the caller is limited, if any.
     pub(super) fn narrowed_to(&self) -> Option<&BTreeSet<Name>> {
         self.who.narrowed_to()
     }
 
-    /// Whether they are shown this machine and what is about it.
+    /// Whether the caller may see this VM and its records.
     pub(super) fn sees(&self, vm: &Vm) -> bool {
         self.who.sees(vm)
     }
 
-    /// Whether they are shown what is about a machine that may be gone: whoever is narrowed to some is not.
+    /// Like `sees`, for a VM that may be deleted. A caller that is limited to tags cannot see those.
     pub(super) fn sees_records_of(&self, vm: Option<&Vm>) -> bool {
         vm.map_or(self.narrowed_to().is_none(), |vm| self.sees(vm))
     }
 
-    /// Refuses the call when it may not be made on this machine; `None`: there is none of that name, which
-    /// whoever is narrowed to tags does not learn.
+    /// Authorizes the call for a VM. A caller that is limited to tags does not learn whether a missing VM (`None`)
+    /// exists.
     pub(super) fn may_touch(&self, vm: Option<&Vm>) -> Result<(), Status> {
         if self.narrowed_to().is_none() {
             return Ok(());
@@ -195,8 +192,7 @@ impl Principal {
         vm.map_or(Ok(()), |vm| self.may_touch(state.vms.get(&vm)))
     }
 
-    /// Refuses a machine that they may not create: without one of their tags, or with files of the host that
-    /// only an admin may name.
+    /// Refuses a specification that lacks the caller's tags, or names host files that only an admin may use.
     pub(super) fn may_create<'p>(
         &self,
         state: &ClusterState,
@@ -234,7 +230,7 @@ impl Principal {
     }
 }
 
-/// Who calls, and what they showed for it.
+/// Identifies the caller, and returns its access token if it sent one.
 fn who(
     caller: &Caller,
     metadata: &MetadataMap,
@@ -251,7 +247,7 @@ fn who(
     let who = match &caller.shown {
         Credential::Local { uid } => Who::Local { uid: *uid },
         Credential::Node(identity) => match text(FOR_LOCAL).map(str::parse) {
-            // A voter holds the log and could write into it what it wants; its word is taken.
+            // Trust a voter's claim, because it could write to the log anyway.
             Some(Ok(uid)) if may_lead(identity.node) => Who::Local { uid },
             _ => Who::Node(identity.node),
         },
@@ -293,7 +289,7 @@ fn refuse(principal: &Principal, denied: &trust::Denied) -> Status {
     }
 }
 
-/// Tags as they were asked for.
+/// Parses the tags of a request.
 pub(super) fn tags(texts: &[String]) -> Result<BTreeSet<Name>, Status> {
     texts
         .iter()

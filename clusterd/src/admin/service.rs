@@ -51,7 +51,6 @@ pub struct AdminService {
 }
 
 impl AdminService {
-    /// The API of that node.
     pub fn new(backend: Arc<dyn Backend>) -> AdminService {
         AdminService {
             backend,
@@ -177,8 +176,8 @@ impl AdminService {
         })
     }
 
-    /// What the log answered to this very request before. Then nothing is looked at and nothing done again: what was true
-    /// then may be otherwise by now.
+    /// Returns the log's earlier answer if this request is a retry. Handlers then skip their checks, because the state
+    /// may have changed.
     pub(super) fn answered(
         &self,
         change: &ChangeRequest<'_>,
@@ -245,7 +244,7 @@ pub(super) struct ChangeRequest<'a> {
     pub(super) reason: String,
 }
 
-/// Parses what every change carries.
+/// Validates the metadata that every change carries.
 pub(super) fn parse_change(
     principal: &Principal,
     change: Option<Change>,
@@ -267,13 +266,12 @@ pub(super) fn parse_change(
     Ok(ChangeRequest {
         principal,
         request: format!("{}/{}", trust::ASKED, change.request_id),
-        // Who proved to be somebody is that one, whatever the request says.
+        // An authenticated name overrides the one in the request.
         actor: principal.name(&change.actor),
         reason: change.reason,
     })
 }
 
-/// The node of that name.
 pub(super) fn node_named<'s>(state: &'s ClusterState, text: &str) -> Result<&'s Node, Status> {
     let name = name(text.strip_prefix("node/").unwrap_or(text))?;
     state
@@ -281,7 +279,7 @@ pub(super) fn node_named<'s>(state: &'s ClusterState, text: &str) -> Result<&'s 
         .ok_or_else(|| not_found(state, "node", name.as_str()))
 }
 
-/// The machine of that name.
+/// Looks up a VM, and checks that the caller may access it.
 pub(super) fn vm_named<'s>(
     principal: &Principal,
     state: &'s ClusterState,
@@ -293,7 +291,6 @@ pub(super) fn vm_named<'s>(
     vm.ok_or_else(|| not_found(state, "vm", text))
 }
 
-/// The volume of that name.
 pub(super) fn volume_named<'s>(state: &'s ClusterState, text: &str) -> Result<&'s Volume, Status> {
     let name = name(text.strip_prefix("volume/").unwrap_or(text))?;
     state
@@ -301,7 +298,7 @@ pub(super) fn volume_named<'s>(state: &'s ClusterState, text: &str) -> Result<&'
         .ok_or_else(|| not_found(state, "volume", name.as_str()))
 }
 
-/// The migration with that id.
+/// Looks up a migration, and checks that the caller may access its VM.
 pub(super) fn migration_named<'s>(
     principal: &Principal,
     state: &'s ClusterState,
@@ -313,7 +310,7 @@ pub(super) fn migration_named<'s>(
     migration.ok_or_else(|| not_found(state, "migration", text))
 }
 
-/// An answer, with the word that no majority confirmed it, if none did.
+/// Marks the response as stale if no quorum confirmed it.
 pub(super) fn answer<T>(reply: T, unconfirmed_since_ms: Option<u64>) -> Response<T> {
     let mut response = Response::new(reply);
     if let Some(since_ms) = unconfirmed_since_ms {
@@ -324,14 +321,14 @@ pub(super) fn answer<T>(reply: T, unconfirmed_since_ms: Option<u64>) -> Response
     response
 }
 
-/// Writes the methods that only hand on.
+/// Generates the RPC methods that authenticate a call and pass it to its handler.
 macro_rules! delegate_rpcs {
     ($($method:ident($request:ty) -> $reply:ty;)*) => {
         #[tonic::async_trait]
         impl Admin for AdminService {
             $(
                 async fn $method(&self, request: Request<$request>) -> Result<Response<$reply>, Status> {
-                    // A call's request is called after it.
+                    // Each request message is named after its call.
                     let name = stringify!($request).trim_end_matches("Request");
                     let principal = self.principal(name, &request).await?.with_content(request.get_ref());
                     let since = self.unconfirmed(name, &request).await?;

@@ -10,26 +10,25 @@ use crate::host::retries::Retry;
 /// The soft state of every node that has sent a heartbeat recently.
 #[derive(Clone, Debug, Default)]
 pub struct SoftState {
-    /// By node.
     pub nodes: BTreeMap<NodeId, NodeSoftState>,
-    /// Why the leader's part of it is missing: then nothing is known of any other node.
+    /// The reason that the leader's reports, and so all other nodes, are missing.
     pub unknown: Option<String>,
 }
 
 /// The soft state of one node.
 #[derive(Clone, Debug, Default)]
 pub struct NodeSoftState {
-    /// Its monitors as they last reported.
+    /// The monitors' last reported statuses.
     pub monitors: Vec<MonitorStatus>,
-    /// What is left of its lease, ms; unknown away from the leader.
+    /// The remaining lease time, if known.
     pub lease_left_ms: Option<i64>,
-    /// The least time that was left at a renewal lately, ms.
+    /// The lease time that was left at the last renewal.
     pub lease_slack_ms: Option<i64>,
-    /// Processor load, 0 to 1 of what it offers.
+    /// The CPU load, where 1 is all offered CPUs.
     pub cpu_load: f64,
-    /// It has missed renewals but is not counted as lost yet.
+    /// Whether the node has missed renewals but is not yet lost.
     pub suspect: bool,
-    /// It is suspect although its heartbeats arrive.
+    /// Whether the node is suspect although its heartbeats arrive.
     pub cannot_renew: bool,
     /// Operations that keep failing.
     pub retries: Vec<Retry>,
@@ -82,14 +81,14 @@ impl SoftState {
         f64::from(milli) / 1_000.0 / f64::from(vm.spec.vcpus.max(1))
     }
 
-    /// The monitor of a machine on a node.
+    /// The monitor of a VM on a node.
     pub fn monitor(&self, node: NodeId, vm: VmId) -> Option<&MonitorStatus> {
         self.nodes
             .get(&node)?
             .monitors
             .iter()
             .filter(|monitor| monitor.vm_id == vm.0)
-            // While disks move to other volumes of the node, one is on its way in beside the one that runs.
+            // A storage migration within the node has a second, incoming monitor.
             .max_by_key(|monitor| {
                 let arrives = matches!(monitor.phase(), Phase::Incoming | Phase::Complete);
                 (!arrives, monitor.token)
@@ -117,7 +116,7 @@ impl SoftState {
         ))
     }
 
-    /// Why a machine's guest waits for its storage, with the volume's name in place of its address.
+    /// Explains why a guest is waiting for storage, with volume names in place of URLs.
     pub fn storage_says(&self, state: &ClusterState, vm: &Vm) -> Option<String> {
         let monitor = self.monitor(vm.ownership.owner?, vm.id)?;
         let volumes = vm

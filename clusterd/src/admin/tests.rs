@@ -35,7 +35,7 @@ use crate::trust::Prepared;
 
 struct FakeBackend {
     state: watch::Sender<Arc<ClusterState>>,
-    /// What the leader tells, or why it does not.
+    /// The leader's reply.
     observed: Result<Observed, String>,
 }
 
@@ -229,7 +229,7 @@ fn cluster() -> ClusterState {
             },
         },
     );
-    // Alike in all but who they are.
+    // The other nodes differ only in ID and name.
     for number in [2, 3] {
         let node = Node {
             id: NodeId(number),
@@ -372,8 +372,8 @@ fn code(status: &Status) -> (Code, &str) {
 }
 
 #[tokio::test]
-async fn a_dry_run_and_a_move_without_a_destination_know_what_the_leader_knows() {
-    // Of two alike the older is taken, unless it is known that the volume is down there.
+async fn plans_use_the_leaders_reports() {
+    // The older of two equal nodes wins, unless it cannot reach the volume.
     for (observed, expected) in [(Observed::default(), "n2"), (volume_down_at_2(), "n3")] {
         let service = api(cluster(), Ok(observed));
         let plan = Admin::node_drain(&service, drain(true)).await.unwrap();
@@ -393,7 +393,7 @@ async fn a_dry_run_and_a_move_without_a_destination_know_what_the_leader_knows()
 }
 
 #[tokio::test]
-async fn a_plan_that_would_not_be_the_leaders_is_not_made() {
+async fn plans_fail_without_the_leaders_reports() {
     let service = api(cluster(), unknown());
     let expected = (Code::Unavailable, "E-NOREPORTS");
     let refused = Admin::node_drain(&service, drain(true)).await.unwrap_err();
@@ -419,7 +419,7 @@ async fn a_plan_that_would_not_be_the_leaders_is_not_made() {
 }
 
 #[tokio::test]
-async fn a_node_of_which_nothing_is_known_says_so() {
+async fn node_view_notes_missing_reports() {
     let list = async |observed| {
         let service = api(cluster(), observed);
         let list = Admin::node_list(&service, local(NodeListRequest::default())).await;
@@ -435,7 +435,7 @@ async fn a_node_of_which_nothing_is_known_says_so() {
 #[tokio::test]
 async fn uncordon_leaves_the_return_to_the_leaders_planner() {
     let mut state = cluster();
-    // As a drain leaves them: empty, and the machine at home there.
+    // The state after a drain: the node is empty, and is still the VM's home.
     state.nodes.get_mut(&NodeId(3)).expect("a node").duty = cluster_model::Duty::Drained;
     for vm in state.vms.values_mut() {
         vm.home = Some(NodeId(3));
@@ -463,13 +463,13 @@ async fn uncordon_leaves_the_return_to_the_leaders_planner() {
 }
 
 #[tokio::test]
-async fn who_asks_decides_what_is_shown_in_any_task() {
+async fn principal_limits_views_in_any_task() {
     let service = api(cluster(), Ok(Observed::default()));
     // An unknown caller is refused during authentication, before there is a principal.
     let nobody = Request::new(VmListRequest::default());
     let refused = Admin::vm_list(&service, nobody).await.unwrap_err();
     assert_eq!(refused.code(), Code::Unauthenticated);
-    // The list of somebody narrowed to other machines is empty in a task of its own, too.
+    // The tag limit also applies in a separate task.
     let narrowed = |tag: &str| {
         let who = Who::Bearer(Bearer {
             token: "t".into(),
@@ -489,7 +489,7 @@ async fn who_asks_decides_what_is_shown_in_any_task() {
 }
 
 #[tokio::test]
-async fn an_export_waits_until_a_recovered_volume_has_been_measured() {
+async fn export_waits_for_volume_measurement() {
     let mut state = cluster();
     state.unmeasured_volumes = state.volumes.keys().copied().collect();
     let backend = Arc::new(FakeBackend {

@@ -19,7 +19,7 @@ use tonic::Status;
 
 use super::error::{invalid, not_found};
 
-/// An event with its objects under the names that people use.
+/// Describes an event, with names in place of IDs.
 pub fn event(state: &ClusterState, event: &Event) -> EventView {
     let why = event.why.as_ref();
     EventView {
@@ -53,7 +53,7 @@ pub fn severity(severity: Severity) -> &'static str {
     }
 }
 
-/// An object as people write it: `vm/db-1`.
+/// Formats an object as users write it, such as `vm/db-1`.
 pub fn object_label(state: &ClusterState, object: Object) -> String {
     match object {
         Object::Cluster => "cluster".into(),
@@ -70,11 +70,8 @@ pub fn object_label(state: &ClusterState, object: Object) -> String {
     }
 }
 
-/// The object that a person means by `vm/db-1`, `node/n1`, `volume/vol-a`, `migration/m-12`, `cluster`, or a
-/// bare name: a machine's, else a node's, a migration's, a volume's.
-///
-/// # Errors
-/// There is none; says what was probably meant.
+/// Parses `vm/db-1`, `node/n1`, `volume/vol-a`, `migration/m-12` or `cluster`. A bare name is tried as a VM, node,
+/// migration and volume, in that order.
 pub fn parse_object(state: &ClusterState, text: &str) -> Result<Object, Status> {
     if text == "cluster" {
         return Ok(Object::Cluster);
@@ -113,7 +110,7 @@ pub fn parse_object(state: &ClusterState, text: &str) -> Result<Object, Status> 
     found.ok_or_else(|| not_found(state, kind, name))
 }
 
-/// The machine of that name, or numbered `vm-12`.
+/// The VM of that name, or numbered `vm-12`.
 pub fn vm_named<'s>(state: &'s ClusterState, text: &str) -> Option<&'s Vm> {
     let by_name = Name::new(text).ok().and_then(|name| state.vm_named(&name));
     by_name.or_else(|| {

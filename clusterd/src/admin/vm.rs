@@ -1,4 +1,4 @@
-//! API calls that create, start, stop, delete and migrate VMs, and attach to their consoles.
+//! API calls that create, list, start, stop and delete VMs. The submodules have the other calls for VMs.
 
 mod console;
 pub(super) mod definitions;
@@ -187,8 +187,8 @@ impl AdminService {
         principal: &Principal,
         request: VmStopRequest,
     ) -> Result<VmReply, Status> {
-        // The monitor stops the processors, then drains and flushes the disks; forced, it does not wait
-        // for them: the way out where the storage does not answer.
+        // The monitor stops the vCPUs, and then drains and flushes the disks. A forced stop skips that wait, which is
+        // the remedy for hung storage.
         let change = parse_change(principal, request.change)?;
         let state = self.cluster_state()?;
         if let Some(timeout_s) = request.timeout_s
@@ -225,7 +225,7 @@ impl AdminService {
             let state = self.cluster_state()?;
             return match vm_named(change.principal, &state, text) {
                 Ok(vm) => self.vm_reply(vm.id).await,
-                // It did as it was told then, and is gone since.
+                // The original request succeeded, and the VM has since been deleted.
                 Err(_) => Ok(VmReply::default()),
             };
         }
@@ -276,7 +276,7 @@ impl AdminService {
                 ),
             ));
         }
-        // Its files are deleted by whoever reaches their volumes, when they can be reached.
+        // A node deletes the files later, once it reaches their volumes.
         let command = Command::DeleteVm {
             vm: vm.id,
             keep_disks: request.keep_disks,

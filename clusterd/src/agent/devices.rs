@@ -1,4 +1,5 @@
-//! Performs the steps that change a running VM's devices: hot-plugging, and storage moves in place.
+//! Performs the agent's steps that change a running VM's devices: hot-plugging, and storage moves *in place*, in which
+//! the VM's monitor copies its disks to another volume without migrating the guest.
 
 use cluster_model::replicated::state::Device;
 use cluster_model::{MigrationId, Token, Vm, VmId};
@@ -11,7 +12,7 @@ use crate::host::monitor_config;
 use crate::host::monitors::CopyTargets;
 
 impl Executor {
-    /// The devices in a VM's record, as its monitor is told them.
+    /// Converts the devices in a VM's record to the monitor's format.
     pub(super) fn devices(&self, vm: &Vm) -> Result<MachineDevices, StepError> {
         let bridges = &self.context.me.config.bridges;
         Ok(monitor_config::devices(

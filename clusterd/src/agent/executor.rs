@@ -1,4 +1,10 @@
-//! Performs the steps of the agent's flows. Each step is one call; `cluster_model::node::flow` decides which comes next.
+//! Performs the steps of the agent's flows. Each step is one call; `cluster_model::node::flow` decides which comes
+//! next.
+//!
+//! A *flow* carries out the agent's decisions (*acts*) for one VM, such as a start or one side of a migration. To run a
+//! guest, it *claims* the disks for a fencing token, *confirms* with a quorum that the token is current, and delivers a
+//! *run permit* to the VM's monitor process. This module makes no such decision and cannot create a permit. Steps
+//! identify monitors by their *nonce*, a random ID.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -22,13 +28,13 @@ use crate::host::monitors::{self, Monitor};
 use crate::host::retries::Subject;
 use crate::host::watchdog::WatchedCall;
 
-/// How long a monitor that is ended may take to say what it measured.
+/// The time for a monitor to report its migration statistics before it is stopped.
 const FINAL_STATUS_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// How far above a foreign token the next one begins at most.
+/// The largest random gap between a foreign token on a disk and the next token.
 const TOKEN_GAP_MAX: u32 = 1 << 20;
 
-/// Carries out one flow to its end. What the agent takes in comes after the flow's pause.
+/// Runs a flow to its end, including its final pause.
 pub(super) async fn run(context: AgentContext, mut flow: Flow) -> Ended {
     // Success does not clear a failure, because a re-key succeeds between two failed starts. It expires when the flows stop.
     let (retries, subject) = (context.host.retries.clone(), Subject::Vm(flow.vm()));
@@ -70,13 +76,13 @@ pub(super) async fn run(context: AgentContext, mut flow: Flow) -> Ended {
     }
 }
 
-/// One flow's means.
+/// The resources of one flow.
 pub(super) struct Executor {
     pub(super) context: AgentContext,
     /// The state that the acts were decided in.
     pub(super) state: Arc<ClusterState>,
     building: Option<JoinHandle<Result<Monitor, StepError>>>,
-    /// Since when a destination is asked whether it is ready.
+    /// Set while the flow polls a migration's destination.
     pub(super) asked_ready: Option<ReadinessTimer>,
 }
 
@@ -98,7 +104,7 @@ impl Executor {
         }
     }
 
-    /// Carries out one step. When it returns, the state and the monitors show what it did.
+    /// Performs one step. On return, the state and the monitor table show its effects.
     async fn step(&mut self, act: Option<&Act>, step: Step) -> Result<Answer, StepError> {
         let context = self.context.clone();
         match step {
@@ -256,7 +262,8 @@ impl Executor {
         self.state.vms.get(&vm).ok_or(StepError::NoVm { vm })
     }
 
-    /// Puts the next part of a VM's disks back. What the log says of its snapshots has changed since this flow was decided.
+    /// Reverts the next part of a VM's disks. Uses the latest state, because the snapshots have changed since the flow
+    /// began.
     async fn revert(
         &self,
         vm: VmId,
@@ -335,7 +342,7 @@ impl Executor {
         Ok(kept?)
     }
 
-    /// A machine on the disks that it has after that migration.
+    /// Returns the VM's record with the disks that it will have after the incoming migration.
     pub(super) fn received(
         &self,
         vm: VmId,
@@ -355,7 +362,7 @@ impl Executor {
         )
     }
 
-    /// Proposes a command of this node's own; the failpoints stand around those that a cutover may race with.
+    /// Proposes a command as this node. Failpoints surround the cutover and the abort, which can race.
     pub(super) async fn propose(
         &self,
         act: Option<&Act>,
@@ -459,16 +466,15 @@ impl Executor {
             incoming,
         )?;
         let monitors = self.context.host.monitors.clone();
-        // A task of its own, which does not end with its flow: broken off in the middle it would leave a process that
-        // no table has until this daemon starts again. Whatever it makes comes into the table, and a monitor there
-        // that no flow waits for is ended by the next look ("left over").
+        // The task outlives its flow, because cancelling it could leave a process untracked until the daemon restarts.
+        // The monitor always enters the table, and the agent's next pass stops it if no flow needs it.
         self.building = Some(tokio::spawn(async move {
             Ok(monitors.spawn(&name, file, migration.is_some()).await?)
         }));
         Ok(())
     }
 
-    /// Uses the permit up; when it returns, the monitor's entry shows what came of it.
+    /// Delivers a run permit. On return, the monitor table shows the result.
     async fn use_permit(
         &self,
         act: Option<&Act>,
@@ -510,7 +516,7 @@ impl Executor {
         Ok(self.context.host.monitors.end(nonce, why).await?)
     }
 
-    /// A source's measurements go with its process; its summary still needs them.
+    /// Saves a source monitor's statistics before it exits, for the migration's summary.
     async fn keep_measurements(&self, monitor: &Monitor) {
         let described = tokio::time::timeout(FINAL_STATUS_TIMEOUT, monitor.describe()).await;
         let status = described.ok().and_then(Result::ok);
@@ -524,7 +530,7 @@ impl Executor {
     }
 }
 
-/// The numbers of the disks that go along with a machine that moves.
+/// Returns the indexes of the disks that a migration copies, given the VM as it will be received.
 pub(super) fn copied_disks(vm: &Vm) -> impl Iterator<Item = usize> + '_ {
     let disks = vm.disks.iter().enumerate();
     disks

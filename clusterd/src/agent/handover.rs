@@ -1,6 +1,8 @@
 //! Sets up a live migration: chooses a port, waits for the destination and starts the source.
 //!
-//! The two monitors also receive each other's certificate fingerprints here, and accept no other peer.
+//! The agent's executor calls these steps after the log has started the migration. Memory then flows directly between
+//! the VM's two monitor processes. They receive each other's certificate fingerprints here, and accept no other peer.
+//! The source also presents the *ticket*, a secret from the migration's record. No step here changes the VM's owner.
 
 use std::net::{SocketAddr, TcpListener};
 use std::time::{Duration, Instant, SystemTime};
@@ -21,7 +23,7 @@ use super::step_error::StepError;
 use crate::config::ADDRESSES_MAX;
 use crate::host::networks::{addresses_on, ways_to};
 
-/// How long one question to the destination may take.
+/// The timeout of one readiness request.
 const ASK_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Executor {
@@ -40,7 +42,7 @@ impl Executor {
         self.remote_end(id).is_none() && (vm.pc().is_none() || is_wanted)
     }
 
-    /// The ticket of a migration under way.
+    /// Returns the ticket of an active migration.
     pub(super) fn ticket(&self, id: MigrationId) -> Option<&str> {
         match &self.migration(id)?.state {
             MigrationState::Active { ticket, .. } => Some(ticket),
@@ -50,7 +52,7 @@ impl Executor {
         }
     }
 
-    /// Where a memory stream is accepted: each of this node's addresses for it, on a port that none of its monitors was given.
+    /// Chooses the addresses for an incoming migration, with one port that is free on all of them.
     pub(super) fn free_addresses(&self) -> Result<Vec<SocketAddr>, StepError> {
         let config = &self.context.me.config;
         let networks = self.state.migration_networks();
@@ -69,7 +71,7 @@ impl Executor {
             .flat_map(|monitor| monitor.status.incoming_addresses.clone())
             .filter_map(|address| address.rsplit_once(':')?.1.parse().ok())
             .collect();
-        // Begun at another port each time: two migrations that start together rarely meet.
+        // Start at a random port, so that concurrent migrations rarely collide.
         let ports = config.migration_ports;
         let count = usize::from(ports.last - ports.first) + 1;
         let first = rand::random_range(0..count);
@@ -167,8 +169,7 @@ impl Executor {
         )
     }
 
-    /// Records how long the destination was asked, as soon as the flow goes on to something else: it is ready, or it
-    /// was given up.
+    /// Traces the wait for the destination, once the flow has stopped polling it.
     pub(super) fn note_asked(&mut self, next: &Next) {
         let name = match next {
             Next::Do(
@@ -226,7 +227,7 @@ impl Executor {
         Ok(offered)
     }
 
-    /// Has our monitor send to theirs.
+    /// Makes the source monitor start sending to the destination monitor.
     pub(super) async fn send(
         &self,
         nonce: u64,

@@ -1,4 +1,7 @@
-//! Performs the steps of a move from another cluster: copying a stopped VM, and asking for the commit.
+//! Performs the agent's steps for a move from another cluster: copying a stopped VM, and asking for the commit.
+//!
+//! The source cluster's log decides whether the move commits or aborts. This node asks for a commit only after it has
+//! claimed the disks for its fencing token, and never assumes the answer, so the VM cannot run in both clusters.
 
 use cluster_model::remote::protocol::{self, Outgoing};
 use cluster_model::remote::{RemoteCommand, Request, Response};

@@ -1,5 +1,7 @@
-//! Divides the node's migration bandwidth among its outgoing migrations. The shares change with the setting, and
-//! whenever a migration starts or ends.
+//! Divides the node's migration bandwidth among its outgoing migrations.
+//!
+//! The shares change with the setting, and whenever a migration starts or ends. The agent therefore compares them with
+//! the monitors' reported limits in every pass.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -9,15 +11,14 @@ use tokio::task::JoinSet;
 
 use crate::host::monitors::Table;
 
-/// A monitor that has not done what it was asked is asked again after so long.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// What each monitor was last asked to keep to, bytes a second, and when.
+/// The last requested limit in bytes per second and its time, by monitor nonce.
 #[derive(Debug, Default)]
 pub(super) struct Limits(BTreeMap<u64, (u64, Instant)>);
 
 impl Limits {
-    /// Looks at all of them.
+    /// Sends a new limit to each source monitor whose share has changed.
     pub(super) fn look(
         &mut self,
         me: NodeId,

@@ -1,15 +1,17 @@
-//! Delivers a run permit to its monitor, which consumes it. Only `cluster_model::node::flow` creates permits, from a claim, a
-//! confirmation and the applied entry (rule R7).
+//! Delivers a run permit to a VM's monitor process. This is the only way to start or resume a guest.
+//!
+//! The agent's executor calls it. Only `cluster_model::node::flow` can create a permit, from three proofs: an applied
+//! entry gives this node the VM, its disks are claimed for the fencing token, and a quorum confirmed that the token is
+//! current.
 
 use cluster_model::ownership::permit::RunPermit;
 use proto::monitor as wire;
 
 use crate::host::monitors::{Monitor, MonitorError};
 
-/// Uses the permit up: the monitor lets its guest run. `session` is the entry by which this life of `clusterd` registered.
+/// Consumes the permit and lets the guest run. `session` lets the monitor reject calls from an earlier daemon.
 ///
-/// # Errors
-/// What the monitor says; whether the guest runs is then known from its next status only.
+/// After an error, only the monitor's next status shows whether the guest runs.
 pub async fn send(
     permit: RunPermit,
     session: u64,

@@ -1,4 +1,7 @@
 //! Reports a finished migration: the destination fetches the source's measurements and proposes the summary.
+//!
+//! The agent runs this step after the guest has resumed. A missing source only leaves the statistics incomplete. In a
+//! move *in place*, one monitor copied the disks, so it provides the figures of both sides.
 
 use std::time::{Duration, SystemTime};
 
@@ -14,13 +17,13 @@ use super::summary::{is_whole, put_together, used_transport};
 use crate::remote::client::{exchange, node_client};
 use crate::remote::keys;
 
-/// The source is asked this often for what it measured; it may be gone.
+/// Attempts are limited because the source may have failed.
 const ASK_TRIES: u32 = 5;
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 const ASK_PAUSE: Duration = Duration::from_millis(100);
 
 impl Executor {
-    /// Destination: puts the measurements together and hands them to the log.
+    /// Combines both sides' measurements and records the summary in the log.
     pub(super) async fn report(&self, vm: VmId, id: MigrationId) -> Result<(), StepError> {
         let Some(migration) = self.migration(id) else {
             return Ok(());
@@ -43,7 +46,7 @@ impl Executor {
             let used = |source| used_transport(source, migration.options.transport, is_qemu);
             summary.transport = source.as_ref().and_then(used);
         }
-        // When the guest ran, on the wall's clock.
+        // Convert the time at which the guest resumed to wall time.
         let running_ns = progress.timings.map_or(0, |timings| timings.running_ns);
         let ago_ns = self
             .context
@@ -76,7 +79,7 @@ impl Executor {
         self.propose(None, command).await
     }
 
-    /// What this node's monitor measured: also when its last word has not come by itself yet.
+    /// Returns the local monitor's measurements, and fetches them if its final report has not arrived yet.
     async fn own_progress(&self, vm: VmId, id: MigrationId) -> wire::MigrationProgress {
         let monitors = &self.context.host.monitors;
         let in_place = self

@@ -12,7 +12,6 @@ use crate::log::CommandError;
 use crate::raft::ReadError;
 use crate::remote::files::FetchError;
 
-/// Why a step was not carried out.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum StepError {
     #[error("the command was not applied: {0}")]
@@ -56,7 +55,7 @@ pub(super) enum StepError {
 }
 
 impl StepError {
-    /// What it means to the flow.
+    /// Classifies the error, which determines how the flow reacts.
     pub(super) fn failure(&self) -> Failure {
         let kind = match self {
             StepError::Broker(BrokerError::Burnt { .. }) => FailureKind::Burnt,

@@ -1,4 +1,8 @@
-//! Combines the source's and the destination's measurements into a migration summary.
+//! Combines the source's and the destination's measurements into a migration summary, which the destination logs.
+//!
+//! The downtime (`blackout` in field names) begins on one host and ends on another, whose clocks cannot be compared. It
+//! is therefore split at *quiet*, the source's message that the guest is paused and its disks are flushed. Each side
+//! measures its own part.
 
 use cluster_model::migration::summary::{MigrationSummary, Part, Round};
 use cluster_model::{MigrationId, Transport};
@@ -8,10 +12,10 @@ use crate::host::monitors::Monitors;
 use crate::log::Log;
 use crate::member::{Handover, Measurements};
 
-/// Rounds that go into the log; the last ones tell how the copying ended.
+/// Only the last rounds are logged, because they show how the copy ended.
 const ROUNDS_MAX: usize = 40;
 
-/// Puts the two sides of a migration together; `same_host`: their monotonic clocks are one.
+/// Builds the summary. `same_host` means that both sides share a monotonic clock.
 pub fn put_together(
     source: Option<&wire::MigrationProgress>,
     destination: &wire::MigrationProgress,
@@ -41,7 +45,7 @@ pub fn put_together(
     let skipped = source.rounds.len().saturating_sub(ROUNDS_MAX);
     summary.rounds = source.rounds.iter().skip(skipped).map(round).collect();
     let drain = us_between(here.vcpus_stopped_ns, here.quiet_ns);
-    // The moment of quiet on the clock that the rest is counted on.
+    // The time of *quiet* on the destination's clock.
     let quiet_ns = if same_host {
         here.quiet_ns
     } else {
@@ -56,7 +60,7 @@ pub fn put_together(
         ("resume", there.running_ns),
     ];
     for (name, at_ns) in steps {
-        // What was through before its predecessor took nothing on the critical path.
+        // A step that finished before its predecessor adds nothing to the critical path.
         parts.push((name, us_between(last_ns, at_ns)));
         last_ns = last_ns.max(at_ns);
     }
@@ -95,13 +99,13 @@ pub(crate) fn used_transport(
     })
 }
 
-/// Whether a source's figures are whole: its guest has stopped, and it has said *quiet*.
+/// Whether a source's figures are final: its guest is paused, and it has sent *quiet*.
 pub fn is_whole(source: &wire::MigrationProgress) -> bool {
     let timings = source.timings.as_ref();
     timings.is_some_and(|timings| timings.vcpus_stopped_ns != 0 && timings.quiet_ns != 0)
 }
 
-/// What the source of a migration measured here, as far as this node knows: of its monitor's life, or of its end.
+/// Returns this node's measurements as a migration's source, from its running monitor or from those saved at its exit.
 pub async fn of_source(
     log: &Log,
     monitors: &Monitors,
@@ -125,7 +129,7 @@ pub async fn of_source(
     let known = state.migrations.get(&id);
     let over = known.is_some_and(|known| !known.is_open());
     match running() {
-        // Its last word is on its way here: the migration has ended, and who asks wants the whole of it.
+        // The migration has ended, but the monitor's final report has not arrived yet.
         Some((nonce, progress)) if over && !is_whole(&progress) => {
             monitors.refresh(nonce).await;
         }
@@ -138,7 +142,7 @@ pub async fn of_source(
     }
 }
 
-/// From one moment to the next, µs; 0 when one is not known or they are in the other order.
+/// Returns the interval, or 0 if either time is unknown or their order is reversed.
 fn us_between(from_ns: u64, to_ns: u64) -> u64 {
     if from_ns == 0 {
         0
@@ -196,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn on_one_host_the_parts_add_up_to_the_blackout() {
+    fn parts_add_up_to_the_downtime() {
         let (source, destination, handover) = both();
         let summary = put_together(Some(&source), &destination, &handover, true);
         assert_eq!(summary.blackout_us, 17_000);
@@ -217,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn on_two_hosts_each_side_counts_on_its_own_clock() {
+    fn clocks_of_two_hosts_are_not_compared() {
         let (mut source, destination, handover) = both();
         let timings = source.timings.as_mut().unwrap();
         for at in [
@@ -235,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn a_source_is_whole_when_it_has_said_quiet() {
+    fn source_figures_are_final_after_quiet() {
         let (mut source, ..) = both();
         assert!(is_whole(&source));
         source.timings.as_mut().unwrap().quiet_ns = 0;
@@ -245,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dead_source_leaves_the_blackout_unknown() {
+    fn dead_source_leaves_downtime_unknown() {
         let (_, destination, handover) = both();
         let summary = put_together(None, &destination, &handover, true);
         assert_eq!(summary.blackout_us, 0);

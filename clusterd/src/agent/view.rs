@@ -104,11 +104,11 @@ pub(super) fn monitor_view(
 
 fn side(me: NodeId, state: &ClusterState, monitor: &Monitor, id: MigrationId) -> Side {
     match state.migrations.get(&id) {
-        // Where disks move to other volumes of this node, both sides are here.
+        // A storage migration within one node has both sides here.
         Some(migration) if migration.to == me && migration.from != me => Side::Destination,
         Some(migration) if migration.to == me && monitor.incoming == Some(id) => Side::Destination,
         Some(_) => Side::Source,
-        // Not applied here yet, or forgotten: it receives what it was started to receive.
+        // The record is not applied yet or was pruned, so rely on how the monitor was started.
         None if monitor.incoming == Some(id) => Side::Destination,
         None => Side::Source,
     }
@@ -116,7 +116,7 @@ fn side(me: NodeId, state: &ClusterState, monitor: &Monitor, id: MigrationId) ->
 
 fn phase(phase: wire::Phase) -> MonitorPhase {
     match phase {
-        // Before it knows better itself, it is not yet permitted.
+        // A monitor that reports no phase has no run permit yet.
         wire::Phase::Unspecified | wire::Phase::Ready => MonitorPhase::Ready,
         wire::Phase::Running => MonitorPhase::Running,
         wire::Phase::Frozen => MonitorPhase::Frozen,

@@ -11,7 +11,7 @@ use crate::clock::Clock;
 use crate::host::broker::{Broker, BrokerError};
 use crate::log::Log;
 
-/// The volume that is set, if the cluster has it still.
+/// Returns the configured backup volume, if it still exists.
 fn volume(state: &ClusterState) -> Option<&Volume> {
     let set = &state.settings.backup_volume;
     let mut volumes = state.volumes.values();
@@ -26,7 +26,7 @@ async fn ask(
     remove: Vec<String>,
 ) -> Result<Vec<Listed>, BrokerError> {
     let kept = broker.keep_backups(state, volume, add, remove).await?;
-    // What has another name is somebody else's, and stays.
+    // Files with other names are not ours to remove.
     let kept = kept.into_iter().filter_map(|(name, bytes)| {
         Some(Listed {
             at_ms: written_at(&name).filter(|_| name.ends_with(SUFFIX))?,
@@ -37,11 +37,7 @@ async fn ask(
     Ok(kept.collect())
 }
 
-/// Copies a backup of this node there, and removes the oldest beyond those that are kept. Answers with the volume's name,
-/// or `None` where no volume is set.
-///
-/// # Errors
-/// When the volume does not take it.
+/// Copies a backup to the volume and prunes old ones. Returns the volume's name, or `None` if none is configured.
 pub async fn put(
     broker: &Broker,
     state: &ClusterState,
@@ -60,9 +56,9 @@ pub async fn put(
     Ok(Some(volume.name.to_string()))
 }
 
-/// Sees to it while this node leads, so that one node does: each backup there is this node's newest.
+/// Copies this node's newest backup when one is due. Only the leader does this, so the volume has one writer.
 pub async fn keep(backups: Backups, log: Log, broker: Broker, clock: Clock) {
-    // Since when it has failed, of the monotonic clock.
+    // The start of the current series of failures.
     let mut failing: Option<Instant> = None;
     loop {
         tokio::time::sleep(POLL_INTERVAL + Duration::from_secs(5)).await;

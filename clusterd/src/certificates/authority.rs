@@ -27,49 +27,40 @@ use serde::{Deserialize, Serialize};
 use super::sealed::{self, SealError};
 use super::{NoRandomness, RecoveryKey};
 
-/// A root's life.
 const ROOT_LIFE: Duration = Duration::from_secs(10 * 365 * DAY);
-/// By then an issuing key is to be replaced; the leader does so when a third of this is over.
+/// The lifetime of an issuing key. The leader replaces the key after a third of it.
 pub const ISSUING_LIFE: Duration = Duration::from_secs(90 * DAY);
-/// An intermediate CA made under a root that has ended, or is about to, is good for this long: time to replace the root.
-/// Who verifies a chain does not ask how old its anchor is (RFC 5280, section 6.1.1 (d)).
+/// The minimum lifetime of an intermediate CA, which leaves time to replace an expired root. Verifiers do not check the
+/// expiry of a trust anchor (RFC 5280, section 6.1.1 (d)).
 const GRACE: Duration = Duration::from_secs(90 * DAY);
-/// A node certificate's life; it is renewed at two thirds.
+/// The lifetime of a node certificate, which is renewed after two thirds of it.
 pub const NODE_LIFE: Duration = Duration::from_secs(7 * DAY);
-/// CAs' certificates are good from this long before they were made: what one host signs with a clock that is ahead
-/// must not cut all others off.
+/// CA certificates are backdated this far, so that a signer whose clock is ahead cannot lock out all other nodes.
 const CA_BACKDATED: Duration = Duration::from_secs(365 * DAY);
-/// Certificates are good from this long before they were made: hosts' wall clocks differ.
+/// Node certificates are backdated this far, because wall clocks differ.
 pub const BACKDATED: Duration = Duration::from_secs(DAY);
 const DAY: u64 = 24 * 3_600;
 /// An uncompressed point of P-256 (SEC 1, section 2.3.3), bytes.
 const PUBLIC_KEY_BYTES: usize = 65;
-/// CAs that may stand between a root and a node's certificate...
+/// The path length constraint of a root.
 const BELOW_ROOT: u8 = 2;
-/// ...and between an intermediate CA and one.
+/// The path length constraint of an intermediate CA.
 const BELOW_INTERMEDIATE: u8 = 1;
-/// What binds a sealed root key to its use.
+/// Binds an encrypted root key to its purpose.
 const ROOT_CONTEXT: &str = "baton root key";
 
-/// Why nothing was certified.
 #[derive(Debug, thiserror::Error)]
 pub enum AuthorityError {
-    /// The library refuses.
     #[error("cannot create a certificate: {0}")]
     Certificate(#[from] rcgen::Error),
-    /// No random numbers.
     #[error(transparent)]
     Random(#[from] NoRandomness),
-    /// The recovery key is another cluster's, or mistyped in a way that its check does not tell.
     #[error("the recovery key does not decrypt this cluster's root key: {0}")]
     Recovery(#[from] SealError),
-    /// The key is none.
     #[error("the public key is not an uncompressed point of P-256")]
     BadKey,
-    /// Nothing that vouches for the issuing key is good any more.
     #[error("the certificate authority has expired; run on one voter: clusterd recover-trust")]
     Ended,
-    /// The root's certificate cannot be read back.
     #[error(transparent)]
     Tls(#[from] proto::tls::TlsError),
 }
@@ -79,10 +70,7 @@ pub enum AuthorityError {
 pub struct PublicKey([u8; PUBLIC_KEY_BYTES]);
 
 impl PublicKey {
-    /// Reads it; whether the point is on the curve its first use tells.
-    ///
-    /// # Errors
-    /// When it has another form.
+    /// Checks the encoding. Only the key's first use checks that the point is on the curve.
     pub fn parse(bytes: &[u8]) -> Result<PublicKey, AuthorityError> {
         match <[u8; PUBLIC_KEY_BYTES]>::try_from(bytes) {
             Ok(point) if point[0] == 4 => Ok(PublicKey(point)),
@@ -90,20 +78,16 @@ impl PublicKey {
         }
     }
 
-    /// Of a key pair.
-    ///
-    /// # Errors
-    /// When the pair is of another kind.
+    /// Extracts the public key of a P-256 pair.
     pub fn of(key: &KeyPair) -> Result<PublicKey, AuthorityError> {
         PublicKey::parse(key.public_key_raw())
     }
 
-    /// As it is sent.
     pub fn bytes(&self) -> &[u8] {
         &self.0
     }
 
-    /// Its hash: what the log keeps of it.
+    /// Returns the hash by which the log identifies the key.
     pub fn hash(&self) -> Sha256 {
         Sha256(proto::tls::sha256(&self.0))
     }
@@ -119,10 +103,6 @@ impl PublicKeyData for PublicKey {
     }
 }
 
-/// A new key pair.
-///
-/// # Errors
-/// When the library cannot.
 pub fn new_key() -> Result<KeyPair, AuthorityError> {
     Ok(KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?)
 }
@@ -149,7 +129,7 @@ fn params(
     Ok(params)
 }
 
-/// What a CA's key is called: a part of its hash, so that two of one cluster are told apart.
+/// Names a CA by a prefix of its key's hash, which distinguishes the CAs of one cluster.
 fn key_name(key: &KeyPair) -> String {
     hex::encode(&proto::tls::sha256(key.public_key_raw())[..8])
 }
@@ -169,18 +149,14 @@ fn ca_params(
     Ok(params)
 }
 
-/// A root CA with its key, just made or just opened.
+/// A root CA with its decrypted key.
 pub struct RootKey {
     key: KeyPair,
-    /// Its certificate, its sealed key.
     pub root: Root,
 }
 
 impl RootKey {
-    /// Makes a root, its key sealed under `recovery`.
-    ///
-    /// # Errors
-    /// See [`AuthorityError`].
+    /// Creates a root, and encrypts its key with `recovery`.
     pub fn make(recovery: &RecoveryKey, now_ms: u64) -> Result<RootKey, AuthorityError> {
         let key = new_key()?;
         let certificate =
@@ -197,10 +173,7 @@ impl RootKey {
         Ok(RootKey { key, root })
     }
 
-    /// Opens a root's key.
-    ///
-    /// # Errors
-    /// When the recovery key is another one.
+    /// Decrypts a root's key.
     pub fn open(root: &Root, recovery: &RecoveryKey) -> Result<RootKey, AuthorityError> {
         let sealed = hex::decode(&root.sealed_key).map_err(|_| SealError)?;
         let der = recovery.sealing().open(ROOT_CONTEXT, &sealed)?;
@@ -210,10 +183,7 @@ impl RootKey {
         })
     }
 
-    /// Makes an intermediate CA under it, and the first issuing key under that.
-    ///
-    /// # Errors
-    /// See [`AuthorityError`].
+    /// Creates an intermediate CA and its first issuing key.
     pub fn issue(
         &self,
         generation: u64,
@@ -248,26 +218,25 @@ fn key_from_der(der: Vec<u8>) -> Result<KeyPair, AuthorityError> {
     )?)
 }
 
-/// The intermediate CA, which vouches for issuing keys. Kept and handed on with the issuing key.
+/// The CA that signs issuing keys. It is stored and transferred with the issuing key.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct IntermediateCa {
-    /// Its key, PKCS #8.
+    /// The private key, in PKCS #8.
     pub key_der: Vec<u8>,
-    /// Its certificate.
     pub certificate_pem: String,
-    /// When that ends, ms since the Unix epoch.
+    /// The certificate's expiry, since the Unix epoch.
     pub ends_at_ms: u64,
-    /// The root that it leads to.
+    /// The root certificate of the chain.
     pub root_pem: String,
 }
 
-/// The issuing CA with its key and what vouches for it: what a voter signs with.
+/// The key with which a voter signs node certificates, and its intermediate CA.
 pub struct IssuingKey {
     key: KeyPair,
     intermediate: KeyPair,
     above: IntermediateCa,
-    /// What the log says of it.
+    /// The key's record in the log.
     pub issuing: Issuing,
 }
 
@@ -285,9 +254,9 @@ impl std::fmt::Debug for IssuingKey {
 pub struct Certified {
     /// Leaf, issuing and intermediate CA, root, in PEM.
     pub chain_pem: String,
-    /// When the leaf ends, ms since the Unix epoch.
+    /// The leaf's expiry, since the Unix epoch.
     pub ends_at_ms: u64,
-    /// Of the issuing CA.
+    /// The issuing CA's generation.
     pub generation: u64,
 }
 
@@ -308,10 +277,7 @@ impl IssuingKey {
         IssuingKey::from_parts(issuing, key.serialize_der(), above)
     }
 
-    /// From its keys as they lie on a disk or came from another voter.
-    ///
-    /// # Errors
-    /// When a key cannot be read.
+    /// Rebuilds an issuer from stored or received keys.
     pub fn from_parts(
         issuing: Issuing,
         key_der: Vec<u8>,
@@ -326,25 +292,22 @@ impl IssuingKey {
     }
 
     /// The key of the next generation, under the same intermediate CA.
-    ///
-    /// # Errors
-    /// See [`AuthorityError`].
     pub fn successor(&self, made_by: NodeId, now_ms: u64) -> Result<IssuingKey, AuthorityError> {
         let generation = self.issuing.generation + 1;
         IssuingKey::make(self.above.clone(), generation, made_by, now_ms)
     }
 
-    /// Its key, PKCS #8: to be sealed, or given to another voter.
+    /// Returns the private key in PKCS #8, to be encrypted or sent to another voter.
     pub fn key_der(&self) -> Vec<u8> {
         self.key.serialize_der()
     }
 
-    /// What vouches for it; a secret as the key is.
+    /// Returns the intermediate CA, including its private key.
     pub fn above(&self) -> &IntermediateCa {
         &self.above
     }
 
-    /// The root that it leads to.
+    /// The root certificate of the chain.
     pub fn root_pem(&self) -> &str {
         &self.above.root_pem
     }
@@ -355,15 +318,12 @@ impl IssuingKey {
         self.key.public_key_raw() != self.intermediate.public_key_raw()
     }
 
-    /// Whether nothing that vouches for it is good any more.
+    /// Whether the intermediate CA has expired.
     pub fn has_ended(&self, now_ms: u64) -> bool {
         self.above.ends_at_ms <= now_ms
     }
 
-    /// Certifies that a node has a key.
-    ///
-    /// # Errors
-    /// See [`AuthorityError`].
+    /// Issues a node certificate.
     pub fn certify(
         &self,
         identity: &Identity,
@@ -374,9 +334,6 @@ impl IssuingKey {
     }
 
     /// Also certifies the node's DNS names and IP addresses.
-    ///
-    /// # Errors
-    /// See [`AuthorityError`].
     pub fn certify_named(
         &self,
         identity: &Identity,
@@ -387,10 +344,7 @@ impl IssuingKey {
         self.sign(identity, names, key, now_ms, NODE_LIFE)
     }
 
-    /// Certifies a node for another lifetime; a certificate does not outlive what vouches for it.
-    ///
-    /// # Errors
-    /// See [`AuthorityError`].
+    /// Issues a node certificate with a custom lifetime, limited by that of the intermediate CA.
     pub fn certify_for(
         &self,
         identity: &Identity,
@@ -459,7 +413,7 @@ impl IssuingKey {
     }
 }
 
-/// A voter's identity, for what is made before the log says who is who.
+/// Builds the identity for a node's certificate.
 pub fn identity(cluster: &str, node: NodeId, role: NodeRole) -> Identity {
     Identity {
         cluster: cluster.to_owned(),
@@ -479,7 +433,7 @@ mod tests {
     const NOW_MS: u64 = 1_764_000_000_000;
 
     #[test]
-    fn a_root_opens_with_its_own_recovery_key_only() {
+    fn root_needs_its_own_recovery_key() {
         let recovery = RecoveryKey::new().unwrap();
         let made = RootKey::make(&recovery, NOW_MS).unwrap();
         let opened = RootKey::open(&made.root, &recovery).unwrap();
@@ -489,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn an_issuer_put_together_from_its_key_signs_as_the_one_that_was_made() {
+    fn rebuilt_issuer_can_sign() {
         let root = RootKey::make(&RecoveryKey::new().unwrap(), NOW_MS).unwrap();
         let issuing = root.issue(1, NodeId(1), NOW_MS).unwrap();
         let again = IssuingKey::from_parts(
@@ -509,7 +463,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_that_was_off_for_a_year_certifies_its_nodes_in_full() {
+    fn issuer_works_after_a_year_offline() {
         let root = RootKey::make(&RecoveryKey::new().unwrap(), NOW_MS).unwrap();
         let issuing = root.issue(1, NodeId(1), NOW_MS).unwrap();
         let late_ms = issuing.issuing.ends_at_ms + 365 * DAY * 1_000;
@@ -521,7 +475,7 @@ mod tests {
     }
 
     #[test]
-    fn what_ends_with_the_root_is_begun_again_with_its_recovery_key() {
+    fn recovery_key_revives_an_expired_ca() {
         let recovery = RecoveryKey::new().unwrap();
         let made = RootKey::make(&recovery, NOW_MS).unwrap();
         let issuing = made.issue(1, NodeId(1), NOW_MS).unwrap();
@@ -534,13 +488,13 @@ mod tests {
         let again = opened.issue(2, NodeId(1), ended_ms).unwrap();
         let certified = again.certify(&identity, &public, ended_ms).unwrap();
         assert_eq!(certified.ends_at_ms, ended_ms + ms(NODE_LIFE));
-        // The successor of one that has ended has ended too.
+        // A successor shares the expired intermediate CA.
         let next = issuing.successor(NodeId(1), ended_ms).unwrap();
         assert!(next.has_ended(ended_ms) && !again.has_ended(ended_ms));
     }
 
     #[test]
-    fn what_is_not_a_point_is_no_key() {
+    fn malformed_public_key_is_refused() {
         for bad in [&[][..], &[4; 64], &[2; 65], &[4; 66]] {
             assert!(PublicKey::parse(bad).is_err());
         }

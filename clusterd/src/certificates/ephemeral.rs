@@ -7,7 +7,7 @@ use cluster_model::{NodeId, NodeRole};
 use super::authority::{IssuingKey, RootKey, identity, new_key};
 use super::{CertificateStore, CertificateStoreError, NodeCertificates, RecoveryKey};
 
-/// A certificate authority that nobody else believes.
+/// The certificate authority of a temporary cluster.
 #[derive(Debug)]
 pub struct Authority {
     issuing: IssuingKey,
@@ -15,10 +15,6 @@ pub struct Authority {
 }
 
 impl Authority {
-    /// A new one.
-    ///
-    /// # Errors
-    /// See [`CertificateStoreError`].
     pub fn new() -> Result<Authority, CertificateStoreError> {
         let now_ms = now_ms();
         let recovery = RecoveryKey::new().map_err(super::authority::AuthorityError::from)?;
@@ -29,10 +25,7 @@ impl Authority {
         })
     }
 
-    /// What a node of this cluster shows.
-    ///
-    /// # Errors
-    /// See [`CertificateStoreError`].
+    /// Issues TLS credentials for a voter.
     pub fn credentials(
         &self,
         node: NodeId,
@@ -48,10 +41,7 @@ impl Authority {
         )?)
     }
 
-    /// The certificates of a node.
-    ///
-    /// # Errors
-    /// See [`CertificateStoreError`].
+    /// Creates a node's certificate store.
     pub fn keeper(
         &self,
         node: NodeId,

@@ -7,17 +7,15 @@ use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hkdf::{HKDF_SHA256, Salt};
 use ring::rand::{SecureRandom, SystemRandom};
 
-/// Why something sealed does not open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the key is wrong, or the encrypted data was modified")]
 pub struct SealError;
 
-/// The host gives no random numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("cannot get random numbers from the kernel")]
 pub struct NoRandomness;
 
-/// A key of 32 bytes that seals others.
+/// A key that encrypts other keys.
 #[derive(Clone)]
 pub struct SealingKey([u8; 32]);
 
@@ -28,9 +26,6 @@ impl fmt::Debug for SealingKey {
 }
 
 /// Random bytes.
-///
-/// # Errors
-/// When the kernel gives none.
 pub fn random<const N: usize>() -> Result<[u8; N], NoRandomness> {
     let mut bytes = [0; N];
     SystemRandom::new()
@@ -40,11 +35,11 @@ pub fn random<const N: usize>() -> Result<[u8; N], NoRandomness> {
 }
 
 impl SealingKey {
-    /// Drawn from another secret for one use (HKDF, RFC 5869).
+    /// Derives a key for one purpose from a secret (HKDF, RFC 5869).
     pub fn derived(secret: &[u8], purpose: &[u8]) -> SealingKey {
         let mut key = [0; 32];
         let pseudorandom = Salt::new(HKDF_SHA256, b"baton").extract(secret);
-        // A hash's length of output is never too long.
+        // This cannot fail for an output of one hash length.
         if let Ok(output) = pseudorandom.expand(&[purpose], HKDF_SHA256) {
             let _ = output.fill(&mut key);
         }
@@ -57,10 +52,7 @@ impl SealingKey {
             .map_err(|_| SealError)
     }
 
-    /// Seals; `context` must be the same when it is opened.
-    ///
-    /// # Errors
-    /// When the kernel gives no random numbers.
+    /// Encrypts data. Decryption requires the same `context`.
     pub fn seal(&self, context: &str, plain: &[u8]) -> Result<Vec<u8>, NoRandomness> {
         let nonce: [u8; NONCE_LEN] = random()?;
         let mut sealed = plain.to_vec();
@@ -75,10 +67,7 @@ impl SealingKey {
         Ok([nonce.as_slice(), &sealed].concat())
     }
 
-    /// Opens what [`SealingKey::seal`] made.
-    ///
-    /// # Errors
-    /// When the key or the context is another, or it was changed.
+    /// Decrypts the output of [`SealingKey::seal`]. Fails if the key, the context or the data differs.
     pub fn open(&self, context: &str, sealed: &[u8]) -> Result<Vec<u8>, SealError> {
         let (nonce, body) = sealed.split_at_checked(NONCE_LEN).ok_or(SealError)?;
         let nonce = Nonce::try_assume_unique_for_key(nonce).map_err(|_| SealError)?;
@@ -93,7 +82,7 @@ impl SealingKey {
     }
 }
 
-/// The key that opens the root CA's: shown once, when it is made, and kept by nobody but the operator.
+/// Decrypts the root CA's key. The cluster shows it once and never stores it.
 #[derive(Clone)]
 pub struct RecoveryKey([u8; 32]);
 
@@ -103,7 +92,6 @@ impl fmt::Debug for RecoveryKey {
     }
 }
 
-/// Why a text is not a recovery key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "this is not a recovery key: expected BRK1- followed by 72 hexadecimal digits, with dashes as originally shown; check for a mistyped digit"
@@ -112,19 +100,15 @@ pub struct RecoveryKeyError;
 
 /// Digits between two dashes.
 const GROUP: usize = 8;
-/// Bytes that tell a mistyped key.
+/// The length of the checksum that detects typing errors.
 const CHECK_BYTES: usize = 4;
 
 impl RecoveryKey {
-    /// A new one.
-    ///
-    /// # Errors
-    /// When the kernel gives no random numbers.
     pub fn new() -> Result<RecoveryKey, NoRandomness> {
         random().map(RecoveryKey)
     }
 
-    /// What seals the root's key.
+    /// Derives the key that encrypts the root CA's key.
     pub fn sealing(&self) -> SealingKey {
         SealingKey::derived(&self.0, b"root key")
     }
@@ -173,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_sealed_opens_with_the_same_key_and_context_only() {
+    fn decryption_needs_key_and_context() {
         let key = SealingKey::derived(b"a", b"x");
         let sealed = key.seal("here", b"secret").unwrap();
         assert_eq!(key.open("here", &sealed).unwrap(), b"secret");
@@ -191,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_recovery_key_reads_back_and_a_mistyped_one_is_told() {
+    fn mistyped_recovery_key_is_detected() {
         let key = RecoveryKey::new().unwrap();
         let text = key.reveal();
         let read: RecoveryKey = format!(" {text}\n").parse().unwrap();
@@ -209,7 +193,7 @@ mod tests {
     }
 
     impl PopDigit for String {
-        /// The same with its last digit another one.
+        /// Changes the last digit.
         fn pop_digit(&self) -> String {
             let mut other = self.clone();
             let last = other.pop();

@@ -19,39 +19,24 @@ use tokio::sync::watch;
 use super::authority::{AuthorityError, Certified, IntermediateCa, IssuingKey, PublicKey, new_key};
 use super::sealed::{SealError, SealingKey};
 
-/// What binds a sealed issuing key to its use.
+/// Binds an encrypted issuing key to its purpose.
 const ISSUING_CONTEXT: &str = "baton issuing key";
-/// The file of the key that signs now.
+/// The file of the current issuing key.
 const ISSUING: &str = "issuing.json";
-/// The file of one that was made here and is not in the log yet.
+/// The file of a new key that the log has not activated yet.
 const NEXT: &str = "issuing-next.json";
 
 /// An error in loading, storing or using this node's certificates.
 #[derive(Debug, thiserror::Error)]
 pub enum CertificateStoreError {
-    /// The files.
     #[error("cannot use {}: {source}", path.display())]
-    File {
-        /// Which.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
-    /// A file says something else than it should.
+    File { path: PathBuf, source: io::Error },
     #[error("{} is damaged: {why}; remove this node from its cluster and join it again", path.display())]
-    Damaged {
-        /// Which.
-        path: PathBuf,
-        /// How.
-        why: String,
-    },
-    /// Keys or certificates.
+    Damaged { path: PathBuf, why: String },
     #[error(transparent)]
     Authority(#[from] AuthorityError),
-    /// TLS refuses them.
     #[error(transparent)]
     Tls(#[from] tls::TlsError),
-    /// There are none yet.
     #[error("this node has no certificate, because it is not in a cluster yet")]
     NoPapers,
 }
@@ -60,15 +45,14 @@ pub enum CertificateStoreError {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NodeCertificates {
-    /// The cluster's id.
     pub cluster: String,
-    /// Its certificate and those above it.
+    /// The node's certificate, followed by its CAs.
     pub chain_pem: String,
-    /// When it ends, ms since the Unix epoch.
+    /// The certificate's expiry, since the Unix epoch.
     pub ends_at_ms: u64,
-    /// Of the issuing CA that made it.
+    /// The issuing CA's generation.
     pub generation: u64,
-    /// The roots that this node believes.
+    /// The trusted roots, in PEM.
     pub roots: Vec<String>,
     /// Roots of other clusters, by the names they are trusted under.
     #[serde(default)]
@@ -79,7 +63,7 @@ pub struct NodeCertificates {
 #[serde(deny_unknown_fields)]
 struct SealedIssuing {
     issuing: Issuing,
-    /// Both keys, and what vouches for them: [`Keys`].
+    /// The encrypted [`Keys`], in hex.
     sealed: String,
 }
 
@@ -108,7 +92,7 @@ impl Level0Issuing {
     }
 }
 
-/// What a voter signs with, as it is sealed.
+/// The secret part of an issuing key's file.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Keys {
@@ -116,7 +100,7 @@ struct Keys {
     above: IntermediateCa,
 }
 
-/// What TLS uses now.
+/// The certificates and TLS configuration in use.
 #[derive(Debug)]
 struct Current {
     papers: NodeCertificates,
@@ -133,16 +117,16 @@ pub struct CertificateStore {
 }
 
 struct Inner {
-    /// `None`: nothing is kept (measurements and tests of the network alone).
+    /// `None` keeps everything in memory, for tests and benchmarks.
     folder: Option<PathBuf>,
     key: KeyPair,
     current: watch::Sender<Option<Arc<Current>>>,
     issuing: Mutex<Option<Arc<IssuingKey>>>,
-    /// Made here for a rotation, until the log has taken it.
+    /// A key that this node created for a rotation, until the log activates it.
     next: Mutex<Option<Arc<IssuingKey>>>,
-    /// Which node answers where, as the log says.
+    /// The node at each address, according to the log.
     addresses: Mutex<Arc<HashMap<String, NodeId>>>,
-    /// Set, and another laid in its place, when there are new certificates.
+    /// Set and replaced whenever the certificates change.
     outdated: Mutex<Arc<AtomicBool>>,
     remotes: RemoteAnchors,
     /// The configured `tls-names`.
@@ -152,10 +136,9 @@ struct Inner {
 /// The TLS configuration for one outgoing connection.
 #[derive(Clone, Debug)]
 pub struct TlsClientSetup {
-    /// Whom to expect, and what to show.
     pub config: Arc<ClientConfig>,
-    /// Set when the connection is to be given up. One that was made without a certificate has no rights for as long as
-    /// it stands, and peers keep theirs for weeks: it must not outlive the want of one.
+    /// Set when the connection must close. A connection made without a certificate never gains rights and could last
+    /// for weeks, so it ends when the node gets a certificate.
     pub outdated: Arc<AtomicBool>,
 }
 
@@ -178,10 +161,7 @@ impl std::fmt::Debug for Inner {
 }
 
 impl CertificateStore {
-    /// Opens what `data_dir` has; a key is made when there is none.
-    ///
-    /// # Errors
-    /// See [`CertificateStoreError`].
+    /// Loads the store from `data_dir`, and creates the node's key if it is missing.
     pub fn open(data_dir: &Path) -> Result<CertificateStore, CertificateStoreError> {
         let folder = data_dir.join("trust");
         make_private(&folder)?;
@@ -269,7 +249,7 @@ impl CertificateStore {
         }
     }
 
-    /// One that keeps nothing on a disk.
+    /// Creates a store without certificates.
     pub(crate) fn with_key(folder: Option<PathBuf>, key: KeyPair) -> CertificateStore {
         CertificateStore {
             inner: Arc::new(Inner {
@@ -286,10 +266,6 @@ impl CertificateStore {
         }
     }
 
-    /// This node's public key.
-    ///
-    /// # Errors
-    /// When its key is of another kind.
     pub fn public_key(&self) -> Result<PublicKey, CertificateStoreError> {
         Ok(PublicKey::of(&self.inner.key)?)
     }
@@ -298,12 +274,9 @@ impl CertificateStore {
         SealingKey::derived(&self.inner.key.serialize_der(), b"issuing key at rest")
     }
 
-    /// Takes certificates up: kept first, then used.
-    ///
-    /// # Errors
-    /// See [`CertificateStoreError`].
+    /// Saves certificates, and then starts using them.
     pub fn install(&self, papers: NodeCertificates) -> Result<(), CertificateStoreError> {
-        // Tried before they replace what works.
+        // Validate them before replacing working ones.
         self.current_of(&papers)?;
         if let Some(folder) = &self.inner.folder {
             let text = serde_json::to_vec_pretty(&papers).unwrap_or_default();
@@ -347,22 +320,19 @@ impl CertificateStore {
         Ok(())
     }
 
-    /// Its certificates; `None` before it belongs to a cluster.
+    /// Returns the node's certificates; `None` before it is in a cluster.
     pub fn papers(&self) -> Option<NodeCertificates> {
         let current = self.inner.current.borrow();
         current.as_ref().map(|current| current.papers.clone())
     }
 
-    /// Whom its certificate names.
+    /// Returns the identity in the node's certificate.
     pub fn identity(&self) -> Option<Identity> {
         let current = self.inner.current.borrow();
         current.as_ref().map(|current| current.identity.clone())
     }
 
-    /// Takes up a new certificate.
-    ///
-    /// # Errors
-    /// See [`CertificateStoreError`].
+    /// Installs a renewed certificate.
     pub fn renewed(&self, certified: Certified) -> Result<(), CertificateStoreError> {
         let papers = self.papers().ok_or(CertificateStoreError::NoPapers)?;
         self.install(NodeCertificates {
@@ -373,10 +343,7 @@ impl CertificateStore {
         })
     }
 
-    /// Believes what the log says now: whose roots, and which node answers where.
-    ///
-    /// # Errors
-    /// See [`CertificateStoreError`].
+    /// Adopts the trusted roots and node addresses of the replicated state.
     pub fn believe(&self, state: &ClusterState) -> Result<(), CertificateStoreError> {
         let addresses = state
             .nodes
@@ -415,35 +382,26 @@ impl CertificateStore {
         })
     }
 
-    /// Keeps the issuing CA's key, sealed.
-    ///
-    /// # Errors
-    /// See [`CertificateStoreError`].
+    /// Encrypts and stores the issuing key.
     pub fn keep_issuing(&self, key: IssuingKey) -> Result<(), CertificateStoreError> {
         self.seal_issuing(ISSUING, &key)?;
         *self.inner.issuing.locked() = Some(Arc::new(key));
         Ok(())
     }
 
-    /// Keeps a key that was made here, before the log is asked to let it sign.
-    ///
-    /// # Errors
-    /// See [`CertificateStoreError`].
+    /// Stores a new issuing key. Call this before proposing its activation.
     pub fn keep_next(&self, key: &Arc<IssuingKey>) -> Result<(), CertificateStoreError> {
         self.seal_issuing(NEXT, key)?;
         *self.inner.next.locked() = Some(key.clone());
         Ok(())
     }
 
-    /// The key that was made here and does not sign yet.
+    /// Returns the key that awaits activation.
     pub fn next(&self) -> Option<Arc<IssuingKey>> {
         self.inner.next.locked().clone()
     }
 
-    /// Lets the key that was made here sign, if it is the one that the log names; whether it does.
-    ///
-    /// # Errors
-    /// See [`CertificateStoreError`].
+    /// Activates the pending key if it matches the log's record, and returns whether it did.
     pub fn promote_next(&self, issuing: &Issuing) -> Result<bool, CertificateStoreError> {
         let Some(next) = self.next().filter(|next| next.issuing == *issuing) else {
             return Ok(false);
@@ -455,10 +413,7 @@ impl CertificateStore {
         Ok(true)
     }
 
-    /// Forgets the issuing CA's key: this node does not vote any more.
-    ///
-    /// # Errors
-    /// See [`CertificateStoreError`].
+    /// Deletes the issuing keys of a node that is no longer a voter.
     pub fn forget_issuing(&self) -> Result<(), CertificateStoreError> {
         *self.inner.issuing.locked() = None;
         *self.inner.next.locked() = None;
@@ -471,8 +426,7 @@ impl CertificateStore {
         self.inner.issuing.locked().clone()
     }
 
-    /// The key to sign with at that time: the log's, or where nothing vouches for it any more the one that was made to
-    /// recover from that.
+    /// Returns the current issuing key or, if its CA has expired, the pending one that a recovery created.
     pub fn signing(&self, now_ms: u64) -> Option<Arc<IssuingKey>> {
         let good = |key: &Arc<IssuingKey>| !key.has_ended(now_ms);
         let held = self.issuing();
@@ -482,7 +436,7 @@ impl CertificateStore {
         }
     }
 
-    /// How connections are accepted; `None` before the node belongs to a cluster.
+    /// Returns the TLS server configuration; `None` before the node is in a cluster.
     pub fn server_config(&self) -> Option<Arc<ServerConfig>> {
         let current = self.inner.current.borrow();
         current.as_ref().map(|current| current.server.clone())
@@ -502,13 +456,13 @@ impl CertificateStore {
         self.inner.key.serialize_pem()
     }
 
-    /// Whom a client's chain names, once TLS has taken it.
+    /// Returns the trust anchors that attribute a client's chain to a cluster.
     pub(crate) fn anchors(&self) -> Option<Anchors> {
         let current = self.inner.current.borrow();
         current.as_ref().map(|current| current.anchors.clone())
     }
 
-    /// Where the log has that node.
+    /// Returns a node's address according to the log.
     pub fn address_of(&self, node: NodeId) -> Option<String> {
         let addresses = self.inner.addresses.locked().clone();
         let mut known = addresses.iter();
@@ -517,12 +471,10 @@ impl CertificateStore {
             .map(|(address, _)| address.clone())
     }
 
-    /// How to connect to the node at `address`: where the log knows it, to that very node.
-    ///
-    /// # Errors
-    /// When this node has no certificates.
+    /// Builds the TLS configuration for connecting to `address`. If the log has a node there, only that node is
+    /// accepted.
     pub fn introduction(&self, address: &str) -> Result<TlsClientSetup, CertificateStoreError> {
-        // Taken first: certificates that come meanwhile set it.
+        // Take the flag first, so that a concurrent renewal sets it.
         let outdated = self.inner.outdated.locked().clone();
         let current = self
             .inner
@@ -535,7 +487,7 @@ impl CertificateStore {
             current.anchors.clone(),
             Arc::new(move |found| meant.is_none_or(|meant| meant == found.node)),
         );
-        // An expired certificate would end the handshake; without one a new one can still be asked for.
+        // An expired certificate would fail the handshake. Without one, the node can still request a renewal.
         let good = current.papers.ends_at_ms > host_util::clock::realtime_ns() / 1_000_000;
         let config = tls::client(expect, good.then_some(&current.credentials))?;
         Ok(if good {
@@ -599,14 +551,14 @@ fn read_json<T: serde::de::DeserializeOwned>(
         .map(|text| {
             serde_json::from_str(&text).map_err(|error| CertificateStoreError::Damaged {
                 path: path.to_owned(),
-                // Where, not what: the file may hold a sealed key.
+                // Report only the position, because the file may hold an encrypted key.
                 why: format!("line {}, column {}", error.line(), error.column()),
             })
         })
         .transpose()
 }
 
-/// Written whole or not at all, for its owner only.
+/// Atomically writes a file that only its owner can read.
 fn write(path: &Path, content: &[u8]) -> Result<(), CertificateStoreError> {
     atomic_file::write(path, content, atomic_file::PRIVATE).map_err(|source| {
         CertificateStoreError::File {

@@ -9,8 +9,8 @@ use super::node;
 use crate::clock::Clock;
 use crate::config::Config;
 
-/// Answers a host that shows a join token and asks what it would join. Nothing is written: the token stays good.
-/// Who guesses learns as little as from [`crate::trust::answer_join`].
+/// Describes the cluster to the holder of a join token, without consuming the token. A wrong guess reveals no more than
+/// in [`crate::trust::answer_join`].
 pub async fn answer_join_check(
     state: &ClusterState,
     config: &Config,

@@ -9,22 +9,21 @@ use crate::host::cgroups::{Controller, Groups};
 use crate::host::process;
 use crate::option_types::UidRange;
 
-/// What this host lets clusterd do to its monitors.
+/// The confinement that this host supports.
 #[derive(Clone, Debug)]
 pub struct Possible {
-    /// Whether clusterd is root.
     pub is_root: bool,
-    /// The users that monitors become.
+    /// The uids for monitors.
     pub uids: UidRange,
-    /// Who else has some of them.
+    /// Other users and containers with uids in that range.
     pub uids_of: Vec<String>,
-    /// Whether they can have a PID namespace.
+    /// Whether monitors can have PID namespaces.
     pub namespace: Result<(), String>,
-    /// Where each controller would be used, or why not.
+    /// The location of each cgroup controller, or the reason that it is unavailable.
     pub limits: Vec<(Controller, Result<String, String>)>,
 }
 
-/// Judges it: what is not possible is a warning, machines run without it.
+/// Reports missing support as warnings, because VMs run without it.
 pub(super) fn possible(possible: &Possible) -> Vec<Finding> {
     let named = |measure: &str| format!("confine: {measure}");
     let as_root = "run clusterd as root; monitors drop the privileges that they do not need";
@@ -64,7 +63,7 @@ pub(super) fn possible(possible: &Possible) -> Vec<Finding> {
     [uid, namespace].into_iter().chain(limits).collect()
 }
 
-/// What the kernel says of a monitor's process.
+/// The kernel's view of a monitor's process.
 #[derive(Clone, Debug, Default)]
 pub struct Seen {
     /// `/proc/<pid>/status`.
@@ -73,12 +72,12 @@ pub struct Seen {
     pub threads: Vec<String>,
     /// `/proc/<pid>/cgroup`.
     pub groups: String,
-    /// The same of its QEMU and its swtpm.
+    /// The monitor's QEMU and swtpm.
     pub children: Vec<Seen>,
 }
 
 impl Seen {
-    /// Looks at a process.
+    /// Reads the process's entries in `/proc`.
     pub fn of(pid: u32) -> Seen {
         let read = |path: std::path::PathBuf| std::fs::read_to_string(path).unwrap_or_default();
         let folder = std::path::PathBuf::from(format!("/proc/{pid}"));
@@ -105,9 +104,9 @@ fn field<'s>(status: &'s str, name: &str) -> Option<&'s str> {
     })
 }
 
-/// Why a measure that is said to hold does not, as far as the kernel tells.
+/// Returns the kernel's evidence against a measure that the monitor reports as applied.
 fn contradiction(measure: &str, folder: &str, groups: &Groups, seen: &Seen) -> Option<String> {
-    // A process is called what it likes: what is said of one child is held against all.
+    // A process can rename itself, so a claim about one child is checked against all.
     if let Some((_, measure)) = measure.split_once(": ") {
         return seen
             .children
@@ -116,7 +115,7 @@ fn contradiction(measure: &str, folder: &str, groups: &Groups, seen: &Seen) -> O
     }
     let status = |name: &str| field(&seen.status, name);
     match measure {
-        // Real, effective, saved, for files.
+        // The real, effective, saved and file system uids.
         "uid" => status("Uid")?
             .split_whitespace()
             .any(|uid| uid == "0")
@@ -153,8 +152,7 @@ fn contradiction(measure: &str, folder: &str, groups: &Groups, seen: &Seen) -> O
     }
 }
 
-/// A monitor's measures: as it tells them, and not applied where the kernel says otherwise. `folder` is the name of
-/// its folder.
+/// Verifies a monitor's reported measures against the kernel's view. `folder` is the name of the monitor's directory.
 pub fn measures(
     told: &[wire::Measure],
     folder: &str,
@@ -169,7 +167,7 @@ pub fn measures(
     }
     let mut measures: Vec<Measure> = Vec::new();
     for told in told {
-        // Whoever started it and itself may both speak of one.
+        // The daemon and the monitor may both report a measure.
         if let Some(known) = measures.iter_mut().find(|known| known.name == told.name) {
             if known.applied && !told.applied {
                 known.applied = false;
@@ -193,7 +191,7 @@ pub fn measures(
     measures
 }
 
-/// What is to be said of all monitors of a node together.
+/// Summarizes the confinement of all monitors.
 pub(super) fn monitors<'m>(of_each: impl Iterator<Item = &'m [Measure]>) -> Finding {
     let name = "monitors";
     let (mut all, mut lacking) = (0, 0);
@@ -247,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn the_kernels_word_counts_more_than_the_monitors() {
+    fn kernel_view_overrides_monitor_report() {
         let groups = Groups::new(Vec::new(), Path::new("/d"));
         let names = [
             "uid",
@@ -269,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn what_both_speak_of_holds_when_both_say_so_and_silence_is_no_confinement() {
+    fn measure_needs_all_reports_to_agree() {
         let groups = Groups::new(Vec::new(), Path::new("/d"));
         let twice = [told("uid", true), told("uid", false), told("mounts", true)];
         let measures_of = |told: &[wire::Measure]| measures(told, "vm-1", &groups, &seen(CONFINED));
@@ -286,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_host_does_not_allow_is_told_and_stops_nothing() {
+    fn missing_host_support_only_warns() {
         let nothing = Possible {
             is_root: false,
             uids: crate::option_types::MONITOR_UIDS,

@@ -1,18 +1,15 @@
 //! The result of a check, and the table that displays results.
 
-/// How a check came out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum State {
-    /// As it should be.
     Ok,
-    /// It works, and an operator should know.
+    /// The host works, but needs an operator's attention.
     Warning,
-    /// It does not work, or would not.
+    /// VMs cannot run, or data is at risk.
     Failed,
 }
 
 impl State {
-    /// The word for it.
     pub fn as_str(self) -> &'static str {
         match self {
             State::Ok => "ok",
@@ -22,16 +19,12 @@ impl State {
     }
 }
 
-/// What a check found.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
-    /// What was looked at.
     pub name: String,
-    /// How it came out.
     pub state: State,
-    /// What was found.
     pub detail: String,
-    /// What to do about it; empty where nothing is to be done.
+    /// The remedy; empty if none is needed.
     pub advice: String,
 }
 
@@ -76,7 +69,7 @@ pub fn any_failed(findings: &[Finding]) -> bool {
         .any(|finding| finding.state == State::Failed)
 }
 
-/// Findings as a table for people, with what to do under each that is not as it should be.
+/// Formats findings as a table, with the advice below each problem.
 pub fn table(findings: &[Finding]) -> String {
     let width = findings
         .iter()

@@ -13,21 +13,18 @@ use crate::host::confine;
 use crate::host::monitors::qemu_facts;
 use crate::watchdog_device;
 
-/// A processor, as /proc/cpuinfo has it.
+/// A CPU as described in /proc/cpuinfo.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cpu {
     /// CPUID vendor.
     pub vendor: String,
-    /// Model name.
     pub model: String,
 }
 
 /// The interface of an address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Link {
-    /// Its name.
     pub name: String,
-    /// The largest packet it carries, bytes.
     pub mtu: u32,
 }
 
@@ -36,37 +33,34 @@ pub struct Link {
 pub struct DiskSpace {
     /// The kind of file system, in words.
     pub file_system: String,
-    /// It is gone when the host restarts.
+    /// Whether a reboot erases the contents.
     pub in_memory: bool,
-    /// It is another host's.
+    /// Whether this is a network file system.
     pub remote: bool,
-    /// Room left for us.
+    /// The space available to unprivileged users.
     pub free_bytes: u64,
 }
 
-/// What a host says of itself.
 #[derive(Clone, Debug)]
 pub struct HostFacts {
     /// The KVM API's version, or why there is none.
     pub kvm: Result<i32, String>,
     /// The installed QEMU, or why it cannot be used.
     pub qemu: Result<Box<QemuFacts>, String>,
-    /// Its processor.
     pub cpu: Cpu,
-    /// Memory in all.
+    /// The host's total memory.
     pub memory_mib: Option<u64>,
-    /// To whom it gives huge pages, as the kernel says it; empty: to nobody, it has none.
+    /// The kernel's transparent huge page setting; empty if unsupported.
     pub huge_pages: String,
-    /// Where the data directory lies.
+    /// The data directory's file system.
     pub room: Result<DiskSpace, String>,
     /// The interface of the node's address.
     pub link: Result<Link, String>,
-    /// How far monitors can be confined.
     pub confinement: Possible,
 }
 
 impl HostFacts {
-    /// Looks at this host, as the host of a node that is configured so.
+    /// Inspects this host for a node with the given configuration.
     pub async fn read(config: &Config) -> HostFacts {
         let facts = config.facts();
         let text = |path| std::fs::read_to_string(path).unwrap_or_default();
@@ -93,8 +87,7 @@ impl HostFacts {
         }
     }
 
-    /// What can be judged of this host alone: in the order it is shown, `role` is what it is to be, `None`
-    /// where that is not known yet.
+    /// Runs the checks that need no cluster, in display order. `role` is `None` if it is not known yet.
     pub fn judged_alone(
         &self,
         config: &Config,
@@ -125,13 +118,10 @@ impl HostFacts {
 }
 
 /// The interface that holds the node's address.
-///
-/// # Errors
-/// In words, when there is none or the address is not known.
 pub async fn link(config: &Config) -> Result<Link, String> {
     let listen = config.source_address();
     let address = if listen.is_unspecified() {
-        // Every address is listened on; others are told this one.
+        // With a wildcard listener, use the advertised address.
         let resolved = tokio::net::lookup_host(&config.advertise).await;
         let mut resolved =
             resolved.map_err(|error| format!("cannot resolve {}: {error}", config.advertise))?;
@@ -167,7 +157,6 @@ pub async fn link(config: &Config) -> Result<Link, String> {
     })
 }
 
-/// An address that an interface holds.
 struct InterfaceAddress {
     name: String,
     address: IpAddr,
@@ -176,7 +165,7 @@ struct InterfaceAddress {
 
 fn interface_of(address: IpAddr, known: &[InterfaceAddress]) -> Option<&str> {
     let exactly = known.iter().find(|held| held.address == address);
-    // Of a loopback network every address is the host's own.
+    // Every address in a loopback network is local.
     let around = || {
         known
             .iter()
@@ -192,7 +181,7 @@ fn same_network(one: IpAddr, other: IpAddr, mask: Option<IpAddr>) -> bool {
     }
 }
 
-/// What the directory lies on, or would, were it made.
+/// Inspects the file system of the directory, or of its nearest existing ancestor.
 fn room(data_dir: &Path) -> Result<DiskSpace, String> {
     use nix::unistd::{AccessFlags, access};
     let there: PathBuf = data_dir
@@ -218,15 +207,15 @@ fn room(data_dir: &Path) -> Result<DiskSpace, String> {
     })
 }
 
-/// Bytes left for us on the disk that a directory lies on; `None` where it does not say.
+/// Returns the available space on a directory's file system, if known.
 pub fn free_bytes(directory: &Path) -> Option<u64> {
     let stat = nix::sys::statfs::statfs(directory).ok()?;
     let block_bytes = u64::try_from(stat.block_size()).unwrap_or(0);
     Some(stat.blocks_available().saturating_mul(block_bytes))
 }
 
-/// How full the disk is that a directory lies on, thousandths; 0 where it does not say. What only root may use counts
-/// as taken.
+/// Returns the usage of a directory's file system, or 0 if unknown. Space reserved for root does not count as
+/// available.
 pub fn disk_permille(directory: &Path) -> u16 {
     let Ok(stat) = nix::sys::statfs::statfs(directory) else {
         return 0;
@@ -236,7 +225,7 @@ pub fn disk_permille(directory: &Path) -> u16 {
     u16::try_from(u128::from(used) * 1_000 / u128::from(all)).unwrap_or(1_000)
 }
 
-/// The name of a file system, whether it lies in memory, whether elsewhere (linux/magic.h).
+/// Maps a number from linux/magic.h to a name, and to whether the file system is in memory or remote.
 fn file_system(magic: u32) -> (String, bool, bool) {
     let (name, in_memory, remote) = match magic {
         0xEF53 => ("ext4", false, false),
@@ -264,7 +253,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_belongs_to_the_interface_that_holds_it() {
+    fn address_maps_to_its_interface() {
         let held = |name: &str, address: [u8; 4], mask: [u8; 4]| InterfaceAddress {
             name: name.into(),
             address: address.into(),
@@ -279,7 +268,7 @@ mod tests {
             ([127, 0, 0, 1], Some("lo")),
             ([127, 200, 3, 4], Some("lo")),
             ([10, 0, 0, 7], Some("br0")),
-            // A neighbour's.
+            // Another host's address.
             ([10, 0, 0, 8], None),
         ] {
             assert_eq!(interface_of(address.into(), &known), name, "{address:?}");
@@ -288,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_is_not_there_yet_is_judged_by_what_it_would_lie_on() {
+    fn missing_directory_uses_its_ancestor() {
         let folder = tempfile::tempdir().unwrap();
         let deep = folder.path().join("a/b/c");
         let (now, then) = (room(folder.path()).unwrap(), room(&deep).unwrap());

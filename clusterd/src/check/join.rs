@@ -20,10 +20,9 @@ use crate::clock::Clock;
 use crate::config::Config;
 use crate::net;
 
-/// How long a look at one volume may take.
 const VOLUME_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Looks at this host, and with `token` at what the cluster asks of it.
+/// Checks this host, and compares it with the cluster if there is a token.
 pub async fn check(config: &Config, token: Option<&JoinToken>) -> Vec<Finding> {
     let host = HostFacts::read(config).await;
     let answer = match token {
@@ -52,16 +51,15 @@ pub async fn check(config: &Config, token: Option<&JoinToken>) -> Vec<Finding> {
     findings
 }
 
-/// What the cluster said.
+/// A member's reply.
 struct Answer {
     reply: JoinCheckReply,
-    /// Which member.
     address: String,
-    /// By how much its clock is ahead of ours, ms.
+    /// The member's clock minus ours.
     ahead_ms: i64,
 }
 
-/// Findings that take the cluster's word.
+/// Runs the checks that compare this host with the cluster.
 async fn compared(config: &Config, host: &HostFacts, answer: &Answer) -> Vec<Finding> {
     let reply = &answer.reply;
     let others: Vec<(String, Cpu)> = reply
@@ -120,7 +118,7 @@ async fn volumes(source: IpAddr, reply: &JoinCheckReply) -> Vec<Finding> {
     futures::future::join_all(looks).await
 }
 
-/// Looks at a volume as the storage broker would.
+/// Probes a volume as the storage broker would.
 async fn probe(
     store: &Store,
     reply: &JoinCheckReply,
@@ -135,7 +133,7 @@ async fn probe(
     .map_err(|error| error.to_string())?;
     let probe = match store.probe(&parsed).await {
         Ok(probe) => probe,
-        // What a probe finds out is its answer, also when it is bad.
+        // Like the broker, report an unreachable volume in the result.
         Err(error) => {
             return Ok(VolumeProbe {
                 error: error.to_string(),
@@ -190,7 +188,7 @@ async fn ask(config: &Config, token: &JoinToken) -> Result<Answer, Finding> {
         };
         let mut client = PeerClient::new(channel).max_decoding_message_size(net::MESSAGE_BYTES_MAX);
         let mut why = "no answer".to_owned();
-        // The first question pays for the connection and its handshake, and would make the clock look late.
+        // The first request includes the handshake, which would distort the clock offset.
         let asked = timed(&clock, async {
             match client.join_check(request.clone()).await {
                 Ok(reply) => Some((0, reply.into_inner())),

@@ -8,9 +8,6 @@ use std::os::fd::AsRawFd;
 const GET_API_VERSION: nix::libc::Ioctl = 0xAE00;
 
 /// Opens /dev/kvm and asks for its version.
-///
-/// # Errors
-/// In words, with the device's name.
 pub(super) fn api_version() -> Result<i32, String> {
     let device =
         host_util::guests::kvm().map_err(|error| format!("cannot open /dev/kvm: {error}"))?;

@@ -23,34 +23,29 @@ use crate::identity::Identity;
 use crate::log::Log;
 use crate::net::Dialer;
 
-/// How long another node may take to answer.
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Other nodes that are asked: enough to see one that differs, few enough to be quick in a cluster of 1,000.
+/// Enough peers to reveal a difference, and few enough to be quick in a cluster of 1,000.
 const PEERS_MAX: usize = 32;
-/// Volumes that are looked at at once.
+/// The limit on concurrent volume probes.
 const VOLUMES_TOGETHER: usize = 8;
 
-/// What the check of a node found.
 #[derive(Clone, Debug)]
 pub struct NodeChecked {
-    /// Of the host and the cluster as seen from it.
+    /// Findings about the host and its view of the cluster.
     pub findings: Vec<Finding>,
-    /// Of each monitor.
     pub monitors: Vec<MonitorChecked>,
 }
 
-/// What confines a monitor.
+/// The confinement of one monitor.
 #[derive(Clone, Debug)]
 pub struct MonitorChecked {
-    /// Its machine.
     pub vm: VmId,
-    /// Its process.
     pub pid: u32,
-    /// Its measures, as they hold now.
+    /// Verified against the kernel's view.
     pub measures: Vec<Measure>,
 }
 
-/// Looks at this node.
+/// Runs all checks on this node.
 pub async fn check(
     me: &Identity,
     log: &Log,
@@ -134,12 +129,12 @@ fn is_witness(state: &ClusterState, node: NodeId) -> bool {
     node.is_some_and(|node| node.role == NodeRole::Witness)
 }
 
-/// The processors of the nodes that run machines beside `own`.
+/// Returns the CPUs of the other nodes that run VMs.
 pub fn cpus(state: &ClusterState, own: NodeId) -> Vec<(String, Cpu)> {
     state
         .nodes
         .values()
-        // One that has never registered has said nothing of itself.
+        // A node that has never registered has no facts.
         .filter(|node| node.id != own && !node.facts.cpu_vendor.is_empty())
         .filter(|node| node.role != NodeRole::Witness)
         .map(|node| {
@@ -167,7 +162,7 @@ struct Peer {
     node: NodeId,
     name: String,
     facts: HostFactsReply,
-    /// By how much its clock is ahead of ours, ms.
+    /// The peer's clock minus ours.
     ahead_ms: i64,
 }
 
@@ -184,7 +179,7 @@ async fn peers(
         .values()
         .filter(|node| node.id != me && node.liveness == Liveness::Up)
         .collect();
-    // The leader among them in any case.
+    // Always include the leader.
     others.sort_by_key(|node| (Some(node.id) != leader, node.id));
     let asked = others.into_iter().take(PEERS_MAX).map(|node| async move {
         let channel = dialer.channel(&node.address).ok()?;
@@ -207,8 +202,7 @@ async fn peers(
     answers.into_iter().flatten().collect()
 }
 
-/// Asks for a wall clock and tells by how much it is ahead of ours: what it said counts for the middle of the
-/// time between question and answer.
+/// Requests another host's wall time, and returns its offset from ours at the midpoint of the round trip.
 pub(super) async fn timed<T>(
     clock: &Clock,
     ask: impl Future<Output = Option<(u64, T)>>,
@@ -220,7 +214,7 @@ pub(super) async fn timed<T>(
     Some((answer, signed(theirs_ms).saturating_sub(signed(middle_ms))))
 }
 
-/// With whose clock ours is compared: the leader's, or where we lead or it is silent, the middle one of the others.
+/// Chooses the reference clock: the leader's if it is among the peers that replied, otherwise their median.
 fn reference(peers: &[Peer], leader: Option<NodeId>) -> (Option<i64>, String) {
     if let Some(peer) = peers.iter().find(|peer| Some(peer.node) == leader) {
         return (Some(peer.ahead_ms), format!("{} (the leader)", peer.name));
@@ -315,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_is_compared_with_the_leaders_and_a_leaders_with_the_middle_one() {
+    fn reference_clock_is_leader_or_median() {
         let peers = [peer(2, 9_000), peer(3, 5), peer(4, -7)];
         let told = |leader| reference(&peers, leader);
         assert_eq!(
@@ -329,7 +323,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_clock_that_agrees_is_found_to_agree() {
+    async fn clock_offset_is_measured() {
         let clock = Clock::default();
         let theirs = clock.clone();
         let answer = timed(

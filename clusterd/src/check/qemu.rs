@@ -6,7 +6,7 @@ use cluster_model::{Firmware, QemuFacts};
 use super::Finding;
 use crate::host::monitors::HelperError;
 
-/// `now`: what the host has, or why nothing. `told`: what the log has of it.
+/// Compares the installed QEMU (`now`) with the registered one (`told`).
 pub(super) fn judge(now: Result<&QemuFacts, &String>, told: Option<&QemuFacts>) -> Finding {
     const NAME: &str = "qemu";
     let mut comparable = now.ok().cloned();

@@ -20,7 +20,7 @@ fn check(what: &str, finding: &Finding, state: State, word: &str) {
 }
 
 #[test]
-fn a_host_without_huge_pages_is_told_of() {
+fn missing_huge_pages_warn() {
     for (enabled, state, word) in [
         ("always [madvise] never\n", State::Ok, "enabled"),
         ("always madvise [never]\n", State::Warning, "disabled"),
@@ -31,7 +31,7 @@ fn a_host_without_huge_pages_is_told_of() {
 }
 
 #[test]
-fn kvm_is_needed_where_machines_run() {
+fn kvm_is_required_to_run_vms() {
     let none = Err("/dev/kvm: no such file".to_owned());
     check("there", &kvm(&Ok(12), true, false), State::Ok, "12");
     check("old", &kvm(&Ok(10), true, false), State::Failed, "10");
@@ -56,7 +56,7 @@ fn kvm_is_needed_where_machines_run() {
 }
 
 #[test]
-fn another_vendor_is_refused_and_another_model_told() {
+fn cpu_vendor_fails_and_model_warns() {
     let own = intel("Xeon 1");
     let amd = Cpu {
         vendor: "AuthenticAMD".into(),
@@ -92,7 +92,7 @@ fn the_host_keeps_some_memory_for_itself() {
 }
 
 #[test]
-fn the_log_belongs_on_a_disk_with_room() {
+fn log_needs_a_disk_with_free_space() {
     let room = |in_memory, remote, free_bytes| {
         Ok(DiskSpace {
             file_system: "some fs".into(),
@@ -136,7 +136,7 @@ fn the_log_belongs_on_a_disk_with_room() {
 }
 
 #[test]
-fn one_mtu_is_used_by_all() {
+fn mtus_must_match() {
     let link = |mtu| {
         Ok(Link {
             name: "eth0".into(),
@@ -191,7 +191,7 @@ fn a_clock_may_differ_by_a_tenth_of_a_second() {
 }
 
 #[test]
-fn a_volume_must_be_this_clusters_as_seen_from_here() {
+fn volume_must_be_ours_and_writable() {
     let probe = |change: fn(&mut VolumeProbe)| {
         let mut probe = VolumeProbe {
             reachable: true,
@@ -232,7 +232,7 @@ fn a_volume_must_be_this_clusters_as_seen_from_here() {
 }
 
 #[test]
-fn a_table_says_what_to_try_under_what_is_wrong() {
+fn table_shows_advice_below_problems() {
     let findings = [
         Finding::ok("kvm", "opens"),
         Finding::failed("clock", "wrong", "set it"),

@@ -119,10 +119,7 @@ impl Cli {
         self
     }
 
-    /// Reads the file, lets the flags win, fills in what follows from the host, and checks everything.
-    ///
-    /// # Errors
-    /// Says which flag or key cannot be, and what to try.
+    /// Merges the flags, the file and the host's defaults in that order of precedence, and validates the result.
     pub fn load(&self) -> Result<Config, ConfigError> {
         let file = match &self.config {
             Some(path) => read_file(path)?,

@@ -5,7 +5,7 @@ pub(super) fn host_name() -> Option<String> {
     Some(name.trim().split('.').next()?.to_ascii_lowercase())
 }
 
-/// Memory of this host in all, MiB.
+/// Reads the host's total memory.
 pub(crate) fn host_memory_mib() -> Option<u64> {
     let text = std::fs::read_to_string("/proc/meminfo").ok()?;
     let line = text.lines().find(|line| line.starts_with("MemTotal:"))?;

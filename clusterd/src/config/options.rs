@@ -20,14 +20,14 @@ use crate::watchdog_device;
 
 /// The default QEMU executable, which is searched in PATH.
 const QEMU: &str = "qemu-system-x86_64";
-/// The usual port of a node.
+/// The default port of a node.
 const PORT: u16 = 7440;
-/// The usual ports of memory streams.
+/// The default ports for incoming migrations.
 const MIGRATION_PORTS: PortRange = PortRange {
     first: 7450,
     last: 7481,
 };
-/// The longest data directory, bytes: Unix socket addresses end at 108, and ours add some forty.
+/// Unix socket paths are limited to 108 bytes, and ours add about 40 to the data directory.
 pub(super) const DATA_DIR_BYTES_MAX: usize = 60;
 
 /// Settings that can be given as flags or in the configuration file.
@@ -342,7 +342,7 @@ fn value(flag: &'static str, problem: impl Into<String>) -> ConfigError {
     }
 }
 
-/// A host without a port, ready to have one put behind it: an IPv6 address in brackets (RFC 3986, section 3.2.2).
+/// Parses a host without a port, and brackets an IPv6 address so that a port can follow (RFC 3986, section 3.2.2).
 pub(super) fn host_alone(text: &str) -> Result<String, ConfigError> {
     let bare = text.trim_start_matches('[').trim_end_matches(']');
     match bare.parse::<IpAddr>() {
@@ -358,7 +358,7 @@ pub(super) fn host_alone(text: &str) -> Result<String, ConfigError> {
     }
 }
 
-/// The program as given, or beside this one, or in PATH.
+/// Finds a program at the given path, or else next to `clusterd` or in PATH.
 fn program(flag: &'static str, given: Option<PathBuf>) -> Result<PathBuf, ConfigError> {
     if let Some(path) = given {
         let absolute = std::path::absolute(&path).unwrap_or(path);

@@ -8,7 +8,7 @@ use super::options::{DATA_DIR_BYTES_MAX, Options, host_alone};
 use super::*;
 
 #[test]
-fn a_node_tells_the_cluster_the_streams_that_its_monitors_speak() {
+fn stream_versions_match_the_monitors() {
     assert_eq!(STREAM_VERSIONS, migration_core::STREAM_VERSIONS);
 }
 
@@ -25,7 +25,7 @@ fn load(folder: &Path, file: &str, flags: &[&str]) -> Result<Config, ConfigError
 }
 
 #[test]
-fn flags_win_over_the_file_and_the_rest_follows_from_the_host() {
+fn flags_override_file_and_defaults() {
     let folder = tempfile::tempdir().unwrap();
     let file =
         "name = 'n7'\nlisten = '127.0.0.9:7000'\nmemory-mib = 512\nmigration-ports = '1000-1003'\n";
@@ -44,7 +44,7 @@ fn flags_win_over_the_file_and_the_rest_follows_from_the_host() {
 }
 
 #[test]
-fn the_default_file_is_used_unless_it_is_absent_or_another_is_specified() {
+fn default_file_is_only_a_fallback() {
     let directory = tempfile::tempdir().unwrap();
     let default = directory.path().join("clusterd.toml");
     let file = |line: &str| {
@@ -62,7 +62,7 @@ fn the_default_file_is_used_unless_it_is_absent_or_another_is_specified() {
 }
 
 #[test]
-fn the_memory_reserve_applies_to_new_nodes_and_a_configured_amount_to_all() {
+fn memory_reserve_applies_to_new_nodes() {
     let directory = tempfile::tempdir().unwrap();
     let total = host_memory_mib().unwrap();
     let default = load(directory.path(), "", &["--name", "a"]).unwrap();
@@ -74,7 +74,7 @@ fn the_memory_reserve_applies_to_new_nodes_and_a_configured_amount_to_all() {
 }
 
 #[test]
-fn what_cannot_be_is_refused_by_name() {
+fn errors_name_the_invalid_option() {
     let folder = tempfile::tempdir().unwrap();
     let cases: [(&str, &[&str], &str); 11] = [
         ("migration-listen = '10.0.0.1,n2'", &["--name", "a"], "`n2`"),
@@ -119,7 +119,7 @@ fn what_cannot_be_is_refused_by_name() {
 }
 
 #[test]
-fn where_memory_is_sent_to_is_a_host_without_a_port() {
+fn migration_host_has_no_port() {
     for (text, host) in [
         ("10.0.0.1", "10.0.0.1"),
         ("::1", "[::1]"),
@@ -134,7 +134,7 @@ fn where_memory_is_sent_to_is_a_host_without_a_port() {
 }
 
 #[test]
-fn a_data_directory_too_long_for_its_sockets_is_refused() {
+fn overlong_data_directory_is_refused() {
     let folder = tempfile::tempdir().unwrap();
     let long = format!("/tmp/{}", "x".repeat(DATA_DIR_BYTES_MAX));
     let error = load(folder.path(), "", &["--name", "a", "--data-dir", &long]).unwrap_err();
@@ -142,7 +142,7 @@ fn a_data_directory_too_long_for_its_sockets_is_refused() {
 }
 
 #[test]
-fn the_sample_file_has_a_valid_example_of_every_key() {
+fn sample_file_covers_every_key() {
     let sample = include_str!("../../../deploy/clusterd.toml");
     let is_example = |line: &&str| {
         let key = line.split_once(" = ").map(|(key, _)| key);

@@ -47,7 +47,7 @@ impl TryFrom<toml::Value> for Mib {
     }
 }
 
-/// More of them are refused: a monitor listens on no more.
+/// The most addresses that a monitor listens on.
 pub const ADDRESSES_MAX: usize = 8;
 
 /// Addresses of one host.
@@ -78,7 +78,7 @@ impl TryFrom<String> for Addresses {
     }
 }
 
-/// A bridge as machines name it, and as this host does.
+/// Maps a bridge name that VMs use to this host's name.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub(super) struct Bridge {
@@ -106,18 +106,15 @@ impl TryFrom<String> for Bridge {
     }
 }
 
-/// Ports from `first` to `last`, both used.
+/// An inclusive range of ports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub struct PortRange {
-    /// The first port.
     pub first: u16,
-    /// The last port.
     pub last: u16,
 }
 
 impl PortRange {
-    /// Every port of the range.
     pub fn ports(self) -> RangeInclusive<u16> {
         self.first..=self.last
     }

@@ -39,9 +39,6 @@ impl WebConfig {
 
     /// Checks the files that the options name. The daemon only warns about these: if it refused to start, its node
     /// would lose its lease and its VMs.
-    ///
-    /// # Errors
-    /// Names the option and its problem.
     pub fn check(&self) -> Result<(), ConfigError> {
         if let Some(certificate) = &self.certificate {
             certificate

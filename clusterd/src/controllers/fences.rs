@@ -1,5 +1,9 @@
 //! Periodically tests that storage servers still reject former owners, because an export can be reconfigured without
 //! notice.
+//!
+//! The task acts only on the leader. The storage broker changes a test file's fencing token (a *swap*) and checks that
+//! writes under the old token fail. A changed result goes into the log, where the volume's *fence class* determines
+//! whether its VMs may fail over before their host is known to be off.
 
 use std::time::Duration;
 
@@ -10,12 +14,12 @@ use crate::host::broker::Broker;
 use crate::host::certify::certify;
 use crate::log::Log;
 
-/// Between two rounds.
+/// The pause between rounds.
 const PAUSE: Duration = Duration::from_secs(600);
-/// One file, and one swap of its token: some tens of calls.
+/// One swap costs only a few dozen NFS calls.
 const SWAPS: u32 = 1;
 
-/// Tries one volume after another while this node leads.
+/// Tests the volumes in turn while this node leads.
 pub async fn run(log: Log, broker: Broker) {
     let mut led = 0;
     loop {
@@ -36,7 +40,7 @@ pub async fn run(log: Log, broker: Broker) {
                         propose(&log, led, &state, "fences", command).await;
                     }
                 }
-                // One that is not reached keeps what was known of it.
+                // An unreachable volume keeps its recorded class.
                 Err(error) => {
                     tracing::info!(volume = %volume.name, %error, "cannot test the volume's fence")
                 }

@@ -1,4 +1,9 @@
 //! Powers off the hosts of lost nodes whose VMs cannot fail over until then.
+//!
+//! Directories and block devices cannot reject a former owner's writes, so an expired lease is not enough there. On the
+//! leader, this task runs the host's configured fence agent, and proposes `HostOff` only after the agent has confirmed
+//! the power state. The command names the node's incarnation, so it cannot apply to a host that has since registered
+//! after a reboot.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,18 +16,16 @@ use super::{leads, propose};
 use crate::config::Config;
 use crate::log::Log;
 
-/// How often it is looked.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// A host that could not be switched off is tried again after this pause.
 const RETRY_INTERVAL: Duration = Duration::from_secs(15);
 
-/// Switches off while this node leads, one host after another: each agent has its own time limit.
+/// Fences one host at a time while this node leads. Each agent call has a timeout.
 pub async fn run(log: Log, config: Arc<Config>) {
     if config.fence.is_empty() {
         return;
     }
     let mut led = 0;
-    // When each was tried last.
+    // The time of the last attempt for each host.
     let mut tried: BTreeMap<Unfenced, tokio::time::Instant> = BTreeMap::new();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -39,7 +42,7 @@ pub async fn run(log: Log, config: Arc<Config>) {
             let Some(agent) = config.fence.get(node.name.as_str()) else {
                 continue;
             };
-            // The one before took its time: this one may have come back since, or another node lead.
+            // While the previous agent ran, this host may have returned, or the leader may have changed.
             if !leads(&log, &mut led).await || !log.state().to_switch_off().contains(&host) {
                 break;
             }

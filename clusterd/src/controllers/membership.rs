@@ -13,18 +13,18 @@ use crate::lease::report::{self, Reports};
 use crate::log::Log;
 use crate::raft::{MembershipError, RaftStatus};
 
-/// Followers come and go without an entry that says so.
+/// Polling is needed because no log entry records that a follower has failed or returned.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a new voter may take to catch up before it is looked at anew.
+/// The time for a new voter to catch up before the plan is reconsidered.
 const CATCH_UP: Duration = Duration::from_secs(2);
-/// How long another voter may take to lead.
+/// The timeout of a leadership transfer.
 const HAND_OVER: Duration = Duration::from_secs(3);
-/// A follower this many entries behind answers in time.
+/// The largest lag of a healthy follower, in entries.
 const LAG_MAX: u64 = 1_000;
-/// A node whose last report is older does not answer.
+/// A node whose last report is older counts as unresponsive.
 const REPORT_AGE_MAX_MS: u64 = 5_000;
 
-/// Changes the group while this node leads: one change, then it looks again.
+/// Makes one membership change at a time while this node leads.
 pub async fn run(log: Log, leader: Leader, clock: Clock) {
     let mut state = log.raft.state();
     let mut led = 0;
@@ -51,7 +51,7 @@ pub async fn run(log: Log, leader: Leader, clock: Clock) {
     }
 }
 
-/// The next change, if one is due; whether there was one.
+/// Makes the next due change, and returns whether there was one.
 async fn step(
     log: &Log,
     leader: &Leader,
@@ -76,7 +76,7 @@ async fn step(
     match change.and_then(|change| change.steps.first().copied()) {
         None => return Ok(false),
         Some(VoteStep::Give(node)) => {
-            // Written down first: who is taken out of the cluster from now on has a vote to give back.
+            // Record the voter first, so that a concurrent removal knows that the node must give up a vote.
             let voters = view.voters.iter().copied().chain([node]).collect();
             propose(log, term, &state, "membership", Command::Voters { voters }).await;
             log.raft.promote(node, CATCH_UP).await?;

@@ -17,7 +17,7 @@ use crate::clock::Clock;
 use crate::lease::leader::Leader;
 use crate::log::Log;
 
-/// How often the progress of migrations is read from the reports.
+/// The interval for reading migration progress from the reports.
 const PROGRESS_EVERY_MS: u64 = 1_000;
 
 /// Time alone makes some plans due.
@@ -29,7 +29,6 @@ const QUICK: Duration = Duration::from_millis(2);
 struct Planners {
     scheduler: Scheduler,
     supervisor: Supervisor,
-    /// When the progress of migrations is read next.
     progress_due_ms: u64,
     operations: Controller,
     paths: Paths,
@@ -69,7 +68,7 @@ pub async fn run(log: Log, leader: Leader, clock: Clock) {
 }
 
 impl Planners {
-    /// Tells the supervisor how far each active migration's source has come.
+    /// Passes the progress of each active migration to the supervisor.
     fn note_progress(
         &mut self,
         state: &ClusterState,
@@ -153,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_ticket_is_32_bytes_in_hex_and_another() {
+    fn tickets_are_unique_32_byte_hex() {
         let (a, b) = (ticket(), ticket());
         assert_eq!(a.len(), 64);
         assert!(a.bytes().all(|byte| byte.is_ascii_hexdigit()));

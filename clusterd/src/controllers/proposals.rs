@@ -11,7 +11,7 @@ use super::{propose, propose_as};
 use crate::clock::Clock;
 use crate::log::Log;
 
-/// The proposals of one pass that are under way at once.
+/// The limit on concurrent proposals.
 const TOGETHER: usize = 16;
 
 /// A planner's memory, and the pauses after its rejected proposals.

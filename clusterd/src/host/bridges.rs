@@ -33,7 +33,7 @@ pub fn missing<'n>(
     })
 }
 
-/// Keeps the log's record current for as long as its task lives.
+/// Keeps the log's record current until the task is dropped.
 pub async fn report(me: NodeId, config: Arc<Config>, log: Log) {
     loop {
         tokio::time::sleep(INTERVAL).await;

@@ -23,18 +23,18 @@ pub use error::BrokerError;
 pub use requests::{files, volume};
 pub use snapshots::{DiskPart, Writer};
 
-/// A server that does not answer by then is taken for silent.
+/// The timeout for reading file attributes.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The timeout for creating a disk, excluding the time to copy an image.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(600);
-/// A part of a disk as it was is read or put back within seconds, where its storage answers.
+/// The timeout for reading, reverting or merging one part of a snapshot, which takes seconds on healthy storage.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
-/// Anything else.
+/// The timeout of all other calls.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// The longest answer that is read, bytes: the names of 100,000 files.
+/// Enough for the names of 100,000 files.
 const LIST_BYTES_MAX: usize = 32 << 20;
 
-/// This node's broker. Clones are the same one.
+/// This node's broker. Clones share the state.
 #[derive(Clone, Debug)]
 pub struct Broker {
     program: PathBuf,
@@ -70,7 +70,7 @@ impl Broker {
         &self.socket
     }
 
-    /// Through whom the servers of volumes are reached.
+    /// Returns the relays for redirected storage I/O.
     pub fn relays(&self) -> &Relays {
         &self.relays
     }

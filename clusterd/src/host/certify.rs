@@ -1,4 +1,8 @@
-//! Retests a volume's fence through the storage broker.
+//! Retests a volume's fence: whether its server rejects writes under a former fencing token.
+//!
+//! `volume check` and the leader's periodic test call this. In each *swap*, the storage broker changes a test file's
+//! token during a flood of writes. That yields the fence class and the *settle time*, which a new owner waits for
+//! writes that the server had already accepted.
 
 use cluster_model::{ClusterState, Command, FenceClass, Volume};
 use proto::broker::AdoptVolumeRequest;
@@ -6,28 +10,26 @@ use proto::broker::AdoptVolumeRequest;
 use super::broker::{self, Broker, BrokerError};
 use super::relays::Relays;
 
-/// What a trial showed.
+/// The result of a fence test.
 #[derive(Clone, Debug)]
 pub struct Certified {
-    /// The class, as the volume has it now.
     pub fence: FenceClass,
-    /// One line a trial.
+    /// One line for each test.
     pub report: String,
-    /// What is to be written down of it.
+    /// Updates the volume's record, if necessary.
     pub command: Option<Command>,
 }
 
-/// Swaps of a token under a flood of writes that a thorough trial makes: enough to see what happens once in a hundred.
+/// Enough swaps to reveal a fault that occurs once in a hundred.
 pub const THOROUGH: u32 = 200;
 
-/// As many as somebody waits for.
+/// The default number of swaps, for an interactive check.
 pub const USUAL: u32 = 12;
 
-/// Tries the fence of a volume with so many swaps, one at least. A server that does not answer to the end has shown nothing: what was
-/// known of it stands.
+/// Tests a volume's fence with at least one swap.
 ///
-/// # Errors
-/// When the volume is not reached, or is not this cluster's any more.
+/// Fails if the volume is unreachable or belongs to another cluster. An incomplete test proves nothing, so the recorded
+/// class then stays.
 pub async fn certify(
     broker: &Broker,
     state: &ClusterState,
@@ -40,7 +42,7 @@ pub async fn certify(
         swaps,
     };
     let tried = broker.adopt_volume(request).await?;
-    // A class that this release does not know keeps nobody out, as far as it knows.
+    // Treat a class that this release does not know as unfenced.
     let fence = FenceClass::parse(&tried.fence_class).unwrap_or(FenceClass::None);
     Ok(Certified {
         fence,

@@ -18,26 +18,24 @@ use proto::machine_file::Measure;
 #[cfg(test)]
 mod tests;
 
-/// What a monitor needs beside its guest's memory at least, bytes: its code, buffers, the page tables that KVM
-/// keeps, what is under way to disks and to a destination.
+/// The minimum allowance in bytes beyond guest memory: for code, buffers, KVM's page tables, and disk and migration
+/// I/O.
 const MEMORY_BESIDE_MIN: u64 = 512 << 20;
-/// For large guests: this share of their memory.
+/// A large guest's allowance is its memory divided by this.
 const MEMORY_BESIDE_SHARE: u64 = 8;
 /// The CPU weight of one vCPU. With 256 vCPUs, it stays below v2's maximum of 10,000.
 const WEIGHT_PER_VCPU: u64 = 32;
-/// The period that processor time is counted in, microseconds.
+/// The accounting period for CPU time.
 const PERIOD_US: u64 = 100_000;
-/// Threads of a monitor at most: one for each virtual processor, and up to 512 of its runtime for files; the rest is room.
+/// Allows one thread per vCPU and the runtime's 512 blocking threads, with a margin.
 const TASKS_MAX: u32 = 2_048;
-/// The folder of all our groups.
+/// The parent of all Baton's groups.
 const FOLDER: &str = "baton";
 
-/// What can be limited.
+/// A cgroup controller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Controller {
-    /// Memory.
     Memory,
-    /// Processor time.
     Cpu,
     /// Processes and threads.
     Pids,
@@ -46,7 +44,7 @@ pub enum Controller {
 impl Controller {
     const ALL: [Controller; 3] = [Controller::Memory, Controller::Cpu, Controller::Pids];
 
-    /// As the kernel calls it.
+    /// Returns the kernel's name for the controller.
     pub fn as_str(self) -> &'static str {
         match self {
             Controller::Memory => "memory",
@@ -55,7 +53,7 @@ impl Controller {
         }
     }
 
-    /// The measure that it takes.
+    /// Returns the name of the corresponding confinement measure.
     pub fn measure(self) -> &'static str {
         match self {
             Controller::Memory => "memory-limit",
@@ -64,7 +62,7 @@ impl Controller {
         }
     }
 
-    /// The controller of that measure.
+    /// Reverses [`Controller::measure`].
     pub fn of_measure(measure: &str) -> Option<Controller> {
         Controller::ALL
             .into_iter()
@@ -72,30 +70,29 @@ impl Controller {
     }
 }
 
-/// The two interfaces of the kernel.
+/// The version of the cgroup interface.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Version {
-    /// One hierarchy a controller.
+    /// A separate hierarchy for each controller.
     V1,
-    /// One for all.
+    /// One unified hierarchy.
     V2,
 }
 
 /// A mounted hierarchy with controllers that we want.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hierarchy {
-    /// Which interface.
     pub version: Version,
-    /// Those of its controllers that we use here.
+    /// The controllers that monitors use in this hierarchy.
     pub controllers: BTreeSet<Controller>,
-    /// Where our groups begin: `…/baton` is made in it.
+    /// The group in which `baton` is created.
     pub base: PathBuf,
 }
 
-/// What a monitor may use.
+/// A monitor's resource limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Bytes, its guest's memory included.
+    /// Includes the guest's memory.
     pub memory_bytes: u64,
     /// The CPU time that its vCPUs can use in each period, microseconds. It sets the group's weight. A quota would slow down
     /// migrations, and stop the vCPUs whenever one had used it up.
@@ -104,7 +101,7 @@ pub struct Limits {
     pub tasks: u32,
 }
 
-/// The limits of a monitor whose guest has so much.
+/// Computes a monitor's limits from the size of its guest.
 pub fn limits(memory_mib: u64, vcpus: u32) -> Limits {
     let guest = memory_mib.saturating_mul(1 << 20);
     let beside = MEMORY_BESIDE_MIN.max(guest / MEMORY_BESIDE_SHARE);
@@ -119,7 +116,7 @@ fn cpu_weight(limits: &Limits) -> u64 {
     (limits.cpu_us / PERIOD_US * WEIGHT_PER_VCPU).clamp(WEIGHT_PER_VCPU, 10_000)
 }
 
-/// The files to write in a group, and what is in them.
+/// Returns the control files to write, with their values.
 fn settings(
     version: Version,
     controller: Controller,
@@ -140,7 +137,7 @@ fn settings(
     }
 }
 
-/// A limit in words.
+/// Describes a limit for `node check`.
 fn in_words(controller: Controller, limits: &Limits) -> String {
     match controller {
         Controller::Memory => format!("{} MiB", limits.memory_bytes >> 20),
@@ -155,7 +152,7 @@ struct Mount<'t> {
     /// The part of the hierarchy that is mounted.
     root: &'t str,
     point: PathBuf,
-    /// v1: its controllers among others.
+    /// In v1, these include the controllers.
     options: Vec<&'t str>,
 }
 
@@ -172,7 +169,7 @@ fn mount(line: &str) -> Option<Mount<'_>> {
     Some(Mount {
         version,
         root,
-        // As the kernel writes a space.
+        // The kernel escapes spaces.
         point: PathBuf::from(point.replace("\\040", " ")),
         options: after.nth(1).unwrap_or_default().split(',').collect(),
     })
@@ -193,7 +190,7 @@ fn directory(mount: &Mount<'_>, group: &str) -> PathBuf {
         .strip_prefix(mount.root.trim_end_matches('/'))
         .unwrap_or_default();
     match below.trim_start_matches('/') {
-        // What lies outside of the mount cannot be reached by `..`.
+        // Never follow `..` out of the mount.
         "" => mount.point.clone(),
         below if below.split('/').any(|part| part == "..") => mount.point.clone(),
         below => mount.point.join(below),
@@ -263,12 +260,12 @@ pub fn hierarchies(
 #[derive(Clone, Debug)]
 pub struct Groups {
     hierarchies: Vec<Hierarchy>,
-    /// Of the node, below [`FOLDER`].
+    /// The node's directory below [`FOLDER`].
     key: String,
 }
 
 impl Groups {
-    /// Those of the node with that data directory, as this host has them.
+    /// Detects this host's hierarchies, for the node with this data directory.
     pub fn of_host(data_dir: &Path) -> Groups {
         let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
         let found = hierarchies(
@@ -279,10 +276,9 @@ impl Groups {
         Groups::new(found, data_dir)
     }
 
-    /// Groups in these hierarchies.
     pub fn new(hierarchies: Vec<Hierarchy>, data_dir: &Path) -> Groups {
         use std::os::unix::ffi::OsStrExt;
-        // Several nodes may run on one host: a test, a cluster to try things.
+        // Tests and development clusters run several nodes on one host.
         let key = xxhash_rust::xxh3::xxh3_64(data_dir.as_os_str().as_bytes());
         Groups {
             hierarchies,
@@ -298,8 +294,8 @@ impl Groups {
         self.folder(hierarchy).join(group_name(name))
     }
 
-    /// Makes the group of the monitor in the folder `name` and sets its limits: one measure a controller, those
-    /// that are nowhere too.
+    /// Creates the groups of the monitor `name` and sets their limits. Returns a measure for every controller, even a
+    /// missing one.
     pub fn make(&self, name: &str, limits: &Limits) -> Vec<Measure> {
         let mut measures = Vec::new();
         for controller in Controller::ALL {
@@ -358,16 +354,15 @@ impl Groups {
         ))
     }
 
-    /// Puts a process into every group of the monitor in the folder `name`.
+    /// Adds a process to every group of the monitor `name`.
     ///
-    /// # Errors
-    /// The group that did not take it; the others have.
+    /// A failure in one group does not affect the others.
     pub fn join(&self, name: &str, pid: u32) -> Result<(), JoinError> {
         let mut failed = None;
         for hierarchy in &self.hierarchies {
             let group = self.group(hierarchy, name);
             if !group.is_dir() {
-                // It could not be made, which its measure says.
+                // The group's measure already reports that it could not be created.
                 continue;
             }
             if let Err(source) = std::fs::write(group.join("cgroup.procs"), pid.to_string()) {
@@ -377,8 +372,8 @@ impl Groups {
         failed.map_or(Ok(()), Err)
     }
 
-    /// Whether a process with that `/proc/<pid>/cgroup` is in the group of the monitor in `name` that limits this;
-    /// `None` where no hierarchy does.
+    /// Checks in the text of `/proc/<pid>/cgroup` that a process is in the group of the monitor `name`. Returns `None`
+    /// if the host lacks the controller.
     pub fn holds(&self, name: &str, controller: Controller, groups: &str) -> Option<bool> {
         let hierarchy = self
             .hierarchies
@@ -394,7 +389,7 @@ impl Groups {
         Some(own_group(groups, of).is_some_and(|path| path.ends_with(&end)))
     }
 
-    /// Removes the groups of the monitor in the folder `name`; `false` while something is still in one.
+    /// Removes the groups of the monitor `name`. Returns `false` while any is in use.
     pub fn remove(&self, name: &str) -> bool {
         let mut gone = true;
         for hierarchy in &self.hierarchies {
@@ -403,7 +398,7 @@ impl Groups {
         gone
     }
 
-    /// Removes every group of this node that no process is in, and the folders of groups when none is left.
+    /// Removes this node's empty groups, and their parents if those become empty.
     pub fn sweep(&self) {
         for hierarchy in &self.hierarchies {
             let folder = self.folder(hierarchy);
@@ -413,12 +408,12 @@ impl Groups {
                 }
             }
             remove_directory(&folder);
-            // Other nodes of this host may have theirs in it.
+            // This fails harmlessly if another node on this host has groups there.
             remove_directory(&hierarchy.base.join(FOLDER));
         }
     }
 
-    /// Where each controller would be used, or why not: for people.
+    /// Describes each controller's location, or why it is unavailable.
     pub fn in_words(&self) -> Vec<(Controller, Result<String, String>)> {
         Controller::ALL
             .into_iter()
@@ -443,7 +438,6 @@ impl Groups {
     }
 }
 
-/// A process was not taken into a group.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot add process {pid} to the control group {}: {source}", group.display())]
 pub struct JoinError {
@@ -488,7 +482,7 @@ fn make_directory(path: &Path) -> io::Result<()> {
     }
 }
 
-/// `true` when it is not there any more.
+/// Returns whether the directory is gone.
 fn remove_directory(path: &Path) -> bool {
     match std::fs::remove_dir(path) {
         Ok(()) => true,
@@ -496,7 +490,7 @@ fn remove_directory(path: &Path) -> bool {
     }
 }
 
-/// Lets the groups below a v2 group have these controllers.
+/// Enables controllers for the children of a v2 group.
 fn hand_down(group: &Path, controllers: &BTreeSet<Controller>) -> io::Result<()> {
     let file = group.join("cgroup.subtree_control");
     let handed = std::fs::read_to_string(&file).unwrap_or_default();

@@ -22,12 +22,11 @@ pub use namespace::{can_separate, in_own_pid_namespace};
 pub struct Confiner {
     is_root: bool,
     uids: option_types::UidRange,
-    /// Their control groups.
     pub groups: Groups,
 }
 
 impl Confiner {
-    /// That of the node with this data directory, as this host lets it.
+    /// Detects the confinement that this host supports.
     pub fn of_host(uids: option_types::UidRange, data_dir: &Path) -> Confiner {
         Confiner {
             is_root: nix::unistd::geteuid().is_root(),
@@ -36,10 +35,10 @@ impl Confiner {
         }
     }
 
-    /// What the monitor in the folder `name` is to become; makes its control groups.
+    /// Creates the control groups of the monitor `name`, and returns the confinement for its configuration.
     pub fn prepare(&self, name: &str, vm: VmId, limits: &Limits) -> Confinement {
         Confinement {
-            // Where there is none, the monitor says so itself.
+            // Without a uid, the monitor reports the missing measure itself.
             uid: self.is_root.then(|| self.uids.of(vm)),
             measures: self.groups.make(name, limits),
         }

@@ -9,14 +9,13 @@ use host_util::lock::MutexExt;
 
 use crate::log::Log;
 
-/// How often it is looked whether one is stranded.
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The image imports in progress on this node. Clones share the set.
 #[derive(Clone, Debug, Default)]
 pub struct ImageImports(Arc<Mutex<BTreeSet<Name>>>);
 
-/// While it lives, an image comes.
+/// Marks an import as in progress until it is dropped.
 #[derive(Debug)]
 pub struct ImportGuard {
     all: ImageImports,
@@ -28,7 +27,7 @@ impl ImageImports {
         self.0.locked()
     }
 
-    /// Begins to bring one in, before the log knows of it; `None`: one of that name comes already.
+    /// Registers an import before it is proposed. Returns `None` if one with this name is already in progress.
     pub fn carry(&self, name: &Name) -> Option<ImportGuard> {
         let is_new = self.names().insert(name.clone());
         is_new.then(|| ImportGuard {
@@ -44,7 +43,7 @@ impl Drop for ImportGuard {
     }
 }
 
-/// Gives up what is stranded, again and again.
+/// Periodically cancels abandoned imports.
 pub async fn give_up_stranded(me: NodeId, log: Log, carried: ImageImports) {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;

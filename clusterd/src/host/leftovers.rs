@@ -9,20 +9,18 @@ use super::Host;
 use super::retries::Subject;
 use crate::log::Log;
 
-/// How often it is looked what is to be deleted.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// A file that could not be deleted is tried again after this, and then ever later.
+/// The first retry delay, which doubles after each failure.
 const PAUSE: Duration = Duration::from_secs(2);
 const PAUSE_MAX: Duration = Duration::from_secs(300);
 
-/// A file that this node has seen waiting.
 struct PendingDeletion {
-    /// Whose turn comes later begins later: the first usually does it all.
+    /// Nodes are staggered, so that the first one normally deletes the file alone.
     due: tokio::time::Instant,
     pause: Duration,
 }
 
-/// Deletes what is left, again and again. Two nodes may try the same file: it is gone once.
+/// Deletes leftovers until the task is dropped. Two nodes may safely attempt the same file.
 pub async fn delete(me: NodeId, log: Log, host: Host) {
     let mut waiting: BTreeMap<String, PendingDeletion> = BTreeMap::new();
     loop {
@@ -67,7 +65,7 @@ enum DeleteError {
 
 async fn delete_one(log: &Log, host: &Host, file: &Leftover) -> Result<(), DeleteError> {
     let found = host.broker.find_file(&log.state(), file).await?;
-    // This node may know an older log, and the file may be the next machine's by now.
+    // This replica may lag, and the file may belong to another VM by now.
     log.raft.read_index().await?;
     if !log.state().is_to_delete(file) {
         return Ok(());

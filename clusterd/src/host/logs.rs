@@ -8,19 +8,18 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// A log is cut when it is longer, bytes...
+/// A larger log is truncated.
 const LOG_BYTES_MAX: u64 = 16 << 20;
-/// ...and this much of its end is kept beside it.
+/// The size of the tail that is saved first.
 const KEPT_BYTES: u64 = 1 << 20;
-/// How often logs are looked at.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Cuts logs for as long as its task lives.
+/// Rotates large logs until the task is dropped.
 pub async fn keep_short(data_dir: PathBuf) {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let folder = data_dir.clone();
-        // Files of a slow disk are nothing for the tasks that renew leases.
+        // A slow disk must not block the threads that renew the lease.
         let _ = tokio::task::spawn_blocking(move || rotate_all(&folder)).await;
     }
 }
@@ -36,7 +35,7 @@ fn rotate_all(data_dir: &Path) {
     }
 }
 
-/// Cuts one that is too long; its end goes to `<log>.old`.
+/// Truncates an oversized log, after saving its tail to `<log>.old`.
 fn rotate(log: &Path, longest: u64, kept: u64) -> io::Result<()> {
     let mut file = File::options().read(true).write(true).open(log)?;
     let length = file.metadata()?.len();
@@ -58,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_log_that_is_too_long_is_cut_and_written_on() {
+    fn writer_continues_after_rotation() {
         let folder = tempfile::tempdir().expect("a folder");
         let log = folder.path().join("log");
         let mut writer = File::options()

@@ -18,20 +18,18 @@ use crate::host::cgroups::{self, Limits};
 use crate::host::confine::Confinement;
 use crate::host::relays::Relays;
 
-/// A machine file, but for its monitor's confinement: that is known only when the monitor is started.
+/// A monitor's configuration without its confinement, which is known only when the process starts.
 #[derive(Clone, Debug)]
 pub struct MachineFile {
-    /// The machine.
     pub vm: VmId,
-    /// What its monitor may use.
     pub limits: Limits,
     contents: machine_file::MachineFile,
 }
 
 impl MachineFile {
-    /// How long its monitor may take to load a snapshot's memory, where it does.
+    /// Returns the extra startup time for loading a snapshot's memory, if any.
     pub fn loads_for(&self) -> Duration {
-        /// Of a slow volume.
+        /// The read rate of a slow volume.
         const MIB_S: u64 = 20;
         let loads = self
             .contents
@@ -45,27 +43,24 @@ impl MachineFile {
         })
     }
 
-    /// The file of a monitor that is confined so.
+    /// Adds the confinement and serializes the file.
     pub fn confined(mut self, confinement: &Confinement) -> Vec<u8> {
         self.contents.confinement = confinement.clone();
         self.contents.to_json()
     }
 }
 
-/// Where the machine is to run.
+/// The settings of the host that will run the VM.
 #[derive(Clone, Copy, Debug)]
 pub struct HostContext<'r> {
-    /// This node.
     pub node: NodeId,
-    /// The address its connections come from.
+    /// The source address for storage connections.
     pub address: IpAddr,
-    /// Through whom it reaches storage servers.
     pub relays: &'r Relays,
-    /// Its QEMU.
     pub qemu: &'r Path,
 }
 
-/// Finds a machine's files for its monitor.
+/// Finds a VM's files for its monitor.
 #[derive(Clone, Copy)]
 struct Files<'s> {
     state: &'s ClusterState,
@@ -112,7 +107,7 @@ impl Files<'_> {
         })
     }
 
-    /// `may_be_larger`: an interrupted resize may have left a file larger than its record says.
+    /// `may_be_larger`: an interrupted resize may have left a file larger than recorded.
     fn disks(self, may_be_larger: bool) -> Result<Vec<MachineDisk>, BrokerError> {
         let vm = self.vm;
         let disks = vm.disks.iter().map(|disk| {
@@ -156,7 +151,7 @@ impl Files<'_> {
         let Some(pc) = self.vm.pc() else {
             return Ok(None);
         };
-        // What the node has told the log, which has placed the machine by it.
+        // Use the registered facts, on which the placement was based.
         let facts = self
             .state
             .nodes
@@ -189,10 +184,7 @@ impl Files<'_> {
     }
 }
 
-/// What is wanted of a machine, as its monitor is told.
-///
-/// # Errors
-/// When the record names an image or a volume that there is not.
+/// Builds the power requests and CD-ROM list for a VM's monitor.
 pub fn wishes(
     state: &ClusterState,
     vm: &Vm,
@@ -239,7 +231,7 @@ fn nics(
         .collect()
 }
 
-/// The devices of a running VM, as its monitor is told them.
+/// Describes a running VM's devices for its monitor.
 pub(crate) fn devices(
     state: &ClusterState,
     vm: &Vm,
@@ -256,11 +248,7 @@ pub(crate) fn devices(
     })
 }
 
-/// Writes the machine file of `vm` for a monitor on this node under `token`; `bridges` are those that
-/// are called otherwise on this host.
-///
-/// # Errors
-/// When the record names a volume that there is not.
+/// Builds the configuration of a monitor that runs `vm` under `token`. `bridges` maps bridge names to this host's.
 pub fn write(
     state: &ClusterState,
     vm: &Vm,
@@ -318,12 +306,12 @@ pub fn write(
         wishes: wishes(state, vm, host_context.relays)?,
         qemu: files.qemu(host_context, token)?,
         incoming,
-        // The environment of `clusterd` is its monitors' too.
+        // Monitors inherit the daemon's log filter from the environment.
         log: None,
-        // Known only when it is started.
+        // `confined` fills this in.
         confinement: Confinement::default(),
     };
-    // While storage stalls, the monitor holds what QEMU has asked of each disk.
+    // While storage stalls, the monitor buffers QEMU's requests for each disk.
     let disks = vm.disks.len() as u64
         + if vm.supports_hotplug() {
             SPARE_DISKS
@@ -338,14 +326,14 @@ pub fn write(
     })
 }
 
-/// What one connection of the NBD server has in hand at most.
+/// The most data that one NBD connection buffers.
 const NBD_HELD_MIB: u64 = 64;
 
 /// The hot-added disks that a memory limit allows for. More of them fit unless all have their queues full of large requests.
 const SPARE_DISKS: u64 = 8;
 
-/// The tap device of a machine's network interface, at most 15 bytes. A token belongs to one grant, so
-/// the taps of a migration's two sides never collide, wherever they are.
+/// Returns a NIC's tap name, of at most 15 bytes. Tokens are unique, so a migration's two sides never collide, even on
+/// one host.
 pub fn tap_name(token: Token, number: usize) -> String {
     format!("bt{}n{number}", token.0)
 }
@@ -368,7 +356,7 @@ mod tests {
         Name::new(text).unwrap()
     }
 
-    /// A cluster with one machine of one disk and one interface.
+    /// A cluster with one VM, which has one disk and one NIC.
     fn state() -> ClusterState {
         let spec = json!({
             "memory_mib": 64, "vcpus": 2, "priority": 500, "witness": "/w",
@@ -425,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn a_monitor_reads_what_the_log_says_whom_it_becomes_and_what_was_done_to_it() {
+    fn file_reflects_record_and_confinement() {
         let state = state();
         let vm = state.vms.values().next().expect("the machine was let in");
         let host_context = HostContext {

@@ -39,7 +39,7 @@ pub use monitor::{Monitor, MonitorError};
 pub(crate) use spawn::{HelperError, missing_certificates, qemu_probe_with_cpu};
 pub use spawn::{cpu_features, migration_support, qemu_facts, qemu_probe};
 
-/// A monitor found at start that does not answer for this long is ended: nothing is known of it.
+/// A monitor found at startup is killed if it does not answer within this time, because its state is unknown.
 const FOUND_TIMEOUT: Duration = Duration::from_secs(10);
 /// A killed process is gone within this time, unless it hangs in the kernel.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -47,7 +47,7 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Every monitor of this node, by nonce.
 pub type Table = Arc<BTreeMap<u64, Monitor>>;
 
-/// The monitors of this node. Clones are the same.
+/// The monitors of this node. Clones share the state.
 #[derive(Clone, Debug)]
 pub struct Monitors {
     inner: Arc<Inner>,
@@ -64,11 +64,8 @@ struct Inner {
 }
 
 impl Monitors {
-    /// Looks for every monitor that an earlier life of this daemon left running. Returns when each has
-    /// described itself, or was ended because it did not.
-    ///
-    /// # Errors
-    /// When the folder cannot be made or read.
+    /// Reconnects to the monitors that an earlier daemon left running. Returns when each has reported its status or was
+    /// killed.
     pub async fn recover(
         program: PathBuf,
         data_dir: &Path,
@@ -132,20 +129,15 @@ impl Monitors {
         }
     }
 
-    /// What confines them.
     pub fn confiner(&self) -> &Confiner {
         &self.inner.confiner
     }
 
-    /// Every monitor of this node; changes are published.
+    /// Watches the table of this node's monitors.
     pub fn table(&self) -> watch::Receiver<Table> {
         self.inner.table.subscribe()
     }
 
-    /// The monitor with that nonce.
-    ///
-    /// # Errors
-    /// [`MonitorError::Gone`].
     pub fn get(&self, nonce: u64) -> Result<Monitor, MonitorError> {
         let table = self.inner.table.borrow();
         table

@@ -9,7 +9,7 @@ use host_util::lock::MutexExt;
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
 
-/// The addresses of this host's interfaces that are up, without those that count on one link alone.
+/// Returns the addresses of all interfaces that are up, except link-local IPv6 addresses.
 fn own_addresses() -> Vec<IpAddr> {
     let Ok(interfaces) = getifaddrs() else {
         return Vec::new();
@@ -27,15 +27,15 @@ fn own_addresses() -> Vec<IpAddr> {
         .collect()
 }
 
-/// Those of this host's addresses that memory may come in by. One that no socket can be bound to is none yet, or somebody else's: an IPv6
-/// address is asked for on its link first.
+/// Returns this host's usable addresses on the migration networks. An IPv6 address cannot be bound until it has passed
+/// duplicate address detection.
 pub fn addresses_on(networks: &Networks) -> Vec<IpAddr> {
     let mut found = networks.of_host(&own_addresses());
     found.retain(|address| TcpListener::bind((*address, 0)).is_ok());
     found
 }
 
-/// How much the fastest link carries that memory may move over, Mbit/s, as its driver says; 0: nobody says. `own`: where the node listens.
+/// Returns the speed of the fastest migration link, or 0 if no driver reports one. `own` is the node's listen address.
 pub fn link_mbit_s(networks: &Networks, own: IpAddr) -> u32 {
     let Ok(interfaces) = getifaddrs() else {
         return 0;
@@ -49,19 +49,19 @@ pub fn link_mbit_s(networks: &Networks, own: IpAddr) -> u32 {
             false => !networks.of_host(&[address]).is_empty(),
         };
         let file = format!("/sys/class/net/{}/speed", interface.interface_name);
-        // Below nothing, or no number at all, where there is no such thing.
+        // An unknown speed is negative or unreadable.
         let text = counts.then(|| std::fs::read_to_string(file).ok())??;
         text.trim().parse::<u32>().ok()
     };
     interfaces.filter_map(speed).max().unwrap_or(0)
 }
 
-/// Remembers since when this host has had no address there: an interface may be away for a moment.
+/// Tracks how long this host has lacked a migration address, so that brief outages are ignored.
 #[derive(Debug, Default)]
 pub struct OffNetworks(Mutex<Option<Instant>>);
 
 impl OffNetworks {
-    /// Whether that lasts, being so or not now.
+    /// Records the current condition, and returns whether the outage has persisted.
     pub fn lasts(&self, is_off: bool) -> bool {
         const PATIENCE: Duration = Duration::from_secs(5);
         let mut since = self.0.locked();
@@ -75,8 +75,8 @@ impl OffNetworks {
     }
 }
 
-/// Where a source calls each of a destination's addresses from; without networks that is the kernel's choice. Those that it
-/// has no way to are left out.
+/// Returns the destination's reachable addresses, and the source address for each. Without migration networks, the
+/// kernel chooses the source.
 pub fn ways_to(networks: &Networks, addresses: Vec<String>) -> (Vec<String>, Vec<String>) {
     if networks.none_named() {
         return (addresses, Vec::new());

@@ -41,7 +41,7 @@ struct Ticks {
     cpus: u32,
 }
 
-/// Publishes a sample every few seconds, for as long as its task lives.
+/// Publishes a sample every few seconds, until the task is dropped.
 pub async fn sample(monitors: Monitors, published: watch::Sender<Arc<Pressure>>) {
     let mut before: Option<Counters> = None;
     loop {
@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kernels_files_are_read_and_missing_ones_count_as_zero() {
+    fn missing_counters_read_as_zero() {
         let stat = "cpu  10 1 5 70 4 2 3 5 8 0\ncpu0 5 0 2 35 2 1 1 2 4 0\ncpu1 5 1 3 35 2 1 2 3 4 0\nintr 9\n";
         assert_eq!(
             ticks(stat),

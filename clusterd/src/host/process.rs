@@ -9,21 +9,19 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
-/// How often a wait looks.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Whether `pid` surely lives and its command line names something inside `folder`.
+/// Whether `pid` is certainly alive and its command line names a path inside `folder`.
 pub fn belongs(pid: u32, folder: &Path) -> bool {
     command_line(pid).is_ok_and(|line| names(&line, folder))
 }
 
-/// Whether `pid` surely no longer belongs to `folder`: what cannot be looked at counts as living.
-/// A zombie has no command line; it is gone.
+/// Whether `pid` has certainly exited or been reused. An unreadable process counts as alive, and a zombie as gone.
 pub fn is_gone(pid: u32, folder: &Path) -> bool {
     match command_line(pid) {
         Ok(line) => !names(&line, folder),
         Err(error) => {
-            // ESRCH: it ended while it was looked at.
+            // ESRCH means that the process exited during the read.
             error.kind() == std::io::ErrorKind::NotFound
                 || error.raw_os_error() == Some(nix::libc::ESRCH)
         }
@@ -104,7 +102,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_a_process_that_names_the_folder_is_killed() {
+    async fn kill_checks_the_command_line() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("log");
         std::fs::write(&file, "").unwrap();

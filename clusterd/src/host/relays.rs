@@ -7,17 +7,15 @@ use cluster_model::VolumeId;
 use host_util::lock::MutexExt;
 use proto::broker::Relay;
 
-/// By volume; the servers of those that are not there are reached directly. Clones are the same.
+/// The relay of each redirected volume. Other volumes are reached directly. Clones share the map.
 #[derive(Clone, Debug, Default)]
 pub struct Relays(Arc<Mutex<BTreeMap<VolumeId, Relay>>>);
 
 impl Relays {
-    /// The one that leads to a volume's server.
     pub fn to(&self, volume: VolumeId) -> Option<Relay> {
         self.lock().get(&volume).cloned()
     }
 
-    /// These from now on, and no others.
     pub(super) fn set(&self, relays: BTreeMap<VolumeId, Relay>) {
         *self.lock() = relays;
     }

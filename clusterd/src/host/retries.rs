@@ -18,7 +18,7 @@ const REPORTED_AFTER: Duration = Duration::from_secs(3);
 const REPORTED_MAX: usize = 128;
 const ERROR_CHARS_MAX: usize = 500;
 
-/// What an operation works on.
+/// The object of an operation.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Subject {
     /// A VM, which has one operation at a time.
@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failure_is_reported_while_its_operation_is_retried() {
+    fn failure_is_reported_while_retried() {
         let (retries, vm, start) = (Retries::default(), Subject::Vm(VmId(1)), Instant::now());
         let at = |seconds| start + Duration::from_secs(seconds);
         retries.failed(vm.clone(), "first", at(0));

@@ -26,14 +26,14 @@ use crate::config::Config;
 use crate::log::Log;
 use crate::net::Dialer;
 
-/// How often it is all said again, while a way leads through a node...
+/// The interval for reapplying the configuration while any redirection is active.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// ...and until one is found.
+/// The interval while a relay's address is still unknown.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// How long another node may take to say where it lets us through.
+/// The timeout for requesting a relay's address.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The volumes that a node is sent to through another.
+/// Lists all redirections, each with its client node and volume.
 fn redirected(
     state: &ClusterState,
 ) -> impl Iterator<Item = (NodeId, &Volume, &cluster_model::replicated::state::Redirect)> {
@@ -43,10 +43,7 @@ fn redirected(
     })
 }
 
-/// Lets through this node whoever the log sends through it, and nobody else. Says where.
-///
-/// # Errors
-/// When the broker does not.
+/// Configures this node's relay for exactly the recorded redirections, and returns its address.
 pub async fn let_through(
     me: NodeId,
     config: &Config,
@@ -76,7 +73,7 @@ pub async fn let_through(
     })
 }
 
-/// Carries out what the log says of the ways of this node and through it.
+/// Keeps the redirections from and through this node in line with the state.
 pub async fn keep(me: NodeId, config: Arc<Config>, log: Log, host: Host, dialer: Dialer) {
     let mut state = log.raft.state();
     let mut monitors = host.monitors.table();
@@ -92,7 +89,7 @@ pub async fn keep(me: NodeId, config: Arc<Config>, log: Log, host: Host, dialer:
         let now = state.borrow_and_update().clone();
         let again = reconciler.reconcile(&now).await;
         if again.is_some() {
-            // The log may be busy, and others are asked each time.
+            // Limit the rate on a busy log, because each pass calls other nodes.
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
         let again = async {
@@ -114,14 +111,14 @@ struct PathReconciler {
     config: Arc<Config>,
     host: Host,
     dialer: Dialer,
-    /// Somebody may have been let through.
+    /// Whether the broker may still be admitting clients.
     is_relaying: bool,
-    /// What each monitor was told last, by nonce; who was told nothing reaches all directly, or as its machine file says.
+    /// The paths last sent to each monitor, by nonce. Other monitors still use those of their configuration.
     sent: HashMap<u64, Vec<Way>>,
 }
 
 impl PathReconciler {
-    /// Says after what time it is to be said again if nothing changes.
+    /// Applies the state, and returns the delay after which to repeat that even without a change.
     async fn reconcile(&mut self, state: &ClusterState) -> Option<Duration> {
         let through_me = redirected(state).any(|(_, _, redirect)| redirect.through == self.me);
         if through_me || self.is_relaying {
@@ -143,7 +140,7 @@ impl PathReconciler {
             offers.insert(through, self.ask(state, through).await);
         }
         let ways = own.iter().filter_map(|(_, volume, redirect)| {
-            // Who does not answer may let us through all the same: a `clusterd` that starts anew cuts nobody off.
+            // A node that does not answer may still be relaying, because its broker survives a daemon restart.
             let offer = offers.get(&redirect.through)?.as_ref();
             let known = self.host.broker.relays().to(volume.id);
             let relay = offer.map_or_else(
@@ -170,14 +167,14 @@ impl PathReconciler {
         let for_monitors: Vec<Way> = for_monitors.collect();
         self.host.broker.relays().set(ways);
         if for_monitors.len() < own.len() {
-            // Monitors may have a way that works, of before this daemon started: they are told nothing that takes it away.
+            // An incomplete list could remove a working path that an earlier daemon gave the monitors.
             return Some(RETRY_INTERVAL);
         }
         let all_updated = self.update_monitors(&for_monitors).await;
         (!own.is_empty() || self.is_relaying || !all_updated).then_some(POLL_INTERVAL)
     }
 
-    /// Where that node lets us through.
+    /// Requests the address and certificate of a node's relay.
     async fn ask(&self, state: &ClusterState, through: NodeId) -> Option<(SocketAddr, String)> {
         let address = &state.nodes.get(&through)?.address;
         let asking = async {
@@ -198,7 +195,7 @@ impl PathReconciler {
         tokio::time::timeout(ASK_TIMEOUT, asking).await.ok()?
     }
 
-    /// Tells every monitor that does not know; says whether all do now.
+    /// Sends the paths to the monitors that lack them, and returns whether all are up to date.
     async fn update_monitors(&mut self, ways: &[Way]) -> bool {
         let table = self.host.monitors.table().borrow().clone();
         self.sent.retain(|nonce, _| table.contains_key(nonce));

@@ -10,18 +10,15 @@ use tokio::sync::watch;
 use super::{Host, VolumeProbe};
 use crate::log::Log;
 
-/// How often every volume is looked at; with what follows, a way that is cut is known within 5 s.
+/// With the constants below, this detects a broken path within 5 s.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// One that did not answer is looked at again after this.
 const RETRY_INTERVAL: Duration = Duration::from_millis(400);
-/// A server that takes longer to say anything is taken for silent.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// A volume that did not answer this often in a row is down: one lost packet is no news.
+/// A volume is down after this many consecutive failures, so that one lost packet does not count.
 const FAILURES: u8 = 2;
-/// Volumes that are looked at at once.
 const CONCURRENT_MAX: usize = 8;
 
-/// Looks at every volume, again and again.
+/// Probes the volumes until the task is dropped.
 pub async fn watch(me: NodeId, log: Log, host: Host) {
     let mut failures: BTreeMap<VolumeId, u8> = BTreeMap::new();
     loop {
@@ -69,7 +66,7 @@ pub async fn watch(me: NodeId, log: Log, host: Host) {
                             probes.insert(id, probe);
                         });
                     }
-                    // What the broker cannot say is no news of the volume; that it waits for an answer is.
+                    // A failure of the broker itself reveals nothing about the volume, but a timeout does.
                     Ok(Err(error)) if !error.is_passing() => {
                         tracing::debug!(volume = %id, %error, "cannot probe the volume");
                     }

@@ -1,5 +1,9 @@
 //! The host's hardware watchdog, which fences VMs with disks in shared directories.
 //!
+//! A shared directory cannot reject a former owner's writes. Other nodes rely instead on this host being reset if a
+//! monitor, the storage broker or the page cache could still write there after the node's lease has expired. Every
+//! member runs [`keep`], and the agent waits for [`Watchdog::armed`] before it lets such a VM run.
+//!
 //! Every second the daemon checks that no VM can write without a lease, and reports a successful check to the [`holder`]
 //! process, which feeds the device. `cluster_model::ownership::watchdog` has the rules and the timing.
 
@@ -29,16 +33,15 @@ use crate::watchdog_device::Device;
 
 pub use self::broker_writes::WatchedCall;
 
-/// How often it is fed: a fraction of the shortest time that one may wait.
+/// A fraction of the shortest device timeout.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// A machine that is to run waits for it no longer than this.
+/// Short, because a starting VM waits for the next check.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// For so long a file system may take to write out what it has been given; without an answer the watchdog is not fed.
+/// If flushing a file system takes longer, the safety check fails.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
-/// For so long a machine's start waits until the watchdog is armed.
+/// The time that a writer waits for the watchdog to be armed.
 const ARM_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A machine was not started.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error(
     "{} is not armed, and nothing else prevents this host from writing to a shared directory without a lease: {why}", path.display()
@@ -48,27 +51,26 @@ pub struct NotArmed {
     why: String,
 }
 
-/// A host's watchdog, if it was given one. Clones are the same.
+/// The host's watchdog, if it has one. Clones share the state.
 #[derive(Clone, Debug, Default)]
 pub struct Watchdog {
     path: Option<Arc<Path>>,
-    /// Is there while it is armed, and says which: a daemon that has died left it so, and the next one goes on.
+    /// A file that names the device while it is armed, so that a restarted daemon can take it over.
     marker: PathBuf,
     /// The holder's socket.
     socket: PathBuf,
-    /// Why it is not armed; `None` while it is.
+    /// The reason that the watchdog is not armed; `None` while it is.
     idle: Arc<watch::Sender<Option<String>>>,
     broker_writes: BrokerWrites,
     /// This node and its broker, once [`keep`] runs.
     node: Arc<OnceLock<(NodeId, Broker)>>,
 }
 
-/// A line that is another one after each boot of this host.
+/// Returns a line that is unique to this boot of the host.
 fn boot_id() -> String {
     std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default()
 }
 
-/// It cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot use the watchdog {}: {source}", path.display())]
 pub struct Unusable {
@@ -77,14 +79,13 @@ pub struct Unusable {
 }
 
 impl Watchdog {
-    /// The one at `path`, or the one that an earlier life of this daemon left armed. Neither: there is none.
+    /// Adopts the device that an earlier daemon left armed, or else probes the one at `path`, if any.
     ///
-    /// # Errors
-    /// When it cannot be opened: a node with a watchdog that it cannot arm would be trusted with what it cannot keep.
+    /// An unusable device is an error, because other nodes would rely on a reset that never comes.
     pub fn new(path: Option<&Path>, data_dir: &Path) -> Result<Watchdog, Unusable> {
         let marker = data_dir.join("watchdog");
         let armed = std::fs::read_to_string(&marker).ok();
-        // A host that has booted since has it disarmed.
+        // A reboot disarms the device.
         let armed = armed.and_then(|text| Some(text.strip_prefix(&boot_id())?.into()));
         let armed: Option<PathBuf> = armed;
         let watchdog = Watchdog {
@@ -122,10 +123,7 @@ impl Watchdog {
         result.and(std::fs::remove_file(&self.marker))
     }
 
-    /// Waits until it is armed, where there is one.
-    ///
-    /// # Errors
-    /// When it does not get armed.
+    /// Waits until the watchdog is armed. Returns at once on a host without one.
     pub async fn armed(&self) -> Result<(), NotArmed> {
         let Some(path) = &self.path else {
             return Ok(());
@@ -142,9 +140,6 @@ impl Watchdog {
     }
 
     /// Arms the watchdog for a broker call that writes to these shared directories. `None`: no watchdog is involved.
-    ///
-    /// # Errors
-    /// When it does not get armed.
     pub async fn watch_broker(
         &self,
         directories: impl Iterator<Item = &str>,
@@ -261,16 +256,16 @@ impl Watchdog {
     }
 }
 
-/// Directories in which something may have been written that has not left this host.
+/// Directories whose writes may still be in this host's cache.
 #[derive(Debug, Default)]
 struct PendingSyncs {
     dirty: BTreeSet<PathBuf>,
-    /// One at a time: a file system that takes nothing takes a thread.
+    /// Only one sync runs at a time, because a hung file system blocks its thread.
     in_progress: Option<(BTreeSet<PathBuf>, JoinHandle<io::Result<()>>)>,
 }
 
 impl PendingSyncs {
-    /// Has all that was written there leave this host; whether it has.
+    /// Flushes the dirty directories, and returns whether all are clean.
     async fn flush_all(&mut self) -> bool {
         if self.in_progress.is_none() && !self.dirty.is_empty() {
             let directories = std::mem::take(&mut self.dirty);
@@ -312,15 +307,15 @@ fn all_shared(state: &ClusterState, me: Option<NodeId>) -> BTreeSet<PathBuf> {
     directories.map(PathBuf::from).collect()
 }
 
-/// What the watchdog is to be about.
+/// Checks that nothing on this host can write to a shared directory without a lease.
 struct SafetyCheck {
     me: NodeId,
     log: Log,
     host: Host,
     lease: Lease,
-    /// Machines of the last look, and where they write.
+    /// Each monitor's shared directories at the last check, by nonce.
     known: BTreeMap<u64, BTreeSet<PathBuf>>,
-    /// Of them, those that stand still without a lease, and whose directories have been owed since: they write nothing more.
+    /// Monitors that have stopped writing without a lease, and whose directories were marked dirty afterwards.
     quiesced: BTreeSet<u64>,
     syncs: PendingSyncs,
     /// Whether the lease has lapsed since the broker was last seen idle.
@@ -328,7 +323,7 @@ struct SafetyCheck {
 }
 
 impl SafetyCheck {
-    /// Whether a machine writes by this node's lease, or by what it was given of it.
+    /// Whether this node owns the VM, and either the node's lease or the monitor's deadline is still valid.
     fn is_covered(&self, state: &ClusterState, monitor: &Monitor) -> bool {
         let owner = state.vms.get(&monitor.vm()).map(|vm| vm.ownership.owner);
         let now_ns = self.host.clock.boottime_ns();
@@ -393,7 +388,7 @@ impl SafetyCheck {
             self.host.monitors.refresh(*nonce).await;
             let (covered, is_quiesced) = covered(self);
             monitors_safe &= covered || is_quiesced;
-            // Once: others write there all the time, and have it take long.
+            // Flush only once for each pause, because other writers keep the file system busy and make syncs slow.
             if covered || !is_quiesced {
                 self.quiesced.remove(nonce);
             } else if self.quiesced.insert(*nonce) {
@@ -406,7 +401,7 @@ impl SafetyCheck {
     }
 }
 
-/// Keeps the watchdog as it has to be.
+/// Runs the safety check repeatedly, and feeds or disarms the watchdog accordingly.
 pub async fn keep(me: NodeId, log: Log, host: Host, lease: Lease) {
     if host.watchdog.path.is_none() {
         return;
@@ -424,7 +419,7 @@ pub async fn keep(me: NodeId, log: Log, host: Host, lease: Lease) {
         broker_outlived_lease: false,
     };
     if checker.host.watchdog.is_armed() {
-        // The life before may have owed it, and its broker may still be writing.
+        // The previous daemon may have left unflushed writes, and its broker may still be writing.
         checker.syncs.dirty = all_shared(&checker.log.state(), Some(me));
         drop(
             checker
@@ -449,7 +444,7 @@ pub async fn keep(me: NodeId, log: Log, host: Host, lease: Lease) {
             () = tokio::time::sleep(CHECK_INTERVAL) => {}
             () = checker.host.watchdog.broker_writes.begun() => {}
             changed = table.changed() => match changed {
-                // What was asked of monitors changes it, too.
+                // The check's own refreshes change the table too, so pause to avoid a busy loop.
                 Ok(()) => tokio::time::sleep(POLL_INTERVAL).await,
                 Err(_) => return,
             },
@@ -467,7 +462,7 @@ mod tests {
     use crate::watchdog_device::check;
 
     #[tokio::test]
-    async fn a_starting_daemon_probes_an_idle_watchdog_and_does_not_feed_an_armed_one() {
+    async fn startup_probes_only_an_idle_watchdog() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("device");
         let new = |path| Watchdog::new(path, directory.path());
@@ -491,7 +486,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_watchdog_is_refused_with_what_to_use() {
+    fn other_devices_are_refused() {
         for path in ["/dev/null", "/", "/dev/watchdog77"] {
             check(Path::new(path)).unwrap_err();
         }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use host_util::atomic_file;
 use serde::{Deserialize, Serialize};
 
-/// What remains to be undone.
+/// The steps that remain to be undone.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Record {
     /// The node must be uncordoned.

@@ -1,4 +1,11 @@
-//! Extends the monitors' deadlines at each renewal, and shortens each once after a planned absence.
+//! Extends the monitors' deadlines at each lease renewal, and shortens them after a planned absence.
+//!
+//! Each VM's monitor process pauses the guest at its deadline, which must come before the leader can declare this node
+//! lost. A *planned absence* is a log entry that makes the leader wait longer, so that deadlines can outlast a daemon
+//! restart. It may end only after every monitor has accepted a normal deadline again.
+//!
+//! The heartbeat loop drives [`Deadlines`]. Monitors are keyed by their *nonce*, a random ID. Each call carries a
+//! *session* number, so that a monitor can reject a delayed extension from before the shortening.
 
 use std::collections::BTreeMap;
 
@@ -9,20 +16,17 @@ use tokio::task::JoinSet;
 use crate::host::monitors::{Monitor, MonitorError};
 use crate::node_lease::Lease;
 
-/// Monitors' deadlines that are being moved at once.
+/// Limits the concurrent calls of each kind, which accumulate if monitors hang.
 const EXTENSIONS_MAX: usize = 4_096;
 
-/// What a lease does to a monitor.
+/// A monitor's lease deadline. Tests substitute a fake.
 pub(super) trait Deadline: Clone + Send + Sync + 'static {
-    /// Its machine.
     fn vm(&self) -> VmId;
-    /// Moves its deadline on.
     fn extend(
         &self,
         deadline_ns: u64,
         session: u64,
     ) -> impl Future<Output = Result<(), MonitorError>> + Send;
-    /// Moves its deadline back.
     fn shorten(
         &self,
         deadline_ns: u64,
@@ -44,7 +48,7 @@ impl Deadline for Monitor {
     }
 }
 
-/// The monitors whose deadlines go with the lease of `me`.
+/// Selects the monitors that the lease of `me` covers. A VM that the node has lost is never extended.
 pub(super) fn own<M: Deadline>(
     me: NodeId,
     state: &ClusterState,
@@ -57,13 +61,12 @@ pub(super) fn own<M: Deadline>(
         .collect()
 }
 
-/// What is under way to the monitors.
+/// The deadline updates in progress.
 #[derive(Debug)]
 pub(super) struct Deadlines {
     lease: Lease,
-    /// Deadlines that are being moved on.
     extensions: JoinSet<()>,
-    /// Deadlines that are being moved back; those that were, by nonce.
+    /// Each successful call returns its monitor's nonce.
     shortenings: JoinSet<Option<u64>>,
     /// The absence that the shortenings are for.
     absence: Option<LogIndex>,
@@ -79,7 +82,7 @@ impl Deadlines {
         }
     }
 
-    /// Waits for a call that is under way; whether a deadline was moved back by it. Pends where there is none.
+    /// Waits for the next call to finish, and returns whether it shortened a deadline. Pends while there are no calls.
     pub(super) async fn next(&mut self) -> bool {
         tokio::select! {
             Some(_) = self.extensions.join_next() => false,
@@ -94,8 +97,7 @@ impl Deadlines {
         }
     }
 
-    /// The heartbeat `sequence` was granted: the lease and the deadlines of this node's monitors move on. `false`
-    /// where a later one was before.
+    /// Applies the grant for heartbeat `sequence` to the lease and the monitors. Returns `false` for an outdated grant.
     pub(super) fn granted<M: Deadline>(
         &mut self,
         me: NodeId,
@@ -123,8 +125,8 @@ impl Deadlines {
         true
     }
 
-    /// Moves back what was not yet after an absence of the node `known`; gives the command that ends the absence when
-    /// nothing is left.
+    /// Shortens the deadlines that still include an absence of this node, whose record is `known`. Once all monitors
+    /// have confirmed, returns the command that ends the absence.
     pub(super) fn end_absence<M: Deadline>(
         &mut self,
         known: &Node,

@@ -1,8 +1,11 @@
-//! Keeps this node's VMs running without a quorum while failover is disarmed.
+//! Keeps this node's VMs running without a quorum while an administrator has disarmed failover.
 //!
-//! It uses the planned absence of a daemon restart, with a longer duration. Once the log has the absence, every leader
-//! waits that much longer before it declares the node lost, so the monitors' deadlines may be as much later. After failover
-//! is armed, the heartbeat loop shortens the deadlines and ends the absence.
+//! Normally each VM's monitor process pauses the guest at the node's lease deadline, before another node may restart
+//! the VM. Every member runs [`follow`], which postpones both events.
+//!
+//! The task records a *planned absence*, as for a daemon restart but longer. Once the log has the absence, every leader
+//! waits that much longer before it declares the node lost; only then may the monitors' deadlines be extended by the
+//! same amount. After failover is armed, the heartbeat loop shortens the deadlines and ends the absence.
 
 use std::time::Duration;
 
@@ -23,11 +26,11 @@ struct Extension {
     disarmed_since: LogIndex,
     absence: LogIndex,
     deadline_ns: u64,
-    /// From before the absence, so that a monitor refuses it once it has returned from the absence.
+    /// The lease session from before the absence. A monitor rejects it once its deadline has been shortened again.
     session: u64,
 }
 
-/// Follows the log's disarmings for as long as its task lives.
+/// Follows the log's disarmings until the task is dropped.
 pub async fn follow(me: Identity, log: Log, host: Host, lease: Lease) {
     let mut extension: Option<Extension> = None;
     loop {

@@ -1,5 +1,9 @@
 //! The node's side of its lease: registers, renews, and passes each renewal to its monitors.
 //!
+//! Every member runs [`register`] and [`renew`]. Each VM's monitor process pauses the guest when the lease expires. The
+//! node counts the lease from before the leader granted it, so guests pause before the leader can declare the node
+//! lost.
+//!
 //! ```text
 //!  sent ──► leader ──► quorum ──► reply(lease, read index) ──► applied here? ──► monitors' deadlines
 //!    └── the lease counts from here, on CLOCK_BOOTTIME
@@ -7,8 +11,9 @@
 //! A renewal reaches the monitors only after this replica has applied everything that the leader had at the grant, so a
 //! VM that has been taken from this node is not extended.
 //!
-//! After a planned absence, the monitors still hold its longer deadline. The new incarnation shortens each deadline to
-//! its own lease, and records the end of the absence when all monitors have confirmed.
+//! Before a planned stop, [`announce_absence`] makes the leader wait longer and extends the monitors' deadlines to
+//! match. The restarted daemon shortens each deadline to its own lease, and records the end of the absence when all
+//! monitors have confirmed.
 
 use std::time::Duration;
 
@@ -32,22 +37,22 @@ use crate::log::{CommandError, Log};
 use crate::net::{self, Dialer};
 use crate::node_lease::{Lease, LeaseView};
 
-/// Heartbeats under way at once: a slow leader must not keep the node from asking its successor.
+/// Heartbeats may overlap, so that a slow leader cannot keep the node from contacting its successor.
 const IN_FLIGHT_MAX: usize = 8;
-/// The histogram of how long a renewal takes, seconds.
+/// The histogram of renewal durations.
 pub const RENEWALS: &str = "clusterd_lease_renew_duration_seconds";
-/// How long a granted node waits for its replica to catch up with the grant.
+/// The time allowed for this replica to apply a grant's read index.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
-/// A registration that failed is tried again after this pause.
 const REGISTER_PAUSE: Duration = Duration::from_millis(300);
-/// Without a cluster's settings yet.
+/// The heartbeat interval until the first grant.
 const FIRST_INTERVAL: Duration = Duration::from_millis(300);
 
-/// Registers this life of the node, and again whenever the log counts it as lost.
+/// Registers this daemon in the log, and repeats that when it is due, such as after the node was declared lost.
 pub async fn register(me: Identity, log: Log, lease: Lease) {
     let mut state = log.raft.state();
     let config = &me.config;
-    // No lease waits for a QEMU: until that has answered, it is what the log has of it. A new node has no machines, and waits.
+    // The lease must not wait for the QEMU probe, so the recorded facts apply until it answers. A new node has no VMs
+    // and can wait.
     let probe = || monitors::qemu_facts(&config.vmm, &config.qemu, config.qemu_accel);
     let mut probes = std::pin::pin!(qemu_detection::until_found(probe));
     let mut found = None;
@@ -108,32 +113,26 @@ pub async fn register(me: Identity, log: Log, lease: Lease) {
     }
 }
 
-/// An answered heartbeat; no grant if it was refused, or this replica cannot use it.
+/// Has no grant if the heartbeat failed or was refused, or if this replica lags behind.
 struct HeartbeatResult {
     sequence: u64,
     grant: Option<Grant>,
 }
 
-/// What a node renews its lease with.
 #[derive(Debug)]
 pub struct Renewal {
-    /// Who it is.
     pub me: Identity,
-    /// Its log.
     pub log: Log,
-    /// Its lease.
     pub lease: Lease,
-    /// Its means: clocks and monitors.
     pub host: Host,
-    /// What it keeps for when it leads itself.
+    /// Answers the heartbeats while this node is the leader.
     pub leader: Leader,
-    /// Its way to the leader.
     pub dialer: Dialer,
-    /// Cancelled when the cluster has taken this node out.
+    /// Cancelled when the node is removed from the cluster.
     pub removed: CancellationToken,
 }
 
-/// Renews the lease for as long as its task lives. `report` is what goes along with each heartbeat.
+/// Renews the lease until the task is dropped. `report` builds the payload of each heartbeat.
 pub async fn renew(renewal: Renewal, mut report: impl FnMut() -> Vec<u8>) {
     let Renewal {
         me,
@@ -153,12 +152,12 @@ pub async fn renew(renewal: Renewal, mut report: impl FnMut() -> Vec<u8>) {
     loop {
         tokio::select! {
             () = tokio::time::sleep_until(next) => {}
-            // A new leader is asked at once: it knows nothing of this node's lease.
+            // Contact a new leader at once, because it knows nothing about this node's lease.
             changed = leadership.changed() => {
                 if changed.is_err() { return }
                 lease.acknowledge_digest(0);
             }
-            // Granted anew as soon as the log counts this node as living.
+            // Request the first lease as soon as the log shows this node as up.
             changed = state.changed() => {
                 if changed.is_err() { return }
                 state.mark_unchanged();
@@ -191,7 +190,7 @@ pub async fn renew(renewal: Renewal, mut report: impl FnMut() -> Vec<u8>) {
         if beats.len() >= IN_FLIGHT_MAX {
             continue;
         }
-        // Before the time is taken: the lease counts from then.
+        // Build the report first, so that its cost does not shorten the lease.
         let report = report();
         let (sequence, heard) = {
             let mut held = lease.held();
@@ -213,7 +212,7 @@ pub async fn renew(renewal: Renewal, mut report: impl FnMut() -> Vec<u8>) {
             let begun = std::time::Instant::now();
             let grant = match send_heartbeat(&log, &leader, &clock, &dialer, request).await {
                 Err(status) => {
-                    // A member's word, over a connection that proves it: numbers are never given twice.
+                    // The refusal comes from an authenticated member, and is final because node IDs are never reused.
                     if net::says_removed(&status) {
                         mark_removed(&me, &removed);
                     }
@@ -221,7 +220,7 @@ pub async fn renew(renewal: Renewal, mut report: impl FnMut() -> Vec<u8>) {
                 }
                 Ok(None) => None,
                 Ok(Some(reply)) => {
-                    // At once: what it grants may have to wait for the log.
+                    // Record the reply now, because using its grant may have to wait for the log.
                     held.held().answered(sequence);
                     held.acknowledge_digest(reply.monitors_digest);
                     metrics::histogram!(RENEWALS).record(begun.elapsed().as_secs_f64());
@@ -279,7 +278,7 @@ async fn send_heartbeat(
     }
 }
 
-/// The grant of a reply, once this replica has applied what it needs.
+/// Returns a reply's grant after this replica has applied the reply's read index.
 async fn applied_grant(log: &Log, reply: HeartbeatReply) -> Option<Grant> {
     if reply.lease_ms == 0 {
         metrics::counter!("clusterd_lease_refusals_total").increment(1);
@@ -299,7 +298,7 @@ async fn applied_grant(log: &Log, reply: HeartbeatReply) -> Option<Grant> {
     })
 }
 
-/// On the way back from an absence: moves back what was not yet, and says when nothing is left.
+/// Shortens the deadlines of a planned absence, and proposes its end when all monitors have confirmed.
 fn end_absence(
     me: &Identity,
     log: &Log,
@@ -329,11 +328,9 @@ fn end_absence(
     }
 }
 
-/// A planned stop: the log says that this node's `clusterd` will be away for `duration`, and then its
-/// monitors may run on that much longer. Call it when nothing renews any more.
+/// Commits a planned absence, and then extends the monitors' deadlines by its duration. Stop the renewals first.
 ///
-/// # Errors
-/// Says why the guests will pause when their lease runs out.
+/// If this fails, the guests pause when the current lease expires.
 pub async fn announce_absence(
     me: &Identity,
     log: &Log,
@@ -354,8 +351,8 @@ pub async fn announce_absence(
     let Some(deadline_ns) = lease.held().absence_committed(now_ns, duration_ms) else {
         return Ok(());
     };
-    // For the monitors alone. Were it published, a flow that has not quite ended could make a run permit of it, and a permit
-    // that comes late to its monitor would undo what the next life has moved back.
+    // Only the monitors get this deadline. If it were published, an unfinished agent flow could put it in a run permit,
+    // whose late delivery would undo the next daemon's shortening.
     let session = lease.session();
     let table = host.monitors.table().borrow().clone();
     let own = deadlines::own(me.node, &log.state(), &*table);

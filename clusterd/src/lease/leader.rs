@@ -1,5 +1,12 @@
 //! The leader's side of leases: answers heartbeats, stores their reports and proposes node losses.
-//! [`cluster_model::Term`] decides what to grant and which nodes are lost.
+//!
+//! A lease lets a node run its VMs for a limited time. Two rules keep a VM from running twice:
+//!
+//! - [`answer`] grants a lease only after a quorum has confirmed this leader, so a deposed leader grants none.
+//! - [`declare_lost`] lets a node's VMs fail over only after all its leases have expired.
+//!
+//! The peer service and the leader's own heartbeat loop call the former; the latter is a task on every member.
+//! [`cluster_model::Term`] tracks the grants of one Raft term and makes both decisions.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -22,31 +29,28 @@ use crate::clock::Clock;
 use crate::log::Log;
 use crate::raft::{Confirmed, ProposeError, ReadError, WaitError};
 
-/// How long the leader's own replica may take to catch up with its confirm.
+/// The time allowed for the leader's replica to apply the confirmed index.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
-/// A loss that is not answered by then is given up; the term takes it for one of unknown fate.
+/// After this time, [`Term`] treats a proposal's outcome as unknown.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_nanos(ANSWER_NS);
-/// The leader looks for lost nodes this often.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What a node keeps for when it leads. Clones are the same.
+/// The state that a node uses while it is the leader. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub struct Leader {
     term: Arc<Mutex<Option<Term>>>,
     reports: Arc<ReportStore>,
 }
 
-/// What the leader asks of the log before it grants.
+/// The Raft operations that a grant needs. Tests substitute a fake.
 pub trait Quorum: Sync {
-    /// This node.
     fn me(&self) -> NodeId;
-    /// Who leads, as far as is known here.
     fn leader(&self) -> Option<NodeId>;
     /// The newest state applied here.
     fn state(&self) -> Arc<ClusterState>;
-    /// Proof that a quorum followed this leader at some moment after the call.
+    /// Proves that a quorum followed this leader at some moment after the call began.
     fn confirm(&self) -> impl Future<Output = Result<Confirmed, ReadError>> + Send;
-    /// Returns when that entry is applied here.
+    /// Waits until this replica has applied the entry.
     fn applied(&self, index: u64) -> impl Future<Output = Result<(), WaitError>> + Send;
 }
 
@@ -73,7 +77,7 @@ impl Quorum for Log {
 }
 
 impl Leader {
-    /// What nodes reported while this one led, without the parts that describe single VMs.
+    /// Watches the nodes' reports, without the parts that describe single VMs.
     pub fn reports(&self) -> watch::Receiver<Reports> {
         self.reports.summaries()
     }
@@ -88,7 +92,7 @@ impl Leader {
         self.reports.observed(state, clock, with_vms)
     }
 
-    /// Works on what is known in a term, made anew for a newer term than before; `None` for an older one.
+    /// Runs `work` on the state of Raft term `number`. A newer term resets the state, and an older one returns `None`.
     fn with_term<T>(
         &self,
         number: u64,
@@ -105,7 +109,7 @@ impl Leader {
     }
 }
 
-/// Answers a heartbeat: grants only after a quorum has confirmed this leader since it came.
+/// Answers a heartbeat. A grant requires a quorum confirmation that began after the heartbeat arrived.
 pub async fn answer(
     log: &impl Quorum,
     leader: &Leader,
@@ -169,8 +173,7 @@ pub async fn answer(
     }
 }
 
-/// Declares nodes lost while this node leads. Losses go into the log side by side: one without an answer
-/// keeps nobody from looking.
+/// Declares silent nodes lost while this node leads. Proposals run concurrently, so a stuck one delays no other.
 pub async fn declare_lost(log: Log, leader: Leader, clock: Clock) {
     let mut losses = JoinSet::new();
     let mut ticks = tokio::time::interval(POLL_INTERVAL);
@@ -193,7 +196,7 @@ pub async fn declare_lost(log: Log, leader: Leader, clock: Clock) {
             tracing::warn!("this leader was stalled; restarting every node's lease timeout");
         }
         for loss in look.losses {
-            // The term asks for it anew after as long, so that one that never returns is one task and not many.
+            // `Term` repeats the proposal after the same timeout, so stuck tasks do not accumulate.
             let declaring = declare(
                 log.clone(),
                 leader.clone(),
@@ -215,7 +218,7 @@ pub async fn declare_lost(log: Log, leader: Leader, clock: Clock) {
     }
 }
 
-/// Has the log forget the longer settings that no lease rests on any more; what fails is asked for again by the term.
+/// Records that all leases granted under earlier, longer settings have expired. `Term` retries after a failure.
 async fn record_longer_leases_expired(log: Log, at_ms: u64, term: u64, command: Command) {
     let envelope = Envelope {
         request: decision::request_id("leases", &command, &log.state()),
@@ -232,7 +235,7 @@ async fn record_longer_leases_expired(log: Log, at_ms: u64, term: u64, command: 
 async fn declare(log: Log, leader: Leader, clock: Clock, term: u64, loss: Loss) {
     let node = loss.node;
     tracing::warn!(%node, "declaring a node lost");
-    // Here alone, and in the term in which it was seen: another leader may have renewed that lease since.
+    // Propose only locally and in the deciding term, because another leader may have renewed the lease since.
     let envelope = Envelope {
         request: loss.request.clone(),
         actor: "controller/leases".to_owned(),
@@ -259,7 +262,7 @@ async fn declare(log: Log, leader: Leader, clock: Clock, term: u64, loss: Loss) 
             tracing::warn!(%node, %error, "the outcome of recording a node loss is unknown");
             LossOutcome::Unknown
         }
-        // Another leader looks anew.
+        // Nothing was written, so the loss can be decided again.
         Err(
             error @ (ProposeError::NotLeader { .. }
             | ProposeError::TooLarge { .. }

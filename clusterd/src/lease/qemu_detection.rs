@@ -1,4 +1,7 @@
-//! Looks for QEMU until it answers. On an overloaded host the first probe can time out, and QEMU may be installed later.
+//! Probes QEMU until it answers. On an overloaded host the first probe can time out, and QEMU may be installed later.
+//!
+//! The registration task records the results in the node's facts. They arrive as a stream, so that a restarted daemon
+//! can register and renew its lease without waiting for them.
 
 use std::time::Duration;
 
@@ -32,7 +35,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_failed_probe_is_repeated_until_one_succeeds() {
+    async fn probe_repeats_until_it_succeeds() {
         let answers = std::sync::Mutex::new(vec![Ok(6), Err("no answer".to_owned())]);
         let probe = || std::future::ready(answers.lock().unwrap().pop().unwrap());
         let results: Vec<_> = until_found(probe).collect().await;

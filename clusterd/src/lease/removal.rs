@@ -1,6 +1,7 @@
 //! Finds out whether a node without a lease has been removed from its cluster.
 //!
-//! Heartbeats go only to the last known leader, which may be gone too. The other members never contact a removed node.
+//! Heartbeats go only to the last known leader, which may be gone too, and the other members never contact a removed
+//! node. Every member therefore runs [`watch`]. After a removal, `main` stops the VMs and resets the node.
 
 use std::time::Duration;
 

@@ -1,5 +1,7 @@
-//! The status that a node sends with each heartbeat, and the leader's view of it. This is soft state: it is not
-//! replicated, and safety does not depend on it.
+//! The status that a node sends with each heartbeat, and the leader's view of it.
+//!
+//! The heartbeat loop turns a sample of the node ([`Seen`]) into a [`NodeReport`]. The leader uses reports for
+//! scheduling, alerts and API views. They are soft state: they are not replicated, and safety does not depend on them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,7 +18,7 @@ use crate::host::pressure::Pressure;
 use crate::host::retries::Retry;
 use crate::node_lease::LeaseView;
 
-/// Processor use is averaged over at least this long.
+/// The shortest interval over which CPU use is averaged.
 const CPU_WINDOW_NS: u64 = 1_000_000_000;
 /// A heartbeat that is later than its interval by this much counts as missed.
 const LATE_MS: u64 = 250;
@@ -25,9 +27,9 @@ const LATE_MS: u64 = 250;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NodeReport {
-    /// When the leader got it, ns of the leader's boot time.
+    /// The arrival time on the leader's CLOCK_BOOTTIME.
     pub received_ns: u64,
-    /// How long ago that was when the leader told it on, ms: clocks of two hosts are never compared.
+    /// The age when the leader passed the report on. Clocks of different hosts are never compared.
     pub age_ms: u64,
     /// The time that was left of the lease at its last renewal, ms.
     pub lease_slack_ms: Option<u64>,
@@ -41,19 +43,18 @@ pub struct NodeReport {
     pub other_cpu_permille: u16,
     /// The share of time in which tasks on the host wait for memory, in thousandths.
     pub memory_pressure_permille: u16,
-    /// Volumes that it does not reach at the moment.
+    /// Volumes that the node cannot reach.
     pub volumes_down: BTreeSet<VolumeId>,
-    /// How full the disk is that its log lies on, thousandths.
+    /// The usage of the Raft log's file system.
     pub disk_permille: u16,
-    /// Where it does not reach a volume: machines whose disks answer all the same.
+    /// While a volume is unreachable, the running VMs whose disks still respond.
     pub served: BTreeSet<VmId>,
-    /// Whether it has no address on the networks that memory moves over.
+    /// Whether the node lacks an address on the migration networks.
     pub off_networks: bool,
     /// Each VM's smoothed run time plus wait time, in thousandths of one CPU.
     pub vm_cpu_milli: BTreeMap<VmId, u32>,
     /// The host memory that each VM uses.
     pub vm_memory_mib: BTreeMap<VmId, u32>,
-    /// Its monitors.
     pub monitors: Vec<MonitorStatus>,
     /// Identifies `monitors`, apart from their counters and deadlines; 0 in the reports of older releases.
     pub monitors_digest: u64,
@@ -61,7 +62,6 @@ pub struct NodeReport {
     pub monitors_omitted: bool,
     /// The disarming of failover for which all its monitors have extended their deadlines.
     pub disarmed_since: Option<LogIndex>,
-    /// How far its trust is.
     pub trust: TrustReport,
     /// Operations that keep failing.
     pub retries: Vec<Retry>,
@@ -83,13 +83,13 @@ fn two_heartbeats_ms(heartbeat_ms: u32) -> u64 {
     2 * u64::from(heartbeat_ms) + LATE_MS
 }
 
-/// How far a node has followed a rotation of the certificate authority.
+/// A node's progress in a CA rotation.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TrustReport {
-    /// Of the issuing CA that made its certificate.
+    /// The generation of the CA that issued the node's certificate.
     pub generation: u64,
-    /// The fingerprint of the newest root that it believes.
+    /// The fingerprint of the newest trusted root.
     pub newest_root: Option<Sha256>,
 }
 
@@ -105,7 +105,7 @@ pub fn aged(reports: &Reports, now_ns: u64) -> Reports {
     aged
 }
 
-/// What the planners are fed with; only the leader, who has the reports, makes it.
+/// Converts the leader's reports to the planners' input.
 pub fn observed(state: &ClusterState, reports: &Reports) -> Observed {
     let reported = reports.iter().map(|(node, report)| {
         let report = Reported {
@@ -126,7 +126,7 @@ pub fn observed(state: &ClusterState, reports: &Reports) -> Observed {
     observed
 }
 
-/// Makes a node's reports; remembers processor counters between them.
+/// Builds a node's reports, and keeps the CPU counters between them.
 #[derive(Debug, Default)]
 pub struct Reporter {
     counted_at_ns: u64,
@@ -135,26 +135,23 @@ pub struct Reporter {
     other: Average,
 }
 
-/// What a node sees of itself when it makes a report.
+/// A sample of the node's status, from which a report is built.
 #[derive(Clone, Debug, Default)]
 pub struct Seen {
-    /// Its monotonic time, ns: processor use is counted by it.
+    /// The time base for CPU use.
     pub monotonic_ns: u64,
-    /// Its boot time, ns: the lease is counted by it.
+    /// The time base for the lease.
     pub boottime_ns: u64,
-    /// Its lease.
     pub lease: LeaseView,
-    /// Processors that it offers.
+    /// CPUs offered to VMs.
     pub cpus: u32,
-    /// Volumes that it does not reach.
+    /// Volumes that the node cannot reach.
     pub volumes_down: BTreeSet<VolumeId>,
-    /// How full the disk is that its log lies on, thousandths.
+    /// The usage of the Raft log's file system.
     pub disk_permille: u16,
-    /// Whether it has no address on the networks that memory moves over.
+    /// Whether the node lacks an address on the migration networks.
     pub off_networks: bool,
-    /// How its monitors last described themselves.
     pub monitors: Vec<Arc<MonitorStatus>>,
-    /// How far its trust is.
     pub trust: TrustReport,
     /// Operations that keep failing.
     pub retries: Vec<Retry>,
@@ -171,7 +168,6 @@ pub struct Seen {
 }
 
 impl Reporter {
-    /// The report of what is seen.
     pub fn report(&mut self, seen: Seen) -> NodeReport {
         if seen.monotonic_ns.saturating_sub(self.counted_at_ns) >= CPU_WINDOW_NS {
             self.count(&seen);
@@ -192,7 +188,7 @@ impl Reporter {
                 (mib > 0).then(|| (VmId(status.vm_id), u32::try_from(mib).unwrap_or(u32::MAX)))
             });
         let monitors = seen.monitors.iter().map(|status| MonitorStatus {
-            // They are half of a status and never change; `node check` asks the node for them.
+            // Confinement measures are half of a status and never change; `node check` fetches them directly.
             measures: Vec::new(),
             ..(**status).clone()
         });
@@ -308,7 +304,7 @@ fn digest(monitors: &[MonitorStatus]) -> u64 {
     xxhash_rust::xxh3::xxh3_64(&bytes).max(1)
 }
 
-/// The machine of a monitor that runs and whose disks answer.
+/// Returns the monitor's VM if it runs and its disks respond.
 fn served(monitor: &Arc<MonitorStatus>) -> Option<VmId> {
     let runs = monitor.phase() == Phase::Running;
     (runs && !monitor.storage_waits).then_some(VmId(monitor.vm_id))
@@ -344,22 +340,22 @@ mod tests {
     }
 
     #[test]
-    fn processor_use_is_what_the_same_monitor_spent_between_two_reports() {
+    fn cpu_use_is_counted_per_monitor() {
         let mut reporter = Reporter::default();
         let first = reporter.report(seen(10 * S, vec![monitor(1, 7, 3 * S), monitor(2, 8, S)]));
         assert!(first.vm_cpu_milli.is_empty(), "nothing to compare with yet");
-        // Machine 7 has used one processor for two seconds, machine 8 has a new monitor, which counts anew.
+        // VM 7 has used one CPU for two seconds. VM 8 has a new monitor, and so no earlier counter.
         let then = vec![monitor(1, 7, 5 * S), monitor(3, 8, 9 * S)];
         let second = reporter.report(seen(12 * S, then));
         assert_eq!(second.vm_cpu_milli, BTreeMap::from([(VmId(7), 1_000)]));
         assert_eq!(second.cpu_permille, 250, "one of four processors");
-        // Too soon to be counted anew: the same as before.
+        // The averaging interval has not passed yet.
         let third = reporter.report(seen(12 * S + S / 2, vec![monitor(1, 7, 7 * S)]));
         assert_eq!(third.cpu_permille, 250);
     }
 
     #[test]
-    fn demand_includes_waiting_up_to_the_vcpus_and_is_smoothed() {
+    fn demand_is_capped_and_smoothed() {
         let mut reporter = Reporter::default();
         let mut report = |second: u64, cpu_ns, wait_milli| {
             let pressure = Pressure {
@@ -385,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lease_left_is_counted_on_boot_time_and_never_below_nothing() {
+    fn remaining_lease_is_never_negative() {
         let left_ms = |deadline_ns, boottime_ns| {
             let seen = Seen {
                 boottime_ns,

@@ -1,6 +1,8 @@
-//! Stores the nodes' latest reports on the leader.
+//! Stores the nodes' latest heartbeat reports on the leader, for the planners and the API. Leases do not depend on
+//! them.
 //!
-//! The part that grows with a node's VMs is kept apart, so that a heartbeat or a look at the nodes never copies it.
+//! The part that grows with a node's VMs is kept apart, so that heartbeats and node queries never copy it. A node omits
+//! its monitors' statuses while the leader has acknowledged their digest.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -170,7 +172,7 @@ mod tests {
     use crate::lease::report::{Reporter, Seen};
 
     #[test]
-    fn monitors_are_sent_once_and_again_when_they_change_or_the_leader_does() {
+    fn monitors_are_resent_only_after_a_change() {
         let status = |vm_id, reboots, lease_deadline_ns| {
             Arc::new(MonitorStatus {
                 vm_id,

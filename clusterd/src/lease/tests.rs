@@ -37,7 +37,7 @@ fn done(state: &mut ClusterState, command: Command) -> Outcome {
     reply.into_result().unwrap().1
 }
 
-/// A cluster of one node that is up and has a machine.
+/// A cluster of one node that is up and has a VM.
 fn cluster() -> (ClusterState, VmId) {
     let mut state = ClusterState::default();
     let address = "127.0.0.1:1".to_owned();
@@ -104,7 +104,7 @@ fn cluster() -> (ClusterState, VmId) {
     (state, vm)
 }
 
-/// A log whose quorum answers as it is told to.
+/// A log with scripted replies.
 struct FakeQuorum {
     state: Arc<ClusterState>,
     confirmed: Result<Confirmed, ReadError>,
@@ -156,7 +156,7 @@ impl FakeQuorum {
 }
 
 #[tokio::test]
-async fn a_lease_is_granted_only_after_a_quorum_has_confirmed_the_leader() {
+async fn grant_requires_a_quorum_confirmation() {
     let leader = Leader::default();
     let granted = FakeQuorum::led(2).answer(&leader).await;
     let freeze_ms = cluster().0.settings.freeze_ms;
@@ -171,7 +171,7 @@ async fn a_lease_is_granted_only_after_a_quorum_has_confirmed_the_leader() {
         applied: Err(WaitError::Stopped),
         ..FakeQuorum::led(2)
     };
-    // It has granted in term 2: a confirm of an earlier term came late.
+    // A confirmation from term 1 arrives after the grant in term 2.
     let earlier = FakeQuorum::led(1);
     for (log, why) in [
         (unconfirmed, "two of three"),
@@ -186,7 +186,6 @@ async fn a_lease_is_granted_only_after_a_quorum_has_confirmed_the_leader() {
     assert!(leader.reports().borrow().contains_key(&FIRST_NODE));
 }
 
-/// What is done to a monitor.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Call {
     Extended { deadline_ns: u64, session: u64 },
@@ -247,7 +246,7 @@ const GRANT: Grant = Grant { lease_ms: 5_000 };
 const DEADLINE_NS: u64 = SENT_NS + 5_000_000_000;
 
 #[tokio::test]
-async fn a_grant_moves_on_the_deadlines_of_this_nodes_machines_and_no_others() {
+async fn grant_extends_only_this_nodes_vms() {
     let (state, vm) = cluster();
     let lease = Lease::default();
     lease.registered(LogIndex(4));
@@ -276,7 +275,7 @@ async fn a_grant_moves_on_the_deadlines_of_this_nodes_machines_and_no_others() {
 }
 
 #[tokio::test]
-async fn an_absence_is_over_when_every_monitor_has_moved_its_deadline_back() {
+async fn absence_ends_after_every_shortening() {
     let (mut state, vm) = cluster();
     let absent = Command::Absent {
         node: FIRST_NODE,
@@ -287,7 +286,7 @@ async fn an_absence_is_over_when_every_monitor_has_moved_its_deadline_back() {
     let me = &state.nodes[&FIRST_NODE];
     let lease = Lease::default();
     let mut deadlines = Deadlines::new(lease.clone());
-    // One of a machine that was taken from this node comes back too; one that does not obey keeps the absence open.
+    // A lost VM's monitor is shortened too. An unresponsive monitor keeps the absence open.
     let (ours, taken) = (FakeMonitor::of(vm), FakeMonitor::of(VmId(vm.0 + 100)));
     let deaf = FakeMonitor {
         obeys: false,

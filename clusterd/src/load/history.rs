@@ -9,7 +9,7 @@ use crate::host::taps::{Interfaces, Traffic};
 /// A history takes up to 30 kB. Beyond this number, those of the VMs that left first are dropped.
 const VMS_MAX: usize = 2_048;
 
-/// How far apart the samples are, and for how long they are kept.
+/// The spacing and retention of samples.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Resolution {
     pub step_s: u32,
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn samples_are_rates_and_coarse_samples_are_their_averages() {
+    fn coarse_samples_average_the_rates() {
         let histories = run(30);
         let sample = |at_ms, memory| Sample {
             at_ms,
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_monitor_or_a_removed_device_causes_no_spike() {
+    fn counter_reset_causes_no_spike() {
         let restarted = Reading {
             monitor: 2,
             ..reading(20)
@@ -225,14 +225,14 @@ mod tests {
     }
 
     #[test]
-    fn a_history_keeps_an_hour_of_fine_samples_and_a_day_of_coarse_ones() {
+    fn history_keeps_an_hour_and_a_day() {
         let histories = run(100_000);
         assert_eq!(histories.samples(VM, FINE, 0).len(), 360);
         assert_eq!(histories.samples(VM, COARSE, 0).len(), 288);
     }
 
     #[test]
-    fn a_history_outlasts_the_vms_stay_until_it_is_deleted_or_a_day_has_passed() {
+    fn history_ends_on_deletion_or_expiry() {
         for (now_ms, exists, kept) in [(40_000, true, 3), (40_000, false, 0), (86_430_000, true, 0)]
         {
             let mut histories = run(30);
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn the_vm_that_left_first_makes_room() {
+    fn oldest_history_is_evicted_first() {
         let mut histories = run(10);
         for at_s in [20, 30] {
             let others = (0..VMS_MAX as u64).map(|it| (VmId(it + 2), reading(at_s)));
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn samples_stay_in_order_when_the_clock_is_set_back() {
+    fn clock_step_keeps_samples_ordered() {
         let mut histories = run(30);
         histories.record([(VM, reading(40))].into(), 15_000, |_| true);
         let samples = histories.samples(VM, FINE, 0);

@@ -26,29 +26,20 @@ use crate::log::{CommandError, Log};
 use crate::net::{self, Dialer, TlsListener};
 use crate::raft::RaftService;
 
-/// How long a question to another node may take.
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Why soft state is not known.
+/// A request to the leader or another node failed.
 #[derive(Debug, thiserror::Error)]
 pub enum AskError {
-    /// This node is in no cluster.
     #[error("this node is not in a cluster yet; try: clusterctl cluster init")]
     NotMember,
-    /// Nobody leads.
     #[error("the cluster has no known leader at the moment")]
     NoLeader,
-    /// The other node does not answer.
     #[error("{address} does not answer: {why}")]
-    Silent {
-        /// Which.
-        address: String,
-        /// Why.
-        why: String,
-    },
+    Silent { address: String, why: String },
 }
 
-/// What the admin API and the peer service work with. Clones are the same node.
+/// A handle to the running node, which may not be in a cluster yet.
 #[derive(Clone, Debug)]
 pub struct NodeHandle {
     pub(crate) shared: Arc<Shared>,
@@ -63,9 +54,9 @@ pub(crate) struct Shared {
     pub(crate) dialer: Dialer,
     pub(crate) member: watch::Sender<Option<Arc<Member>>>,
     pub(crate) raft_service: DeferredService<RaftServer<RaftService<ClusterState>>>,
-    /// One beginning at a time.
+    /// Serializes startup with creating, restoring and joining a cluster.
     pub(crate) initialization: tokio::sync::Mutex<()>,
-    /// The cluster has taken this node out.
+    /// Cancelled when the node is removed from the cluster.
     pub(crate) removed: CancellationToken,
     /// Cancelled once the node has opened its log, or found that it has none.
     pub(crate) started: CancellationToken,
@@ -79,22 +70,19 @@ impl NodeHandle {
         &self.shared.sign_in_links
     }
 
-    /// What this node was started with.
     pub fn config(&self) -> &Config {
         &self.shared.config
     }
 
-    /// Its clocks.
     pub fn clock(&self) -> &Clock {
         &self.shared.clock
     }
 
-    /// Its way to other nodes.
     pub fn dialer(&self) -> &Dialer {
         &self.shared.dialer
     }
 
-    /// Its membership, once it belongs to a cluster.
+    /// Returns `None` until the node is in a cluster.
     pub fn member(&self) -> Option<Arc<Member>> {
         self.shared.member.borrow().clone()
     }
@@ -111,10 +99,7 @@ impl NodeHandle {
             .unwrap_or_default()
     }
 
-    /// Proposes a command for `actor`; done once for one `request`.
-    ///
-    /// # Errors
-    /// See [`CommandError`].
+    /// Proposes a command for `actor`. Each request ID is applied only once.
     pub async fn propose(
         &self,
         actor: &str,
@@ -127,18 +112,12 @@ impl NodeHandle {
         member.log.propose(actor, request, command).await
     }
 
-    /// What nodes reported to the leader lately.
-    ///
-    /// # Errors
-    /// See [`AskError`].
+    /// Fetches the nodes' latest reports from the leader.
     pub async fn reports(&self) -> Result<Reports, AskError> {
         self.filtered_reports(None).await
     }
 
-    /// The same, describing only these VMs and those that migrate or wait for storage.
-    ///
-    /// # Errors
-    /// See [`AskError`].
+    /// Like [`NodeHandle::reports`], but describes only these VMs and those that migrate or wait for storage.
     pub async fn reports_of(&self, vms: &BTreeSet<VmId>) -> Result<Reports, AskError> {
         self.filtered_reports(Some(vms)).await
     }
@@ -158,10 +137,7 @@ impl NodeHandle {
         self.query_leader(&member.log, request).await.map(Arc::new)
     }
 
-    /// What the leader's planners are fed with at the moment.
-    ///
-    /// # Errors
-    /// See [`AskError`].
+    /// Fetches the planners' current input from the leader.
     pub async fn observed(&self) -> Result<Observed, AskError> {
         let member = self.member().ok_or(AskError::NotMember)?;
         if member.log.raft.leadership().borrow().is_me {
@@ -195,7 +171,7 @@ impl NodeHandle {
         })
     }
 
-    /// This node's monitor of a machine that it owns, for its console.
+    /// Returns the monitor of a VM that this node owns.
     pub fn monitor_of(&self, vm: VmId) -> Option<Monitor> {
         let member = self.member()?;
         let state = member.state();
@@ -208,11 +184,8 @@ impl NodeHandle {
             .cloned()
     }
 
-    /// The channel to the node that owns a machine, to pass a request on to it. `None` if no other node owns it:
-    /// a request that this node forwarded to itself would loop.
-    ///
-    /// # Errors
-    /// When its address cannot be.
+    /// Returns a channel for forwarding a request to a VM's owner. `None` if no other node owns it, because forwarding
+    /// to this node would loop.
     pub fn owner_channel(&self, vm: VmId) -> Result<Option<Channel>, AskError> {
         let state = self.state();
         let owner = state
@@ -224,10 +197,7 @@ impl NodeHandle {
         owner.map(|owner| self.channel(&owner.address)).transpose()
     }
 
-    /// The channel to a node, to pass a request on to it.
-    ///
-    /// # Errors
-    /// When there is none of that number, or its address cannot be.
+    /// Returns a channel for forwarding a request to a node.
     pub fn node_channel(&self, node: NodeId) -> Result<Channel, AskError> {
         let state = self.state();
         let node = state.nodes.get(&node).ok_or_else(|| AskError::Silent {

@@ -1,4 +1,6 @@
-//! This node's measurements of its current and recent migrations, kept for their summaries.
+//! This node's measurements of its current and recent migrations.
+//!
+//! The agent records them in memory, and the destination combines both sides' into a summary. They are only statistics.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -7,41 +9,39 @@ use cluster_model::MigrationId;
 use host_util::lock::MutexExt;
 use proto::monitor::MigrationProgress;
 
-/// Ended migrations whose measurements are kept for their summary.
+/// Only the newest migrations are kept.
 const MEASURED_MAX: usize = 128;
 
-/// What one node measured of a migration.
+/// One node's measurements of a migration.
 #[derive(Clone, Debug, Default)]
 pub struct Measured {
-    /// The source monitor's last word.
+    /// The source monitor's final report.
     pub source: Option<MigrationProgress>,
-    /// This node's own steps of the handover.
     pub handover: Handover,
 }
 
-/// The destination's steps, CLOCK_MONOTONIC ns, 0 when not reached in this life.
+/// The times of the destination's steps on CLOCK_MONOTONIC; 0 if this daemon has not performed the step.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Handover {
-    /// The claim was sent.
+    /// The claim, which fences the source off the disks, was sent.
     pub claim_begun_ns: u64,
-    /// Every file had acknowledged it.
+    /// Every file acknowledged the claim.
     pub claimed_ns: u64,
-    /// The cutover was proposed.
+    /// The cutover, which transfers the ownership, was proposed.
     pub proposed_ns: u64,
-    /// It was applied here.
+    /// This replica applied the cutover.
     pub applied_ns: u64,
-    /// The permit was sent.
+    /// The run permit was sent to the monitor.
     pub permit_ns: u64,
 }
 
-/// A node's measurements. Clones are the same ones.
+/// A node's measurements. Clones share the state.
 #[derive(Clone, Debug, Default)]
 pub struct Measurements {
     by_migration: Arc<Mutex<BTreeMap<MigrationId, Measured>>>,
 }
 
 impl Measurements {
-    /// Notes a measurement of a migration.
     pub fn note(&self, migration: MigrationId, note: impl FnOnce(&mut Measured)) {
         let mut known = self.by_migration.locked();
         note(known.entry(migration).or_default());
@@ -50,7 +50,6 @@ impl Measurements {
         }
     }
 
-    /// What was measured of a migration.
     pub fn of(&self, migration: MigrationId) -> Measured {
         let known = self.by_migration.locked();
         known.get(&migration).cloned().unwrap_or_default()

@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn the_catalogue_has_every_metric_that_the_daemon_records() {
+    fn catalogue_has_every_recorded_metric() {
         let mut names = BTreeSet::new();
         for directory in ["src", "raft/src", "web/src"] {
             names_in(&root().join(directory), &mut names);

@@ -8,7 +8,7 @@ use crate::backup::Backups;
 use crate::host::taps;
 use crate::member::Member;
 
-/// Adds them. Reads files, so it must not run on the async runtime.
+/// Adds the local metrics. Reads files, so it must not run on the async runtime.
 pub fn measure(page: &mut Page, member: &Member, state: &ClusterState, quorum: bool) {
     raft(page, member, quorum);
     lease(page, member, state);

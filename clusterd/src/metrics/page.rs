@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_family_has_one_header_and_each_series_once_with_escaped_labels() {
+    fn series_are_unique_and_escaped() {
         let mut page = Page::default();
         page.set(VM_CPU, &["b"], 1.0);
         page.flag(QUORUM, &[], true);

@@ -8,8 +8,7 @@ use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// `stream` until `broken` is set; from then on every read and write fails with `why`. It carries what is known of
-/// whose it is.
+/// A stream whose reads and writes fail with `why` once `broken` is set. `W` is data about its peer.
 #[derive(Debug)]
 pub struct Breakable<S, W = ()> {
     pub(super) stream: S,
@@ -19,14 +18,14 @@ pub struct Breakable<S, W = ()> {
 }
 
 impl<S> Breakable<S> {
-    /// One that breaks when `broken` is set.
+    /// Wraps a stream without peer data.
     pub fn new(stream: S, broken: Arc<AtomicBool>, why: &'static str) -> Breakable<S> {
         Breakable::of((), stream, broken, why)
     }
 }
 
 impl<S, W> Breakable<S, W> {
-    /// One of whom `whose` tells.
+    /// Wraps a stream with the peer data `whose`.
     pub fn of(whose: W, stream: S, broken: Arc<AtomicBool>, why: &'static str) -> Breakable<S, W> {
         Breakable {
             stream,
@@ -36,7 +35,7 @@ impl<S, W> Breakable<S, W> {
         }
     }
 
-    /// Whose it is.
+    /// Returns the peer data.
     pub fn whose(&self) -> &W {
         &self.whose
     }

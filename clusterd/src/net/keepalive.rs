@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-/// A silent connection is asked for a sign of life this often...
+/// The interval between probes of an idle connection.
 pub(super) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
-/// ...and given up after this long without one.
+/// The time after which an unanswered probe closes the connection.
 pub(super) const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How a silent connection is found dead, on both sides.
+/// Returns the TCP keepalive settings for both ends.
 pub(crate) fn keepalive() -> socket2::TcpKeepalive {
     socket2::TcpKeepalive::new()
         .with_time(KEEPALIVE_INTERVAL)

@@ -4,12 +4,11 @@ use cluster_model::NodeId;
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 
-/// How a member says to a former one that it is none any more.
 const CODE: &str = "baton-code";
 
 const REMOVED: &str = "E-REMOVED";
 
-/// Whether that answer of a member means that the caller was taken out of the cluster.
+/// Whether a member's reply means that the caller was removed from the cluster.
 pub fn says_removed(status: &Status) -> bool {
     let code = status.metadata().get(CODE);
     code.is_some_and(|code| code == REMOVED)

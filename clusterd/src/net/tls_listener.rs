@@ -27,31 +27,30 @@ use crate::certificates::CertificateStore;
 /// The released name, which users' log filters match.
 const LOG_TARGET: &str = "clusterd::trust::tls_listener";
 
-/// Handshakes under way at a time with whoever is not at a node's address: each has a descriptor and some kilobytes.
+/// Concurrent handshakes from addresses other than the nodes'. Each costs a descriptor and a few kilobytes.
 const HANDSHAKES_MAX: usize = 256;
-/// Of one source: a node opens some ten connections to another at once.
+/// A node opens about ten connections to another at once.
 const HANDSHAKES_PER_SOURCE_MAX: usize = 64;
-/// Connections without a certificate at a time: people and their programs.
+/// Concurrent gRPC connections from clients without a certificate, and from paired clusters.
 const ANONYMOUS_MAX: usize = 256;
-/// Of one source.
 const ANONYMOUS_PER_SOURCE_MAX: usize = 128;
 /// HTTPS connections. They have their own limit, so that browsers cannot lock `clusterctl` out.
 const HTTPS_MAX: usize = 2_048;
 /// HTTPS connections of one source, which may be a proxy.
 const HTTPS_PER_SOURCE_MAX: usize = 512;
-/// Connections that wait to be taken up.
+/// Connections that the server has not taken yet.
 const PENDING_CONNECTIONS_MAX: usize = 64;
 /// The pause after `accept` failed (descriptors may be short for a moment).
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Counts what each source has open, and all of them together.
+/// Counts open connections, for each source and in total.
 #[derive(Debug, Default)]
 struct ConnectionCounter {
     all: AtomicUsize,
     of: Mutex<HashMap<IpAddr, usize>>,
 }
 
-/// One counted; dropping it counts down.
+/// Counts as one connection until it is dropped.
 #[derive(Debug)]
 pub(crate) struct ConnectionSlot {
     count: Arc<ConnectionCounter>,
@@ -59,7 +58,7 @@ pub(crate) struct ConnectionSlot {
 }
 
 impl ConnectionCounter {
-    /// Counts one more of `source`, unless there are too many.
+    /// Takes a slot for `source`, unless a limit is reached.
     fn acquire(
         self: &Arc<Self>,
         source: IpAddr,
@@ -109,7 +108,7 @@ pub struct TlsListener {
     keeper: CertificateStore,
     /// Connections of each node, to be broken when it is removed.
     of_nodes: Arc<Mutex<HashMap<NodeId, Vec<Weak<AtomicBool>>>>>,
-    /// Where the cluster's nodes are: strangers must not take their places in the queue.
+    /// The nodes' addresses, which other clients must not be able to crowd out.
     nodes_at: Arc<Mutex<HashSet<IpAddr>>>,
     https: Option<Arc<dyn HttpsServer>>,
     https_connections: Arc<ConnectionCounter>,
@@ -135,12 +134,12 @@ impl TlsListener {
         }
     }
 
-    /// Nodes are at these addresses, and connect from there: however many strangers there are, each of these gets its share.
+    /// Sets the nodes' addresses. Each has its own handshake limit, regardless of other clients.
     pub fn expect(&self, addresses: impl IntoIterator<Item = IpAddr>) {
         *self.nodes_at.locked() = addresses.into_iter().collect();
     }
 
-    /// Accepts on `listener`; gives connections that have shaken hands. It ends when the receiver is dropped.
+    /// Accepts connections and delivers them after their handshakes, until the receiver is dropped.
     pub fn open(&self, listener: TcpListener) -> mpsc::Receiver<io::Result<TlsConnection>> {
         let (connections, taken) = mpsc::channel(PENDING_CONNECTIONS_MAX);
         tokio::spawn(self.clone().accept_loop(listener, connections));
@@ -261,7 +260,7 @@ impl TlsListener {
         Ok(Some(Breakable::of(remote, stream, broken, why)))
     }
 
-    /// Whom the connection's certificate names; TLS has found it good, and this tells of whose cluster it is.
+    /// Determines the cluster and node of the client's certificate, which TLS has already verified.
     fn shown(&self, stream: &tls::ServerStream<TcpStream>) -> io::Result<Credential> {
         let Some([leaf, above @ ..]) = stream.get_ref().1.peer_certificates() else {
             return Ok(Credential::Nothing);
@@ -283,7 +282,7 @@ impl TlsListener {
         })
     }
 
-    /// Breaks the connections of every node that `removed` says yes to.
+    /// Closes the connections of every node for which `removed` returns true.
     pub fn break_removed(&self, removed: impl Fn(NodeId) -> bool) {
         self.of_nodes.locked().retain(|node, connections| {
             let removed = removed(*node);
@@ -297,7 +296,7 @@ impl TlsListener {
     }
 }
 
-/// Who is at the other end of a connection.
+/// The client of an accepted connection.
 #[derive(Debug)]
 pub struct RemotePeer {
     caller: Caller,
@@ -324,7 +323,6 @@ pub struct AuthorizationLayer {
 }
 
 impl AuthorizationLayer {
-    /// That judge.
     pub fn new(authorizer: Authorizer) -> AuthorizationLayer {
         AuthorizationLayer { authorizer }
     }

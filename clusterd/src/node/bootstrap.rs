@@ -15,12 +15,11 @@ use crate::member::{BeginError, Member, NewCluster, NodeError, NodeHandle, OldVo
 use crate::option_types::BROKER_UIDS;
 use crate::trust;
 
-/// How long the first administrator's token is good, ms: 90 days.
+/// The lifetime of the first administrator's token.
 const FIRST_TOKEN_MS: u64 = 90 * 24 * 3_600 * 1_000;
 
-/// What the first node makes before there is a log.
+/// The certificate authority that the first node creates before it has a log.
 struct NewAuthority {
-    /// The cluster's id.
     cluster: String,
     /// The fingerprint of its root's certificate.
     root: Sha256,
@@ -28,18 +27,13 @@ struct NewAuthority {
     founding: Command,
 }
 
-/// Whose the first access token is.
 fn first_user() -> Name {
-    // A name by its form.
     Name::new("admin").unwrap_or_else(|_| unreachable!("`admin` is a name"))
 }
 
 impl NodeHandle {
-    /// Makes a cluster of this node alone, with a certificate authority of its own. It takes the place of the cluster that
-    /// had the volume `takes_over`, which must be gone for good.
-    ///
-    /// # Errors
-    /// See [`BeginError`].
+    /// Creates a cluster of this node alone, with a new certificate authority. With `takes_over`, it replaces the
+    /// cluster that owned that volume, which must be permanently gone.
     pub async fn init_cluster(
         &self,
         actor: &str,
@@ -106,8 +100,8 @@ impl NodeHandle {
         })
     }
 
-    /// Refuses a node that is in a cluster already. An earlier try may have got as far as a log without its trust;
-    /// its certificate is then made anew.
+    /// Refuses a node that is already in a cluster. An interrupted attempt that left a log without an authority may be
+    /// repeated, and gets a new certificate.
     fn may_found(&self) -> Result<(), BeginError> {
         match self.member() {
             Some(member)
@@ -121,7 +115,7 @@ impl NodeHandle {
         }
     }
 
-    /// Makes the cluster's certificate authority and this node's first certificates, and keeps them.
+    /// Creates and stores the certificate authority and this node's first certificate.
     fn make_authority(
         &self,
         recovery: &RecoveryKey,
@@ -181,7 +175,7 @@ impl NodeHandle {
         Ok(member)
     }
 
-    /// The entry that makes the cluster; its disks belong to `uid`, or to one that no other cluster has.
+    /// Builds the entry that creates the cluster. Disk files belong to `uid`, or to a random one.
     fn first_entry(&self, cluster: &str, name: Name, uid: Option<u32>) -> Command {
         let config = &self.shared.config;
         Command::InitCluster {
@@ -194,7 +188,7 @@ impl NodeHandle {
         }
     }
 
-    /// The first administrator's token, and the entry that makes it good.
+    /// Creates the first administrator's token, and the entry that registers it.
     fn first_token(&self, root: Sha256) -> Result<(AccessToken, Command), AuthorityError> {
         let token = AccessToken {
             ca_sha256: root.to_string(),

@@ -12,40 +12,33 @@ use crate::host::confine::Confiner;
 use crate::host::monitors::Monitors;
 use crate::member::NodeError;
 
-/// What a node keeps of itself beside its log.
+/// The contents of `node.json`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct StoredIdentity {
     pub(super) node: NodeId,
     pub(super) name: Name,
-    /// Whether its log was made: from then on it is never made anew under this number.
+    /// Once set, the log is never recreated under this node ID.
     pub(super) has_log: bool,
 }
 
-/// Which life of its host this is: from the kernel's boot id.
+/// Derives the incarnation from the kernel's boot ID.
 pub(super) fn incarnation() -> Incarnation {
     let boot_id = std::fs::read("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     // 0 means "never registered".
     Incarnation(xxhash_rust::xxh3::xxh3_64(boot_id.trim_ascii()).max(1))
 }
 
-/// Which node's folder that is, if it is a member's.
-///
-/// # Errors
-/// When what it keeps of itself cannot be read.
+/// Reads the node ID from a data directory; `None` if it is not a member's.
 pub fn kept_identity(data_dir: &Path) -> Result<Option<NodeId>, NodeError> {
     Ok(read_identity(data_dir)?.map(|stored| stored.node))
 }
 
-/// How long a start waits for the lock. A child of a killed daemon shares the daemon's files and sockets until it has
-/// executed its own program.
+/// Startup waits for the lock, because a killed daemon's child shares its files and sockets until it calls exec.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 const LOCK_RETRY: Duration = Duration::from_millis(20);
 
-/// Keeps every other process of this program off a folder, for as long as the file is held.
-///
-/// # Errors
-/// When another one uses it.
+/// Locks a data directory against other `clusterd` processes, until the returned file is dropped.
 pub fn claim_folder(data_dir: &Path) -> Result<std::fs::File, NodeError> {
     claim_folder_with(data_dir, || std::thread::sleep(LOCK_RETRY))
 }
@@ -96,13 +89,10 @@ pub(super) fn write_identity(data_dir: &Path, stored: &StoredIdentity) -> io::Re
     )
 }
 
-/// What a member keeps in its folder of its cluster.
+/// The files that make a data directory a member's.
 const MEMBER_FILES: [&str; 4] = ["node.json", "age.json", "raft", "trust"];
 
 /// Ends the membership of a node whose daemon is stopped, as [`super::Node::forget`] does for one that runs.
-///
-/// # Errors
-/// When its folder cannot be used.
 pub async fn begin_anew(config: &crate::config::Config) -> Result<(), NodeError> {
     let data_dir = &config.data_dir;
     let _alone = claim_folder(data_dir)?;
@@ -120,12 +110,12 @@ pub async fn begin_anew(config: &crate::config::Config) -> Result<(), NodeError>
     put_aside(data_dir).map_err(failed)
 }
 
-/// Moves what a former member kept into `former-1`, `former-2`, …: nothing reads it, and a person may look into it.
+/// Moves a former member's files to `former-1`, `former-2`, …, where they remain only for inspection.
 pub(super) fn put_aside(data_dir: &Path) -> io::Result<()> {
     move_aside(data_dir, &MEMBER_FILES)
 }
 
-/// Moves a log there that no member has taken up, if there is one.
+/// Sets aside a log that no member has used, if there is one.
 pub(super) fn put_log_aside(data_dir: &Path) -> io::Result<()> {
     match data_dir.join("raft").exists() {
         true => move_aside(data_dir, &["raft", "age.json"]),
@@ -139,7 +129,7 @@ fn move_aside(data_dir: &Path, parts: &[&str]) -> io::Result<()> {
         return Ok(());
     };
     std::fs::create_dir(&aside)?;
-    // The name first: without it the folder is nobody's, whatever else is still there.
+    // The identity goes first, because without it the remaining files belong to no member.
     for part in parts {
         match std::fs::rename(data_dir.join(part), aside.join(part)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -155,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_start_waits_for_a_lock_that_a_killed_daemons_child_still_holds() {
+    fn startup_waits_for_an_inherited_lock() {
         let folder = tempfile::tempdir().unwrap();
         let mut inherited = Some(claim_folder(folder.path()).unwrap());
         let _lock = claim_folder_with(folder.path(), || inherited = None).unwrap();
@@ -164,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_former_member_kept_is_put_aside_each_time() {
+    fn each_reset_sets_the_files_aside() {
         let folder = tempfile::tempdir().unwrap();
         let stored = StoredIdentity {
             node: NodeId(3),

@@ -8,10 +8,7 @@ use crate::member::{BEGIN_TIMEOUT, BeginError, NodeError, NodeHandle};
 use crate::trust;
 
 impl NodeHandle {
-    /// Joins the cluster that made `line`, a join token.
-    ///
-    /// # Errors
-    /// See [`BeginError`].
+    /// Joins the cluster that issued the join token `line`.
     pub async fn join(&self, line: &str) -> Result<(NodeId, ClusterInfo), BeginError> {
         let (node, line) = (self.clone(), line.to_owned());
         run_to_completion(async move { node.join_now(&line).await }).await

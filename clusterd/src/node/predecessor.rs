@@ -8,15 +8,14 @@ use crate::host::broker::Broker;
 use crate::member::{BeginError, NodeHandle, OldVolume};
 use crate::option_types::BROKER_UIDS;
 
-/// Asks for a volume's identity, which everybody may read.
+/// Any uid may read a volume's identity.
 const PROBE_UID: u32 = BROKER_UIDS.start;
 
-/// What the new cluster takes from it: storage knows a cluster by these two.
+/// The identity by which storage knows the lost cluster, and which the new one inherits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Predecessor {
-    /// Its id.
     pub(super) cluster: String,
-    /// Who owns its disks; `None` where files are not owned by clusters.
+    /// The owner of the disk files; `None` if they do not belong to a cluster's uid.
     pub(super) broker_uid: Option<u32>,
 }
 
@@ -37,7 +36,7 @@ enum PredecessorError {
 }
 
 impl Predecessor {
-    /// Reads what was found on its volume.
+    /// Extracts and validates the identity from a volume probe.
     fn read(url: &str, probe: &VolumeProbe) -> Result<Predecessor, PredecessorError> {
         if !probe.reachable || !probe.error.is_empty() {
             return Err(PredecessorError::Probe(probe.error.clone()));
@@ -46,7 +45,7 @@ impl Predecessor {
         if cluster.is_empty() {
             return Err(PredecessorError::NeverOwned);
         }
-        // It stands in a file that others can write, and goes into certificates.
+        // The ID comes from a file that others can write, and goes into certificates.
         if uuid::Uuid::parse_str(&cluster).is_err() {
             return Err(PredecessorError::InvalidClusterId);
         }
@@ -60,7 +59,7 @@ impl Predecessor {
         })
     }
 
-    /// The entry with which the new cluster's tokens go on where the old one's cannot have been.
+    /// Builds the entry that advances the fencing tokens beyond those of the lost cluster.
     pub(super) fn entry(&self, name: &Name) -> Command {
         Command::Recover {
             gone: Default::default(),
@@ -74,12 +73,12 @@ impl Predecessor {
     }
 }
 
-/// Says in the data directory whose place is being taken: who tries again must say so again, or the tokens would begin anew
-/// among those that the old hosts still have.
+/// Marks a takeover in progress. A retry must also be a takeover, or its fencing tokens would restart among those that
+/// the old hosts still hold.
 const TAKEOVER_MARKER: &str = "takes-over";
 
 impl NodeHandle {
-    /// Refuses a second try that says something else than the first, which got half-way.
+    /// Records a takeover, or refuses a plain initialization after an interrupted one.
     pub(super) fn record_takeover(&self, now: Option<&Predecessor>) -> Result<(), BeginError> {
         let path = self.shared.config.data_dir.join(TAKEOVER_MARKER);
         match (now, std::fs::read_to_string(&path)) {
@@ -94,13 +93,13 @@ impl NodeHandle {
         }
     }
 
-    /// The cluster is made, whole.
+    /// Removes the marker once the cluster is complete.
     pub(super) fn finish_takeover(&self) {
-        // Mostly there is none.
+        // The file exists only after a takeover.
         let _ = std::fs::remove_file(self.shared.config.data_dir.join(TAKEOVER_MARKER));
     }
 
-    /// Looks at the volume of a cluster that is gone.
+    /// Probes a volume of the lost cluster.
     pub(super) async fn predecessor(&self, old: &OldVolume) -> Result<Predecessor, BeginError> {
         let config = &self.shared.config;
         let failed = |why: String| BeginError::Predecessor {
@@ -130,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_volume_that_a_cluster_had_has_a_predecessor() {
+    fn predecessor_needs_a_valid_identity() {
         let id = "0b5aa1d0-5a55-4d0c-9d55-0f4d4f5a6b7c";
         let found = VolumeProbe {
             reachable: true,

@@ -10,18 +10,17 @@ use nix::fcntl::posix_fallocate;
 
 use crate::check::host::free_bytes;
 
-/// What is kept, bytes: some hours of a busy log.
+/// Enough for several hours of a busy log.
 const BYTES: u64 = 64 << 20;
-/// With less room than that, bytes, a start takes it.
+/// Startup releases the reserve if less space is free.
 const NEEDED_BYTES: u64 = 32 << 20;
-/// How often it is looked at whether it can be kept again.
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
 
 fn path(data_dir: &Path) -> PathBuf {
     data_dir.join("reserve")
 }
 
-/// Gives the room to the log, if the disk has too little besides.
+/// Releases the reserve if the disk is almost full.
 pub(super) fn release_if_needed(data_dir: &Path) {
     let path = path(data_dir);
     let is_short = free_bytes(data_dir).is_some_and(|free| free < NEEDED_BYTES);
@@ -30,7 +29,7 @@ pub(super) fn release_if_needed(data_dir: &Path) {
     }
 }
 
-/// Keeps the room whenever there is enough.
+/// Recreates the reserve whenever there is enough space.
 pub(super) async fn keep(data_dir: PathBuf) {
     loop {
         let folder = data_dir.clone();
@@ -45,7 +44,7 @@ pub(super) async fn keep(data_dir: PathBuf) {
 fn reserve(data_dir: &Path) -> io::Result<()> {
     let path = path(data_dir);
     let enough = free_bytes(data_dir).is_some_and(|free| free > 4 * BYTES);
-    // One that a crash left empty keeps nothing.
+    // A crash may have left an empty file.
     let whole = std::fs::metadata(&path).is_ok_and(|file| file.len() >= BYTES);
     if whole || !enough {
         return Ok(());
@@ -53,7 +52,7 @@ fn reserve(data_dir: &Path) -> io::Result<()> {
     let file = File::create(&path)?;
     let length = i64::try_from(BYTES).unwrap_or(i64::MAX);
     posix_fallocate(&file, 0, length).map_err(|error| {
-        // Half of it is of no use.
+        // A partial reserve is useless.
         let _ = std::fs::remove_file(&path);
         io::Error::from(error)
     })
@@ -64,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn room_is_kept_where_there_is_enough_and_given_up_only_when_there_is_not() {
+    fn reserve_depends_on_free_space() {
         let folder = tempfile::tempdir().unwrap();
         reserve(folder.path()).unwrap();
         let there = path(folder.path()).exists();

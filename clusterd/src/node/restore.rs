@@ -15,11 +15,8 @@ use crate::raft::{self, GroupMember, StartError};
 use crate::{backup, net};
 
 impl NodeHandle {
-    /// Takes the place of all the nodes of the cluster whose backup that is. `recovery` opens its root's key, with which this
-    /// node makes what signs certificates from now on.
-    ///
-    /// # Errors
-    /// See [`BeginError`].
+    /// Restores a backup, with this node replacing all its nodes. `recovery` decrypts the root key, which signs a new
+    /// issuing CA.
     pub async fn restore(
         &self,
         file: &Path,
@@ -88,7 +85,7 @@ impl NodeHandle {
             foreign: Default::default(),
         };
         keeper.install(papers).map_err(NodeError::from)?;
-        // Until then a machine may run on a host that only this one does not reach.
+        // Until the old leases expire, VMs may still run on hosts that this one cannot reach.
         tokio::time::sleep(takeover::leases(&state, hosts_are_off)).await;
         let says = format!(
             "{} replaced all nodes, from a backup of entry {}; later changes are lost",
@@ -107,7 +104,7 @@ impl NodeHandle {
         };
         let data_dir = config.data_dir.clone();
         let begun = tokio::task::spawn_blocking(move || {
-            // An earlier try may have left half a log.
+            // An earlier attempt may have left a partial log.
             put_log_aside(&data_dir).map_err(|source| NodeError::DataDir {
                 path: data_dir.clone(),
                 source,

@@ -16,17 +16,16 @@ use serde::{Deserialize, Serialize};
 use crate::log::Log;
 use crate::member::NodeError;
 
-/// How often the count goes up while the log grows.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The marker that is stored both in the data directory and next to it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct RollbackMarker {
-    /// Drawn when the folder became a member's: what stood here before has another.
+    /// A random ID, which distinguishes this directory from earlier ones at the same path.
     folder: String,
-    /// Goes up.
+    /// Increases while the log grows.
     count: u64,
-    /// The inode of the log's journal, which is made once.
+    /// The inode of the log's journal, which is never recreated.
     journal: u64,
 }
 
@@ -34,7 +33,7 @@ fn inside(data_dir: &Path) -> PathBuf {
     data_dir.join("age.json")
 }
 
-/// Beside the folder: whoever puts the folder back leaves it as it is.
+/// Returns the path of the outer marker, which a restore of the directory leaves unchanged.
 fn beside(data_dir: &Path) -> PathBuf {
     let mut path = data_dir.as_os_str().to_owned();
     path.push(".age");
@@ -43,7 +42,7 @@ fn beside(data_dir: &Path) -> PathBuf {
 
 fn read(path: &Path) -> io::Result<Option<RollbackMarker>> {
     match std::fs::read(path) {
-        // One that is damaged says nothing.
+        // A damaged marker proves nothing.
         Ok(text) => Ok(serde_json::from_slice(&text).ok()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
@@ -58,7 +57,7 @@ fn journal(data_dir: &Path) -> io::Result<u64> {
     Ok(std::fs::metadata(data_dir.join("raft/journal"))?.ino())
 }
 
-/// Why a folder is not what the node left there; `None`: it is.
+/// Returns the evidence that the directory was restored from a copy, if any.
 fn rollback_evidence(data_dir: &Path) -> io::Result<Option<String>> {
     let Some(age) = read(&inside(data_dir))? else {
         return Ok(None);
@@ -76,7 +75,7 @@ fn rollback_evidence(data_dir: &Path) -> io::Result<Option<String>> {
     }))
 }
 
-/// Refuses the folder of a member that was put back from a copy.
+/// Refuses a data directory that was restored from a copy.
 pub(super) fn check(data_dir: &Path) -> Result<(), NodeError> {
     let failed = |source| NodeError::DataDir {
         path: data_dir.to_owned(),
@@ -91,10 +90,7 @@ pub(super) fn check(data_dir: &Path) -> Result<(), NodeError> {
     }
 }
 
-/// Why the folder of a stopped node is not what the node left there; `None`: it is.
-///
-/// # Errors
-/// When it cannot be read.
+/// Returns the evidence that a stopped node's directory was restored from a copy, if any.
 pub fn put_back(data_dir: &Path) -> Result<Option<String>, NodeError> {
     rollback_evidence(data_dir).map_err(|source| NodeError::DataDir {
         path: data_dir.to_owned(),
@@ -102,10 +98,7 @@ pub fn put_back(data_dir: &Path) -> Result<Option<String>, NodeError> {
     })
 }
 
-/// Takes the folder of a stopped node as it is, since a person says so.
-///
-/// # Errors
-/// When there is no member's log in it.
+/// Marks a stopped member's directory as current, at an administrator's request.
 pub fn accept_folder(data_dir: &Path) -> Result<(), NodeError> {
     accept(data_dir).map_err(|source| NodeError::DataDir {
         path: data_dir.to_owned(),
@@ -118,7 +111,7 @@ pub fn accept_folder(data_dir: &Path) -> Result<(), NodeError> {
     })
 }
 
-/// Notes that the folder is as the node left it.
+/// Advances both markers, which marks the directory as current.
 pub(super) fn accept(data_dir: &Path) -> io::Result<()> {
     let known = read(&inside(data_dir))?;
     let beside = read(&beside(data_dir)).ok().flatten();
@@ -134,7 +127,7 @@ pub(super) fn accept(data_dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Writes the file beside the folder: after the one in it, which is never behind.
+/// Call this after writing the inner marker, which must never be behind.
 fn write_outer_marker(data_dir: &Path, age: &RollbackMarker) {
     let path = beside(data_dir);
     if let Err(error) = write(&path, age) {
@@ -142,7 +135,7 @@ fn write_outer_marker(data_dir: &Path, age: &RollbackMarker) {
     }
 }
 
-/// Counts while the log grows.
+/// Advances the markers while the log grows.
 pub(super) async fn count(data_dir: PathBuf, log: Log) {
     let mut seen = log.raft.applied();
     loop {
@@ -177,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_that_was_copied_back_is_found_out_until_a_person_accepts_it() {
+    fn copy_is_refused_until_accepted() {
         let (root, data_dir) = folder();
         assert!(check(&data_dir).is_ok());
         let old = root.path().join("old");
@@ -192,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_that_went_back_in_place_is_found_out_by_what_stands_beside_it() {
+    fn outer_marker_reveals_a_rollback() {
         let (_root, data_dir) = folder();
         let yesterday = std::fs::read(inside(&data_dir)).unwrap();
         accept(&data_dir).unwrap();
@@ -202,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn what_another_member_left_beside_a_new_folder_is_nothing_to_it() {
+    fn former_members_marker_is_ignored() {
         let (_root, data_dir) = folder();
         for _ in 0..3 {
             accept(&data_dir).unwrap();

@@ -10,7 +10,7 @@ use crate::https::Https;
 use crate::member::NodeHandle;
 use crate::{net, trust};
 
-/// Serves the same to peers on the network and to `clusterctl` on this host.
+/// Serves the same routes on the network and on the local socket.
 pub(super) fn serve(
     node: &NodeHandle,
     listener: TcpListener,
@@ -67,7 +67,7 @@ pub(super) fn serve(
             tracing::error!(%error, "the network listener has stopped serving");
         }
         stop.cancelled().await;
-        // Streams that clusterctl follows do not hold the stop up.
+        // Open `clusterctl` streams must not delay the shutdown.
         host.abort();
     })
 }

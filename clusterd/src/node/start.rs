@@ -43,18 +43,14 @@ pub struct Node {
 }
 
 impl Node {
-    /// Starts a node: serves, and takes up its place in its cluster if it has one. `more` may add services
-    /// to what it serves beside those for peers.
-    ///
-    /// # Errors
-    /// See [`NodeError`].
+    /// Starts a node's services, and resumes its membership if it has one. `more` can add services to those for peers.
     pub async fn start(
         config: Config,
         more: impl FnOnce(&NodeHandle, Routes) -> Routes,
     ) -> Result<Node, NodeError> {
         let data_dir = config.data_dir.clone();
         let lock = claim_folder(&data_dir)?;
-        // Before anything is written.
+        // This must precede all writes.
         reserve::release_if_needed(&data_dir);
         let identity = read_identity(&data_dir)?;
         let keeper = CertificateStore::open(&data_dir)?;
@@ -86,7 +82,7 @@ impl Node {
         let routes = Routes::new(peer_service::service(handle.clone()))
             .add_service(handle.shared.raft_service.clone());
         let routes = more(&handle, routes);
-        // Whoever asks it to join as it starts is answered when it knows whether it is a member.
+        // A join request during startup waits until the node knows whether it is a member.
         let starting = handle.clone();
         let _one = starting.shared.initialization.lock().await;
         let stop_serving = CancellationToken::new();
@@ -121,12 +117,12 @@ impl Node {
         Ok(node)
     }
 
-    /// Returns when the cluster has taken this node out: then [`Node::forget`] it.
+    /// Waits until the node is removed from its cluster. Call [`Node::forget`] next.
     pub async fn removed(&self) {
         self.handle.shared.removed.cancelled().await;
     }
 
-    /// Returns when this node's log has stopped, as on a full or broken disk: nothing that it hears is kept any more.
+    /// Waits until the Raft log has stopped, as it does on a full or failed disk.
     pub async fn broken(&self) {
         let mut members = self.handle.shared.member.subscribe();
         let member = match members.wait_for(Option::is_some).await {
@@ -139,7 +135,6 @@ impl Node {
         while state.changed().await.is_ok() {}
     }
 
-    /// What works with this node.
     pub fn handle(&self) -> NodeHandle {
         self.handle.clone()
     }
@@ -154,7 +149,7 @@ impl NodeHandle {
         }
     }
 
-    /// Takes up this node's place: its log, its monitors, and the tasks that keep them in agreement.
+    /// Opens the log, reconnects to the monitors and starts the member's tasks.
     pub(super) async fn become_member(
         &self,
         mut stored: StoredIdentity,
@@ -219,7 +214,7 @@ impl NodeHandle {
         Ok(member)
     }
 
-    /// Begins the tasks of a member, each with the parts that it uses.
+    /// Starts a member's tasks, each with only the resources that it uses.
     fn begin(&self, member: &Arc<Member>) {
         let Member {
             me,
@@ -352,7 +347,7 @@ impl NodeHandle {
         self.spawn(logs::keep_short(me.config.data_dir.clone()));
         let broker = host.broker.clone();
         self.spawn(async move {
-            // Ready before the first machine needs it.
+            // Start the broker before the first VM needs it.
             if let Err(error) = broker.ensure().await {
                 tracing::warn!(%error, "the storage broker is not available yet");
             }

@@ -8,15 +8,15 @@ use crate::lease::heartbeat;
 use crate::member::{Member, NodeError, NodeHandle};
 use crate::service::shutdown;
 
-/// A planned stop: as long as the log may wait for `clusterd` to come back.
+/// A planned stop announces the longest absence that the log allows.
 const ABSENCE: Duration = Duration::from_millis(cluster_model::ABSENT_MS_MAX as u64);
-/// How long the steps of a planned stop may take together.
+/// The timeout for all steps of a planned stop together.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long another node may take to take over the lead.
+/// The timeout of the leadership transfer.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Node {
-    /// A planned stop: the log is told of the absence, the guests run on, somebody else leads.
+    /// Stops gracefully: announces a planned absence, so that the guests keep running, and transfers the leadership.
     pub async fn stop(self) {
         let member = self.handle.member();
         if let Some(member) = &member {
@@ -29,18 +29,14 @@ impl Node {
         self.end(member).await;
     }
 
-    /// Stops at once, as a crash would: nothing is announced. For tests.
+    /// Stops at once without any announcement, like a crash.
     pub async fn crash(self) {
         let member = self.handle.member();
         self.handle.abort_tasks();
         self.end(member).await;
     }
 
-    /// Ends the membership of a node that was taken out of its cluster: its monitors go, and what it kept is put aside, so
-    /// that it begins as one that belongs to no cluster.
-    ///
-    /// # Errors
-    /// When its folder cannot be changed.
+    /// Stops a removed node's monitors and sets its files aside, so that it restarts without a cluster.
     pub async fn forget(self) -> Result<(), NodeError> {
         let member = self.handle.member();
         let data_dir = self.handle.config().data_dir.clone();
@@ -70,7 +66,7 @@ impl Node {
 }
 
 impl NodeHandle {
-    /// The steps of a planned stop. When the host `ends` too, whatever still runs here ends now and in order.
+    /// Performs a planned stop. If the host also `ends`, stops the remaining monitors and the broker first.
     async fn leave(&self, member: &Arc<Member>, ends: bool) {
         self.abort_tasks();
         let Member {
@@ -85,7 +81,7 @@ impl NodeHandle {
             host.broker.end().await;
         }
         if left {
-            // Nobody is to wait for this node: others start its machines as soon as its lease has run out.
+            // Announce no absence, so that the VMs fail over as soon as the lease expires.
             tracing::info!("VMs were still on this node; other nodes will restart them");
         } else {
             match heartbeat::announce_absence(me, log, host, lease, ABSENCE).await {

@@ -6,12 +6,13 @@ use cluster_model::access::Asked;
 use cluster_model::cluster::recovery::{self, TOKENS_LEFT_OUT};
 use cluster_model::{ClusterState, Command, Envelope, RequestId};
 
-/// How many tokens a recovery leaves out: another number each time, so that two that begin with one state do not go on alike.
+/// Chooses how many fencing tokens a recovery skips. The number is random, so that two recoveries from one state do not
+/// issue the same tokens.
 pub(crate) fn leaves_out() -> u32 {
     TOKENS_LEFT_OUT + rand::random_range(0..TOKENS_LEFT_OUT)
 }
 
-/// The entry that a person writes on this host.
+/// Wraps a command as a recovery by the local administrator.
 pub(crate) fn entry(reason: &str, command: Command) -> Envelope {
     Envelope {
         request: RequestId(format!("recover/{}", uuid::Uuid::new_v4())),
@@ -27,7 +28,7 @@ pub(crate) fn entry(reason: &str, command: Command) -> Envelope {
     }
 }
 
-/// How long is waited for the leases of whoever is out of reach: not at all for hosts that are off.
+/// Returns the time until all unreachable nodes' leases have expired, or zero if their hosts are off.
 pub(crate) fn leases(state: &ClusterState, hosts_are_off: bool) -> Duration {
     Duration::from_millis(if hosts_are_off {
         0

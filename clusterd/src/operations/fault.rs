@@ -8,10 +8,8 @@ use vm_backup::BackupError;
 use crate::host::broker::BrokerError;
 use crate::volume_files;
 
-/// Why a step of an operation failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Fault {
-    /// Another attempt may succeed.
     #[error("{0}")]
     Transient(String),
     #[error("{}", .0.message)]

@@ -52,7 +52,7 @@ pub(crate) fn extent_of(chunk: DiskChunk) -> Extent {
     }
 }
 
-/// Which part of an operation's source to read.
+/// The part of an operation's source to read.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Part {
     /// The index of the disk or target file.

@@ -9,7 +9,7 @@ use super::Fault;
 /// Extents that are read ahead.
 const READ_AHEAD: usize = 8;
 
-/// Where a source sends its extents.
+/// The channel to which a source sends its extents.
 pub(crate) type Extents = mpsc::Sender<Extent>;
 
 /// A disk's extents in ascending order, produced by a task that ends when this is dropped.

@@ -18,9 +18,9 @@ pub enum Accel {
 }
 
 impl Accel {
-    /// What it comes to on this host, in QEMU's word.
+    /// Resolves the setting to QEMU's name for the accelerator on this host.
     pub fn here(self) -> &'static str {
-        // A KVM of software runs neither UEFI nor the kernels of distributions.
+        // PVM, a software KVM, runs neither UEFI nor distribution kernels.
         let in_software = || Path::new("/sys/module/kvm_pvm").exists();
         match self {
             Accel::Kvm => "kvm",

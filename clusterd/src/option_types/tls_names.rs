@@ -62,7 +62,7 @@ mod tests {
     use crate::certificates::authority::{PublicKey, RootKey, identity, new_key};
 
     #[test]
-    fn a_certificate_has_the_advertised_host_and_keeps_its_identity() {
+    fn certificate_has_host_and_identity() {
         let root = RootKey::make(&RecoveryKey::new().unwrap(), 1).unwrap();
         let issuing = root.issue(1, NodeId(1), 1).unwrap();
         let node = identity("c", NodeId(1), NodeRole::Voter);

@@ -5,20 +5,20 @@ use std::str::FromStr;
 use cluster_model::{Token, VmId};
 use serde::Deserialize;
 
-/// The uids that own disk files: above people and services, below those of monitors.
+/// The uids that own disk files: above users and services, and below those of monitors.
 pub const BROKER_UIDS: std::ops::Range<u32> = 0x2000_0000..0x3000_0000;
 
-/// The usual uids of monitors.
+/// The default uids of monitors.
 ///
-/// What others take lies apart: people and services below 65,536 (systemd's dynamic users among them), the
-/// subordinate uids of `useradd` up to 600,100,000. Above begin the groups that carry tokens: a monitor whose own
-/// group were one could open the files of a directory volume that another machine has claimed.
+/// The range avoids users and services (below 65,536, including systemd's dynamic users) and the subordinate uids of
+/// `useradd` (up to 600,100,000). It ends below the group IDs that encode fencing tokens: a monitor with such a group
+/// could open files that another VM has claimed on a directory volume.
 pub const MONITOR_UIDS: UidRange = UidRange {
     first: 0x3000_0000,
     last: Token::GID_BASE - 1,
 };
 
-/// Uids from `first` to `last`, both used.
+/// An inclusive range of uids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub struct UidRange {
@@ -27,11 +27,11 @@ pub struct UidRange {
 }
 
 impl UidRange {
-    /// The uid of a machine's monitor: no two machines of a host have the same unless their numbers differ by a
-    /// multiple of the range's length.
+    /// Returns the uid of a VM's monitor. Two VMs share one only if their IDs differ by a multiple of the range's
+    /// length.
     pub fn of(self, vm: VmId) -> u32 {
         let length = u64::from(self.last - self.first) + 1;
-        // Below the length of a range of u32, so it fits.
+        // The remainder is below the range's length, so it fits.
         self.first + (vm.0 % length) as u32
     }
 
@@ -39,8 +39,8 @@ impl UidRange {
         self.first <= last && first <= self.last
     }
 
-    /// Whose uids of this range are by what `/etc/passwd` and `/etc/subuid` say: a container that gets some of them could
-    /// signal monitors.
+    /// Lists the entries of `/etc/passwd` and `/etc/subuid` that overlap this range. Their processes could signal
+    /// monitors.
     pub fn users(self, passwd: &str, subuid: &str) -> Vec<String> {
         let people = passwd.lines().filter_map(|line| {
             let mut fields = line.split(':');
@@ -78,7 +78,7 @@ impl FromStr for UidRange {
         if range.first > range.last {
             return Err(bad());
         }
-        // 65,535 and the last are "no change" to the kernel; below 65,536 are people, services, nobody.
+        // The kernel treats 65,535 and `u32::MAX` as "no change". Lower uids belong to users and services.
         if range.first < 0x1_0000 || range.last == u32::MAX {
             return Err(format!(
                 "`{text}`: uids below 65536 are reserved for users and services, and {} is not a valid uid; use FIRST-LAST, such as {MONITOR_UIDS}",
@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn machines_that_are_closer_than_the_range_is_long_have_uids_of_their_own() {
+    fn nearby_vm_ids_get_distinct_uids() {
         let range: UidRange = "100000-100002".parse().unwrap();
         let uids: Vec<u32> = (0..6).map(|vm| range.of(VmId(vm))).collect();
         assert_eq!(uids, [100_000, 100_001, 100_002, 100_000, 100_001, 100_002]);
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_that_is_somebody_elses_is_refused() {
+    fn reserved_ranges_are_refused() {
         for (text, word) in [
             ("", "FIRST-LAST"),
             ("7", "FIRST-LAST"),

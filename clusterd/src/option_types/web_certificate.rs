@@ -13,37 +13,27 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 pub struct OwnCertificate {
     /// The certificate, followed by its intermediate certificates.
     pub chain: PathBuf,
-    /// Its private key.
+    /// The certificate's private key.
     pub key: PathBuf,
 }
 
-/// Why a certificate cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum CertificateError {
-    /// A file is unreadable.
     #[error("cannot read {}: {source}", path.display())]
     Read {
-        /// The file.
         path: PathBuf,
-        /// The cause.
         source: std::io::Error,
     },
-    /// There is no certificate.
     #[error("expected a certificate in PEM format")]
     Chain,
-    /// There is no key.
     #[error("expected web-key to hold an unencrypted private key in PEM format")]
     Key,
-    /// The key does not match, or has an unsupported type.
     #[error("the certificate and key cannot be used together: {0}")]
     Unusable(#[from] rustls::Error),
 }
 
 impl OwnCertificate {
     /// Reads and checks both files.
-    ///
-    /// # Errors
-    /// See [`CertificateError`].
     pub fn load(&self) -> Result<Arc<ServerConfig>, CertificateError> {
         let read = |path: &Path| {
             let text = user_text::file::read(path, user_text::file::CONFIG_BYTES_MAX);

@@ -26,7 +26,6 @@ impl fmt::Debug for WebhookConfig {
     }
 }
 
-/// Why a notification was not delivered.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PostError {
     #[error("url must be an http:// or https:// URL")]
@@ -42,10 +41,8 @@ pub(crate) enum PostError {
     EmptySecret(PathBuf),
     #[error(transparent)]
     Task(#[from] tokio::task::JoinError),
-    /// There was no response.
     #[error("{0}")]
     Unreachable(String),
-    /// The response was not a success.
     #[error("the receiver answered {0}")]
     Status(StatusCode),
 }
@@ -64,9 +61,6 @@ impl PostError {
 
 impl WebhookConfig {
     /// Checks the URL and the files.
-    ///
-    /// # Errors
-    /// The first problem.
     pub fn check(&self) -> Result<(), String> {
         self.request(String::new())
             .map(drop)

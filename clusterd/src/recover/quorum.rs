@@ -20,48 +20,34 @@ use crate::node::takeover::{entry, leases, leaves_out};
 use crate::node::{self, claim_folder, kept_identity};
 use crate::raft::{self, GroupMember, StoreError};
 
-/// How long another node may take to say how far its log goes.
+/// The timeout for asking a node where its log ends.
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Why the node does not go on.
 #[derive(Debug, thiserror::Error)]
 pub enum QuorumError {
-    /// Its folder.
     #[error(transparent)]
     Node(#[from] NodeError),
-    /// It is in no cluster.
     #[error("the node in {} is not in a cluster", .0.display())]
     NoMember(PathBuf),
-    /// Its log.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// Its certificate.
     #[error(transparent)]
     Keeper(#[from] CertificateStoreError),
-    /// A name that is none.
     #[error("{0}")]
     Name(String),
-    /// It may not.
     #[error(transparent)]
     NotAlone(#[from] RecoveryRefusal),
-    /// Nobody said that it is so.
     #[error(
         "nothing has been changed yet. This node would become the only voter{knows}:\n  - changes that only {gone} had stored are lost\n  - every VM restarts, including those that are paused on this host\n  - {gone} must never be started again with the current data directories\n  to proceed, repeat the command with --confirm '{words}'"
     )]
     Unconfirmed {
-        /// Up to which entry it knows.
         knows: String,
-        /// Who is gone.
         gone: String,
-        /// What is to be said.
         words: String,
     },
 }
 
-/// Makes this host's node the only voter of its cluster; says what to do next.
-///
-/// # Errors
-/// See [`QuorumError`].
+/// Makes this node the only voter of its cluster. Returns instructions for the user.
 pub async fn go_on(
     config: &Config,
     gone: &[String],
@@ -109,7 +95,7 @@ pub async fn go_on(
         );
     }
     tokio::time::sleep(wait).await;
-    // Who came back meanwhile is heard.
+    // A node may have returned during the wait.
     let now = ask_all(&found.state, me, &dialer).await;
     may(&recovery::asked_again(&answers, now))?;
     let own = found.state.nodes.get(&me);
@@ -132,7 +118,7 @@ pub async fn go_on(
     );
     let name = member.name.clone();
     raft::go_on_alone(&log, me, member, &envelope)?;
-    // From now on the cluster knows what this folder knows.
+    // This directory is now the authoritative copy.
     node::accept_folder(data_dir)?;
     Ok(format!(
         "✔ {name} is now the only voter; start it: systemctl start clusterd\n  then: clusterctl status, and for each new host: clusterctl node add NAME\n  never use the data directories of {names} again; those hosts can rejoin with empty ones"
@@ -158,7 +144,7 @@ fn named(state: &ClusterState, names: &[String]) -> Result<BTreeSet<NodeId>, Quo
     names.iter().map(node).collect()
 }
 
-/// Whether that is a node's own answer, and not the network's.
+/// Whether the error comes from the node itself and not from the network.
 fn refuses(status: &tonic::Status) -> bool {
     matches!(
         status.code(),
@@ -166,7 +152,7 @@ fn refuses(status: &tonic::Status) -> bool {
     )
 }
 
-/// What every other node says that answers.
+/// Collects the log position and leader of every other node that answers.
 async fn ask_all(state: &ClusterState, me: NodeId, dialer: &Dialer) -> BTreeMap<NodeId, Survivor> {
     let others = state.nodes.values().filter(|node| node.id != me);
     let asked = others.map(|node| async move {
@@ -181,7 +167,7 @@ async fn ask_all(state: &ClusterState, me: NodeId, dialer: &Dialer) -> BTreeMap<
                 }),
                 leader: (said.leader_id != 0).then_some(NodeId(said.leader_id)),
             },
-            // It is there, whatever it thinks of this node's certificate.
+            // The node is alive, even though it rejects this call.
             Err(status) if refuses(&status) => Survivor {
                 end: None,
                 leader: None,

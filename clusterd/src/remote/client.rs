@@ -22,7 +22,7 @@ const HEAD_START: Duration = Duration::from_millis(300);
 const DECISION_TIMEOUT: Duration = Duration::from_secs(2);
 const TIMEOUT: Duration = Duration::from_secs(8);
 
-/// Why a paired cluster gave no response.
+/// A paired cluster gave no response.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot reach {cluster}: {why}")]
 pub(crate) struct Unreachable {

@@ -1,4 +1,8 @@
 //! Sends the leader's requests to paired clusters, and records the responses.
+//!
+//! This task drives moves between clusters. `cluster_model::remote::protocol` derives the due requests from the state,
+//! and turns responses into commands. Requests are idempotent and repeat until the log records their outcome, so a move
+//! survives lost messages and leader changes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,7 +19,7 @@ use crate::member::{Member, NodeHandle};
 
 /// The pause before a request is repeated, and between checks of this node's role.
 const RETRY: Duration = Duration::from_millis(400);
-/// How often a peer is asked for its certificates and nodes.
+/// The interval for refreshing a peer's certificates and nodes.
 const STATUS_INTERVAL: Duration = Duration::from_secs(10);
 /// Requests in flight.
 const IN_FLIGHT_MAX: usize = 512;

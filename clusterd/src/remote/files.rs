@@ -1,4 +1,8 @@
 //! Copies a stopped VM's files between clusters. The destination node reads them from the source node.
+//!
+//! A move is an *export* in the source's log and an *import* in the destination's. The destination's agent runs
+//! [`Fetch`], and the source's remote service calls [`read`], which exposes only the files of an active export to that
+//! cluster.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -20,15 +24,14 @@ use crate::volume_files::{self, VolumeFiles};
 
 /// Pieces that wait for slow storage.
 const QUEUED_MAX: usize = 8;
-/// How long the source may be unreachable, as for the channels of a live migration.
+/// The longest tolerated outage of the source, as for the channels of a live migration.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY: Duration = Duration::from_millis(100);
 /// The timeout for 8 MiB, on a slow link.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
-/// How often the source's log is told the progress.
+/// The interval between progress reports to the source.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Why a copy failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FetchError {
     #[error("cannot write the copy: {0}")]
@@ -112,7 +115,7 @@ pub(crate) struct Fetch<'a> {
     pub(crate) migration: MigrationId,
 }
 
-/// The bytes copied so far, and when the source was last told.
+/// The bytes copied so far, and the time of the last report.
 struct Progress {
     finished_bytes: u64,
     told_at: Instant,

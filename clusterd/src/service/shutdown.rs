@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use crate::config::Stop;
 
-/// How long systemd may take to list its jobs.
 const ASK_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How the host stops, by the jobs that systemd has queued; `None`: it does not.
+/// Infers the type of shutdown, if any, from systemd's queued jobs.
 fn stop_of_jobs(jobs: &str) -> Option<Stop> {
     let queued = |target: &str| {
         jobs.lines().any(|line| {
@@ -24,7 +23,7 @@ fn stop_of_jobs(jobs: &str) -> Option<Stop> {
     }
 }
 
-/// How this host is stopping, by systemd's word; `None` where it goes on, or nobody says.
+/// Returns the type of the shutdown in progress; `None` if there is none or systemd does not answer.
 pub async fn of_host() -> Option<Stop> {
     let jobs = tokio::process::Command::new("systemctl")
         .args(["list-jobs", "--no-legend", "--plain"])
@@ -40,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_host_stops_when_systemd_has_a_job_for_it() {
+    fn systemd_jobs_reveal_a_shutdown() {
         let jobs =
             "7791 reboot.target                start waiting\n7801 clusterd.service stop running\n";
         assert_eq!(stop_of_jobs(jobs), Some(Stop::Reboot));

@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failover_that_leaves_a_vm_down_is_an_error_and_is_traced_once() {
+    fn incomplete_failover_is_traced_once() {
         let mut state = ClusterState::default();
         let (node, after_ms) = (NodeId(2), 30);
         let restart = Some(Restarted { node, after_ms });
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn a_drain_is_an_error_unless_it_completed_before_the_uncordon() {
+    fn unfinished_drain_is_an_error() {
         for (kinds, error) in [
             (&["drain.done", "node.uncordoned"][..], None),
             (&["drain.incomplete"], Some("drain.incomplete")),

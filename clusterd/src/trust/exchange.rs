@@ -19,7 +19,7 @@ use crate::clock::Clock;
 use crate::log::{CommandError, Log, PROPOSE_TIMEOUT};
 use crate::net::{Caller, Credential, Dialer};
 
-/// How long an answer to a join may take: the entry, and the certificate.
+/// Covers the log entry and the certificate.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(5).saturating_add(PROPOSE_TIMEOUT);
 
 impl From<Certified> for Certificate {
@@ -66,7 +66,7 @@ enum IssueError {
     Command(#[from] CommandError),
 }
 
-/// Certifies `node` by the issuing key that this node has.
+/// Issues a certificate if the key is the one on record for `node`.
 fn certify(
     keeper: &CertificateStore,
     state: &ClusterState,
@@ -90,7 +90,7 @@ fn certify(
         .map_err(IssueError::from)
 }
 
-/// Answers a node that shows a join token.
+/// Admits a node that presents a valid join token.
 pub async fn answer_join(
     log: &Log,
     keeper: &CertificateStore,
@@ -114,7 +114,7 @@ async fn let_in(
 ) -> Result<JoinReply, IssueError> {
     let name = Name::new(request.name)?;
     let key = PublicKey::parse(&request.public_key)?;
-    // Asked before the token is spent: who cannot sign lets nobody in.
+    // Check this first, so that the token is not spent by a node that cannot issue the certificate.
     if keeper.issuing().is_none() {
         return Err(IssueError::NoIssuingKey);
     }
@@ -194,7 +194,7 @@ pub fn answer_issuing_key(
         ..IssuingKeyReply::default()
     };
     let voter = match &caller.shown {
-        // As the log says, not as the certificate does: it may be older.
+        // Use the role in the log, because the certificate's may be outdated.
         Credential::Node(identity) => state
             .nodes
             .get(&identity.node)
@@ -224,11 +224,9 @@ pub fn answer_issuing_key(
     }
 }
 
-/// Shows a join token to the members that it names, one after the other; gives this node's number and
-/// its certificates.
+/// Presents a join token to each member that it names, until one returns this node's ID and certificates.
 ///
-/// # Errors
-/// What each of them said.
+/// The error lists every member's refusal.
 pub async fn ask_to_join(
     dialer: &Dialer,
     keeper: &CertificateStore,
@@ -297,7 +295,7 @@ fn joined(
     Ok((NodeId(reply.node_id), papers))
 }
 
-/// The innermost cause: a connection's errors are wrapped in several that say nothing.
+/// Returns the root cause, because connection errors have several uninformative wrappers.
 pub fn deepest(status: &tonic::Status) -> String {
     let cause = error_chain::iter(status).skip(1).last();
     cause.map_or_else(|| status.message().to_owned(), ToString::to_string)

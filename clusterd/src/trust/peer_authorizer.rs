@@ -6,11 +6,11 @@ use tonic::Status;
 
 use crate::net::{Caller, Credential, removed_status};
 
-/// The services, as their paths begin.
+/// The path prefixes of the services.
 const RAFT: &str = "/baton.peer.v1.Raft/";
 const PEER: &str = "/baton.peer.v1.Peer/";
 const REMOTE: &str = "/baton.peer.v1.Remote/";
-/// Calls of a node that has no certificate, or one that has ended: they bring their own proof.
+/// Calls that need no valid certificate, because they carry their own proof.
 const OPEN: [&str; 4] = [
     "/baton.peer.v1.Remote/Pair",
     "/baton.peer.v1.Peer/Join",
@@ -19,9 +19,6 @@ const OPEN: [&str; 4] = [
 ];
 
 /// Checks that `caller` may make the call `path`. The admin API performs its own, finer checks.
-///
-/// # Errors
-/// The status with which to refuse the call.
 pub fn authorize_peer(state: &ClusterState, caller: &Caller, path: &str) -> Result<(), Status> {
     if path.starts_with(REMOTE) && !OPEN.contains(&path) {
         return authorize_remote(state, caller);
@@ -46,7 +43,7 @@ pub fn authorize_peer(state: &ClusterState, caller: &Caller, path: &str) -> Resu
         MemberStatus::Member { .. } => Err(Status::permission_denied(format!(
             "{node} is not a voter, and may not make this Raft call"
         ))),
-        // This replica lags behind the entry that let it in; the certificate says that there is one.
+        // The certificate proves that the node was admitted by an entry that this replica has not applied yet.
         MemberStatus::NotYetKnown => Ok(()),
         MemberStatus::Removed => Err(removed_status(node)),
     }

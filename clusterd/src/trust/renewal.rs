@@ -24,13 +24,11 @@ use crate::log::Log;
 use crate::net::{AddressError, Dialer, TlsListener};
 use crate::option_types::tls_names;
 
-/// How often it looks although the log says nothing new.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
-/// How often it looks while the root is being changed: reports say how far the others are.
+/// A root rotation advances on the nodes' reports, which must be polled.
 const ROTATION_INTERVAL: Duration = Duration::from_millis(500);
-/// The pause after something could not be had: doubled up to [`POLL_INTERVAL`].
+/// The initial retry delay, which doubles up to [`POLL_INTERVAL`].
 const PAUSE: Duration = Duration::from_millis(250);
-/// How long another node may take to answer.
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, thiserror::Error)]
@@ -57,8 +55,7 @@ enum RenewalError {
     Authority(#[from] AuthorityError),
 }
 
-/// Whether a certificate is to be renewed: of its life a third or less is left, or its issuer is not the one
-/// that signs now.
+/// Whether a certificate has at most a third of its lifetime left, has an outdated issuer, or is not valid yet.
 pub fn is_due(ends_at_ms: u64, generation: u64, authority: &Authority, now_ms: u64) -> bool {
     let third_ms = u64::try_from(NODE_LIFE.as_millis() / 3).unwrap_or(u64::MAX);
     let left_ms = ends_at_ms.saturating_sub(now_ms);
@@ -67,7 +64,7 @@ pub fn is_due(ends_at_ms: u64, generation: u64, authority: &Authority, now_ms: u
         || !validity_has_begun(ends_at_ms, now_ms)
 }
 
-/// Whether a certificate of the usual life has begun by now: one that was made under a clock far ahead has not.
+/// Assumes the default lifetime. False for a certificate from a signer whose clock is far ahead.
 fn validity_has_begun(ends_at_ms: u64, now_ms: u64) -> bool {
     let longest = (NODE_LIFE + BACKDATED).as_millis();
     u128::from(ends_at_ms.saturating_sub(now_ms)) <= longest
@@ -76,19 +73,15 @@ fn validity_has_begun(ends_at_ms: u64, now_ms: u64) -> bool {
 /// The resources that certificate renewal uses.
 #[derive(Debug)]
 pub struct RenewalContext {
-    /// Which node it is.
     pub node: NodeId,
-    /// Its log.
     pub log: Log,
-    /// Its trust.
     pub keeper: CertificateStore,
-    /// Its clocks.
     pub clock: Clock,
-    /// Its way to those that sign.
     pub dialer: Dialer,
 }
 
-/// Keeps this node's trust current for as long as its task lives. `reports` asks the leader what nodes said of theirs.
+/// Keeps this node's certificates current until the task is dropped. `reports` fetches the nodes' rotation progress
+/// from the leader.
 pub async fn keep_current<R: Future<Output = Option<Reports>>>(
     context: RenewalContext,
     tls_listener: TlsListener,
@@ -198,7 +191,7 @@ async fn reconcile(context: &RenewalContext) -> Result<(), RenewalError> {
                     "received the issuing key"
                 );
             }
-            // Whoever made it may be gone for good. The one before signs as well, until it ends.
+            // The key's creator may be permanently gone. The previous key can still sign until it expires.
             Err(why) => key_fetch = Err(why),
         }
     }
@@ -209,12 +202,12 @@ async fn reconcile(context: &RenewalContext) -> Result<(), RenewalError> {
     let now_ms = context.clock.wall_ms();
     let generation = match key_fetch {
         Ok(()) => papers.generation,
-        // Another of the same key would be no newer.
+        // Renewing with the old key would not advance the generation.
         Err(_) => authority.issuing.generation,
     };
     if is_due(papers.ends_at_ms, generation, authority, now_ms) {
         let certified = renew(context).await?;
-        // What a signer with a wrong clock made would cut this node off; what is no longer than before is no renewal.
+        // A certificate from a signer with a wrong clock would lock this node out. One that is no newer is ignored.
         let from_now_ms = certified.ends_at_ms.saturating_sub(now_ms);
         if !validity_has_begun(certified.ends_at_ms, now_ms) || from_now_ms == 0 {
             return Err(RenewalError::WrongValidity);
@@ -232,7 +225,7 @@ async fn reconcile(context: &RenewalContext) -> Result<(), RenewalError> {
     if let Some(command) = next? {
         match context.log.propose_own(command).await {
             Ok((entry, _)) => tracing::info!(%entry, "replaced the issuing key"),
-            // Another node was faster, or the next look tries again.
+            // Another node was faster, or the next pass will retry.
             Err(error) => tracing::info!(%error, "cannot replace the issuing key yet"),
         }
     }

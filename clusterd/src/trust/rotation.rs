@@ -24,20 +24,17 @@ use crate::log::Log;
 pub struct Prepared {
     /// Roots to trust from then on.
     pub roots: Vec<Root>,
-    /// What signs from then on: for a new root still the old one.
+    /// The issuing CA after this step. A root rotation keeps the old one at first.
     pub issuing: Issuing,
-    /// Opens the new root's key, when there is one.
+    /// Decrypts the new root's key, if there is one.
     pub recovery_key: Option<RecoveryKey>,
-    /// The newest root's.
+    /// The newest root's fingerprint.
     pub fingerprint: Sha256,
 }
 
-/// Makes a new issuing key under the present root, or under a new one, and keeps it here until the log lets it sign.
-/// Where nothing vouches for the present one any more, this node signs with it at once, for itself and for whoever asks:
-/// so a cluster comes back whose authority has ended.
+/// Creates an issuing key under the current root or a new one, and stores it until the log activates it.
 ///
-/// # Errors
-/// When the recovery key is another one, or nothing can be kept.
+/// If the current CA has expired, this node signs with the new key at once, which lets the cluster recover.
 pub fn prepare_rotation(
     keeper: &CertificateStore,
     node: NodeId,
@@ -50,7 +47,7 @@ pub fn prepare_rotation(
         .roots
         .last()
         .ok_or(CertificateStoreError::NoPapers)?;
-    // Whoever rotates shows that they hold the present recovery key, also for a new root.
+    // Even a new root requires the current recovery key.
     let present = RootKey::open(newest, recovery)?;
     let generation = authority.issuing.generation + 1;
     if !new_root {
@@ -76,7 +73,7 @@ pub fn prepare_rotation(
     })
 }
 
-/// How far this node has followed a rotation.
+/// Reports this node's progress in a rotation.
 pub fn report(keeper: &CertificateStore) -> TrustReport {
     TrustReport {
         generation: keeper.papers().map_or(0, |papers| papers.generation),
@@ -84,15 +81,14 @@ pub fn report(keeper: &CertificateStore) -> TrustReport {
     }
 }
 
-/// The newest root that this node believes.
+/// Returns the fingerprint of the newest trusted root.
 fn newest_root_believed(keeper: &CertificateStore) -> Option<Sha256> {
     let papers = keeper.papers()?;
     let certificates = proto::tls::certificates(papers.roots.last()?).ok()?;
     Some(Sha256(proto::tls::fingerprint(certificates.first()?)))
 }
 
-/// The next step of a rotation that is under way, if this node is the one to propose it and every node that
-/// lives is ready.
+/// Returns the next step of a root rotation, if this node holds the key for it and the other nodes are ready.
 pub fn next_step(
     keeper: &CertificateStore,
     state: &ClusterState,
@@ -126,7 +122,7 @@ pub fn next_step(
             }
         });
     }
-    // Only what was made under the new root may stay when the old one goes.
+    // The old root may be retired only after every certificate chains to the new one.
     let signs_under_new = keeper.issuing().is_some_and(|held| {
         held.issuing == authority.issuing && held.root_pem() == new.certificate_pem
     });
@@ -141,13 +137,10 @@ pub fn next_step(
     })
 }
 
-/// The command that has the next issuing key sign, if it is time for one. Its key is kept here first.
+/// Returns the command that activates the next issuing key, if it is due. Stores the key first.
 ///
-/// From a third of its life on the leader replaces the key by itself. Where nothing vouches for it any more, the one
-/// that `clusterd recover-trust` made takes its place as soon as the cluster can decide anything again.
-///
-/// # Errors
-/// When the new key cannot be made or kept.
+/// The leader replaces the key after a third of its lifetime. If its CA has expired, the key from `clusterd
+/// recover-trust` replaces it as soon as there is a quorum.
 pub fn succession(
     keeper: &CertificateStore,
     node: NodeId,
@@ -199,7 +192,7 @@ pub(super) async fn advance(
     if let Some(command) = next_step(keeper, state, reports) {
         match log.propose_own(command).await {
             Ok((index, _)) => tracing::info!(entry = %index, "advanced the root CA rotation"),
-            // Another node was faster, or the next look tries again.
+            // Another node was faster, or the next pass will retry.
             Err(error) => tracing::info!(%error, "cannot advance the root CA rotation yet"),
         }
     }

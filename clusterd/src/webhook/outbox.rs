@@ -12,7 +12,6 @@ const LENGTH_MAX: usize = 256;
 /// A notification that the receiver keeps failing on must not block the others forever.
 const AGE_MAX: Duration = Duration::from_secs(3_600);
 
-/// How the delivery of a notification ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     Delivered,
@@ -26,7 +25,6 @@ struct Entry {
     notification: Notification,
 }
 
-/// The queue.
 #[derive(Debug, Default)]
 pub struct Outbox {
     entries: VecDeque<Entry>,
@@ -91,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_notifications_are_dropped_by_length_and_by_age() {
+    fn queue_is_bounded_by_length_and_age() {
         let (mut outbox, now) = (Outbox::default(), Instant::now());
         let many = (0..LENGTH_MAX).map(|count| notification("node-lost", count));
         outbox.add(Role::Leader(1), many.collect(), now);

@@ -97,7 +97,7 @@ impl Group {
     }
 }
 
-/// What one node knows of the alerts.
+/// One node's record of the alerts.
 #[derive(Debug, Default)]
 pub struct Tracker {
     quorum: Group,

@@ -1,4 +1,4 @@
-//! Whether hosts are fit: before they join, and as nodes.
+//! Tests the host checks, before and after joining.
 
 use cluster_model::{NodeRole, Settings};
 use clusterd::check::{self, Finding, State};
@@ -24,7 +24,7 @@ fn named<'f>(findings: &'f [Finding], name: &str) -> &'f Finding {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_check_is_made_by_the_node_that_it_is_about() {
+async fn check_runs_on_the_named_node() {
     let mut rig = Rig::without_machines();
     rig.cluster(2, Settings::fast()).await;
     let first = rig.handle(1);
@@ -44,13 +44,13 @@ async fn a_node_check_is_made_by_the_node_that_it_is_about() {
         ] {
             said(name);
         }
-        // All of them live on one host: its processor, clock and interface are the same.
+        // All nodes share one host, and so its CPU, clock and interface.
         for name in ["cpu", "mtu", "clock", "volumes", "monitors"] {
             assert_eq!(said(name).state(), FindingState::Ok, "{reply:#?}");
         }
         let other = if answers == "n1" { "n2" } else { "n1" };
         assert!(said("clock").detail.contains(other), "{reply:#?}");
-        // It lies in this node's folder, not the other's.
+        // The finding names the checked node's directory.
         assert!(
             said("data directory")
                 .detail
@@ -66,7 +66,7 @@ async fn a_node_check_is_made_by_the_node_that_it_is_about() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_join_check_compares_a_host_with_the_cluster_and_leaves_the_token_good() {
+async fn join_check_does_not_consume_the_token() {
     let mut rig = Rig::without_machines();
     rig.cluster(1, Settings::fast()).await;
     let token = rig.token("n2", NodeRole::Learner).await;
@@ -81,7 +81,7 @@ async fn a_join_check_compares_a_host_with_the_cluster_and_leaves_the_token_good
     );
     assert!(!config.data_dir.exists(), "nothing is made by looking");
 
-    // Who does not hold the token learns nothing.
+    // A wrong secret reveals nothing.
     let mut guessed = token.clone();
     guessed.secret = Secret::from_text("guessed");
     let refused = check::join::check(&config, Some(&guessed)).await;
@@ -93,7 +93,7 @@ async fn a_join_check_compares_a_host_with_the_cluster_and_leaves_the_token_good
     let other = check::join::check(&rig.config(3), Some(&token)).await;
     assert_eq!(named(&other, "cluster").state, State::Failed);
 
-    // It was looked at and not used; once it is, a check says so.
+    // The token is still unused. After a join, the check warns about it.
     assert!(
         rig.handle(1).state().trust.join_tokens[&token.id]
             .used_by

@@ -1,4 +1,4 @@
-//! Nodes become a cluster, and stay one over restarts and losses.
+//! Tests cluster formation, restarts and node losses.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ fn settings() -> Settings {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn three_nodes_form_a_cluster_and_all_hold_a_vote_and_a_lease() {
+async fn three_nodes_get_votes_and_leases() {
     let mut rig = Rig::without_machines();
     rig.cluster(3, settings()).await;
     for number in 1..=3 {
@@ -67,10 +67,10 @@ async fn a_crashed_node_is_declared_lost_and_comes_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_planned_stop_is_announced_and_loses_nobody() {
+async fn planned_stop_causes_no_node_loss() {
     let mut rig = Rig::without_machines();
     rig.cluster(3, settings()).await;
-    // The leader among them: it hands its lead over.
+    // Stop the leader, which must transfer its leadership.
     let leader = (1..=3)
         .find(|&number| rig.handle(number).member().unwrap().log.raft.is_leader())
         .unwrap();
@@ -81,7 +81,7 @@ async fn a_planned_stop_is_announced_and_loses_nobody() {
         state.nodes[&node].absence.is_some()
     })
     .await;
-    // Well over the lost-time of the fast profile.
+    // Well beyond the fast profile's loss timeout.
     let waited = Duration::from_millis(u64::from(settings().lost_ms) * 2);
     let lost = tokio::time::timeout(waited, async {
         let member = rig.handle(other).member().unwrap();
@@ -100,7 +100,7 @@ async fn a_planned_stop_is_announced_and_loses_nobody() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_second_daemon_on_one_folder_is_refused() {
+async fn data_directory_admits_one_daemon() {
     let mut rig = Rig::without_machines();
     rig.start(1).await;
     let first = rig.take(1);
@@ -114,11 +114,11 @@ async fn a_second_daemon_on_one_folder_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_is_started_at_another_address_is_reached_there() {
+async fn node_can_change_its_address() {
     let mut rig = Rig::without_machines();
     rig.cluster(3, settings()).await;
     let leads = |number: usize| rig.handle(number).member().unwrap().log.raft.is_leader();
-    // First one that follows, then the one that leads: it hands its lead over when it stops.
+    // First a follower, then the leader, which transfers its leadership when it stops.
     let leader = (1..=3).find(|&number| leads(number)).unwrap();
     for number in [leader % 3 + 1, leader] {
         let other = (1..=3).find(|&other| other != number).unwrap();
@@ -138,7 +138,7 @@ async fn a_node_that_is_started_at_another_address_is_reached_there() {
             known.is_some_and(|known| known.voter && known.address == address)
         })
         .await;
-        // The log reaches it: what is decided from now on, and that it is back.
+        // Replication reaches the new address.
         rig.until(number, "it is back and holds its lease", |state| {
             state.nodes[&node].absence.is_none() && state.nodes[&node].address == address
         })

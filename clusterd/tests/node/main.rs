@@ -1,8 +1,8 @@
-//! Whole nodes in one process, with real monitors and brokers where a test runs machines.
+//! Tests whole nodes and Raft groups in one process. Tests that run VMs use real monitors and brokers.
 
 mod check;
 mod formation;
-mod machines;
 mod raft;
 mod rig;
 mod trust;
+mod vms;

@@ -1,4 +1,4 @@
-//! Nodes of a test: each with a folder and a loopback address of its own.
+//! Nodes of a test: each with a directory and a loopback address of its own.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use clusterd::member::NodeHandle;
 use clusterd::node::Node;
 use proto::token::{JoinToken, Secret};
 
-/// No condition of these tests takes longer on a loaded machine.
+/// The timeout of every wait, which allows for a loaded host.
 pub const PATIENCE: Duration = Duration::from_secs(40);
 
 /// A test's nodes.
@@ -28,7 +28,7 @@ pub struct Rig {
     has_stopped_a_node: bool,
 }
 
-/// Addresses that no other test of this machine uses at the same time.
+/// Chooses addresses that no concurrent test on this host uses.
 fn subnet() -> (u8, u8) {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     let number = NEXT.fetch_add(1, Ordering::Relaxed) as u32 + std::process::id() * 4;
@@ -36,7 +36,7 @@ fn subnet() -> (u8, u8) {
 }
 
 impl Rig {
-    /// No node yet; monitors and brokers are these programs.
+    /// Creates an empty rig that uses these monitor and broker programs.
     pub fn new(vmm: &Path, broker: &Path) -> Rig {
         clusterd::telemetry::init();
         Rig {
@@ -49,7 +49,7 @@ impl Rig {
         }
     }
 
-    /// A rig whose nodes never start a machine.
+    /// A rig whose nodes never start a VM.
     pub fn without_machines() -> Rig {
         Rig::new(Path::new("/bin/false"), Path::new("/bin/false"))
     }
@@ -109,7 +109,7 @@ impl Rig {
         self.cluster_with_key(count, settings).await;
     }
 
-    /// The same; gives the recovery key that is shown once.
+    /// Like `cluster`, and returns the recovery key.
     pub async fn cluster_with_key(&mut self, count: usize, settings: Settings) -> RecoveryKey {
         let first = self.start(1).await;
         let founded = first
@@ -147,7 +147,7 @@ impl Rig {
         .await;
     }
 
-    /// Starts node `number` and lets it in.
+    /// Starts node `number` and joins it to the cluster.
     pub async fn join(&mut self, number: usize, role: NodeRole) -> NodeHandle {
         let token = self.token(&format!("n{number}"), role).await;
         let node = self.start(number).await;
@@ -198,7 +198,7 @@ impl Rig {
         self.handle(number).member().unwrap().me.node
     }
 
-    /// Ends whatever runs in the folders of the nodes.
+    /// Kills all processes that use the nodes' directories.
     fn end_processes(&self) {
         let folder = self.folder.path();
         for _ in 0..100 {
@@ -232,7 +232,7 @@ impl Drop for Rig {
     }
 }
 
-/// Waits for a condition that nothing announces.
+/// Polls until a condition holds.
 pub async fn eventually(what: &str, holds: impl Fn() -> bool) {
     let deadline = tokio::time::Instant::now() + PATIENCE;
     while !holds() {

@@ -1,5 +1,5 @@
-//! Who is let in, who is heard, who may do what: from outside, from a stranger's cluster, from a learner that
-//! somebody has taken over, from people with tokens.
+//! Tests authentication and authorization of anonymous clients, other clusters, a compromised learner and token
+//! holders.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -25,9 +25,9 @@ use tonic::{Code, Status};
 
 use crate::rig::{Rig, eventually};
 
-/// Strangers whose handshakes a node waits for at a time.
+/// The limit on concurrent handshakes from unknown addresses.
 const STRANGERS_MAX: usize = 256;
-/// No answer of these tests takes longer.
+/// The timeout of every request.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 async fn within<T>(what: impl Future<Output = T>) -> T {
@@ -45,7 +45,7 @@ impl Rig {
             .0
     }
 
-    /// A channel to node `number` of somebody who shows `credentials`, or nothing.
+    /// Connects to node `number` with the given credentials, if any.
     fn stranger(&self, number: usize, credentials: Option<&Credentials>) -> Channel {
         let config = tls::client(Expect::Root(self.root()), credentials).unwrap();
         let keeper = Authority::new()
@@ -57,7 +57,7 @@ impl Rig {
             .unwrap()
     }
 
-    /// What a holder of the cluster's issuing key could make: a certificate of any node, for any time.
+    /// Uses the cluster's issuing key to create a certificate for any node and time.
     fn forged(&self, node: NodeId, role: NodeRole, made_at_ms: u64, cluster: &str) -> Credentials {
         let issuing = self.handle(1).member().unwrap().keeper.issuing().unwrap();
         let key = new_key().unwrap();
@@ -124,20 +124,20 @@ fn change() -> Option<Change> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_has_no_good_certificate_of_this_cluster_is_not_heard() {
+async fn peer_calls_need_a_valid_certificate() {
     let mut rig = Rig::without_machines();
     rig.cluster(1, Settings::fast()).await;
     let now_ms = rig.handle(1).clock().wall_ms();
     let first = rig.node_id(1);
 
-    // No certificate: people come like that, and may not speak for nodes.
+    // Users connect without a certificate, and may not act as nodes.
     let nobody = within(PeerClient::new(rig.stranger(1, None)).heartbeat(heartbeat(first))).await;
     assert_eq!(nobody.unwrap_err().code(), Code::Unauthenticated);
     let mut peer = PeerClient::new(rig.stranger(1, None));
     let nobody = within(peer.read_index(ReadIndexRequest {})).await;
     assert_eq!(nobody.unwrap_err().code(), Code::Unauthenticated);
 
-    // Another cluster's, one that has ended, one of this CA for another cluster's name.
+    // Certificates from another CA, outside their validity, or with another cluster's name.
     let eight_days_ms = 8 * 24 * 3_600 * 1_000;
     let id = rig.cluster_id();
     let strangers = [
@@ -162,11 +162,11 @@ async fn who_has_no_good_certificate_of_this_cluster_is_not_heard() {
         let channel = rig.stranger(1, Some(&credentials));
         let answer = within(PeerClient::new(channel).heartbeat(heartbeat(first))).await;
         let refused = answer.expect_err(what);
-        // No service said so: the connection was not made, or ended before a word.
+        // The refusal must come from TLS, before any service sees the call.
         let transport = std::error::Error::source(&refused).is_some();
         assert!(transport, "{what}: {refused}");
     }
-    // The good one of the same making is heard: what was refused above was refused for its fault.
+    // As a control, a valid certificate from the same helper is accepted.
     let good = rig.forged(first, NodeRole::Voter, now_ms, &id);
     let channel = rig.stranger(1, Some(&good));
     within(PeerClient::new(channel).read_index(ReadIndexRequest {}))
@@ -175,7 +175,7 @@ async fn who_has_no_good_certificate_of_this_cluster_is_not_heard() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn plain_bytes_and_older_tls_get_no_word_of_ours() {
+async fn plaintext_and_old_tls_are_refused() {
     let mut rig = Rig::without_machines();
     rig.cluster(1, Settings::fast()).await;
     // A ClientHello that offers TLS 1.2 at most (RFC 5246 section 7.4.1.2), with one cipher suite.
@@ -213,7 +213,7 @@ async fn plain_bytes_and_older_tls_get_no_word_of_ours() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_join_token_lets_one_node_in_and_a_replay_nobody() {
+async fn join_token_admits_only_one_node() {
     let mut rig = Rig::without_machines();
     rig.cluster(1, Settings::fast()).await;
     let token = rig.token("n2", NodeRole::Learner).await;
@@ -250,13 +250,13 @@ async fn a_join_token_lets_one_node_in_and_a_replay_nobody() {
     );
     let replayed = ask("n2", secret, &second).await;
     assert!(replayed.certificate.is_none(), "{replayed:?}");
-    // Nothing of the secret is in what everybody can read.
+    // The replicated state does not contain the secret.
     let state = serde_json::to_string(&*rig.handle(1).state()).unwrap();
     assert!(!state.contains(secret));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_was_removed_is_refused_within_a_second_by_all() {
+async fn removed_node_is_refused_promptly() {
     let mut rig = Rig::without_machines();
     rig.cluster(3, Settings::fast()).await;
     let node = rig.join(4, NodeRole::Learner).await;
@@ -282,7 +282,7 @@ async fn a_node_that_was_removed_is_refused_within_a_second_by_all() {
         loop {
             match heard(number).await {
                 Err(refused) if refused.code() == Code::PermissionDenied => break,
-                // A connection that was broken under a call is the same word, less politely said.
+                // The node may also close the connection during the call.
                 Err(refused) if refused.code() != Code::Unauthenticated => {}
                 other => assert!(
                     since.elapsed() < Duration::from_secs(1),
@@ -295,7 +295,7 @@ async fn a_node_that_was_removed_is_refused_within_a_second_by_all() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_learner_that_was_taken_over_speaks_for_nobody_else() {
+async fn learner_cannot_act_for_other_nodes() {
     let mut rig = Rig::without_machines();
     rig.cluster(1, Settings::fast()).await;
     let learner = rig.join(2, NodeRole::Learner).await;
@@ -310,7 +310,7 @@ async fn a_learner_that_was_taken_over_speaks_for_nobody_else() {
         let fitting = [Code::PermissionDenied, Code::InvalidArgument];
         assert!(fitting.contains(&refused.code()), "{what}: {refused}");
     };
-    // Raft is for those who vote.
+    // Only voters may make Raft calls.
     let mut raft = RaftClient::new(channel);
     let message = || RaftMessage {
         payload: b"x".to_vec(),
@@ -324,7 +324,7 @@ async fn a_learner_that_was_taken_over_speaks_for_nobody_else() {
         "lead",
         within(raft.transfer_leader(message())).await.map(drop),
     );
-    // Nobody's lease but its own.
+    // The learner may renew only its own lease.
     denied(
         "another's heartbeat",
         within(peer.heartbeat(heartbeat(leader))).await.map(drop),
@@ -363,18 +363,18 @@ async fn a_learner_that_was_taken_over_speaks_for_nobody_else() {
         let refused = propose(peer.clone(), own, envelope(actor, command)).await;
         denied(what, refused);
     }
-    // The key that signs is for those who vote.
+    // Only voters receive the issuing key.
     let asked = within(peer.issuing_key(IssuingKeyRequest { generation: 1 })).await;
     let reply = asked.unwrap().into_inner();
     assert!(reply.key_der.is_empty() && !reply.refused.is_empty());
     assert!(learner.member().unwrap().keeper.issuing().is_none());
-    // It is heard where it speaks for itself.
+    // Calls on its own behalf succeed.
     within(peer.read_index(ReadIndexRequest {})).await.unwrap();
     assert_eq!(rig.handle(1).state().settings, Settings::fast());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn people_may_do_what_their_tokens_say_and_it_is_written_down() {
+async fn tokens_limit_calls_and_are_audited() {
     let mut rig = Rig::without_machines();
     rig.cluster(1, Settings::fast()).await;
     let far = rig.handle(1).clock().wall_ms() + 3_600_000;
@@ -439,7 +439,7 @@ async fn people_may_do_what_their_tokens_say_and_it_is_written_down() {
     let mut nobody = AdminClient::new(channel.clone());
     let listed = within(nobody.node_list(NodeListRequest {})).await.map(drop);
     assert_eq!(code(listed), Some(Code::Unauthenticated));
-    // Hashes and secrets are not shown, and who changed what is.
+    // The audit log names the token's user, and no secret is shown.
     let tokens = within(shown(&admin).token_list(TokenListRequest {})).await;
     assert_eq!(tokens.unwrap().into_inner().tokens.len(), 6);
     let state = rig.handle(1).state();
@@ -456,7 +456,7 @@ async fn people_may_do_what_their_tokens_say_and_it_is_written_down() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_issuing_ca_and_the_root_are_rotated_and_no_lease_runs_out() {
+async fn ca_rotation_keeps_all_leases() {
     let mut rig = Rig::without_machines();
     let recovery = rig.cluster_with_key(3, Settings::fast()).await;
     let expirations = || {
@@ -535,7 +535,7 @@ async fn the_issuing_ca_and_the_root_are_rotated_and_no_lease_runs_out() {
     }
     let lost = rig.handle(1).state();
     assert!(!lost.events.iter().any(|event| event.kind == "node.lost"));
-    // Connections made now lead to the new root.
+    // New connections use the new root.
     let node = rig.join(4, NodeRole::Learner).await;
     let member = node.member().unwrap();
     eventually("a node that joins now holds a lease", || {
@@ -551,14 +551,14 @@ async fn connect_from(source: Ipv4Addr, to: SocketAddr) -> std::io::Result<TcpSt
     socket.connect(to).await
 }
 
-/// Whether the other side has neither said anything nor closed.
+/// Whether the peer has neither sent data nor closed the connection.
 fn is_open(stream: &TcpStream) -> bool {
     let nothing = stream.try_read(&mut [0]);
     matches!(nothing, Err(error) if error.kind() == std::io::ErrorKind::WouldBlock)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn half_open_connections_and_slow_handshakes_by_the_thousand_keep_nobody_out() {
+async fn slow_handshakes_do_not_block_nodes() {
     let mut rig = Rig::without_machines();
     rig.cluster(3, Settings::fast()).await;
     let member = rig.handle(2).member().unwrap();
@@ -570,14 +570,14 @@ async fn half_open_connections_and_slow_handshakes_by_the_thousand_keep_nobody_o
     for number in 0..2_000_u32 {
         let source = Ipv4Addr::new(127, 200, 0, 1 + (number / 50) as u8);
         let mut stream = connect_from(source, rig.address(1)).await.unwrap();
-        // Every second one begins: a handshake record of 512 bytes (RFC 8446, 5.1), of which the first is there.
+        // Every second client sends the first byte of a 512-byte handshake record (RFC 8446, section 5.1).
         if number % 2 == 0 {
-            // It may have been turned away already.
+            // The server may already have closed the connection.
             let _ = stream.write_all(&[22, 3, 1, 2, 0, 1]).await;
         }
         held.push(stream);
     }
-    // A node's new connection is let in at once, whoever holds places at the door, and the leases go on.
+    // A node can still connect at once, and the leases stay valid.
     let dialer = member.dialer.clone();
     let channel = dialer.dedicated(&rig.address(1).to_string()).unwrap();
     within(PeerClient::new(channel).read_index(ReadIndexRequest {}))

@@ -30,7 +30,7 @@ impl AdminService {
             .await
             .into_iter()
             .collect();
-        // A node of which nothing is known counts as behind.
+        // A node without a report counts as outdated.
         let is_behind = |node: &&Node| {
             known
                 .get(&node.id)
@@ -86,7 +86,7 @@ impl AdminService {
             .prepare_rotation(authority, &recovery, request.root)
             .await?;
         if request.recover {
-            // It signs here from now on; the log hears of it as soon as there is one again.
+            // This node signs with the key at once, and proposes it when the quorum returns.
             return Ok(CaRotateReply {
                 generation: prepared.issuing.generation,
                 recovery_key: String::new(),

@@ -16,13 +16,11 @@ use crate::admin::principal::{self, Principal};
 use crate::admin::service::{AdminService, name, parse_change};
 use crate::{certificates, trust};
 
-/// A join token's time unless another is asked for, seconds: one hour.
+/// A join token's default lifetime.
 pub(in crate::admin) const JOIN_TTL_S: u64 = 3_600;
-/// The longest, seconds: a week.
 pub(in crate::admin) const JOIN_TTL_S_MAX: u64 = 7 * 24 * 3_600;
-/// An access token's time unless another is asked for, seconds: 30 days.
+/// An access token's default lifetime.
 const ACCESS_TTL_S: u64 = 30 * 24 * 3_600;
-/// The longest, seconds: a year.
 const ACCESS_TTL_S_MAX: u64 = 366 * 24 * 3_600;
 /// Audit records in one answer at most.
 const AUDIT_ROWS_MAX: u32 = 4_096;
@@ -38,7 +36,7 @@ pub(in crate::admin) fn ttl(asked_s: u64, default_s: u64, max_s: u64) -> Result<
     }
 }
 
-/// A repeated request whose answer was a secret: what would be shown now, the log never saw.
+/// Refuses to repeat a request that returned a secret, because a new secret would not match the log's hash.
 pub(in crate::admin) fn shown_before(revoke: &str) -> Status {
     status(
         Code::AlreadyExists,
@@ -49,7 +47,7 @@ pub(in crate::admin) fn shown_before(revoke: &str) -> Status {
     )
 }
 
-/// What two nodes cannot do, said where the second one is let in.
+/// Returns a warning if the new node would form a two-node cluster.
 fn two_nodes(state: &ClusterState, role: NodeRole) -> String {
     let voting = state.nodes.values().filter(|node| node.role.may_lead());
     match voting.collect::<Vec<_>>().as_slice() {
@@ -79,7 +77,7 @@ pub(in crate::admin) fn root(state: &ClusterState) -> Result<Sha256, Status> {
         })
 }
 
-/// Where a node that joins asks: those that can let it in, the living first.
+/// Lists the addresses of the nodes that can admit a member, online nodes first.
 pub(in crate::admin) fn join_addresses(state: &ClusterState) -> Vec<String> {
     let mut voters: Vec<_> = state
         .nodes

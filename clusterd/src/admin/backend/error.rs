@@ -4,30 +4,24 @@ use tonic::{Code, Status};
 
 use crate::admin::error::status;
 
-/// Why the node could not do what the API asked of it.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum BackendError {
-    /// This node is in no cluster.
     #[error(
         "this node is not in a cluster; create one (clusterctl cluster init), or add the node to one (clusterctl node add)"
     )]
     NoCluster,
-    /// It is in one already.
     #[error(
         "this node is already in a cluster ({0}); if it was removed from it, stop clusterd and run: clusterd begin-anew"
     )]
     InCluster(String),
-    /// No answer in time; whether the change was made is not known.
     #[error(
         "no quorum answered in time ({0}); the change may or may not have been applied, so retry with the same --request-id"
     )]
     NoQuorum(String),
-    /// The leader, who alone has what nodes report, did not tell it.
     #[error(
         "cannot plan without the nodes' reports, which are unavailable ({0}); try again, or see: clusterctl status"
     )]
     NoReports(String),
-    /// Something else.
     #[error("{0}")]
     Failed(String),
 }

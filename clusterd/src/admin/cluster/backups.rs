@@ -49,7 +49,7 @@ fn summary(state: &ClusterState) -> BackupVerifyReply {
     }
 }
 
-/// Does what waits for a disk where nothing else waits.
+/// Runs file I/O off the async runtime.
 async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, BackupError> + Send + 'static,
 ) -> Result<T, Status> {
@@ -64,7 +64,7 @@ impl AdminService {
         _: &Principal,
         _: BackupCreateRequest,
     ) -> Result<BackupView, Status> {
-        // What was agreed on before is in it.
+        // The backup must include every change committed before this call.
         self.cluster_state()?;
         self.backend.confirm().await?;
         let state = self.cluster_state()?;

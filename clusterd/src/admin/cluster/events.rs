@@ -18,23 +18,23 @@ use crate::admin::principal::Principal;
 use crate::admin::service::{AdminService, Answers, EXPIRY_CHECK, node_named};
 use crate::admin::views;
 
-/// Events that wait for a slow reader at most.
+/// The number of events buffered for a slow reader.
 const QUEUE: usize = 256;
 /// Events that `why` shows at most.
 const CHAIN_MAX: usize = 20;
-/// A reader that takes nothing for this long is let go.
+/// A reader that stalls for this long is disconnected.
 const READER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The least time between two batches of a stream. Waking every stream for every log entry would slow commits down.
 const BATCH_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What a reader wants to see.
+/// Selects the events of a stream.
 struct Filter {
     since_ms: u64,
     object: Option<Object>,
     severity: Severity,
     kind_prefix: String,
-    /// Only what is about machines with one of these tags.
+    /// Limits the stream to VMs with one of these tags.
     tags: Option<BTreeSet<Name>>,
 }
 
@@ -59,7 +59,7 @@ impl Filter {
     }
 }
 
-/// What a reader who has seen everything up to `seen` is told when some of what followed is not kept any more.
+/// Returns a warning if events after `seen` have already been discarded.
 fn gap(state: &ClusterState, seen: (u64, u32)) -> Option<EventView> {
     let oldest = state.events.front()?;
     let is_lost = state.events.len() >= EVENTS_MAX && (oldest.index.0, oldest.sequence) > seen;
@@ -270,7 +270,7 @@ impl AdminService {
     }
 }
 
-/// How a fail-back stands.
+/// Describes the progress of a failback.
 fn returns(state: &ClusterState, failback: &Failback) -> String {
     let left = failback::away(state, failback);
     let names: Vec<&str> = left

@@ -38,7 +38,7 @@ impl AdminService {
     }
 }
 
-/// `settings` with those changed that are asked for.
+/// Applies the requested changes to `settings`.
 fn with(settings: &Settings, asked_for: &wire::Settings) -> Result<Settings, Status> {
     let object = |value: serde_json::Result<Value>| match value {
         Ok(Value::Object(fields)) => Ok(fields),
@@ -52,7 +52,7 @@ fn with(settings: &Settings, asked_for: &wire::Settings) -> Result<Settings, Sta
             continue;
         }
         settings.insert(name.clone(), value.clone());
-        // One at a time, so that the one that cannot be is named.
+        // Validate after each field, so that the error can name it.
         serde_json::from_value::<Settings>(Value::Object(settings.clone()))
             .map_err(|error| invalid(wrong(&name, &value, &error)))?;
     }
@@ -60,7 +60,7 @@ fn with(settings: &Settings, asked_for: &wire::Settings) -> Result<Settings, Sta
         .map_err(|error| Status::internal(error.to_string()))
 }
 
-/// Why a setting cannot have a value; no word of Rust's types.
+/// Describes an invalid value without mentioning Rust types.
 fn wrong(setting: &str, value: &Value, error: &serde_json::Error) -> String {
     let why = error.to_string();
     let right = match why.contains("expected u8") {
@@ -75,7 +75,7 @@ fn reply(settings: &Settings) -> Result<SettingsReply, Status> {
     let settings = serde_json::to_value(settings).and_then(serde_json::from_value);
     let mut settings: wire::Settings =
         settings.map_err(|error| Status::internal(error.to_string()))?;
-    // The log leaves it out while it has none, for nodes that do not know it yet.
+    // The log omits these while they have their defaults, for the sake of older nodes.
     settings.backup_volume.get_or_insert_default();
     settings.hot_guest.get_or_insert_with(|| "slow".into());
     settings
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_asked_for_is_changed_and_what_cannot_be_is_named() {
+    fn invalid_change_names_the_setting() {
         let asked_for = wire::Settings {
             downtime_max_ms: Some(200),
             ..Default::default()

@@ -61,7 +61,7 @@ impl AdminService {
                 ),
             ));
         }
-        // One after the other: each is an entry that every node can read.
+        // Raise one level at a time, so that every node can read each entry.
         for to in state.level + 1..=common {
             let raise = Command::RaiseLevel { to };
             match to == common {

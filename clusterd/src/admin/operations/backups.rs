@@ -98,7 +98,7 @@ fn views(
     readable.chain(unreadable).collect()
 }
 
-/// Where a request about a repository is answered.
+/// The node that serves a request about a repository.
 enum BackupLocation {
     Here(Repository, Box<VolumeFiles>),
     Elsewhere(OperationsClient<Channel>),

@@ -1,4 +1,7 @@
 //! API calls that move VMs to other clusters.
+//!
+//! A handler checks the move with both clusters and proposes it to this cluster's log, which alone decides whether it
+//! commits. The leader's `remote::driver` then runs the protocol with the *remote*, the paired destination cluster.
 
 use std::collections::BTreeSet;
 

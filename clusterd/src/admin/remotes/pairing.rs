@@ -80,7 +80,7 @@ impl RemotesService {
         }
         let token =
             PairingToken::parse(&request.token).map_err(|error| invalid(error.to_string()))?;
-        // What this cluster would refuse is found before the token is used up.
+        // Run this cluster's checks before the token is consumed.
         let pair = |identity| RemoteCommand::Pair {
             name: name.clone(),
             identity,

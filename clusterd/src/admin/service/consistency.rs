@@ -10,8 +10,8 @@ use crate::admin::principal::Principal;
 use crate::net::{Caller, Credential};
 
 impl AdminService {
-    /// Confirms a read. Without a quorum it fails, unless the caller has asked to be told instead: then this returns
-    /// when the node last had a quorum.
+    /// Confirms a read. Without a quorum it fails, unless the caller accepts a marked reply: then it returns the time
+    /// at which the node last had a quorum.
     pub(in crate::admin) async fn unconfirmed<T>(
         &self,
         name: &str,
@@ -46,8 +46,7 @@ impl AdminService {
         ))
     }
 
-    /// Confirms the start of a watch. `clusterctl` is never told that one is unconfirmed: it follows the stream, which
-    /// catches up.
+    /// Confirms the start of a watch. `clusterctl` is exempt, because it follows the stream, which catches up.
     pub(in crate::admin) async fn confirm_watch<T>(
         &self,
         name: &str,

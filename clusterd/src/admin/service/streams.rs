@@ -12,7 +12,7 @@ use tonic::Status;
 use super::{AdminService, Answers};
 use crate::admin::principal::Principal;
 
-/// How often expiry is checked. Changes of the state are noticed at once.
+/// Only expiry needs polling. Changes of the state are noticed at once.
 pub(in crate::admin) const EXPIRY_CHECK: Duration = Duration::from_secs(1);
 
 impl AdminService {

@@ -11,10 +11,10 @@ use crate::admin::principal::Principal;
 use crate::member::NodeHandle;
 use crate::operations::{Fault, Source, snapshot_reader};
 
-/// Parts that wait for a slow reader: some 16 MiB.
+/// Buffers about 16 MiB for a slow reader.
 const PARTS_MAX: usize = 16;
 
-/// What a machine's disk held at a snapshot, from whoever can read it.
+/// Streams a disk snapshot from a node that can read it.
 pub(in crate::admin) async fn disk_parts(
     node: &NodeHandle,
     principal: &Principal,
@@ -50,7 +50,7 @@ pub(in crate::admin) async fn disk_parts(
     tokio::spawn(async move {
         loop {
             let part = match answers.message().await {
-                // It is gone, or none of it reads them any more: whoever asked asks again.
+                // The reader has failed or no longer has the VM. The client will retry.
                 Ok(None) => return,
                 Err(status) if status.metadata().get("baton-code").is_none() => return,
                 part => part.transpose(),

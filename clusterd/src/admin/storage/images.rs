@@ -21,13 +21,12 @@ use crate::admin::error::{invalid, name, not_found, status};
 use crate::admin::principal::Principal;
 use crate::admin::service::{AdminService, Answers, parse_change, volume_named};
 
-/// Pieces that wait for a slow volume: some 8 MiB.
+/// Buffers about 8 MiB for a slow volume.
 const PARTS_MAX: usize = 8;
 /// Answers that wait for a slow reader.
 const ANSWERS_MAX: usize = 16;
-/// A machine's disk of which nothing more comes is asked for again so often...
+/// The number of retries when reading a VM's disk makes no progress.
 const TRIES_MAX: u32 = 60;
-/// ...with this pause.
 const TRY_PAUSE: Duration = Duration::from_millis(500);
 
 type Progress = mpsc::Sender<Result<ImageProgress, Status>>;
@@ -44,12 +43,12 @@ fn view(state: &ClusterState, name: &Name, image: &Image) -> ImageView {
     }
 }
 
-/// Says how far it is, if somebody listens: the next word says more.
+/// Drops the update if the queue is full, because the next one supersedes it.
 fn report_progress(progress: &Progress, bytes: u64) {
     let _ = progress.try_send(Ok(ImageProgress { bytes, image: None }));
 }
 
-/// Who reads and writes there: this node if it reaches the volume, else the first that does.
+/// Chooses a node that reaches the volume, preferably this one.
 pub(in crate::admin) fn by(
     state: &ClusterState,
     volume: &Volume,
@@ -101,7 +100,7 @@ impl AdminService {
         Ok(Done { log_index: index.0 })
     }
 
-    /// The node that this API is of, and its number.
+    /// Returns the local node and its ID.
     pub(in crate::admin) fn here(&self) -> Result<(crate::member::NodeHandle, NodeId), Status> {
         let node = self.backend.node()?;
         let member = node.member().ok_or(BackendError::NoCluster)?;
@@ -122,7 +121,7 @@ impl AdminService {
         if by != me {
             let channel = node.node_channel(by);
             let channel = channel.map_err(|error| BackendError::Failed(error.to_string()))?;
-            // One that breaks off does so there too.
+            // An interrupted upload also ends the forwarded stream.
             let rest = input.take_while(Result::is_ok).filter_map(Result::ok);
             let handed = tokio_stream::iter(first).chain(rest);
             let mut handed = tonic::Request::new(handed);
@@ -136,7 +135,7 @@ impl AdminService {
             let put = service.import_image(&principal, begins, input, &progress);
             let put = tokio::select! {
                 put = put => put,
-                // Whoever wanted it is gone.
+                // The client has disconnected.
                 () = progress.closed() => return,
             };
             let _ = progress.send(put).await;
@@ -144,7 +143,7 @@ impl AdminService {
         Ok(Box::pin(ReceiverStream::new(answers)))
     }
 
-    /// Makes an image's file, fills it, and says in the log what it has become.
+    /// Creates and fills an image's file, and records the result in the log.
     async fn import_image(
         &self,
         principal: &Principal,
@@ -179,14 +178,14 @@ impl AdminService {
         let image = image.filter(|image| outcome == Outcome::Token(image.token));
         let image = image.ok_or_else(|| not_found(&state, "image", name.as_str()))?;
         if image.content.is_some() {
-            // Asked again, when it had all come.
+            // This repeats a request that has already completed.
             return Ok(ImageProgress {
                 bytes: image.size_bytes,
                 image: Some(view(&state, &name, image)),
             });
         }
         if is_again || image.through != me {
-            // What came of it before may lie where this one has zeroes.
+            // The earlier attempt may have left data where this image has zeroes.
             let why = format!("an earlier import of image {name} is still being cleaned up");
             return Err(status(Code::AlreadyExists, "E-EXISTS", why));
         }
@@ -223,7 +222,7 @@ impl AdminService {
         })
     }
 
-    /// Hands on what comes, from whoever asks or of a machine's disk, up to its end.
+    /// Passes the upload, or the contents of a VM's disk, to the writer.
     async fn feed(
         &self,
         principal: &Principal,
@@ -246,7 +245,7 @@ impl AdminService {
                 }
                 report_progress(progress, part.offset + part.data.len() as u64);
                 if to.send(piece(part.offset, part.data)).await.is_err() {
-                    // Who writes it says why it takes no more.
+                    // The writer reports why it has stopped.
                     return Ok(());
                 }
             }
@@ -268,7 +267,7 @@ impl AdminService {
                     }
                 }
             }
-            // Whoever read it does so no more: its machine has moved, or it died.
+            // The reader has failed, or the VM has migrated.
             tries = if from.offset > begun_at { 0 } else { tries + 1 };
             tokio::time::sleep(TRY_PAUSE).await;
         }

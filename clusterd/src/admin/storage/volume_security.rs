@@ -3,26 +3,24 @@
 use storage_disk::tls::{ClientTls, ClientTlsError};
 use storage_disk::volume::{NfsTls, VolumeUrl};
 
-/// How a volume is to be recorded.
+/// The security settings to record for a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::admin) struct Security {
-    /// The address; it says `tls=require` where TLS is required.
+    /// Includes `tls=require` if TLS is required.
     pub(in crate::admin) url: String,
-    /// The authority (PEM) that vouches for the server, where TLS is required.
+    /// The CA of the server's certificate, in PEM, if TLS is required.
     pub(in crate::admin) authority: Option<String>,
-    /// The address says that TLS is not wanted.
+    /// Whether the URL disables TLS.
     off: bool,
     is_nfs: bool,
-    /// What tells a device from others comes into its address when it is looked at.
+    /// The probe adds a device's identity to its URL.
     pub(in crate::admin) is_device: bool,
 }
 
 impl Security {
-    /// Settles what was asked for. An authority makes TLS required. An address that cannot be understood is
-    /// left to the broker to refuse.
+    /// Combines a URL with a CA, which makes TLS mandatory. The broker reports a malformed URL later.
     ///
-    /// # Errors
-    /// When address and authority contradict each other, or the authority is no such thing.
+    /// Fails if the CA is invalid or contradicts the URL.
     pub(in crate::admin) fn settle(
         url: String,
         authority: &str,
@@ -46,7 +44,7 @@ impl Security {
             }
         }
         Ok(Security {
-            // As it was written, unless the record must say more.
+            // Keep the user's spelling unless an option must be added.
             url: tls.as_ref().map_or(url, |_| parsed.to_string()),
             authority: tls.map(|_| authority.to_owned()),
             off,
@@ -60,12 +58,12 @@ impl Security {
         self.off
     }
 
-    /// Whether the server is to be asked if it offers TLS: where its answer changes what is said.
+    /// Whether to ask the server if it offers TLS, which affects only the notices.
     pub(in crate::admin) fn asks(&self) -> bool {
         self.is_nfs && self.authority.is_none()
     }
 
-    /// What the person who adds it should know, a line each.
+    /// Returns the lines to show to the administrator.
     pub(in crate::admin) fn notices(&self, offers_tls: bool) -> Vec<&'static str> {
         if !self.is_nfs {
             return Vec::new();
@@ -100,11 +98,11 @@ impl Security {
 mod tests {
     use super::*;
 
-    /// A certificate authority of nobody, good until 4096.
+    /// A test CA that is valid until 4096.
     const AUTHORITY: &str = include_str!("volume_security/authority.pem");
 
     #[test]
-    fn an_authority_makes_tls_required_and_the_address_says_so() {
+    fn ca_makes_tls_mandatory() {
         for url in ["nfs://10.0.0.9/e", "nfs://10.0.0.9/e?tls=require"] {
             let settled = Security::settle(url.into(), AUTHORITY).unwrap();
             assert_eq!(settled.url, "nfs://10.0.0.9/e?tls=require");
@@ -115,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn without_an_authority_nothing_is_required_and_the_danger_is_said() {
+    fn volume_without_ca_gets_a_warning() {
         let settled = Security::settle("nfs://10.0.0.9/e".into(), "").unwrap();
         assert_eq!(
             (settled.url.as_str(), settled.asks()),
@@ -133,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn contradictions_are_refused_at_the_door() {
+    fn contradictory_options_are_refused() {
         for (url, authority, says) in [
             ("nfs://10.0.0.9/e?tls=require", "", "--tls-ca FILE"),
             ("nfs://10.0.0.9/e?tls=off", AUTHORITY, "tls=off"),

@@ -28,11 +28,11 @@ use crate::host::certify::{THOROUGH, USUAL, certify};
 use crate::host::{broker, connection_limits};
 use crate::volume_files::VolumeFiles;
 
-/// Files of a volume on a page at most. Each page asks the server for all of them, and a file takes little.
+/// Pages are large, because each one lists all files on the server and entries are small.
 const FILES_MAX: usize = 10_000;
 /// Definitions on a page. Each may hold 32 KiB of cloud-init text, and clients accept 4 MiB.
 const DEFINITIONS_MAX: usize = 50;
-/// Whoever lists volumes waits no longer for one that does not answer.
+/// Limits the delay that an unresponsive volume adds to a list.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl AdminService {
@@ -164,7 +164,7 @@ impl AdminService {
         Ok(view)
     }
 
-    /// Tries a volume's fence again.
+    /// Retests a volume's fence.
     pub(in crate::admin) async fn volume_check(
         &self,
         principal: &Principal,
@@ -441,7 +441,7 @@ pub(in crate::admin) fn check_probe(
         return Err(status(
             Code::FailedPrecondition,
             "E-VOLUME",
-            // The client's error names the volume by itself where it knows it.
+            // The error may already begin with the URL.
             match probe.error.strip_prefix(url) {
                 Some(rest) => format!("{url} cannot be reached{rest}"),
                 None => format!("{url} cannot be reached: {}", probe.error),

@@ -68,7 +68,7 @@ pub fn node(
     }
 }
 
-/// A node's state, by what the log says and whether the leader misses its heartbeats.
+/// Combines a node's recorded state with whether it misses heartbeats.
 pub fn node_state(node: &Node, suspect: bool) -> NodeState {
     match (node.liveness, node.duty) {
         (Liveness::Joining, _) => NodeState::Joining,
@@ -82,7 +82,7 @@ pub fn node_state(node: &Node, suspect: bool) -> NodeState {
     }
 }
 
-/// What is to be said of a node besides: an absence, and that nothing is known of it beyond the log.
+/// Notes a node's planned absence or missing reports.
 fn note(
     state: &ClusterState,
     soft: &SoftState,

@@ -11,7 +11,7 @@ use super::migration;
 use crate::admin::soft_state::SoftState;
 use crate::admin::vm::spec;
 
-/// A machine as `vm list` and `vm show` show it.
+/// A VM as `vm list` and `vm show` show it.
 pub fn vm(state: &ClusterState, soft: &SoftState, vm: &Vm) -> VmView {
     let owner = vm.ownership.owner;
     let monitor = owner
@@ -106,7 +106,7 @@ pub fn vm(state: &ClusterState, soft: &SoftState, vm: &Vm) -> VmView {
     }
 }
 
-/// Why an owner is the owner, in words.
+/// Describes the cause of the last ownership change.
 pub fn ownership_cause(cause: OwnershipCause) -> &'static str {
     match cause {
         OwnershipCause::Created => "created",
@@ -119,7 +119,7 @@ pub fn ownership_cause(cause: OwnershipCause) -> &'static str {
     }
 }
 
-/// A machine's leases.
+/// A VM's leases.
 pub fn leases(state: &ClusterState, soft: &SoftState, vm: &Vm) -> Vec<LeaseView> {
     let owner = vm.ownership.owner;
     let left = owner
@@ -153,7 +153,7 @@ pub fn leases(state: &ClusterState, soft: &SoftState, vm: &Vm) -> Vec<LeaseView>
         .collect()
 }
 
-/// A machine's snapshots, without those that people have deleted.
+/// Lists a VM's snapshots, except deleted ones.
 pub fn snapshots(vm: &Vm) -> Vec<SnapshotView> {
     let wanted = vm.snapshots.iter().filter(|known| !known.deleted);
     let views = wanted.map(|known| SnapshotView {
@@ -208,7 +208,7 @@ fn hotplugging(state: &ClusterState, vm: &Vm) -> Vec<String> {
     names.into_iter().collect()
 }
 
-/// A machine's state: what should be, what the log says, what its monitor says.
+/// Derives a VM's state from its desired state, its ownership and its monitor's report.
 fn vm_state(state: &ClusterState, vm: &Vm, monitor: Option<&MonitorStatus>) -> VmState {
     let Some(owner) = vm.ownership.owner else {
         return match (vm.desired, &vm.held, vm.ownership.cause) {
@@ -235,10 +235,10 @@ fn vm_state(state: &ClusterState, vm: &Vm, monitor: Option<&MonitorStatus>) -> V
         Some(Phase::Quiet) => VmState::Migrating,
         _ if alive && vm.wishes.paused => VmState::Paused,
         Some(Phase::Running | Phase::Ready) | None if alive && vm.exported => VmState::Exported,
-        // No report of it here (away from the leader): the log says that it runs.
+        // Without a report, trust the log.
         Some(Phase::Running) | None if alive => VmState::Running,
         Some(Phase::Stopped) => VmState::Stopping,
-        // The log says that it runs; the report is of before its move.
+        // The report predates the start or cutover that the log records.
         Some(Phase::Ready | Phase::Incoming | Phase::Complete) if alive => VmState::Running,
         _ => VmState::Starting,
     }

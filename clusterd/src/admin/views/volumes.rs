@@ -54,7 +54,7 @@ pub fn volume(state: &ClusterState, volume: &Volume) -> VolumeView {
     }
 }
 
-/// A disk file of a volume, and whose it is by the log.
+/// Describes a disk file and its user according to the log.
 pub fn volume_file(state: &ClusterState, volume: &Volume, disk: &ListedDisk) -> VolumeFile {
     let left = state.leftovers.get(&Leftover::key(volume.id, &disk.path));
     let user = state.disk_user(volume.id, &disk.path);

@@ -48,5 +48,5 @@ impl AdminService {
     }
 }
 
-/// Typed input that waits for a console at most.
+/// The number of input messages that are buffered.
 const CONSOLE_QUEUE: usize = 256;

@@ -77,7 +77,7 @@ impl AdminService {
         self.vm_reply(vm.id).await
     }
 
-    /// All that a machine is to be. What is new in it is held to what a new machine is.
+    /// Builds a VM's complete new definition, and validates the additions like those of a new VM.
     pub(in crate::admin) fn wanted(
         &self,
         principal: &Principal,
@@ -107,7 +107,8 @@ impl AdminService {
         }
         let new = state.new_disks(vm.id, &disks);
         self.check_spec(principal, (&spec, &new), Some(&before.spec))?;
-        // Those that it has were not looked at. Should one be gone when this is applied, it must not be made anew from what it names.
+        // Existing disks were not validated. If one is removed before this applies, it must not be recreated from its
+        // unchecked source.
         for disk in disks.iter_mut().filter(|disk| !new.contains(disk)) {
             disk.source = cluster_model::DiskSource::Existing;
         }

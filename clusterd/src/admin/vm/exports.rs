@@ -13,11 +13,11 @@ use crate::admin::error::{invalid, rejected};
 use crate::admin::principal::Principal;
 use crate::admin::service::{AdminService, Answers, node_named, parse_change, vm_named};
 
-/// Messages of a program that wait for its disks at most.
+/// The number of client messages that are buffered.
 const QUEUE: usize = 4;
-/// How long a client waits for a pending resize. After that it gets the old size, so that a failing resize blocks no rescue.
+/// A client that waits longer for a pending resize gets the old size, so that a failing resize blocks no rescue.
 const RESIZE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long an export waits for the disk sizes to be checked after a recovery. After that it tries the recorded sizes.
+/// An export waits this long for disks to be measured after a recovery, and then tries the recorded sizes.
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl AdminService {

@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_generated_address_in_use_is_replaced_and_a_chosen_one_is_not() {
+    fn only_generated_addresses_are_replaced() {
         let mac = |last: u8| format!("52:54:00:00:00:{last:02x}");
         let spec = |generated: String, missing: String| -> VmSpec {
             serde_json::from_value(json!({

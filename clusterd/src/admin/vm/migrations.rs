@@ -1,4 +1,7 @@
-//! Live migrations: list, follow, limit, cancel.
+//! API calls that list, watch, limit and cancel live migrations.
+//!
+//! Views combine the log's record with the progress in the source's heartbeats. Changes are only proposed to the log,
+//! so the log's order decides a race between a cancellation and the cutover.
 
 use std::time::Duration;
 
@@ -16,11 +19,10 @@ use crate::admin::principal::Principal;
 use crate::admin::service::{AdminService, Answers, migration_named, parse_change, vm_named};
 use crate::admin::{page, views};
 
-/// How often progress is looked at for a watcher.
 const PROGRESS_EVERY: Duration = Duration::from_millis(200);
-/// How long a watcher waits, after the end, for what both sides measured.
+/// The time that a watcher waits for a finished migration's summary.
 const SUMMARY_TIMEOUT: Duration = Duration::from_secs(3);
-/// Views that wait for a slow watcher at most.
+/// The number of views buffered for a slow watcher.
 const QUEUE: usize = 16;
 
 impl AdminService {
@@ -94,7 +96,7 @@ impl AdminService {
                         return;
                     }
                 }
-                // A change of the log is shown at once, progress at its own pace.
+                // State changes are sent at once, and progress is polled.
                 tokio::select! {
                     changed = states.changed() => if changed.is_err() { return },
                     () = tokio::time::sleep(PROGRESS_EVERY) => {}

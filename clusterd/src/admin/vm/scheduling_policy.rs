@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_field_survives_the_round_trip_and_defaults_are_omitted() {
+    fn round_trip_omits_only_defaults() {
         let written = wire::SchedulingPolicy {
             drain: Some("with-storage".into()),
             auto_migrate: Some(false),

@@ -18,7 +18,7 @@ use crate::admin::service::{AdminService, Answers, parse_change, vm_named};
 use crate::admin::views;
 use crate::host::broker::DiskPart;
 
-/// How long a list waits for the sizes of snapshots before it is shown without them.
+/// After this time, snapshots are listed without their sizes.
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn snapshot_named<'s>(vm: &'s Vm, text: &str) -> Result<&'s Snapshot, Status> {
@@ -190,7 +190,7 @@ impl AdminService {
         Ok(Box::pin(ReceiverStream::new(parts)))
     }
 
-    /// Which part of which disk a request is about.
+    /// Resolves a request to a snapshot, a disk and an offset.
     pub(in crate::admin) fn wanted_part(
         &self,
         principal: &Principal,
@@ -209,7 +209,7 @@ impl AdminService {
             "" => None,
             text => {
                 let since = snapshot_named(vm, text)?;
-                // One with contents stops noting when the next takes over.
+                // A snapshot with contents stops tracking changes when the next one is taken.
                 if since.keeps != Keeps::Changes || !since.taken || since.id >= snapshot.id {
                     return Err(invalid(format!(
                         "{text} does not track the changes up to {}",

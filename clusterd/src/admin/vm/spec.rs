@@ -13,13 +13,10 @@ use tonic::Status;
 
 use crate::admin::error::{invalid, name};
 
-/// Where people say nothing of it.
+/// The default priority.
 const PRIORITY: u32 = 500;
 
-/// What was asked for, and its disks.
-///
-/// # Errors
-/// Says what is missing or cannot be.
+/// Parses a specification and its disks.
 pub fn parse(spec: wire::VmSpec) -> Result<(VmSpec, Vec<DiskSpec>), Status> {
     let (on_isolation, on_reboot, on_crash) =
         (spec.on_isolation(), spec.on_reboot(), spec.on_crash());
@@ -116,9 +113,6 @@ pub(in crate::admin) fn generate_cloud_init(spec: &mut wire::VmSpec) -> Result<(
 }
 
 /// Names the remedy when only its hardware revision keeps a VM from being this large.
-///
-/// # Errors
-/// When a newer revision is needed.
 pub fn check_revision(spec: &VmSpec, disks: &[DiskSpec]) -> Result<(), Status> {
     let disks = disks.iter().filter(|disk| disk.bus != Bus::Nvram).count();
     let fits = |revision: HardwareRevision| {
@@ -218,7 +212,7 @@ fn on_end(what: wire::OnEnd) -> OnEnd {
     }
 }
 
-/// What becomes of a guest that writes too fast; none: as the next says who is asked.
+/// Parses the convergence policy. `None` inherits it.
 pub fn hot_guest(what: i32) -> Option<HotGuest> {
     match wire::HotGuest::try_from(what).unwrap_or_default() {
         wire::HotGuest::Usual => None,
@@ -229,7 +223,7 @@ pub fn hot_guest(what: i32) -> Option<HotGuest> {
     }
 }
 
-/// How memory gets across; none: as the next says who is asked.
+/// Parses the migration transport. `None` inherits it.
 pub fn transport(how: i32) -> Option<Transport> {
     match wire::Transport::try_from(how).unwrap_or_default() {
         wire::Transport::Usual => None,
@@ -240,7 +234,7 @@ pub fn transport(how: i32) -> Option<Transport> {
     }
 }
 
-/// The same in the API's words.
+/// Reverses [`transport`].
 pub fn transport_of(how: Option<Transport>) -> i32 {
     let how = match how {
         None => wire::Transport::Usual,
@@ -259,7 +253,7 @@ fn cpu_model(what: wire::CpuModel) -> CpuModel {
     }
 }
 
-/// What is to be otherwise.
+/// Parses a partial update of a VM.
 pub fn change(change: &wire::VmChange) -> VmChange {
     let end = |word: Option<i32>| {
         let known = word.and_then(|word| wire::OnEnd::try_from(word).ok());
@@ -280,7 +274,7 @@ pub fn change(change: &wire::VmChange) -> VmChange {
     }
 }
 
-/// Beyond what it may be it stays so: the log says what it may be.
+/// Saturates, so that the log still rejects a number that is too large.
 pub fn narrow(number: u32) -> u16 {
     u16::try_from(number).unwrap_or(u16::MAX)
 }
@@ -315,7 +309,7 @@ fn disk(disk: wire::DiskSpec) -> Result<DiskSpec, Status> {
     })
 }
 
-/// What a machine is by the log, in the API's words.
+/// Converts a specification to the API's format, as far as the cluster's level allows.
 pub fn of(state: &ClusterState, spec: &VmSpec, disks: &[Disk]) -> wire::VmSpec {
     // Clients of the previous release refuse unknown keys, and may return until the level is raised.
     let mut described = describe(state, spec, disks);
@@ -339,7 +333,7 @@ pub(in crate::admin) fn omit_identity(spec: &mut wire::VmSpec) {
     }
 }
 
-/// As [`of`], with the UUID that the guest sees even if none is recorded. Save this form to restore the same VM.
+/// Like [`of`], with the UUID that the guest sees even if none is recorded. Save this form to restore the same VM.
 pub fn of_vm(state: &ClusterState, vm: &Vm, spec: &VmSpec, disks: &[Disk]) -> wire::VmSpec {
     wire::VmSpec {
         uuid: (state.level >= IDENTITY).then(|| vm.uuid().to_string()),
@@ -515,7 +509,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_out_has_its_usual_value() {
+    fn omitted_fields_get_defaults() {
         let boot = json!({"self-check": {"working_set_mib": 16}});
         let (spec, disks) =
             written(json!({"vcpus": 1, "memory_mib": 64, "boot": boot})).expect("enough");
@@ -525,7 +519,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_is_named() {
+    fn errors_name_the_invalid_field() {
         let boot = json!({"self-check": {}});
         let cases = [
             (json!({"vcpus": 1}), "nothing to boot"),
@@ -542,7 +536,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_that_does_not_know_the_device_options_keeps_them() {
+    fn older_client_keeps_device_options() {
         let spec = |boot, disk: Option<bool>, link: Option<bool>| -> wire::VmSpec {
             let spec = json!({
                 "boot": {"disk": boot}, "disks": [{"path": "a", "read_only": disk}], "nics": [{"mac": "m", "link_down": link}],

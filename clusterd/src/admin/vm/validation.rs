@@ -10,8 +10,8 @@ use crate::admin::principal::Principal;
 use crate::admin::service::{AdminService, node_named};
 
 impl AdminService {
-    /// Whether who asks may have a machine be so, with these new disks, and whether it can be. Files of the hosts that it named
-    /// `before` were looked at then.
+    /// Checks that a specification and its new disks are permitted and feasible. Host files that the VM named `before`
+    /// are not checked again.
     pub(in crate::admin) fn check_spec(
         &self,
         principal: &Principal,
@@ -19,7 +19,7 @@ impl AdminService {
         before: Option<&VmSpec>,
     ) -> Result<(), Status> {
         super::printable::check(spec, disks, before)?;
-        // Others are the cluster's own, which the log knows.
+        // Other names refer to the cluster's images, which the log checks.
         let mut images = disks
             .iter()
             .filter_map(DiskSpec::image)
@@ -58,7 +58,7 @@ impl AdminService {
         }
     }
 
-    /// Refuses a machine that no node's hypervisor can run: it would wait for ever.
+    /// Refuses a VM that no node's hypervisor can run, because it would wait forever.
     pub(in crate::admin) fn has_qemu(&self, spec: &VmSpec) -> Result<(), Status> {
         let state = self.cluster_state()?;
         let Some(pc) = spec.boot.pc() else {
@@ -81,7 +81,7 @@ impl AdminService {
         }
     }
 
-    /// A kept file that becomes a disk has the size that it has, and so has a device; any other disk needs one.
+    /// Fills in the size of a kept file that becomes a disk. Any other disk, except a device, must specify a size.
     pub(in crate::admin) fn measure(&self, disk: &mut DiskSpec) -> Result<(), Status> {
         let state = self.cluster_state()?;
         if disk.source != DiskSource::Existing {
@@ -121,8 +121,8 @@ impl AdminService {
         Ok(())
     }
 
-    /// Refuses to start what this node, which stands for all of them here, has not got: a start would fail three times
-    /// and then hold the machine.
+    /// Refuses a start for which this node, taken as typical, lacks something. The VM would fail three times and then
+    /// be held.
     pub(in crate::admin) fn check_startable(&self, spec: &VmSpec) -> Result<(), Status> {
         let here = self.backend.name();
         if let Some(path) = kernels(spec)
@@ -145,7 +145,7 @@ impl AdminService {
     ) -> Result<(), Status> {
         let (state, here) = (self.cluster_state()?, self.backend.name());
         let me = node_named(&state, &here).ok();
-        // A witness runs no VMs, so its bridges say nothing about the hosts'.
+        // A witness runs no VMs, so its bridges are irrelevant.
         if me.is_some_and(|node| node.role == NodeRole::Witness) {
             return Ok(());
         }
@@ -162,8 +162,7 @@ impl AdminService {
         Ok(())
     }
 
-    /// Refuses a machine that is larger than every node: it could never run. One that only waits for room
-    /// is let in.
+    /// Refuses a VM that is larger than every node. A VM that only has to wait for capacity is accepted.
     pub(in crate::admin) fn fits_some_node(&self, memory_mib: u64) -> Result<(), Status> {
         let state = self.cluster_state()?;
         let largest = hosts(&state).max_by_key(|node| node.facts.memory_mib);
@@ -181,7 +180,7 @@ impl AdminService {
     }
 }
 
-/// The nodes that run machines, and have said what they have.
+/// Returns the registered nodes that run VMs.
 fn hosts(state: &ClusterState) -> impl Iterator<Item = &Node> {
     state
         .nodes
@@ -189,7 +188,7 @@ fn hosts(state: &ClusterState) -> impl Iterator<Item = &Node> {
         .filter(|node| node.role != NodeRole::Witness && node.liveness != Liveness::Joining)
 }
 
-/// The files of the hosts that a machine boots.
+/// Returns the host files that a VM boots from.
 fn kernels(spec: &VmSpec) -> Vec<&str> {
     match &spec.boot {
         Boot::SelfCheck { .. } | Boot::Disk(_) => Vec::new(),

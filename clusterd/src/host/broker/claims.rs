@@ -1,4 +1,8 @@
 //! Claims a VM's files for a fencing token, and verifies the claims.
+//!
+//! A *claim* sets the token on a file, after which an NFS server rejects writes under older tokens. The node agent
+//! claims all of a VM's files through the storage broker before the guest may run. A claim that is not acknowledged may
+//! still take effect later, so it is never retried: its token is *burnt*, and the agent needs a new one.
 
 use std::time::Duration;
 
@@ -9,13 +13,13 @@ use super::error::BrokerError;
 use super::requests::{file, files, wire_files};
 use super::{Broker, PROBE_TIMEOUT};
 
-/// A claim that took longer burnt its token.
+/// A claim that takes longer burns its token.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(5);
 /// Verifying and committing flushes what the lost owner left in the server.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Broker {
-    /// Claims every file of a machine for `token`, each once.
+    /// Claims every file that a VM writes, without retries.
     ///
     /// # Errors
     /// [`BrokerError::Burnt`] or [`BrokerError::ClaimRefused`] for anything but an acknowledgement by every
@@ -30,10 +34,7 @@ impl Broker {
             .await
     }
 
-    /// As [`Broker::claim`], for some of a VM's files.
-    ///
-    /// # Errors
-    /// See [`Broker::claim`].
+    /// Like [`Broker::claim`], for some of a VM's files.
     pub async fn claim_files(
         &self,
         state: &ClusterState,
@@ -59,10 +60,7 @@ impl Broker {
         }
     }
 
-    /// Sees whether the storage answers for every file of a machine. Nothing is changed. Says which token the newest is under.
-    ///
-    /// # Errors
-    /// When it does not.
+    /// Checks that the storage responds for all of a VM's files, and returns their newest token. Changes nothing.
     pub async fn look_at_disks(
         &self,
         state: &ClusterState,
@@ -78,9 +76,6 @@ impl Broker {
     }
 
     /// The token that a file is under, if it exists and has one.
-    ///
-    /// # Errors
-    /// When the storage does not answer.
     pub async fn token_of(
         &self,
         state: &ClusterState,
@@ -93,7 +88,7 @@ impl Broker {
         Ok(stats.first().and_then(|stat| Token::from_gid(stat.gid)))
     }
 
-    /// What the servers say of files now; an error where one does not.
+    /// Reads the files' attributes. Fails if any server does not respond.
     pub(super) async fn stat(
         &self,
         files: Vec<wire::File>,
@@ -114,11 +109,8 @@ impl Broker {
         }
     }
 
-    /// After a takeover's settle time: every file still carries `token`, and what the earlier owner
-    /// left unstable in the server is on its disk.
-    ///
-    /// # Errors
-    /// When a file carries another token, or the server did not answer.
+    /// Verifies that every file still has `token`, and commits the former owner's unstable writes on the server. Call
+    /// this after a takeover's settle time, the wait for writes that the server had already accepted.
     pub async fn verify_and_commit(
         &self,
         state: &ClusterState,
@@ -129,10 +121,7 @@ impl Broker {
             .await
     }
 
-    /// As [`Broker::verify_and_commit`], for some of a VM's files.
-    ///
-    /// # Errors
-    /// See [`Broker::verify_and_commit`].
+    /// Like [`Broker::verify_and_commit`], for some of a VM's files.
     pub async fn commit_files(
         &self,
         state: &ClusterState,

@@ -13,11 +13,7 @@ use super::{Broker, CALL_TIMEOUT, CREATE_TIMEOUT, SNAPSHOT_TIMEOUT};
 const COPY_BYTES_S: u64 = 1 << 20;
 
 impl Broker {
-    /// Makes the files of a machine's disks and snapshots under `token`; those that an earlier try made are kept,
-    /// those that it began are begun anew.
-    ///
-    /// # Errors
-    /// When the server or an image refuses.
+    /// Creates a VM's disk and snapshot files under `token`. A retry keeps complete files and recreates partial ones.
     pub async fn create_disks(
         &self,
         state: &ClusterState,
@@ -47,10 +43,7 @@ impl Broker {
         Ok(())
     }
 
-    /// Has the files of a machine's disks be as large as they are to be, under the token that it runs under.
-    ///
-    /// # Errors
-    /// When the server refuses.
+    /// Grows a VM's disk files to their requested sizes, under its current token.
     pub async fn grow_disks(
         &self,
         state: &ClusterState,
@@ -77,10 +70,8 @@ impl Broker {
         Ok(())
     }
 
-    /// Which file has the name of one that belongs to no machine, for [`Broker::delete_file`]; empty where none has it.
-    ///
-    /// # Errors
-    /// When the server does not say.
+    /// Identifies the file that now has a leftover's path, for [`Broker::delete_file`]. The result is empty if there is
+    /// none.
     pub async fn find_file(
         &self,
         state: &ClusterState,
@@ -95,10 +86,9 @@ impl Broker {
         Ok(stats.into_iter().next().unwrap_or_default().file)
     }
 
-    /// Deletes a file that belongs to no machine, if it still is the one that was found.
+    /// Deletes a leftover if its path still refers to the file `found`.
     ///
-    /// # Errors
-    /// When the server refuses; a file that is not there is no error, nor is one that is somebody else's by now.
+    /// A file that is missing or has a new owner is skipped without an error.
     pub async fn delete_file(
         &self,
         state: &ClusterState,

@@ -5,65 +5,36 @@ use std::time::Duration;
 
 use cluster_model::{Token, VmId};
 
-/// Why the broker did not do it.
 #[derive(Debug, thiserror::Error)]
 pub enum BrokerError {
-    /// It does not run and could not be started.
     #[error("cannot start the storage broker {}: {why}; see {}", program.display(), log.display())]
     NotStarted {
-        /// Its program.
         program: PathBuf,
-        /// What happened.
         why: String,
-        /// Its log.
         log: PathBuf,
     },
-    /// It did not answer in time.
     #[error("the storage broker did not {what} within {} ms", within.as_millis())]
     TimedOut {
-        /// What was asked.
         what: &'static str,
-        /// The limit.
         within: Duration,
     },
-    /// It refused or failed.
     #[error("the storage broker could not {what}: {}", status.message())]
     Refused {
-        /// What was asked.
         what: &'static str,
-        /// What it says.
         status: Box<tonic::Status>,
     },
-    /// A claim was not acknowledged by every file: its token is burnt.
+    /// Some file did not acknowledge the claim, so the token must never be used again.
     #[error("the claim of {token} for {vm} was not acknowledged: {why}")]
-    Burnt {
-        /// The machine.
-        vm: VmId,
-        /// The burnt token.
-        token: Token,
-        /// What the server said.
-        why: String,
-    },
-    /// The storage refuses the machine's disks whatever the token.
+    Burnt { vm: VmId, token: Token, why: String },
+    /// The storage would refuse any token.
     #[error("cannot claim the disks of {vm}: {why}")]
-    ClaimRefused {
-        /// The machine.
-        vm: VmId,
-        /// What the server said.
-        why: String,
-    },
-    /// The machine's record names a volume that there is not.
+    ClaimRefused { vm: VmId, why: String },
     #[error("{vm} has a disk on the unknown volume `{volume}`")]
-    NoVolume {
-        /// The machine.
-        vm: VmId,
-        /// Which volume.
-        volume: String,
-    },
+    NoVolume { vm: VmId, volume: String },
 }
 
 impl BrokerError {
-    /// Whether the storage did not answer, or said that it cannot now: it may at another time, for the same machine.
+    /// Whether the failure is transient, so that the same request may succeed later.
     pub fn is_passing(&self) -> bool {
         match self {
             BrokerError::TimedOut { .. } => true,

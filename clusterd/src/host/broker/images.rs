@@ -11,7 +11,7 @@ use super::requests::volume;
 use super::{Broker, CREATE_TIMEOUT, SNAPSHOT_TIMEOUT};
 
 impl Broker {
-    /// An image as its file is opened by a node.
+    /// Describes an image's file for access by the node `by`.
     pub(super) fn opened(
         &self,
         state: &ClusterState,
@@ -30,10 +30,7 @@ impl Broker {
         })
     }
 
-    /// Makes an image's file, by the node that brings it in, and fills it with what comes; answers with the sum of its content.
-    ///
-    /// # Errors
-    /// When the storage refuses, or what comes is no content of such a disk.
+    /// Creates an image's file as the importing node, writes `parts` to it and returns its checksum.
     pub async fn fill_image(
         &self,
         state: &ClusterState,
@@ -59,17 +56,14 @@ impl Broker {
             ..wire::WriteDiskPart::default()
         };
         let parts = tokio_stream::once(first).chain(ReceiverStream::new(parts));
-        // Whoever brings it may be as slow as they like, but not silent: the broker sees to that.
+        // An upload may take any time. The broker ends one that stalls.
         let written = self.client.clone().write_disk(parts).await;
         let what = "write an image";
         let content = written.map_err(refused(what))?.into_inner();
         sum(what, &content)
     }
 
-    /// Reads an image to its end, saying how far it is; answers with the sum of its content.
-    ///
-    /// # Errors
-    /// When it cannot be read.
+    /// Computes an image's checksum, and reports the bytes read so far to `said`.
     pub async fn sum_image(
         &self,
         state: &ClusterState,

@@ -6,7 +6,7 @@ use proto::broker as wire;
 use super::error::BrokerError;
 use crate::host::relays::Relays;
 
-/// A volume as the broker and the monitors are told of it.
+/// Describes a volume for the broker and the monitors.
 pub fn volume(
     state: &ClusterState,
     volume: &cluster_model::Volume,
@@ -23,7 +23,6 @@ pub fn volume(
     }
 }
 
-/// A file of a machine.
 pub(super) fn file(
     state: &ClusterState,
     vm: VmId,
@@ -41,10 +40,7 @@ pub(super) fn file(
     })
 }
 
-/// The files that a machine writes: its disks in their order, then its snapshots'.
-///
-/// # Errors
-/// [`BrokerError::NoVolume`].
+/// The files that a VM writes: its disks in their order, then its snapshots'.
 pub fn files(
     state: &ClusterState,
     vm: &Vm,

@@ -8,7 +8,7 @@ use super::error::{BrokerError, refused};
 use super::requests::{file, wire_files};
 use super::{Broker, CALL_TIMEOUT, PROBE_TIMEOUT, SNAPSHOT_TIMEOUT};
 
-/// How much of a disk is read at a time, bytes. Each call opens its files again.
+/// The size of one read. Each call reopens its files.
 const READ_BYTES: u32 = 16 << 20;
 
 /// The node on whose behalf the broker writes a VM's files.
@@ -25,21 +25,18 @@ pub struct Writer {
 /// A part of a disk as it was at a snapshot.
 #[derive(Clone, Copy, Debug)]
 pub struct DiskPart {
-    /// Which of the machine's disks.
+    /// The disk's index in the VM.
     pub disk: usize,
-    /// The snapshot.
     pub snapshot: SnapshotId,
-    /// Only what was written since this one.
+    /// Limits the read to blocks written since this snapshot.
     pub since: Option<SnapshotId>,
-    /// From there on.
     pub offset: u64,
 }
 
 impl Broker {
-    /// Puts the next part of a VM's disks back to the snapshot that it reverts to. Returns where to continue, if anywhere.
+    /// Reverts the next part of a VM's disks. Returns the position to continue from, or `None` when done.
     ///
-    /// # Errors
-    /// When the storage refuses, or the lease expires.
+    /// Fails if the writer's lease expires.
     pub async fn revert_part(
         &self,
         state: &ClusterState,
@@ -109,9 +106,6 @@ impl Broker {
     }
 
     /// Takes one step of a VM's merge on all of its disks, and returns what remains of each.
-    ///
-    /// # Errors
-    /// When a disk fails and no other makes progress.
     pub async fn merge(
         &self,
         state: &ClusterState,
@@ -170,9 +164,6 @@ impl Broker {
     }
 
     /// The space that a snapshot's files occupy.
-    ///
-    /// # Errors
-    /// When the storage does not answer.
     pub async fn measure(
         &self,
         state: &ClusterState,
@@ -193,11 +184,8 @@ impl Broker {
         Ok(measured.await?.used_bytes.iter().sum())
     }
 
-    /// What one of a machine's disks held at a snapshot, from `offset` on; only what was written since `since`, if that is asked
-    /// for. Good as long as the log has no other files for it to be read through.
-    ///
-    /// # Errors
-    /// When the storage refuses.
+    /// Reads part of a disk as it was at a snapshot. The result is valid only if the snapshot's chain of files has not
+    /// changed in the log meanwhile.
     pub async fn read_disk(
         &self,
         state: &ClusterState,
@@ -218,7 +206,7 @@ impl Broker {
         };
         let snapshot = readable(part.snapshot)?;
         let since = part.since.map(readable).transpose()?;
-        // Its machine has not run since.
+        // The VM has not run since that snapshot.
         if since.is_some_and(|since| !since.is_made()) {
             return Ok(wire::ReadDiskReply::default());
         }
@@ -241,7 +229,7 @@ impl Broker {
     }
 }
 
-/// A snapshot's file of one of a machine's disks.
+/// Describes a snapshot's file for the disk with index `number`.
 fn snapshot_file(snapshot: &Snapshot, number: usize) -> Option<wire::SnapshotFile> {
     let file = snapshot.files.get(number)?;
     Some(wire::SnapshotFile {

@@ -13,16 +13,11 @@ use super::Broker;
 use super::error::BrokerError;
 use crate::host::process;
 
-/// How long the broker may take to say who it is.
 const DESCRIBE_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long a started broker may take to answer.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Broker {
     /// Starts the daemon if none answers on its socket, and replaces one that has outlived an upgrade.
-    ///
-    /// # Errors
-    /// When it does not answer in time.
     pub async fn ensure(&self) -> Result<(), BrokerError> {
         let is_current = |daemon: &wire::DescribeReply| {
             daemon.level >= LEVELS.newest || self.has_started.load(Ordering::Relaxed)
@@ -74,7 +69,7 @@ impl Broker {
         })
     }
 
-    /// Whether it is certain that no revert or merge can write any more: the broker says so, or has exited.
+    /// Whether no revert or merge can still write, because the broker reports none or has exited.
     pub async fn is_idle(&self) -> bool {
         if let Some(daemon) = self.describe().await {
             return daemon.writers == 0;
@@ -136,7 +131,7 @@ impl Broker {
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log)
-            // Signals to this daemon's terminal are not for it.
+            // Keep the terminal's signals away from the broker.
             .process_group(0)
             .spawn()
     }

@@ -12,16 +12,13 @@ use super::{Broker, CALL_TIMEOUT};
 
 /// Certifying a volume floods it with writes for a while.
 const ADOPT_TIMEOUT: Duration = Duration::from_secs(120);
-/// Listing a volume asks for page after page.
+/// A listing can take many requests.
 const LIST_TIMEOUT: Duration = Duration::from_secs(30);
-/// A backup that is copied more slowly than this is given up, bytes a second.
+/// The slowest acceptable rate for copying a backup.
 const BACKUP_BYTES_S: u64 = 1 << 20;
 
 impl Broker {
-    /// Every disk file of a volume, as its server says now.
-    ///
-    /// # Errors
-    /// When it does not answer.
+    /// Lists the disk files on a volume.
     pub async fn list_disks(
         &self,
         request: wire::ListDisksRequest,
@@ -33,11 +30,7 @@ impl Broker {
         listed.await.map(|reply| reply.disks)
     }
 
-    /// Adds a file of this host to the backups on a volume and removes some; answers with the names and bytes of those that
-    /// are there.
-    ///
-    /// # Errors
-    /// When the volume does not take it.
+    /// Adds and removes cluster backups on a volume, and returns the names and sizes of the remaining ones.
     pub async fn keep_backups(
         &self,
         state: &ClusterState,
@@ -51,7 +44,7 @@ impl Broker {
             add: add.map_or_else(String::new, |file| file.display().to_string()),
             remove,
         };
-        // A large one on a slow link takes its time.
+        // Allow for a large file on a slow link.
         let bytes = add.and_then(|file| file.metadata().ok());
         let seconds = bytes.map_or(0, |file| file.len() / BACKUP_BYTES_S);
         let patience = LIST_TIMEOUT + Duration::from_secs(seconds);
@@ -62,10 +55,7 @@ impl Broker {
         Ok(kept.map(|one| (one.name, one.size_bytes)).collect())
     }
 
-    /// Lets other nodes through to storage servers.
-    ///
-    /// # Errors
-    /// When the broker does not answer, or has no port for it.
+    /// Configures the relay through which other nodes reach storage servers.
     pub async fn relay(
         &self,
         request: wire::RelayRequest,
@@ -78,10 +68,9 @@ impl Broker {
         .await
     }
 
-    /// Looks at a volume without changing it, by the direct way.
+    /// Probes a volume without changing it and without a relay.
     ///
-    /// # Errors
-    /// When the broker does not answer; what is wrong with the volume is in the reply.
+    /// Fails only if the broker does; the reply describes problems with the volume.
     pub async fn probe_volume(
         &self,
         request: wire::ProbeVolumeRequest,
@@ -94,9 +83,6 @@ impl Broker {
     }
 
     /// Makes a volume this cluster's and certifies its fence.
-    ///
-    /// # Errors
-    /// When the volume is another cluster's, read-only, full or unreachable.
     pub async fn adopt_volume(
         &self,
         request: wire::AdoptVolumeRequest,

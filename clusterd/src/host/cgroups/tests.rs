@@ -36,7 +36,7 @@ fn found(mounts: &str, groups: &str, offered: &str) -> Vec<(Version, Vec<&'stati
 }
 
 #[test]
-fn on_a_hybrid_host_the_controllers_of_v1_are_used_below_our_own_group() {
+fn v1_groups_are_children_of_ours() {
     let expected = vec![
         (
             Version::V1,
@@ -54,7 +54,7 @@ fn on_a_hybrid_host_the_controllers_of_v1_are_used_below_our_own_group() {
 }
 
 #[test]
-fn with_v2_the_groups_stand_beside_our_own() {
+fn v2_groups_are_siblings_of_ours() {
     let mounts = "30 23 0:26 / /sys/fs/cgroup rw,nosuid - cgroup2 cgroup2 rw,nsdelegate";
     for (own, base) in [
         (
@@ -78,7 +78,7 @@ fn with_v2_the_groups_stand_beside_our_own() {
 }
 
 #[test]
-fn a_controller_that_v1_has_not_is_taken_from_v2() {
+fn v2_provides_controllers_that_v1_lacks() {
     let mounts = "35 31 0:32 / /c/memory rw - cgroup cgroup rw,memory\n41 31 0:38 / /c/unified rw - cgroup2 cgroup2 rw";
     let groups = "4:memory:/a\n0::/b";
     let expected = vec![
@@ -89,7 +89,7 @@ fn a_controller_that_v1_has_not_is_taken_from_v2() {
 }
 
 #[test]
-fn a_mount_that_shows_only_a_part_is_not_left() {
+fn groups_stay_within_a_partial_mount() {
     let mounts = "35 31 0:32 /docker/x /c/memory ro - cgroup cgroup rw,memory";
     for (own, base) in [
         ("4:memory:/docker/x/inner", "/c/memory/inner"),
@@ -108,7 +108,7 @@ fn a_mount_that_shows_only_a_part_is_not_left() {
 }
 
 #[test]
-fn a_monitor_may_use_more_than_its_guest_has() {
+fn memory_limit_exceeds_guest_memory() {
     let small = limits(64, 1);
     assert_eq!(small.memory_bytes, (64 + 512) << 20);
     assert_eq!(cpu_weight(&limits(64, 256)), 256 * cpu_weight(&small));
@@ -127,7 +127,7 @@ fn in_folder(version: Version, base: &Path) -> Groups {
 }
 
 #[test]
-fn limits_are_written_as_each_version_has_them() {
+fn each_version_has_its_own_files() {
     for (version, expected) in [
         (
             Version::V1,
@@ -176,7 +176,7 @@ fn limits_are_written_as_each_version_has_them() {
 }
 
 #[test]
-fn a_group_that_cannot_be_made_is_a_measure_not_taken_and_no_failure() {
+fn failed_group_is_only_a_missing_measure() {
     let groups = in_folder(Version::V1, Path::new("/nowhere/at/all"));
     let measures = groups.make("vm-1-t-2", &limits(64, 2));
     assert!(measures.iter().all(|measure| !measure.applied));
@@ -186,7 +186,7 @@ fn a_group_that_cannot_be_made_is_a_measure_not_taken_and_no_failure() {
 }
 
 #[test]
-fn groups_are_removed_with_their_folders() {
+fn sweep_removes_empty_parents() {
     let folder = tempfile::tempdir().unwrap();
     let groups = in_folder(Version::V1, folder.path());
     for name in ["a", "b"] {
@@ -199,7 +199,7 @@ fn groups_are_removed_with_their_folders() {
 }
 
 #[test]
-fn whether_a_process_is_in_its_group_is_told_from_its_own_list() {
+fn membership_is_read_from_proc() {
     let groups = in_folder(Version::V1, Path::new("/c/memory"));
     let line = format!("4:memory:/own/baton/{}/vm-a\n1:cpu:/", groups.key);
     assert_eq!(groups.holds("a", Controller::Memory, &line), Some(true));

@@ -11,18 +11,14 @@ use tokio::sync::oneshot;
 
 use proto::machine_file::Measure;
 
-/// The measure's name.
 const MEASURE: &str = "processes";
 
-/// Runs `start` on a thread whose children begin a PID namespace, or, where the kernel does not allow it, do not;
-/// which of both it was is told to `start`.
-///
-/// # Errors
-/// What `start` gives, or that no thread could be made.
+/// Runs `start` on a thread whose first child begins a new PID namespace, if the kernel allows that. The measure that
+/// `start` receives reports the outcome.
 pub async fn in_own_pid_namespace<T: Send + 'static>(
     start: impl FnOnce(Measure) -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    // What is started is reaped by this runtime.
+    // This runtime reaps the child.
     let runtime = tokio::runtime::Handle::current();
     let (sender, started) = oneshot::channel();
     std::thread::Builder::new()
@@ -36,7 +32,7 @@ pub async fn in_own_pid_namespace<T: Send + 'static>(
                 ),
                 Err(why) => Measure::missing(MEASURE, why),
             };
-            // Whoever asked may have gone.
+            // The caller may have been cancelled.
             let _ = sender.send(start(measure));
         })?;
     started
@@ -50,10 +46,7 @@ fn separate() -> Result<(), String> {
     })
 }
 
-/// Whether monitors can have a PID namespace of their own; tried on a thread that starts nothing.
-///
-/// # Errors
-/// Why not.
+/// Tests for PID namespace support, on a thread that starts no process.
 pub fn can_separate() -> Result<(), String> {
     std::thread::spawn(separate)
         .join()
@@ -65,7 +58,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_is_started_may_be_the_first_of_its_namespace_and_nothing_else_is() {
+    async fn only_the_child_enters_the_namespace() {
         let namespace = |what: &str| std::fs::read_link(format!("/proc/self/ns/{what}")).unwrap();
         let before = namespace("pid_for_children");
         let (mut child, measure) = in_own_pid_namespace(|measure| {

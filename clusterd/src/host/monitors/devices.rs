@@ -19,12 +19,12 @@ const SET_TIMEOUT: Duration = Duration::from_secs(15);
 pub(crate) struct CopyTargets {
     /// The number and the new file of each disk that moves.
     pub disks: Vec<(usize, MachineDisk)>,
-    /// The token that they are under.
+    /// The fencing token of the new files.
     pub token: Token,
 }
 
 impl Monitor {
-    /// Its open devices, and its report on each; `None` unless it supports hot-plugging.
+    /// Returns the open devices with their reports; `None` if the monitor does not support hot-plugging.
     pub(crate) fn devices(&self) -> Option<impl Iterator<Item = (Device, wire::Device)> + Clone> {
         let devices = self.status.devices.as_ref()?.devices.iter();
         Some(devices.filter_map(|device| {
@@ -36,7 +36,7 @@ impl Monitor {
         }))
     }
 
-    /// Has it copy its disks into `targets`.
+    /// Starts copying the disks to `targets`.
     pub(crate) async fn copy_disks(
         &self,
         (migration, bandwidth_max_bytes_s): (MigrationId, u64),

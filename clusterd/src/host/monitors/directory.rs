@@ -12,18 +12,18 @@ use tonic::transport::Channel;
 use super::Monitors;
 use crate::host::process;
 
-/// Folders of ended monitors that are kept for their logs.
+/// The number of exited monitors whose directories are kept for their logs.
 const ENDED_KEPT: usize = 64;
-/// What of a log's end goes into an error.
+/// The amount of log that an error quotes.
 const LOG_TAIL_BYTES: u64 = 2_048;
 
 impl Monitors {
-    /// The end of the log of a monitor that failed, for people.
+    /// Returns the end of a monitor's log, for an error message.
     pub fn log_tail(&self, name: &str) -> String {
         log_tail(&self.inner.folder.join(name))
     }
 
-    /// Removes the folders of ended monitors but the newest.
+    /// Removes the oldest directories of exited monitors.
     pub(super) fn forget_ended(&self) {
         let Ok(entries) = std::fs::read_dir(&self.inner.folder) else {
             return;
@@ -45,12 +45,12 @@ impl Monitors {
     }
 }
 
-/// The name of the folder of a monitor that is started under `token`.
+/// The name of the directory of a monitor that is started under `token`.
 pub fn name_of_start(vm: VmId, token: Token) -> String {
     format!("{vm}-{token}")
 }
 
-/// The name of the folder of a monitor that receives a migration.
+/// The name of the directory of a monitor that receives a migration.
 pub fn name_of_incoming(vm: VmId, migration: MigrationId) -> String {
     format!("{vm}-{migration}")
 }
@@ -60,17 +60,17 @@ pub(super) fn incoming_of(folder: &Path) -> Option<MigrationId> {
     number.parse().ok().map(MigrationId)
 }
 
-/// Makes a folder that nobody else may look into, or takes it from everybody else.
+/// Creates a directory if necessary, and restricts it to its owner.
 pub(super) fn private_directory(folder: &Path) -> std::io::Result<()> {
     std::fs::DirBuilder::new()
         .recursive(true)
         .mode(0o700)
         .create(folder)?;
-    // It may be there already, of an earlier version or another umask.
+    // An earlier release may have created it with another mode.
     std::fs::set_permissions(folder, std::fs::Permissions::from_mode(0o700))
 }
 
-/// Opens a file that nobody else may read, and makes it where there is none.
+/// Opens a file, and creates it with mode 0600 if necessary.
 pub(super) fn private_file(
     path: &Path,
     how: impl FnOnce(&mut OpenOptions) -> &mut OpenOptions,

@@ -1,4 +1,4 @@
-//! The client of one running monitor.
+//! The client of one running monitor, the process that runs a VM and enforces its lease deadline.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,102 +11,73 @@ use tonic::transport::Channel;
 
 use crate::host::process;
 
-/// Ordinary calls.
+/// The default timeout.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// A re-key sends again what had no answer, however long that takes; the monitor itself gives up when nothing gets on. 50 disks with
-/// 64 MiB each take half a minute over 1 Gbit/s.
+/// A re-key resends all unanswered writes, and the monitor gives up by itself if they stall. 50 disks with 64 MiB each
+/// take half a minute at 1 Gbit/s.
 const REKEY_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// A running monitor. Clones are the same one.
+/// A connection to a monitor, with a snapshot of its status.
 #[derive(Clone, Debug)]
 pub struct Monitor {
     pub(super) folder: Arc<Path>,
-    /// Its process.
     pub pid: u32,
-    /// As it last described itself.
+    /// The last reported status.
     pub status: Arc<wire::MonitorStatus>,
-    /// The migration that it was started to receive, if it was.
+    /// The migration that the monitor was started to receive.
     pub incoming: Option<MigrationId>,
     pub(super) client: MonitorClient<Channel>,
 }
 
-/// Why a monitor did not do something.
 #[derive(Debug, thiserror::Error)]
 pub enum MonitorError {
-    /// It could not be started.
     #[error("cannot start a monitor in {}: {why}", folder.display())]
-    NotStarted {
-        /// Its folder.
-        folder: PathBuf,
-        /// What happened, with the end of its log.
-        why: String,
-    },
-    /// It is not there any more.
+    NotStarted { folder: PathBuf, why: String },
     #[error("the monitor with nonce {nonce:016x} has exited")]
-    Gone {
-        /// Which.
-        nonce: u64,
-    },
-    /// It did not answer in time.
+    Gone { nonce: u64 },
     #[error("the monitor of {vm} (pid {pid}) did not {what} within {} ms", within.as_millis())]
     TimedOut {
-        /// Its machine.
         vm: VmId,
-        /// Its process.
         pid: u32,
-        /// What was asked.
         what: &'static str,
-        /// The limit.
         within: Duration,
     },
-    /// It refused.
     #[error("the monitor of {vm} (pid {pid}) did not {what}: {}", status.message())]
     Refused {
-        /// Its machine.
         vm: VmId,
-        /// Its process.
         pid: u32,
-        /// What was asked.
         what: &'static str,
-        /// What it says.
         status: Box<tonic::Status>,
     },
-    /// Its process is still there after SIGKILL.
     #[error(
         "process {pid} of {vm} does not exit; it is blocked in the kernel, possibly on storage"
     )]
-    Immortal {
-        /// Its machine.
-        vm: VmId,
-        /// Its process.
-        pid: u32,
-    },
+    Immortal { vm: VmId, pid: u32 },
 }
 
 impl Monitor {
-    /// Its machine.
     pub fn vm(&self) -> VmId {
         VmId(self.status.vm_id)
     }
 
-    /// The token that its disks are under.
+    /// Returns the fencing token under which the disks are open.
     pub fn token(&self) -> Token {
         Token(self.status.token)
     }
 
-    /// Drawn when it started.
+    /// Returns the random ID that the monitor chose at startup.
     pub fn nonce(&self) -> u64 {
         self.status.nonce
     }
 
-    /// Whether its machine writes nothing, whatever becomes of its node's lease.
+    /// Whether the guest is not running and has no writes in flight.
     pub fn stands_still(&self) -> bool {
         let phase = self.status.phase();
         let runs = matches!(phase, wire::Phase::Running | wire::Phase::Unspecified);
         !runs && !self.status.writes_unanswered
     }
 
-    /// The migration it has, or last had, a part in.
+    /// Returns the monitor's current or last migration.
     pub fn migration(&self) -> Option<MigrationId> {
         let progress = self.status.migration.as_ref();
         progress
@@ -114,7 +85,7 @@ impl Monitor {
             .or(self.incoming)
     }
 
-    /// The name of its folder.
+    /// Returns the name of the monitor's directory.
     pub fn name(&self) -> &str {
         let name = self.folder.file_name();
         name.and_then(std::ffi::OsStr::to_str).unwrap_or_default()
@@ -158,10 +129,7 @@ impl Monitor {
         .await
     }
 
-    /// Moves the lease deadline, for the life of `clusterd` that registered by entry `session`.
-    ///
-    /// # Errors
-    /// See [`MonitorError`].
+    /// Extends the lease deadline. `session` identifies this run of the daemon.
     pub async fn extend_lease(
         &self,
         lease_deadline_ns: u64,
@@ -180,10 +148,7 @@ impl Monitor {
         .map(drop)
     }
 
-    /// Moves the lease deadline back, if it is later; from then on it obeys no earlier life of `clusterd`.
-    ///
-    /// # Errors
-    /// See [`MonitorError`].
+    /// Shortens the lease deadline if it is later. The monitor then rejects earlier sessions.
     pub async fn shorten_lease(
         &self,
         lease_deadline_ns: u64,
@@ -201,10 +166,7 @@ impl Monitor {
         .map(drop)
     }
 
-    /// Says through whom it reaches the servers of volumes; those that are not named: directly.
-    ///
-    /// # Errors
-    /// See [`MonitorError`].
+    /// Sets the relays for redirected volumes. The monitor connects to all others directly.
     pub async fn take_ways(&self, ways: Vec<wire::Way>) -> Result<(), MonitorError> {
         let request = wire::TakeWaysRequest {
             nonce: self.nonce(),
@@ -216,7 +178,7 @@ impl Monitor {
             |mut client| async move { client.take_ways(request).await },
         );
         match taken.await {
-            // One of an older release knows the direct way alone.
+            // Older monitors support only direct connections.
             Err(MonitorError::Refused { status, .. })
                 if status.code() == tonic::Code::Unimplemented =>
             {
@@ -226,10 +188,7 @@ impl Monitor {
         }
     }
 
-    /// Gives it a newer token, already claimed and confirmed.
-    ///
-    /// # Errors
-    /// See [`MonitorError`].
+    /// Switches to a newer fencing token, which must already be claimed and confirmed.
     pub async fn rekey(&self, token: Token) -> Result<(), MonitorError> {
         self.rekey_devices(token, None).await
     }
@@ -255,10 +214,7 @@ impl Monitor {
         .map(drop)
     }
 
-    /// Tells an incoming one which monitor will send; it lets in nobody else.
-    ///
-    /// # Errors
-    /// See [`MonitorError`].
+    /// Makes an incoming monitor accept only the source with this certificate fingerprint.
     pub async fn expect_source(
         &self,
         migration: MigrationId,
@@ -277,10 +233,7 @@ impl Monitor {
         .map(drop)
     }
 
-    /// Begins to send the machine.
-    ///
-    /// # Errors
-    /// See [`MonitorError`].
+    /// Starts sending the VM.
     pub async fn send_migration(
         &self,
         request: wire::SendMigrationRequest,
@@ -294,10 +247,7 @@ impl Monitor {
         .map(drop)
     }
 
-    /// Has it send no more than that; 0: as much as it can.
-    ///
-    /// # Errors
-    /// See [`MonitorError`].
+    /// Limits a migration's bandwidth; 0 removes the limit.
     pub async fn limit_migration(
         &self,
         migration: MigrationId,
@@ -316,10 +266,7 @@ impl Monitor {
         .map(drop)
     }
 
-    /// Ends the sending; `true` when it had said quiet.
-    ///
-    /// # Errors
-    /// See [`MonitorError`].
+    /// Stops sending. Returns whether the source had reported *quiet*, after which resuming requires a new token.
     pub async fn cancel_migration(
         &self,
         migration: MigrationId,
@@ -338,18 +285,12 @@ impl Monitor {
         .map(|reply| reply.said_quiet)
     }
 
-    /// Asks the guest to stop; the monitor says STOPPED when its disks are flushed.
-    ///
-    /// # Errors
-    /// See [`MonitorError`].
+    /// Asks the guest to stop. The monitor reports STOPPED once its disks are flushed.
     pub async fn stop(&self, token: Token, force: bool) -> Result<(), MonitorError> {
         self.stop_within(token, force, None).await
     }
 
     /// Like [`Monitor::stop`]. With a timeout the call returns at once, and the monitor waits that long for the guest.
-    ///
-    /// # Errors
-    /// See [`MonitorError`].
     pub async fn stop_within(
         &self,
         token: Token,
@@ -368,10 +309,7 @@ impl Monitor {
         .map(drop)
     }
 
-    /// One program that has its disks, speaking NBD.
-    ///
-    /// # Errors
-    /// What the monitor says.
+    /// Opens an NBD connection to the exported disks.
     pub async fn disks(
         &self,
         input: impl futures::Stream<Item = wire::DiskBytes> + Send + 'static,
@@ -380,10 +318,7 @@ impl Monitor {
         client.disks(input).await.map(tonic::Response::into_inner)
     }
 
-    /// One viewer of its screen, speaking RFB.
-    ///
-    /// # Errors
-    /// What the monitor says.
+    /// Opens an RFB connection to the screen.
     pub async fn screen(
         &self,
         input: impl futures::Stream<Item = wire::DiskBytes> + Send + 'static,
@@ -392,10 +327,7 @@ impl Monitor {
         client.screen(input).await.map(tonic::Response::into_inner)
     }
 
-    /// The serial console.
-    ///
-    /// # Errors
-    /// What the monitor says.
+    /// Attaches to the serial console.
     pub async fn console(
         &self,
         input: impl futures::Stream<Item = wire::ConsoleInput> + Send + 'static,
@@ -404,10 +336,7 @@ impl Monitor {
         client.console(input).await.map(tonic::Response::into_inner)
     }
 
-    /// How it stands now.
-    ///
-    /// # Errors
-    /// See [`MonitorError`].
+    /// Fetches the current status.
     pub async fn describe(&self) -> Result<wire::MonitorStatus, MonitorError> {
         self.call("report its status", CALL_TIMEOUT, |mut client| async move {
             client.describe(wire::DescribeRequest {}).await

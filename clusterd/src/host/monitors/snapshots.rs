@@ -16,17 +16,14 @@ use super::directory::socket;
 use super::monitor::CALL_TIMEOUT;
 use super::{Monitor, MonitorError};
 
-/// How long a snapshot may take in addition to the VM's freeze timeout.
+/// The time allowed for a snapshot, in addition to the VM's freeze timeout.
 const KEEP_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl Monitor {
-    /// Tells it what people want of its machine.
-    ///
-    /// # Errors
-    /// See [`MonitorError`].
+    /// Sends the VM's power requests and CD-ROM list.
     pub async fn tell_wishes(&self, wanted: &MachineWishes) -> Result<(), MonitorError> {
         for image in &wanted.cdroms {
-            // Of a CD that it does not get it says so itself, and does the rest.
+            // The monitor reports a missing CD itself, and applies the other changes.
             if let Err(error) = self.hand_over(&image.file.volume, &image.file.path).await {
                 tracing::warn!(%error, "cannot pass a CD image to the monitor");
             }
@@ -44,10 +41,7 @@ impl Monitor {
         told.await.map(drop)
     }
 
-    /// From one moment on its disks keep up these snapshots of `vm`, and no others; its guest hears of disks that have grown.
-    ///
-    /// # Errors
-    /// See [`MonitorError`].
+    /// Atomically sets the snapshots that the monitor maintains, and notifies the guest of grown disks.
     pub async fn keep_snapshots(
         &self,
         state: &ClusterState,
@@ -110,7 +104,7 @@ impl Monitor {
         kept.await.map(drop)
     }
 
-    /// A monitor opens what is on a server by itself, and nothing of this host.
+    /// Passes the descriptor of a local file, which the sandbox cannot open. Monitors open NFS files themselves.
     pub(crate) async fn hand_over(&self, volume: &str, file: &str) -> Result<(), MonitorError> {
         let refused = |why: String| MonitorError::Refused {
             vm: self.vm(),
@@ -144,7 +138,7 @@ impl Monitor {
             }
             let name = [IoSlice::new(name.as_bytes())];
             sendmsg(&connection, &name, &mut beside, SendFlags::NOSIGNAL)?;
-            // It hangs up when it has it.
+            // The monitor closes the connection once it has the descriptor.
             connection.set_read_timeout(Some(CALL_TIMEOUT))?;
             (&connection)
                 .read_exact(&mut [0])

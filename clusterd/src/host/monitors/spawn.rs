@@ -20,14 +20,13 @@ use crate::host::monitor_config::MachineFile;
 use crate::host::{confine, process};
 use crate::option_types::accel::Accel;
 
-/// How long a started monitor may take to describe itself: it reserves its memory first.
+/// A new monitor reserves its memory before it reports a status.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
-/// How often the control groups of an ended monitor are tried to be removed...
+/// The number of attempts to remove an exited monitor's control groups.
 const GROUP_TRIES: u32 = 20;
-/// ...and how long after one another.
 const GROUP_PAUSE: Duration = Duration::from_millis(100);
 
-/// How long a monitor's program may take to say what the processor can do.
+/// The timeout of a one-shot run of the monitor program.
 const FEATURES_TIMEOUT: Duration = Duration::from_secs(10);
 const STARTUP_PROBE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -44,8 +43,7 @@ pub(crate) enum HelperError {
     Json(#[from] serde_json::Error),
 }
 
-/// What guests of this host can be told that their processor can do, as their monitor's `program` says; unknown, where it does
-/// not say it.
+/// Detects the CPU features available to guests. They are unknown if the probe fails.
 pub async fn cpu_features(program: &Path) -> CpuFeatures {
     let answer = ask_at_startup(program, "--cpu-features").await;
     let answer = answer.map_err(|error| error.to_string()).and_then(|said| {
@@ -67,10 +65,7 @@ pub async fn migration_support(
     serde_json::from_str(&answer.ok()?).ok()
 }
 
-/// What this host has for machines on `qemu`, as their monitor's `program` says.
-///
-/// # Errors
-/// Why it runs none.
+/// Detects QEMU's capabilities. The error explains why this host cannot run QEMU VMs.
 pub async fn qemu_facts(
     program: &Path,
     qemu: &Path,
@@ -88,9 +83,6 @@ pub async fn qemu_facts(
 }
 
 /// Starts `qemu` with the hardware of each guest profile, and returns an error message for each one that fails.
-///
-/// # Errors
-/// When the probe itself cannot run.
 pub async fn qemu_probe(program: &Path, qemu: &Path, accel: Accel) -> Result<Vec<String>, String> {
     qemu_probe_with_cpu(program, qemu, accel, None)
         .await
@@ -151,11 +143,9 @@ async fn ask_within(
 }
 
 impl Monitors {
-    /// Starts a monitor in the folder `name` for the machine of `file`, confined as far as this host lets it,
-    /// and waits until it has described itself.
+    /// Starts a monitor in the directory `name`, with all available confinement, and waits for its first status.
     ///
-    /// # Errors
-    /// When it ends or does not answer in time; it is then ended.
+    /// A monitor that does not answer in time is killed.
     pub async fn spawn(
         &self,
         name: &str,
@@ -180,7 +170,7 @@ impl Monitors {
             .ok_or_else(|| failed("it exited immediately".to_owned()))?;
         self.serve_reserved_ports(&folder, within);
         let client = client(&folder);
-        // Asked of the child itself: a process has no command line for a moment after it began.
+        // Use the child's handle, because a new process briefly has no command line.
         let is_alive = || matches!(child.try_wait(), Ok(None));
         match first_status(&client, is_alive, within).await {
             Ok(status) => {
@@ -229,7 +219,7 @@ impl Monitors {
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log)
-            // Signals to this daemon's terminal are not for it; and it is not killed when dropped.
+            // Keep the terminal's signals away from the monitor. Dropping the child does not kill it either.
             .process_group(0);
         confine::in_own_pid_namespace(move |measure| {
             confinement.measures.push(measure);
@@ -237,10 +227,10 @@ impl Monitors {
             private_file(&config_path, |options| options.write(true).truncate(true))?
                 .write_all(&contents)?;
             let child = command.spawn()?;
-            // Before it has read its machine file; what it took until then counts where this daemon does.
+            // Join the groups early: earlier allocations are charged to the daemon's group.
             if let Some(pid) = child.id()
                 && let Err(error) = groups.join(&name, pid).and_then(|()| {
-                    // It may have been quicker, and have started its QEMU outside.
+                    // The monitor may already have started QEMU.
                     process::children(pid).into_iter().try_for_each(|child| groups.join(&name, child))
                 })
             {
@@ -251,7 +241,7 @@ impl Monitors {
         .await
     }
 
-    /// Removes the control groups of an ended monitor: soon, for what ends is still in them for a moment.
+    /// Removes an exited monitor's control groups, with retries because dying processes remain in them briefly.
     pub(super) fn remove_groups(&self, name: String) {
         let groups = self.inner.confiner.groups.clone();
         if groups.remove(&name) {
@@ -283,7 +273,7 @@ pub(super) enum NoStatus {
     },
 }
 
-/// How it describes itself for the first time, once it does.
+/// Polls a monitor until it reports a status, exits or times out.
 pub(super) async fn first_status(
     client: &MonitorClient<Channel>,
     mut is_alive: impl FnMut() -> bool,

@@ -19,9 +19,9 @@ use crate::host::process;
 
 /// A monitor may take this long to end by itself before it is killed.
 const QUIT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Without an answer a watch is tried again after this pause.
+/// The delay before a broken watch is reopened.
 const WATCH_PAUSE: Duration = Duration::from_millis(50);
-/// A watched monitor says something every second; silence for longer is a broken connection.
+/// Monitors report every second, so this much silence means a broken connection.
 const WATCH_SILENCE: Duration = Duration::from_secs(5);
 
 impl Monitors {
@@ -45,7 +45,7 @@ impl Monitors {
         client: MonitorClient<Channel>,
     ) {
         process::reset_oom_score(pid);
-        // In a PID namespace of its own it calls itself 1.
+        // Inside its PID namespace, the monitor is process 1.
         status.pid = pid;
         let monitor = Monitor {
             incoming: incoming_of(&folder),
@@ -60,7 +60,7 @@ impl Monitors {
         });
         let monitors = self.clone();
         let mut watches = self.watches();
-        // Those that ended take no room.
+        // Reap finished tasks.
         while watches.try_join_next().is_some() {}
         watches.spawn(async move {
             while !monitor.is_gone() {
@@ -77,12 +77,12 @@ impl Monitors {
         self.inner.watches.locked()
     }
 
-    /// Watches no monitor any more: this life of the daemon ends, the monitors go on.
+    /// Stops watching the monitors, which keep running after the daemon exits.
     pub fn let_go(&self) {
         self.watches().abort_all();
     }
 
-    /// Takes in what a monitor says until its stream ends or is silent for too long.
+    /// Stores a monitor's status updates until the stream ends or times out.
     async fn follow(&self, monitor: &Monitor) {
         let mut client = monitor.client.clone();
         let asked = tokio::time::timeout(CALL_TIMEOUT, client.watch(wire::WatchRequest {})).await;
@@ -118,8 +118,7 @@ impl Monitors {
         true
     }
 
-    /// Asks a monitor how it stands and enters the answer, so that what is decided next sees the effect
-    /// of what was just done.
+    /// Fetches and stores a monitor's status, so that the next decision sees the effect of the last call.
     pub async fn refresh(&self, nonce: u64) {
         let Ok(monitor) = self.get(nonce) else { return };
         match monitor.describe().await {
@@ -143,7 +142,7 @@ impl Monitors {
         }
     }
 
-    /// Ends every monitor, and says how many there were; one that does not end is told of in the log.
+    /// Stops all monitors and returns their number. Failures are only logged.
     pub async fn end_all(&self, why: &str) -> usize {
         let table = self.table().borrow().clone();
         for nonce in table.keys() {
@@ -154,7 +153,7 @@ impl Monitors {
         table.len()
     }
 
-    /// Ends a monitor: asks it to quit, kills it when it does not, and waits until it is gone.
+    /// Asks a monitor to quit, kills it if necessary, and waits until it has exited.
     ///
     /// # Errors
     /// [`MonitorError::Immortal`]; a monitor that is gone already is no error.

@@ -1,4 +1,8 @@
-//! Tracks the broker's writes to shared directories, which the watchdog guards like those of a VM.
+//! Tracks the storage broker's writes to shared directories, which the watchdog guards like those of a VM.
+//!
+//! Snapshot reverts and merges write there without a monitor. The agent registers each call and waits until it is
+//! *guarded*, meaning that the watchdog is armed and has been fed. The safety check forgets the writes only after the
+//! broker is idle, so the host is reset if they continue without a lease.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

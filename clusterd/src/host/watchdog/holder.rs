@@ -35,7 +35,6 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 /// Requests and replies are one short line.
 const MESSAGE_BYTES_MAX: u64 = 4_096;
 
-/// What the daemon asks of the holder.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Request {
@@ -205,7 +204,7 @@ mod tests {
     const SECOND: u64 = 1_000_000_000;
 
     #[test]
-    fn the_device_is_fed_only_until_the_deadline_of_the_last_safety_check() {
+    fn feeding_ends_at_the_safety_deadline() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let written = || std::fs::read(&file).unwrap();
         let mut holder = Holder {

@@ -1,4 +1,4 @@
-//! What a Raft group does when links are cut, leaders die under load, and stores are lost or damaged.
+//! Tests a Raft group with cut links, leader crashes under load, and lost or damaged stores.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use super::support::{Cluster, Notes, PATIENCE, Settings, eventually, set};
 use clusterd::raft::{self, ProposeError, StartError, StoreError};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_minority_refuses_proposals_and_reads_and_follows_again_when_healed() {
+async fn minority_refuses_requests_until_healed() {
     let cluster = Cluster::start(3, Settings::default()).await;
     let old = cluster.leader().await;
     old.propose(&set(0)).await.unwrap();
@@ -24,7 +24,7 @@ async fn a_minority_refuses_proposals_and_reads_and_follows_again_when_healed() 
     })
     .await;
     new.propose(&set(1)).await.unwrap();
-    // The old leader may still believe in itself; it can neither prove it nor commit anything.
+    // The old leader may not know that it is deposed, but can neither confirm nor commit.
     assert!(old.confirm_leadership().await.is_err());
     let refused = old.propose(&set(2)).await.unwrap_err();
     assert!(
@@ -47,7 +47,7 @@ async fn a_minority_refuses_proposals_and_reads_and_follows_again_when_healed() 
             .then_some(())
     })
     .await;
-    // What it refused may have been in its log; nobody else's, so it is nowhere.
+    // The refused entry reached only the old leader's log, and is discarded.
     let state = cluster.settle().await;
     assert_eq!(state.history, [0, 1]);
 }
@@ -65,7 +65,7 @@ async fn a_follower_that_comes_back_does_not_depose_the_leader() {
         .find(|id| *id != leader.node())
         .unwrap();
     cluster.cut_off(away.0);
-    // Alone, it asks for votes again and again; only asking beforehand (pre-vote) keeps its term.
+    // Only pre-voting keeps an isolated node's repeated elections from raising its term.
     let node = cluster.node(away.0).handle().clone();
     let mut leadership = node.leadership();
     for request in 1..=60 {
@@ -157,7 +157,7 @@ async fn proposals_are_done_once_while_leaders_die_under_them() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_log_is_gone_or_another_nodes_or_was_never_made_does_not_start() {
+async fn missing_or_foreign_log_prevents_start() {
     let mut cluster = Cluster::start(3, Settings::default()).await;
     cluster.leader().await.propose(&set(0)).await.unwrap();
     cluster.stop(3).await;
@@ -175,7 +175,7 @@ async fn a_node_whose_log_is_gone_or_another_nodes_or_was_never_made_does_not_st
     );
 
     std::fs::remove_dir_all(options.dir.join("log")).unwrap();
-    // Even if it may make one: it once voted with the one that is gone.
+    // Even with `create`, because the node has voted with the lost log.
     let refused = raft::start::<Notes>(options.clone(), dialer.clone())
         .await
         .unwrap_err();
@@ -192,12 +192,12 @@ async fn a_node_whose_log_is_gone_or_another_nodes_or_was_never_made_does_not_st
         matches!(refused, StartError::Store(StoreError::Missing { .. })),
         "{refused:?}"
     );
-    // The others go on.
+    // The other nodes continue.
     cluster.leader().await.propose(&set(1)).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_snapshot_is_damaged_and_log_cut_does_not_start() {
+async fn damaged_snapshot_prevents_start() {
     let mut cluster = Cluster::start(
         1,
         Settings {

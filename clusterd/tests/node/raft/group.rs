@@ -1,4 +1,4 @@
-//! A Raft group agrees, whoever leads, dies, comes back, joins or leaves.
+//! Tests that a Raft group agrees across leader changes, crashes and membership changes.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use super::support::{Cluster, Notes, PATIENCE, Set, Settings, eventually, set};
 use cluster_model::NodeId;
 use clusterd::raft::{Machine, MembershipError, ProposeError};
 
-/// Terms that a dead leader may cost: with timeouts drawn anew each time, a third meeting in a row is rare.
+/// The terms that replacing a leader may take. With random timeouts, three split votes in a row are rare.
 const ELECTIONS_MAX: u64 = 3;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -36,7 +36,7 @@ async fn three_nodes_apply_the_same_commands_in_the_same_order() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_has_an_answer_finds_its_effect_in_the_state() {
+async fn reply_implies_the_entry_is_applied() {
     let cluster = Cluster::start(1, Settings::default()).await;
     let leader = cluster.leader().await;
     for request in 0..50 {
@@ -48,7 +48,7 @@ async fn who_has_an_answer_finds_its_effect_in_the_state() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_dead_leader_is_replaced_and_no_acknowledged_commit_is_lost() {
+async fn leader_crash_loses_no_commit() {
     let mut cluster = Cluster::start(3, Settings::default()).await;
     let leader = cluster.leader().await;
     for request in 0..20 {
@@ -61,7 +61,7 @@ async fn a_dead_leader_is_replaced_and_no_acknowledged_commit_is_lost() {
     let next = cluster.leader().await;
     assert_ne!(next.node().0, dead);
     let now = next.metrics().leadership;
-    // Two survivors may meet in one election; where they go on meeting, nobody leads for long.
+    // A split vote is acceptable, but a series of them would leave the group without a leader.
     assert!(
         now.term > term && now.term <= term + ELECTIONS_MAX,
         "from term {term} to {}",
@@ -74,9 +74,9 @@ async fn a_dead_leader_is_replaced_and_no_acknowledged_commit_is_lost() {
     assert_eq!(cluster.settle().await.history, (0..=20).collect::<Vec<_>>());
 }
 
-/// Clients propose through every node; at a moment of no node's choosing all of them die.
+/// All nodes crash at an arbitrary moment while clients propose through each of them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_acknowledged_survives_the_death_of_all_nodes_at_once() {
+async fn commits_survive_a_crash_of_all_nodes() {
     let mut cluster = Cluster::start(
         3,
         Settings {
@@ -171,7 +171,7 @@ async fn commits_survive_a_restart_of_all_nodes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_that_is_too_far_behind_catches_up_by_snapshot() {
+async fn lagging_follower_gets_a_snapshot() {
     let mut cluster = Cluster::start(
         3,
         Settings {
@@ -193,7 +193,7 @@ async fn a_follower_that_is_too_far_behind_catches_up_by_snapshot() {
     for request in 1..=300 {
         leader.propose(&set(request)).await.unwrap();
     }
-    // Its next entry is no longer in the leader's log.
+    // Wait until the leader has purged the follower's next entry.
     eventually("the leader purges", || async {
         leader.metrics().purged.filter(|purged| *purged > had)
     })
@@ -209,7 +209,7 @@ async fn a_follower_that_is_too_far_behind_catches_up_by_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_and_the_entries_after_it_give_what_a_full_replay_gives() {
+async fn snapshot_plus_log_equals_full_replay() {
     let mut cluster = Cluster::start(
         1,
         Settings {
@@ -221,7 +221,7 @@ async fn a_snapshot_and_the_entries_after_it_give_what_a_full_replay_gives() {
     let leader = cluster.leader().await;
     let mut replayed = Notes::default();
     for request in 0..150 {
-        // Some come twice: the second must change nothing.
+        // Duplicate requests must change nothing.
         let command = set(request / 2 * 2);
         let applied = leader.propose(&command).await.unwrap();
         replayed.apply(applied.index, &command);
@@ -251,7 +251,7 @@ async fn nodes_join_and_leave() {
     leader.propose(&set(10)).await.unwrap();
     assert_eq!(cluster.settle().await.history.len(), 11);
     assert_eq!(leader.metrics().members.len(), 4);
-    // Asked again: nothing changes, nothing fails.
+    // Membership changes are idempotent.
     cluster.join(4).await;
 
     leader.remove(NodeId(4)).await.unwrap();
@@ -263,7 +263,7 @@ async fn nodes_join_and_leave() {
     );
     let term = status.leadership.term;
     leader.propose(&set(11)).await.unwrap();
-    // The one removed learns nothing more, and disturbs nobody.
+    // The removed node receives no entries and causes no election.
     let removed = cluster.node(4).handle().clone();
     assert!(matches!(
         removed.propose(&set(12)).await,
@@ -290,7 +290,7 @@ async fn a_learner_has_the_log_and_no_vote() {
     // The leader alone is the quorum.
     cluster.stop(2).await;
     leader.propose(&set(1)).await.unwrap();
-    // A number belongs to one address.
+    // A node ID cannot be added with a second address.
     assert!(
         leader
             .add_learner(NodeId(2), "n2", "127.0.0.1:1")
@@ -316,7 +316,7 @@ async fn leadership_is_handed_over_on_request() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_leader_decided_is_not_written_in_another_term_even_if_it_leads_again() {
+async fn proposal_is_bound_to_its_term() {
     let cluster = Cluster::start(3, Settings::default()).await;
     let leader = cluster.leader().await;
     let term = leader.leadership().borrow().term;
@@ -404,7 +404,7 @@ async fn every_node_takes_the_same_digest_at_the_same_entry() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wait_for_an_entry_that_does_not_come_ends() {
+async fn wait_for_a_missing_entry_times_out() {
     let cluster = Cluster::start(1, Settings::default()).await;
     let leader = cluster.leader().await;
     assert!(

@@ -31,10 +31,10 @@ use tokio::task::JoinHandle;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
-/// Bound of every wait: an election takes a second at most, a loaded machine many.
+/// The timeout of every wait. An election takes up to a second, and much longer on a loaded host.
 pub const PATIENCE: Duration = Duration::from_secs(30);
 
-/// A map that does each request once and remembers the order of everything.
+/// A map that applies each request once and records their order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Notes {
     pub values: BTreeMap<String, String>,
@@ -177,7 +177,7 @@ struct Running {
     _tasks: Tasks,
 }
 
-/// Where a node's tasks run; dropping it drops them where they are.
+/// A node's runtime. Dropping it cancels all its tasks.
 struct Tasks(Option<Runtime>);
 
 impl Tasks {
@@ -199,7 +199,7 @@ impl Tasks {
 
 impl Drop for Tasks {
     fn drop(&mut self) {
-        // Waits for nothing: a runtime may not be waited for by a task of another.
+        // A task of another runtime must not block on the shutdown.
         if let Some(runtime) = self.0.take() {
             runtime.shutdown_background();
         }
@@ -249,8 +249,7 @@ impl Default for Settings {
 impl Cluster {
     /// Nodes 1 to `count`, all voters, node 1 leading.
     pub async fn start(count: u64, settings: Settings) -> Cluster {
-        // In memory: a group with timeouts of half a second elects nobody while the disk below is busy for seconds, and
-        // these tests are about what nodes agree upon.
+        // Use tmpfs, because a disk that stalls for seconds prevents elections with half-second timeouts.
         let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
         let dir = dir.expect("a temporary directory");
         let net = [
@@ -312,7 +311,7 @@ impl Cluster {
         self.run(id, listener, true).await;
     }
 
-    /// Lets a node in as a voter.
+    /// Adds a node as a voter.
     pub async fn join(&self, id: u64) {
         let leader = self.leader().await;
         let address = self.node(id).address.to_string();
@@ -354,7 +353,7 @@ impl Cluster {
                 let _ = stopped.await;
             };
             let listener = TcpListener::from_std(listener).expect("on this runtime");
-            // These tests are about the log; who may speak is looked at elsewhere.
+            // Authorization is tested elsewhere.
             let judge: Authorizer = Arc::new(|_, _| Ok(()));
             net::serve(listener, &tls_listener, judge, routes.routes(), stopped)
                 .await
@@ -382,16 +381,16 @@ impl Cluster {
         &self.nodes[&id]
     }
 
-    /// A node dies where it stands: nothing is finished, flushed or said, and its tasks are gone. The store is
-    /// locked for as long as the test holds a handle of this node.
+    /// Crashes a node without flushing or announcing anything. Its store stays locked while the test holds one of its
+    /// handles.
     pub fn crash(&mut self, id: u64) {
         let node = self.nodes.get_mut(&id).expect("the node");
         drop(node.running.take().expect("it runs"));
-        // The old one's connections were served by tasks that are gone.
+        // The old dialer's connections depended on the cancelled tasks.
         node.dialer = Dialer::new(node.address.ip(), node.keeper.clone());
     }
 
-    /// Stops a node in good order: its server, its log, its store.
+    /// Shuts down a node's server, log and store gracefully.
     pub async fn stop(&mut self, id: u64) {
         let running = self
             .nodes
@@ -488,7 +487,7 @@ impl Cluster {
     }
 }
 
-/// Asks again and again until there is an answer.
+/// Polls until there is a result.
 pub async fn eventually<T, F>(what: &str, mut ask: impl FnMut() -> F) -> T
 where
     F: Future<Output = Option<T>>,

@@ -18,10 +18,10 @@ const LOG_TARGET: &str = "clusterd::admin::volumes::maintenance";
 const MEASURE_INTERVAL: Duration = Duration::from_millis(250);
 const DEFINITION_INTERVAL: Duration = Duration::from_millis(500);
 const RETRY: Duration = Duration::from_secs(5);
-/// How often definitions are read again, in case a former writer's last write arrived late.
+/// Definitions are reread periodically, in case a former writer's last write arrived late.
 const REREAD: Duration = Duration::from_secs(600);
 
-/// Has the log adopt the real file sizes of each unmeasured volume that this node reaches.
+/// Records the real file sizes of each unmeasured volume that this node reaches.
 pub async fn measure(node: NodeHandle) {
     loop {
         tokio::time::sleep(MEASURE_INTERVAL).await;
@@ -53,11 +53,11 @@ async fn measure_volume(member: &Member, state: &ClusterState, volume: &Volume) 
     tracing::debug!(target: LOG_TARGET, volume = %volume.name, error, "cannot measure the volume's files yet");
 }
 
-/// What this node knows of the definitions on one volume.
+/// A cache of the definitions on one volume.
 struct Mirror {
     /// `None` until they have been read.
     stored: Option<Definitions>,
-    /// The state that they reflect.
+    /// The state that the stored definitions reflect.
     applied: Option<LogIndex>,
     since: Instant,
     retry_at: Instant,

@@ -1,4 +1,4 @@
-//! Machines on nodes: real monitors, a real broker, the embedded NFS server.
+//! Tests VMs with real monitors, a real broker and the embedded NFS server.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -122,7 +122,7 @@ impl Scene {
         }
     }
 
-    /// Why `to` does not let in what `from` announces for that migration.
+    /// Returns the refusal of `to` when `from` asks it to prepare this migration.
     async fn ask_to_prepare(&self, from: NodeId, to: NodeId, id: MigrationId) -> String {
         let member = self.rig.handle(self.number_of(from)).member().unwrap();
         let address = member.state().nodes[&to].address.clone();
@@ -138,7 +138,7 @@ impl Scene {
         reply.refused
     }
 
-    /// The node that owns a machine, once the log says that it runs.
+    /// Waits until the log shows the VM as running, and returns its owner.
     async fn running_on(&self, vm: VmId, from: usize) -> NodeId {
         self.rig
             .until(from, "the machine runs", |state| {
@@ -164,7 +164,7 @@ impl Scene {
         Some((*handle.monitor_of(vm)?.status).clone())
     }
 
-    /// The guest works, and found nothing wrong.
+    /// Checks that the guest makes progress and has found no errors.
     async fn works(&self, node: NodeId, vm: VmId) -> proto::monitor::GuestReport {
         let report = || {
             self.status(node, vm)
@@ -258,8 +258,8 @@ async fn an_owner_does_not_forward_requests_to_itself() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_machine_starts_moves_live_and_stops() {
-    let scene = scene!("a_machine_starts_moves_live_and_stops", 3);
+async fn vm_starts_migrates_and_stops() {
+    let scene = scene!("vm_starts_migrates_and_stops", 3);
     let vm = scene.create("vm-a").await;
     let source = scene.running_on(vm, 1).await;
     scene.works(source, vm).await;
@@ -326,11 +326,8 @@ async fn a_machine_starts_moves_live_and_stops() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_check_of_a_confined_monitor_agrees_with_the_kernel_and_its_groups_go_with_it() {
-    let scene = scene!(
-        "a_check_of_a_confined_monitor_agrees_with_the_kernel_and_its_groups_go_with_it",
-        1
-    );
+async fn monitor_is_confined_and_cleaned_up() {
+    let scene = scene!("monitor_is_confined_and_cleaned_up", 1);
     let vm = scene.create("vm-a").await;
     let node = scene.running_on(vm, 1).await;
     scene.works(node, vm).await;
@@ -402,11 +399,8 @@ async fn a_check_of_a_confined_monitor_agrees_with_the_kernel_and_its_groups_go_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_crash_of_clusterd_touches_no_guest_when_it_comes_back_in_time() {
-    let mut scene = scene!(
-        "a_crash_of_clusterd_touches_no_guest_when_it_comes_back_in_time",
-        1
-    );
+async fn brief_daemon_crash_spares_guests() {
+    let mut scene = scene!("brief_daemon_crash_spares_guests", 1);
     let vm = scene.create("vm-a").await;
     let node = scene.running_on(vm, 1).await;
     scene.works(node, vm).await;
@@ -438,14 +432,14 @@ async fn a_crash_of_clusterd_touches_no_guest_when_it_comes_back_in_time() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_planned_stop_longer_than_the_lease_touches_no_guest() {
-    let mut scene = scene!("a_planned_stop_longer_than_the_lease_touches_no_guest", 1);
+async fn long_planned_stop_spares_guests() {
+    let mut scene = scene!("long_planned_stop_spares_guests", 1);
     let vm = scene.create("vm-a").await;
     let node = scene.running_on(vm, 1).await;
     scene.works(node, vm).await;
     let monitor = scene.rig.handle(1).monitor_of(vm).unwrap();
     scene.rig.take(1).stop().await;
-    // Longer than freeze and lost together; what passes here is the subject.
+    // The test needs real time to pass: the freeze and loss timeouts together.
     let settings = Settings::fast();
     let away = Duration::from_millis(u64::from(settings.freeze_ms + settings.lost_ms));
     let until = tokio::time::Instant::now() + away;
@@ -465,24 +459,21 @@ async fn a_planned_stop_longer_than_the_lease_touches_no_guest() {
         (after.nonce, after.token),
         (monitor.nonce(), monitor.token().0)
     );
-    // A monitor that freezes in this time stands from its deadline to the daemon's return.
+    // A frozen guest would pause from its deadline until the daemon returns.
     let standstill = away - Duration::from_millis(u64::from(settings.freeze_ms));
     let gap = Duration::from_nanos(after.guest.unwrap().longest_gap_ns);
     assert!(gap < standstill / 4, "the guest stood still for {gap:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_machine_of_a_node_that_is_away_too_long_freezes_and_thaws_in_place() {
-    let mut scene = scene!(
-        "a_machine_of_a_node_that_is_away_too_long_freezes_and_thaws_in_place",
-        1
-    );
+async fn vm_freezes_and_thaws_in_place() {
+    let mut scene = scene!("vm_freezes_and_thaws_in_place", 1);
     let vm = scene.create("vm-a").await;
     let node = scene.running_on(vm, 1).await;
     scene.works(node, vm).await;
     let monitor = scene.rig.handle(1).monitor_of(vm).unwrap();
     scene.rig.take(1).crash().await;
-    // The monitor freezes by itself: nobody is there to tell it.
+    // The monitor must freeze without its daemon.
     let frozen = async {
         while monitor.describe().await.unwrap().phase() != Phase::Frozen {
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -505,11 +496,8 @@ async fn a_machine_of_a_node_that_is_away_too_long_freezes_and_thaws_in_place() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_machine_of_a_lost_node_is_restarted_elsewhere_and_its_old_monitor_ended() {
-    let mut scene = scene!(
-        "a_machine_of_a_lost_node_is_restarted_elsewhere_and_its_old_monitor_ended",
-        3
-    );
+async fn failover_stops_the_old_monitor() {
+    let mut scene = scene!("failover_stops_the_old_monitor", 3);
     let vm = scene.create("vm-a").await;
     let lost = scene.running_on(vm, 1).await;
     scene.works(lost, vm).await;
@@ -530,7 +518,7 @@ async fn a_machine_of_a_lost_node_is_restarted_elsewhere_and_its_old_monitor_end
         .owner
         .unwrap();
     let guest = scene.works(node, vm).await;
-    // The old monitor writes on until it freezes: what it promised meanwhile counts as well.
+    // The old monitor writes until it freezes, and those acknowledged writes count too.
     let text = std::fs::read_to_string(scene.witness("vm-a")).unwrap();
     let boots = boots(&text);
     let [(_, 0), .., (found, promised)] = boots[..] else {
@@ -546,7 +534,7 @@ async fn a_machine_of_a_lost_node_is_restarted_elsewhere_and_its_old_monitor_end
     scene.works(node, vm).await;
 }
 
-/// What each boot found on its disk, with the highest number that was flushed before it, as a witness file says.
+/// Parses a witness file into the number that each boot found on disk, and the highest number flushed before that boot.
 fn boots(witness: &str) -> Vec<(u64, u64)> {
     let mut promised = 0;
     let mut boots = Vec::new();
@@ -566,7 +554,7 @@ fn boots(witness: &str) -> Vec<(u64, u64)> {
 }
 
 #[test]
-fn a_witness_is_read_by_its_numbers_and_not_by_its_lives() {
+fn witness_is_read_by_sequence_number() {
     let text = "found 0 life 1\nflushed 90 life 1\nflushed 100 life 1\nfound 100 life 2\nflushed 7 life 2\n";
     assert_eq!(boots(text), [(0, 0), (100, 100)]);
 }
