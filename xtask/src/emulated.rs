@@ -94,7 +94,7 @@ fn part(name: &str) -> anyhow::Result<Vec<Trial>> {
             some("cluster::lifecycle", &["short_isolation"], 6),
             some("cluster::lifecycle", &["dead_leader", "dead_follower"], 14),
             some("cluster::absence", &["second_copy"], 8),
-            some("node", &["machines::"], 9),
+            some("node", &["vms::"], 9),
         ],
         "isolation" => vec![
             all("cluster::isolation", 24),
