@@ -7,7 +7,7 @@ use crate::builtin::boot::BootError;
 use crate::builtin::devices::selfcheck::witness::WitnessError;
 use crate::builtin::kvm::error::KvmError;
 use crate::builtin::machine::AssembleError;
-use crate::qemu::child::StartError;
+use crate::qemu_process::StartError;
 use crate::run_log::RunLogError;
 use crate::spec::SpecError;
 use crate::tap::TapError;

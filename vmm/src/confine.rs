@@ -29,10 +29,6 @@ pub use rdma_devices::RdmaDevices;
 pub(crate) use syscalls::TUNSETCARRIER;
 pub use syscalls::ThreadKind;
 
-// Former name, kept for compatibility.
-#[doc(hidden)]
-pub use self::rdma_devices::RdmaDevices as Cards;
-
 /// The measure that filters system calls.
 const SECCOMP: &str = "seccomp";
 
@@ -66,7 +62,7 @@ pub fn close_inherited() {
     privileges::close_from(3);
 }
 
-/// Gives up everything that is not needed from here on, but for the way to `cards` and the right to stop `child`, its hypervisor.
+/// Gives up everything that is not needed from here on, but for the way to `rdma` and the right to stop `child`, its hypervisor.
 /// `folder` is the monitor's own; called while there is one thread.
 /// Answers the measures, those that were taken before it included.
 ///
@@ -75,20 +71,20 @@ pub fn close_inherited() {
 pub fn enter(
     spec: &ValidatedSpec,
     folder: &Path,
-    cards: &RdmaDevices,
+    rdma: &RdmaDevices,
     child: Option<u32>,
 ) -> Result<Vec<Measure>, ConfineError> {
     let asked = &spec.file().confinement;
     let mut measures = asked.measures.clone();
     let privileged = nix::unistd::geteuid().is_root();
     bound_resources();
-    if !cards.is_empty()
+    if !rdma.is_empty()
         && let Err(error) = setrlimit(Resource::RLIMIT_MEMLOCK, LOCKED_MAX, LOCKED_MAX)
     {
         tracing::debug!(%error, "cannot raise the locked-memory limit for RDMA");
     }
     measures.push(if privileged {
-        measure("mounts", root::empty(folder, cards.files()), |()| {
+        measure("mounts", root::empty(folder, rdma.files()), |()| {
             "private empty root; private IPC and host name namespaces".into()
         })
     } else {
@@ -99,11 +95,11 @@ pub fn enter(
     measures.push(holds("capabilities", "none, and none can be gained"));
     measures.push(measure(
         "landlock",
-        files::restrict(privileged, child.is_some(), cards.files()),
+        files::restrict(privileged, child.is_some(), rdma.files()),
         std::convert::identity,
     ));
     let names = needs_names(spec);
-    let filtered = syscalls::enter_process(names, !cards.is_empty(), child);
+    let filtered = syscalls::enter_process(names, !rdma.is_empty(), child);
     measures.push(match &filtered {
         Ok(()) => holds(
             "network",
@@ -139,7 +135,7 @@ fn become_user(uid: Option<u32>) -> Result<Measure, ConfineError> {
 static WIDE_THREAD: OnceLock<String> = OnceLock::new();
 
 /// Narrows what the calling thread may ask of the kernel, where its process is confined; only its end undoes it.
-/// Where that fails, [`as_they_hold`] tells.
+/// Where that fails, [`current_measures`] tells.
 pub fn narrow(kind: ThreadKind) {
     if let Err(error) = syscalls::enter_thread(kind) {
         tracing::warn!(?kind, %error, "cannot install a thread's seccomp filter");
@@ -149,8 +145,14 @@ pub fn narrow(kind: ThreadKind) {
 }
 
 /// The measures that [`enter`] answered, as its threads have kept them since.
-pub fn as_they_hold(measures: &[Measure]) -> Vec<Measure> {
+pub(crate) fn current_measures(measures: &[Measure]) -> Vec<Measure> {
     with_threads(measures, WIDE_THREAD.get().map(String::as_str))
+}
+
+/// The released name of `current_measures`.
+#[doc(hidden)]
+pub fn as_they_hold(measures: &[Measure]) -> Vec<Measure> {
+    current_measures(measures)
 }
 
 fn with_threads(measures: &[Measure], wide_thread: Option<&str>) -> Vec<Measure> {
@@ -222,6 +224,10 @@ fn measure<T, E: std::fmt::Display>(
         },
     }
 }
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use self::rdma_devices::RdmaDevices as Cards;
 
 #[cfg(test)]
 mod tests {

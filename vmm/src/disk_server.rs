@@ -6,13 +6,14 @@ mod write_queue;
 
 use std::ops::Range;
 use std::os::unix::net::UnixStream;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use cluster_model::ids::Token;
 use futures::future::try_join_all;
+use host_util::lock::MutexExt;
 use monitor_core::hypervisor::{Disk, DrainError, RekeyError, WatchedDisk};
 use nbd::Export;
 use nix::sys::socket::setsockopt;
@@ -21,11 +22,7 @@ use storage_disk::disk::{DiskError, DiskStatistics, DiskStatus, Drained, Extent}
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock, RwLockReadGuard, watch};
 
 use self::write_queue::WriteQueue;
-use crate::qemu::nvram::Nvram;
-
-// Former name, kept for compatibility.
-#[doc(hidden)]
-pub use self::RequestGate as Asking;
+use crate::nvram::Nvram;
 
 /// The send buffer of each end of a disk's connection. With the default, a 1 MiB request takes five wakeups.
 const SOCKET_BUFFER_BYTES: usize = 2 << 20;
@@ -47,19 +44,19 @@ pub fn socket_pair() -> std::io::Result<(UnixStream, UnixStream)> {
 /// Admits or blocks the requests of NBD clients, and tracks those in flight.
 #[derive(Debug)]
 pub struct RequestGate {
-    may: watch::Sender<bool>,
+    open: watch::Sender<bool>,
     /// Read by each request until it has its answer.
     requests: Arc<RwLock<()>>,
     /// Keeps new ones out from when the disks drain until they are let go again.
-    shut: Mutex<Option<OwnedRwLockWriteGuard<()>>>,
+    drain_guard: Mutex<Option<OwnedRwLockWriteGuard<()>>>,
 }
 
 impl Default for RequestGate {
     fn default() -> RequestGate {
         RequestGate {
-            may: watch::Sender::new(false),
+            open: watch::Sender::new(false),
             requests: Arc::default(),
-            shut: Mutex::default(),
+            drain_guard: Mutex::default(),
         }
     }
 }
@@ -67,28 +64,28 @@ impl Default for RequestGate {
 impl RequestGate {
     /// Lets requests through.
     pub fn allow(&self) {
-        self.keep_shut(None);
-        self.may.send_replace(true);
+        self.set_drain_guard(None);
+        self.open.send_replace(true);
     }
 
     /// New requests wait.
     pub fn forbid(&self) {
-        self.may.send_replace(false);
+        self.open.send_replace(false);
     }
 
     /// Whether the machine may have effects, now and at each change.
     pub fn watch(&self) -> watch::Receiver<bool> {
-        self.may.subscribe()
+        self.open.subscribe()
     }
 
     /// Waits until requests may be made; they may while what this answers with is there.
     pub async fn admitted(&self) -> RwLockReadGuard<'_, ()> {
-        let mut may = self.may.subscribe();
+        let mut open = self.open.subscribe();
         loop {
             // Its sender is this one's.
-            let _ = may.wait_for(|may| *may).await;
+            let _ = open.wait_for(|open| *open).await;
             let admitted = self.requests.read().await;
-            if *self.may.borrow() {
+            if *self.open.borrow() {
                 return admitted;
             }
         }
@@ -96,11 +93,11 @@ impl RequestGate {
 
     /// Like [`RequestGate::admitted`], for a request that outlives its caller.
     async fn admitted_owned(&self) -> OwnedRwLockReadGuard<()> {
-        let mut may = self.may.subscribe();
+        let mut open = self.open.subscribe();
         loop {
-            let _ = may.wait_for(|may| *may).await;
+            let _ = open.wait_for(|open| *open).await;
             let admitted = self.requests.clone().read_owned().await;
-            if *self.may.borrow() {
+            if *self.open.borrow() {
                 return admitted;
             }
         }
@@ -111,8 +108,8 @@ impl RequestGate {
         self.requests.try_write().is_ok()
     }
 
-    fn keep_shut(&self, shut: Option<OwnedRwLockWriteGuard<()>>) {
-        *self.shut.lock().unwrap_or_else(PoisonError::into_inner) = shut;
+    fn set_drain_guard(&self, drain_guard: Option<OwnedRwLockWriteGuard<()>>) {
+        *self.drain_guard.locked() = drain_guard;
     }
 
     /// Waits until every request has its answer and all disks are quiet, and keeps new ones out until [`RequestGate::allow`].
@@ -126,9 +123,9 @@ impl RequestGate {
     ) -> Result<(), DrainError> {
         let all = async {
             // They may be drained a second time without having been let go.
-            self.keep_shut(None);
-            let shut = self.requests.clone().write_owned().await;
-            self.keep_shut(Some(shut));
+            self.set_drain_guard(None);
+            let drain_guard = self.requests.clone().write_owned().await;
+            self.set_drain_guard(Some(drain_guard));
             try_join_all(disks.iter().map(|disk| disk.drain(timeout))).await
         };
         let drained = tokio::time::timeout(timeout, all).await;
@@ -140,14 +137,14 @@ impl RequestGate {
 /// The disks as exports, each called after its number. A flush of one covers `nvram` too.
 pub fn exports(
     disks: &[Arc<WatchedDisk>],
-    asking: &Arc<RequestGate>,
+    gate: &Arc<RequestGate>,
     nvram: Option<&Arc<Nvram>>,
 ) -> Arc<[Export]> {
     let exports = disks.iter().enumerate().map(|(number, disk)| Export {
         name: number.to_string(),
         disk: Arc::new(ServedDisk {
             disk: disk.clone(),
-            asking: asking.clone(),
+            gate: gate.clone(),
             nvram: nvram.cloned(),
             queue: None,
         }),
@@ -159,12 +156,12 @@ pub fn exports(
 /// A disk as QEMU uses it: behind the gate, and with a deep write queue. A flush covers `nvram` too.
 pub fn for_qemu(
     disk: &Arc<WatchedDisk>,
-    asking: &Arc<RequestGate>,
+    gate: &Arc<RequestGate>,
     nvram: Option<&Arc<Nvram>>,
 ) -> Arc<dyn Disk> {
     Arc::new(ServedDisk {
         disk: disk.clone(),
-        asking: asking.clone(),
+        gate: gate.clone(),
         nvram: nvram.cloned(),
         queue: Some(Arc::default()),
     })
@@ -174,7 +171,7 @@ pub fn for_qemu(
 #[derive(Clone, Debug)]
 struct ServedDisk {
     disk: Arc<WatchedDisk>,
-    asking: Arc<RequestGate>,
+    gate: Arc<RequestGate>,
     nvram: Option<Arc<Nvram>>,
     queue: Option<Arc<WriteQueue>>,
 }
@@ -197,7 +194,7 @@ impl ServedDisk {
         F: Future<Output = Result<T, DiskError>>,
     {
         self.settled(range).await?;
-        self.complete(self.asking.admitted_owned().await, run).await
+        self.complete(self.gate.admitted_owned().await, run).await
     }
 
     /// A write to a full volume is given back so that the disks can drain. It is repeated when the guest resumes, possibly on
@@ -215,7 +212,7 @@ impl ServedDisk {
                 Err(DiskError::GivenBack) if self.queue.is_some() => drop(admitted),
                 result => return result,
             }
-            admitted = self.asking.admitted_owned().await;
+            admitted = self.gate.admitted_owned().await;
         }
     }
 }
@@ -243,7 +240,7 @@ impl Disk for ServedDisk {
         };
         queue.settled(range.clone()).await?;
         // The admission lasts until the write has completed, so a drain waits for it.
-        let (admitted, served) = (self.asking.admitted_owned().await, self.clone());
+        let (admitted, served) = (self.gate.admitted_owned().await, self.clone());
         queue.spawn((range, room), async move {
             let write = || served.disk.write(offset, data.clone());
             served.complete(admitted, write).await
@@ -317,3 +314,7 @@ impl Disk for ServedDisk {
         self.disk.statistics()
     }
 }
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use self::RequestGate as Asking;

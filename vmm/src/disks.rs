@@ -1,9 +1,10 @@
 //! Opens the disks and snapshot files that the machine file lists.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use async_trait::async_trait;
 use cluster_model::ids::Token;
+use host_util::lock::MutexExt;
 use migration_core::HostError;
 use monitor_core::hypervisor::DiskFiles;
 use storage_disk::dialer::Dialer;
@@ -18,7 +19,7 @@ use crate::spec::{MachineDisk, MachineImage, ValidatedSpec};
 
 /// Opens files beside the disks: those of snapshots that are taken while the machine runs, and images.
 #[derive(Clone, Debug)]
-pub struct OtherFiles {
+pub struct VolumeFiles {
     spec: ValidatedSpec,
     /// Files that came after it had given up opening any.
     handed: PassedFiles,
@@ -26,11 +27,11 @@ pub struct OtherFiles {
     disks: Arc<Mutex<Vec<DiskSpec>>>,
 }
 
-impl OtherFiles {
+impl VolumeFiles {
     /// Of the machine of that file.
-    pub fn new(spec: ValidatedSpec, handed: PassedFiles) -> OtherFiles {
+    pub fn new(spec: ValidatedSpec, handed: PassedFiles) -> VolumeFiles {
         let disks = Arc::new(Mutex::new(spec.disks().to_vec()));
-        OtherFiles {
+        VolumeFiles {
             spec,
             handed,
             disks,
@@ -38,7 +39,7 @@ impl OtherFiles {
     }
 
     fn disks(&self) -> MutexGuard<'_, Vec<DiskSpec>> {
-        self.disks.lock().unwrap_or_else(PoisonError::into_inner)
+        self.disks.locked()
     }
 
     pub(crate) fn passed(&self) -> &PassedFiles {
@@ -97,7 +98,7 @@ impl OtherFiles {
 }
 
 #[async_trait]
-impl DiskFiles for OtherFiles {
+impl DiskFiles for VolumeFiles {
     async fn open(&self, file: &MachineDisk, token: Token) -> Result<Arc<dyn Disk>, HostError> {
         let opened = self.open_as(&self.spec.later_disk(file, token)?).await?;
         let (found, expected) = (opened.size_bytes(), file.size_bytes);
@@ -215,3 +216,7 @@ pub async fn open_disks(
     }
     Ok(disks)
 }
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use self::VolumeFiles as OtherFiles;

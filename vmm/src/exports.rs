@@ -27,7 +27,7 @@ use crate::clock;
 use crate::confine::{self, ThreadKind, narrow};
 use crate::console::Console;
 use crate::disk_server::{self, RequestGate};
-use crate::disks::{OtherFiles, open_disks};
+use crate::disks::{VolumeFiles, open_disks};
 use crate::gate::{Gate, OnLapse};
 use crate::handles::Handles;
 use crate::no_memory::NoMemory;
@@ -37,9 +37,9 @@ use crate::usage::usage;
 
 /// What the gate lets go and stops here: requests of programs.
 #[derive(Debug)]
-struct Programs(Arc<RequestGate>);
+struct ExportClients(Arc<RequestGate>);
 
-impl Guest for Programs {
+impl Guest for ExportClients {
     fn let_go(&self, _: &RunPermit) -> u64 {
         let now_ns = clock::monotonic_ns();
         self.0.allow();
@@ -60,10 +60,10 @@ impl Guest for Programs {
 #[derive(Debug)]
 struct ExportDriver {
     gate: Arc<Gate>,
-    asking: Arc<RequestGate>,
+    requests: Arc<RequestGate>,
     disks: Vec<Arc<WatchedDisk>>,
     exports: Arc<[Export]>,
-    snapshots: OtherFiles,
+    snapshots: VolumeFiles,
     console: Arc<Console>,
     memory_counts: Option<File>,
     measures: Vec<Measure>,
@@ -82,21 +82,21 @@ pub async fn start(
 ) -> Result<Arc<Monitor>, BuildError> {
     let events = EventChannels::default();
     let disks = open_disks(spec, handles.local_disks, handles.local_snapshots).await?;
-    let asking = Arc::<RequestGate>::default();
-    let exports = disk_server::exports(&disks, &asking, None);
+    let requests = Arc::<RequestGate>::default();
+    let exports = disk_server::exports(&disks, &requests, None);
     let held = disks.iter().map(|disk| disk.clone() as Arc<dyn Disk>);
     let gate = Gate::new(
-        Arc::new(Programs(asking.clone())),
+        Arc::new(ExportClients(requests.clone())),
         held.collect(),
         OnLapse::Freeze,
         events.lapsed(),
     );
     let driver = ExportDriver {
         gate: gate.map_err(AssembleError::Host)?,
-        asking,
+        requests,
         disks,
         exports,
-        snapshots: OtherFiles::new(spec.clone(), handles.handed),
+        snapshots: VolumeFiles::new(spec.clone(), handles.handed),
         console: Arc::default(),
         memory_counts: handles.memory_counts,
         measures,
@@ -110,7 +110,7 @@ pub async fn start(
 }
 
 /// There is no guest.
-const NOBODY: NoMemory = NoMemory("the VM's disks are exported, and it has no running guest");
+const NO_GUEST: NoMemory = NoMemory("the VM's disks are exported, and it has no running guest");
 
 #[async_trait]
 impl Hypervisor for ExportDriver {
@@ -141,15 +141,15 @@ impl Hypervisor for ExportDriver {
     }
 
     async fn drain(&self, timeout: Duration) -> Result<(), DrainError> {
-        self.asking.drain(&self.disks, timeout).await
+        self.requests.drain(&self.disks, timeout).await
     }
 
     fn save(&self) -> Result<Vec<u8>, HostError> {
-        NOBODY.refuse()
+        NO_GUEST.refuse()
     }
 
     fn restore(&self, _: &[u8], _: &TransferTimes) -> Result<(), HostError> {
-        NOBODY.refuse()
+        NO_GUEST.refuse()
     }
 
     fn asked(&self) -> Option<MachineEvent> {
@@ -157,15 +157,15 @@ impl Hypervisor for ExportDriver {
     }
 
     fn reset(&self) -> Result<(), HostError> {
-        NOBODY.refuse()
+        NO_GUEST.refuse()
     }
 
     fn source(&self) -> Arc<dyn MemorySource> {
-        NOBODY.source()
+        NO_GUEST.source()
     }
 
     fn sink(&self) -> Arc<dyn MemorySink> {
-        NOBODY.sink()
+        NO_GUEST.sink()
     }
 
     fn slow_down(&self, _: u8) {}
@@ -181,6 +181,6 @@ impl Hypervisor for ExportDriver {
     }
 
     fn measures(&self) -> Vec<Measure> {
-        confine::as_they_hold(&self.measures)
+        confine::current_measures(&self.measures)
     }
 }

@@ -16,7 +16,7 @@ use crate::builtin::devices::selfcheck::witness::Witness;
 use crate::builtin::userfault::UserFaults;
 use crate::disks::arriving_snapshots;
 use crate::passed_files::PassedFiles;
-use crate::qemu::child::{Started, prepare, tap_mode};
+use crate::qemu_process::{PreparedQemu, prepare, tap_mode};
 use crate::run_log::{self, RunLog};
 use crate::spec::ValidatedSpec;
 use crate::tap::PluggedTap;
@@ -29,7 +29,7 @@ pub struct Handles {
     /// The taps, in the order of the machine's interfaces, plugged in.
     pub taps: Vec<PluggedTap>,
     /// The QEMU of a machine that boots from its disk.
-    pub qemu: Option<Started>,
+    pub qemu: Option<PreparedQemu>,
     /// For each disk its file or device, where its volume is one of this host. Then the same for each snapshot file that comes along.
     pub local_disks: Vec<Option<LocalFile>>,
     /// And the files of its snapshots.

@@ -20,7 +20,7 @@ use vmm::handles::{Handles, folder_of};
 use vmm::monitor::Monitor;
 use vmm::passed_files;
 use vmm::qemu;
-use vmm::qemu::child::{installed, probe};
+use vmm::qemu_process::{installed, probe};
 use vmm::reserved_ports;
 use vmm::spec::{Measure, ValidatedSpec};
 use vmm::telemetry;
@@ -249,7 +249,7 @@ async fn run(begun: Prepared) -> anyhow::Result<()> {
     let monitor = match handles.qemu.take() {
         Some(qemu) => qemu::start(&spec, qemu, handles, begun.measures).await?,
         None if spec.file().exported => exports::start(&spec, handles, begun.measures).await?,
-        None => builtin::start(&spec, handles, begun.measures).await?,
+        None => builtin_driver::start(&spec, handles, begun.measures).await?,
     };
     monitor.receive().await?;
     let server = tonic::transport::Server::builder()

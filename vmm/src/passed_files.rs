@@ -9,8 +9,9 @@ use std::io::{self, IoSlice, IoSliceMut, Read};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
+use host_util::lock::MutexExt;
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, ReturnFlags, SendAncillaryBuffer,
     SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
@@ -19,10 +20,6 @@ use storage_disk::disk::LocalFile;
 use tokio::io::Interest;
 use tokio::net::UnixStream;
 use tokio_stream::StreamExt;
-
-// Former name, kept for compatibility.
-#[doc(hidden)]
-pub use self::PassedFiles as Handed;
 
 /// Files that nobody has spoken of yet: a storage move hands over every snapshot file of every disk.
 const WAITING_MAX: usize = 32 * cluster_model::storage::snapshots::SNAPSHOTS_MAX;
@@ -84,17 +81,14 @@ impl PassedFiles {
 
     /// Keeps a file until somebody speaks of it.
     pub fn add(&self, file: (String, LocalFile)) {
-        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.waiting.locked();
         waiting.retain(|(name, _)| *name != file.0);
         waiting.truncate(WAITING_MAX - 1);
         waiting.push_front(file);
     }
 
     fn add_descriptor(&self, name: String, file: File) {
-        let mut all = self
-            .descriptors
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.descriptors.locked();
         if all.len() >= DESCRIPTORS_MAX {
             all.clear();
         }
@@ -103,17 +97,12 @@ impl PassedFiles {
 
     /// Takes all descriptors that are not files.
     pub(crate) fn take_descriptors(&self) -> BTreeMap<String, File> {
-        std::mem::take(
-            &mut self
-                .descriptors
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner),
-        )
+        std::mem::take(&mut self.descriptors.locked())
     }
 
     /// The file of that name, if it has come.
     pub fn take(&self, name: &str) -> Option<LocalFile> {
-        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.waiting.locked();
         let at = waiting.iter().position(|(known, _)| known == name)?;
         waiting.remove(at).map(|(_, file)| file)
     }
@@ -164,3 +153,7 @@ pub(crate) fn send(control: &Path, name: &str, file: &File) -> io::Result<()> {
     sendmsg(&connection, &name, &mut beside, SendFlags::NOSIGNAL)?;
     connection.read_to_end(&mut Vec::new()).map(drop)
 }
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use self::PassedFiles as Handed;

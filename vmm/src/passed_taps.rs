@@ -7,7 +7,7 @@ use std::path::Path;
 use migration_core::HostError;
 
 use crate::passed_files::{self, PassedFiles};
-use crate::qemu::child::{StartError, open_vhost, tap_mode};
+use crate::qemu_process::{StartError, open_vhost, tap_mode};
 use crate::spec::{MachineNic, ValidatedSpec};
 use crate::tap::{PluggedTap, TapError};
 

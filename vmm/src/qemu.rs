@@ -14,7 +14,6 @@
 mod agent;
 mod build;
 mod cdroms;
-pub mod child;
 mod compatibility;
 mod consoles;
 mod disks;
@@ -25,17 +24,17 @@ mod health;
 mod hotplug;
 mod incoming;
 mod kvmclock;
-pub mod nvram;
 mod outgoing;
 mod saved_memory;
 mod tpm;
 
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use cluster_model::ids::Token;
+use host_util::lock::MutexExt;
 use migration_core::{HostError, Region, TransferTimes};
 use monitor_core::hypervisor::{
     Disk, DiskFiles, DrainError, GuestReport, HostUsage, Hotplug, Hypervisor, HypervisorReport,
@@ -50,8 +49,6 @@ use tokio::sync::Semaphore;
 
 pub use self::build::start;
 use self::cdroms::Cdroms;
-use self::child::secure_boot::Certificate;
-use self::child::{MigrationDialer, MigrationListener};
 use self::compatibility::Compatibility;
 use self::disks::Disks;
 use self::guest::QemuGuest;
@@ -59,17 +56,19 @@ use self::guest_services::GuestServices;
 use self::health::GuestHealth;
 use self::hotplug::Devices;
 use self::incoming::IncomingStream;
-use self::nvram::Nvram;
 use self::outgoing::OutgoingStream;
 use crate::console::Console;
-use crate::disks::OtherFiles;
+use crate::disks::VolumeFiles;
 use crate::gate::Gate;
+use crate::nvram::Nvram;
+use crate::qemu_process::secure_boot::Certificate;
+use crate::qemu_process::{MigrationDialer, MigrationListener};
 use crate::spec::Measure;
 use crate::usage::usage;
 use crate::{clock, confine};
 
 /// How often a shutdown request is repeated: a guest that is still booting misses it.
-const ASK_AGAIN: Duration = Duration::from_secs(15);
+const REPEAT_INTERVAL: Duration = Duration::from_secs(15);
 /// How long a QEMU that was to send its machine may take until that can be let go again.
 const SETTLED_MAX: Duration = Duration::from_secs(10);
 /// Viewers of a screen at once: each costs QEMU a few MiB.
@@ -87,7 +86,7 @@ struct QemuDriver {
     cdroms: Cdroms,
     /// `None` below hardware revision 4.
     devices: Option<Arc<Devices>>,
-    files: OtherFiles,
+    files: VolumeFiles,
     nvram: Arc<Nvram>,
     /// The Secure Boot certificate that the guest needs.
     certificate: Option<Certificate>,
@@ -123,11 +122,7 @@ impl QemuDriver {
     }
 
     fn incoming_stream(&self) -> IncomingStream {
-        let dialer = self
-            .dialer
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take();
+        let dialer = self.dialer.locked().take();
         let qemu = (self.guest.clone(), self.compatibility());
         IncomingStream::new(qemu, self.regions.clone(), dialer, self.post_copy)
     }
@@ -162,7 +157,7 @@ impl Hypervisor for QemuDriver {
     }
 
     fn take_copies(&self) -> Vec<Arc<dyn Disk>> {
-        std::mem::take(&mut *self.copies.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.copies.locked())
     }
 
     async fn open_snapshot(
@@ -227,16 +222,16 @@ impl Hypervisor for QemuDriver {
         // Who comes here has shown a token to `clusterd`.
         let client = json!({ "protocol": "vnc", "fdname": name, "skipauth": true });
         self.guest.call("add_client", client).await?;
-        let may = self.guest.asking.watch();
+        let gate_open = self.guest.requests.watch();
         tokio::spawn(async move {
-            consoles::screen(server, viewer, may).await;
+            consoles::screen(server, viewer, gate_open).await;
             drop(seat);
         });
         Ok(())
     }
 
     fn tidings(&self) -> HypervisorReport {
-        self.services.tidings.borrow().clone()
+        self.services.report.borrow().clone()
     }
 
     fn warnings(&self) -> Vec<String> {
@@ -262,13 +257,13 @@ impl Hypervisor for QemuDriver {
     }
 
     async fn power_down(&self) {
-        let mut fate = self.guest.wants.fate.subscribe();
+        let mut outcome = self.guest.reporter.outcome.subscribe();
         loop {
             if let Err(error) = self.press_power_button().await {
                 tracing::warn!(error = &*error, "cannot ask the guest to shut down");
             }
-            let down = fate.wait_for(|fate| fate.event().is_some());
-            if tokio::time::timeout(ASK_AGAIN, down).await.is_ok() {
+            let down = outcome.wait_for(|outcome| outcome.event().is_some());
+            if tokio::time::timeout(REPEAT_INTERVAL, down).await.is_ok() {
                 return;
             }
         }
@@ -282,7 +277,7 @@ impl Hypervisor for QemuDriver {
             Err(_) => return Err(DrainError::TimedOut(timeout)),
         }
         self.guest
-            .asking
+            .requests
             .drain(&self.current_disks(), timeout)
             .await
     }
@@ -292,58 +287,59 @@ impl Hypervisor for QemuDriver {
         let guest = &self.guest;
         let health = *guest.health();
         Ok(serde_json::to_vec(&ExtraState {
-            asked: guest.wants.fate.borrow().asked.clone(),
+            asked: guest.reporter.outcome.borrow().asked.clone(),
             file_systems_frozen: self.services.frozen.load(Ordering::SeqCst),
-            clock_is_behind: guest.clock_is_behind.load(Ordering::SeqCst) || guest.has_stood_long(),
+            clock_is_behind: guest.clock_is_behind.load(Ordering::SeqCst)
+                || guest.has_paused_long(),
             health,
         })?)
     }
 
     fn restore(&self, state: &[u8], _: &TransferTimes) -> Result<(), HostError> {
-        let along: ExtraState = serde_json::from_slice(state)?;
-        self.guest.has_received()?;
-        *self.guest.health() = along.health;
+        let extra: ExtraState = serde_json::from_slice(state)?;
+        self.guest.wait_until_loaded()?;
+        *self.guest.health() = extra.health;
         if self.gate.is_paused() {
             self.guest.preserve_clock(self.compatibility.qemu)?;
         }
         self.guest
-            .wants
-            .fate
-            .send_modify(|fate| fate.asked = along.asked);
+            .reporter
+            .outcome
+            .send_modify(|outcome| outcome.asked = extra.asked);
         self.services
             .frozen
-            .store(along.file_systems_frozen, Ordering::SeqCst);
+            .store(extra.file_systems_frozen, Ordering::SeqCst);
         self.guest
             .clock_is_behind
-            .store(along.clock_is_behind, Ordering::SeqCst);
+            .store(extra.clock_is_behind, Ordering::SeqCst);
         Ok(())
     }
 
     async fn settled(&self) {
-        let mut sends = self.guest.sends.subscribe();
-        if !*sends.borrow() {
+        let mut sending = self.guest.sending.subscribe();
+        if !*sending.borrow() {
             return;
         }
         if let Err(error) = self.guest.process.thaw() {
             tracing::warn!(%error, "cannot resume the QEMU process");
         }
-        let over = sends.wait_for(|sends| !sends);
+        let over = sending.wait_for(|sending| !sending);
         if tokio::time::timeout(SETTLED_MAX, over).await.is_err() {
             tracing::warn!("QEMU is still sending the VM after the migration ended");
         }
     }
 
     fn asked(&self) -> Option<MachineEvent> {
-        self.guest.wants.fate.borrow().event()
+        self.guest.reporter.outcome.borrow().event()
     }
 
     fn reset(&self) -> Result<(), HostError> {
         // QEMU completes what the guest had asked of its disks first. Those of a frozen machine are held all the same.
         if !self.current_disks().iter().any(|disk| disk.is_held()) {
-            self.guest.asking.allow();
+            self.guest.requests.allow();
         }
         let reset = self.guest.reset();
-        self.guest.asking.forbid();
+        self.guest.requests.forbid();
         reset
     }
 
@@ -379,6 +375,10 @@ impl Hypervisor for QemuDriver {
     }
 
     fn measures(&self) -> Vec<Measure> {
-        confine::as_they_hold(&self.measures)
+        confine::current_measures(&self.measures)
     }
 }
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use crate::{nvram, qemu_process as child};

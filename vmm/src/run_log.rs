@@ -14,10 +14,6 @@ pub use monitor_core::run_log::{
     read,
 };
 
-// Former name, kept for compatibility.
-#[doc(hidden)]
-pub use self::RunInterval as Spell;
-
 #[derive(Debug)]
 struct Mapped(MmapRegion<()>);
 
@@ -43,6 +39,10 @@ fn map(file: File, bytes: u64) -> io::Result<Box<dyn Words>> {
 pub fn asked(control: &Path, vm: VmId, vcpus: u32) -> Result<Option<Arc<RunLog>>, RunLogError> {
     RunLog::asked(control, vm, vcpus, map)
 }
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use self::RunInterval as Spell;
 
 #[cfg(test)]
 mod tests {

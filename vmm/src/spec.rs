@@ -18,10 +18,6 @@ use storage_disk::relay::Relay;
 use storage_disk::tls::ClientTls;
 use storage_disk::volume::{DiskPath, VolumeUrl};
 
-use crate::builtin::boot;
-use crate::builtin::guest;
-use crate::builtin::layout::VIRTIO_SLOTS_MAX;
-
 /// The largest machine file that is read.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
@@ -30,20 +26,6 @@ const TICKET_BYTES: usize = size_of::<Ticket>();
 
 /// The most addresses that a memory stream is accepted on.
 const LISTEN_MAX: usize = 8;
-
-// What the log lets in this monitor can be: each line holds a limit of the table against what it rests on here.
-const _: () = {
-    assert!(*limits::VCPUS.end() <= boot::mptable::MPTABLE_CPUS_MAX);
-    assert!(*limits::VCPUS.end() as u64 <= guest::abi::VCPUS_MAX);
-    assert!(limits::SLOTS_MAX <= VIRTIO_SLOTS_MAX);
-    assert!(limits::CMDLINE_BYTES_MAX <= boot::linux::CMDLINE_ROOM_BYTES);
-    assert!(limits::SELF_CHECK_OWN_MIB << 20 >= guest::abi::WORKING_SET_START);
-    assert!(limits::SELF_CHECK_DISK_BYTES_MIN >= guest::DISK_BYTES_MIN);
-    assert!(
-        guest::working_set_end(limits::SELF_CHECK_WORKING_SET_MIB_MAX)
-            <= boot::start::IDENTITY_MAP_BYTES_MAX
-    );
-};
 
 /// Why a machine file is not one.
 #[derive(Debug, thiserror::Error)]
@@ -367,7 +349,8 @@ fn check_incoming(incoming: &Incoming) -> Result<Ticket, SpecError> {
             format!("expected 1 to {LISTEN_MAX} addresses"),
         ));
     }
-    parse_hex(&incoming.ticket)
+    hex::decode(&incoming.ticket)
+        .ok()
         .and_then(|bytes| Ticket::try_from(bytes.as_slice()).ok())
         .ok_or_else(|| {
             field(
@@ -375,17 +358,6 @@ fn check_incoming(incoming: &Incoming) -> Result<Ticket, SpecError> {
                 format!("expected {TICKET_BYTES} bytes in hexadecimal"),
             )
         })
-}
-
-fn parse_hex(text: &str) -> Option<Vec<u8>> {
-    let digit = |byte: &u8| char::from(*byte).to_digit(16).map(|value| value as u8);
-    text.as_bytes()
-        .chunks(2)
-        .map(|pair| match pair {
-            [high, low] => Some(digit(high)? << 4 | digit(low)?),
-            _ => None,
-        })
-        .collect()
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
-//! A confined monitor still sends its machine by RDMA: `cargo xtask rdma` makes the devices.
+//! A confined monitor can migrate its VM over RDMA. `cargo xtask rdma` creates the devices.
 
 #[allow(dead_code)]
-#[path = "common/process.rs"]
+#[path = "monitor/common/process.rs"]
 mod process;
 
 use process::{LEASE, Process, incoming, machine_file, ticket};
@@ -17,7 +17,7 @@ const DESTINATION: &str = "10.9.0.2:0";
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs RDMA devices: cargo xtask rdma"]
-async fn a_guest_moves_by_rdma_between_monitors_that_have_given_up_their_rights() {
+async fn a_guest_moves_by_rdma_when_confined() {
     let folder = tempfile::tempdir().unwrap();
     let mut file = machine_file(folder.path(), 32, 8, 0);
     file["confinement"] = json!({"uid": UIDS[0]});

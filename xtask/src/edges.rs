@@ -167,7 +167,7 @@ const CONFINED: [Confined; 5] = [
             "storage-broker/nfs-server/src/lib.rs", // NFS
             "storage-broker/src/export/listener.rs", // NBD
             "storage-broker/src/relay.rs",   // nodes on their way to storage servers
-            "vmm/src/qemu/child/sockets.rs", // QEMU's multifd channels, inside its sandbox
+            "vmm/src/qemu_process/sockets.rs", // QEMU's multifd channels, inside its sandbox
         ],
     },
 ];

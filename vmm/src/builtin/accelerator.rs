@@ -11,7 +11,7 @@ use crate::builtin::boot::start::{self, Start};
 use crate::builtin::devices::{GuestMemory, InterruptController, NotifyRegistry};
 use crate::builtin::exit::Exit;
 use crate::builtin::kvm::cpu::{self, CpuState, HostCpu, RestoreCpuError};
-use crate::builtin::kvm::error::{KvmError, asked};
+use crate::builtin::kvm::error::{KvmError, kvm_error};
 use crate::builtin::kvm::kick::{self, Target};
 use crate::builtin::kvm::vm::{RestoreVmError, VmState};
 use crate::builtin::kvm::{cpuid, exits, vm};
@@ -83,7 +83,7 @@ impl Accelerator {
     /// When KVM does not say.
     pub fn cpu_features(&self) -> Result<CpuFeatures, KvmError> {
         match self {
-            Accelerator::Kvm(kvm) => cpuid::features(kvm).map_err(asked("CPUID")),
+            Accelerator::Kvm(kvm) => cpuid::features(kvm).map_err(kvm_error("CPUID")),
             Accelerator::UserMode => Ok(CpuFeatures::default()),
         }
     }
@@ -132,7 +132,7 @@ impl Vm {
         }
     }
 
-    /// Makes vCPU `index` of `count`, whose guest is told of no more than `told`; in user mode it sees the host's.
+    /// Makes vCPU `index` of `count`, whose guest is told of no more than `allowed`; in user mode it sees the host's.
     ///
     /// # Errors
     /// When KVM refuses.
@@ -140,10 +140,10 @@ impl Vm {
         &self,
         index: u32,
         count: u32,
-        told: &CpuFeatures,
+        allowed: &CpuFeatures,
     ) -> Result<Vcpu, KvmError> {
         Ok(match self {
-            Vm::Kvm(vm) => Vcpu::Kvm(vm.create_vcpu(index, count, told)?),
+            Vm::Kvm(vm) => Vcpu::Kvm(vm.create_vcpu(index, count, allowed)?),
             Vm::UserMode(vm) => Vcpu::UserMode(vm.create_vcpu()),
         })
     }
@@ -284,7 +284,7 @@ impl Vcpu {
     pub fn tsc_khz(&self) -> Result<u64, KvmError> {
         match self {
             Vcpu::Kvm(vcpu) => Ok(u64::from(
-                vcpu.get_tsc_khz().map_err(asked("the TSC frequency"))?,
+                vcpu.get_tsc_khz().map_err(kvm_error("the TSC frequency"))?,
             )),
             Vcpu::UserMode(vcpu) => Ok(vcpu.tsc_khz()),
         }
@@ -307,13 +307,19 @@ impl Vcpu {
     }
 
     /// Guests that watch their own stalls are told that they were stopped on purpose.
-    pub fn tell_of_pause(&self) {
+    pub(crate) fn notify_paused(&self) {
         // A guest without kvmclock has nothing to be told.
         if let Vcpu::Kvm(vcpu) = self
             && vcpu.kvmclock_ctrl().is_err()
         {
             tracing::trace!("the guest does not use kvmclock");
         }
+    }
+
+    /// The released name of `notify_paused`.
+    #[doc(hidden)]
+    pub fn tell_of_pause(&self) {
+        self.notify_paused();
     }
 
     /// Whether it has halted with interrupts off, or never began: nothing the guest does can wake it.

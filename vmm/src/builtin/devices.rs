@@ -28,6 +28,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
+use host_util::lock::{LockResultExt, MutexExt};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
@@ -223,7 +224,7 @@ pub struct ExitContext<'a> {
 
 /// Why [`ExitContext::wait`] returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Waited {
+pub enum WaitOutcome {
     /// Something happened: an interrupt line was triggered, or the machine is about to pause. It may
     /// be nothing the guest waits for: it looks and waits again.
     Woken,
@@ -239,7 +240,7 @@ impl<'a> ExitContext<'a> {
 
     /// Blocks the vCPU inside its exit until something happens, for `timeout` at most. What
     /// happened since this vCPU's last wait counts, so that nothing is missed between looking and waiting.
-    pub fn wait(&self, timeout: Duration) -> Waited {
+    pub fn wait(&self, timeout: Duration) -> WaitOutcome {
         let (generation, waited) = self.wake.wait(self.seen.load(Ordering::Relaxed), timeout);
         self.seen.store(generation, Ordering::Relaxed);
         waited
@@ -256,32 +257,26 @@ pub struct WakeHub {
 impl WakeHub {
     /// Something happened.
     pub fn wake_all(&self) {
-        *self
-            .generation
-            .lock()
-            .unwrap_or_else(|poisoned| poisoned.into_inner()) += 1;
+        *self.generation.locked() += 1;
         self.changed.notify_all();
     }
 
     /// Waits until the generation is not `seen`; answers the generation then.
-    fn wait(&self, seen: u64, timeout: Duration) -> (u64, Waited) {
+    fn wait(&self, seen: u64, timeout: Duration) -> (u64, WaitOutcome) {
         let deadline = Instant::now() + timeout;
-        let mut generation = self
-            .generation
-            .lock()
-            .unwrap_or_else(|poisoned| poisoned.into_inner());
+        let mut generation = self.generation.locked();
         while *generation == seen {
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
-                return (seen, Waited::TimedOut);
+                return (seen, WaitOutcome::TimedOut);
             }
             generation = self
                 .changed
                 .wait_timeout(generation, left)
-                .unwrap_or_else(|poisoned| poisoned.into_inner())
+                .ignore_poison()
                 .0;
         }
-        (*generation, Waited::Woken)
+        (*generation, WaitOutcome::Woken)
     }
 }
 
@@ -359,8 +354,14 @@ impl MachineEvents {
     }
 
     /// What was said first, if anything was.
-    pub fn said(&self) -> Option<MachineEvent> {
+    pub(crate) fn pending(&self) -> Option<MachineEvent> {
         self.first().clone()
+    }
+
+    /// The released name of `pending`.
+    #[doc(hidden)]
+    pub fn said(&self) -> Option<MachineEvent> {
+        self.pending()
     }
 
     /// Takes over what was said where the machine ran before.
@@ -377,16 +378,14 @@ impl MachineEvents {
 
     /// Says again what was said.
     pub fn repeat(&self) {
-        if let Some(event) = self.said() {
+        if let Some(event) = self.pending() {
             // Full: as above.
             let _ = self.send.try_send(event);
         }
     }
 
     fn first(&self) -> MutexGuard<'_, Option<MachineEvent>> {
-        self.first
-            .lock()
-            .unwrap_or_else(|poisoned| poisoned.into_inner())
+        self.first.locked()
     }
 }
 
@@ -423,6 +422,10 @@ impl fmt::Debug for DeviceContext {
         f.debug_struct("DeviceContext").finish_non_exhaustive()
     }
 }
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use self::WaitOutcome as Waited;
 
 #[cfg(test)]
 mod tests {
@@ -469,7 +472,10 @@ mod tests {
         let (wake, seen) = (WakeHub::default(), AtomicU64::new(0));
         let context = ExitContext::new(0, &wake, &seen);
         wake.wake_all();
-        assert_eq!(context.wait(Duration::from_secs(60)), Waited::Woken);
-        assert_eq!(context.wait(Duration::from_millis(1)), Waited::TimedOut);
+        assert_eq!(context.wait(Duration::from_secs(60)), WaitOutcome::Woken);
+        assert_eq!(
+            context.wait(Duration::from_millis(1)),
+            WaitOutcome::TimedOut
+        );
     }
 }

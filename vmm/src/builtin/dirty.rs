@@ -6,11 +6,12 @@
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use host_util::lock::MutexExt;
 use vm_memory::bitmap::AtomicBitmap;
 use vm_memory::{GuestMemoryBackend, GuestMemoryRegion, GuestRegionMmap};
 
 use crate::builtin::accelerator::Vm;
-use crate::builtin::kvm::error::{KvmError, asked};
+use crate::builtin::kvm::error::{KvmError, kvm_error};
 use crate::builtin::layout::PAGE_BYTES;
 
 /// Pages that one word of a bitmap stands for; ranges to clear begin at a multiple.
@@ -48,9 +49,7 @@ impl DirtyLog {
     }
 
     fn written(&self) -> MutexGuard<'_, Vec<Vec<u64>>> {
-        self.written
-            .lock()
-            .unwrap_or_else(|poisoned| poisoned.into_inner())
+        self.written.locked()
     }
 
     /// The dirty pages of a slot (a region of RAM, counted in the order of addresses), devices' writes
@@ -100,7 +99,7 @@ impl DirtyLog {
     }
 
     fn region(&self, slot: u32) -> Result<&GuestRegionMmap<AtomicBitmap>, KvmError> {
-        let missing = || asked("a memory slot")(kvm_ioctls::Error::new(libc::ENOENT));
+        let missing = || kvm_error("a memory slot")(kvm_ioctls::Error::new(libc::ENOENT));
         self.vm
             .memory()
             .iter()

@@ -65,11 +65,11 @@ pub struct Machine {
     host: HostCpu,
     disks: Vec<Arc<WatchedDisk>>,
     memory_mib: u64,
-    fresh: Fresh,
+    fresh: InitialState,
 }
 
 /// What KVM's parts were like before the first instruction: a reset puts them back to it.
-struct Fresh {
+struct InitialState {
     cpus: Vec<CpuState>,
     vm: VmState,
 }
@@ -253,7 +253,7 @@ impl Machine {
             events: events.clone(),
         };
         let devices = attach(&context).map_err(AssembleError::Devices)?;
-        let fresh = Fresh {
+        let fresh = InitialState {
             cpus: vcpus
                 .iter()
                 .map(|vcpu| vcpu.save(&host))
@@ -367,7 +367,7 @@ impl Machine {
             vm: self.vm.save()?,
             devices,
             saved_at_ns: clock::monotonic_ns(),
-            ended: self.guest.events.said(),
+            ended: self.guest.events.pending(),
         })
     }
 

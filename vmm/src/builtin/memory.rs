@@ -72,7 +72,10 @@ pub fn allocate(mib: u64, backing: Backing) -> Result<GuestMemory, MemoryError> 
             shared(&ranges, Arc::new(file))
         }
     };
-    let memory = memory.map_err(|reason| MemoryError::Map { mib, reason })?;
+    let memory = memory.map_err(|error| MemoryError::Map {
+        mib,
+        reason: error.to_string(),
+    })?;
     for region in memory.iter() {
         // Not in anybody's core dump.
         if let Err(error) = advise(region.as_ptr(), region.len() as usize, libc::MADV_DONTDUMP) {
@@ -86,14 +89,25 @@ pub fn allocate(mib: u64, backing: Backing) -> Result<GuestMemory, MemoryError> 
     Ok(Arc::new(memory))
 }
 
-fn own(ranges: &[(u64, u64)]) -> Result<GuestMemoryMmap<AtomicBitmap>, String> {
+#[derive(Debug, thiserror::Error)]
+enum MapError {
+    #[error(transparent)]
+    Mmap(#[from] vm_memory::mmap::MmapRegionError),
+    #[error("the region exceeds the address space")]
+    AddressSpace,
+    #[error(transparent)]
+    Regions(#[from] vm_memory::GuestRegionCollectionError),
+    #[error(transparent)]
+    Ranges(#[from] vm_memory::mmap::FromRangesError),
+}
+
+fn own(ranges: &[(u64, u64)]) -> Result<GuestMemoryMmap<AtomicBitmap>, MapError> {
     let regions = ranges.iter().map(|&(start, length)| {
-        let mapping = aligned(length as usize).map_err(|error| error.to_string())?;
-        GuestRegionMmap::new(mapping, GuestAddress(start))
-            .ok_or_else(|| "the region exceeds the address space".to_owned())
+        let mapping = aligned(length as usize)?;
+        GuestRegionMmap::new(mapping, GuestAddress(start)).ok_or(MapError::AddressSpace)
     });
     let regions = regions.collect::<Result<Vec<_>, _>>()?;
-    GuestMemoryMmap::from_regions(regions).map_err(|error| error.to_string())
+    Ok(GuestMemoryMmap::from_regions(regions)?)
 }
 
 /// A mapping that begins where a huge page does, as guest-physical memory does: else the processor's tables for the guest cannot use it.
@@ -111,7 +125,10 @@ fn aligned(length: usize) -> Result<MmapRegion<AtomicBitmap>, vm_memory::mmap::M
     MmapRegion::new(length)
 }
 
-fn shared(ranges: &[(u64, u64)], file: Arc<File>) -> Result<GuestMemoryMmap<AtomicBitmap>, String> {
+fn shared(
+    ranges: &[(u64, u64)],
+    file: Arc<File>,
+) -> Result<GuestMemoryMmap<AtomicBitmap>, MapError> {
     let mut offset = 0;
     let ranges = ranges.iter().map(|&(start, length)| {
         let place = FileOffset::from_arc(file.clone(), offset);
@@ -119,7 +136,7 @@ fn shared(ranges: &[(u64, u64)], file: Arc<File>) -> Result<GuestMemoryMmap<Atom
         (GuestAddress(start), length as usize, Some(place))
     });
     let ranges: Vec<_> = ranges.collect();
-    GuestMemoryMmap::from_ranges_with_files(ranges).map_err(|error| error.to_string())
+    Ok(GuestMemoryMmap::from_ranges_with_files(ranges)?)
 }
 
 /// Makes all of it zero and gives its pages back to the host. Each page counts as written by a device, so that a

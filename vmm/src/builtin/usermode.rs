@@ -31,7 +31,7 @@ use crate::builtin::exit::Exit;
 use crate::builtin::kvm::cpu::CpuState;
 use crate::builtin::kvm::hex::{Hex, StateFormatError};
 use decode::{Access, Step};
-use trap::{Extended, Trap};
+use trap::{FpuState, Trap};
 pub use trap::{Registration, set_immediate_exit};
 pub(crate) use views::LOWEST;
 use views::Views;
@@ -93,7 +93,7 @@ pub struct Vcpu {
     views: Arc<Views>,
     tsc_khz: u64,
     registers: kvm_regs,
-    extended: Box<Extended>,
+    extended: Box<FpuState>,
     /// Whether it has a first instruction.
     begun: bool,
     halted: bool,
@@ -157,7 +157,7 @@ impl Vcpu {
             return Err(StateFormatError { part: "mp_state" });
         };
         self.registers = state.regs.pod("regs")?;
-        self.extended = Extended::from_bytes(&state.xsave.0)
+        self.extended = FpuState::from_bytes(&state.xsave.0)
             .ok_or(StateFormatError { part: "xsave" })?
             .into();
         self.begun = begun != 0;

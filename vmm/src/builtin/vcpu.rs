@@ -8,7 +8,7 @@
 //!     └─ jobs: save, restore, initial registers
 //! ```
 //!
-//! A throttled vCPU is kicked out of the guest in every [`BEAT`] and sleeps for part of it, as it does inside a device.
+//! A throttled vCPU is kicked out of the guest in every [`THROTTLE_PERIOD`] and sleeps for part of it, as it does inside a device.
 //!
 //! A vCPU checks the lease deadline before each entry, so a late timer or gate thread cannot keep it running. One window remains:
 //! the thread may be preempted, or the process stopped, between the check and KVM_RUN, and then enters after the deadline. It runs
@@ -21,6 +21,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, mpsc as std_mpsc};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use host_util::lock::{LockResultExt, MutexExt};
 use monitor_core::hypervisor::PauseTimedOut;
 use tokio::time::MissedTickBehavior;
 
@@ -40,18 +41,18 @@ const KICK_AGAIN: Duration = Duration::from_millis(20);
 const COMPLETING_EXITS_MAX: usize = 8192;
 
 /// How long vCPUs are given to say whether they are halted: a kick and an exit, many times over.
-const HALT_LOOK: Duration = Duration::from_millis(50);
+const HALT_CHECK_WAIT: Duration = Duration::from_millis(50);
 
 /// How long HLT lasts where no irqchip wakes the vCPU.
 const HALT: Duration = Duration::from_millis(100);
 
 /// A slowed guest goes and rests once in this time: long enough for its exits to cost little, short enough for its
 /// network and its timers not to notice much.
-const BEAT: Duration = Duration::from_millis(50);
+const THROTTLE_PERIOD: Duration = Duration::from_millis(50);
 
 /// How long a vCPU whose deadline has passed stands aside before it looks again: the gate's thread, which is on its
 /// way, ends the wait; what is looked for is an extension that was being entered when the vCPU looked.
-const STAND_ASIDE: Duration = Duration::from_millis(5);
+const DEADLINE_RECHECK: Duration = Duration::from_millis(5);
 
 /// The buses that exits lead to.
 #[derive(Clone, Debug, Default)]
@@ -70,7 +71,7 @@ pub struct Vcpus {
     /// CLOCK_BOOTTIME from which on no vCPU enters the guest; 0 until there is one.
     deadline_ns: Arc<AtomicU64>,
     /// CLOCK_MONOTONIC until which no vCPU enters the guest because it is slowed down.
-    rests_until_ns: Arc<AtomicU64>,
+    throttled_until_ns: Arc<AtomicU64>,
 }
 
 type Job = Box<dyn FnOnce(&mut Vcpu) + Send>;
@@ -88,7 +89,7 @@ struct Shared {
     changed: Condvar,
     pause: AtomicBool,
     /// Whether somebody wants to know if it is halted, and what was found.
-    look: AtomicBool,
+    check_halt: AtomicBool,
     halted: AtomicBool,
 }
 
@@ -120,15 +121,11 @@ impl std::fmt::Debug for Slot {
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, Slot> {
-        self.slot
-            .lock()
-            .unwrap_or_else(|poisoned| poisoned.into_inner())
+        self.slot.locked()
     }
 
     fn wait<'a>(&self, slot: MutexGuard<'a, Slot>) -> MutexGuard<'a, Slot> {
-        self.changed
-            .wait(slot)
-            .unwrap_or_else(|poisoned| poisoned.into_inner())
+        self.changed.wait(slot).ignore_poison()
     }
 }
 
@@ -145,7 +142,7 @@ impl Vcpus {
         run_log: Option<&Arc<RunLog>>,
     ) -> std::io::Result<Vcpus> {
         let deadline_ns = Arc::new(AtomicU64::new(0));
-        let rests_until_ns = Arc::new(AtomicU64::new(0));
+        let throttled_until_ns = Arc::new(AtomicU64::new(0));
         let mut threads = Vec::with_capacity(vcpus.len());
         for (index, mut fd) in vcpus.into_iter().enumerate() {
             let shared = Arc::new(Shared::default());
@@ -160,7 +157,7 @@ impl Vcpus {
                 seen: AtomicU64::new(0),
                 events: events.clone(),
                 deadline_ns: deadline_ns.clone(),
-                rests_until_ns: rests_until_ns.clone(),
+                throttled_until_ns: throttled_until_ns.clone(),
                 run_log: run_log.map(|log| log.of_vcpu(index as u32)),
             };
             let handle = std::thread::Builder::new()
@@ -190,7 +187,7 @@ impl Vcpus {
             threads,
             wake,
             deadline_ns,
-            rests_until_ns,
+            throttled_until_ns,
         })
     }
 
@@ -222,7 +219,7 @@ impl Vcpus {
     /// vCPUs could have stopped: what the whole process stood still for is none of it.
     pub fn pause(&self, timeout: Duration) -> Result<u64, PauseTimedOut> {
         let begun = Instant::now();
-        let mut looks = timeout.as_millis() / KICK_AGAIN.as_millis();
+        let mut kicks_left = timeout.as_millis() / KICK_AGAIN.as_millis();
         for thread in &self.threads {
             let mut slot = thread.shared.lock();
             slot.command = Command::Park;
@@ -236,7 +233,7 @@ impl Vcpus {
         for (index, thread) in self.threads.iter().enumerate() {
             let mut slot = thread.shared.lock();
             while !slot.parked {
-                if looks == 0 {
+                if kicks_left == 0 {
                     let waited = begun.elapsed();
                     return Err(PauseTimedOut { index, waited });
                 }
@@ -244,9 +241,9 @@ impl Vcpus {
                     .shared
                     .changed
                     .wait_timeout(slot, KICK_AGAIN)
-                    .unwrap_or_else(|poisoned| poisoned.into_inner());
+                    .ignore_poison();
                 slot = again;
-                looks -= u128::from(wait.timed_out());
+                kicks_left -= u128::from(wait.timed_out());
                 if !slot.parked {
                     self.wake.wake_all();
                     thread.kick();
@@ -262,33 +259,33 @@ impl Vcpus {
     pub(crate) async fn are_halted(&self) -> bool {
         for thread in &self.threads {
             thread.shared.halted.store(false, Ordering::SeqCst);
-            thread.shared.look.store(true, Ordering::SeqCst);
+            thread.shared.check_halt.store(true, Ordering::SeqCst);
             thread.kick();
         }
-        tokio::time::sleep(HALT_LOOK).await;
+        tokio::time::sleep(HALT_CHECK_WAIT).await;
         self.threads
             .iter()
             .all(|thread| thread.shared.halted.load(Ordering::SeqCst))
     }
 
-    /// Has the vCPUs rest for `percent` of every [`BEAT`], until the future is dropped.
+    /// Has the vCPUs rest for `percent` of every [`THROTTLE_PERIOD`], until the future is dropped.
     pub(crate) async fn slow_down(&self, percent: u8) {
         /// However it ends, they go on.
-        struct LetGo<'a>(&'a Vcpus);
-        impl Drop for LetGo<'_> {
+        struct Unthrottle<'a>(&'a Vcpus);
+        impl Drop for Unthrottle<'_> {
             fn drop(&mut self) {
-                self.0.rests_until_ns.store(0, Ordering::SeqCst);
+                self.0.throttled_until_ns.store(0, Ordering::SeqCst);
                 self.0.wake.wake_all();
             }
         }
-        let rest = BEAT * u32::from(percent.min(100)) / 100;
-        let mut beat = tokio::time::interval(BEAT);
+        let rest = THROTTLE_PERIOD * u32::from(percent.min(100)) / 100;
+        let mut beat = tokio::time::interval(THROTTLE_PERIOD);
         beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let _let_go = LetGo(self);
+        let _unthrottle = Unthrottle(self);
         loop {
             beat.tick().await;
             let until_ns = clock::monotonic_ns() + rest.as_nanos() as u64;
-            self.rests_until_ns.store(until_ns, Ordering::SeqCst);
+            self.throttled_until_ns.store(until_ns, Ordering::SeqCst);
             for thread in &self.threads {
                 thread.kick();
             }
@@ -369,12 +366,12 @@ struct Runner {
     seen: AtomicU64,
     events: MachineEvents,
     deadline_ns: Arc<AtomicU64>,
-    rests_until_ns: Arc<AtomicU64>,
+    throttled_until_ns: Arc<AtomicU64>,
     run_log: Option<VcpuRunLog>,
 }
 
 /// What an exit led to.
-enum After {
+enum ExitAction {
     /// Into the guest again.
     Enter,
     /// The vCPU was interrupted: look whether to pause.
@@ -407,7 +404,7 @@ impl Runner {
             drop(slot);
             let (ended, stopped_ns) = self.run(vcpu);
             let ended = ended.or_else(|| self.complete(vcpu));
-            vcpu.tell_of_pause();
+            vcpu.notify_paused();
             let mut slot = self.shared.lock();
             slot.stopped_ns = stopped_ns;
             if let Some(event) = ended {
@@ -421,7 +418,7 @@ impl Runner {
 
     /// In and out of the guest until a pause or an end; says since when it is out of it (CLOCK_MONOTONIC ns).
     fn run(&self, vcpu: &mut Vcpu) -> (Option<MachineEvent>, u64) {
-        let mut rests_since_ns = None;
+        let mut throttled_since_ns = None;
         if let Some(log) = &self.run_log {
             log.begin_anew();
         }
@@ -438,33 +435,33 @@ impl Runner {
                         log.stand(deadline_ns);
                     }
                 }
-                return (None, rests_since_ns.unwrap_or_else(clock::monotonic_ns));
+                return (None, throttled_since_ns.unwrap_or_else(clock::monotonic_ns));
             }
             // Before the look at the deadline too: it may pass meanwhile.
-            if let Some(since_ns) = self.rests() {
-                rests_since_ns.get_or_insert(since_ns);
+            if let Some(since_ns) = self.wait_if_throttled() {
+                throttled_since_ns.get_or_insert(since_ns);
                 continue;
             }
-            rests_since_ns = None;
+            throttled_since_ns = None;
             // Before the look at the deadline: whoever reads the log sees no entry after it that there was not.
             let entered_ns = self.run_log.as_ref().map(|_| clock::monotonic_ns());
             let deadline_ns = self.deadline_ns.load(Ordering::SeqCst);
             if clock::boottime_ns() >= deadline_ns {
-                self.stand_aside(deadline_ns);
+                self.wait_past_deadline(deadline_ns);
                 continue;
             }
             match self.enter(vcpu, entered_ns, deadline_ns) {
-                After::Enter => {}
-                After::Interrupted => self.look(vcpu),
-                After::Ended(event) => return (Some(event), clock::monotonic_ns()),
+                ExitAction::Enter => {}
+                ExitAction::Interrupted => self.check_halt(vcpu),
+                ExitAction::Ended(event) => return (Some(event), clock::monotonic_ns()),
             }
         }
     }
 
     /// Waits outside of the guest while it is slowed down; says since when, if it did. An interrupt ends the wait too early, and
     /// it is gone back to; a pause ends it for good.
-    fn rests(&self) -> Option<u64> {
-        let until_ns = self.rests_until_ns.load(Ordering::SeqCst);
+    fn wait_if_throttled(&self) -> Option<u64> {
+        let until_ns = self.throttled_until_ns.load(Ordering::SeqCst);
         if until_ns == 0 {
             return None;
         }
@@ -478,23 +475,23 @@ impl Runner {
     }
 
     /// Says whether this vCPU is halted for good, if somebody asked.
-    fn look(&self, vcpu: &Vcpu) {
-        if self.shared.look.swap(false, Ordering::SeqCst) {
+    fn check_halt(&self, vcpu: &Vcpu) {
+        if self.shared.check_halt.swap(false, Ordering::SeqCst) {
             let halted = vcpu.is_halted_for_good();
             self.shared.halted.store(halted, Ordering::SeqCst);
         }
     }
 
     /// Waits outside the guest for the gate, or for another deadline.
-    fn stand_aside(&self, deadline_ns: u64) {
+    fn wait_past_deadline(&self, deadline_ns: u64) {
         if let Some(log) = &self.run_log {
             log.stand(deadline_ns);
         }
-        ExitContext::new(self.index, &self.wake, &self.seen).wait(STAND_ASIDE);
+        ExitContext::new(self.index, &self.wake, &self.seen).wait(DEADLINE_RECHECK);
     }
 
     /// Into the guest, and out of it again.
-    fn enter(&self, vcpu: &mut Vcpu, entered_ns: Option<u64>, deadline_ns: u64) -> After {
+    fn enter(&self, vcpu: &mut Vcpu, entered_ns: Option<u64>, deadline_ns: u64) -> ExitAction {
         let log = self.run_log.as_ref().zip(entered_ns);
         if let Some((log, entered_ns)) = log {
             log.enter(entered_ns, deadline_ns);
@@ -511,17 +508,17 @@ impl Runner {
                 interrupted,
             );
         }
-        self.follow(exit)
+        self.handle_exit(exit)
     }
 
     /// Completes the last exit's instruction without entering the guest, so that registers are whole.
     fn complete(&self, vcpu: &mut Vcpu) -> Option<MachineEvent> {
         for _ in 0..COMPLETING_EXITS_MAX {
             vcpu.set_immediate_exit(true);
-            match self.follow(vcpu.run()) {
-                After::Interrupted => return None,
-                After::Enter => {}
-                After::Ended(event) => return Some(event),
+            match self.handle_exit(vcpu.run()) {
+                ExitAction::Interrupted => return None,
+                ExitAction::Enter => {}
+                ExitAction::Ended(event) => return Some(event),
             }
         }
         Some(MachineEvent::Failed(format!(
@@ -530,7 +527,7 @@ impl Runner {
         )))
     }
 
-    fn follow(&self, exit: Exit<'_>) -> After {
+    fn handle_exit(&self, exit: Exit<'_>) -> ExitAction {
         let context = ExitContext::new(self.index, &self.wake, &self.seen);
         match exit {
             Exit::PioRead { port, size, data } => {
@@ -545,23 +542,23 @@ impl Runner {
             }
             Exit::MmioRead { address, data } => self.buses.mmio.read(address, data, &context),
             Exit::MmioWrite { address, data } => self.buses.mmio.write(address, data, &context),
-            Exit::Interrupted => return After::Interrupted,
+            Exit::Interrupted => return ExitAction::Interrupted,
             Exit::Halted => {
                 context.wait(HALT);
             }
             Exit::TripleFault => {
                 let how = "triple fault";
-                return After::Ended(MachineEvent::Failed(format!(
+                return ExitAction::Ended(MachineEvent::Failed(format!(
                     "the guest has crashed: {how}"
                 )));
             }
             Exit::Failed(reason) => {
-                return After::Ended(MachineEvent::Failed(format!(
+                return ExitAction::Ended(MachineEvent::Failed(format!(
                     "vCPU {}: {reason}",
                     self.index
                 )));
             }
         }
-        After::Enter
+        ExitAction::Enter
     }
 }

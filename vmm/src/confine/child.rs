@@ -29,7 +29,7 @@ const VARIABLE: &str = "BATON_CHILD";
 /// What of the environment its program gets.
 const PASSED_ON: [&str; 3] = ["LD_LIBRARY_PATH", "QEMU_MODULE_DIR", "TZ"];
 /// What any program reads of a host.
-const OF_THE_HOST: [&str; 6] = [
+const HOST_PATHS: [&str; 6] = [
     "/lib",
     "/lib64",
     "/usr/lib",
@@ -38,7 +38,7 @@ const OF_THE_HOST: [&str; 6] = [
     "/etc/localtime",
 ];
 /// And below the folder that it was installed into.
-const OF_ITS_PREFIX: [&str; 6] = [
+const PREFIX_PATHS: [&str; 6] = [
     "lib",
     "lib64",
     "share/qemu",
@@ -51,7 +51,7 @@ pub const SOCKETS: &str = "/run";
 /// The device that post-copy needs.
 pub const USER_FAULTS: &str = "/dev/userfaultfd";
 /// For a child to confine itself: it takes milliseconds.
-const PATIENCE: Duration = Duration::from_secs(15);
+const CONFINE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A program that is to be a monitor's child.
 #[derive(Debug, Serialize, Deserialize)]
@@ -78,7 +78,7 @@ pub struct Launch {
 
 /// A child that is confined, and has not executed its program yet.
 #[derive(Debug)]
-pub struct Waiting {
+pub struct ConfinedChild {
     /// Its standard input, output and error.
     socket: UnixStream,
     /// What confines it, each as `qemu: seccomp`.
@@ -87,7 +87,7 @@ pub struct Waiting {
     pub last_argument: String,
 }
 
-impl Waiting {
+impl ConfinedChild {
     /// Whether it has a root of its own.
     pub fn has_root(&self) -> bool {
         has_root(&self.measures)
@@ -128,7 +128,7 @@ impl Launch {
     ///
     /// # Errors
     /// When it cannot be started, or cannot become its user.
-    pub fn spawn(&self, name: &str) -> io::Result<(u32, Waiting)> {
+    pub fn spawn(&self, name: &str) -> io::Result<(u32, ConfinedChild)> {
         let (socket, far) = UnixStream::pair()?;
         let (far, own) = (OwnedFd::from(far), File::open("/proc/self/ns/pid")?);
         let apart = unshare(CloneFlags::CLONE_NEWPID).is_ok();
@@ -143,7 +143,7 @@ impl Launch {
             setns(own, CloneFlags::CLONE_NEWPID)?;
         }
         let pid = child?.id();
-        socket.set_read_timeout(Some(PATIENCE))?;
+        socket.set_read_timeout(Some(CONFINE_TIMEOUT))?;
         // It says nothing more before it is let go.
         let mut line = String::new();
         io::BufRead::read_line(&mut io::BufReader::new(&socket), &mut line)?;
@@ -154,7 +154,7 @@ impl Launch {
         }
         Ok((
             pid,
-            Waiting {
+            ConfinedChild {
                 socket,
                 measures,
                 last_argument: String::new(),
@@ -192,8 +192,8 @@ impl Launch {
     /// All that it can read.
     fn readable(&self) -> Vec<PathBuf> {
         let prefix = self.program.ancestors().nth(2).unwrap_or(Path::new("/"));
-        let own = OF_ITS_PREFIX.iter().map(|below| prefix.join(below));
-        let all = OF_THE_HOST
+        let own = PREFIX_PATHS.iter().map(|below| prefix.join(below));
+        let all = HOST_PATHS
             .iter()
             .map(PathBuf::from)
             .chain(own)
@@ -251,3 +251,7 @@ impl Launch {
         Ok(measures)
     }
 }
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use self::ConfinedChild as Waiting;

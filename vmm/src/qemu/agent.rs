@@ -19,7 +19,7 @@ const LINE_BYTES_MAX: u64 = 256 << 10;
 /// Addresses that are told on: they ride in every heartbeat.
 const ADDRESSES_MAX: usize = 8;
 /// No JSON has it: it has either side forget what it has read of a message.
-const FORGET: u8 = 0xff;
+const SYNC_DELIMITER: u8 = 0xff;
 
 /// The agent's port. It knows no connections: what an earlier question left behind, here or on another node, is still in it.
 #[derive(Debug)]
@@ -35,9 +35,9 @@ impl Agent {
         &self,
         command: &str,
         arguments: Value,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Value, HostError> {
-        let answer = self.give(command, arguments, patience).await?;
+        let answer = self.give(command, arguments, timeout).await?;
         answer.ok_or_else(|| format!("the guest agent did not respond to `{command}`").into())
     }
 
@@ -46,23 +46,23 @@ impl Agent {
         &self,
         command: &str,
         arguments: Value,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Option<Value>, HostError> {
-        let until = tokio::time::Instant::now() + patience;
-        let given = tokio::time::timeout(patience.min(SYNC_TIMEOUT), async {
+        let until = tokio::time::Instant::now() + timeout;
+        let pending = tokio::time::timeout(timeout.min(SYNC_TIMEOUT), async {
             let mut port = self.0.lock().await;
             // Only an agent that has just answered is given anything: one that starts tomorrow finds no shutdown waiting.
             let id = clock::monotonic_ns() % (1 << 53);
-            port.write_all(&[FORGET]).await?;
-            say(&mut port, "guest-sync-delimited", json!({ "id": id })).await?;
-            while hear(&mut port).await?["return"] != id {}
-            say(&mut port, command, arguments).await?;
+            port.write_all(&[SYNC_DELIMITER]).await?;
+            write_command(&mut port, "guest-sync-delimited", json!({ "id": id })).await?;
+            while read_reply(&mut port).await?["return"] != id {}
+            write_command(&mut port, command, arguments).await?;
             Ok::<_, HostError>(port)
         });
-        let mut port = given
+        let mut port = pending
             .await
             .map_err(|_| "the guest agent is not responding")??;
-        let Ok(answer) = tokio::time::timeout_at(until, hear(&mut port)).await else {
+        let Ok(answer) = tokio::time::timeout_at(until, read_reply(&mut port)).await else {
             return Ok(None);
         };
         let answer = answer?.get_mut("return").map(Value::take);
@@ -77,7 +77,7 @@ impl Agent {
 #[error("the guest agent refused `{0}`")]
 pub(super) struct Refused(String);
 
-async fn say(
+async fn write_command(
     port: &mut BufReader<UnixStream>,
     command: &str,
     arguments: Value,
@@ -87,7 +87,7 @@ async fn say(
 }
 
 /// The next line; what is no JSON is `null`.
-async fn hear(port: &mut BufReader<UnixStream>) -> Result<Value, HostError> {
+async fn read_reply(port: &mut BufReader<UnixStream>) -> Result<Value, HostError> {
     let mut line = Vec::new();
     if port
         .take(LINE_BYTES_MAX)
@@ -98,15 +98,15 @@ async fn hear(port: &mut BufReader<UnixStream>) -> Result<Value, HostError> {
         return Err("QEMU has closed the agent's port".into());
     }
     let message = line
-        .rsplit(|byte| *byte == FORGET)
+        .rsplit(|byte| *byte == SYNC_DELIMITER)
         .next()
         .unwrap_or_default();
     Ok(serde_json::from_slice(message).unwrap_or_default())
 }
 
 /// Where others can reach a guest, out of its answer to `guest-network-get-interfaces`.
-pub(super) fn addresses(told: &Value) -> Vec<IpAddr> {
-    let interfaces = told.as_array().into_iter().flatten();
+pub(super) fn addresses(reply: &Value) -> Vec<IpAddr> {
+    let interfaces = reply.as_array().into_iter().flatten();
     let all = interfaces
         .filter_map(|interface| interface["ip-addresses"].as_array())
         .flatten();
@@ -131,13 +131,13 @@ mod tests {
         let (near, far) = UnixStream::pair().unwrap();
         tokio::spawn(async move {
             let mut far = BufReader::new(far);
-            let id = hear(&mut far).await.unwrap()["arguments"]["id"].take();
+            let id = read_reply(&mut far).await.unwrap()["arguments"]["id"].take();
             let before = format!("{{\"return\": 3}}\n[]\n{}", "x".repeat(600_000));
             let answers = format!("{{\"return\": {id}}}\n{{\"return\": \"thawed\"}}\n");
-            far.write_all(&[before.as_bytes(), &[FORGET], answers.as_bytes()].concat())
+            far.write_all(&[before.as_bytes(), &[SYNC_DELIMITER], answers.as_bytes()].concat())
                 .await
                 .unwrap();
-            hear(&mut far).await.unwrap();
+            read_reply(&mut far).await.unwrap();
         });
         let answer = Agent::new(near)
             .ask("guest-fsfreeze-status", json!({}), SOON)
@@ -148,10 +148,10 @@ mod tests {
     #[tokio::test]
     async fn a_guest_that_does_not_answer_is_left_no_command_to_find_later() {
         let (near, mut far) = UnixStream::pair().unwrap();
-        let given = Agent::new(near)
+        let pending = Agent::new(near)
             .give("guest-shutdown", json!({}), Duration::from_millis(20))
             .await;
-        assert!(given.is_err());
+        assert!(pending.is_err());
         let mut left = Vec::new();
         far.read_to_end(&mut left).await.unwrap();
         assert!(!String::from_utf8_lossy(&left).contains("shutdown"));
@@ -159,10 +159,10 @@ mod tests {
 
     #[test]
     fn only_addresses_that_others_can_reach_are_told_on() {
-        let told =
+        let reply =
             ["127.0.0.1", "fe80::1", "\x1b[2J", "10.0.0.5"].map(|it| json!({ "ip-address": it }));
         assert_eq!(
-            addresses(&json!([{ "ip-addresses": told }, 7])),
+            addresses(&json!([{ "ip-addresses": reply }, 7])),
             [IpAddr::from([10, 0, 0, 5])]
         );
     }

@@ -19,7 +19,6 @@ use monitor_core::monitor::{EventChannels, Monitor};
 
 use super::agent::Agent;
 use super::cdroms::{Cdroms, Medium};
-use super::child::secure_boot::Certificate;
 use super::compatibility::Compatibility;
 use super::consoles::{self, StderrLog, on_runtime};
 use super::disks::Disks;
@@ -32,11 +31,12 @@ use super::{QemuDriver, VIEWERS_MAX, saved_memory};
 use crate::build_error::BuildError;
 use crate::console::Console;
 use crate::disk_server::RequestGate;
-use crate::disks::{OtherFiles, open_copies, open_disks};
+use crate::disks::{VolumeFiles, open_copies, open_disks};
 use crate::gate::{Gate, OnLapse};
 use crate::handles::Handles;
-use crate::qemu::child::{Flash, StartError, Started, StartedTpm};
-use crate::qemu::nvram::{Nvram, Part, VariableFlash};
+use crate::nvram::{Nvram, Part, VariableFlash};
+use crate::qemu_process::secure_boot::Certificate;
+use crate::qemu_process::{Flash, PreparedQemu, PreparedTpm, StartError};
 use crate::spec::{MachineImage, Measure, ValidatedSpec};
 
 /// Variables come in bursts of hundreds of writes: they are saved this long after the first.
@@ -48,7 +48,7 @@ const SAVED_AFTER: Duration = Duration::from_millis(100);
 /// See [`BuildError`].
 pub async fn start(
     spec: &ValidatedSpec,
-    qemu: Started,
+    qemu: PreparedQemu,
     handles: Handles,
     measures: Vec<Measure>,
 ) -> Result<Arc<Monitor>, BuildError> {
@@ -60,7 +60,7 @@ pub async fn start(
 
 async fn build(
     spec: &ValidatedSpec,
-    mut qemu: Started,
+    mut qemu: PreparedQemu,
     handles: Handles,
     mut measures: Vec<Measure>,
     events: &EventChannels,
@@ -76,10 +76,10 @@ async fn build(
         .find(|(_, known)| known.bus == Bus::Nvram);
     let parts = Parts {
         spec,
-        files: OtherFiles::new(spec.clone(), handles.handed),
+        files: VolumeFiles::new(spec.clone(), handles.handed),
         nvram: Arc::new(Nvram::new(nvram.map(|(disk, _)| disk.clone()))),
-        asking: Arc::default(),
-        wants: Arc::new(OutcomeReporter::new(events.guest())),
+        requests: Arc::default(),
+        reporter: Arc::new(OutcomeReporter::new(events.guest())),
     };
     measures.append(&mut qemu.waiting.measures);
     if let Some(mut tpm) = qemu.tpm.take() {
@@ -91,11 +91,11 @@ async fn build(
     let Parts {
         files,
         nvram,
-        asking,
-        wants,
+        requests,
+        reporter,
         ..
     } = parts;
-    let served = Arc::new(Disks::new(asking.clone(), nvram.clone()));
+    let served = Arc::new(Disks::new(requests.clone(), nvram.clone()));
     for (number, (disk, config)) in disks.into_iter().zip(&file.disks).enumerate() {
         served.insert(number, config, disk);
     }
@@ -111,18 +111,20 @@ async fn build(
     tokio::spawn(consoles::console(
         on_runtime(qemu.serial)?,
         console.clone(),
-        asking.watch(),
+        requests.watch(),
     ));
-    tokio::spawn(save_behind(nvram.clone(), asking.clone()));
+    tokio::spawn(save_behind(nvram.clone(), requests.clone()));
 
-    let complaints = StderrLog::of("qemu", qemu.waiting.let_go()?)?;
+    let stderr = StderrLog::of("qemu", qemu.waiting.let_go()?)?;
     let guest = blocking(move || {
-        let heard = complaints.clone();
-        let greeted =
-            QemuGuest::greet((qemu.process, qemu.qmp), (asking, taps), wants, move || {
-                heard.last_words()
-            });
-        greeted.map_err(|error| complaints.last_words().unwrap_or(error.to_string()).into())
+        let heard = stderr.clone();
+        let greeted = QemuGuest::greet(
+            (qemu.process, qemu.qmp),
+            (requests, taps),
+            reporter,
+            move || heard.last_lines(),
+        );
+        greeted.map_err(|error| stderr.last_lines().unwrap_or(error.to_string()).into())
     });
     let guest = guest.await?;
     for (number, nic) in file.nics.iter().enumerate() {
@@ -193,14 +195,14 @@ async fn resume(driver: &QemuDriver, memory: &MachineImage) -> Result<(), HostEr
     guest.clock_is_behind.store(true, Ordering::SeqCst);
     // It may have been saved before the thaw of an earlier snapshot had come.
     driver.services.frozen.store(true, Ordering::SeqCst);
-    blocking(move || guest.has_received()).await
+    blocking(move || guest.wait_until_loaded()).await
 }
 
-async fn save_behind(nvram: Arc<Nvram>, asking: Arc<RequestGate>) {
+async fn save_behind(nvram: Arc<Nvram>, requests: Arc<RequestGate>) {
     loop {
         nvram.changed().await;
         tokio::time::sleep(SAVED_AFTER).await;
-        let _admitted = asking.admitted().await;
+        let _admitted = requests.admitted().await;
         if let Err(error) = nvram.save().await {
             tracing::warn!(%error, "cannot save the NVRAM now; it will be saved at the guest's next flush");
         }
@@ -210,16 +212,16 @@ async fn save_behind(nvram: Arc<Nvram>, asking: Arc<RequestGate>) {
 /// What there is of a machine before its QEMU.
 struct Parts<'s> {
     spec: &'s ValidatedSpec,
-    files: OtherFiles,
+    files: VolumeFiles,
     nvram: Arc<Nvram>,
-    asking: Arc<RequestGate>,
-    wants: Arc<OutcomeReporter>,
+    requests: Arc<RequestGate>,
+    reporter: Arc<OutcomeReporter>,
 }
 
 impl Parts<'_> {
     async fn firmware(
         &self,
-        qemu: &mut Started,
+        qemu: &mut PreparedQemu,
         image: Option<&MachineImage>,
     ) -> Result<(), HostError> {
         let flash = match image.zip(self.spec.file().boot.pc()) {
@@ -266,27 +268,27 @@ impl Parts<'_> {
         )?)
     }
 
-    async fn tpm(&self, started: StartedTpm) -> Result<(), HostError> {
+    async fn tpm(&self, started: PreparedTpm) -> Result<(), HostError> {
         if !self.spec.is_incoming() {
             started
                 .state
                 .write_all_at(&self.nvram.load(Part::Tpm).await?, 0)?;
         }
-        let complaints = StderrLog::of("swtpm", started.waiting.let_go()?)?;
+        let stderr = StderrLog::of("swtpm", started.waiting.let_go()?)?;
         let tpm = Tpm {
             qemu: on_runtime(started.qemu)?,
             swtpm: on_runtime(started.swtpm)?,
             state: started.state,
             nvram: self.nvram.clone(),
-            asking: self.asking.clone(),
+            requests: self.requests.clone(),
         };
-        let wants = self.wants.clone();
+        let reporter = self.reporter.clone();
         tokio::spawn(async move {
-            if let Err(error) = tpm.carry().await {
-                let said = blocking(move || Ok(complaints.last_words()))
+            if let Err(error) = tpm.forward().await {
+                let said = blocking(move || Ok(stderr.last_lines()))
                     .await
                     .unwrap_or(None);
-                wants.break_down(format!(
+                reporter.fail(format!(
                     "the TPM (swtpm) has exited: {}",
                     said.unwrap_or(error.to_string())
                 ));
@@ -295,7 +297,7 @@ impl Parts<'_> {
         Ok(())
     }
 
-    async fn media(&self, qemu: &mut Started) -> Result<Vec<Medium>, HostError> {
+    async fn media(&self, qemu: &mut PreparedQemu) -> Result<Vec<Medium>, HostError> {
         let mut media = Vec::new();
         for (image, socket) in self
             .spec

@@ -1,15 +1,16 @@
 //! Changes CDs while the VM runs.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use cluster_model::replicated::limits::CDROMS;
+use host_util::lock::MutexExt;
 use migration_core::HostError;
 use serde_json::json;
 use storage_disk::disk::{Disk, StorageRoutes};
 
 use super::exports;
 use super::guest::QemuGuest;
-use crate::disks::OtherFiles;
+use crate::disks::VolumeFiles;
 use crate::spec::MachineImage;
 
 /// What is in a CD drive.
@@ -29,10 +30,6 @@ pub(super) struct Cdroms {
     media: Mutex<Vec<Option<Medium>>>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Cdroms {
     /// As QEMU was started with them.
     pub fn new(guest: Arc<QemuGuest>, media: &[Medium]) -> Cdroms {
@@ -47,15 +44,19 @@ impl Cdroms {
     }
 
     pub fn take_ways(&self, ways: &StorageRoutes) {
-        for medium in lock(&self.media).iter().flatten() {
+        for medium in self.media.locked().iter().flatten() {
             medium.disk.take_ways(ways);
         }
     }
 
     /// Has these in the CD drives, and nothing in the others.
-    pub async fn load(&self, wanted: &[MachineImage], files: &OtherFiles) -> Result<(), HostError> {
+    pub async fn load(
+        &self,
+        wanted: &[MachineImage],
+        files: &VolumeFiles,
+    ) -> Result<(), HostError> {
         for number in 0..CDROMS {
-            let (present, wanted) = (lock(&self.media)[number].clone(), wanted.get(number));
+            let (present, wanted) = (self.media.locked()[number].clone(), wanted.get(number));
             if present.as_ref().map(|it| &it.path) == wanted.map(|it| &it.file.path) {
                 continue;
             }
@@ -67,7 +68,7 @@ impl Cdroms {
                 self.guest
                     .call("blockdev-remove-medium", json!({ "id": id }))
                     .await?;
-                lock(&self.media)[number] = None;
+                self.media.locked()[number] = None;
                 exports::remove(&self.guest, &present.node).await?;
             }
             if let Some(image) = wanted {
@@ -75,7 +76,7 @@ impl Cdroms {
                 let node =
                     exports::add(&self.guest, disk.clone(), true, Default::default()).await?;
                 // QEMU may put it in when nobody waits any more: then it is taken out before the next.
-                lock(&self.media)[number] = Some(Medium {
+                self.media.locked()[number] = Some(Medium {
                     path: String::new(),
                     node: node.clone(),
                     disk: disk.clone(),
@@ -86,7 +87,7 @@ impl Cdroms {
                         json!({ "id": id, "node-name": node }),
                     )
                     .await?;
-                lock(&self.media)[number] = Some(Medium {
+                self.media.locked()[number] = Some(Medium {
                     path: image.file.path.clone(),
                     node,
                     disk,

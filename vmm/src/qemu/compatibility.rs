@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::guest::QemuGuest;
-use crate::qemu::child::{cpu_model, installed};
+use crate::qemu_process::{cpu_model, installed};
 
 /// The properties of a QEMU process that its guest depends on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,6 +20,20 @@ pub(super) struct Compatibility {
     hardware: Vec<String>,
     /// What the guest was told that its processor can do; a named model has all of its own, or QEMU would not have started.
     features: Vec<String>,
+}
+
+/// A difference that prevents the destination from running the source's guest.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Incompatibility {
+    /// The versions or accelerators do not match, in the words of [`Qemu::follows`].
+    #[error("{0}")]
+    Qemu(String),
+    #[error("the guest was started with {lacks}, which this host's CPU lacks")]
+    CpuFeatures { lacks: String },
+    #[error(
+        "the VM has `{has}` but would have `{would}` here: both nodes need the same version of Baton"
+    )]
+    Hardware { has: String, would: String },
 }
 
 impl Compatibility {
@@ -58,22 +72,20 @@ impl Compatibility {
     }
 
     /// Whether a machine of `source` can go on in this one.
-    pub fn admits(&self, source: &Compatibility) -> Result<(), String> {
-        self.qemu.follows(source.qemu)?;
+    pub fn admits(&self, source: &Compatibility) -> Result<(), Incompatibility> {
+        self.qemu
+            .follows(source.qemu)
+            .map_err(Incompatibility::Qemu)?;
         let lacks = only_in(&source.features, &self.features);
         if !lacks.is_empty() {
-            return Err(format!(
-                "the guest was started with {lacks}, which this host's CPU lacks"
-            ));
+            return Err(Incompatibility::CpuFeatures { lacks });
         }
         if self.hardware != source.hardware {
             let (has, would) = (
                 only_in(&source.hardware, &self.hardware),
                 only_in(&self.hardware, &source.hardware),
             );
-            return Err(format!(
-                "the VM has `{has}` but would have `{would}` here: both nodes need the same version of Baton"
-            ));
+            return Err(Incompatibility::Hardware { has, would });
         }
         Ok(())
     }
@@ -120,7 +132,7 @@ mod tests {
             (|source| source.hardware.clear(), "would have `-m 512M`"),
         ];
         for (change, word) in refusals {
-            let refused = with(change).unwrap_err();
+            let refused = with(change).unwrap_err().to_string();
             assert!(refused.contains(word), "{refused}");
         }
     }

@@ -3,9 +3,10 @@
 use std::collections::VecDeque;
 use std::io::{self, BufRead, BufReader, Read};
 use std::os::unix::net::UnixStream as StdStream;
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 
+use host_util::lock::MutexExt;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
 use tokio::net::UnixStream;
 use tokio::sync::watch;
@@ -20,23 +21,25 @@ const LINE_BYTES_MAX: u64 = 400;
 /// So many of the last say why it has ended.
 const LINES_KEPT: usize = 2;
 /// For how long the last of them are waited for.
-const LAST_WORDS: Duration = Duration::from_millis(200);
+const EXIT_TIMEOUT: Duration = Duration::from_millis(200);
 
 pub(super) fn on_runtime(socket: StdStream) -> io::Result<UnixStream> {
     socket.set_nonblocking(true)?;
     UnixStream::from_std(socket)
 }
 
-/// Carries what the guest prints and what is typed for it, while it `may`.
+/// Carries what the guest prints and what is typed for it, while it `gate_open`.
 pub(super) async fn console(
     serial: UnixStream,
     console: Arc<Console>,
-    mut may: watch::Receiver<bool>,
+    mut gate_open: watch::Receiver<bool>,
 ) {
     let (mut prints, mut types) = serial.into_split();
-    let (mut typed, mut may_type) = (console.watch_input(), may.clone());
+    let (mut typed, mut input_gate) = (console.watch_input(), gate_open.clone());
     let typing = async {
-        while typed.changed().await.is_ok() && may_type.wait_for(|may| *may).await.is_ok() {
+        while typed.changed().await.is_ok()
+            && input_gate.wait_for(|gate_open| *gate_open).await.is_ok()
+        {
             if types
                 .write_all(&console.take_input(usize::MAX))
                 .await
@@ -48,14 +51,14 @@ pub(super) async fn console(
     };
     let printing = async {
         let mut buffer = vec![0; PIECE_BYTES];
-        while may.wait_for(|may| *may).await.is_ok() {
+        while gate_open.wait_for(|gate_open| *gate_open).await.is_ok() {
             let read = tokio::select! {
                 read = prints.read(&mut buffer) => match read {
                     Ok(0) | Err(_) => return,
                     Ok(count) => count,
                 },
                 // What it printed up to its stop is not left behind when it moves.
-                _ = may.changed() => rustix::io::read(prints.as_ref(), &mut buffer[..]).unwrap_or(0),
+                _ = gate_open.changed() => rustix::io::read(prints.as_ref(), &mut buffer[..]).unwrap_or(0),
             };
             console.write_output(&buffer[..read]);
         }
@@ -66,23 +69,29 @@ pub(super) async fn console(
     }
 }
 
-/// Carries between QEMU's VNC server and a viewer while the guest `may`, until one of them has gone.
-pub(super) async fn screen(server: UnixStream, viewer: DuplexStream, may: watch::Receiver<bool>) {
-    let ((shows, is_told), (asks, sees)) = (server.into_split(), tokio::io::split(viewer));
+/// Carries between QEMU's VNC server and a viewer while the guest `gate_open`, until one of them has gone.
+pub(super) async fn screen(
+    server: UnixStream,
+    viewer: DuplexStream,
+    gate_open: watch::Receiver<bool>,
+) {
+    let ((from_server, to_server), (from_viewer, to_viewer)) =
+        (server.into_split(), tokio::io::split(viewer));
     tokio::select! {
-        () = carry(shows, sees, may.clone()) => {}
-        () = carry(asks, is_told, may) => {}
+        () = forward(from_server, to_viewer, gate_open.clone()) => {}
+        () = forward(from_viewer, to_server, gate_open) => {}
     }
 }
 
-async fn carry(
+async fn forward(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
-    mut may: watch::Receiver<bool>,
+    mut gate_open: watch::Receiver<bool>,
 ) {
     let mut buffer = vec![0; PIECE_BYTES];
     while let Ok(count @ 1..) = from.read(&mut buffer).await {
-        if may.wait_for(|may| *may).await.is_err() || to.write_all(&buffer[..count]).await.is_err()
+        if gate_open.wait_for(|gate_open| *gate_open).await.is_err()
+            || to.write_all(&buffer[..count]).await.is_err()
         {
             return;
         }
@@ -92,19 +101,19 @@ async fn carry(
 /// A child's standard error output.
 #[derive(Debug, Default)]
 pub(super) struct StderrLog {
-    heard: Mutex<Heard>,
+    state: Mutex<StderrState>,
     ended: Condvar,
 }
 
 #[derive(Debug, Default)]
-struct Heard {
+struct StderrState {
     last: VecDeque<String>,
     is_over: bool,
     /// When the minute began, and the lines of it.
     minute: Option<(Instant, u32)>,
 }
 
-impl Heard {
+impl StderrState {
     /// Takes note of a line; answers whether it is for the log.
     fn note(&mut self, line: String, now: Instant) -> bool {
         self.last.push_back(line);
@@ -124,39 +133,39 @@ impl StderrLog {
     /// Hears those of `child` from now on.
     pub fn of(child: &'static str, socket: StdStream) -> io::Result<Arc<StderrLog>> {
         socket.set_read_timeout(None)?;
-        let complaints = Arc::<StderrLog>::default();
-        let hearer = complaints.clone();
+        let stderr = Arc::<StderrLog>::default();
+        let reader = stderr.clone();
         std::thread::Builder::new()
             .name(child.into())
-            .spawn(move || hearer.hear(child, socket))?;
-        Ok(complaints)
+            .spawn(move || reader.read_lines(child, socket))?;
+        Ok(stderr)
     }
 
-    fn hear(&self, child: &str, socket: StdStream) {
-        let heard = || self.heard.lock().unwrap_or_else(PoisonError::into_inner);
+    fn read_lines(&self, child: &str, socket: StdStream) {
+        let state = || self.state.locked();
         let (mut lines, mut line) = (BufReader::new(socket), Vec::new());
         while let Ok(1..) = (&mut lines)
             .take(LINE_BYTES_MAX)
             .read_until(b'\n', &mut line)
         {
             let says = String::from_utf8_lossy(&line).replace(char::is_control, "");
-            if heard().note(says.clone(), Instant::now()) {
+            if state().note(says.clone(), Instant::now()) {
                 tracing::warn!(child, says);
             }
             line.clear();
         }
-        heard().is_over = true;
+        state().is_over = true;
         self.ended.notify_all();
     }
 
     /// What it said last, where it has ended and said anything.
-    pub fn last_words(&self) -> Option<String> {
-        let heard = self.heard.lock().ok()?;
-        let (heard, _) = self
+    pub fn last_lines(&self) -> Option<String> {
+        let state = self.state.lock().ok()?;
+        let (state, _) = self
             .ended
-            .wait_timeout_while(heard, LAST_WORDS, |heard| !heard.is_over)
+            .wait_timeout_while(state, EXIT_TIMEOUT, |state| !state.is_over)
             .ok()?;
-        (heard.is_over && !heard.last.is_empty()).then(|| Vec::from(heard.last.clone()).join("; "))
+        (state.is_over && !state.last.is_empty()).then(|| Vec::from(state.last.clone()).join("; "))
     }
 }
 
@@ -168,16 +177,16 @@ mod tests {
 
     #[test]
     fn a_child_that_complains_without_end_fills_no_log_and_its_last_words_are_kept() {
-        let (mut heard, now) = (Heard::default(), Instant::now());
-        let logged = (0..10_000).filter(|_| heard.note("again".into(), now));
+        let (mut state, now) = (StderrState::default(), Instant::now());
+        let logged = (0..10_000).filter(|_| state.note("again".into(), now));
         assert_eq!(logged.count(), LINES_A_MINUTE as usize);
-        assert!(heard.note("later".into(), now + Duration::from_secs(61)));
+        assert!(state.note("later".into(), now + Duration::from_secs(61)));
 
         let (near, mut far) = StdStream::pair().unwrap();
         std::thread::spawn(move || write!(far, "{}\nno \x1b[2Jmemory\n", "x".repeat(1 << 20)));
-        let complaints = StderrLog::default();
-        complaints.hear("qemu", near);
-        let last = complaints.last_words().unwrap();
+        let stderr = StderrLog::default();
+        stderr.read_lines("qemu", near);
+        let last = stderr.last_lines().unwrap();
         assert!(
             last.ends_with("x; no [2Jmemory") && last.len() < 500,
             "{last}"

@@ -1,9 +1,10 @@
 //! Connects the VM's disks to QEMU, and grows them while it runs. Each disk is an NBD export on its own connection.
 
 use std::os::unix::net::UnixStream;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use cluster_model::replicated::state::Device;
+use host_util::lock::MutexExt;
 use migration_core::HostError;
 use monitor_core::hypervisor::{Disk, WatchedDisk};
 use serde_json::json;
@@ -12,8 +13,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::exports;
 use super::guest::QemuGuest;
-use super::nvram::Nvram;
 use crate::disk_server::{self, RequestGate};
+use crate::nvram::Nvram;
 use crate::spec::MachineDisk;
 
 /// One disk of the VM.
@@ -55,7 +56,7 @@ impl Disks {
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<Drive>> {
-        self.drives.lock().unwrap_or_else(PoisonError::into_inner)
+        self.drives.locked()
     }
 
     /// Whether the guest cannot be waiting for storage. A disk whose request hangs may still report that it is ready.

@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use cluster_model::replicated::state::Device;
+use host_util::lock::MutexExt;
 use migration_core::HostError;
 use migration_core::stream::StreamLayout;
 use monitor_core::hypervisor::{Guest, MachineEvent, PauseTimedOut};
@@ -20,8 +21,8 @@ use crate::clock;
 use crate::confine::{ThreadKind, narrow};
 use crate::disk_server::RequestGate;
 use crate::permit::RunPermit;
-use crate::qemu::child::Process;
-use crate::qemu::child::qmp::{PendingCommand, Qmp, QmpError, QmpMessage};
+use crate::qemu_process::Process;
+use crate::qemu_process::qmp::{PendingCommand, Qmp, QmpError, QmpMessage};
 use crate::tap::PluggedTap;
 
 /// From its start to its first word; on a busy host it has much to load.
@@ -30,9 +31,9 @@ const GREETING_TIMEOUT: Duration = Duration::from_secs(15);
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 /// For how long `stop` and `cont` are waited for, with the gate locked. A `stop` waits for the disks, which may be held: then the
 /// kernel stops QEMU.
-const PATIENCE: Duration = Duration::from_millis(50);
+const GATE_TIMEOUT: Duration = Duration::from_millis(50);
 /// How often it is looked whether a stop or a reset has come about.
-const LOOK: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// A guest that stood still for longer has its clock set, ns; less is for its own time service to even out.
 const CLOCK_BEHIND_NS: u64 = 1_000_000_000;
 
@@ -41,15 +42,15 @@ const CLOCK_BEHIND_NS: u64 = 1_000_000_000;
 pub(super) struct QemuGuest {
     pub qmp: Qmp,
     pub process: Process,
-    pub asking: Arc<RequestGate>,
+    pub requests: Arc<RequestGate>,
     links: Mutex<Links>,
     /// The IDs of removed devices, until they are handled.
     pub deleted: watch::Sender<BTreeSet<String>>,
     /// How many names were given to objects in QEMU.
     names: AtomicU64,
-    pub wants: Arc<OutcomeReporter>,
+    pub reporter: Arc<OutcomeReporter>,
     /// There while its guest may run: what QEMU does by itself is held against it.
-    permitted: Mutex<Option<Permitted>>,
+    permitted: Mutex<Option<ResumePermission>>,
     /// When its guest was last stopped, by whomever (CLOCK_MONOTONIC, ns); 0 while it runs.
     stopped_ns: AtomicU64,
     /// Whether its guest's clock has missed more than a moment.
@@ -57,11 +58,11 @@ pub(super) struct QemuGuest {
     pub clock_latch: ClockLatch,
     health: Mutex<GuestHealth>,
     /// Told when there may be something to ask of QEMU or of the guest's agent.
-    pub stirred: Notify,
+    pub poll_wakeup: Notify,
     /// How its machine's passage stands.
-    pub passage: watch::Sender<MigrationProgress>,
+    pub migration: watch::Sender<MigrationProgress>,
     /// Whether it still has a part in an attempt to send its machine.
-    pub sends: watch::Sender<bool>,
+    pub sending: watch::Sender<bool>,
 }
 
 /// Each NIC's tap.
@@ -81,14 +82,14 @@ fn set_link(tap: &PluggedTap, up: bool) {
 
 /// The right to say `cont`: made of a run permit, and gone when the gate stops the guest.
 #[derive(Debug)]
-struct Permitted(());
+struct ResumePermission(());
 
-impl Permitted {
-    fn by(_: &RunPermit) -> Permitted {
-        Permitted(())
+impl ResumePermission {
+    fn by(_: &RunPermit) -> ResumePermission {
+        ResumePermission(())
     }
 
-    fn go(&self, qmp: &Qmp) -> Result<PendingCommand, QmpError> {
+    fn send_cont(&self, qmp: &Qmp) -> Result<PendingCommand, QmpError> {
         qmp.give("cont", Value::Null)
     }
 }
@@ -132,93 +133,93 @@ impl GuestOutcome {
 /// Records the guest's outcome and reports it to the monitor.
 #[derive(Debug)]
 pub(super) struct OutcomeReporter {
-    pub fate: watch::Sender<GuestOutcome>,
-    says: mpsc::Sender<MachineEvent>,
+    pub outcome: watch::Sender<GuestOutcome>,
+    events: mpsc::Sender<MachineEvent>,
 }
 
 impl OutcomeReporter {
-    pub fn new(says: mpsc::Sender<MachineEvent>) -> OutcomeReporter {
+    pub fn new(events: mpsc::Sender<MachineEvent>) -> OutcomeReporter {
         OutcomeReporter {
-            fate: watch::Sender::default(),
-            says,
+            outcome: watch::Sender::default(),
+            events,
         }
     }
 
-    pub(super) fn ask_for(&self, event: MachineEvent) {
-        self.fate
-            .send_modify(|fate| fate.asked = fate.asked.take().or(Some(event)));
+    pub(super) fn request(&self, event: MachineEvent) {
+        self.outcome
+            .send_modify(|outcome| outcome.asked = outcome.asked.take().or(Some(event)));
         self.repeat();
     }
 
-    pub fn break_down(&self, why: String) {
-        self.fate
-            .send_modify(|fate| fate.broken = fate.broken.take().or(Some(why)));
+    pub fn fail(&self, why: String) {
+        self.outcome
+            .send_modify(|outcome| outcome.broken = outcome.broken.take().or(Some(why)));
         self.repeat();
     }
 
     fn repeat(&self) {
-        if let Some(event) = self.fate.borrow().event() {
+        if let Some(event) = self.outcome.borrow().event() {
             // A full queue has said as much.
-            let _ = self.says.try_send(event);
+            let _ = self.events.try_send(event);
         }
     }
 }
 
 impl QemuGuest {
-    /// Waits for a QEMU's greeting on `socket`, and hears it from then on. `last_words` are what it said as it ended.
+    /// Waits for a QEMU's greeting on `socket`, and hears it from then on. `last_lines` are what it said as it ended.
     pub fn greet(
         (process, socket): (Process, UnixStream),
-        (asking, taps): (Arc<RequestGate>, Taps),
-        wants: Arc<OutcomeReporter>,
-        last_words: impl Fn() -> Option<String> + Send + 'static,
+        (requests, taps): (Arc<RequestGate>, Taps),
+        reporter: Arc<OutcomeReporter>,
+        last_lines: impl Fn() -> Option<String> + Send + 'static,
     ) -> Result<Arc<QemuGuest>, QmpError> {
         let known = Arc::<OnceLock<Weak<QemuGuest>>>::default();
-        let (hearer, told) = (known.clone(), wants.clone());
-        let qmp = Qmp::start(socket, GREETING_TIMEOUT, move |said| {
-            match (said, hearer.get().and_then(Weak::upgrade)) {
-                (QmpMessage::Event(name, data), Some(guest)) => guest.hear(&name, &data),
+        let (reader, told) = (known.clone(), reporter.clone());
+        let qmp = Qmp::start(socket, GREETING_TIMEOUT, move |message| {
+            match (message, reader.get().and_then(Weak::upgrade)) {
+                (QmpMessage::Event(name, data), Some(guest)) => guest.on_event(&name, &data),
                 (QmpMessage::Event(..), None) => {}
                 (QmpMessage::Ended(why), guest) => {
                     // Whoever waits for its word on a migration has it now.
-                    if let Some(guest) = guest.filter(|it| !it.passage.borrow().is_over()) {
+                    if let Some(guest) = guest.filter(|it| !it.migration.borrow().is_over()) {
                         guest
-                            .passage
-                            .send_modify(|passage| passage.status = "failed".into());
+                            .migration
+                            .send_modify(|migration| migration.status = "failed".into());
                     }
-                    told.break_down(format!("QEMU has exited: {}", last_words().unwrap_or(why)));
+                    told.fail(format!("QEMU has exited: {}", last_lines().unwrap_or(why)));
                 }
             }
         })?;
         let guest = Arc::new(QemuGuest {
             qmp,
             process,
-            asking,
+            requests,
             links: Mutex::new(Links {
                 taps,
                 are_up: false,
             }),
             deleted: watch::Sender::default(),
             names: AtomicU64::new(0),
-            wants,
+            reporter,
             permitted: Mutex::default(),
             stopped_ns: AtomicU64::new(0),
             clock_is_behind: AtomicBool::new(false),
             clock_latch: ClockLatch::default(),
             health: Mutex::default(),
-            stirred: Notify::new(),
-            passage: watch::Sender::default(),
-            sends: watch::Sender::new(false),
+            poll_wakeup: Notify::new(),
+            migration: watch::Sender::default(),
+            sending: watch::Sender::new(false),
         });
         known.get_or_init(|| Arc::downgrade(&guest));
         Ok(guest)
     }
 
     pub(super) fn health(&self) -> MutexGuard<'_, GuestHealth> {
-        self.health.lock().unwrap_or_else(PoisonError::into_inner)
+        self.health.locked()
     }
 
     fn links(&self) -> MutexGuard<'_, Links> {
-        self.links.lock().unwrap_or_else(PoisonError::into_inner)
+        self.links.locked()
     }
 
     fn set_links(&self, up: bool) {
@@ -279,13 +280,13 @@ impl QemuGuest {
     }
 
     /// Takes note of an event. It must not wait for an answer of QEMU's.
-    fn hear(self: Arc<Self>, event: &str, data: &Value) {
+    fn on_event(self: Arc<Self>, event: &str, data: &Value) {
         let end = self.health().on_event(event, data);
         if let Some(end) = end {
-            self.wants.ask_for(end);
+            self.reporter.request(end);
         }
         match event {
-            "VSERPORT_CHANGE" => self.stirred.notify_one(),
+            "VSERPORT_CHANGE" => self.poll_wakeup.notify_one(),
             "DEVICE_DELETED" => {
                 if let Some(id) = data["device"].as_str() {
                     self.deleted.send_if_modified(|all| all.insert(id.into()));
@@ -294,26 +295,26 @@ impl QemuGuest {
             "STOP" => self.note_stop(),
             "RESUME" => self.resumed(),
             "MIGRATION" => {
-                self.passage.send_modify(|passage| {
-                    passage.status = data["status"].as_str().unwrap_or_default().to_owned();
+                self.migration.send_modify(|migration| {
+                    migration.status = data["status"].as_str().unwrap_or_default().to_owned();
                 });
                 // As long as it was at it, it may have refused to go on.
-                let is_over = self.passage.borrow().is_over();
+                let is_over = self.migration.borrow().is_over();
                 if is_over {
-                    self.go_again();
+                    self.retry_resume();
                 }
             }
-            "MIGRATION_PASS" => self.passage.send_modify(|passage| {
-                passage.pass = data["pass"].as_u64().unwrap_or_default();
+            "MIGRATION_PASS" => self.migration.send_modify(|migration| {
+                migration.pass = data["pass"].as_u64().unwrap_or_default();
             }),
             _ => {}
         }
     }
 
     /// Says `cont` once more, if its guest is let go. Whether that helps is seen when it is next looked after.
-    pub fn go_again(&self) {
+    pub fn retry_resume(&self) {
         if let Some(permitted) = &*self.permitted() {
-            let _ = permitted.go(&self.qmp);
+            let _ = permitted.send_cont(&self.qmp);
         }
     }
 
@@ -328,7 +329,7 @@ impl QemuGuest {
     }
 
     /// Whether its guest stands still, and has for so long that its clock will have to be set.
-    pub fn has_stood_long(&self) -> bool {
+    pub fn has_paused_long(&self) -> bool {
         let since = self.stopped_ns.load(Ordering::SeqCst);
         since != 0 && clock::monotonic_ns().saturating_sub(since) > CLOCK_BEHIND_NS
     }
@@ -338,26 +339,29 @@ impl QemuGuest {
         let permitted = self.permitted();
         if permitted.is_some() {
             self.clock_is_behind
-                .fetch_or(self.has_stood_long(), Ordering::SeqCst);
+                .fetch_or(self.has_paused_long(), Ordering::SeqCst);
             self.stopped_ns.store(0, Ordering::SeqCst);
-            return self.stirred.notify_one();
+            return self.poll_wakeup.notify_one();
         }
         if is_latching {
             // The latch pauses the VM by itself; this only guards against a QEMU that behaves differently.
             self.post("stop", Value::Null);
-            return self.stirred.notify_one();
+            return self.poll_wakeup.notify_one();
         }
         tracing::warn!("QEMU resumed the guest unexpectedly; pausing it again");
         let stop = self.qmp.give("stop", Value::Null);
         drop(permitted);
         // Its answer comes on this thread.
         let watched = std::thread::Builder::new().spawn(move || {
-            if stop.and_then(|given| given.answer(PATIENCE)).is_ok() {
+            if stop
+                .and_then(|pending| pending.answer(GATE_TIMEOUT))
+                .is_ok()
+            {
                 return;
             }
             let permitted = self.permitted();
             if permitted.is_none() {
-                let _ = self.stop_by_kernel(PATIENCE);
+                let _ = self.suspend_process(GATE_TIMEOUT);
             }
         });
         if let Err(error) = watched {
@@ -365,10 +369,8 @@ impl QemuGuest {
         }
     }
 
-    fn permitted(&self) -> MutexGuard<'_, Option<Permitted>> {
-        self.permitted
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+    fn permitted(&self) -> MutexGuard<'_, Option<ResumePermission>> {
+        self.permitted.locked()
     }
 
     /// Whether its guest is let go.
@@ -377,7 +379,7 @@ impl QemuGuest {
     }
 
     /// Takes the guest's right to run away.
-    fn revoke(&self) -> MutexGuard<'_, Option<Permitted>> {
+    fn revoke(&self) -> MutexGuard<'_, Option<ResumePermission>> {
         self.set_links(false);
         let mut permitted = self.permitted();
         *permitted = None;
@@ -385,12 +387,12 @@ impl QemuGuest {
     }
 
     /// And says so to QEMU.
-    fn say_stop(&self) -> Result<PendingCommand, QmpError> {
+    fn send_stop(&self) -> Result<PendingCommand, QmpError> {
         let _revoked = self.revoke();
         self.qmp.give("stop", Value::Null)
     }
 
-    fn stop_by_kernel(&self, timeout: Duration) -> Result<(), PauseTimedOut> {
+    fn suspend_process(&self, timeout: Duration) -> Result<(), PauseTimedOut> {
         self.process.freeze(timeout).map_err(|error| {
             tracing::error!(%error, "cannot pause QEMU");
             PauseTimedOut {
@@ -400,11 +402,11 @@ impl QemuGuest {
         })
     }
 
-    /// Shuts its disks, and has the kernel stop it unless its word is `believed`; answers since when its guest stands still.
-    fn shut(&self, believed: bool, timeout: Duration) -> Result<u64, PauseTimedOut> {
-        self.asking.forbid();
-        if !believed {
-            self.stop_by_kernel(timeout.saturating_sub(PATIENCE))?;
+    /// Shuts its disks, and has the kernel stop it unless its word is `stop_confirmed`; answers since when its guest stands still.
+    fn finish_pause(&self, stop_confirmed: bool, timeout: Duration) -> Result<u64, PauseTimedOut> {
+        self.requests.forbid();
+        if !stop_confirmed {
+            self.suspend_process(timeout.saturating_sub(GATE_TIMEOUT))?;
         }
         self.note_stop();
         Ok(self.stopped_ns.load(Ordering::SeqCst))
@@ -473,16 +475,18 @@ impl QemuGuest {
         while !self.try_reset()? {
             self.ask("migrate_cancel", Value::Null)?;
             let begun = Instant::now();
-            while *self.sends.borrow() {
+            while *self.sending.borrow() {
                 if begun.elapsed() > COMMAND_TIMEOUT {
                     return Err("QEMU did not cancel its migration".into());
                 }
-                std::thread::sleep(LOOK);
+                std::thread::sleep(POLL_INTERVAL);
             }
         }
         self.ask("set-action", on_reboot("shutdown"))?;
         *self.health() = GuestHealth::default();
-        self.wants.fate.send_modify(|fate| fate.asked = None);
+        self.reporter
+            .outcome
+            .send_modify(|outcome| outcome.asked = None);
         Ok(())
     }
 
@@ -493,8 +497,8 @@ impl QemuGuest {
         while begun.elapsed() < COMMAND_TIMEOUT {
             match self.status()?.as_str() {
                 "prelaunch" => return Ok(true),
-                "finish-migrate" if *self.sends.borrow() => return Ok(false),
-                _ => std::thread::sleep(LOOK),
+                "finish-migrate" if *self.sending.borrow() => return Ok(false),
+                _ => std::thread::sleep(POLL_INTERVAL),
             }
         }
         Err("QEMU did not reset the VM".into())
@@ -503,67 +507,74 @@ impl QemuGuest {
 
 impl Guest for QemuGuest {
     fn let_go(&self, permit: &RunPermit) -> u64 {
-        self.asking.allow();
+        self.requests.allow();
         self.clock_latch.close(&self.qmp);
         self.set_links(true);
         let now_ns = clock::monotonic_ns();
         let told = {
             let mut permitted = self.permitted();
             let thawed = self.process.thaw().map_err(|_| QmpError::Ended);
-            thawed.and_then(|()| permitted.insert(Permitted::by(permit)).go(&self.qmp))
+            thawed.and_then(|()| {
+                permitted
+                    .insert(ResumePermission::by(permit))
+                    .send_cont(&self.qmp)
+            })
         };
         // The gate is locked meanwhile, and its deadline waits for it: whoever is silent for longer may yet do it.
-        match told.map(|given| given.answer(PATIENCE)) {
+        match told.map(|pending| pending.answer(GATE_TIMEOUT)) {
             Ok(Ok(_)) => {}
             Ok(Err(error @ QmpError::Silent { .. })) => {
                 tracing::info!(%error, "QEMU is slow to resume the guest")
             }
-            Ok(Err(error)) if *self.sends.borrow() => {
+            Ok(Err(error)) if *self.sending.borrow() => {
                 tracing::info!(%error, "QEMU will resume the guest when its migration has ended");
             }
             // A guest that has shut down, or asked for a reset, does not go on.
-            Ok(Err(QmpError::Refused { .. })) if self.wants.fate.borrow().asked.is_some() => {}
-            Ok(Err(error)) | Err(error) => self.wants.break_down(error.to_string()),
+            Ok(Err(QmpError::Refused { .. })) if self.reporter.outcome.borrow().asked.is_some() => {
+            }
+            Ok(Err(error)) | Err(error) => self.reporter.fail(error.to_string()),
         }
-        self.wants.repeat();
+        self.reporter.repeat();
         now_ns
     }
 
     fn pause(&self, timeout: Duration) -> Result<u64, PauseTimedOut> {
         // It has stopped and flushed by itself. A `stop` would flush once more, within the blackout and into disks that are shutting.
-        if self.passage.borrow().is_paused() {
+        if self.migration.borrow().is_paused() {
             drop(self.revoke());
-            return self.shut(true, timeout);
+            return self.finish_pause(true, timeout);
         }
-        let answered = self.say_stop().and_then(|given| given.answer(PATIENCE));
-        self.shut(answered.is_ok(), timeout)
+        let answered = self
+            .send_stop()
+            .and_then(|pending| pending.answer(GATE_TIMEOUT));
+        self.finish_pause(answered.is_ok(), timeout)
     }
 
     fn freeze(&self, timeout: Duration) -> Result<u64, PauseTimedOut> {
         // `stop` first, so that the guest's clock stands. Its event comes before its flush, its answer never while the disks are held.
-        let (given, begun) = (self.say_stop(), Instant::now());
-        while given.is_ok()
+        let (pending, begun) = (self.send_stop(), Instant::now());
+        while pending.is_ok()
             && self.stopped_ns.load(Ordering::SeqCst) == 0
-            && begun.elapsed() < PATIENCE
+            && begun.elapsed() < GATE_TIMEOUT
         {
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
-        self.shut(false, timeout)
+        self.finish_pause(false, timeout)
     }
 
     /// Nothing rests on when it does: so it has the time that its disks need.
     fn stand(&self, permit: &RunPermit, _: Duration) -> Result<(), PauseTimedOut> {
-        self.asking.allow();
+        self.requests.allow();
         if let Err(error) = self.clock_latch.trigger(&self.qmp, permit) {
             tracing::warn!(error = &*error, "cannot latch the guest's clock");
         }
         let thawed = self.process.thaw().map_err(|_| QmpError::Ended);
-        if let Err(error) = thawed.and_then(|()| self.say_stop()) {
-            self.wants.break_down(error.to_string());
+        if let Err(error) = thawed.and_then(|()| self.send_stop()) {
+            self.reporter.fail(error.to_string());
         }
         self.note_stop();
-        self.stirred.notify_one();
-        self.wants.repeat();
+        self.poll_wakeup.notify_one();
+        self.reporter.repeat();
         Ok(())
     }
 

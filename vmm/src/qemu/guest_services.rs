@@ -16,10 +16,10 @@ use super::guest::QemuGuest;
 use super::outgoing::blocked;
 
 /// How often a machine is looked after when nothing happens, and at most when a guest has much happen.
-const EVERY: Duration = Duration::from_secs(5);
-const APART: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+const POLL_PAUSE: Duration = Duration::from_millis(50);
 /// For what an agent does at once.
-const PATIENCE: Duration = Duration::from_secs(3);
+const AGENT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a busy guest may take to answer a ping.
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -31,7 +31,7 @@ pub(super) struct GuestServices {
     disks: Arc<Disks>,
     /// How long the agent may be silent; 0: forever.
     agent_timeout_s: AtomicU32,
-    pub tidings: watch::Sender<HypervisorReport>,
+    pub report: watch::Sender<HypervisorReport>,
     /// Whether its file systems may be frozen.
     pub frozen: AtomicBool,
     /// Whether they are to stay so.
@@ -56,12 +56,12 @@ impl GuestServices {
             agent,
             disks,
             agent_timeout_s: AtomicU32::new(0),
-            tidings: watch::Sender::default(),
+            report: watch::Sender::default(),
             frozen: AtomicBool::new(false),
             wanted_frozen: AtomicBool::new(false),
             freezer: Default::default(),
         });
-        tokio::spawn(services.clone().go_on());
+        tokio::spawn(services.clone().poll_forever());
         tokio::spawn(services.clone().watch_agent());
         services
     }
@@ -80,7 +80,7 @@ impl GuestServices {
     async fn watch_agent(self: Arc<Self>) {
         loop {
             let began = Instant::now();
-            tokio::time::sleep(EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             if self.agent_timeout().is_none() || !self.agent_can_answer().await {
                 self.guest.health().excuse_agent();
             } else if is_settled(&self.agent.ask("guest-ping", json!({}), PING_TIMEOUT).await) {
@@ -94,7 +94,7 @@ impl GuestServices {
                     .health()
                     .agent_silent(began.elapsed(), timeout, freezing);
                 if let Some(crash) = crash {
-                    self.guest.wants.ask_for(crash);
+                    self.guest.reporter.request(crash);
                 }
             } else {
                 self.guest.health().excuse_agent();
@@ -104,62 +104,62 @@ impl GuestServices {
 
     /// Whether silence would be the guest's fault. A closed port is not: only a working kernel closes it, as in a shutdown.
     async fn agent_can_answer(&self) -> bool {
-        let is_migrating = *self.guest.sends.borrow()
-            || self.guest.passage.borrow().status.starts_with("postcopy");
+        let is_migrating = *self.guest.sending.borrow()
+            || self.guest.migration.borrow().status.starts_with("postcopy");
         !is_migrating
             && self.disks.are_idle()
             && !self.wanted_frozen.load(Ordering::SeqCst)
             && self.has_agent().await
     }
 
-    async fn go_on(self: Arc<Self>) {
-        let mut may = self.guest.asking.watch();
-        while may.wait_for(|may| *may).await.is_ok() {
-            self.pay_thaw().await;
+    async fn poll_forever(self: Arc<Self>) {
+        let mut gate_open = self.guest.requests.watch();
+        while gate_open.wait_for(|gate_open| *gate_open).await.is_ok() {
+            self.thaw_if_pending().await;
             // Not in a blackout, nor in the moment after it.
-            tokio::time::sleep(APART).await;
-            if !*self.guest.sends.borrow()
-                && let Err(error) = self.look().await
+            tokio::time::sleep(POLL_PAUSE).await;
+            if !*self.guest.sending.borrow()
+                && let Err(error) = self.poll().await
             {
                 tracing::debug!(error = &*error, "cannot poll QEMU or the guest agent");
             }
-            let _ = tokio::time::timeout(EVERY, self.guest.stirred.notified()).await;
+            let _ = tokio::time::timeout(POLL_INTERVAL, self.guest.poll_wakeup.notified()).await;
         }
     }
 
-    async fn look(&self) -> Result<(), HostError> {
+    async fn poll(&self) -> Result<(), HostError> {
         let status = self.guest.call("query-status", Value::Null).await?;
         if status["status"] == "internal-error" {
-            self.guest.wants.break_down("KVM cannot continue running this guest; if KVM is nested or emulated, try qemu-accel = \"tcg\"".into());
+            self.guest.reporter.fail("KVM cannot continue running this guest; if KVM is nested or emulated, try qemu-accel = \"tcg\"".into());
         }
         // It may have refused `cont` when nobody waited for the answer any more.
         if matches!(status["status"].as_str(), Some("paused" | "postmigrate")) {
-            self.guest.go_again();
+            self.guest.retry_resume();
         }
         let move_blocked = blocked(
             &status,
             &self.guest.call("query-migrate", Value::Null).await?,
             &self.guest.clock_latch,
         );
-        self.tidings
-            .send_modify(|tidings| tidings.move_blocked = move_blocked);
+        self.report
+            .send_modify(|report| report.move_blocked = move_blocked);
         if !self.guest.runs() || self.frozen.load(Ordering::SeqCst) {
             return Ok(());
         }
         let mut addresses = None;
         if self.has_agent().await {
             self.set_clock().await;
-            let told = self
+            let reply = self
                 .agent
-                .ask("guest-network-get-interfaces", json!({}), PATIENCE)
+                .ask("guest-network-get-interfaces", json!({}), AGENT_TIMEOUT)
                 .await;
-            addresses = is_settled(&told).then(|| agent::addresses(&told.unwrap_or_default()));
+            addresses = is_settled(&reply).then(|| agent::addresses(&reply.unwrap_or_default()));
         }
         if addresses.is_some() {
             self.guest.health().agent_answered();
         }
-        self.tidings
-            .send_modify(|tidings| tidings.addresses = addresses);
+        self.report
+            .send_modify(|report| report.addresses = addresses);
         Ok(())
     }
 
@@ -189,7 +189,7 @@ impl GuestServices {
             .ask(
                 "guest-set-time",
                 json!({ "time": now.as_nanos() as u64 }),
-                PATIENCE,
+                AGENT_TIMEOUT,
             )
             .await;
         self.guest
@@ -206,10 +206,10 @@ impl GuestServices {
         self.wanted_frozen.store(true, Ordering::SeqCst);
         // Before it is asked: it may do so when nobody waits any more.
         self.frozen.store(true, Ordering::SeqCst);
-        let mut may = self.guest.asking.watch();
+        let mut gate_open = self.guest.requests.watch();
         let frozen = tokio::select! {
             frozen = self.agent.ask("guest-fsfreeze-freeze", json!({}), timeout) => frozen,
-            _ = may.wait_for(|may| !may) => Err("the VM was stopped".into()),
+            _ = gate_open.wait_for(|gate_open| !gate_open) => Err("the VM was stopped".into()),
         };
         match &frozen {
             Ok(count) => tracing::info!(
@@ -223,23 +223,23 @@ impl GuestServices {
 
     pub fn thaw(&self) {
         self.wanted_frozen.store(false, Ordering::SeqCst);
-        self.guest.stirred.notify_one();
+        self.guest.poll_wakeup.notify_one();
     }
 
-    async fn pay_thaw(&self) {
+    async fn thaw_if_pending(&self) {
         let _freezer = self.freezer.lock().await;
         let is_owed =
             self.frozen.load(Ordering::SeqCst) && !self.wanted_frozen.load(Ordering::SeqCst);
         if is_owed && self.has_agent().await {
             let thawed = self
                 .agent
-                .ask("guest-fsfreeze-thaw", json!({}), PATIENCE)
+                .ask("guest-fsfreeze-thaw", json!({}), AGENT_TIMEOUT)
                 .await;
             // One that may not freeze at all refuses both; one that could not thaw is asked again.
             let still = thawed.is_err() && {
                 let status = self
                     .agent
-                    .ask("guest-fsfreeze-status", json!({}), PATIENCE)
+                    .ask("guest-fsfreeze-status", json!({}), AGENT_TIMEOUT)
                     .await;
                 !is_settled(&status) || status.is_ok_and(|status| status == "frozen")
             };
@@ -254,7 +254,7 @@ impl GuestServices {
         let by_agent = self.has_agent().await
             && self
                 .agent
-                .give("guest-shutdown", json!({}), PATIENCE / 3)
+                .give("guest-shutdown", json!({}), AGENT_TIMEOUT / 3)
                 .await
                 .is_ok();
         if !by_agent {

@@ -5,25 +5,26 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use cluster_model::replicated::state::{Device, HardwareRevision};
+use host_util::lock::MutexExt;
 use migration_core::HostError;
 use monitor_core::hypervisor::{Hotplug, PlugError, PlugState, WatchedDisk};
 use serde_json::{Value, json};
 
-use super::child::qmp::QmpError;
-use super::child::{DeviceModels, device_id};
 use super::disks::Disks;
 use super::guest::{QemuGuest, blocking};
-use crate::disks::OtherFiles;
+use crate::disks::VolumeFiles;
 use crate::passed_taps::PassedTap;
+use crate::qemu_process::qmp::QmpError;
+use crate::qemu_process::{DeviceModels, device_id};
 use crate::spec::{MachineDisk, MachineFile, MachineNic};
 
 /// How often a removal request is repeated: a guest that is still booting misses it.
-const ASK_AGAIN: Duration = Duration::from_secs(5);
+const REPEAT_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug)]
 struct OpenDevice {
@@ -49,7 +50,7 @@ struct TapFiles {
 pub(super) struct Devices {
     guest: Arc<QemuGuest>,
     disks: Arc<Disks>,
-    files: OtherFiles,
+    files: VolumeFiles,
     models: DeviceModels,
     open: Mutex<BTreeMap<Device, OpenDevice>>,
 }
@@ -59,7 +60,7 @@ impl Devices {
     pub fn start(
         file: &MachineFile,
         (guest, disks): (Arc<QemuGuest>, Arc<Disks>),
-        files: OtherFiles,
+        files: VolumeFiles,
     ) -> Option<Arc<Devices>> {
         let pc = file.boot.pc()?;
         if pc.hardware_revision < HardwareRevision::V4 {
@@ -100,14 +101,14 @@ impl Devices {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Device, OpenDevice>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open.locked()
     }
 
     fn update(&self, device: Device, change: impl FnOnce(&mut OpenDevice)) {
         self.lock().get_mut(&device).map(change);
     }
 
-    /// The devices that the guest has, in the form of [`super::child::Started::hardware`].
+    /// The devices that the guest has, in the form of [`crate::qemu_process::PreparedQemu::hardware`].
     pub fn hardware(&self) -> Vec<String> {
         let (open, deleted) = (self.lock(), self.guest.deleted.borrow().clone());
         let plugged = open.iter().filter(|(device, open)| {
@@ -130,7 +131,7 @@ impl Devices {
                 }
                 self.guest.deleted.send_if_modified(|all| all.remove(&id));
             }
-            let changed = tokio::time::timeout(ASK_AGAIN, changes.changed());
+            let changed = tokio::time::timeout(REPEAT_INTERVAL, changes.changed());
             if changed.await.is_err() {
                 self.ask_guest();
             }
@@ -142,12 +143,12 @@ impl Devices {
             && let Err(error) = drive.served.flush().await
         {
             tracing::warn!(%device, %error, "cannot flush a released disk yet");
-            tokio::time::sleep(ASK_AGAIN).await;
+            tokio::time::sleep(REPEAT_INTERVAL).await;
         }
     }
 
     fn ask_guest(&self) {
-        if !self.guest.runs() || *self.guest.sends.borrow() {
+        if !self.guest.runs() || *self.guest.sending.borrow() {
             return;
         }
         for (device, state) in self.devices() {
@@ -269,7 +270,7 @@ impl Hotplug for Devices {
     async fn plug(&self, device: Device) -> Result<(), PlugError> {
         let open = self.lock().get(&device).cloned();
         let open = open.ok_or_else(|| PlugError::Refused("no such device".into()))?;
-        if *self.guest.sends.borrow() {
+        if *self.guest.sending.borrow() {
             return Err(PlugError::Unknown(
                 "QEMU is still ending a migration".into(),
             ));

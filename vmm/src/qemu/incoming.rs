@@ -11,10 +11,10 @@ use migration_core::stream::{StreamFeatures, StreamLayout, StreamSink};
 use migration_core::{BoxStream, HostError, Region};
 use serde_json::{Value, json};
 
-use super::child::MigrationDialer;
 use super::compatibility::Compatibility;
 use super::consoles::on_runtime;
 use super::guest::{MigrationProgress, QemuGuest, blocking};
+use crate::qemu_process::MigrationDialer;
 
 /// How long QEMU may take to load what it has been given.
 const LOAD_MAX: Duration = Duration::from_secs(20);
@@ -80,7 +80,7 @@ impl StreamSink for IncomingStream {
     }
 
     async fn finished(&self) -> Result<(), HostError> {
-        let mut progress = self.guest.passage.subscribe();
+        let mut progress = self.guest.migration.subscribe();
         // QEMU pauses post-copy only if its stream is invalid, because the engine hides broken connections.
         let has_ended = |it: &MigrationProgress| it.is_over() || it.status == "postcopy-paused";
         let is_complete = progress.wait_for(has_ended).await?.status == "completed";
@@ -94,7 +94,7 @@ impl StreamSink for IncomingStream {
 impl IncomingStream {
     async fn failure(&self) -> HostError {
         let guest = self.guest.clone();
-        let why = blocking(move || Ok(guest.why_it_failed())).await;
+        let why = blocking(move || Ok(guest.failure_reason())).await;
         why.map_or_else(|error| error, Into::into)
     }
 }
@@ -107,7 +107,7 @@ impl QemuGuest {
         dialer: Option<MigrationDialer>,
     ) -> Result<Vec<UnixStream>, HostError> {
         self.configure_migration(layout, &[])?;
-        self.passage.send_replace(Default::default());
+        self.migration.send_replace(Default::default());
         let (near, far) = UnixStream::pair()?;
         let begin = |mut arguments: Value| {
             arguments["uri"] = match dialer {
@@ -125,13 +125,13 @@ impl QemuGuest {
     }
 
     /// Waits until the VM is loaded, except for memory that follows in post-copy. Call it on a blocking thread of the runtime.
-    pub(super) fn has_received(&self) -> Result<(), HostError> {
-        let (mut passage, began) = (self.passage.subscribe(), Instant::now());
+    pub(super) fn wait_until_loaded(&self) -> Result<(), HostError> {
+        let (mut migration, began) = (self.migration.subscribe(), Instant::now());
         let is_loaded = |it: &MigrationProgress| it.is_over() || it.status == "postcopy-active";
         let loaded =
-            async { drop(tokio::time::timeout(LOAD_MAX, passage.wait_for(is_loaded)).await) };
+            async { drop(tokio::time::timeout(LOAD_MAX, migration.wait_for(is_loaded)).await) };
         tokio::runtime::Handle::current().block_on(loaded);
-        let status = passage.borrow().status.clone();
+        let status = migration.borrow().status.clone();
         match status.as_str() {
             "completed" => {}
             "postcopy-active" => {
@@ -139,10 +139,10 @@ impl QemuGuest {
                     std::thread::sleep(LOAD_POLL);
                 }
             }
-            "failed" | "cancelled" => return Err(self.why_it_failed().into()),
+            "failed" | "cancelled" => return Err(self.failure_reason().into()),
             _ => return Err(format!("QEMU did not load the VM within {LOAD_MAX:?}").into()),
         }
-        if let Some(why) = self.wants.fate.borrow().broken.clone() {
+        if let Some(why) = self.reporter.outcome.borrow().broken.clone() {
             return Err(why.into());
         }
         match self.status()?.as_str() {
@@ -170,9 +170,9 @@ impl QemuGuest {
     }
 
     /// Why a migration has not come about, in QEMU's words.
-    pub(super) fn why_it_failed(&self) -> String {
-        let told = self.ask("query-migrate", Value::Null);
-        match told.as_ref().map(|told| told["error-desc"].as_str()) {
+    pub(super) fn failure_reason(&self) -> String {
+        let reply = self.ask("query-migrate", Value::Null);
+        match reply.as_ref().map(|reply| reply["error-desc"].as_str()) {
             Ok(Some(why)) => format!(
                 "QEMU reports: {}",
                 why.chars().take(300).collect::<String>()

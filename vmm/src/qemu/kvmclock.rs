@@ -19,8 +19,8 @@ use cluster_model::replicated::state::QemuVersion;
 use migration_core::HostError;
 use serde_json::json;
 
-use super::child::qmp::{Qmp, QmpError};
 use crate::permit::RunPermit;
+use crate::qemu_process::qmp::{Qmp, QmpError};
 
 /// The packet `c` with its checksum, then the interrupt byte, in GDB's remote protocol.
 const CONTINUE_AND_INTERRUPT: &[u8] = b"$c#63\x03";

@@ -27,11 +27,11 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use self::rounds::{Rounds, Sample};
-use super::child::MigrationListener;
 use super::compatibility::Compatibility;
 use super::consoles::on_runtime;
 use super::guest::{MigrationProgress, QemuGuest, blocking};
 use super::kvmclock::ClockLatch;
+use crate::qemu_process::MigrationListener;
 
 /// Events that wait for the engine.
 const EVENTS_MAX: usize = 8;
@@ -47,7 +47,7 @@ const BYTES_S_MIN: u64 = 10;
 const THROTTLE_FIRST_PERCENT: u8 = 20;
 const THROTTLE_STEP_PERCENT: u8 = 10;
 /// How long QEMU may take to connect, to answer, or to finish an earlier migration.
-const PATIENCE: Duration = Duration::from_secs(5);
+const QEMU_TIMEOUT: Duration = Duration::from_secs(5);
 /// QEMU's counters are read this often, and after each pass...
 const SAMPLE_EVERY: Duration = Duration::from_millis(50);
 /// ...but no more often than this, because the passes of an idle guest take microseconds.
@@ -80,7 +80,7 @@ pub(super) struct Attempt {
 /// Why QEMU would not send its machine, out of its answers to `query-status` and `query-migrate`.
 pub(super) fn blocked(status: &Value, migration: &Value, clock: &ClockLatch) -> Option<String> {
     /// Of what QEMU says: it rides in heartbeats.
-    const SAID_MAX: usize = 200;
+    const REASON_CHARS_MAX: usize = 200;
     if status["status"] == "postmigrate" || clock.is_needed() {
         return Some(SENT_WHILE_PAUSED.into());
     }
@@ -88,7 +88,7 @@ pub(super) fn blocked(status: &Value, migration: &Value, clock: &ClockLatch) -> 
     let reason = reason
         .chars()
         .filter(|letter| !letter.is_control())
-        .take(SAID_MAX);
+        .take(REASON_CHARS_MAX);
     Some(format!(
         "QEMU cannot migrate the VM: {}",
         reason.collect::<String>()
@@ -166,8 +166,8 @@ impl OutgoingStream {
         layout: StreamLayout,
         throttle_max_percent: u8,
     ) -> Result<Outflow, HostError> {
-        let mut sends = self.guest.sends.subscribe();
-        if timeout(PATIENCE, sends.wait_for(|sends| !sends))
+        let mut sending = self.guest.sending.subscribe();
+        if timeout(QEMU_TIMEOUT, sending.wait_for(|sending| !sending))
             .await
             .is_err()
         {
@@ -187,7 +187,7 @@ impl OutgoingStream {
         if let Some(multifd) = multifd {
             // QEMU connects its main channel first.
             for _ in 0..layout.lanes {
-                let accepted = timeout(PATIENCE, multifd.accept()).await;
+                let accepted = timeout(QEMU_TIMEOUT, multifd.accept()).await;
                 let socket = accepted.map_err(|_| "QEMU did not open its migration channels")??;
                 lanes.push(self.lane(socket, layout, &open));
             }
@@ -249,11 +249,11 @@ impl OutgoingStream {
                 .map(|()| "fd:machine".into())?,
             None => MigrationListener::uri(),
         };
-        guest.passage.send_replace(Default::default());
-        guest.sends.send_replace(true);
+        guest.migration.send_replace(Default::default());
+        guest.sending.send_replace(true);
         let begun = guest.ask("migrate", json!({ "uri": uri }));
         if begun.is_err() {
-            guest.sends.send_replace(false);
+            guest.sending.send_replace(false);
         }
         begun.map(drop)
     }
@@ -266,7 +266,7 @@ impl OutgoingStream {
             () = self.report(&events, copying.drop_guard()) => {}
             () = events.closed() => {}
         }
-        let is_over = self.guest.passage.borrow().is_over();
+        let is_over = self.guest.migration.borrow().is_over();
         if !is_over
             && !self.attempt.quiet.load(Ordering::SeqCst)
             && let Err(error) = self.ask("migrate_cancel", Value::Null).await
@@ -275,30 +275,30 @@ impl OutgoingStream {
         }
         // QEMU closes its connections last, and accepts `cont` only after that.
         lanes_closed.recv().await;
-        let mut progress = self.guest.passage.subscribe();
-        let _ = timeout(PATIENCE, progress.wait_for(MigrationProgress::is_over)).await;
-        self.guest.sends.send_replace(false);
-        self.guest.stirred.notify_one();
+        let mut progress = self.guest.migration.subscribe();
+        let _ = timeout(QEMU_TIMEOUT, progress.wait_for(MigrationProgress::is_over)).await;
+        self.guest.sending.send_replace(false);
+        self.guest.poll_wakeup.notify_one();
     }
 
     async fn report(&self, events: &Events, copying: impl Send) {
         self.report_rounds(events).await;
         drop(copying);
-        let mut progress = self.guest.passage.subscribe();
+        let mut progress = self.guest.migration.subscribe();
         let is_complete = (progress.wait_for(MigrationProgress::is_over).await)
             .is_ok_and(|progress| progress.status == "completed");
         let last = if is_complete {
             Ok(StreamEvent::Finished)
         } else {
             let guest = self.guest.clone();
-            blocking(move || Err(guest.why_it_failed().into())).await
+            blocking(move || Err(guest.failure_reason().into())).await
         };
         let _ = events.send(last).await;
     }
 
     /// Reports QEMU's counters until it has paused the guest or failed.
     async fn report_rounds(&self, events: &Events) -> Option<()> {
-        let mut progress = self.guest.passage.subscribe();
+        let mut progress = self.guest.migration.subscribe();
         let (began, mut rounds) = (Instant::now(), Rounds::default());
         let report = async |event| events.send(Ok(event)).await.ok();
         loop {
@@ -314,7 +314,7 @@ impl OutgoingStream {
             if now.is_paused() {
                 report(StreamEvent::Paused).await?;
             }
-            let reply = blocking(move || Ok(query?.answer(PATIENCE)?)).await;
+            let reply = blocking(move || Ok(query?.answer(QEMU_TIMEOUT)?)).await;
             if let Some(sample) = reply.ok().and_then(|reply| Sample::of(&reply, at)) {
                 report(StreamEvent::Progress(sample.progress)).await?;
                 let round = match now.is_paused() {

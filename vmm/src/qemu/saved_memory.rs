@@ -19,10 +19,10 @@ const HEAD_BYTES: u64 = 64 << 10;
 /// What is written and read at a time; the disk has several requests under way for it.
 const PIECE_BYTES: usize = 4 << 20;
 /// A volume that takes nothing for so long is full or gone, and the guest stands still meanwhile.
-const PATIENCE: Duration = Duration::from_secs(20);
+const IO_TIMEOUT: Duration = Duration::from_secs(20);
 
 async fn in_time<T>(asked: impl Future<Output = Result<T, DiskError>>) -> Result<T, HostError> {
-    let answer = timeout(PATIENCE, asked).await;
+    let answer = timeout(IO_TIMEOUT, asked).await;
     Ok(answer.map_err(|_| "the volume is full or not responding")??)
 }
 
@@ -37,7 +37,7 @@ pub(super) async fn save(stream: &dyn StreamSource, file: &dyn Disk) -> Result<(
         loop {
             let mut piece = Vec::with_capacity(PIECE_BYTES);
             let mut next = (&mut lane).take(PIECE_BYTES as u64);
-            let count = timeout(PATIENCE, next.read_to_end(&mut piece)).await;
+            let count = timeout(IO_TIMEOUT, next.read_to_end(&mut piece)).await;
             let count = count.map_err(|_| ENDED_EARLY)??;
             if count == 0 {
                 return Ok::<_, HostError>(());
@@ -83,7 +83,7 @@ pub(super) async fn load(sink: &dyn StreamSink, file: &dyn Disk) -> Result<(), H
         let count = (length - offset).min(PIECE_BYTES as u64);
         let piece = in_time(file.read(HEAD_BYTES + offset, count as u32)).await?;
         sum.update(&piece);
-        let written = timeout(PATIENCE, lane.write_all(&piece)).await;
+        let written = timeout(IO_TIMEOUT, lane.write_all(&piece)).await;
         if let Err(error) = written.map_err(|_| "QEMU has stopped reading")? {
             return Err(sink.explain(error).await);
         }

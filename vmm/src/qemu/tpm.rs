@@ -21,8 +21,8 @@ use tokio::net::UnixStream;
 
 use super::consoles::on_runtime;
 use crate::disk_server::RequestGate;
+use crate::nvram::{Nvram, Part};
 use crate::passed_files::receive;
-use crate::qemu::nvram::{Nvram, Part};
 
 /// More than a command or an answer has; states that move come in several such pieces.
 const MESSAGE_BYTES: usize = 8 << 10;
@@ -35,7 +35,7 @@ pub(super) struct Tpm {
     pub swtpm: UnixStream,
     pub state: File,
     pub nvram: Arc<Nvram>,
-    pub asking: Arc<RequestGate>,
+    pub requests: Arc<RequestGate>,
 }
 
 fn some(read: io::Result<usize>) -> io::Result<usize> {
@@ -57,7 +57,7 @@ impl Tpm {
     ///
     /// # Errors
     /// When swtpm has.
-    pub async fn carry(mut self) -> io::Result<()> {
+    pub async fn forward(mut self) -> io::Result<()> {
         let [mut order, mut done, mut command, mut answer] =
             [(); 4].map(|()| vec![0; MESSAGE_BYTES]);
         let (mut guest, mut chip) = (None::<UnixStream>, None::<UnixStream>);
@@ -128,19 +128,19 @@ impl Tpm {
 
     /// Waits until the state is saved, or the guest is stopped: QEMU sends no machine whose TPM owes an answer.
     async fn saved(&self) {
-        let mut may = self.asking.watch();
-        if !*may.borrow() {
+        let mut gate_open = self.requests.watch();
+        if !*gate_open.borrow() {
             return;
         }
-        let (asking, nvram) = (self.asking.clone(), self.nvram.clone());
+        let (requests, nvram) = (self.requests.clone(), self.nvram.clone());
         let saving = tokio::spawn(async move {
-            let _admitted = asking.admitted().await;
+            let _admitted = requests.admitted().await;
             nvram.save().await
         });
         // What fails here fails for whoever saves next, and is told there.
         tokio::select! {
             _ = tokio::time::timeout(SAVED_WITHIN, saving) => {}
-            _ = may.wait_for(|may| !may) => {}
+            _ = gate_open.wait_for(|gate_open| !gate_open) => {}
         }
     }
 }

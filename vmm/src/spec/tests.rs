@@ -76,7 +76,7 @@ fn each_unusable_value_is_named() {
 }
 
 /// What the log answers to a machine of these measures that boots so.
-fn let_in(memory_mib: u64, vcpus: u32, disks: &[u64], nics: usize, boot: &Value) -> bool {
+fn cluster_admits(memory_mib: u64, vcpus: u32, disks: &[u64], nics: usize, boot: &Value) -> bool {
     let command = |command| cluster_model::Envelope {
         request: cluster_model::RequestId(format!("{command:?}")),
         actor: "test".into(),
@@ -173,8 +173,8 @@ fn what_the_door_lets_in_at_its_limits_the_monitor_can_be_and_beyond_both_refuse
         (least, 1, &[], 0, linux(cmdline + 1), false),
     ] {
         let what = format!("{memory_mib} MiB, {vcpus} vCPUs, {boot}");
-        let door = let_in(memory_mib, vcpus, disks, nics, &boot);
-        assert_eq!(door, right, "the door: {what}");
+        let admitted = cluster_admits(memory_mib, vcpus, disks, nics, &boot);
+        assert_eq!(admitted, right, "the door: {what}");
         let mut file = good();
         file["memory_mib"] = json!(memory_mib);
         file["vcpus"] = json!(vcpus);

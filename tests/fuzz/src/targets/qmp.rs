@@ -9,7 +9,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
 use serde_json::Value;
-use vmm::qemu::child::qmp::{Qmp, QmpError, QmpMessage};
+use vmm::qemu_process::qmp::{Qmp, QmpError, QmpMessage};
 
 use crate::target::{MemoryBound, Target};
 

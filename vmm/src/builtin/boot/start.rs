@@ -6,7 +6,7 @@ use vm_memory::{Bytes, GuestAddress};
 
 use super::{BootError, GDT_ADDRESS, PAGE_TABLES_ADDRESS, PAGE_TABLES_END};
 use crate::builtin::devices::GuestMemory;
-use crate::builtin::kvm::error::asked;
+use crate::builtin::kvm::error::kvm_error;
 
 /// How the guest begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -138,7 +138,7 @@ pub fn prepare(memory: &GuestMemory, start: &Start) -> Result<(), BootError> {
 pub fn enter(vcpu: &VcpuFd, index: u64, start: &Start) -> Result<(), BootError> {
     let segments = Segments::of(start.mode);
     if start.is_of(index) {
-        let mut sregs = vcpu.get_sregs().map_err(asked("segment registers"))?;
+        let mut sregs = vcpu.get_sregs().map_err(kvm_error("segment registers"))?;
         segments.load(&mut sregs);
         match start.mode {
             Mode::User64 | Mode::Kernel64 => {
@@ -153,14 +153,15 @@ pub fn enter(vcpu: &VcpuFd, index: u64, start: &Start) -> Result<(), BootError> 
                 sregs.efer = 0;
             }
         }
-        vcpu.set_sregs(&sregs).map_err(asked("segment registers"))?;
+        vcpu.set_sregs(&sregs)
+            .map_err(kvm_error("segment registers"))?;
         vcpu.set_regs(&start.registers(index))
-            .map_err(asked("registers"))?;
+            .map_err(kvm_error("registers"))?;
         // With an irqchip all but the first wait for INIT and SIPI, of which this guest knows nothing.
         let runnable = kvm_mp_state {
             mp_state: KVM_MP_STATE_RUNNABLE,
         };
-        vcpu.set_mp_state(runnable).map_err(asked("mp_state"))?;
+        vcpu.set_mp_state(runnable).map_err(kvm_error("mp_state"))?;
     }
     Ok(())
 }

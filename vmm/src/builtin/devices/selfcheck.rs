@@ -11,10 +11,11 @@ mod report;
 mod state;
 pub mod witness;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use host_util::lock::MutexExt;
 use tokio::sync::watch;
 use vm_memory::{Bytes, GuestAddress};
 
@@ -85,7 +86,7 @@ impl SelfCheck {
         let before = self.report();
         // The witness comes first: a number that it does not have was never promised to anyone.
         if let Some(witness) = &self.witness {
-            let noted = lock(witness).note(before.last.as_ref(), &report);
+            let noted = witness.locked().note(before.last.as_ref(), &report);
             if let Err(error) = noted {
                 tracing::error!(%error, "cannot write the witness file");
                 self.report
@@ -116,10 +117,6 @@ impl SelfCheck {
     fn tell(&self, event: MachineEvent) {
         self.events.tell(event);
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl BusDevice for SelfCheck {

@@ -5,9 +5,10 @@ mod state;
 use std::convert::Infallible;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use async_trait::async_trait;
+use host_util::lock::MutexExt;
 use tokio::sync::watch;
 use vm_superio::serial::NoEvents;
 use vm_superio::{Serial as Uart, Trigger};
@@ -82,7 +83,7 @@ impl Serial {
     }
 
     fn lock(&self) -> MutexGuard<'_, Uart<Line, NoEvents, Output>> {
-        self.uart.lock().unwrap_or_else(PoisonError::into_inner)
+        self.uart.locked()
     }
 
     /// Moves typed bytes into the receive buffer as far as it has room.

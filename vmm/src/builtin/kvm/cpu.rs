@@ -9,7 +9,7 @@ use kvm_bindings::{
 use kvm_ioctls::{Kvm, VcpuFd};
 use serde::{Deserialize, Serialize};
 
-use super::error::{KvmError, asked};
+use super::error::{KvmError, kvm_error};
 use super::feature_msrs;
 use super::features;
 use super::hex::{Hex, StateFormatError};
@@ -103,7 +103,7 @@ impl HostCpu {
     pub fn new(kvm: &Kvm, irqchip: bool) -> Result<HostCpu, KvmError> {
         let list = kvm
             .get_msr_index_list()
-            .map_err(asked("the list of MSRs"))?;
+            .map_err(kvm_error("the list of MSRs"))?;
         let features = kvm.get_msr_feature_index_list();
         let features = features.map_or_else(|_| Vec::new(), |list| list.as_slice().to_vec());
         Ok(HostCpu {
@@ -134,13 +134,13 @@ pub fn is_halted_for_good(vcpu: &VcpuFd) -> bool {
 /// When KVM does not say.
 pub fn save(vcpu: &VcpuFd, host: &HostCpu) -> Result<CpuState, KvmError> {
     // KVM_GET_MP_STATE first: it takes up INIT and SIPI that are pending in the LAPIC.
-    let mp_state = vcpu.get_mp_state().map_err(asked("mp_state"))?;
+    let mp_state = vcpu.get_mp_state().map_err(kvm_error("mp_state"))?;
     let cpuid = vcpu
         .get_cpuid2(KVM_MAX_CPUID_ENTRIES)
-        .map_err(asked("CPUID"))?;
+        .map_err(kvm_error("CPUID"))?;
     let lapic = if host.irqchip {
         Some(Hex::of(
-            &vcpu.get_lapic().map_err(asked("the LAPIC's state"))?,
+            &vcpu.get_lapic().map_err(kvm_error("the LAPIC's state"))?,
         ))
     } else {
         None
@@ -148,14 +148,22 @@ pub fn save(vcpu: &VcpuFd, host: &HostCpu) -> Result<CpuState, KvmError> {
     Ok(CpuState {
         cpuid: cpuid.as_slice().iter().map(Leaf::from).collect(),
         mp_state: Hex::of(&mp_state),
-        regs: Hex::of(&vcpu.get_regs().map_err(asked("registers"))?),
-        sregs: Hex::of(&vcpu.get_sregs().map_err(asked("segment registers"))?),
-        xsave: Hex::of(&vcpu.get_xsave().map_err(asked("XSAVE"))?),
-        xcrs: Hex::of(&vcpu.get_xcrs().map_err(asked("XCRs"))?),
-        debugregs: Hex::of(&vcpu.get_debug_regs().map_err(asked("debug registers"))?),
+        regs: Hex::of(&vcpu.get_regs().map_err(kvm_error("registers"))?),
+        sregs: Hex::of(&vcpu.get_sregs().map_err(kvm_error("segment registers"))?),
+        xsave: Hex::of(&vcpu.get_xsave().map_err(kvm_error("XSAVE"))?),
+        xcrs: Hex::of(&vcpu.get_xcrs().map_err(kvm_error("XCRs"))?),
+        debugregs: Hex::of(
+            &vcpu
+                .get_debug_regs()
+                .map_err(kvm_error("debug registers"))?,
+        ),
         lapic,
         msrs: read_msrs(vcpu, &host.msrs)?,
-        events: Hex::of(&vcpu.get_vcpu_events().map_err(asked("pending events"))?),
+        events: Hex::of(
+            &vcpu
+                .get_vcpu_events()
+                .map_err(kvm_error("pending events"))?,
+        ),
         tsc_khz: vcpu.get_tsc_khz().unwrap_or(0),
     })
 }
@@ -173,8 +181,8 @@ fn read_msrs(vcpu: &VcpuFd, indices: &[u32]) -> Result<Vec<(u32, u64)>, KvmError
             })
             .collect();
         let mut msrs = Msrs::from_entries(&entries)
-            .map_err(|_| asked("MSRs")(kvm_ioctls::Error::new(libc::E2BIG)))?;
-        let read = vcpu.get_msrs(&mut msrs).map_err(asked("MSRs"))?;
+            .map_err(|_| kvm_error("MSRs")(kvm_ioctls::Error::new(libc::E2BIG)))?;
+        let read = vcpu.get_msrs(&mut msrs).map_err(kvm_error("MSRs"))?;
         values.extend(
             msrs.as_slice()[..read]
                 .iter()
@@ -201,12 +209,12 @@ pub fn restore(
     // It was told what this host can do when it was made.
     let here = vcpu
         .get_cpuid2(KVM_MAX_CPUID_ENTRIES)
-        .map_err(asked("CPUID"))?;
+        .map_err(kvm_error("CPUID"))?;
     let lacks = features::of(&leaves).missing_on(&features::of(here.as_slice()));
     if !lacks.is_empty() {
         return Err(RestoreCpuError::Lacks(lacks));
     }
-    vcpu.set_cpuid2(&cpuid).map_err(asked("CPUID"))?;
+    vcpu.set_cpuid2(&cpuid).map_err(kvm_error("CPUID"))?;
     let here_khz = vcpu.get_tsc_khz().unwrap_or(0);
     if state.tsc_khz != 0 && here_khz != 0 && here_khz != state.tsc_khz {
         // Refused where the processor cannot scale; the guest then takes its time from kvmclock.
@@ -257,23 +265,23 @@ pub fn reset(vcpu: &VcpuFd, fresh: &CpuState, host: &HostCpu) -> Result<(), Rest
 
 fn put_registers(vcpu: &VcpuFd, state: &CpuState, host: &HostCpu) -> Result<(), RestoreCpuError> {
     vcpu.set_mp_state(state.mp_state.pod::<kvm_mp_state>("mp_state")?)
-        .map_err(asked("mp_state"))?;
+        .map_err(kvm_error("mp_state"))?;
     vcpu.set_regs(&state.regs.pod::<kvm_regs>("regs")?)
-        .map_err(asked("registers"))?;
+        .map_err(kvm_error("registers"))?;
     vcpu.set_sregs(&state.sregs.pod::<kvm_sregs>("sregs")?)
-        .map_err(asked("segment registers"))?;
+        .map_err(kvm_error("segment registers"))?;
     let xsave = state.xsave.pod::<kvm_xsave>("xsave")?;
     // SAFETY: the kernel reads as much as the guest's XSAVE area needs. That is one page, the
     // structure's size, unless AMX was enabled by `arch_prctl`, which this process never does.
-    unsafe { vcpu.set_xsave(&xsave) }.map_err(asked("XSAVE"))?;
+    unsafe { vcpu.set_xsave(&xsave) }.map_err(kvm_error("XSAVE"))?;
     vcpu.set_xcrs(&state.xcrs.pod::<kvm_xcrs>("xcrs")?)
-        .map_err(asked("XCRs"))?;
+        .map_err(kvm_error("XCRs"))?;
     vcpu.set_debug_regs(&state.debugregs.pod::<kvm_debugregs>("debugregs")?)
-        .map_err(asked("debug registers"))?;
+        .map_err(kvm_error("debug registers"))?;
     match (&state.lapic, host.irqchip) {
         (Some(lapic), true) => {
             vcpu.set_lapic(&lapic.pod::<kvm_lapic_state>("lapic")?)
-                .map_err(asked("the LAPIC's state"))?;
+                .map_err(kvm_error("the LAPIC's state"))?;
         }
         (None, false) => {}
         _ => return Err(StateFormatError { part: "lapic" }.into()),
@@ -283,7 +291,7 @@ fn put_registers(vcpu: &VcpuFd, state: &CpuState, host: &HostCpu) -> Result<(), 
 
 fn put_events(vcpu: &VcpuFd, state: &CpuState) -> Result<(), RestoreCpuError> {
     vcpu.set_vcpu_events(&state.events.pod::<kvm_vcpu_events>("events")?)
-        .map_err(asked("pending events"))?;
+        .map_err(kvm_error("pending events"))?;
     Ok(())
 }
 
@@ -307,7 +315,7 @@ fn write_msrs(
     while let Some(first) = rest.first() {
         let batch = &rest[..rest.len().min(MSRS_PER_CALL)];
         let msrs = Msrs::from_entries(batch).map_err(|_| StateFormatError { part: "msrs" })?;
-        let written = vcpu.set_msrs(&msrs).map_err(asked("MSRs"))?;
+        let written = vcpu.set_msrs(&msrs).map_err(kvm_error("MSRs"))?;
         rest = &rest[written..];
         if written == batch.len() {
             continue;

@@ -18,7 +18,7 @@ const ECX_HYPERVISOR: u32 = 1 << 31;
 const LEVEL_THREADS: u32 = 1;
 const LEVEL_CORES: u32 = 2;
 
-/// KVM's leaves for vCPU `index` of `count`, whose guest is told of no more than `told`.
+/// KVM's leaves for vCPU `index` of `count`, whose guest is told of no more than `allowed`.
 ///
 /// # Errors
 /// When KVM does not say.
@@ -26,10 +26,10 @@ pub fn for_vcpu(
     kvm: &Kvm,
     index: u32,
     count: u32,
-    told: &CpuFeatures,
+    allowed: &CpuFeatures,
 ) -> Result<CpuId, kvm_ioctls::Error> {
     let mut leaves = offered(kvm, index, count)?;
-    features::keep(&mut leaves, told);
+    features::keep(&mut leaves, allowed);
     CpuId::from_entries(&leaves).map_err(|_| kvm_ioctls::Error::new(libc::E2BIG))
 }
 

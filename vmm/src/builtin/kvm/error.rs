@@ -11,6 +11,6 @@ pub struct KvmError {
 }
 
 /// Names what KVM was asked, for its error.
-pub(crate) fn asked(what: &'static str) -> impl Fn(kvm_ioctls::Error) -> KvmError {
+pub(crate) fn kvm_error(what: &'static str) -> impl Fn(kvm_ioctls::Error) -> KvmError {
     move |source| KvmError { what, source }
 }

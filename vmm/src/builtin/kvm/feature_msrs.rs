@@ -31,12 +31,12 @@ pub(super) fn arch_capabilities(kvm: &Kvm) -> u32 {
 pub(super) fn set_baseline(
     vcpu: &VcpuFd,
     leaves: &[kvm_cpuid_entry2],
-    told: &CpuFeatures,
+    allowed: &CpuFeatures,
 ) -> Result<(), kvm_ioctls::Error> {
     let exists = leaves
         .iter()
         .any(|leaf| (leaf.function, leaf.index) == (7, 0) && leaf.edx & HAS_ARCH_CAPABILITIES != 0);
-    let Some(value) = told.arch_capabilities().filter(|_| exists) else {
+    let Some(value) = allowed.arch_capabilities().filter(|_| exists) else {
         return Ok(());
     };
     match vcpu.set_msrs(&request(value)?)? {
@@ -66,8 +66,8 @@ mod tests {
             ..Default::default()
         }];
         assert!(!is_hidden(0x48b, &leaves));
-        let told = features::of(&leaves).without_nesting();
-        features::keep(&mut leaves, &told);
+        let allowed = features::of(&leaves).without_nesting();
+        features::keep(&mut leaves, &allowed);
         assert!(is_hidden(0x48b, &leaves) && !is_hidden(ARCH_CAPABILITIES, &leaves));
     }
 }

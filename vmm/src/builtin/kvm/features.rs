@@ -30,13 +30,13 @@ pub fn of(leaves: &[kvm_cpuid_entry2]) -> CpuFeatures {
     })
 }
 
-/// Takes out of what a guest is told whatever is not in `told`; nothing, where that is unknown.
-pub fn keep(leaves: &mut Vec<kvm_cpuid_entry2>, told: &CpuFeatures) {
-    if told.is_unknown() {
+/// Takes out of what a guest is told whatever is not in `allowed`; nothing, where that is unknown.
+pub fn keep(leaves: &mut Vec<kvm_cpuid_entry2>, allowed: &CpuFeatures) {
+    if allowed.is_unknown() {
         return;
     }
     for leaf in leaves.iter_mut() {
-        for (word, bits) in told.words() {
+        for (word, bits) in allowed.words() {
             if is_of(leaf, word) {
                 *register(leaf, word.register) &= bits | word.idle;
             }
@@ -149,10 +149,10 @@ mod tests {
             }
             leaves
         };
-        let told = of(&host(true)).common(&of(&host(false)));
+        let allowed = of(&host(true)).common(&of(&host(false)));
         let mut leaves = host(true);
-        keep(&mut leaves, &told);
-        assert_eq!(of(&leaves), told);
+        keep(&mut leaves, &allowed);
+        assert_eq!(of(&leaves), allowed);
         assert_eq!(of(&leaves).missing_on(&of(&host(false))), [""; 0]);
         let states = leaves.iter().filter(|leaf| leaf.function == 0xd);
         let states: Vec<_> = states.map(|leaf| (leaf.index, leaf.ecx)).collect();

@@ -39,30 +39,17 @@ impl fmt::Debug for Hex {
     }
 }
 
-const DIGITS: &[u8; 16] = b"0123456789abcdef";
-
 impl Serialize for Hex {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut text = String::with_capacity(self.0.len() * 2);
-        for byte in &self.0 {
-            text.push(char::from(DIGITS[usize::from(byte >> 4)]));
-            text.push(char::from(DIGITS[usize::from(byte & 0xf)]));
-        }
-        serializer.serialize_str(&text)
+        serializer.serialize_str(&hex::encode(&self.0))
     }
 }
 
 impl<'de> Deserialize<'de> for Hex {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Hex, D::Error> {
         let text = std::borrow::Cow::<'de, str>::deserialize(deserializer)?;
-        let digit = |byte: u8| char::from(byte).to_digit(16).map(|value| value as u8);
-        let pairs = text.as_bytes().chunks(2).map(|pair| match pair {
-            [high, low] => Some(digit(*high)? << 4 | digit(*low)?),
-            _ => None,
-        });
-        pairs
-            .collect::<Option<_>>()
+        hex::decode(text.as_bytes())
             .map(Hex)
-            .ok_or_else(|| de::Error::custom("not hexadecimal text"))
+            .map_err(|_| de::Error::custom("not hexadecimal text"))
     }
 }

@@ -3,7 +3,7 @@
 use kvm_bindings::kvm_lapic_state;
 use kvm_ioctls::VcpuFd;
 
-use super::error::{KvmError, asked};
+use super::error::{KvmError, kvm_error};
 
 /// LINT0 takes the PIC's interrupts and LINT1 the NMI, as firmware leaves them.
 ///
@@ -14,11 +14,12 @@ pub(super) fn wire(vcpu: &VcpuFd) -> Result<(), KvmError> {
     const LVT_LINT1: usize = 0x360;
     const MODE_NMI: u32 = 4;
     const MODE_EXTINT: u32 = 7;
-    let mut lapic = vcpu.get_lapic().map_err(asked("the LAPIC's state"))?;
+    let mut lapic = vcpu.get_lapic().map_err(kvm_error("the LAPIC's state"))?;
     for (register, mode) in [(LVT_LINT0, MODE_EXTINT), (LVT_LINT1, MODE_NMI)] {
         set_delivery_mode(&mut lapic, register, mode);
     }
-    vcpu.set_lapic(&lapic).map_err(asked("the LAPIC's state"))?;
+    vcpu.set_lapic(&lapic)
+        .map_err(kvm_error("the LAPIC's state"))?;
     Ok(())
 }
 

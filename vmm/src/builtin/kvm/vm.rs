@@ -19,7 +19,7 @@ use vmm_sys_util::ioctl::ioctl_with_ref;
 use vmm_sys_util::ioctl_iowr_nr;
 
 use super::cpu::HostCpu;
-use super::error::{KvmError, asked};
+use super::error::{KvmError, kvm_error};
 use super::feature_msrs;
 use super::hex::{Hex, StateFormatError};
 use super::{cpuid, lapic, pod};
@@ -54,7 +54,7 @@ pub struct Vm {
 /// # Errors
 /// When /dev/kvm is not there or this user may not open it.
 pub fn open() -> Result<Kvm, KvmError> {
-    Kvm::new().map_err(asked(
+    Kvm::new().map_err(kvm_error(
         "access (check that /dev/kvm exists and that this user can open it)",
     ))
 }
@@ -65,11 +65,11 @@ impl Vm {
     /// # Errors
     /// When KVM refuses.
     pub fn new(kvm: Kvm, memory: GuestMemory) -> Result<Vm, KvmError> {
-        let fd = kvm.create_vm().map_err(asked("a VM"))?;
+        let fd = kvm.create_vm().map_err(kvm_error("a VM"))?;
         fd.set_identity_map_address(IDENTITY_MAP_ADDRESS)
-            .map_err(asked("the identity map's address"))?;
+            .map_err(kvm_error("the identity map's address"))?;
         fd.set_tss_address(TSS_ADDRESS)
-            .map_err(asked("the TSS's address"))?;
+            .map_err(kvm_error("the TSS's address"))?;
         let irqchip = fd.create_irq_chip();
         if let Err(error) = irqchip {
             tracing::warn!(%error, "this KVM has no irqchip: guests that need interrupts will not work");
@@ -115,7 +115,7 @@ impl Vm {
         &self.memory
     }
 
-    /// Makes vCPU `index` of `count`, whose guest is told of no more than `told`.
+    /// Makes vCPU `index` of `count`, whose guest is told of no more than `allowed`.
     ///
     /// # Errors
     /// When KVM refuses.
@@ -123,14 +123,15 @@ impl Vm {
         &self,
         index: u32,
         count: u32,
-        told: &CpuFeatures,
+        allowed: &CpuFeatures,
     ) -> Result<VcpuFd, KvmError> {
         let vcpu = self.fd.create_vcpu(u64::from(index));
-        let vcpu = vcpu.map_err(asked("a vCPU"))?;
-        let leaves = cpuid::for_vcpu(&self.kvm, index, count, told).map_err(asked("CPUID"))?;
-        vcpu.set_cpuid2(&leaves).map_err(asked("CPUID"))?;
-        feature_msrs::set_baseline(&vcpu, leaves.as_slice(), told)
-            .map_err(asked("ARCH_CAPABILITIES"))?;
+        let vcpu = vcpu.map_err(kvm_error("a vCPU"))?;
+        let leaves =
+            cpuid::for_vcpu(&self.kvm, index, count, allowed).map_err(kvm_error("CPUID"))?;
+        vcpu.set_cpuid2(&leaves).map_err(kvm_error("CPUID"))?;
+        feature_msrs::set_baseline(&vcpu, leaves.as_slice(), allowed)
+            .map_err(kvm_error("ARCH_CAPABILITIES"))?;
         if self.irqchip {
             lapic::wire(&vcpu)?;
         }
@@ -151,7 +152,7 @@ impl Vm {
     /// When KVM does not say.
     pub fn dirty_pages(&self, slot: u32, bytes: u64) -> Result<Vec<u64>, KvmError> {
         let words = self.fd.get_dirty_log(slot, bytes as usize);
-        words.map_err(asked("the dirty log"))
+        words.map_err(kvm_error("the dirty log"))
     }
 
     /// Clears those of a slot's `pages` from `first_page` on that are set in `bits`, which has a bit for each.
@@ -182,7 +183,9 @@ impl Vm {
         if answer == 0 {
             Ok(())
         } else {
-            Err(asked("to clear the dirty log")(kvm_ioctls::Error::last()))
+            Err(kvm_error("to clear the dirty log")(
+                kvm_ioctls::Error::last(),
+            ))
         }
     }
 
@@ -197,7 +200,7 @@ impl Vm {
             };
             // SAFETY: the range is a whole mapping that `self.memory` keeps mapped as long as the VM
             // lives; its contents are only ever reached through volatile accesses.
-            unsafe { self.fd.set_user_memory_region(slot) }.map_err(asked("a memory slot"))?;
+            unsafe { self.fd.set_user_memory_region(slot) }.map_err(kvm_error("a memory slot"))?;
         }
         Ok(())
     }
@@ -220,7 +223,7 @@ impl Vm {
     /// # Errors
     /// When KVM does not say.
     pub fn clock_ns(&self) -> Result<u64, KvmError> {
-        Ok(self.fd.get_clock().map_err(asked("the clock"))?.clock)
+        Ok(self.fd.get_clock().map_err(kvm_error("the clock"))?.clock)
     }
 
     /// Irqchip, PIT and clock; with the vCPUs stopped.
@@ -237,12 +240,12 @@ impl Vm {
                 };
                 self.fd
                     .get_irqchip(&mut chip)
-                    .map_err(asked("the irqchip's state"))?;
+                    .map_err(kvm_error("the irqchip's state"))?;
                 state.irqchips.push(Hex(pod::to_bytes(&chip)));
             }
         }
         if self.pit {
-            let pit = self.fd.get_pit2().map_err(asked("the PIT's state"))?;
+            let pit = self.fd.get_pit2().map_err(kvm_error("the PIT's state"))?;
             state.pit = Some(Hex(pod::to_bytes(&pit)));
         }
         state.clock_ns = self.clock_ns()?;
@@ -261,7 +264,7 @@ impl Vm {
             clock: state.clock_ns.saturating_add(elapsed_ns),
             ..Default::default()
         };
-        self.fd.set_clock(&clock).map_err(asked("the clock"))?;
+        self.fd.set_clock(&clock).map_err(kvm_error("the clock"))?;
         Ok(())
     }
 
@@ -288,11 +291,13 @@ impl Vm {
             }
             self.fd
                 .set_irqchip(&chip)
-                .map_err(asked("the irqchip's state"))?;
+                .map_err(kvm_error("the irqchip's state"))?;
         }
         if let Some(bytes) = &state.pit {
             let pit: kvm_pit_state2 = bytes.pod("pit")?;
-            self.fd.set_pit2(&pit).map_err(asked("the PIT's state"))?;
+            self.fd
+                .set_pit2(&pit)
+                .map_err(kvm_error("the PIT's state"))?;
         }
         Ok(())
     }

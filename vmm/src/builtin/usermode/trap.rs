@@ -42,34 +42,34 @@ pub(super) enum Trap {
 
 /// Floating point and vector registers, as the kernel lays them out in a signal's frame.
 #[derive(Clone, Copy)]
-pub(super) struct Extended {
+pub(super) struct FpuState {
     length: usize,
     bytes: [u8; EXTENDED_BYTES_MAX],
 }
 
-impl Default for Extended {
-    fn default() -> Extended {
-        Extended {
+impl Default for FpuState {
+    fn default() -> FpuState {
+        FpuState {
             length: 0,
             bytes: [0; EXTENDED_BYTES_MAX],
         }
     }
 }
 
-impl std::fmt::Debug for Extended {
+impl std::fmt::Debug for FpuState {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "<{} bytes>", self.length)
     }
 }
 
-impl Extended {
+impl FpuState {
     /// None for one that never ran.
     pub(super) fn bytes(&self) -> &[u8] {
         &self.bytes[..self.length]
     }
 
-    pub(super) fn from_bytes(bytes: &[u8]) -> Option<Extended> {
-        let mut extended = Extended::default();
+    pub(super) fn from_bytes(bytes: &[u8]) -> Option<FpuState> {
+        let mut extended = FpuState::default();
         extended
             .bytes
             .get_mut(..bytes.len())?
@@ -80,7 +80,7 @@ impl Extended {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Where {
+enum ThreadMode {
     Outside,
     /// The next illegal instruction is the way in.
     Entering,
@@ -90,15 +90,15 @@ enum Where {
 type General = [libc::greg_t; 23];
 
 thread_local! {
-    static WHERE: Cell<Where> = const { Cell::new(Where::Outside) };
+    static MODE: Cell<ThreadMode> = const { Cell::new(ThreadMode::Outside) };
     static KICKED: AtomicBool = const { AtomicBool::new(false) };
     static TRAP: Cell<Trap> = const { Cell::new(Trap::Kicked) };
     static GUEST: Cell<General> = const { Cell::new([0; 23]) };
     static MONITOR: Cell<General> = const { Cell::new([0; 23]) };
-    static GUEST_EXTENDED: Cell<Extended> =
-        const { Cell::new(Extended { length: 0, bytes: [0; EXTENDED_BYTES_MAX] }) };
-    static MONITOR_EXTENDED: Cell<Extended> =
-        const { Cell::new(Extended { length: 0, bytes: [0; EXTENDED_BYTES_MAX] }) };
+    static GUEST_EXTENDED: Cell<FpuState> =
+        const { Cell::new(FpuState { length: 0, bytes: [0; EXTENDED_BYTES_MAX] }) };
+    static MONITOR_EXTENDED: Cell<FpuState> =
+        const { Cell::new(FpuState { length: 0, bytes: [0; EXTENDED_BYTES_MAX] }) };
     static VIEWS: Cell<*const Views> = const { Cell::new(ptr::null()) };
 }
 
@@ -135,7 +135,7 @@ pub(super) fn is_kicked() -> bool {
 }
 
 /// Has the guest go on from these registers until it traps, on a thread with a [`Registration`].
-pub(super) fn run(registers: &mut kvm_regs, extended: &mut Extended) -> Trap {
+pub(super) fn run(registers: &mut kvm_regs, extended: &mut FpuState) -> Trap {
     let mut all: General = [0; 23];
     all[libc::REG_EFL as usize] = registers.rflags as libc::greg_t;
     for (index, register) in general(registers) {
@@ -143,7 +143,7 @@ pub(super) fn run(registers: &mut kvm_regs, extended: &mut Extended) -> Trap {
     }
     GUEST.set(all);
     GUEST_EXTENDED.set(*extended);
-    WHERE.set(Where::Entering);
+    MODE.set(ThreadMode::Entering);
     // SAFETY: the handler, which this thread's registration installed, puts every register back as it is here and goes on
     // behind the instruction. Between, the guest's code runs on the guest's stack and memory.
     unsafe { asm!("ud2") };
@@ -165,12 +165,12 @@ extern "C" fn on_signal(signal: libc::c_int, _: *mut libc::siginfo_t, frame: *mu
     // SAFETY: the kernel gives a handler with SA_SIGINFO the thread's `ucontext_t`, which is the handler's to change.
     let frame = unsafe { &mut *frame.cast::<libc::ucontext_t>() };
     let machine = &mut frame.uc_mcontext;
-    match WHERE.get() {
-        Where::Entering if signal == libc::SIGILL => {
+    match MODE.get() {
+        ThreadMode::Entering if signal == libc::SIGILL => {
             machine.gregs[libc::REG_RIP as usize] += 2; // behind the ud2
             enter(machine);
         }
-        Where::Inside => leave(machine, kick),
+        ThreadMode::Inside => leave(machine, kick),
         _ if kick => {}
         // The monitor's own fault: it dies of it, as it would have without this handler.
         // SAFETY: the default action is one that every signal has.
@@ -184,7 +184,7 @@ extern "C" fn on_signal(signal: libc::c_int, _: *mut libc::siginfo_t, frame: *mu
 fn enter(machine: &mut libc::mcontext_t) {
     let refused = |trap| {
         TRAP.set(trap);
-        WHERE.set(Where::Outside);
+        MODE.set(ThreadMode::Outside);
     };
     if is_kicked() {
         return refused(Trap::Kicked);
@@ -206,7 +206,7 @@ fn enter(machine: &mut libc::mcontext_t) {
     let flags = &mut machine.gregs[libc::REG_EFL as usize];
     let own_flags = OWN_FLAGS as libc::greg_t;
     *flags = *flags & !own_flags | guest[libc::REG_EFL as usize] & own_flags;
-    WHERE.set(Where::Inside);
+    MODE.set(ThreadMode::Inside);
 }
 
 /// Puts the monitor's registers back, unless the guest may just go on.
@@ -235,7 +235,7 @@ fn leave(machine: &mut libc::mcontext_t, kick: bool) {
     });
     machine.gregs = MONITOR.get();
     put_extended(machine, &MONITOR_EXTENDED.get());
-    WHERE.set(Where::Outside);
+    MODE.set(ThreadMode::Outside);
 }
 
 const PAGE_FAULT: u64 = 14;
@@ -260,10 +260,10 @@ fn extended_length(machine: &libc::mcontext_t) -> usize {
     }
 }
 
-fn extended_of(machine: &libc::mcontext_t) -> Option<Extended> {
-    let mut extended = Extended {
+fn extended_of(machine: &libc::mcontext_t) -> Option<FpuState> {
+    let mut extended = FpuState {
         length: extended_length(machine),
-        ..Extended::default()
+        ..FpuState::default()
     };
     let bytes = extended.bytes.get_mut(..extended.length)?;
     // SAFETY: the frame has as many, and no reference to them.
@@ -274,7 +274,7 @@ fn extended_of(machine: &libc::mcontext_t) -> Option<Extended> {
 }
 
 /// Whether they are of the same kind of processor.
-fn put_extended(machine: &mut libc::mcontext_t, extended: &Extended) -> bool {
+fn put_extended(machine: &mut libc::mcontext_t, extended: &FpuState) -> bool {
     if extended.length != extended_length(machine) {
         return false;
     }

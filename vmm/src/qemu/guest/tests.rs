@@ -14,7 +14,7 @@ fn disobedient(lies: bool) -> (Arc<QemuGuest>, UnixStream) {
         .spawn()
         .unwrap();
     let (near, mut far) = UnixStream::pair().unwrap();
-    let mouth = far.try_clone().unwrap();
+    let peer = far.try_clone().unwrap();
     std::thread::spawn(move || {
         writeln!(far, r#"{{"QMP": {{"version": {{}}, "capabilities": []}}}}"#).unwrap();
         for line in BufReader::new(&far).lines().map_while(Result::ok) {
@@ -24,14 +24,14 @@ fn disobedient(lies: bool) -> (Arc<QemuGuest>, UnixStream) {
             }
         }
     });
-    let wants = Arc::new(OutcomeReporter::new(mpsc::channel(1).0));
+    let reporter = Arc::new(OutcomeReporter::new(mpsc::channel(1).0));
     let guest = QemuGuest::greet(
         (Process::youngest(child.id()), near),
         Default::default(),
-        wants,
+        reporter,
         || Some("out of memory".into()),
     );
-    (guest.unwrap(), mouth)
+    (guest.unwrap(), peer)
 }
 
 fn is_stopped(guest: &QemuGuest) -> bool {
@@ -43,41 +43,41 @@ fn until(is_so: impl Fn() -> bool) {
     let begun = Instant::now();
     while !is_so() {
         assert!(begun.elapsed() < LONG, "it does not come to that");
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
 #[test]
 fn one_that_ignores_stop_is_stopped_by_the_kernel_and_reaches_no_disk() {
-    let (guest, _mouth) = disobedient(false);
-    guest.asking.allow();
+    let (guest, _peer) = disobedient(false);
+    guest.requests.allow();
     guest.pause(LONG).unwrap();
-    assert!(is_stopped(&guest) && !*guest.asking.watch().borrow());
+    assert!(is_stopped(&guest) && !*guest.requests.watch().borrow());
 }
 
 #[test]
 fn a_freeze_does_not_rest_on_its_word() {
-    let (guest, _mouth) = disobedient(true);
+    let (guest, _peer) = disobedient(true);
     guest.freeze(LONG).unwrap();
     assert!(is_stopped(&guest));
 }
 
 #[test]
 fn one_that_lets_its_guest_run_without_a_permit_is_stopped_and_unknown_events_mean_nothing() {
-    let (guest, mut mouth) = disobedient(false);
+    let (guest, mut peer) = disobedient(false);
     for event in ["NEW_IN_QEMU_20", "RESUME"] {
-        writeln!(mouth, "{}", json!({ "event": event })).unwrap();
+        writeln!(peer, "{}", json!({ "event": event })).unwrap();
     }
     until(|| is_stopped(&guest));
-    assert_eq!(guest.wants.fate.borrow().event(), None);
+    assert_eq!(guest.reporter.outcome.borrow().event(), None);
 }
 
 #[test]
 fn one_that_dies_fails_its_machine_with_its_last_words() {
-    let (guest, mouth) = disobedient(true);
-    mouth.shutdown(std::net::Shutdown::Both).unwrap();
+    let (guest, peer) = disobedient(true);
+    peer.shutdown(std::net::Shutdown::Both).unwrap();
     let failed = Some(MachineEvent::Failed(
         "QEMU has exited: out of memory".into(),
     ));
-    until(|| guest.wants.fate.borrow().event() == failed);
+    until(|| guest.reporter.outcome.borrow().event() == failed);
 }

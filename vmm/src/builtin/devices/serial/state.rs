@@ -1,8 +1,8 @@
 //! The serial port's saved state: its registers and unread input. Console output is not migrated.
 
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 
+use host_util::lock::MutexExt;
 use serde::{Deserialize, Serialize};
 use vm_superio::Serial as Uart;
 use vm_superio::serial::{NoEvents, SerialState};
@@ -85,6 +85,6 @@ pub fn restore(serial: &Serial, version: u32, state: &[u8]) -> Result<(), StateE
         kind,
         reason: error.to_string(),
     })?;
-    *serial.uart.lock().unwrap_or_else(PoisonError::into_inner) = restored;
+    *serial.uart.locked() = restored;
     Ok(())
 }

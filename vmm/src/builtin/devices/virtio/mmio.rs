@@ -10,8 +10,9 @@ mod state;
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
+use host_util::lock::MutexExt;
 use tokio::sync::Notify;
 use virtio_queue::{Queue, QueueOwnedT, QueueT};
 use vm_memory::bitmap::AtomicBitmap;
@@ -207,7 +208,7 @@ impl Transport {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.locked()
     }
 
     /// There may be work in a queue.
@@ -293,7 +294,7 @@ impl Transport {
             let bytes = answer(&self.memory);
             self.put_used(&mut state, request.queue, request.head, bytes as u32);
         }
-        self.one_less(&mut state);
+        self.finish_request(&mut state);
     }
 
     /// Takes a request back that was not served and answered to nobody: [`Transport::take`] gives it out again, here or where
@@ -304,12 +305,12 @@ impl Transport {
         if request.epoch == state.epoch {
             state.put_back.push_back(request);
         }
-        self.one_less(&mut state);
+        self.finish_request(&mut state);
         drop(state);
         self.kick(queue);
     }
 
-    fn one_less(&self, state: &mut State) {
+    fn finish_request(&self, state: &mut State) {
         state.in_flight -= 1;
         if state.in_flight == 0 {
             self.idle.notify_waiters();
@@ -411,7 +412,7 @@ impl Transport {
 
     fn write_status(&self, state: &mut State, value: u32) {
         if value == 0 {
-            self.begin_anew(state);
+            self.reset_state(state);
             return;
         }
         let mut accepted = (value | state.status) & status::ALL;
@@ -454,10 +455,10 @@ impl Transport {
 
     /// As the driver's reset: it has forgotten every request.
     pub fn reset(&self) {
-        self.begin_anew(&mut self.lock());
+        self.reset_state(&mut self.lock());
     }
 
-    fn begin_anew(&self, state: &mut State) {
+    fn reset_state(&self, state: &mut State) {
         state.status = 0;
         state.device_features_select = 0;
         state.driver_features_select = 0;

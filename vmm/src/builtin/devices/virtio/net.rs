@@ -12,15 +12,12 @@
 pub mod announce;
 mod state;
 
-// Former path, kept for compatibility.
-#[doc(hidden)]
-pub use crate::tap;
-
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use async_trait::async_trait;
+use host_util::lock::MutexExt;
 
 use super::buffers::REQUEST_BYTES_MAX;
 use super::mmio::{Description, Request, Transport};
@@ -204,11 +201,11 @@ impl Net {
 
 impl Port {
     fn claimed(&self) -> MutexGuard<'_, Claimed> {
-        self.claimed.lock().unwrap_or_else(PoisonError::into_inner)
+        self.claimed.locked()
     }
 
     /// Forgets an address that somebody else has now: service addresses go from one machine to another.
-    fn hear(&self, frame: &[u8]) {
+    fn observe_incoming(&self, frame: &[u8]) {
         let Some(from) = frame.get(6..12).and_then(|from| from.try_into().ok()) else {
             return;
         };
@@ -224,7 +221,7 @@ impl Port {
     }
 
     /// Remembers what a frame of the guest's says of its addresses.
-    fn note(&self, frame: &[u8]) {
+    fn observe_outgoing(&self, frame: &[u8]) {
         if let Some(address) = announce::claimed_address(frame, self.mac) {
             self.claimed().ipv4 = Some(address);
         } else if let Some(address) = announce::claimed_ipv6(frame, self.mac) {
@@ -251,7 +248,7 @@ async fn receive(transport: Arc<Transport>, port: Arc<Port>) {
         };
         // Exactly one read for the buffer taken; when it fails the buffer goes back empty.
         let length = port.tap.try_read(&mut frame).unwrap_or(0);
-        port.hear(&frame[..length]);
+        port.observe_incoming(&frame[..length]);
         transport.complete(&request, |memory| {
             let room = request.writable.len().saturating_sub(HEADER_BYTES);
             if length == 0 || length > room {
@@ -281,7 +278,7 @@ async fn send(transport: Arc<Transport>, port: Arc<Port>) {
         if let Some(frame) = outgoing(&request, &transport, &mut frame)
             && transport.is_current(&request)
         {
-            port.note(frame);
+            port.observe_outgoing(frame);
             if let Err(error) = port.tap.write(frame).await {
                 tracing::debug!(device = transport.name(), %error, "dropped a frame");
             }
@@ -367,3 +364,7 @@ impl Migratable for Net {
 
 #[cfg(test)]
 mod tests;
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use crate::tap;

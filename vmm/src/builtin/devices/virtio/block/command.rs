@@ -14,7 +14,7 @@ const HEADER_BYTES: usize = 16;
 const DISCARD: u64 = 11;
 const WRITE_ZEROES: u64 = 13;
 /// ...which they name after the header: first sector, count, flags.
-const STRETCH_BYTES: usize = 16;
+const RANGE_BYTES: usize = 16;
 /// The room of what is zeroed may be given back.
 const MAY_FREE: u64 = 1;
 /// The length of a disk's name.
@@ -131,10 +131,10 @@ impl Command {
             }
             DISCARD | WRITE_ZEROES if read_only => Err(CommandError::ReadOnly),
             DISCARD | WRITE_ZEROES => {
-                let mut stretch = [0; STRETCH_BYTES];
+                let mut stretch = [0; RANGE_BYTES];
                 let bytes = request.readable.len().saturating_sub(HEADER_BYTES);
                 // More than one at a time are not offered.
-                if bytes != STRETCH_BYTES {
+                if bytes != RANGE_BYTES {
                     return Err(CommandError::Length { bytes });
                 }
                 request.readable.read(memory, HEADER_BYTES, &mut stretch)?;

@@ -193,17 +193,18 @@ async fn an_address_that_another_machine_has_taken_over_is_announced_no_more() {
     let (net, _far) = device(&bench);
     let other = MacAddress([2, 0, 0, 0, 0, 9]);
     let ipv4 = Ipv4Addr::new(10, 0, 0, 7);
-    net.port.note(&arp());
+    net.port.observe_outgoing(&arp());
     net.port
-        .note(&announce::neighbour_advertisement(MAC, ADDRESS));
+        .observe_outgoing(&announce::neighbour_advertisement(MAC, ADDRESS));
     let claimed = |ipv4, ipv6| Claimed { ipv4, ipv6 };
     assert_eq!(*net.port.claimed(), claimed(Some(ipv4), vec![ADDRESS]));
     net.port
-        .hear(&announce::neighbour_advertisement(other, ADDRESS));
+        .observe_incoming(&announce::neighbour_advertisement(other, ADDRESS));
     net.port
-        .hear(&announce::gratuitous_arp(other, Ipv4Addr::new(10, 0, 0, 8)));
+        .observe_incoming(&announce::gratuitous_arp(other, Ipv4Addr::new(10, 0, 0, 8)));
     assert_eq!(*net.port.claimed(), claimed(Some(ipv4), vec![]));
-    net.port.hear(&announce::gratuitous_arp(other, ipv4));
+    net.port
+        .observe_incoming(&announce::gratuitous_arp(other, ipv4));
     assert_eq!(*net.port.claimed(), claimed(None, vec![]));
 }
 
@@ -213,7 +214,7 @@ async fn a_guest_comes_from_a_monitor_that_cannot_ask_it_and_does_not_go_to_one(
     let ((old, _), (new, _)) = (device_that(&here, false), device_that(&there, true));
     drivers(&old);
     old.port
-        .note(&announce::neighbour_advertisement(MAC, ADDRESS));
+        .observe_outgoing(&announce::neighbour_advertisement(MAC, ADDRESS));
     let saved = old.save().unwrap();
     assert!(!String::from_utf8_lossy(&saved).contains("ipv6"));
     new.restore(1, &saved).unwrap();

@@ -15,7 +15,7 @@ mod not_installed;
 pub mod probe;
 mod process;
 pub mod qmp;
-pub(super) mod secure_boot;
+pub(crate) mod secure_boot;
 mod seed;
 mod slots;
 mod sockets;
@@ -39,7 +39,7 @@ pub use self::installed::Flash;
 use self::installed::{NotInstalled, VSOCK};
 pub use self::process::Process;
 pub use self::sockets::{MigrationDialer, MigrationListener};
-use crate::confine::child::{Launch, SOCKETS, USER_FAULTS, Waiting};
+use crate::confine::child::{ConfinedChild, Launch, SOCKETS, USER_FAULTS};
 use crate::disk_server::socket_pair;
 use crate::spec::ValidatedSpec;
 use crate::tap::PluggedTap;
@@ -108,11 +108,11 @@ pub(crate) fn open_vhost(
 
 /// A QEMU that waits to be let go, and our ends of its connections.
 #[derive(Debug)]
-pub struct Started {
+pub struct PreparedQemu {
     /// It.
     pub process: Process,
     /// Where it is let go, and says what goes wrong.
-    pub waiting: Waiting,
+    pub waiting: ConfinedChild,
     /// All that its guest can tell of how it was started: a machine goes on only where that is the same. Pluggable
     /// devices are not included.
     pub hardware: Vec<String>,
@@ -133,7 +133,7 @@ pub struct Started {
     /// The host's UEFI, where the machine has no other.
     pub flash: Option<Flash>,
     /// Its TPM.
-    pub tpm: Option<StartedTpm>,
+    pub tpm: Option<PreparedTpm>,
     /// Its network interfaces, which it has too.
     pub taps: Vec<PluggedTap>,
     /// For outgoing migrations with several connections; `None` unless QEMU is fully isolated.
@@ -146,9 +146,9 @@ pub struct Started {
 
 /// A swtpm that waits to be let go.
 #[derive(Debug)]
-pub struct StartedTpm {
+pub struct PreparedTpm {
     /// Where it is let go, and says what goes wrong.
-    pub waiting: Waiting,
+    pub waiting: ConfinedChild,
     /// All that it remembers.
     pub state: File,
     /// Its control channel.
@@ -159,9 +159,9 @@ pub struct StartedTpm {
 
 /// What is kept open for the next child until it has it.
 #[derive(Default)]
-struct Lent(Vec<OwnedFd>);
+struct InheritedFds(Vec<OwnedFd>);
 
-impl Lent {
+impl InheritedFds {
     fn lend(&mut self, file: impl AsFd) -> io::Result<RawFd> {
         let copy = file.as_fd().try_clone_to_owned()?;
         fcntl(&copy, FcntlArg::F_SETFD(FdFlag::empty()))?;
@@ -185,7 +185,7 @@ pub fn prepare(
     spec: &ValidatedSpec,
     folder: &Path,
     taps: &mut Vec<PluggedTap>,
-) -> Result<Option<Started>, StartError> {
+) -> Result<Option<PreparedQemu>, StartError> {
     let file = spec.file();
     let Some(pc) = file.boot.pc().filter(|_| !file.exported) else {
         return Ok(None);
@@ -212,7 +212,7 @@ struct Starter<'s> {
 }
 
 impl Starter<'_> {
-    fn start(&self, mut taps: Vec<PluggedTap>) -> Result<Started, StartError> {
+    fn start(&self, mut taps: Vec<PluggedTap>) -> Result<PreparedQemu, StartError> {
         let (file, pc) = (self.spec.file(), self.pc);
         let program = installed::qemu(&self.qemu.program)?;
         let is_uefi = pc.firmware != Firmware::Bios;
@@ -221,7 +221,7 @@ impl Starter<'_> {
             .transpose()?;
         // Before anything is lent to QEMU: swtpm would inherit it too.
         let (tpm, far_tpm) = pc.tpm.then(|| self.start_tpm()).transpose()?.unzip();
-        let mut lent = Lent::default();
+        let mut lent = InheritedFds::default();
         let (qmp, serial, agent) = (lent.pair()?, lent.pair()?, lent.pair()?);
         let (variables, far_variables) = is_uefi.then(|| lent.pair()).transpose()?.unzip();
         let seen = (0..file.disks.len()).filter(|number| file.disks[*number].bus != Bus::Nvram);
@@ -273,15 +273,15 @@ impl Starter<'_> {
             ..self.launch(program, arguments)
         }
         .spawn("qemu")?;
-        let sockets = process::of_youngest(&format!("root{SOCKETS}"));
+        let sockets = process::last_child_path(&format!("root{SOCKETS}"));
         let sockets = sockets.filter(|_| waiting.is_isolated()).map(PathBuf::from);
         let listen = |directory| MigrationListener::open(directory, file.confinement.uid);
         let incoming = sockets.as_deref().filter(|_| file.incoming.is_some());
-        Ok(Started {
+        Ok(PreparedQemu {
             listener: sockets.as_deref().map(listen).transpose()?,
             dialer: incoming.map(MigrationDialer::prepare).transpose()?,
             has_user_faults: user_faults && (waiting.has_root() || file.confinement.uid.is_none()),
-            process: Process::youngest(pid),
+            process: Process::last_child(pid),
             waiting,
             hardware,
             qmp: qmp.0,
@@ -299,7 +299,7 @@ impl Starter<'_> {
 
     fn lend_tap(
         &self,
-        lent: &mut Lent,
+        lent: &mut InheritedFds,
         tap: &mut PluggedTap,
         nic: &MachineNic,
     ) -> io::Result<InheritedTap> {
@@ -313,8 +313,8 @@ impl Starter<'_> {
     }
 
     /// Answers QEMU's end of its control channel too.
-    fn start_tpm(&self) -> Result<(StartedTpm, UnixStream), StartError> {
-        let mut lent = Lent::default();
+    fn start_tpm(&self) -> Result<(PreparedTpm, UnixStream), StartError> {
+        let mut lent = InheritedFds::default();
         let nameless = self.in_memory(c"tpm", &[])?;
         let ((swtpm, far), link) = (lent.pair()?, lent.lend(&nameless)?);
         let line = format!("socket --tpm2 --ctrl type=unixio,clientfd={far} --tpmstate");
@@ -326,7 +326,7 @@ impl Starter<'_> {
         let (_, mut waiting) = launch.spawn("swtpm")?;
         // Newer ones follow no link to their state: it has a name wherever they have a root to keep it in.
         let named =
-            process::of_youngest(&format!("root{TPM_STATE}")).filter(|_| waiting.has_root());
+            process::last_child_path(&format!("root{TPM_STATE}")).filter(|_| waiting.has_root());
         let (state, path) =
             match named.map(|path| File::options().read(true).write(true).open(path)) {
                 Some(Ok(named)) => (named, TPM_STATE.to_owned()),
@@ -335,7 +335,7 @@ impl Starter<'_> {
         waiting.last_argument = format!("backend-uri=file://{path}");
         let (qemu, far) = UnixStream::pair()?;
         Ok((
-            StartedTpm {
+            PreparedTpm {
                 waiting,
                 state,
                 swtpm,
@@ -360,10 +360,10 @@ impl Starter<'_> {
 
     /// The disk that cloud-init looks for.
     fn seed(&self) -> io::Result<Option<File>> {
-        let (file, Some(told)) = (self.spec.file(), &self.pc.cloud_init) else {
+        let (file, Some(config)) = (self.spec.file(), &self.pc.cloud_init) else {
             return Ok(None);
         };
-        let disk = seed::disk(told, &arguments::identity(file), &file.vm_name)?;
+        let disk = seed::disk(config, &arguments::identity(file), &file.vm_name)?;
         self.in_memory(c"cloud-init", &disk).map(Some)
     }
 
@@ -376,3 +376,7 @@ impl Starter<'_> {
         Ok(file)
     }
 }
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use self::{PreparedQemu as Started, PreparedTpm as StartedTpm};

@@ -1,25 +1,26 @@
-//! A machine on real KVM: it counts, pauses, freezes by its own deadline, and goes on elsewhere.
-
-mod common;
+//! An in-process VM on KVM: permits, pauses, lease deadlines, dirty logging, save and restore.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use common::{COUNTER, counting, kvm, late, margin, permit, waking, with_code};
 use vm_memory::{Bytes, GuestAddress, GuestMemoryBackend, GuestMemoryRegion};
 use vmm::builtin::devices::MachineEvent;
 use vmm::builtin::dirty::DirtyLog;
 use vmm::builtin::machine::SaveError;
 use vmm::clock;
 
+use crate::common::{
+    COUNTER, counting, kvm, late, load_counting, margin, permit, waking, with_code,
+};
+
 const LONG: Duration = Duration::from_secs(60);
 
-/// Moves of the machine whose processors wake each other; each takes 0.1 s.
+/// Migrations of the VM whose vCPUs wake each other; each takes 0.1 s.
 const WAKING_MOVES: u32 = 10;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_guest_runs_only_after_a_permit_and_stops_in_milliseconds() {
-    if !kvm("a_guest_runs_only_after_a_permit_and_stops_in_milliseconds") {
+async fn guest_needs_a_permit_and_pauses_quickly() {
+    if !kvm("guest_needs_a_permit_and_pauses_quickly") {
         return;
     }
     let counting = counting(1, false);
@@ -48,8 +49,8 @@ async fn a_guest_runs_only_after_a_permit_and_stops_in_milliseconds() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_paused_guest_does_not_move_and_its_memory_and_registers_agree() {
-    if !kvm("a_paused_guest_does_not_move_and_its_memory_and_registers_agree") {
+async fn paused_guest_has_consistent_state() {
+    if !kvm("paused_guest_has_consistent_state") {
         return;
     }
     let counting = counting(1, false);
@@ -77,8 +78,8 @@ async fn a_paused_guest_does_not_move_and_its_memory_and_registers_agree() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_guest_freezes_at_its_deadline_by_itself_and_thaws_by_a_permit_alone() {
-    if !kvm("a_guest_freezes_at_its_deadline_by_itself_and_thaws_by_a_permit_alone") {
+async fn only_a_permit_thaws_a_frozen_guest() {
+    if !kvm("only_a_permit_thaws_a_frozen_guest") {
         return;
     }
     let mut counting = counting(1, false);
@@ -106,13 +107,13 @@ async fn a_guest_freezes_at_its_deadline_by_itself_and_thaws_by_a_permit_alone()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_vcpu_enters_the_guest_past_its_deadline_though_the_gates_thread_is_late() {
-    if !kvm("no_vcpu_enters_the_guest_past_its_deadline_though_the_gates_thread_is_late") {
+async fn vcpu_obeys_deadline_without_the_gate() {
+    if !kvm("vcpu_obeys_deadline_without_the_gate") {
         return;
     }
     let mut counting = counting(1, false);
     let gate = counting.machine.gate().clone();
-    // The gate's thread is held up in telling of a first lapse.
+    // Blocks the gate's thread while it reports a first expiry.
     let hold = counting.lapse_hold.clone();
     let held = hold.lock().await;
     gate.run(permit(Duration::from_millis(50))).unwrap();
@@ -130,15 +131,15 @@ async fn no_vcpu_enters_the_guest_past_its_deadline_though_the_gates_thread_is_l
     drop(held);
     counting.lapses.recv().await.unwrap();
     assert!(!gate.is_open());
-    // It did not lose its way: a permit lets it go on.
+    // A permit still resumes the guest.
     gate.run(permit(LONG)).unwrap();
     counting.counter.wait_beyond(stopped_at);
     assert_eq!(counting.counter.skipped.load(Ordering::SeqCst), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn that_a_vcpu_does_not_stop_is_known_within_the_margin() {
-    if !kvm("that_a_vcpu_does_not_stop_is_known_within_the_margin") {
+async fn stuck_vcpu_is_detected_within_the_margin() {
+    if !kvm("stuck_vcpu_is_detected_within_the_margin") {
         return;
     }
     let counting = counting(1, false);
@@ -152,13 +153,13 @@ async fn that_a_vcpu_does_not_stop_is_known_within_the_margin() {
     counting.counter.stuck.store(false, Ordering::SeqCst);
     let waited = stopped.unwrap_err().waited;
     assert!(waited < margin(), "it was waited for {waited:?}");
-    // Told to stop, it does as soon as it can.
+    // The vCPU stops as soon as it leaves the device.
     gate.close().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_reset_that_nobody_acted_on_goes_where_the_machine_goes() {
-    if !kvm("a_reset_that_nobody_acted_on_goes_where_the_machine_goes") {
+async fn pending_reset_survives_a_restore() {
+    if !kvm("pending_reset_survives_a_restore") {
         return;
     }
     let first = counting(1, false);
@@ -203,8 +204,8 @@ async fn a_renewed_lease_does_not_lapse() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_saved_machine_goes_on_in_another_with_its_clock_ahead() {
-    if !kvm("a_saved_machine_goes_on_in_another_with_its_clock_ahead") {
+async fn restored_clock_never_goes_back() {
+    if !kvm("restored_clock_never_goes_back") {
         return;
     }
     let first = counting(1, false);
@@ -241,8 +242,8 @@ async fn a_saved_machine_goes_on_in_another_with_its_clock_ahead() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_guest_and_devices_wrote_stays_dirty_until_it_is_cleared() {
-    if !kvm("what_guest_and_devices_wrote_stays_dirty_until_it_is_cleared") {
+async fn pages_stay_dirty_until_cleared() {
+    if !kvm("pages_stay_dirty_until_cleared") {
         return;
     }
     const DEVICE_PAGE: u64 = 2000;
@@ -278,8 +279,8 @@ async fn what_guest_and_devices_wrote_stays_dirty_until_it_is_cleared() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_written_before_a_log_begins_is_not_in_it() {
-    if !kvm("what_was_written_before_a_log_begins_is_not_in_it") {
+async fn dirty_log_omits_earlier_writes() {
+    if !kvm("dirty_log_omits_earlier_writes") {
         return;
     }
     let counting = counting(1, false);
@@ -294,8 +295,8 @@ async fn what_was_written_before_a_log_begins_is_not_in_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_state_is_refused_by_a_machine_of_another_shape() {
-    if !kvm("a_state_is_refused_by_a_machine_of_another_shape") {
+async fn restore_rejects_different_hardware() {
+    if !kvm("restore_rejects_different_hardware") {
         return;
     }
     let one = counting(1, false);
@@ -332,8 +333,8 @@ async fn a_state_is_refused_by_a_machine_of_another_shape() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_guest_that_faults_is_told_of() {
-    if !kvm("a_guest_that_faults_is_told_of") {
+async fn triple_fault_is_reported() {
+    if !kvm("triple_fault_is_reported") {
         return;
     }
     // A jump to where nothing is mapped; without an IDT that is a triple fault.
@@ -350,8 +351,8 @@ async fn a_guest_that_faults_is_told_of() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_machine_that_is_reset_begins_at_its_first_instruction_and_sends_all_of_it_again() {
-    let test = "a_machine_that_is_reset_begins_at_its_first_instruction_and_sends_all_of_it_again";
+async fn reset_restarts_and_dirties_all_memory() {
+    let test = "reset_restarts_and_dirties_all_memory";
     if !kvm(test) {
         return;
     }
@@ -359,15 +360,12 @@ async fn a_machine_that_is_reset_begins_at_its_first_instruction_and_sends_all_o
     let (machine, gate) = (&counting.machine, counting.machine.gate());
     gate.run(permit(LONG)).unwrap();
     counting.counter.wait_beyond(1_000);
-    assert!(machine.reset(common::load_counting).is_err(), "it runs");
+    assert!(machine.reset(load_counting).is_err(), "it runs");
     let (left, _) = gate.stop_vcpus().unwrap();
     let log = DirtyLog::begin(machine.vm().clone()).unwrap();
-    machine.reset(common::load_counting).unwrap();
+    machine.reset(load_counting).unwrap();
     assert!(log.fetch(0).unwrap().iter().all(|word| *word == u64::MAX));
-    let count: u64 = machine
-        .memory()
-        .read_obj(GuestAddress(common::COUNTER))
-        .unwrap();
+    let count: u64 = machine.memory().read_obj(GuestAddress(COUNTER)).unwrap();
     assert_eq!(count, 0);
     counting.counter.last.store(0, Ordering::SeqCst);
     let skipped = counting.counter.skipped.load(Ordering::SeqCst);
@@ -377,8 +375,8 @@ async fn a_machine_that_is_reset_begins_at_its_first_instruction_and_sends_all_o
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn several_vcpus_stop_together_and_application_processors_wait_elsewhere_too() {
-    if !kvm("several_vcpus_stop_together_and_application_processors_wait_elsewhere_too") {
+async fn unstarted_vcpus_stay_idle_after_restore() {
+    if !kvm("unstarted_vcpus_stay_idle_after_restore") {
         return;
     }
     let first = counting(4, false);
@@ -408,7 +406,7 @@ async fn several_vcpus_stop_together_and_application_processors_wait_elsewhere_t
     second.counter.wait_beyond(count + 100);
     second.machine.gate().close().unwrap();
     assert_eq!(second.counter.skipped.load(Ordering::SeqCst), 0);
-    // Those that nobody woke have stood still: what they were is what they are.
+    // The vCPUs that were never started are unchanged.
     let cpu = |state: &vmm::builtin::state::MachineState, index: usize| {
         let cpu = serde_json::to_value(&state.cpus[index]).unwrap();
         ["mp_state", "regs", "sregs"].map(|part| cpu[part].clone())
@@ -421,13 +419,13 @@ async fn several_vcpus_stop_together_and_application_processors_wait_elsewhere_t
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn processors_that_wake_each_other_do_so_elsewhere_too() {
-    if !kvm("processors_that_wake_each_other_do_so_elsewhere_too") {
+async fn interrupts_between_vcpus_survive_restore() {
+    if !kvm("interrupts_between_vcpus_survive_restore") {
         return;
     }
     let mut machine = waking(false);
     let mut count = 0;
-    // Each move finds the interrupt between them at another place: on its way, taken, or answered.
+    // Each migration finds the interrupt in a different state: pending, taken or answered.
     for _ in 0..WAKING_MOVES {
         machine.machine.gate().run(permit(LONG)).unwrap();
         machine.counter.wait_beyond(count + 20);

@@ -8,7 +8,7 @@ use nix::sched::{CloneFlags, unshare};
 use vmm::builtin::devices::virtio::net::announce::{MacAddress, rarp};
 use vmm::tap::{PluggedTap, Tap, TapError};
 
-/// Runs `test` on a thread of its own that has a fresh network namespace; says so when the host does not allow it.
+/// Runs `test` on a thread with a new network namespace, or reports it as skipped.
 fn in_namespace(name: &'static str, test: impl FnOnce() + Send + 'static) {
     let ran = std::thread::spawn(move || {
         let tools = ["ip", "bridge"].map(|tool| Command::new(tool).arg("-V").output());
@@ -78,7 +78,7 @@ fn an_announcement_moves_the_bridges_entry() {
         runtime.block_on(async {
             let source = Tap::new(PluggedTap::open("tap-s", "br0", None).unwrap()).unwrap();
             let destination = Tap::new(PluggedTap::open("tap-d", "br0", None).unwrap()).unwrap();
-            // The kernel looks at carriers that went once a second.
+            // The kernel processes lost carriers once a second.
             let deadline = Instant::now() + Duration::from_secs(10);
             while !run("ip -br link show tap-s").contains("NO-CARRIER") {
                 assert!(Instant::now() < deadline, "its link is down at first");
@@ -116,28 +116,25 @@ fn a_bridge_keeps_its_address_and_mtu() {
 }
 
 #[test]
-fn a_tap_without_its_bridge_or_with_an_impossible_name_is_refused() {
-    in_namespace(
-        "a_tap_without_its_bridge_or_with_an_impossible_name_is_refused",
-        || {
-            let runtime = tokio::runtime::Builder::new_current_thread()
-                .enable_all()
-                .build()
-                .unwrap();
-            runtime.block_on(async {
+fn missing_bridge_or_bad_name_is_refused() {
+    in_namespace("missing_bridge_or_bad_name_is_refused", || {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .unwrap();
+        runtime.block_on(async {
             let refused = PluggedTap::open("tap-x", "no-bridge", None).unwrap_err();
             assert!(matches!(&refused, TapError::Bridge { source, .. } if source.kind() != io::ErrorKind::Other));
             for name in ["", "a name", "sixteen-letters-", "../x"] {
                 assert!(matches!(PluggedTap::open(name, "br0", None), Err(TapError::Name(_))), "{name:?}");
             }
         });
-        },
-    );
+    });
 }
 
 #[test]
-fn a_tap_that_would_not_be_in_its_vlan_is_refused() {
-    in_namespace("a_tap_that_would_not_be_in_its_vlan_is_refused", || {
+fn unenforceable_vlan_is_refused() {
+    in_namespace("unenforceable_vlan_is_refused", || {
         run("ip link add br0 type bridge");
         run("ip link add br1 type bridge");
         run("ip tuntap add old mode tap");
@@ -154,16 +151,16 @@ fn a_tap_that_would_not_be_in_its_vlan_is_refused() {
     });
 }
 
-/// A frame to everybody, of the type that is kept for experiments.
+/// Builds a broadcast frame with the experimental EtherType.
 fn broadcast(vlan: Option<u8>) -> Vec<u8> {
     let tag = vlan.map_or(Vec::new(), |vlan| vec![0x81, 0, 0, vlan]);
     [&[0xff; 6][..], &SENDER, &tag, &[0x88, 0xb5], &[7; 64]].concat()
 }
 
-/// Tells those from what the host says by itself.
+/// Distinguishes the test's frames from the host's own.
 const SENDER: [u8; 6] = [0x52, 0x54, 0, 1, 2, 3];
 
-/// The broadcast that has come to a tap. A bridge has passed a frame on when its write returns.
+/// Returns the broadcast that a tap has received. A bridge forwards a frame before its write returns.
 fn heard(tap: &PluggedTap) -> Option<Vec<u8>> {
     let mut frame = [0; 2048];
     loop {
@@ -176,8 +173,8 @@ fn heard(tap: &PluggedTap) -> Option<Vec<u8>> {
 
 #[test]
 #[ignore = "not every kernel has 802.1Q: `cargo xtask emulated machine` runs it on Debian's"]
-fn a_tap_hears_and_reaches_its_vlan_alone() {
-    in_namespace("a_tap_hears_and_reaches_its_vlan_alone", || {
+fn tap_is_isolated_in_its_vlan() {
+    in_namespace("tap_is_isolated_in_its_vlan", || {
         run("ip link add br0 up type bridge vlan_filtering 1 vlan_default_pvid 5");
         let ports = [
             ("own", Some(30)),

@@ -1,5 +1,4 @@
-//! A machine with a guest of twelve bytes of code, for tests of the monitor itself.
-#![allow(dead_code, reason = "each test binary uses its own part")]
+//! An in-process VM with a tiny guest that counts.
 
 pub mod process;
 mod waking;
@@ -25,9 +24,9 @@ use vmm::clock;
 use vmm::gate::{Lapsed, OnLapse};
 use vmm::permit::{Expected, Offered, RunPermit};
 
-/// Where the guest counts in memory.
+/// The address of the guest's counter.
 pub const COUNTER: u64 = 0x40_0000;
-/// Where the guest says its count.
+/// The port to which the guest writes its count.
 pub const PORT: u64 = 0x600;
 const CODE: u64 = 0x10_0000;
 
@@ -41,7 +40,7 @@ const GUEST: &[u8] = &[
     0xeb, 0xf4, // jmp to the inc
 ];
 
-/// Whether the test can run; says so when it cannot.
+/// Returns whether KVM is available, and reports the test as skipped otherwise.
 pub fn kvm(test: &str) -> bool {
     let there = host_util::guests::kvm().is_ok();
     if !there {
@@ -50,14 +49,14 @@ pub fn kvm(test: &str) -> bool {
     there
 }
 
-/// Takes the guest's counts; its state is the last one.
+/// A device that receives the guest's counts. Its state is the last count.
 #[derive(Debug, Default)]
 pub struct Counter {
     pub last: AtomicU64,
     pub skipped: AtomicU64,
     /// Keeps the vCPU inside the device.
     pub stuck: AtomicBool,
-    /// How many are inside, stuck.
+    /// The number of vCPUs that are stuck in the device.
     pub inside: AtomicU64,
 }
 
@@ -118,27 +117,27 @@ impl Counter {
     }
 }
 
-/// A machine with the counting guest.
+/// A VM with the counting guest.
 pub struct Counting {
     pub machine: Machine,
     pub counter: Arc<Counter>,
     pub events: mpsc::Receiver<MachineEvent>,
     pub lapses: mpsc::UnboundedReceiver<Lapsed>,
-    /// Whoever holds it holds up the gate's own thread, after the lapse that it is about to tell of.
+    /// Holding this lock blocks the gate's thread after it has reported a lease expiry.
     pub lapse_hold: Arc<tokio::sync::Mutex<()>>,
 }
 
-/// Builds one; `empty` leaves it without a guest, for a restore.
+/// Builds a VM with the counting guest, or an `empty` one for a restore.
 pub fn counting(vcpus: u32, empty: bool) -> Counting {
     with_code(GUEST, vcpus, empty)
 }
 
-/// Builds one with other code.
+/// Builds a VM that runs `code`.
 pub fn with_code(code: &'static [u8], vcpus: u32, empty: bool) -> Counting {
     build(vcpus, (!empty).then_some((Mode::User64, CODE, code, CODE)))
 }
 
-/// Builds one whose two processors wake each other, and count how often.
+/// Builds a VM whose two vCPUs wake each other and count the wakeups.
 pub fn waking(empty: bool) -> Counting {
     let program = (
         Mode::Kernel64,
@@ -152,7 +151,7 @@ pub fn waking(empty: bool) -> Counting {
 /// A program: its mode, address, code and entry.
 type Program = (Mode, u64, &'static [u8], u64);
 
-/// Loads the counting guest, as it was loaded when its machine was built.
+/// Loads the counting guest again, for a reset.
 pub fn load_counting(memory: &GuestMemory, khz: u64) -> Result<Start, BootError> {
     load((Mode::User64, CODE, GUEST, CODE))(memory, khz)
 }
@@ -173,7 +172,6 @@ fn load(program: Program) -> impl FnOnce(&GuestMemory, u64) -> Result<Start, Boo
     }
 }
 
-/// Builds one with a program.
 fn build(vcpus: u32, program: Option<Program>) -> Counting {
     let counter = Arc::new(Counter::default());
     let (send_event, events) = mpsc::channel(16);
@@ -215,13 +213,13 @@ fn build(vcpus: u32, program: Option<Program>) -> Counting {
     }
 }
 
-/// How late a guest was stopped (CLOCK_MONOTONIC) for its deadline (CLOCK_BOOTTIME).
+/// Returns the delay between a deadline (CLOCK_BOOTTIME) and the guest's stop (CLOCK_MONOTONIC).
 pub fn late(stopped_ns: u64, deadline_ns: u64) -> Duration {
     let apart_ns = clock::boottime_ns().saturating_sub(clock::monotonic_ns());
     Duration::from_nanos((stopped_ns + apart_ns).saturating_sub(deadline_ns))
 }
 
-/// How late a freeze may come: as much as a lease's margin allows where it is smallest in practice.
+/// The longest acceptable delay of a freeze: the smallest lease margin used in practice.
 pub fn margin() -> Duration {
     Duration::from_millis(Settings::fast().margin_ms().into())
 }

@@ -9,10 +9,11 @@
 
 mod flash;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use cluster_model::replicated::limits::{NVRAM_BYTES, SECTOR_BYTES};
+use host_util::lock::MutexExt;
 use storage_disk::disk::{Disk, DiskError};
 use tokio::sync::Notify;
 use xxhash_rust::xxh3::xxh3_64;
@@ -69,7 +70,7 @@ pub enum LoadError {
 
 /// A part as it is now.
 #[derive(Debug, Default)]
-struct Present {
+struct CurrentPart {
     /// Empty until it is known: a destination hears it from QEMU.
     content: Vec<u8>,
     changes: u64,
@@ -77,7 +78,7 @@ struct Present {
 
 /// A part as the file has it.
 #[derive(Debug, Default)]
-struct Stored {
+struct StoredPart {
     /// The newest whole record; `None` until it was looked for, which a destination may not do before its permit.
     record: Option<Record>,
     /// The changes that are in it.
@@ -91,10 +92,10 @@ struct Record {
 }
 
 /// What is found in a record's place.
-enum Found {
+enum SlotContents {
     Blank,
     Torn,
-    Whole(Record),
+    Valid(Record),
 }
 
 /// A machine's NVRAM.
@@ -102,8 +103,8 @@ enum Found {
 pub struct Nvram {
     /// `None`: it is gone with this process.
     file: Option<Arc<dyn Disk>>,
-    present: Mutex<[Present; 2]>,
-    stored: tokio::sync::Mutex<[Stored; 2]>,
+    present: Mutex<[CurrentPart; 2]>,
+    stored: tokio::sync::Mutex<[StoredPart; 2]>,
     changed: Notify,
 }
 
@@ -118,12 +119,12 @@ impl Nvram {
         }
     }
 
-    fn present(&self) -> MutexGuard<'_, [Present; 2]> {
-        self.present.lock().unwrap_or_else(PoisonError::into_inner)
+    fn present(&self) -> MutexGuard<'_, [CurrentPart; 2]> {
+        self.present.locked()
     }
 
     /// Reads the current UEFI variables, which are empty until they are known.
-    pub(super) fn with_variables<T>(&self, read: impl FnOnce(&[u8]) -> T) -> T {
+    pub(crate) fn with_variables<T>(&self, read: impl FnOnce(&[u8]) -> T) -> T {
         read(&self.present()[Part::Variables as usize].content)
     }
 
@@ -198,7 +199,7 @@ impl Nvram {
                     .await?;
                 file.flush().await?;
             }
-            *stored = Stored {
+            *stored = StoredPart {
                 record: Some(record),
                 changes,
             };
@@ -222,7 +223,7 @@ impl Record {
     }
 }
 
-async fn find(file: &dyn Disk, part: Part, place: u64) -> Result<Found, DiskError> {
+async fn find(file: &dyn Disk, part: Part, place: u64) -> Result<SlotContents, DiskError> {
     let head = file.read(part.offset(place), SECTOR_BYTES as u32).await?;
     let word = |at: usize| {
         head.get(at..)
@@ -231,10 +232,10 @@ async fn find(file: &dyn Disk, part: Part, place: u64) -> Result<Found, DiskErro
     };
     let (sum, number, length) = (word(0), word(8), word(16));
     if (sum, number, length) == (0, 0, 0) {
-        return Ok(Found::Blank);
+        return Ok(SlotContents::Blank);
     }
     if length > part.bytes_max() as u64 || number % 2 != place {
-        return Ok(Found::Torn);
+        return Ok(SlotContents::Torn);
     }
     let end = HEAD_BYTES + length as usize;
     let bytes = file
@@ -244,11 +245,11 @@ async fn find(file: &dyn Disk, part: Part, place: u64) -> Result<Found, DiskErro
         )
         .await?;
     Ok(match xxh3_64(&bytes[8..end]) == sum {
-        true => Found::Whole(Record {
+        true => SlotContents::Valid(Record {
             number,
             content: bytes.slice(HEAD_BYTES..end),
         }),
-        false => Found::Torn,
+        false => SlotContents::Torn,
     })
 }
 
@@ -256,13 +257,13 @@ async fn find(file: &dyn Disk, part: Part, place: u64) -> Result<Found, DiskErro
 async fn newest(file: &dyn Disk, part: Part) -> Result<Option<Record>, DiskError> {
     Ok(
         match (find(file, part, 0).await?, find(file, part, 1).await?) {
-            (Found::Whole(even), Found::Whole(odd)) => {
+            (SlotContents::Valid(even), SlotContents::Valid(odd)) => {
                 Some(if even.number > odd.number { even } else { odd })
             }
-            (Found::Whole(only), _) | (_, Found::Whole(only)) => Some(only),
+            (SlotContents::Valid(only), _) | (_, SlotContents::Valid(only)) => Some(only),
             // The first has the number 1.
-            (Found::Blank, _) => Some(Record::default()),
-            (Found::Torn, _) => None,
+            (SlotContents::Blank, _) => Some(Record::default()),
+            (SlotContents::Torn, _) => None,
         },
     )
 }

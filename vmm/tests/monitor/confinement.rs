@@ -1,23 +1,20 @@
-//! What is left to a monitor: seen from outside on a running one, and tried from inside as whoever breaks out of one would.
-
-#[allow(dead_code)]
-#[path = "common/process.rs"]
-mod process;
+//! Checks the sandbox from outside a running monitor, and from inside a confined process.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use process::{LEASE, Process, machine_file};
 use proto::monitor::Phase;
 use serde_json::json;
 use vmm::confine;
 use vmm::spec::ValidatedSpec;
 
+use crate::common::process::{LEASE, Process, machine_file};
+
 /// A user that no host has.
 const UID: u32 = 1_879_049_000;
 
-/// Tells the attacker's process where to look, and that it is one.
+/// Marks the confined child process, and names its directory.
 const ATTACKER: &str = "BATON_TEST_ATTACKER";
 
 fn skip_unless(test: &str, root: bool) -> bool {
@@ -43,7 +40,7 @@ fn status(folder: &Path, key: &str) -> String {
 }
 
 #[tokio::test]
-async fn a_monitor_started_by_root_is_a_user_without_rights_in_an_empty_root_and_its_guest_runs() {
+async fn root_monitor_runs_without_privileges() {
     if skip_unless("a confined monitor of root", true) {
         return;
     }
@@ -114,7 +111,7 @@ async fn a_monitor_started_by_root_is_a_user_without_rights_in_an_empty_root_and
         folder.path().join("witness"),
         folder.path().join("confined.log"),
     );
-    // Asked for by the tests alone.
+    // Only tests request the run log.
     let runs = folder.path().join("confined.runs");
     for descriptor in names("fd") {
         let Ok(target) = std::fs::read_link(proc.join("fd").join(&descriptor)) else {
@@ -157,12 +154,12 @@ async fn a_monitor_started_by_root_is_a_user_without_rights_in_an_empty_root_and
 }
 
 #[test]
-fn whoever_breaks_out_of_a_monitor_finds_nothing_to_open_to_start_or_to_talk_to() {
+fn sandbox_denies_files_processes_and_sockets() {
     if skip_unless("whoever breaks out of a monitor", false) {
         return;
     }
     let folder = tempfile::tempdir().unwrap();
-    // What a host has: a daemon's socket, a secret.
+    // Stand-ins for a host's resources: a daemon's socket and a secret.
     let socket = folder.path().join("admin.sock");
     let _daemon = std::os::unix::net::UnixListener::bind(&socket).unwrap();
     std::fs::write(folder.path().join("secret"), "").unwrap();
@@ -170,7 +167,12 @@ fn whoever_breaks_out_of_a_monitor_finds_nothing_to_open_to_start_or_to_talk_to(
     std::fs::write(folder.path().join("machine.json"), file.to_string()).unwrap();
     std::fs::create_dir(folder.path().join("own")).unwrap();
     let attacker = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "the_attacker", "--ignored", "--nocapture"])
+        .args([
+            "--exact",
+            "confinement::the_attacker",
+            "--ignored",
+            "--nocapture",
+        ])
         .env(ATTACKER, folder.path())
         .output()
         .unwrap();
@@ -184,7 +186,7 @@ fn whoever_breaks_out_of_a_monitor_finds_nothing_to_open_to_start_or_to_talk_to(
     assert!(!said.contains("SUCCEEDED"), "{said}");
 }
 
-/// One system call; its error, 0 when it succeeded.
+/// Makes a system call, and returns its errno, or 0 on success.
 #[allow(unsafe_code, reason = "it tries calls that no safe wrapper makes")]
 fn call(number: libc::c_long, arguments: [libc::c_long; 4]) -> i32 {
     let [a, b, c, d] = arguments;
@@ -319,7 +321,7 @@ fn the_attacker() {
             println!("SUCCEEDED or failed otherwise: {what}: {error}");
         }
     }
-    // What it does need goes on.
+    // The calls that a monitor needs still work.
     assert_eq!(
         call(libc::SYS_socket, family(libc::AF_INET, libc::SOCK_STREAM)),
         0

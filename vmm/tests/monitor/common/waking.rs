@@ -1,21 +1,20 @@
-//! A guest of two processors that wake each other for ever, by the means of every operating system: the first
-//! starts the second with INIT and SIPI, and then one interrupt goes to and fro between them while the other halts.
-//! It is machine code that lies in this program: naming that takes `unsafe`.
+//! A guest whose two vCPUs wake each other forever. The first starts the second with INIT and SIPI. They then exchange
+//! one interrupt, and halt in between. Uses `unsafe` to declare the assembled code.
 #![allow(unsafe_code)]
 
 use core::arch::global_asm;
 
-/// Where it lies: the second processor begins there in real mode.
+/// The load address. The second vCPU starts here in real mode.
 pub const ADDRESS: u64 = 0x8000;
 
-/// Where the first processor begins, in 64-bit mode.
+/// The first vCPU's entry point, in 64-bit mode.
 pub const ENTRY: u64 = ADDRESS + 0x80;
 
 const BYTES: usize = 0x180;
 
-// SAFETY: the symbol is defined below, with that length, in a section that nobody writes.
+// SAFETY: the symbol is defined below, with that length, in a read-only section.
 unsafe extern "C" {
-    /// Its code and tables.
+    /// The guest's code and tables.
     #[link_name = "waking_guest"]
     pub safe static CODE: [u8; BYTES];
 }

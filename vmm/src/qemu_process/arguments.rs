@@ -409,7 +409,7 @@ mod tests {
     fn what_a_guest_finds_is_what_it_always_found() {
         let found = hardware(&windows(), 3, 1).join("\n");
         assert!(
-            found == include_str!("../../../tests/levels/2/pc.txt").trim_end(),
+            found == include_str!("../../tests/levels/2/pc.txt").trim_end(),
             "\n{found}\n"
         );
     }
@@ -443,7 +443,7 @@ mod tests {
         (extras.flags, extras.phys_bits) = (["amd-ssbd".to_owned()].into(), 46);
         let found = hardware(&file, 3, 1).join("\n");
         assert!(
-            found == include_str!("../../../tests/levels/3/pc.txt").trim_end(),
+            found == include_str!("../../tests/levels/3/pc.txt").trim_end(),
             "\n{found}\n"
         );
     }
@@ -454,7 +454,7 @@ mod tests {
         file.nics[0].model = NicModel::Virtio;
         let found = hardware(&file, 3, 1).join("\n");
         assert!(
-            found == include_str!("../../../tests/levels/3/pc-revision-3.txt").trim_end(),
+            found == include_str!("../../tests/levels/3/pc-revision-3.txt").trim_end(),
             "\n{found}\n"
         );
     }
@@ -472,13 +472,13 @@ mod tests {
 
     #[test]
     fn revision_4_does_not_change() {
-        let recorded = include_str!("../../../tests/levels/3/pc-revision-4.txt");
+        let recorded = include_str!("../../tests/levels/3/pc-revision-4.txt");
         check_pluggable(HardwareRevision::V4, recorded);
     }
 
     #[test]
     fn revision_5_does_not_change() {
-        let recorded = include_str!("../../../tests/levels/4/pc-revision-5.txt");
+        let recorded = include_str!("../../tests/levels/4/pc-revision-5.txt");
         check_pluggable(HardwareRevision::V5, recorded);
     }
 

@@ -31,7 +31,7 @@ use crate::builtin::layout::{
 use crate::builtin::machine::{AssembleError, Config, DeviceSet, Machine, ResetError};
 use crate::builtin::userfault::UserFaults;
 use crate::console::Console;
-use crate::disks::{OtherFiles, open_copies, open_disks};
+use crate::disks::{VolumeFiles, open_copies, open_disks};
 use crate::gate::{Lapsed, OnLapse};
 use crate::handles::{Handles, Images};
 use crate::spec::ValidatedSpec;
@@ -57,7 +57,7 @@ pub struct Platform {
     /// Second handles of the disks that come along with it, until they are taken.
     pub copies: Mutex<Vec<Arc<dyn Disk>>>,
     /// Opens the files of its snapshots.
-    pub snapshots: OtherFiles,
+    pub snapshots: VolumeFiles,
     /// What it boots, for a reset.
     spec: ValidatedSpec,
     images: Option<Images>,
@@ -218,7 +218,7 @@ pub async fn build(
         memory_counts,
         user_faults: user_faults.map(Arc::new),
         copies: Mutex::new(copies),
-        snapshots: OtherFiles::new(spec.clone(), handed),
+        snapshots: VolumeFiles::new(spec.clone(), handed),
         spec: spec.clone(),
         images,
     })

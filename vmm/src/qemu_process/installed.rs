@@ -28,7 +28,7 @@ const QEMU_KVM: &str = "/usr/libexec/qemu-kvm";
 /// Machine types, and processor models, that a node tells the log of: more than any QEMU can be on one host.
 const NAMES_MAX: usize = 128;
 /// For each answer of a QEMU that runs no machine.
-pub(super) const PATIENCE: Duration = Duration::from_secs(8);
+pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The file of a program: itself where it is a path, else the first in PATH.
 fn find(program: &Path) -> Option<PathBuf> {
@@ -61,14 +61,14 @@ pub fn facts(program: &Path, kvm: bool) -> Result<QemuFacts, HostError> {
         .args(["-accel", if kvm { "kvm" } else { "tcg,tb-size=1" }])
         .stdin(OwnedFd::from(far))
         .spawn()?;
-    let facts = Qmp::start(near, PATIENCE, drop).and_then(|qmp| ask(&qmp, kvm));
+    let facts = Qmp::start(near, QUERY_TIMEOUT, drop).and_then(|qmp| ask(&qmp, kvm));
     asked.kill()?;
     asked.wait()?;
     Ok(facts?)
 }
 
 fn ask(qmp: &Qmp, kvm: bool) -> Result<QemuFacts, QmpError> {
-    let query = |command| qmp.ask(command, Value::Null, PATIENCE);
+    let query = |command| qmp.ask(command, Value::Null, QUERY_TIMEOUT);
     let definitions = query("query-cpu-definitions")?;
     let models = versioned_models(&definitions);
     let cpuinfo = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
@@ -90,7 +90,11 @@ fn ask(qmp: &Qmp, kvm: bool) -> Result<QemuFacts, QmpError> {
             .write(true)
             .open("/dev/vhost-net")
     };
-    let hpet = qmp.ask("qom-list-types", json!({ "implements": "hpet" }), PATIENCE)?;
+    let hpet = qmp.ask(
+        "qom-list-types",
+        json!({ "implements": "hpet" }),
+        QUERY_TIMEOUT,
+    )?;
     let uefi = [Firmware::Uefi, Firmware::UefiSecure].into_iter();
     let uefi = uefi.filter(|kind| !firmware::sizes_kib(*kind).is_empty());
     Ok(QemuFacts {
@@ -115,9 +119,9 @@ fn ask(qmp: &Qmp, kvm: bool) -> Result<QemuFacts, QmpError> {
 }
 
 /// Out of the answer to `query-version`.
-pub fn version(told: &Value) -> QemuVersion {
+pub fn version(reply: &Value) -> QemuVersion {
     let number = |name: &str| {
-        told["qemu"][name]
+        reply["qemu"][name]
             .as_u64()
             .and_then(|number| number.try_into().ok())
     };
@@ -125,8 +129,8 @@ pub fn version(told: &Value) -> QemuVersion {
 }
 
 /// What a processor has, out of the answer to `query-cpu-model-expansion`.
-pub fn features(told: &Value) -> Vec<String> {
-    let all = told["model"]["props"].as_object().into_iter().flatten();
+pub fn features(reply: &Value) -> Vec<String> {
+    let all = reply["model"]["props"].as_object().into_iter().flatten();
     let has = all.filter(|(_, value)| **value == true);
     has.map(|(name, _)| name.clone()).collect()
 }
@@ -149,7 +153,7 @@ fn inventory(
 ) -> Result<CpuInventory, QmpError> {
     let expand = |name: &str, props: Value| {
         let model = json!({ "type": "static", "model": { "name": name, "props": props } });
-        qmp.ask("query-cpu-model-expansion", model, PATIENCE)
+        qmp.ask("query-cpu-model-expansion", model, QUERY_TIMEOUT)
     };
     let nesting = |on: bool| json!({ "vmx": on, "svm": on });
     let mut inventory = CpuInventory::default();
@@ -174,8 +178,8 @@ fn inventory(
     Ok(inventory)
 }
 
-fn machine_types(told: &Value) -> Vec<String> {
-    let machines = told.as_array().into_iter().flatten();
+fn machine_types(reply: &Value) -> Vec<String> {
+    let machines = reply.as_array().into_iter().flatten();
     let numbered = machines.filter_map(|machine| {
         let name = machine["name"].as_str()?;
         let numbers = name
@@ -206,9 +210,9 @@ mod tests {
             "pc-q35-10.0",
             "pc-q35-2.9",
         ];
-        let told = names.map(|name| json!({ "name": name }));
+        let reply = names.map(|name| json!({ "name": name }));
         assert_eq!(
-            machine_types(&json!(told)),
+            machine_types(&json!(reply)),
             ["pc-q35-10.0", "pc-q35-9.2", "pc-q35-2.10", "pc-q35-2.9"]
         );
     }

@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use host_util::lock::MutexExt;
 use migration_core::{HostError, MemorySink, MemorySource, PAGE_SIZE, PostCopyPages, Region};
 use vm_memory::bitmap::Bitmap;
 use vm_memory::{Address, Bytes, GuestAddress, GuestMemoryBackend, GuestMemoryRegion};
@@ -55,9 +56,7 @@ impl OutgoingMemory {
     }
 
     fn log(&self) -> MutexGuard<'_, Option<DirtyLog>> {
-        self.log
-            .lock()
-            .unwrap_or_else(|poisoned| poisoned.into_inner())
+        self.log.locked()
     }
 
     fn with_log<T>(

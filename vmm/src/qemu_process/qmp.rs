@@ -11,21 +11,18 @@ use std::io::{BufRead, BufReader, IoSlice, Read};
 use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
 use std::os::unix::net::UnixStream;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use host_util::lock::MutexExt;
 use nix::errno::Errno;
 use nix::sys::socket::{ControlMessage, MsgFlags, send, sendmsg};
 use serde_json::{Value, json};
 
-// Former names, kept for compatibility.
-#[doc(hidden)]
-pub use self::{PendingCommand as Given, QmpMessage as Said};
-
 /// The longest line that is read.
 const LINE_BYTES_MAX: u64 = 1 << 20;
 /// Of what QEMU says goes into errors and logs.
-const SAID_BYTES_MAX: usize = 300;
+const TEXT_CHARS_MAX: usize = 300;
 /// Answers that are waited for at one time; a monitor has a handful of threads that ask.
 const WAITING_MAX: usize = 64;
 /// The greeting is waited for like the answer to a command before the first.
@@ -64,12 +61,17 @@ pub enum QmpMessage {
     Ended(String),
 }
 
-type Answer = Result<Value, String>;
+/// QEMU's reply to a command.
+#[derive(Debug)]
+enum Reply {
+    Return(Value),
+    Error { description: String },
+}
 
 /// Who waits for an answer.
 #[derive(Debug, Default)]
-struct Waiting {
-    by_id: HashMap<u64, SyncSender<Answer>>,
+struct PendingReplies {
+    by_id: HashMap<u64, SyncSender<Reply>>,
     next_id: u64,
     /// No answer comes any more.
     ended: bool,
@@ -77,7 +79,7 @@ struct Waiting {
 
 /// The way to QEMU.
 #[derive(Debug)]
-struct Outlet {
+struct CommandWriter {
     socket: UnixStream,
     /// The rest of a line of which the socket took a part. It goes before the next, or QEMU would understand neither.
     unsent: Vec<u8>,
@@ -86,8 +88,8 @@ struct Outlet {
 /// A connection to a QEMU.
 #[derive(Debug)]
 pub struct Qmp {
-    outlet: Mutex<Outlet>,
-    waiting: Arc<Mutex<Waiting>>,
+    writer: Mutex<CommandWriter>,
+    waiting: Arc<Mutex<PendingReplies>>,
 }
 
 /// A command that was sent. Dropping this discards its reply.
@@ -95,16 +97,12 @@ pub struct Qmp {
 pub struct PendingCommand {
     command: &'static str,
     id: u64,
-    answer: Receiver<Answer>,
-    waiting: Arc<Mutex<Waiting>>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    answer: Receiver<Reply>,
+    waiting: Arc<Mutex<PendingReplies>>,
 }
 
 fn clip(text: &str) -> String {
-    text.chars().take(SAID_BYTES_MAX).collect()
+    text.chars().take(TEXT_CHARS_MAX).collect()
 }
 
 fn not_taken(command: &'static str) -> QmpError {
@@ -116,7 +114,7 @@ fn not_taken(command: &'static str) -> QmpError {
 
 impl Drop for PendingCommand {
     fn drop(&mut self) {
-        lock(&self.waiting).by_id.remove(&self.id);
+        self.waiting.locked().by_id.remove(&self.id);
     }
 }
 
@@ -125,14 +123,18 @@ impl PendingCommand {
     ///
     /// # Errors
     /// See [`QmpError`].
-    pub fn answer(&self, patience: Duration) -> Result<Value, QmpError> {
+    pub fn answer(&self, timeout: Duration) -> Result<Value, QmpError> {
         use std::sync::mpsc::RecvTimeoutError::{Disconnected, Timeout};
         let command = self.command;
-        match self.answer.recv_timeout(patience) {
-            Ok(answer) => answer.map_err(|said| QmpError::Refused { command, said }),
+        match self.answer.recv_timeout(timeout) {
+            Ok(Reply::Return(value)) => Ok(value),
+            Ok(Reply::Error { description }) => Err(QmpError::Refused {
+                command,
+                said: description,
+            }),
             Err(Timeout) => Err(QmpError::Silent {
                 command,
-                waited: patience,
+                waited: timeout,
             }),
             Err(Disconnected) => Err(QmpError::Ended),
         }
@@ -140,19 +142,19 @@ impl PendingCommand {
 }
 
 impl Qmp {
-    /// Talks to the QEMU behind that socket, which has not been greeted yet; `hears` is told what it says by itself.
+    /// Talks to the QEMU behind that socket, which has not been greeted yet; `on_message` is told what it says by itself.
     ///
     /// # Errors
-    /// When it does not greet within `patience`, or has ended.
+    /// When it does not greet within `timeout`, or has ended.
     pub fn start(
         socket: UnixStream,
-        patience: Duration,
-        hears: impl Fn(QmpMessage) + Send + 'static,
+        timeout: Duration,
+        on_message: impl Fn(QmpMessage) + Send + 'static,
     ) -> Result<Qmp, QmpError> {
         let ended = |_| QmpError::Ended;
         let reader = socket.try_clone().map_err(ended)?;
         let qmp = Qmp {
-            outlet: Mutex::new(Outlet {
+            writer: Mutex::new(CommandWriter {
                 socket,
                 unsent: Vec::new(),
             }),
@@ -163,17 +165,17 @@ impl Qmp {
         std::thread::Builder::new()
             .name("qmp".into())
             .spawn(move || {
-                let why = listen(reader, &waiting, &hears);
+                let why = listen(reader, &waiting, &on_message);
                 // Whoever still waits hears that there is nobody.
-                *lock(&waiting) = Waiting {
+                *waiting.locked() = PendingReplies {
                     ended: true,
-                    ..Waiting::default()
+                    ..PendingReplies::default()
                 };
-                hears(QmpMessage::Ended(why));
+                on_message(QmpMessage::Ended(why));
             })
             .map_err(ended)?;
-        greeting.answer(patience)?;
-        qmp.ask("qmp_capabilities", Value::Null, patience)?;
+        greeting.answer(timeout)?;
+        qmp.ask("qmp_capabilities", Value::Null, timeout)?;
         Ok(qmp)
     }
 
@@ -186,23 +188,23 @@ impl Qmp {
         command: &'static str,
         arguments: Value,
     ) -> Result<PendingCommand, QmpError> {
-        self.give_with(command, arguments, &[])
+        self.send_with_files(command, arguments, &[])
     }
 
-    fn give_with(
+    fn send_with_files(
         &self,
         command: &'static str,
         arguments: Value,
         files: &[RawFd],
     ) -> Result<PendingCommand, QmpError> {
-        let given = self.wait_for(command)?;
-        let mut message = json!({ "execute": command, "id": given.id });
+        let pending = self.wait_for(command)?;
+        let mut message = json!({ "execute": command, "id": pending.id });
         if !arguments.is_null() {
             message["arguments"] = arguments;
         }
         let line = format!("{message}\n");
-        match lock(&self.outlet).put(line.as_bytes(), files) {
-            Ok(()) => Ok(given),
+        match self.writer.locked().put(line.as_bytes(), files) {
+            Ok(()) => Ok(pending),
             Err(Errno::EPIPE | Errno::ECONNRESET) => Err(QmpError::Ended),
             Err(_) => Err(not_taken(command)),
         }
@@ -210,7 +212,7 @@ impl Qmp {
 
     /// Takes the next id, whose answer is waited for from now on.
     fn wait_for(&self, command: &'static str) -> Result<PendingCommand, QmpError> {
-        let mut waiting = lock(&self.waiting);
+        let mut waiting = self.waiting.locked();
         if waiting.ended {
             return Err(QmpError::Ended);
         }
@@ -237,10 +239,11 @@ impl Qmp {
         &self,
         name: &str,
         file: BorrowedFd<'_>,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<(), QmpError> {
-        let given = self.give_with("getfd", json!({ "fdname": name }), &[file.as_raw_fd()])?;
-        given.answer(patience).map(drop)
+        let pending =
+            self.send_with_files("getfd", json!({ "fdname": name }), &[file.as_raw_fd()])?;
+        pending.answer(timeout).map(drop)
     }
 
     /// Gives a command and waits for its answer.
@@ -251,13 +254,13 @@ impl Qmp {
         &self,
         command: &'static str,
         arguments: Value,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Value, QmpError> {
-        self.give(command, arguments)?.answer(patience)
+        self.give(command, arguments)?.answer(timeout)
     }
 }
 
-impl Outlet {
+impl CommandWriter {
     /// Sends a line without waiting; `EAGAIN` unless all of it is taken.
     fn put(&mut self, line: &[u8], files: &[RawFd]) -> nix::Result<()> {
         self.flush()?;
@@ -288,7 +291,11 @@ impl Outlet {
 }
 
 /// Hands on what comes, until nothing does; answers why.
-fn listen(socket: UnixStream, waiting: &Mutex<Waiting>, hears: &impl Fn(QmpMessage)) -> String {
+fn listen(
+    socket: UnixStream,
+    waiting: &Mutex<PendingReplies>,
+    on_message: &impl Fn(QmpMessage),
+) -> String {
     let mut lines = BufReader::new(socket);
     let mut line = Vec::new();
     loop {
@@ -312,12 +319,12 @@ fn listen(socket: UnixStream, waiting: &Mutex<Waiting>, hears: &impl Fn(QmpMessa
         };
         if let Some(event) = message["event"].as_str() {
             let event = clip(event);
-            hears(QmpMessage::Event(event, message["data"].take()));
+            on_message(QmpMessage::Event(event, message["data"].take()));
             continue;
         }
         // What answers nothing, and what nobody waits for, is dropped.
         if let Some((id, answer)) = answer_in(message)
-            && let Some(waits) = lock(waiting).by_id.remove(&id)
+            && let Some(waits) = waiting.locked().by_id.remove(&id)
         {
             let _ = waits.try_send(answer);
         }
@@ -325,17 +332,23 @@ fn listen(socket: UnixStream, waiting: &Mutex<Waiting>, hears: &impl Fn(QmpMessa
 }
 
 /// Which command a message answers, and how. Only `return` says that one is done.
-fn answer_in(mut message: Value) -> Option<(u64, Answer)> {
+fn answer_in(mut message: Value) -> Option<(u64, Reply)> {
     if let Some(greeting) = message.get_mut("QMP") {
-        return Some((GREETING_ID, Ok(greeting.take())));
+        return Some((GREETING_ID, Reply::Return(greeting.take())));
     }
     let id = message["id"].as_u64().filter(|id| *id != GREETING_ID)?;
     let answer = match message.get("error") {
-        Some(error) => Err(clip(error["desc"].as_str().unwrap_or("no reason"))),
-        None => Ok(message.get_mut("return")?.take()),
+        Some(error) => Reply::Error {
+            description: clip(error["desc"].as_str().unwrap_or("no reason")),
+        },
+        None => Reply::Return(message.get_mut("return")?.take()),
     };
     Some((id, answer))
 }
 
 #[cfg(test)]
 mod tests;
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use self::{PendingCommand as Given, QmpMessage as Said};

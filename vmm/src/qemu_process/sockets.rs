@@ -33,17 +33,17 @@ impl MigrationListener {
     }
 
     /// Closes the connections that a cancelled migration has left behind.
-    pub(in crate::qemu) fn discard_pending(&self) {
+    pub(crate) fn discard_pending(&self) {
         while self.0.accept().is_ok() {}
     }
 
-    pub(in crate::qemu) async fn accept(&self) -> io::Result<tokio::net::UnixStream> {
+    pub(crate) async fn accept(&self) -> io::Result<tokio::net::UnixStream> {
         let listener = tokio::net::UnixListener::from_std(self.0.try_clone()?)?;
         Ok(listener.accept().await?.0)
     }
 
     /// The argument of `migrate`.
-    pub(in crate::qemu) fn uri() -> String {
+    pub(crate) fn uri() -> String {
         format!("unix:{SOCKETS}/{OUTGOING}")
     }
 }
@@ -73,12 +73,12 @@ impl MigrationDialer {
     }
 
     /// The argument of `migrate-incoming`.
-    pub(in crate::qemu) fn uri() -> String {
+    pub(crate) fn uri() -> String {
         format!("unix:{SOCKETS}/{INCOMING}")
     }
 
     /// Opens `count` connections. QEMU's backlog holds all of them, so this does not wait.
-    pub(in crate::qemu) fn connect(self, count: u16) -> io::Result<Vec<UnixStream>> {
+    pub(crate) fn connect(self, count: u16) -> io::Result<Vec<UnixStream>> {
         let (address, root) = (SocketAddrUnix::new(INCOMING)?, open_path(Path::new("/"))?);
         // connect(2) takes no directory descriptor. Nothing else in a monitor uses a relative path.
         rustix::process::fchdir(self.directory.as_fd())?;

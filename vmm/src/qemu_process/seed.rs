@@ -14,7 +14,7 @@ const LABEL: [u8; 11] = *b"CIDATA     ";
 ///
 /// # Errors
 /// When it does not fit.
-pub fn disk(told: &CloudInit, identity: &str, name: &str) -> io::Result<Vec<u8>> {
+pub fn disk(config: &CloudInit, identity: &str, name: &str) -> io::Result<Vec<u8>> {
     let mut bytes = Cursor::new(vec![0; BYTES]);
     format_volume(&mut bytes, FormatVolumeOptions::new().volume_label(LABEL))?;
     {
@@ -27,9 +27,9 @@ pub fn disk(told: &CloudInit, identity: &str, name: &str) -> io::Result<Vec<u8>>
         };
         let about = json!({ "instance-id": identity, "local-hostname": name });
         write("meta-data", &about.to_string())?;
-        write("user-data", &told.user_data)?;
-        if !told.network_config.is_empty() {
-            write("network-config", &told.network_config)?;
+        write("user-data", &config.user_data)?;
+        if !config.network_config.is_empty() {
+            write("network-config", &config.network_config)?;
         }
     }
     Ok(bytes.into_inner())
@@ -43,11 +43,11 @@ mod tests {
 
     #[test]
     fn cloud_init_finds_its_files_by_their_names_on_a_disk_of_that_label() {
-        let mut told = CloudInit {
+        let mut config = CloudInit {
             user_data: "#cloud-config\n{}\n".repeat(2_000),
             network_config: String::new(),
         };
-        let made = disk(&told, "vm-7", "web").unwrap();
+        let made = disk(&config, "vm-7", "web").unwrap();
         let opened = FileSystem::new(Cursor::new(made), FsOptions::new()).unwrap();
         let label = opened.read_volume_label_from_root_dir_as_bytes();
         assert_eq!(label.unwrap(), Some(LABEL));
@@ -59,14 +59,14 @@ mod tests {
                 .read_to_string(&mut text)?;
             Ok::<_, io::Error>(text)
         };
-        assert_eq!(read("user-data").unwrap(), told.user_data);
+        assert_eq!(read("user-data").unwrap(), config.user_data);
         assert!(
             read("meta-data")
                 .unwrap()
                 .contains(r#""local-hostname":"web""#)
         );
         assert!(read("network-config").is_err());
-        told.user_data = "x".repeat(BYTES);
-        assert!(disk(&told, "vm-7", "web").is_err());
+        config.user_data = "x".repeat(BYTES);
+        assert!(disk(&config, "vm-7", "web").is_err());
     }
 }

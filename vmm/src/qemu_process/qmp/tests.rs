@@ -49,9 +49,9 @@ impl Peer {
 }
 
 fn start(socket: UnixStream) -> (Qmp, Receiver<QmpMessage>) {
-    let (tell, told) = channel();
+    let (tell, messages) = channel();
     let qmp = Qmp::start(socket, SOON, move |said| drop(tell.send(said)));
-    (qmp.unwrap(), told)
+    (qmp.unwrap(), messages)
 }
 
 /// A conversation whose next command has the id 2.
@@ -62,8 +62,8 @@ fn greeted() -> (Qmp, Receiver<QmpMessage>, Peer) {
     peer.says(r#"{"QMP": {}}"#);
     peer.is_asked();
     peer.says(r#"{"return": {}, "id": 1}"#);
-    let (qmp, told) = started.join().unwrap();
-    (qmp, told, peer)
+    let (qmp, messages) = started.join().unwrap();
+    (qmp, messages, peer)
 }
 
 /// Gives the commands of each version's transcript; compares the states and refusals that are answered, and the events.
@@ -74,7 +74,7 @@ fn check(name: &str, answers: &[&str], events: &str) {
         let transcript: &str = transcript.unwrap().leak();
         let (near, far) = UnixStream::pair().unwrap();
         let played = std::thread::spawn(|| Peer(far).plays(transcript));
-        let (qmp, told) = start(near);
+        let (qmp, messages) = start(near);
         let commands = transcript
             .lines()
             .filter_map(|line| line.strip_prefix("> "));
@@ -86,7 +86,7 @@ fn check(name: &str, answers: &[&str], events: &str) {
             });
         assert_eq!(answered.collect::<Vec<_>>(), answers, "{version}");
         played.join().unwrap();
-        let heard = told.iter().map(|said| match said {
+        let heard = messages.iter().map(|said| match said {
             QmpMessage::Event(name, data) => data["status"].as_str().map_or(name, str::to_owned),
             QmpMessage::Ended(_) => "end".into(),
         });
@@ -136,7 +136,7 @@ fn a_recorded_destination_is_paused_when_it_has_completed() {
 
 #[test]
 fn what_is_unknown_ends_nothing_and_answers_nobody() {
-    let (qmp, told, peer) = greeted();
+    let (qmp, messages, peer) = greeted();
     let [stop, cont] = ["stop", "cont"].map(|name| qmp.give(name, Value::Null).unwrap());
     for line in [
         r#"{"event": "OF_NEXT_YEAR", "data": 7, "id": 2}"#,
@@ -155,19 +155,19 @@ fn what_is_unknown_ends_nothing_and_answers_nobody() {
     assert_eq!(stop.answer(SOON), Ok(json!(1)));
     assert!(matches!(cont.answer(SOON), Err(QmpError::Refused { .. })));
     let event = QmpMessage::Event("OF_NEXT_YEAR".into(), json!(7));
-    assert_eq!(told.try_iter().collect::<Vec<_>>(), [event]);
+    assert_eq!(messages.try_iter().collect::<Vec<_>>(), [event]);
 }
 
 #[test]
 fn nonsense_ends_the_conversation_for_who_waits_and_who_comes_later() {
     let (deep, endless) = ("[".repeat(10_000), " ".repeat(LINE_BYTES_MAX as usize));
     for line in ["no JSON", "[1]", "7", "null", "\"return\"", &deep, &endless] {
-        let (qmp, told, peer) = greeted();
-        let given = qmp.give("stop", Value::Null).unwrap();
+        let (qmp, messages, peer) = greeted();
+        let pending = qmp.give("stop", Value::Null).unwrap();
         peer.says(line);
-        assert_eq!(given.answer(SOON), Err(QmpError::Ended));
+        assert_eq!(pending.answer(SOON), Err(QmpError::Ended));
         assert!(
-            matches!(told.recv().unwrap(), QmpMessage::Ended(why) if why.contains("invalid QMP message"))
+            matches!(messages.recv().unwrap(), QmpMessage::Ended(why) if why.contains("invalid QMP message"))
         );
         assert_eq!(qmp.give("cont", Value::Null).err(), Some(QmpError::Ended));
     }
@@ -186,12 +186,12 @@ fn an_answer_is_no_greeting() {
 fn a_qemu_that_does_not_read_keeps_nobody_waiting_and_gets_whole_lines_when_it_does() {
     // Lines that the socket takes whole or not at all, and one of which it takes a part.
     for arguments in [Value::Null, json!("x".repeat(1 << 20))] {
-        let (qmp, _told, peer) = greeted();
+        let (qmp, _messages, peer) = greeted();
         let refused = (0..100_000).find_map(|_| qmp.give("stop", arguments.clone()).err());
         assert_eq!(refused, Some(not_taken("stop")));
         let lent = qmp.lend("stream", std::io::stderr().as_fd(), SOON);
         assert_eq!(lent, Err(not_taken("getfd")));
-        assert!(lock(&qmp.waiting).by_id.is_empty());
+        assert!(qmp.waiting.locked().by_id.is_empty());
         let reads = std::thread::spawn(move || {
             let mut lines = BufReader::new(peer.0).lines();
             lines.any(|line| line.unwrap().parse::<Value>().unwrap()["execute"] == "cont")
@@ -205,10 +205,10 @@ fn a_qemu_that_does_not_read_keeps_nobody_waiting_and_gets_whole_lines_when_it_d
 
 #[test]
 fn only_so_many_answers_are_waited_for() {
-    let (qmp, _told, _peer) = greeted();
+    let (qmp, _messages, _peer) = greeted();
     let give = || qmp.give("stop", Value::Null);
-    let mut given: Vec<PendingCommand> = std::iter::from_fn(|| give().ok()).collect();
-    assert_eq!(given.len(), WAITING_MAX);
-    given.pop();
+    let mut pending: Vec<PendingCommand> = std::iter::from_fn(|| give().ok()).collect();
+    assert_eq!(pending.len(), WAITING_MAX);
+    pending.pop();
     assert!(give().is_ok());
 }

@@ -3,16 +3,17 @@
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use host_util::lock::MutexExt;
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
 
 /// How often it is looked whether it has stopped.
-const LOOK: Duration = Duration::from_micros(200);
+const POLL_INTERVAL: Duration = Duration::from_micros(200);
 
 /// A QEMU that was started; it is killed when this is dropped, and when this process ends.
 #[derive(Debug)]
@@ -35,7 +36,7 @@ enum State {
 }
 
 /// A file in /proc of the child that was started last: there it has the host's number, not ours.
-pub(super) fn of_youngest(name: &str) -> Option<String> {
+pub(super) fn last_child_path(name: &str) -> Option<String> {
     let children = std::fs::read_to_string("/proc/thread-self/children").ok()?;
     Some(format!(
         "/proc/{}/{name}",
@@ -45,8 +46,8 @@ pub(super) fn of_youngest(name: &str) -> Option<String> {
 
 impl Process {
     /// The child that was started last, which has that number here.
-    pub(crate) fn youngest(pid: u32) -> Process {
-        let open = |name| File::open(of_youngest(name)?).ok();
+    pub(crate) fn last_child(pid: u32) -> Process {
+        let open = |name| File::open(last_child_path(name)?).ok();
         Process {
             pid: Pid::from_raw(i32::try_from(pid).unwrap_or(i32::MAX)),
             state: Mutex::new(State::Runs),
@@ -71,7 +72,7 @@ impl Process {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.locked()
     }
 
     /// Has the kernel stop every thread of it, and waits until they stand.
@@ -98,7 +99,7 @@ impl Process {
             if Instant::now() > deadline {
                 return Err(io::ErrorKind::TimedOut.into());
             }
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         };
         Ok(())
     }

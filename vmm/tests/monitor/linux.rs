@@ -1,30 +1,28 @@
-//! A real Linux on this monitor: it boots to user space, and goes on in another process.
-
-mod common;
+//! Linux on the built-in VMM: it boots to user space, and survives migrations.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use common::kvm;
-use common::process::{LEASE, Process, incoming, machine_file};
 use proto::monitor::{ConsoleInput, ConsoleOutput, Phase};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 
-/// The emulated kernel mode of a software KVM takes seconds to boot, a minute under load.
-const BOOT_PATIENCE: Duration = Duration::from_secs(180);
+use crate::common::kvm;
+use crate::common::process::{LEASE, Process, incoming, machine_file};
 
-/// Enough that one loses a device's write where the dirty log forgets some (it did, in every third): in a landing, and
-/// in the long tier.
+/// The emulated kernel mode of a software KVM takes seconds to boot, a minute under load.
+const BOOT_TIMEOUT: Duration = Duration::from_secs(180);
+
+/// Migrations before a merge and in the long tier. A dirty log that misses device writes corrupts about every third.
 const MIGRATIONS: [u64; 2] = [4, 8];
 
-/// The kernels that `cargo xtask guest` builds: their folders in its cache begin so.
+/// Prefixes of the cache directories of the kernels that `cargo xtask guest` builds.
 const ONE_PROCESSOR: &str = "linux-6.1-";
 const TWO_PROCESSORS: &str = "linux-smp-6.1-";
 
-/// The folder that `cargo xtask guest linux` printed, or its cache.
+/// Finds the guest's directory, from `BATON_LINUX_GUEST` or in the cache.
 fn guest(test: &str, kind: &str) -> Option<PathBuf> {
     let named = std::env::var_os("BATON_LINUX_GUEST").map(PathBuf::from);
     let cached = || {
@@ -61,7 +59,7 @@ fn guest(test: &str, kind: &str) -> Option<PathBuf> {
     found
 }
 
-/// One end of a console, with all that it has said.
+/// A console client, with all output so far.
 struct Terminal {
     type_into: mpsc::Sender<ConsoleInput>,
     output: tonic::Streaming<ConsoleOutput>,
@@ -93,14 +91,14 @@ impl Terminal {
             .unwrap();
     }
 
-    /// Waits until the console says `wanted` behind what was seen already.
+    /// Waits for `wanted` after offset `seen`, and returns the offset of its end.
     async fn wait_for(&mut self, wanted: &str, seen: usize) -> usize {
         let begun = Instant::now();
         loop {
             if let Some(at) = self.text[seen..].find(wanted) {
                 return seen + at + wanted.len();
             }
-            let left = BOOT_PATIENCE.saturating_sub(begun.elapsed());
+            let left = BOOT_TIMEOUT.saturating_sub(begun.elapsed());
             match tokio::time::timeout(left, self.output.next()).await {
                 Ok(Some(Ok(output))) => self.text.push_str(&String::from_utf8_lossy(&output.data)),
                 other => panic!("no `{wanted}` ({other:?}) in:\n{}", self.text),
@@ -121,7 +119,7 @@ fn machine(guest: &std::path::Path, directory: &std::path::Path) -> Value {
     file
 }
 
-/// What the guest's worker has seen: rounds over its memory, errors, blocks written.
+/// Returns the counters of the guest's worker: passes over its memory, errors and blocks written.
 async fn worker(terminal: &mut Terminal, asked: &mut u32) -> (u64, u64, u64) {
     *asked += 1;
     // The marker is made by the shell, so that the echo of the typed line is not taken for it.
@@ -161,7 +159,7 @@ async fn works(terminal: &mut Terminal, asked: &mut u32, beyond: u64) -> u64 {
             return block;
         }
         assert!(
-            begun.elapsed() < BOOT_PATIENCE,
+            begun.elapsed() < BOOT_TIMEOUT,
             "no block beyond {beyond}:\n{}",
             terminal.text
         );
@@ -170,19 +168,19 @@ async fn works(terminal: &mut Terminal, asked: &mut u32, beyond: u64) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn linux_boots_to_a_shell_and_works_on_in_another_process() {
-    let test = "linux_boots_to_a_shell_and_works_on_in_another_process";
+async fn linux_boots_and_migrates() {
+    let test = "linux_boots_and_migrates";
     moves(test, ONE_PROCESSOR, 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "its kernel takes minutes to build: .ci/long smp"]
-async fn linux_with_two_processors_works_on_with_both_in_another_process() {
-    let test = "linux_with_two_processors_works_on_with_both_in_another_process";
+async fn linux_with_two_processors_migrates() {
+    let test = "linux_with_two_processors_migrates";
     moves(test, TWO_PROCESSORS, 2).await;
 }
 
-/// Boots such a guest and sends it from monitor to monitor, while its worker and each of its processors work.
+/// Boots a guest and migrates it repeatedly, checking its worker and each vCPU.
 async fn moves(test: &str, kind: &str, processors: u32) {
     if !kvm(test) {
         return;
@@ -219,10 +217,10 @@ async fn moves(test: &str, kind: &str, processors: u32) {
         destination.wait_phase(Phase::Complete).await;
         destination.run(token, LEASE).await.unwrap();
         let mut terminal = Terminal::open(&mut destination).await;
-        // The shell, and the variable in it, came along.
+        // The shell and its variable survived.
         terminal.type_line("echo again $((n+2))").await;
         let mut seen = terminal.wait_for("again 43", 0).await;
-        // Each processor takes up a program that may run nowhere else.
+        // Each vCPU runs a program that is pinned to it.
         for processor in (0..processors).filter(|_| processors > 1) {
             let line = format!(
                 "busybox taskset {} echo processor $((100+{processor}))",
@@ -242,17 +240,17 @@ async fn moves(test: &str, kind: &str, processors: u32) {
     }
 }
 
-/// Where a machine is by now it reboots too: it was never started there.
+/// Checks that a VM can reboot and power off in a monitor that did not boot it.
 async fn reboots_and_switches_itself_off(process: &mut Process) {
     let mut terminal = Terminal::open(process).await;
     terminal.type_line("busybox reboot -f").await;
     let begun = Instant::now();
     while process.status().await.reboots == 0 {
-        assert!(begun.elapsed() < BOOT_PATIENCE, "{}", terminal.text);
+        assert!(begun.elapsed() < BOOT_TIMEOUT, "{}", terminal.text);
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     println!("rebooting after {:.2} s", begun.elapsed().as_secs_f64());
-    // The ring still has prompts of before; that the guest is ready it says once in each life, and here for the first time.
+    // The buffer still has old prompts. The ready message appears once per boot, so this monitor has not seen it yet.
     let seen = terminal.wait_for("baton guest ready", 0).await;
     let seen = terminal.wait_for("guest# ", seen).await;
     println!("a shell after {:.1} s", begun.elapsed().as_secs_f64());

@@ -14,7 +14,7 @@ use proto::machine_file::{MachineFile, VERSION_OF_PCS};
 use serde_json::{Value, json};
 
 use super::arguments::{CommandLine, Inherited, InheritedTap};
-use super::installed::{self, PATIENCE};
+use super::installed::{self, QUERY_TIMEOUT};
 use super::qmp::Qmp;
 
 /// Operating system, firmware, disk bus and NIC model.
@@ -108,8 +108,8 @@ fn start(program: &Path, arguments: &[String]) -> Result<Option<String>, HostErr
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
         .spawn()?;
-    let status = Qmp::start(near, PATIENCE, drop)
-        .and_then(|qmp| qmp.ask("query-status", Value::Null, PATIENCE));
+    let status = Qmp::start(near, QUERY_TIMEOUT, drop)
+        .and_then(|qmp| qmp.ask("query-status", Value::Null, QUERY_TIMEOUT));
     qemu.kill()?;
     let stderr = qemu.wait_with_output()?.stderr;
     let stderr = String::from_utf8_lossy(&stderr);

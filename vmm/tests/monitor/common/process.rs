@@ -15,8 +15,8 @@ use tonic::transport::Channel;
 use vmm::clock;
 use vmm::run_log::{self, RunInterval};
 
-/// Longer than anything here takes on a busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+/// Longer than any step takes on a busy host.
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A lease that no test outlives.
 pub const LEASE: Duration = Duration::from_secs(600);
@@ -29,13 +29,13 @@ pub struct Process {
     child: Child,
     pub client: MonitorClient<Channel>,
     pub nonce: u64,
-    /// How it sends its machine.
+    /// The options of outgoing migrations.
     pub options: MigrationOptions,
     runs: PathBuf,
     log: PathBuf,
 }
 
-/// What a failed test is understood by: its folder is gone soon.
+/// Prints the log of a failed test before its directory is deleted.
 impl Drop for Process {
     fn drop(&mut self) {
         if std::thread::panicking() {
@@ -76,7 +76,7 @@ impl Process {
         Process::start_with(directory, name, file, &[("BATON_FAILPOINTS", failpoints)]).await
     }
 
-    /// Starts a monitor with these variables and waits until it answers; it writes down when its guest executes.
+    /// Starts a monitor with these environment variables and a run log, and waits until it answers.
     pub async fn start_with(
         directory: &Path,
         name: &str,
@@ -126,12 +126,11 @@ impl Process {
                 let log = std::fs::read_to_string(directory.join(format!("{name}.log")));
                 panic!("monitor {name} ended with {status}: {log:?}");
             }
-            assert!(begun.elapsed() < PATIENCE, "monitor {name} does not answer");
+            assert!(begun.elapsed() < TIMEOUT, "monitor {name} does not answer");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
 
-    /// How it stands.
     pub async fn status(&mut self) -> MonitorStatus {
         self.client
             .describe(DescribeRequest {})
@@ -152,18 +151,16 @@ impl Process {
             if wanted(&status) {
                 return status;
             }
-            assert!(begun.elapsed() < PATIENCE, "not {what}: {status:#?}");
+            assert!(begun.elapsed() < TIMEOUT, "not {what}: {status:#?}");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
 
-    /// Waits for a phase.
     pub async fn wait_phase(&mut self, phase: Phase) -> MonitorStatus {
         self.wait(phase.as_str_name(), |status| status.phase() == phase)
             .await
     }
 
-    /// A permit for it.
     pub fn permit(&self, token: u32, lease: Duration) -> RunPermit {
         let lease_deadline_ns = clock::boottime_ns() + lease.as_nanos() as u64;
         RunPermit {
@@ -176,13 +173,11 @@ impl Process {
         }
     }
 
-    /// Lets it run.
     pub async fn run(&mut self, token: u32, lease: Duration) -> Result<u64, tonic::Status> {
         let permit = self.permit(token, lease);
         Ok(self.client.run(permit).await?.into_inner().running_since_ns)
     }
 
-    /// Moves its deadline.
     pub async fn extend(&mut self, token: u32, lease: Duration) -> Result<Phase, tonic::Status> {
         let lease_deadline_ns = clock::boottime_ns() + lease.as_nanos() as u64;
         let request = ExtendLeaseRequest {
@@ -199,7 +194,7 @@ impl Process {
             .phase())
     }
 
-    /// Moves its deadline back, as the life of `clusterd` that registered by entry `session`.
+    /// Moves the deadline back, as the `clusterd` incarnation that registered in log entry `session`.
     pub async fn shorten(&mut self, session: u64, lease: Duration) -> Result<(), tonic::Status> {
         let request = ShortenLeaseRequest {
             nonce: self.nonce,
@@ -210,7 +205,6 @@ impl Process {
         Ok(())
     }
 
-    /// Gives it a newer token.
     pub async fn rekey(&mut self, token: u32) -> Result<(), tonic::Status> {
         let request = RekeyRequest {
             devices: Vec::new(),
@@ -221,7 +215,7 @@ impl Process {
         Ok(())
     }
 
-    /// Sends its machine to `destination`.
+    /// Starts migrating the VM to `destination`.
     pub async fn send_to(
         &mut self,
         id: u64,
@@ -233,7 +227,7 @@ impl Process {
         self.send_to_monitor(id, &there).await
     }
 
-    /// Has it let in the source with that certificate.
+    /// Announces the source's certificate to this destination.
     pub async fn expect(&mut self, id: u64, fingerprint: Vec<u8>) -> Result<(), tonic::Status> {
         let request = ExpectSourceRequest {
             migration_id: id,
@@ -243,7 +237,7 @@ impl Process {
         Ok(())
     }
 
-    /// Sends its machine to the monitor that described itself so.
+    /// Starts migrating the VM to the monitor with this status.
     pub async fn send_to_monitor(
         &mut self,
         id: u64,
@@ -261,21 +255,19 @@ impl Process {
         Ok(())
     }
 
-    /// The executions of its guest so far.
-    pub fn spells(&self) -> Vec<RunInterval> {
+    /// Returns the intervals in which the guest has executed.
+    pub fn run_intervals(&self) -> Vec<RunInterval> {
         let runs = run_log::read(&self.runs).expect("a log of runs");
         runs.vcpus.into_iter().flatten().collect()
     }
 
-    /// Sends it a signal.
     pub fn signal(&self, signal: nix::sys::signal::Signal) {
         let pid = self.child.id().expect("it lives");
         nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid as i32), signal).expect("a signal");
     }
 
-    /// Waits for its end.
     pub async fn ended(&mut self) -> std::process::ExitStatus {
-        tokio::time::timeout(PATIENCE, self.child.wait())
+        tokio::time::timeout(TIMEOUT, self.child.wait())
             .await
             .expect("an end")
             .expect("a status")
@@ -290,10 +282,7 @@ pub fn ticket(id: u64) -> [u8; 32] {
 /// `file` as a destination of migration `id` under `token`.
 pub fn incoming(file: &Value, id: u64, token: u32) -> Value {
     let mut file = file.clone();
-    let digits: String = ticket(id)
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect();
+    let digits = hex::encode(ticket(id));
     file["incoming"] = json!({"migration_id": id, "ticket": digits, "listen": ["127.0.0.1:0"]});
     file["token"] = json!(token);
     file

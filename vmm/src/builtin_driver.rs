@@ -1,14 +1,16 @@
 //! Implements `monitor-core`'s `Hypervisor` trait for the built-in VMM.
 
 mod memory;
+pub mod platform;
 mod post_copy;
 
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use cluster_model::ids::Token;
 use futures::future::join_all;
+use host_util::lock::MutexExt;
 use migration_core::tls::rdma::Devices;
 use migration_core::{HostError, MemorySink, MemorySource, TransferTimes};
 use monitor_core::hypervisor::{
@@ -18,9 +20,9 @@ use monitor_core::monitor::{EventChannels, Monitor};
 use storage_disk::disk::StorageRoutes;
 use tokio::task::JoinSet;
 
+use self::platform::{self, Platform};
 use crate::build_error::BuildError;
 use crate::builtin::machine::Machine;
-use crate::builtin::platform::{self, Platform};
 use crate::builtin::state::MachineState;
 use crate::clock;
 use crate::confine;
@@ -31,14 +33,14 @@ use crate::spec::{Measure, ValidatedSpec};
 use crate::usage::usage;
 
 /// A source that says it has been away for longer says nonsense: a blackout lasts milliseconds.
-const AWAY_MAX: Duration = Duration::from_secs(60);
+const DOWNTIME_MAX: Duration = Duration::from_secs(60);
 
 /// A KVM machine with what its monitor needs of it.
 #[derive(Debug)]
 struct KvmDriver {
     platform: Platform,
     /// Slows the guest down, while somebody wants it.
-    slower: Mutex<JoinSet<()>>,
+    throttle: Mutex<JoinSet<()>>,
     /// What confines this process.
     measures: Vec<Measure>,
     rdma: Option<Devices>,
@@ -60,7 +62,7 @@ pub async fn start(
     tokio::spawn(watch_for_halt(Arc::downgrade(&platform.machine)));
     let driver = Arc::new(KvmDriver {
         platform,
-        slower: Mutex::default(),
+        throttle: Mutex::default(),
         measures,
         rdma,
     });
@@ -80,7 +82,7 @@ async fn watch_for_halt(machine: Weak<Machine>) {
             return;
         };
         let was = std::mem::replace(&mut halted, machine.is_halted().await);
-        if was && halted && machine.events().said().is_none() {
+        if was && halted && machine.events().pending().is_none() {
             tracing::info!("all vCPUs have halted permanently");
             machine.events().tell(MachineEvent::ShutDown);
         }
@@ -98,8 +100,7 @@ impl Hypervisor for KvmDriver {
     }
 
     fn take_copies(&self) -> Vec<Arc<dyn Disk>> {
-        let copies = self.platform.copies.lock();
-        std::mem::take(&mut *copies.unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.platform.copies.locked())
     }
 
     fn disk_files(&self) -> Option<&dyn monitor_core::hypervisor::DiskFiles> {
@@ -138,12 +139,12 @@ impl Hypervisor for KvmDriver {
     fn restore(&self, state: &[u8], passage: &TransferTimes) -> Result<(), HostError> {
         let state = MachineState::from_bytes(state)?;
         let away_ns = passage.elapsed_ns(state.saved_at_ns, clock::monotonic_ns());
-        let away = Duration::from_nanos(away_ns).min(AWAY_MAX);
+        let away = Duration::from_nanos(away_ns).min(DOWNTIME_MAX);
         Ok(self.platform.machine.restore(&state, away)?)
     }
 
     fn asked(&self) -> Option<MachineEvent> {
-        self.platform.machine.events().said()
+        self.platform.machine.events().pending()
     }
 
     fn reset(&self) -> Result<(), HostError> {
@@ -163,13 +164,12 @@ impl Hypervisor for KvmDriver {
     }
 
     fn slow_down(&self, percent: u8) {
-        let slower = self.slower.lock();
-        let mut slower = slower.unwrap_or_else(|poisoned| poisoned.into_inner());
+        let mut throttle = self.throttle.locked();
         // What it had is ended with it.
-        *slower = JoinSet::new();
+        *throttle = JoinSet::new();
         if percent != 0 {
             let machine = self.platform.machine.clone();
-            slower.spawn(async move { machine.slow_down(percent).await });
+            throttle.spawn(async move { machine.slow_down(percent).await });
         }
     }
 
@@ -206,6 +206,6 @@ impl Hypervisor for KvmDriver {
     }
 
     fn measures(&self) -> Vec<Measure> {
-        confine::as_they_hold(&self.measures)
+        confine::current_measures(&self.measures)
     }
 }

@@ -1,293 +1,21 @@
-//! Monitors as processes: permits, leases, migration of the self-checking guest between two of them.
+//! Migrates the self-checking guest between monitor processes, with and without failures.
 
-mod common;
-
-use std::time::Duration;
-
-use common::process::{LEASE, Process, incoming, machine_file};
-use common::{late, margin};
-use proto::monitor::{
-    CancelMigrationRequest, MigrationOptions, MonitorStatus, Phase, QuitRequest, RunPermit,
-    StopRequest,
-};
+use proto::monitor::{CancelMigrationRequest, MigrationOptions, MonitorStatus, Phase};
 use tonic::Code;
-use vmm::clock;
+
+use crate::common::process::{LEASE, Process, incoming, machine_file};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_monitor_refuses_every_permit_but_its_own() {
-    let directory = tempfile::tempdir().unwrap();
-    let file = machine_file(directory.path(), 32, 10, 0);
-    let mut monitor = Process::start(directory.path(), "a", &file, "").await;
-    let good = monitor.permit(5, LEASE);
-    let passed = clock::boottime_ns() - 1;
-    for (wrong, code) in [
-        (
-            RunPermit {
-                nonce: good.nonce ^ 2,
-                ..good
-            },
-            Code::FailedPrecondition,
-        ),
-        (RunPermit { vm_id: 2, ..good }, Code::FailedPrecondition),
-        (RunPermit { token: 4, ..good }, Code::PermissionDenied),
-        (
-            RunPermit {
-                lease_deadline_ns: passed,
-                ..good
-            },
-            Code::FailedPrecondition,
-        ),
-    ] {
-        let refused = monitor.client.run(wrong).await.unwrap_err();
-        assert_eq!(refused.code(), code, "{refused}");
-        assert_eq!(monitor.status().await.phase(), Phase::Ready);
-    }
-    monitor.client.run(good).await.unwrap();
-    let status = monitor
-        .wait("reporting", |status| {
-            status.guest.as_ref().is_some_and(|g| g.steps > 10)
-        })
-        .await;
-    assert_eq!(status.phase(), Phase::Running);
-    assert_eq!(status.guest.unwrap().error, "");
-    // A newer token seen, even in a refused permit, makes the present one old.
-    let newer = RunPermit { token: 6, ..good };
-    assert_eq!(
-        monitor.client.run(newer).await.unwrap_err().code(),
-        Code::FailedPrecondition
-    );
-    assert_eq!(
-        monitor.client.run(good).await.unwrap_err().code(),
-        Code::PermissionDenied
-    );
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_machine_that_runs_is_frozen_before_it_takes_up_a_newer_token() {
-    let directory = tempfile::tempdir().unwrap();
-    let file = machine_file(directory.path(), 64, 20, 8);
-    let mut monitor = Process::start(directory.path(), "s", &file, "").await;
-    monitor.run(5, LEASE).await.unwrap();
-    let worked = |status: &proto::monitor::MonitorStatus, steps: u64| {
-        status
-            .guest
-            .as_ref()
-            .is_some_and(|guest| guest.steps > steps)
-    };
-    monitor.wait("working", |status| worked(status, 50)).await;
-    monitor.rekey(7).await.unwrap();
-    let status = monitor.status().await;
-    assert_eq!((status.phase(), status.token), (Phase::Frozen, 7));
-    let older = monitor.run(5, LEASE).await.unwrap_err();
-    assert_eq!(older.code(), Code::PermissionDenied);
-    monitor.run(7, LEASE).await.unwrap();
-    let steps = monitor.status().await.guest.unwrap().steps;
-    let status = monitor
-        .wait("working again", |status| worked(status, steps + 100))
-        .await;
-    assert_eq!(status.guest.unwrap().error, "");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_deadline_is_moved_back_by_the_present_life_of_clusterd_and_not_on_again_by_an_earlier_one()
- {
-    let directory = tempfile::tempdir().unwrap();
-    let file = machine_file(directory.path(), 32, 10, 8);
-    let mut monitor = Process::start(directory.path(), "a", &file, "").await;
-    let long = LEASE * 2;
-    monitor.run(5, long).await.unwrap();
-    let given = monitor.status().await.lease_deadline_ns;
-    monitor.shorten(7, LEASE).await.unwrap();
-    let short = monitor.status().await.lease_deadline_ns;
-    assert!(short < given, "{short} {given}");
-    // A later deadline is no way to move it on.
-    monitor.shorten(8, long).await.unwrap();
-    assert_eq!(monitor.status().await.lease_deadline_ns, short);
-    // What an earlier life still had on its way says nothing any more, of either kind.
-    let refused = monitor.extend(5, long).await.unwrap_err();
-    assert_eq!(refused.code(), Code::PermissionDenied);
-    let refused = monitor.shorten(7, Duration::ZERO).await.unwrap_err();
-    assert_eq!(refused.code(), Code::PermissionDenied);
-    let refused = monitor.run(5, long).await.unwrap_err();
-    assert_eq!(refused.code(), Code::PermissionDenied);
-    assert_eq!(monitor.status().await.lease_deadline_ns, short);
-    // And it freezes by it, without being told.
-    monitor
-        .shorten(8, Duration::from_millis(300))
-        .await
-        .unwrap();
-    monitor.wait_phase(Phase::Frozen).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_lapsed_lease_freezes_the_guest_and_an_extension_does_not_thaw_it() {
-    let directory = tempfile::tempdir().unwrap();
-    let file = machine_file(directory.path(), 32, 10, 8);
-    let mut monitor = Process::start(directory.path(), "a", &file, "").await;
-    monitor.run(5, Duration::from_millis(800)).await.unwrap();
-    assert_eq!(
-        monitor
-            .extend(5, Duration::from_millis(1500))
-            .await
-            .unwrap(),
-        Phase::Running
-    );
-    let status = monitor.wait_phase(Phase::Frozen).await;
-    let left_ns = monitor.spells().last().unwrap().left_ns;
-    let late = late(left_ns, status.lease_deadline_ns);
-    assert!(late < margin(), "frozen {late:?} after its deadline");
-    assert_eq!(monitor.extend(5, LEASE).await.unwrap(), Phase::Frozen);
-    let steps = monitor.status().await.guest.unwrap().steps;
-    assert_eq!(
-        monitor.extend(4, LEASE).await.unwrap_err().code(),
-        Code::PermissionDenied
-    );
-    monitor.run(5, LEASE).await.unwrap();
-    let status = monitor
-        .wait("going on", |status| {
-            status.guest.as_ref().is_some_and(|g| g.steps > steps + 10)
-        })
-        .await;
-    assert_eq!(status.guest.unwrap().error, "");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_monitor_that_stood_still_past_its_deadline_does_not_enter_its_guest_again() {
-    let directory = tempfile::tempdir().unwrap();
-    let file = machine_file(directory.path(), 32, 10, 8);
-    let mut monitor = Process::start(directory.path(), "a", &file, "").await;
-    for round in 0..10 {
-        let before = monitor.spells().len();
-        monitor.run(5, Duration::from_millis(500)).await.unwrap();
-        while monitor.spells().len() == before {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-        let deadline_ns = monitor.status().await.lease_deadline_ns;
-        monitor.signal(nix::sys::signal::Signal::SIGSTOP);
-        while clock::boottime_ns() < deadline_ns + 50_000_000 {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-        monitor.signal(nix::sys::signal::Signal::SIGCONT);
-        monitor.wait_phase(Phase::Frozen).await;
-        let last = *monitor.spells().last().unwrap();
-        let apart_ns = clock::boottime_ns().saturating_sub(clock::monotonic_ns());
-        // Two clocks are read one after the other here.
-        let allowed_ns = deadline_ns + 1_000_000;
-        assert!(
-            last.entered_ns + apart_ns < allowed_ns,
-            "round {round}: entered {} us after its deadline",
-            (last.entered_ns + apart_ns - deadline_ns) / 1_000
-        );
-    }
-    monitor.run(5, LEASE).await.unwrap();
-    let steps = monitor.status().await.guest.unwrap().steps;
-    let status = monitor
-        .wait("going on", |status| {
-            status.guest.as_ref().is_some_and(|g| g.steps > steps + 10)
-        })
-        .await;
-    assert_eq!(status.guest.unwrap().error, "");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_freeze_comes_by_the_hosts_own_clock_wherever_it_stands_and_steps() {
-    const AHEAD: Duration = Duration::from_secs(300);
-    let directory = tempfile::tempdir().unwrap();
-    let shifts = directory.path().join("clock");
-    host_util::clock::write_shifts(&shifts, AHEAD.as_nanos() as i64, 0).unwrap();
-    let file = machine_file(directory.path(), 32, 10, 0);
-    let environment = [(host_util::clock::VARIABLE, shifts.to_str().unwrap())];
-    let mut monitor = Process::start_with(directory.path(), "a", &file, &environment).await;
-    // A timer on the kernel's clock alone would be five minutes late.
-    monitor
-        .run(5, AHEAD + Duration::from_millis(500))
-        .await
-        .unwrap();
-    monitor.wait_phase(Phase::Frozen).await;
-    // And the clock may step under a timer that is set.
-    monitor.run(5, AHEAD + LEASE).await.unwrap();
-    host_util::clock::write_shifts(&shifts, (AHEAD + LEASE).as_nanos() as i64, 0).unwrap();
-    monitor.wait_phase(Phase::Frozen).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_stop_flushes_and_a_quit_with_an_old_token_is_refused() {
-    let directory = tempfile::tempdir().unwrap();
-    let file = machine_file(directory.path(), 32, 10, 8);
-    let mut monitor = Process::start(directory.path(), "a", &file, "").await;
-    monitor.run(5, LEASE).await.unwrap();
-    let wanted = |status: &proto::monitor::MonitorStatus| {
-        status.guest.as_ref().is_some_and(|g| g.flushed > 8)
-    };
-    monitor.wait("flushing", wanted).await;
-    assert_eq!(
-        monitor
-            .client
-            .stop(StopRequest {
-                token: 4,
-                force: false,
-                shutdown_timeout_s: None,
-            })
-            .await
-            .unwrap_err()
-            .code(),
-        Code::PermissionDenied
-    );
-    monitor
-        .client
-        .stop(StopRequest {
-            token: 5,
-            force: false,
-            shutdown_timeout_s: None,
-        })
-        .await
-        .unwrap();
-    let status = monitor.status().await;
-    assert_eq!(status.phase(), Phase::Stopped);
-    assert!(status.stop_asked && !status.undrained, "{status:?}");
-    assert_eq!(
-        monitor.run(5, LEASE).await.unwrap_err().code(),
-        Code::FailedPrecondition
-    );
-    let quit = |token| QuitRequest {
-        token,
-        reason: "the test ends".into(),
-    };
-    assert_eq!(
-        monitor.client.quit(quit(4)).await.unwrap_err().code(),
-        Code::PermissionDenied
-    );
-    monitor.client.quit(quit(5)).await.unwrap();
-    assert!(monitor.ended().await.success());
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn sigterm_stops_in_order_and_sighup_is_ignored() {
-    let directory = tempfile::tempdir().unwrap();
-    let file = machine_file(directory.path(), 32, 10, 8);
-    let mut monitor = Process::start(directory.path(), "a", &file, "").await;
-    monitor.run(5, LEASE).await.unwrap();
-    monitor.signal(nix::sys::signal::Signal::SIGHUP);
-    monitor
-        .wait("running on", |status| {
-            status.guest.as_ref().is_some_and(|g| g.steps > 5)
-        })
-        .await;
-    monitor.signal(nix::sys::signal::Signal::SIGTERM);
-    assert!(monitor.ended().await.success());
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_working_guest_moves_to_another_process_and_finds_its_memory_disk_and_time_whole() {
+async fn working_guest_moves_intact() {
     moves_five_times(1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_guest_on_four_vcpus_moves_while_all_of_them_write() {
+async fn guest_with_four_busy_vcpus_migrates() {
     moves_five_times(4).await;
 }
 
-/// A machine that dirties 20 MiB/s on so many vCPUs, from monitor to monitor. A step of it is one of every vCPU.
+/// Migrates a VM that dirties 20 MiB/s five times. A step counts when every vCPU has completed it.
 async fn moves_five_times(vcpus: u32) {
     let directory = tempfile::tempdir().unwrap();
     let mut file = machine_file(directory.path(), 64, 20, 8);
@@ -316,7 +44,7 @@ async fn moves_five_times(vcpus: u32) {
         destination.wait_phase(Phase::Complete).await;
         let left = source.wait_phase(Phase::Quiet).await;
         assert!(left.said_quiet);
-        // Its own token's permit, which it had, does not bring the source back.
+        // A permit for its old token does not resume the source.
         assert!(source.run(token - 1, LEASE).await.is_err());
         let running_ns = destination.run(token, LEASE).await.unwrap();
         let timings = left.migration.unwrap().timings.unwrap();
@@ -343,7 +71,7 @@ async fn moves_five_times(vcpus: u32) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_guest_that_writes_faster_than_the_link_is_slowed_down_and_moves() {
+async fn guest_faster_than_the_link_is_throttled() {
     let directory = tempfile::tempdir().unwrap();
     let file = machine_file(directory.path(), 32, u32::MAX, 0);
     let mut source = Process::start(directory.path(), "s", &file, "").await;
@@ -388,7 +116,7 @@ async fn a_guest_that_writes_faster_than_the_link_is_slowed_down_and_moves() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_idle_machine_that_arrived_is_sent_once_when_it_moves_on() {
+async fn received_idle_memory_is_sent_only_once() {
     let directory = tempfile::tempdir().unwrap();
     let file = machine_file(directory.path(), 64, 0, 0);
     let mut source = Process::start(directory.path(), "m0", &file, "").await;
@@ -421,7 +149,7 @@ async fn an_idle_machine_that_arrived_is_sent_once_when_it_moves_on() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cancelled_migration_costs_nothing_before_quiet_and_a_re_key_after() {
+async fn cancel_needs_a_rekey_only_after_quiet() {
     let directory = tempfile::tempdir().unwrap();
     let file = machine_file(directory.path(), 64, 20, 8);
     let mut source = Process::start(directory.path(), "s", &file, "").await;
@@ -431,7 +159,7 @@ async fn a_cancelled_migration_costs_nothing_before_quiet_and_a_re_key_after() {
             status.guest.as_ref().is_some_and(|g| g.steps > 50)
         })
         .await;
-    // The destination never says complete, and nobody runs it.
+    // The destination never reports *complete*, and gets no permit.
     let mut destination = Process::start(
         directory.path(),
         "d",
@@ -494,7 +222,7 @@ async fn a_cancelled_migration_costs_nothing_before_quiet_and_a_re_key_after() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_source_that_fails_before_quiet_goes_on_by_itself() {
+async fn source_resumes_after_failure_before_quiet() {
     let directory = tempfile::tempdir().unwrap();
     let file = machine_file(directory.path(), 64, 20, 8);
     let mut source =
@@ -525,7 +253,7 @@ async fn a_source_that_fails_before_quiet_goes_on_by_itself() {
     destination.wait_phase(Phase::Failed).await;
 }
 
-/// What is left of a migration when one side is killed at a failpoint.
+/// The expected outcome when one side of a migration is killed at a failpoint.
 struct Killed {
     failpoint: &'static str,
     /// The source's phase, if it lives.
@@ -535,7 +263,7 @@ struct Killed {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn whichever_side_dies_wherever_the_other_stands_as_the_design_says() {
+async fn survivor_has_the_expected_phase() {
     let cases = [
         Killed {
             failpoint: "source.setup",
@@ -610,7 +338,7 @@ async fn whichever_side_dies_wherever_the_other_stands_as_the_design_says() {
                 let status = source.wait_phase(phase).await;
                 assert_eq!(status.said_quiet, phase == Phase::Quiet, "{failpoint}");
                 if phase == Phase::Running {
-                    // All of the memory had been on its way, and the guest never stopped.
+                    // All memory had been sent, and the guest never stopped.
                     let status = source
                         .wait("failing", |status| {
                             let migration = status.migration.as_ref();
@@ -628,7 +356,7 @@ async fn whichever_side_dies_wherever_the_other_stands_as_the_design_says() {
                     assert_eq!(timings.vcpus_stopped_ns, 0, "{failpoint}");
                 }
                 if phase == Phase::Quiet {
-                    // Without the log's word it stays so, whatever its lease and its permit say.
+                    // The source stays quiet until a re-key, despite its lease and permit.
                     source.extend(5, LEASE).await.unwrap();
                     assert!(source.run(5, LEASE).await.is_err(), "{failpoint}");
                     source.rekey(7).await.unwrap();
@@ -650,7 +378,7 @@ async fn whichever_side_dies_wherever_the_other_stands_as_the_design_says() {
             let status = destination.wait_phase(phase).await;
             assert_eq!(status.phase(), phase, "{failpoint}");
             if phase == Phase::Complete {
-                // The machine survives the death of its source.
+                // The VM survives the death of its source.
                 destination.run(6, LEASE).await.unwrap();
                 let steps = status.guest.map_or(0, |g| g.steps);
                 let on = |s: &proto::monitor::MonitorStatus| {

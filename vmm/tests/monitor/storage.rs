@@ -1,12 +1,8 @@
 //! Monitors whose storage server stops answering at a bad moment.
 
-mod common;
-
 use std::net::SocketAddr;
 
 use cluster_model::ids::Token;
-use common::kvm;
-use common::process::{LEASE, Process, incoming, machine_file};
 use nfs_server::{Config, Server, start};
 use proto::monitor::{MonitorStatus, Phase};
 use serde_json::json;
@@ -17,6 +13,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, copy};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
+use crate::common::kvm;
+use crate::common::process::{LEASE, Process, incoming, machine_file};
+
 const DISK: &str = "disk.raw";
 const DISK_BYTES: u64 = 8 << 20;
 const BROKER_UID: u32 = 60_000;
@@ -24,22 +23,22 @@ const CLUSTER: &str = "test";
 /// NFSv3's procedure number (RFC 1813, 3.3.7).
 const WRITE: u32 = 7;
 
-/// How the way between monitors and their storage server is.
+/// The state of the link between the monitors and their storage server.
 #[derive(Clone, Copy, Default)]
-struct Way {
+struct Link {
     /// From the next WRITE on calls reach the server and no answer comes back.
     mute: bool,
-    /// How often the connections of the moment were closed.
+    /// Incrementing this closes all current connections.
     cuts: u32,
 }
 
-/// A storage server, and the way to it that monitors take.
+/// A storage server behind a proxy that injects faults.
 struct Storage {
     _server: Server,
     _root: tempfile::TempDir,
     volume: VolumeRef,
     address: SocketAddr,
-    way: watch::Sender<Way>,
+    link: watch::Sender<Link>,
 }
 
 impl Storage {
@@ -49,7 +48,7 @@ impl Storage {
         let server = start(Config::new(any, root.path())).await.unwrap();
         let listener = TcpListener::bind(any).await.unwrap();
         let address = listener.local_addr().unwrap();
-        let (way, changes) = watch::channel(Way::default());
+        let (link, changes) = watch::channel(Link::default());
         let behind = server.addr;
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
@@ -72,7 +71,7 @@ impl Storage {
             _root: root,
             volume,
             address,
-            way,
+            link,
         }
     }
 
@@ -88,15 +87,15 @@ fn path() -> DiskPath {
 }
 
 /// One connection, until it ends or is cut.
-async fn forward(mut client: TcpStream, server: SocketAddr, mut way: watch::Receiver<Way>) {
-    let cuts = way.borrow().cuts;
+async fn forward(mut client: TcpStream, server: SocketAddr, mut link: watch::Receiver<Link>) {
+    let cuts = link.borrow().cuts;
     let Ok(mut server) = TcpStream::connect(server).await else {
         return;
     };
     let (mut from_client, mut to_client) = client.split();
     let (mut from_server, mut to_server) = server.split();
     let (silence, mut silent) = watch::channel(false);
-    let moods = way.clone();
+    let faults = link.clone();
     let calls = async {
         // Each call is one record: its length, and then, from byte 20 on, its procedure.
         while let Ok(mark) = from_client.read_u32().await {
@@ -104,7 +103,7 @@ async fn forward(mut client: TcpStream, server: SocketAddr, mut way: watch::Rece
             if from_client.read_exact(&mut call).await.is_err() {
                 return;
             }
-            if moods.borrow().mute && call.get(20..24) == Some(&WRITE.to_be_bytes()) {
+            if faults.borrow().mute && call.get(20..24) == Some(&WRITE.to_be_bytes()) {
                 silence.send_replace(true);
             }
             let sent = [&mark.to_be_bytes(), call.as_slice()].concat();
@@ -117,12 +116,12 @@ async fn forward(mut client: TcpStream, server: SocketAddr, mut way: watch::Rece
     let answers = async {
         tokio::select! {
             biased;
-            // For good: what was on its way is lost, and only a cut ends it.
+            // Replies are lost until the connection is cut.
             _ = muted => std::future::pending().await,
             _ = copy(&mut from_server, &mut to_client) => {}
         }
     };
-    let cut = async { way.wait_for(|way| way.cuts > cuts).await.is_ok() };
+    let cut = async { link.wait_for(|link| link.cuts > cuts).await.is_ok() };
     tokio::select! {
         _ = cut => {}
         () = calls => {}
@@ -138,8 +137,8 @@ fn working(status: &MonitorStatus, flushed: u64) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_machine_re_keyed_while_it_stops_for_its_cutover_goes_on_and_promises_nothing() {
-    if !kvm("a_machine_re_keyed_while_it_stops_for_its_cutover_goes_on_and_promises_nothing") {
+async fn rekey_during_drain_prevents_quiet() {
+    if !kvm("rekey_during_drain_prevents_quiet") {
         return;
     }
     let storage = Storage::start().await;
@@ -154,8 +153,8 @@ async fn a_machine_re_keyed_while_it_stops_for_its_cutover_goes_on_and_promises_
     source.run(5, LEASE).await.unwrap();
     source.wait("working", |status| working(status, 10)).await;
 
-    // The source stops with a write that nobody answers, so its disk cannot drain.
-    storage.way.send_modify(|way| way.mute = true);
+    // The source pauses with an unanswered write, so its disk cannot drain.
+    storage.link.send_modify(|link| link.mute = true);
     source
         .wait("in doubt", |status| status.writes_unanswered)
         .await;
@@ -165,13 +164,13 @@ async fn a_machine_re_keyed_while_it_stops_for_its_cutover_goes_on_and_promises_
         timings.is_some_and(|timings| timings.vcpus_stopped_ns != 0)
     };
     source.wait("stopping", stopped).await;
-    storage.way.send_replace(Way {
+    storage.link.send_replace(Link {
         mute: false,
         cuts: 1,
     });
     source.wait_phase(Phase::Refused).await;
 
-    // As its node does then, whatever the migration is about.
+    // The node agent recovers like this, regardless of the migration.
     storage.claim(Token(7)).await;
     source.rekey(7).await.unwrap();
     source.run(7, LEASE).await.unwrap();

@@ -1,12 +1,11 @@
-//! Memory channels between monitors as processes: each takes the announced other, and nobody else.
+//! Memory channels between monitor processes: each side accepts only the announced peer.
 
-mod common;
-
-use common::process::{LEASE, Process, incoming, machine_file, ticket};
 use proto::monitor::{MonitorStatus, Phase, SendMigrationRequest};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::Code;
+
+use crate::common::process::{LEASE, Process, incoming, machine_file, ticket};
 
 /// A running source in `directory`.
 async fn source(directory: &std::path::Path) -> Process {
@@ -16,13 +15,13 @@ async fn source(directory: &std::path::Path) -> Process {
     source
 }
 
-/// A destination of migration `id` in `directory`, told of nobody yet.
+/// Starts a destination for migration `id` that expects no source yet.
 async fn destination(directory: &std::path::Path, id: u64) -> Process {
     let file = incoming(&machine_file(directory, 32, 10, 0), id, 6);
     Process::start(directory, &format!("destination-{id}"), &file, "").await
 }
 
-/// The failure of the source's attempt, which leaves its machine running.
+/// Waits for the source's attempt to fail, checks that its VM still runs, and returns the reason.
 async fn failure(source: &mut Process, id: u64) -> String {
     let failed = |status: &MonitorStatus| {
         status
@@ -37,7 +36,7 @@ async fn failure(source: &mut Process, id: u64) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_destination_takes_the_announced_source_and_nobody_else() {
+async fn destination_accepts_only_announced_source() {
     let directory = tempfile::tempdir().unwrap();
     let mut source = source(directory.path()).await;
     let mut destination = destination(directory.path(), 4).await;
@@ -46,7 +45,7 @@ async fn a_destination_takes_the_announced_source_and_nobody_else() {
     assert_eq!((there.channel_fingerprint.len(), ours.len()), (32, 32));
     assert_ne!(there.channel_fingerprint, ours, "each draws its own");
 
-    // Nobody was announced: the right ticket helps no one.
+    // No source was announced, so the correct ticket is not enough.
     source.send_to_monitor(4, &there).await.unwrap();
     let why = failure(&mut source, 4).await;
     assert!(why.contains("channel 0"), "{why}");
@@ -58,7 +57,7 @@ async fn a_destination_takes_the_announced_source_and_nobody_else() {
     let refused = source.expect(4, ours.clone()).await.unwrap_err();
     assert_eq!(refused.code(), Code::NotFound, "it receives nothing");
 
-    // Another one is announced: the source is a stranger now.
+    // Another source is announced, so this one is rejected.
     destination.expect(4, vec![9; 32]).await.unwrap();
     let request = SendMigrationRequest {
         // The credentials are migration 4's; the monitor would not begin migration 4 again.
@@ -72,7 +71,7 @@ async fn a_destination_takes_the_announced_source_and_nobody_else() {
     let why = failure(&mut source, 7).await;
     assert!(why.contains("AccessDenied"), "{why}");
 
-    // Words in clear, and a connection that says nothing: both while the right source comes.
+    // A plaintext connection and a silent one must not block the announced source.
     let address = &there.incoming_addresses[0];
     let mut plain = TcpStream::connect(address).await.unwrap();
     plain.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
@@ -86,7 +85,7 @@ async fn a_destination_takes_the_announced_source_and_nobody_else() {
     let _ = plain.read_to_end(&mut answer).await;
     assert!(answer.is_empty() || answer[0] == 21, "{answer:?}");
 
-    // Its attempt at migration 4 is over, so another monitor has to come: announced in its place.
+    // The first source has used up its attempt at migration 4, so a second monitor replaces it.
     let elsewhere = tempfile::tempdir().unwrap();
     let mut second = self::source(elsewhere.path()).await;
     second.send_to(4, &mut destination).await.unwrap();
@@ -98,7 +97,7 @@ async fn a_destination_takes_the_announced_source_and_nobody_else() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_source_sends_nothing_to_a_destination_with_another_certificate() {
+async fn source_rejects_wrong_certificate() {
     let directory = tempfile::tempdir().unwrap();
     let mut source = source(directory.path()).await;
     let mut lured = destination(directory.path(), 1).await;
