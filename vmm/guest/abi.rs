@@ -7,21 +7,20 @@
 pub const PORT_COMMAND: u16 = 0x510;
 /// Write, 32 bits: microseconds for which the guest has nothing to do. The exit lasts at most that long.
 pub const PORT_WAIT: u16 = 0x514;
-/// Write, 32 bits: the machine should end; 0: all is well, else a code that says how it failed. For programs in other
-/// guests; the self-checking guest runs for ever.
+/// Write, 32 bits: ends the VM with an exit code; 0 is success. For other guests: the self-checking guest runs forever.
 pub const PORT_EXIT: u16 = 0x518;
-/// How many ports the device takes from [`PORT_COMMAND`] on.
+/// The number of ports, starting at [`PORT_COMMAND`].
 pub const PORT_COUNT: u16 = 16;
 
 /// The report record in memory is complete and should be taken now.
 pub const COMMAND_REPORT: u32 = 1;
-/// The guest cannot go on (it says why in its report); the monitor should take the machine as failed.
+/// The guest cannot continue, and the VM has failed. The report has the reason.
 pub const COMMAND_GIVE_UP: u32 = 2;
 
 /// The longest wait that a guest asks for, µs. Bounds how long a monitor blocks in one exit.
 pub const WAIT_US_MAX: u32 = 100_000;
 
-/// Where the guest's program is linked and loaded.
+/// The link and load address of the guest's program.
 pub const LOAD_ADDRESS: u64 = 0x10_0000;
 /// The working set begins here at the earliest: program, rings, buffers and page tables lie below.
 pub const WORKING_SET_START: u64 = 0x40_0000;
@@ -43,7 +42,7 @@ pub const DIRTY_UNLIMITED: u64 = u32::MAX as u64;
 pub const FLAG_SCANNED: u64 = 1;
 /// The report's flag: every page of the working set has been written once.
 pub const FLAG_FILLED: u64 = 2;
-/// The report's flag: the machine has no disk for the guest.
+/// The report's flag: the VM has no disk.
 pub const FLAG_NO_DISK: u64 = 4;
 
 /// Declares a record of 64-bit words: its struct, `to_words` and a checked `from_words`.
@@ -67,7 +66,7 @@ macro_rules! record {
                 words
             }
 
-            /// The record in `words`, or nothing where magic or checksum is wrong.
+            /// Parses the record. Returns `None` if the magic or checksum is wrong.
             pub fn from_words(words: &[u64; $words]) -> Option<Self> {
                 let last = $words - 1;
                 if words[0] != $magic || words[last] != checksum(&words[..last]) {
@@ -81,9 +80,9 @@ macro_rules! record {
 }
 
 record! {
-    /// What the monitor tells the guest: one record at the address that RDI holds when the guest starts.
+    /// The guest's parameters, at the address in RDI at boot.
     BootParams, BOOT_PARAMS_WORDS, 0x3150_4e4f_5441_4231, {
-        /// The machine; part of every pattern, so that another machine's page or block is recognised.
+        /// Part of every pattern, so that another VM's page or block is detected.
         vm_id,
         /// First range of the working set: physical address, a whole page.
         range0_start,
@@ -115,13 +114,13 @@ record! {
 }
 
 record! {
-    /// What the guest tells the monitor, each time it writes [`COMMAND_REPORT`]: of all its processors together.
+    /// The combined report of all vCPUs, which the guest publishes with [`COMMAND_REPORT`].
     Report, REPORT_WORDS, 0x3152_4e4f_5441_4231, {
         /// Counts the reports of this boot, from 1.
         number,
         /// `FLAG_…` bits.
         flags,
-        /// Paced steps since the working set was full: of the processor that has made the fewest.
+        /// The slowest vCPU's steps since the working set was filled.
         steps,
         /// Pages written since boot; with the page count it gives the generation of every page.
         pages_written,
@@ -135,28 +134,26 @@ record! {
         found_at_boot,
         /// The highest valid number found on the disk at boot, with or without a hole before it.
         highest_at_boot,
-        /// How many times a guest has booted from this disk, this boot included.
+        /// The number of boots from this disk, including this one.
         life,
         /// Failed checks since boot.
         errors,
-        /// The first failed check for ever: an [`ErrorCode`] as number; 0: none.
+        /// The [`ErrorCode`] of the first failed check; 0: none.
         error_code,
-        /// Where it failed: a page of the working set, a block of the disk, or as the code says.
+        /// The error's location: a page, a block, or as its code defines.
         error_where,
-        /// What should have been there.
         error_expected,
-        /// What was there.
         error_found,
         /// The guest's monotonic clock, ns since boot.
         clock_ns,
-        /// The longest time between two looks of a processor at the clock since the report before, ns.
+        /// A vCPU's longest time between two clock readings since the previous report.
         gap_ns,
         /// The same since boot, ns.
         gap_ever_ns,
     }
 }
 
-/// What can be wrong; the number stands in [`Report::error_code`].
+/// The values of [`Report::error_code`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u64)]
 pub enum ErrorCode {
@@ -172,11 +169,11 @@ pub enum ErrorCode {
     ClockWentBack = 4,
     /// The disk answered a request with an error. Where: the block; found: the virtio status.
     DiskRequestFailed = 5,
-    /// A block does not match its checksum, or is another machine's. Expected: its number; found: its number field.
+    /// A block does not match its checksum, or belongs to another VM. Expected: its number; found: its number field.
     BlockDamaged = 6,
     /// A block holds another number than the one last written there. Expected and found: block numbers.
     BlockStale = 7,
-    /// At boot: a block that later blocks say was flushed is not there. Expected and found: block numbers.
+    /// At boot, a block is missing that later blocks record as flushed. Expected and found: block numbers.
     BlockLost = 8,
     /// The device is not what the parameters promise. Found: the offending register or value.
     DiskUnusable = 9,
@@ -184,12 +181,11 @@ pub enum ErrorCode {
     BadParams = 10,
     /// The guest's own program failed.
     Panic = 11,
-    /// The count that all processors keep together is not the sum of their own. Expected: the sum; found: the count.
+    /// The shared counter differs from the sum of the per-vCPU counters. Expected: the sum; found: the shared counter.
     SharedCountStale = 12,
 }
 
 impl ErrorCode {
-    /// Every code.
     pub const ALL: [Self; 12] = [
         Self::PageDamaged,
         Self::PageStale,
@@ -257,13 +253,13 @@ pub fn checksum(words: &[u64]) -> u64 {
     mix(sum)
 }
 
-/// The first word of the pattern of `page` of machine `vm_id` in `generation` (1 and up; generation 0 is all zeroes).
-/// Word `i` is the first word plus `i` times [`PATTERN_STEP`].
+/// Returns the first word of a page's pattern in `generation` (from 1; generation 0 is all zeroes). Word `i` is the
+/// first word plus `i` times [`PATTERN_STEP`].
 pub const fn page_base(vm_id: u64, page: u64, generation: u64) -> u64 {
     mix(page_seed(vm_id, page).wrapping_add(generation))
 }
 
-/// The generation that a first word belongs to; a nonsense number where it is no pattern of this page.
+/// Recovers the generation from a page's first word. The result is meaningless if the page is damaged.
 pub const fn page_generation(vm_id: u64, page: u64, base: u64) -> u64 {
     unmix(base).wrapping_sub(page_seed(vm_id, page))
 }
@@ -298,7 +294,6 @@ impl PageOrder {
         }
     }
 
-    /// How many pages there are.
     pub fn pages(&self) -> u64 {
         self.pages
     }
@@ -315,8 +310,7 @@ impl PageOrder {
     }
 }
 
-/// The part of `whole` that processor `vcpu` of `vcpus` has: where it begins and how much it is. The parts differ by one
-/// at most, and together they are the whole.
+/// Splits `whole` among `vcpus`, and returns the start and size of one part. Sizes differ by at most one.
 pub const fn part_of(whole: u64, vcpus: u64, vcpu: u64) -> (u64, u64) {
     let start = whole * vcpu / vcpus;
     (start, whole * (vcpu + 1) / vcpus - start)
@@ -341,13 +335,13 @@ fn modular_inverse(value: u64, modulus: u64) -> u64 {
     factor.rem_euclid(modulus as i64) as u64
 }
 
-/// The words of a disk block, in order; the rest is a pattern and the last is the checksum.
+/// The first word of a disk block. The fields below, a pattern and a checksum follow.
 pub const BLOCK_MAGIC: u64 = 0x3144_4e4f_5441_4231;
-/// Index of the word that holds the machine.
+/// Index of the word that holds the VM's ID.
 pub const BLOCK_VM: usize = 1;
 /// Index of the word that holds the block's number.
 pub const BLOCK_NUMBER: usize = 2;
-/// Index of the word that holds the life of the guest that wrote it.
+/// Index of the word that holds the writer's boot count.
 pub const BLOCK_LIFE: usize = 3;
 /// Index of the word that holds the highest flushed number that the writer knew.
 pub const BLOCK_FLUSHED: usize = 4;
@@ -368,18 +362,17 @@ pub fn make_block(words: &mut [u64; PAGE_WORDS], vm_id: u64, number: u64, life: 
     words[PAGE_WORDS - 1] = checksum(&words[..PAGE_WORDS - 1]);
 }
 
-/// What stands in a block of the disk.
+/// The contents of a disk block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BlockContents {
     /// Nothing but zeroes: never written.
     Empty,
-    /// Neither empty nor whole; the number that its number field shows.
+    /// Neither empty nor intact. Holds the block's number field.
     Damaged(u64),
-    /// A whole block of this machine.
+    /// An intact block of this VM.
     Whole {
-        /// Its number.
         number: u64,
-        /// The life of the guest that wrote it.
+        /// The writer's boot count.
         life: u64,
         /// The highest flushed number that the writer knew.
         flushed: u64,
@@ -406,7 +399,7 @@ pub fn read_block(words: &[u64; PAGE_WORDS], vm_id: u64) -> BlockContents {
     }
 }
 
-/// The place of block `number` (1 and up) on a disk of `blocks` blocks: a ring.
+/// Returns the slot of block `number` (from 1) in a ring of `blocks` slots.
 pub const fn block_slot(number: u64, blocks: u64) -> u64 {
     (number - 1) % blocks
 }

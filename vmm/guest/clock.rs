@@ -10,8 +10,8 @@ const SKEW_NS: u64 = 100_000;
 
 /// The time stamp counter of one processor, scaled.
 ///
-/// After a migration the counter may have jumped forward by the blackout: that is what the gap shows. It must never
-/// go back, and never be behind what another processor has read before.
+/// After a migration, the counter jumps forward by the downtime, which appears as a gap. It must never go back, or be
+/// behind an earlier reading on another vCPU.
 pub struct Clock {
     vcpu: u64,
     vcpus: u64,
@@ -32,7 +32,7 @@ impl Clock {
         }
     }
 
-    /// Nanoseconds since the start, never less than what a look has seen.
+    /// Returns the nanoseconds since boot, never less than the last checked reading.
     pub fn now(&self) -> u64 {
         self.raw().max(self.seen)
     }
@@ -45,8 +45,8 @@ impl Clock {
         (u128::from(ticks) * 1_000_000 / u128::from(self.khz)) as u64
     }
 
-    /// The time now; how long since the last look goes into the report.
-    pub fn look(&mut self, reporter: &mut Reporter) -> u64 {
+    /// Reads and checks the clock, and reports the gap since the previous check.
+    pub fn check(&mut self, reporter: &mut Reporter) -> u64 {
         let latest = share::latest_ns(self.vcpus).max(self.seen);
         cpu::barrier(); // The others' times are read before the counter is.
         let now = self.raw();

@@ -5,7 +5,7 @@ use core::sync::atomic::{AtomicU64, Ordering, fence};
 
 use crate::abi::VCPUS_MAX;
 
-/// Of each processor.
+/// The stack size of each vCPU.
 const STACK_BYTES: usize = 16 << 10;
 
 #[repr(align(4096))]
@@ -37,7 +37,7 @@ extern "C" fn enter(params_address: u64, vcpu: u64) -> ! {
     crate::run(params_address, vcpu)
 }
 
-/// The number of the processor that asks: that of the stack it is on.
+/// Returns the current vCPU's index, derived from its stack.
 pub fn number() -> u64 {
     let here = 0u8;
     (&raw const here as u64).wrapping_sub(&raw const GUEST_STACKS as u64) / STACK_BYTES as u64
@@ -86,7 +86,7 @@ pub fn write<T: Copy>(address: u64, value: T) {
     unsafe { core::ptr::write_volatile(address as *mut T, value) }
 }
 
-/// Reads a device's register. By these two instructions alone: a monitor without KVM knows no others.
+/// Reads a device register. User mode decodes only this instruction and the one in `set_register`.
 pub fn register(address: u64) -> u32 {
     let value;
     // SAFETY: the address comes from the parameter record, and is mapped as the memory is.
@@ -100,31 +100,30 @@ pub fn set_register(address: u64, value: u32) {
     unsafe { asm!("mov dword ptr [rdx], eax", in("rdx") address, in("eax") value, options(nostack, preserves_flags)) }
 }
 
-/// Adds to a value that other processors add to; no addition is lost.
+/// Adds to a shared value atomically.
 pub fn add(address: u64, value: u64) {
     shared(address).fetch_add(value, Ordering::SeqCst);
 }
 
-/// Makes a value that other processors take at least so large.
+/// Atomically raises a shared value to at least `value`.
 pub fn raise(address: u64, value: u64) {
     shared(address).fetch_max(value, Ordering::SeqCst);
 }
 
-/// Takes a value away and leaves zero.
+/// Atomically replaces a shared value with zero.
 pub fn take(address: u64) -> u64 {
     shared(address).swap(0, Ordering::SeqCst)
 }
 
 fn shared<'a>(address: u64) -> &'a AtomicU64 {
-    // SAFETY: a word of a static of this program, aligned and there for ever; whoever else reaches it does so through
-    // this function or volatile reads.
+    // SAFETY: the address is an aligned word of a static. All other accesses use this function or volatile reads.
     unsafe { AtomicU64::from_ptr(address as *mut u64) }
 }
 
-/// The page at `address` as words, for as long as the caller looks at it.
+/// Borrows the page at `address` as words.
 pub fn page<'a>(address: u64) -> &'a mut [u64; crate::abi::PAGE_WORDS] {
-    // Whoever else writes here (a device, a test) did so during an exit; nothing read before it may be kept.
-    // SAFETY: an empty instruction that the compiler takes to change memory.
+    // A device or test may have written the page during an exit, so earlier reads must not be reused.
+    // SAFETY: an empty instruction that the compiler assumes to change memory.
     unsafe { asm!("", options(nostack, preserves_flags)) };
     // SAFETY: a page of the working set or a disk buffer: identity-mapped, aligned, and used by one caller at a time.
     unsafe { &mut *(address as *mut [u64; crate::abi::PAGE_WORDS]) }

@@ -16,14 +16,14 @@ use crate::abi::{
 };
 use crate::cpu;
 use crate::report::Reporter;
-use crate::virtio::{Ask, BUFFER_PAGES, BlockDevice, REQUESTS};
+use crate::virtio::{RequestType, BUFFER_PAGES, BlockDevice, REQUESTS};
 
 /// Blocks read back after each flush; half in turn, half at random.
 const CHECKS: usize = 8;
-/// In the scan's table: a block that is neither empty nor whole.
+/// Marks a block in [`FOUND`] that is neither empty nor intact.
 const DAMAGED: u64 = u64::MAX;
 
-/// What the scan found in each slot: the number, 0 or [`DAMAGED`].
+/// The scan's result for each slot: the block number, 0 or [`DAMAGED`].
 static mut FOUND: [u64; DISK_BLOCKS_MAX as usize] = [0; DISK_BLOCKS_MAX as usize];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -36,7 +36,7 @@ enum Phase {
     Unusable,
 }
 
-/// The disk and where work on it stands.
+/// The state of the disk check.
 pub struct Disk {
     device: Option<BlockDevice>,
     phase: Phase,
@@ -52,9 +52,9 @@ pub struct Disk {
     written: u64,
     flushed: u64,
     life: u64,
-    /// The highest number written by an earlier life.
+    /// The highest number written by an earlier boot.
     inherited: u64,
-    /// An earlier life may have written numbers up to this one, in any order, torn or not at all.
+    /// An earlier boot may have written numbers up to this one, in any order, torn or not at all.
     uncertain: u64,
     highest_found: u64,
     flushed_found: u64,
@@ -63,7 +63,6 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// The disk of the parameters, not yet scanned.
     pub fn new(params: &BootParams) -> Self {
         Self {
             device: None,
@@ -87,7 +86,7 @@ impl Disk {
         }
     }
 
-    /// Takes what was completed and goes on as far as it can without waiting.
+    /// Handles completed requests, and continues as far as possible without waiting.
     pub fn work(&mut self, now: u64, reporter: &mut Reporter) {
         if self.phase == Phase::Unusable {
             return;
@@ -130,7 +129,7 @@ impl Disk {
         self.device = Some(device);
     }
 
-    /// Nothing is in flight: on to the next phase. What failed is tried again: a write, from the same number on.
+    /// Starts the next phase once no request is in flight. A failed write or flush is repeated.
     fn advance(&mut self, now: u64, failed: bool, device: &mut BlockDevice, reporter: &mut Reporter) {
         match self.phase {
             Phase::Scan { .. } => {
@@ -165,7 +164,7 @@ impl Disk {
             let slot = block_slot(number, self.blocks);
             let words = cpu::page(BlockDevice::buffer(request));
             make_block(words, self.vm_id, number, self.life, self.flushed);
-            device.submit(request, Ask::Write, slot, 1);
+            device.submit(request, RequestType::Write, slot, 1);
             self.slots[request] = Some(slot);
         }
         device.notify();
@@ -173,7 +172,7 @@ impl Disk {
 
     fn flush(&mut self, device: &mut BlockDevice) {
         self.phase = Phase::Flush;
-        device.submit(0, Ask::Flush, 0, 0);
+        device.submit(0, RequestType::Flush, 0, 0);
         self.slots[0] = Some(0);
         device.notify();
     }
@@ -192,7 +191,7 @@ impl Disk {
             if expected == 0 || next_in_slot(slot, expected, self.blocks) <= self.uncertain {
                 continue; // Never written, or perhaps overwritten before a crash: nothing is known of it.
             }
-            device.submit(request, Ask::Read, slot, 1);
+            device.submit(request, RequestType::Read, slot, 1);
             self.slots[request] = Some(slot);
         }
         device.notify();
@@ -203,7 +202,7 @@ impl Disk {
         let expected = number_in_slot(slot, self.written, self.blocks);
         match read_block(cpu::page(BlockDevice::buffer(request)), self.vm_id) {
             BlockContents::Whole { number, life, .. } => {
-                // A number written in this life bears it; an inherited one bears an earlier one.
+                // A block written since this boot has the current boot count, and an inherited block a lower one.
                 let life_right = if number > self.inherited { life == self.life } else { life < self.life };
                 if number != expected || !life_right {
                     reporter.fail(ErrorCode::BlockStale, slot, expected, number);
@@ -219,7 +218,7 @@ impl Disk {
         for request in 0..REQUESTS {
             if self.slots[request].is_none() && next_slot < self.blocks {
                 let count = BUFFER_PAGES.min(self.blocks - next_slot);
-                device.submit(request, Ask::Read, next_slot, count);
+                device.submit(request, RequestType::Read, next_slot, count);
                 self.slots[request] = Some(next_slot);
                 next_slot += count;
             }
@@ -248,7 +247,7 @@ impl Disk {
         }
     }
 
-    /// The disk was read: what is on it, and is everything there that some block says was flushed?
+    /// Checks after the scan that every block recorded as flushed is present.
     ///
     /// Blocks after the last flush may be there or not, in any order, and may be torn. The flushed number in the
     /// blocks lags the true one by one round at most, so such a block's number is within two rounds of it.

@@ -33,7 +33,7 @@ use report::Reporter;
 
 /// A report at least this often, so that the monitor's figures are fresh.
 const REPORT_INTERVAL_NS: u64 = 100_000_000;
-/// A gap this long is reported at once: the first thing a destination hears is how long the guest was away.
+/// A gap this long is reported immediately, so that a destination's first report has the downtime.
 const GAP_REPORT_NS: u64 = 10_000_000;
 
 /// Called by the entry code of each processor with the address of the parameter record and the processor's number.
@@ -41,7 +41,7 @@ fn run(params_address: u64, vcpu: u64) -> ! {
     let mut words = [0; BOOT_PARAMS_WORDS];
     cpu::read_words(params_address, &mut words);
     let Some(params) = BootParams::from_words(&words).filter(valid) else {
-        // Without parameters there is no place for a report either: the monitor knows from the command alone.
+        // Without parameters, the report's address is unknown, so only the command signals the failure.
         cpu::out32(abi::PORT_COMMAND, abi::COMMAND_GIVE_UP);
         stop()
     };
@@ -62,12 +62,12 @@ fn run(params_address: u64, vcpu: u64) -> ! {
     let mut next_step = clock.now();
     let mut next_report = next_step;
     loop {
-        let now = clock.look(&mut reporter);
+        let now = clock.check(&mut reporter);
         share::turn(vcpu);
         let busy = memory.work(now, now >= next_step, &mut clock, &mut reporter);
         if let Some(disk) = &mut disk {
             disk.work(now, &mut reporter);
-            clock.look(&mut reporter);
+            clock.check(&mut reporter);
         }
         if now >= next_step {
             if memory.filled() {
@@ -76,7 +76,7 @@ fn run(params_address: u64, vcpu: u64) -> ! {
             next_step = now + step_ns;
         }
         if vcpu == 0 {
-            reporter.look_around(clock.now());
+            reporter.merge_others(clock.now());
             if now >= next_report || reporter.urgent || reporter.report.gap_ns >= GAP_REPORT_NS {
                 reporter.send(clock.now());
                 next_report = now + REPORT_INTERVAL_NS;
@@ -84,7 +84,7 @@ fn run(params_address: u64, vcpu: u64) -> ! {
         } else {
             reporter.publish();
         }
-        let now = clock.look(&mut reporter);
+        let now = clock.check(&mut reporter);
         if !busy && now < next_step {
             let wait_us = (next_step - now) / 1000;
             cpu::out32(abi::PORT_WAIT, wait_us.clamp(1, u64::from(WAIT_US_MAX)) as u32);
@@ -116,7 +116,7 @@ fn stop() -> ! {
 fn panic(info: &core::panic::PanicInfo<'_>) -> ! {
     let line = info.location().map_or(0, |place| u64::from(place.line()));
     match cpu::number() {
-        0 => Reporter::last_words(ErrorCode::Panic, line),
+        0 => Reporter::report_fatal(ErrorCode::Panic, line),
         other => share::publish_panic(other, line),
     }
     stop()

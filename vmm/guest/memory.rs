@@ -11,7 +11,7 @@ use crate::clock::Clock;
 use crate::cpu;
 use crate::report::Reporter;
 
-/// Pages written between two looks at the clock: under dirty tracking a page costs 25 µs, so a look is due each 0.4 ms.
+/// Pages written between two clock readings: 0.4 ms under dirty tracking, where a page costs 25 µs.
 const SLICE_PAGES: u64 = 16;
 /// Slices that one call writes at most: the disk and the report have their turn too.
 const SLICES_MAX: u64 = 8;
@@ -19,10 +19,10 @@ const SLICES_MAX: u64 = 8;
 const CHECKS_IN_TURN: u64 = 64;
 /// Pages checked at random in each step.
 const CHECKS_AT_RANDOM: u64 = 8;
-/// Time whose dirtying is made up for at most: after a blackout the guest goes on at its rate, without a burst.
+/// The most lost time that is made up for, so that no burst of writes follows a pause.
 const CATCH_UP_NS: u64 = 20_000_000;
 
-/// A set rate above this is this rate: no processor writes faster, and the credit's arithmetic stays in range.
+/// Caps the configured rate: no CPU writes faster, and the credit cannot overflow.
 const DIRTY_MIB_S_MAX: u64 = 1_000_000;
 
 /// A processor's count of pages written, on a page of its own.
@@ -33,8 +33,7 @@ struct Count([u64; PAGE_WORDS]);
 static mut COUNT_FIRST: [Count; VCPUS_MAX as usize] = [const { Count([0; PAGE_WORDS]) }; VCPUS_MAX as usize];
 static mut COUNT_SECOND: [Count; VCPUS_MAX as usize] = [const { Count([0; PAGE_WORDS]) }; VCPUS_MAX as usize];
 
-/// A processor's part of the working set and where work on it stands. Its pages are numbered from 0, those of the
-/// whole set, which patterns and reports name, from the first processor's on.
+/// The check of one vCPU's part of the working set. Pages are numbered within the part, except in patterns and reports.
 pub struct Memory {
     vm_id: u64,
     vcpu: u64,
@@ -52,7 +51,6 @@ pub struct Memory {
 }
 
 impl Memory {
-    /// The part of processor `vcpu` of the parameters' working set, not yet written.
     pub fn new(params: &BootParams, vcpu: u64) -> Self {
         let (first_page, pages) = part_of(params.range0_pages + params.range1_pages, params.vcpus, vcpu);
         let pages_per_s = params.dirty_mib_s.min(DIRTY_MIB_S_MAX) * ((1 << 20) / PAGE_BYTES);
@@ -77,7 +75,7 @@ impl Memory {
         }
     }
 
-    /// Every page was written once.
+    /// Returns whether every page has been written.
     pub fn filled(&self) -> bool {
         self.written() >= self.order.pages()
     }
@@ -97,7 +95,7 @@ impl Memory {
                 self.write_next(reporter);
             }
             due -= slice;
-            clock.look(reporter);
+            clock.check(reporter);
         }
         if step {
             self.check_some(clock, reporter);
@@ -123,7 +121,7 @@ impl Memory {
     fn write_next(&mut self, reporter: &mut Reporter) {
         let number = self.written();
         let page = self.order.page_of(number);
-        // Looked at before it is overwritten: else a lie in it would never be told.
+        // Check before overwriting, which would hide an error.
         self.check(page, reporter);
         let generation = self.order.generation(page, number) + 1;
         let mut value = page_base(self.vm_id, self.first_page + page, generation);
@@ -144,7 +142,7 @@ impl Memory {
             self.random = crate::abi::mix(self.random.wrapping_add(PATTERN_STEP));
             self.check(self.random % self.order.pages(), reporter);
         }
-        clock.look(reporter);
+        clock.check(reporter);
     }
 
     fn check(&self, page: u64, reporter: &mut Reporter) {

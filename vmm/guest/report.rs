@@ -6,15 +6,14 @@ use crate::abi::{COMMAND_GIVE_UP, COMMAND_REPORT, ErrorCode, FLAG_FILLED, PORT_C
 use crate::cpu;
 use crate::share;
 
-/// Where [`Reporter::last_words`] finds the record; 0 before there is one.
+/// The record's address, for [`Reporter::report_fatal`]; 0 until it is known.
 static REPORT_ADDRESS: AtomicU64 = AtomicU64::new(0);
 
-/// Gathers what one processor has to say; the first one's is sent, with what all others say.
+/// Collects one vCPU's results. The first vCPU's reporter sends the combined report.
 pub struct Reporter {
-    /// The report so far, of this processor alone. Of an error that another one published the facts are here too, the
-    /// count is not.
+    /// This vCPU's report. It may hold the details of another vCPU's error, but does not count that error.
     pub report: Report,
-    /// Something in it should be known now.
+    /// Whether the report should be sent immediately.
     pub urgent: bool,
     address: u64,
     vcpu: u64,
@@ -36,7 +35,7 @@ impl Reporter {
         }
     }
 
-    /// A check failed. The first failure stays in the report for ever, the others are counted.
+    /// Counts a failed check, and keeps the details of the first.
     pub fn fail(&mut self, code: ErrorCode, place: u64, expected: u64, found: u64) {
         let report = &mut self.report;
         if report.error_code == 0 {
@@ -49,13 +48,13 @@ impl Reporter {
         report.errors += 1;
     }
 
-    /// Shows the first processor what this one has to say.
+    /// Publishes this vCPU's results for the first vCPU.
     pub fn publish(&self) {
         share::publish(self.vcpu, &self.report);
     }
 
-    /// Looks at what the others publish. The machine ends where one of their programs failed.
-    pub fn look_around(&mut self, now: u64) {
+    /// Merges the other vCPUs' gaps and errors, and ends the VM if one has panicked.
+    pub fn merge_others(&mut self, now: u64) {
         if let Some((sum, count)) = share::turns_differ(self.vcpus) {
             self.fail(ErrorCode::SharedCountStale, 0, sum, count);
         }
@@ -73,7 +72,7 @@ impl Reporter {
         }
     }
 
-    /// What all processors together have to say.
+    /// Combines the reports of all vCPUs.
     fn of_all(&self) -> Report {
         let mut all = self.report;
         for other in 1..self.vcpus {
@@ -99,9 +98,8 @@ impl Reporter {
         self.urgent = false;
     }
 
-    /// Reports a failure of the first processor's program itself, from wherever it happened, as far as there is a
-    /// record at all.
-    pub fn last_words(code: ErrorCode, place: u64) {
+    /// Reports a fatal error on the first vCPU, with details if the record's address is known.
+    pub fn report_fatal(code: ErrorCode, place: u64) {
         let address = REPORT_ADDRESS.load(Ordering::Relaxed);
         if address != 0 {
             let report = Report {
@@ -119,7 +117,7 @@ impl Reporter {
     }
 }
 
-/// Takes over the facts of another processor's error where there are none yet; answers whether it did.
+/// Copies another vCPU's error details unless the report already has some. Returns whether it did.
 fn adopt_error(report: &mut Report, theirs: &Report) -> bool {
     let first = report.error_code == 0 && theirs.errors != 0;
     if first {

@@ -30,17 +30,17 @@ fn place(vcpu: u64, word: usize) -> u64 {
     &raw const SHARES as u64 + (vcpu * PAGE_WORDS as u64 + word as u64) * 8
 }
 
-/// The counter's value at the start of the guest: 0 until the first processor has set it.
+/// Returns the TSC value at boot; 0 until the first vCPU has set it.
 pub fn started_at() -> u64 {
     cpu::read(place(0, STARTED_AT))
 }
 
-/// Sets it.
+/// Records the TSC value at boot.
 pub fn start(counter: u64) {
     cpu::write(place(0, STARTED_AT), counter.max(1));
 }
 
-/// Tells what time `vcpu` has seen, and how long after its look before.
+/// Publishes a vCPU's clock reading, and the gap since its previous one.
 pub fn saw(vcpu: u64, now_ns: u64, gap_ns: u64) {
     cpu::write(place(vcpu, SEEN_NS), now_ns);
     if gap_ns > cpu::read(place(vcpu, GAP_NS)) {
@@ -48,12 +48,12 @@ pub fn saw(vcpu: u64, now_ns: u64, gap_ns: u64) {
     }
 }
 
-/// The latest time that any of them has seen.
+/// Returns the latest clock reading of any vCPU.
 pub fn latest_ns(vcpus: u64) -> u64 {
     (0..vcpus).map(|vcpu| cpu::read(place(vcpu, SEEN_NS))).fold(0, u64::max)
 }
 
-/// The longest gap of `vcpu` since this was asked last.
+/// Returns and resets a vCPU's longest gap.
 pub fn take_gap_ns(vcpu: u64) -> u64 {
     cpu::take(place(vcpu, GAP_NS))
 }
@@ -65,10 +65,9 @@ pub fn turn(vcpu: u64) {
     cpu::add(&raw const TURNS as u64, 1);
 }
 
-/// The sum of all turns and the common count where they contradict each other.
+/// Returns the sum of the per-vCPU counters and the shared counter, if they are inconsistent.
 ///
-/// Whoever counts a turn is between the two writes for a moment, so the sum is ahead of the count, by one for each
-/// processor at most.
+/// Each vCPU may be between its two writes, so the sum may lead by one per vCPU.
 pub fn turns_differ(vcpus: u64) -> Option<(u64, u64)> {
     let before: u64 = cpu::read(&raw const TURNS as u64);
     cpu::barrier();
@@ -84,7 +83,7 @@ pub fn turns_differ(vcpus: u64) -> Option<(u64, u64)> {
     }
 }
 
-/// Shows the others what `report` says of `vcpu`. Its errors are counted last: who sees the count sees the rest.
+/// Publishes a vCPU's report. The error count is written last, so a reader that sees it also sees the details.
 pub fn publish(vcpu: u64, report: &Report) {
     let figures = [report.flags, report.steps, report.pages_written, report.memory_checks, report.gap_ever_ns];
     cpu::write_words(place(vcpu, FIGURES), &figures);
@@ -96,14 +95,14 @@ pub fn publish(vcpu: u64, report: &Report) {
     }
 }
 
-/// The program of `vcpu` itself failed, at that line.
+/// Publishes a vCPU's panic at `line`.
 pub fn publish_panic(vcpu: u64, line: u64) {
     cpu::write_words(place(vcpu, ERRORS), &[ErrorCode::Panic as u64, line, 0, 0]);
     cpu::barrier();
     cpu::write(place(vcpu, ERRORS + 4), 1u64);
 }
 
-/// What `vcpu` has published.
+/// Reads a vCPU's published report.
 pub fn published(vcpu: u64) -> Report {
     let errors = cpu::read(place(vcpu, ERRORS + 4));
     cpu::barrier();

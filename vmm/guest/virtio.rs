@@ -1,7 +1,7 @@
 //! The guest's driver for a virtio block device behind memory-mapped registers (virtio 1.x, sections 4.2 and 5.2).
 //!
-//! One queue, polled: a request is three descriptors (header, data, status) with a buffer of its own, so request `n`
-//! always uses descriptors `3n` to `3n + 2`. The device is told not to interrupt: the guest has no interrupts.
+//! The driver polls one queue, with interrupts disabled. A request has its own buffer and three descriptors (header,
+//! data, status), so request `n` always uses descriptors `3n` to `3n + 2`.
 
 use crate::abi::{BLOCKS_PER_FLUSH_MAX, PAGE_BYTES};
 use crate::cpu;
@@ -46,9 +46,9 @@ const DESCRIPTOR_NEXT: u16 = 1;
 const DESCRIPTOR_WRITE: u16 = 2;
 const AVAILABLE_NO_INTERRUPT: u16 = 1;
 
-/// What a request asks for (the type field of its header).
+/// The type field of a request's header.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Ask {
+pub enum RequestType {
     /// Read blocks into the buffer.
     Read = 0,
     /// Write the buffer.
@@ -98,7 +98,7 @@ impl BlockDevice {
     /// Brings the device behind `registers` up, with at least `blocks` blocks.
     ///
     /// # Errors
-    /// The register value that is not as it must be.
+    /// Returns the unexpected register value.
     pub fn start(registers: u64, blocks: u64) -> Result<Self, u64> {
         let get = |register: u64| cpu::register(registers + register);
         let set = |register: u64, value: u32| cpu::set_register(registers + register, value);
@@ -156,16 +156,16 @@ impl BlockDevice {
     }
 
     /// Puts request `request`, which is not in flight, into the queue: `blocks` blocks from `block` on.
-    pub fn submit(&mut self, request: usize, ask: Ask, block: u64, blocks: u64) {
+    pub fn submit(&mut self, request: usize, ask: RequestType, block: u64, blocks: u64) {
         let header = self.shared + core::mem::offset_of!(Shared, headers) as u64 + 16 * request as u64;
         let status = self.status(request);
-        let sector = if ask == Ask::Flush { 0 } else { block * (PAGE_BYTES / SECTOR_BYTES) };
+        let sector = if ask == RequestType::Flush { 0 } else { block * (PAGE_BYTES / SECTOR_BYTES) };
         cpu::write(header, ask as u64);
         cpu::write(header + 8, sector);
         cpu::write(status, STATUS_PENDING);
         let head = 3 * request as u16;
-        self.describe(head, header, 16, DESCRIPTOR_NEXT, if ask == Ask::Flush { head + 2 } else { head + 1 });
-        let direction = if ask == Ask::Read { DESCRIPTOR_WRITE } else { 0 };
+        self.describe(head, header, 16, DESCRIPTOR_NEXT, if ask == RequestType::Flush { head + 2 } else { head + 1 });
+        let direction = if ask == RequestType::Read { DESCRIPTOR_WRITE } else { 0 };
         self.describe(
             head + 1,
             Self::buffer(request),

@@ -32,24 +32,21 @@ use crate::handles::Handles;
 use crate::spec::{Measure, ValidatedSpec};
 use crate::usage::usage;
 
-/// A source that says it has been away for longer says nonsense: a blackout lasts milliseconds.
+/// Caps the downtime by which the guest's clocks advance. Real downtimes last milliseconds.
 const DOWNTIME_MAX: Duration = Duration::from_secs(60);
 
-/// A KVM machine with what its monitor needs of it.
+/// The monitor's `Hypervisor` for the built-in VMM.
 #[derive(Debug)]
 struct KvmDriver {
     platform: Platform,
-    /// Slows the guest down, while somebody wants it.
+    /// The task that throttles the guest, if any.
     throttle: Mutex<JoinSet<()>>,
-    /// What confines this process.
+    /// The confinement of this process.
     measures: Vec<Measure>,
     rdma: Option<Devices>,
 }
 
-/// Builds the machine that `spec` describes and starts to watch over it. `measures` confine this process.
-///
-/// # Errors
-/// See [`BuildError`].
+/// Builds the VM that `spec` describes, and starts its monitor. `measures` describe this process's confinement.
 pub async fn start(
     spec: &ValidatedSpec,
     handles: Handles,
@@ -69,11 +66,11 @@ pub async fn start(
     Ok(Monitor::start(spec.monitor_config(), driver, events)?)
 }
 
-/// How often it is looked whether the guest has halted for good.
+/// The interval between checks for a permanently halted guest.
 const HALT_EVERY: Duration = Duration::from_secs(1);
 
-/// A kernel that finds no way to switch its machine off (there is no ACPI here) says "System halted" and stops every
-/// processor: that is its power-off. Twice in a row, since a processor that is about to be started looks so too.
+/// Reports a shutdown when all vCPUs have halted, which is how a kernel powers off without ACPI. Requires two checks in
+/// a row, because a vCPU that is about to be started also looks halted.
 async fn watch_for_halt(machine: Weak<Machine>) {
     let mut halted = false;
     loop {
@@ -165,7 +162,7 @@ impl Hypervisor for KvmDriver {
 
     fn slow_down(&self, percent: u8) {
         let mut throttle = self.throttle.locked();
-        // What it had is ended with it.
+        // Dropping the old set aborts its task.
         *throttle = JoinSet::new();
         if percent != 0 {
             let machine = self.platform.machine.clone();

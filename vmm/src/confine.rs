@@ -35,39 +35,32 @@ const SECCOMP: &str = "seccomp";
 /// The most descriptors that a monitor may have: disks, channels and queues come to some hundred.
 const DESCRIPTORS_MAX: u64 = 4096;
 
-/// What network cards may have of its memory, bytes: 3 MiB for each channel of a migration, of which there are 16 at most, and as
-/// much again while a broken one is taken down.
+/// The limit for memory that RDMA locks, in bytes: 3 MiB for each of a migration's at most 16 channels, and as much
+/// again while broken ones are closed.
 const LOCKED_MAX: u64 = 96 << 20;
 
-/// Why the monitor may not go on.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfineError {
-    /// It was to become a user of its own, and is not.
     #[error(
         "cannot switch to user {uid}: {source}; clusterd's --monitor-uids configures the users for VMs"
     )]
-    User {
-        /// Which.
-        uid: u32,
-        /// Why not.
-        source: std::io::Error,
-    },
-    /// It still has what it gave up.
+    User { uid: u32, source: std::io::Error },
     #[error("cannot drop capabilities: {0}")]
     Capabilities(std::io::Error),
 }
 
-/// Closes what was inherited by mistake: a monitor begins with its three standard descriptors. Called first.
+/// Closes all inherited descriptors except the three standard ones. Must be called before anything is opened.
 pub fn close_inherited() {
     privileges::close_from(3);
 }
 
-/// Gives up everything that is not needed from here on, but for the way to `rdma` and the right to stop `child`, its hypervisor.
-/// `folder` is the monitor's own; called while there is one thread.
-/// Answers the measures, those that were taken before it included.
+/// Confines the process, which must still have only one thread. It keeps access to the `rdma` devices and the right to
+/// signal `child`, its hypervisor. `folder` is the monitor's directory. Returns all measures, including those that
+/// `clusterd` applied.
 ///
 /// # Errors
-/// See [`ConfineError`]; what the host only cannot do is a measure that does not hold.
+/// Fails if the user cannot be changed or capabilities cannot be dropped. Other failures become measures that are not
+/// applied.
 pub fn enter(
     spec: &ValidatedSpec,
     folder: &Path,
@@ -131,11 +124,11 @@ fn become_user(uid: Option<u32>) -> Result<Measure, ConfineError> {
     })
 }
 
-/// The first thread that kept the rights of its process, and why.
+/// Describes the first thread whose stricter filter could not be installed.
 static WIDE_THREAD: OnceLock<String> = OnceLock::new();
 
-/// Narrows what the calling thread may ask of the kernel, where its process is confined; only its end undoes it.
-/// Where that fails, [`current_measures`] tells.
+/// Permanently adds a stricter seccomp filter to the calling thread, if the process is confined. A failure appears in
+/// the monitor's reported measures.
 pub fn narrow(kind: ThreadKind) {
     if let Err(error) = syscalls::enter_thread(kind) {
         tracing::warn!(?kind, %error, "cannot install a thread's seccomp filter");
@@ -144,7 +137,7 @@ pub fn narrow(kind: ThreadKind) {
     }
 }
 
-/// The measures that [`enter`] answered, as its threads have kept them since.
+/// Returns the measures from [`enter`], updated with any later failure of [`narrow`].
 pub(crate) fn current_measures(measures: &[Measure]) -> Vec<Measure> {
     with_threads(measures, WIDE_THREAD.get().map(String::as_str))
 }
@@ -168,7 +161,7 @@ fn with_threads(measures: &[Measure], wide_thread: Option<&str>) -> Vec<Measure>
     measures
 }
 
-/// Whether addresses are given by name, so that name servers are asked.
+/// Returns whether the monitor may need DNS.
 fn needs_names(spec: &ValidatedSpec) -> bool {
     use storage_disk::volume::VolumeUrl;
     let named = |host: &str| {
@@ -182,7 +175,7 @@ fn needs_names(spec: &ValidatedSpec) -> bool {
     volumes || crate::telemetry::exports()
 }
 
-/// A core dump holds the guest's memory and the keys of its channels.
+/// Limits the number of descriptors, and disables core dumps, which would contain guest memory and channel keys.
 fn bound_resources() {
     host_util::core_dump::rule_out();
     let bounded = getrlimit(Resource::RLIMIT_NOFILE).and_then(|(_, hard)| {
@@ -242,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_thread_that_keeps_its_process_rights_is_told_as_a_filter_that_does_not_hold() {
+    fn missing_thread_filter_is_reported() {
         let measures = [
             holds("landlock", "nothing but its folder"),
             holds(SECCOMP, "a filter for each kind of thread"),

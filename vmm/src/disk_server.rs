@@ -1,4 +1,8 @@
-//! Serves a VM's disks over NBD to QEMU or to other programs. No request reaches a disk while the VM's gate is closed.
+//! Serves a VM's disks over NBD to QEMU or to other programs.
+//!
+//! No request may reach a disk while the monitor's *gate* is closed, because another node may own the VM by then. The
+//! QEMU and export drivers mirror the gate in a [`RequestGate`], where requests wait instead of failing. A *drain* also
+//! waits for the requests in flight and flushes the disks, as a migration needs before it hands them over.
 
 #[cfg(test)]
 mod tests;
@@ -28,9 +32,6 @@ use crate::nvram::Nvram;
 const SOCKET_BUFFER_BYTES: usize = 2 << 20;
 
 /// Creates a disk's connection to QEMU.
-///
-/// # Errors
-/// When the process has no descriptors left.
 pub fn socket_pair() -> std::io::Result<(UnixStream, UnixStream)> {
     let (near, far) = UnixStream::pair()?;
     for end in [&near, &far] {
@@ -45,9 +46,9 @@ pub fn socket_pair() -> std::io::Result<(UnixStream, UnixStream)> {
 #[derive(Debug)]
 pub struct RequestGate {
     open: watch::Sender<bool>,
-    /// Read by each request until it has its answer.
+    /// Each request holds a read lock until it completes.
     requests: Arc<RwLock<()>>,
-    /// Keeps new ones out from when the disks drain until they are let go again.
+    /// Blocks new requests from a drain until the next [`RequestGate::allow`].
     drain_guard: Mutex<Option<OwnedRwLockWriteGuard<()>>>,
 }
 
@@ -68,21 +69,21 @@ impl RequestGate {
         self.open.send_replace(true);
     }
 
-    /// New requests wait.
+    /// Makes new requests wait.
     pub fn forbid(&self) {
         self.open.send_replace(false);
     }
 
-    /// Whether the machine may have effects, now and at each change.
+    /// Watches whether the gate is open.
     pub fn watch(&self) -> watch::Receiver<bool> {
         self.open.subscribe()
     }
 
-    /// Waits until requests may be made; they may while what this answers with is there.
+    /// Waits until the gate is open. A drain waits for the returned guard.
     pub async fn admitted(&self) -> RwLockReadGuard<'_, ()> {
         let mut open = self.open.subscribe();
         loop {
-            // Its sender is this one's.
+            // This cannot fail, because `self` owns the sender.
             let _ = open.wait_for(|open| *open).await;
             let admitted = self.requests.read().await;
             if *self.open.borrow() {
@@ -112,17 +113,14 @@ impl RequestGate {
         *self.drain_guard.locked() = drain_guard;
     }
 
-    /// Waits until every request has its answer and all disks are quiet, and keeps new ones out until [`RequestGate::allow`].
-    ///
-    /// # Errors
-    /// When a disk does not drain in time.
+    /// Waits up to `timeout` for all requests and drains the disks. New requests wait until [`RequestGate::allow`].
     pub async fn drain(
         &self,
         disks: &[Arc<WatchedDisk>],
         timeout: Duration,
     ) -> Result<(), DrainError> {
         let all = async {
-            // They may be drained a second time without having been let go.
+            // An earlier drain may still hold the lock.
             self.set_drain_guard(None);
             let drain_guard = self.requests.clone().write_owned().await;
             self.set_drain_guard(Some(drain_guard));
@@ -134,7 +132,7 @@ impl RequestGate {
     }
 }
 
-/// The disks as exports, each called after its number. A flush of one covers `nvram` too.
+/// Exports each disk under its number. A flush covers `nvram` too.
 pub fn exports(
     disks: &[Arc<WatchedDisk>],
     gate: &Arc<RequestGate>,
@@ -167,7 +165,7 @@ pub fn for_qemu(
     })
 }
 
-/// A disk as others have it.
+/// A disk behind a [`RequestGate`].
 #[derive(Clone, Debug)]
 struct ServedDisk {
     disk: Arc<WatchedDisk>,

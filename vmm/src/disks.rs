@@ -17,18 +17,17 @@ use crate::build_error::BuildError;
 use crate::passed_files::PassedFiles;
 use crate::spec::{MachineDisk, MachineImage, ValidatedSpec};
 
-/// Opens files beside the disks: those of snapshots that are taken while the machine runs, and images.
+/// Opens further files while the VM runs: snapshots, images, and added or moved disks.
 #[derive(Clone, Debug)]
 pub struct VolumeFiles {
     spec: ValidatedSpec,
-    /// Files that came after it had given up opening any.
+    /// Local files, which a confined monitor cannot open itself.
     handed: PassedFiles,
-    /// Where each disk is now.
+    /// Each disk's current location.
     disks: Arc<Mutex<Vec<DiskSpec>>>,
 }
 
 impl VolumeFiles {
-    /// Of the machine of that file.
     pub fn new(spec: ValidatedSpec, handed: PassedFiles) -> VolumeFiles {
         let disks = Arc::new(Mutex::new(spec.disks().to_vec()));
         VolumeFiles {
@@ -59,10 +58,7 @@ impl VolumeFiles {
         self.disks().remove(number);
     }
 
-    /// Opens one on the volume of a disk.
-    ///
-    /// # Errors
-    /// When there is no such disk, or the file cannot be had.
+    /// Opens a snapshot file on the volume of `disk`.
     pub async fn open(
         &self,
         disk: usize,
@@ -79,10 +75,7 @@ impl VolumeFiles {
         self.open_as(&open).await
     }
 
-    /// Opens a file that is only read.
-    ///
-    /// # Errors
-    /// When it cannot be had.
+    /// Opens an image for reading.
     pub async fn open_image(&self, image: &MachineImage) -> Result<Arc<dyn Disk>, HostError> {
         self.open_as(&self.spec.image(image)?).await
     }
@@ -123,23 +116,20 @@ fn dialer(spec: &ValidatedSpec) -> Dialer {
     address.map_or_else(Dialer::default, Dialer::from_source)
 }
 
-/// The numbers of the disks that come along with an incoming machine.
+/// Returns the numbers of the disks that an incoming migration copies.
 fn arriving_disks(spec: &ValidatedSpec) -> &[usize] {
     let incoming = spec.file().incoming.as_ref();
     incoming.map_or(&[], |incoming| &incoming.disks)
 }
 
-/// The snapshot files that come along with those disks, in the order in which the source sends them.
+/// Returns those disks' snapshot files, in the order in which the source sends them.
 pub(crate) fn arriving_snapshots(spec: &ValidatedSpec) -> impl Iterator<Item = &DiskSpec> {
     let disks = arriving_disks(spec).iter();
     let snapshots = disks.filter_map(|number| spec.snapshots().get(*number));
     snapshots.flatten().map(|snapshot| &snapshot.disk)
 }
 
-/// Second handles of the disks and snapshot files that come along with an incoming machine.
-///
-/// # Errors
-/// See [`BuildError`].
+/// Opens second handles for the disks and snapshot files that an incoming migration copies.
 pub async fn open_copies(
     spec: &ValidatedSpec,
     local_disks: &[Option<LocalFile>],
@@ -163,10 +153,7 @@ pub async fn open_copies(
     Ok(copies)
 }
 
-/// A machine's disks with their snapshots, in their order.
-///
-/// # Errors
-/// See [`BuildError`].
+/// Opens the VM's disks in order, with their snapshots.
 pub async fn open_disks(
     spec: &ValidatedSpec,
     local_disks: Vec<Option<LocalFile>>,

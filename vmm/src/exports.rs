@@ -35,7 +35,7 @@ use crate::permit::RunPermit;
 use crate::spec::{Measure, ValidatedSpec};
 use crate::usage::usage;
 
-/// What the gate lets go and stops here: requests of programs.
+/// Stands in for the guest: the gate allows and blocks the requests of NBD clients.
 #[derive(Debug)]
 struct ExportClients(Arc<RequestGate>);
 
@@ -56,7 +56,7 @@ impl Guest for ExportClients {
     }
 }
 
-/// Disks that programs have, as their monitor sees a machine.
+/// The monitor's `Hypervisor` for exported disks.
 #[derive(Debug)]
 struct ExportDriver {
     gate: Arc<Gate>,
@@ -67,14 +67,11 @@ struct ExportDriver {
     console: Arc<Console>,
     memory_counts: Option<File>,
     measures: Vec<Measure>,
-    /// Of a guest that says nothing, and not of one that has gone.
+    /// Keeps the event channel open, because closing it would mean that the guest is gone.
     _silent: mpsc::Sender<MachineEvent>,
 }
 
-/// Opens the disks of the machine that `spec` describes and starts to watch over them.
-///
-/// # Errors
-/// See [`BuildError`].
+/// Opens the VM's disks and starts their monitor.
 pub async fn start(
     spec: &ValidatedSpec,
     handles: Handles,
@@ -109,7 +106,6 @@ pub async fn start(
     )?)
 }
 
-/// There is no guest.
 const NO_GUEST: NoMemory = NoMemory("the VM's disks are exported, and it has no running guest");
 
 #[async_trait]

@@ -21,36 +21,36 @@ use crate::run_log::{self, RunLog};
 use crate::spec::ValidatedSpec;
 use crate::tap::PluggedTap;
 
-/// Everything of the host that a monitor needs and can open once only.
+/// The host resources that a confined monitor cannot open.
 #[derive(Debug)]
 pub struct Handles {
-    /// KVM, or what is there in its place.
     pub accelerator: Accelerator,
-    /// The taps, in the order of the machine's interfaces, plugged in.
+    /// The taps, attached to their bridges, in the order of the NICs.
     pub taps: Vec<PluggedTap>,
-    /// The QEMU of a machine that boots from its disk.
+    /// Present if the VM boots from disk.
     pub qemu: Option<PreparedQemu>,
-    /// For each disk its file or device, where its volume is one of this host. Then the same for each snapshot file that comes along.
+    /// Each disk's file or device if its volume is local, followed by the snapshot files that an incoming migration
+    /// copies.
     pub local_disks: Vec<Option<LocalFile>>,
-    /// And the files of its snapshots.
+    /// Each disk's local snapshot files.
     pub local_snapshots: Vec<Vec<Option<LocalFile>>>,
-    /// What `clusterd` hands over later.
+    /// Local images, and the files that `clusterd` passes later.
     pub handed: PassedFiles,
-    /// The kernel and the initramfs, of a machine that boots Linux here.
+    /// Present for a direct Linux boot.
     pub images: Option<Images>,
-    /// Where the self-checking guest's promises are written down.
+    /// Records the self-checking guest's flushes.
     pub witness: Option<Witness>,
-    /// The kernel's count of this process's memory.
+    /// `/proc/self/statm`.
     pub memory_counts: Option<File>,
-    /// What has missing pages of an arriving machine waited for; none where it was not asked for, or the host does not allow it.
+    /// Present if an incoming migration may use post-copy and the host allows it.
     pub user_faults: Option<UserFaults>,
-    /// Where it is written down when the guest executed, if a test asks for it.
+    /// Records when the guest executes, if a test requests that.
     pub run_log: Option<Arc<RunLog>>,
-    /// The network cards by which memory can come and go, of a build with the feature `rdma`: opened last, see [`crate::confine::RdmaDevices`].
+    /// The RDMA devices, which are opened after confinement: see [`crate::confine::RdmaDevices`].
     pub rdma: Option<Devices>,
 }
 
-/// What Linux boots from.
+/// The files for a direct Linux boot.
 #[derive(Debug)]
 pub struct Images {
     /// An ELF vmlinux or a bzImage.
@@ -69,7 +69,7 @@ impl Images {
     }
 }
 
-/// The folder of the monitor that listens on `control`.
+/// Returns the directory of the monitor that listens on `control`.
 pub fn folder_of(control: &Path) -> &Path {
     let folder = control
         .parent()
@@ -78,10 +78,7 @@ pub fn folder_of(control: &Path) -> &Path {
 }
 
 impl Handles {
-    /// Opens what `spec` names, and the files by which tests reach in, for a monitor that listens on `control`.
-    ///
-    /// # Errors
-    /// See [`BuildError`].
+    /// Opens the resources in `spec`, and the files of test hooks, for a monitor that listens on `control`.
     pub fn open(spec: &ValidatedSpec, control: &Path) -> Result<Handles, BuildError> {
         host_util::failpoint::prepare();
         host_util::clock::prepare();
@@ -111,7 +108,7 @@ impl Handles {
             _ if file.exported => None,
             Boot::Linux { kernel, initrd, .. } => match Images::open(kernel, initrd.as_deref()) {
                 Ok(images) => Some(images),
-                // It comes with its memory; without the files it cannot reboot in place, and is started anew instead.
+                // An incoming VM needs these files only to reboot in place. Without them, a reboot restarts the VM.
                 Err(_) if spec.is_incoming() => None,
                 Err(error) => return Err(error.into()),
             },

@@ -25,7 +25,7 @@ use vmm::reserved_ports;
 use vmm::spec::{Measure, ValidatedSpec};
 use vmm::telemetry;
 
-/// Blocks of a MiB come and go with every large read: glibc gives them back to the kernel each time, and gets them page by page.
+/// Large reads allocate and free 1 MiB buffers, which glibc would return to the kernel and fault in again each time.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -118,7 +118,7 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    // One of them may have to wait for the guest's memory; the others still hear what this monitor is told.
+    // One worker may block on missing guest memory; the others keep serving the control socket.
     let threads = std::thread::available_parallelism().map_or(THREADS_MIN, usize::from);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads.clamp(THREADS_MIN, THREADS_MAX))
@@ -132,7 +132,7 @@ fn main() -> ExitCode {
         }
     };
     let ended = runtime.block_on(run(begun));
-    // Whatever still waits for a server or a client is of no use any more.
+    // Do not wait for tasks that are blocked on a server or a client.
     runtime.shutdown_background();
     match ended {
         Ok(()) => ExitCode::SUCCESS,
@@ -173,13 +173,13 @@ fn print(answer: Result<impl Display, impl Display>) -> ExitCode {
 struct Prepared {
     spec: ValidatedSpec,
     socket: UnixListener,
-    /// Where files are handed over.
+    /// Receives files from `clusterd`.
     files: UnixListener,
-    /// Where a `clusterd` that runs as root provides storage connections.
+    /// Receives storage connections from a `clusterd` that runs as root.
     ports: Option<UnixListener>,
     handles: Handles,
     measures: Vec<Measure>,
-    /// Who started it.
+    /// The user that started this process.
     user: u32,
 }
 
@@ -272,13 +272,13 @@ async fn run(begun: Prepared) -> anyhow::Result<()> {
         }
     }
     monitor.end().await;
-    // The last answers go out; a watcher that keeps its stream does not hold the process.
+    // Let the last replies go out, but do not wait for a watcher that keeps its stream open.
     let _ = tokio::time::timeout(telemetry::GOODBYE_MAX, server).await;
     telemetry.stop();
     Ok(())
 }
 
-/// SIGTERM: the machine is stopped as it would be by request.
+/// Handles a termination signal like a stop request.
 async fn terminated(monitor: &Arc<Monitor>) {
     tracing::info!("received a termination signal; stopping the VM");
     if let Err(error) = monitor.stop(None, false).await {

@@ -23,7 +23,7 @@ pub use self::flash::VariableFlash;
 /// Checksum, number and length: 64 bits each, little-endian. The checksum (XXH3) is of all that follows it.
 const HEAD_BYTES: usize = 24;
 
-/// One of the two things that are remembered.
+/// A separately saved part of the NVRAM.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part {
     /// The flash with the variables of UEFI.
@@ -40,12 +40,12 @@ impl Part {
         }
     }
 
-    /// How much of it there is room for, bytes.
+    /// The part's capacity.
     pub fn bytes_max(self) -> usize {
         self.record_bytes() as usize - HEAD_BYTES
     }
 
-    /// Where its record of that number lies.
+    /// Returns the file offset of the record with this number.
     fn offset(self, number: u64) -> u64 {
         let first = match self {
             Part::Variables => 0,
@@ -55,33 +55,31 @@ impl Part {
     }
 }
 
-/// Why nothing is remembered.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
-    /// The file cannot be read.
     #[error("cannot read the VM's NVRAM: {0}")]
     Disk(#[from] DiskError),
-    /// To begin anew would cost the keys that may be in it.
+    /// Starting with an empty part instead would lose any keys in it.
     #[error(
         "the VM's NVRAM is damaged ({0:?}); revert to a snapshot, restore a backup, or create a new NVRAM: clusterctl vm set NAME --new-nvram"
     )]
     Damaged(Part),
 }
 
-/// A part as it is now.
+/// A part's contents in memory.
 #[derive(Debug, Default)]
 struct CurrentPart {
-    /// Empty until it is known: a destination hears it from QEMU.
+    /// Empty until known. A migration's destination receives them from QEMU.
     content: Vec<u8>,
     changes: u64,
 }
 
-/// A part as the file has it.
+/// A part's contents in the file.
 #[derive(Debug, Default)]
 struct StoredPart {
-    /// The newest whole record; `None` until it was looked for, which a destination may not do before its permit.
+    /// The newest valid record; `None` until it is read, which a destination must not do before it has a permit.
     record: Option<Record>,
-    /// The changes that are in it.
+    /// The change count that the record includes.
     changes: u64,
 }
 
@@ -91,17 +89,17 @@ struct Record {
     content: Bytes,
 }
 
-/// What is found in a record's place.
+/// The contents of one of a part's two record slots.
 enum SlotContents {
     Blank,
     Torn,
     Valid(Record),
 }
 
-/// A machine's NVRAM.
+/// A VM's UEFI variables and TPM state.
 #[derive(Debug)]
 pub struct Nvram {
-    /// `None`: it is gone with this process.
+    /// `None` if the contents are not persistent.
     file: Option<Arc<dyn Disk>>,
     present: Mutex<[CurrentPart; 2]>,
     stored: tokio::sync::Mutex<[StoredPart; 2]>,
@@ -109,7 +107,7 @@ pub struct Nvram {
 }
 
 impl Nvram {
-    /// That of this file, of which nothing is read yet.
+    /// Creates the NVRAM without reading the file.
     pub fn new(file: Option<Arc<dyn Disk>>) -> Nvram {
         Nvram {
             file,
@@ -128,10 +126,7 @@ impl Nvram {
         read(&self.present()[Part::Variables as usize].content)
     }
 
-    /// What was saved last of a part; empty where it never was.
-    ///
-    /// # Errors
-    /// See [`LoadError`].
+    /// Reads a part's last saved contents, which are empty if it was never saved.
     pub async fn load(&self, part: Part) -> Result<Bytes, LoadError> {
         let Some(file) = &self.file else {
             return Ok(Bytes::new());
@@ -143,7 +138,7 @@ impl Nvram {
         Ok(record.content)
     }
 
-    /// A part is so now, with [`Part::bytes_max`] at most; answers whether that is news.
+    /// Replaces a part with at most [`Part::bytes_max`] bytes, and returns whether it changed.
     pub fn set(&self, part: Part, content: &[u8]) -> bool {
         self.change(part, |present| {
             let differs = present != content;
@@ -152,7 +147,7 @@ impl Nvram {
         })
     }
 
-    /// Has a part changed by somebody who answers whether it did.
+    /// Applies `change`, which returns whether it modified the part.
     fn change(&self, part: Part, change: impl FnOnce(&mut Vec<u8>) -> bool) -> bool {
         let present = &mut self.present()[part as usize];
         let changed = change(&mut present.content);
@@ -168,10 +163,7 @@ impl Nvram {
         self.changed.notified().await;
     }
 
-    /// Puts what has changed on stable storage. Whoever gives this up half way leaves it to the next.
-    ///
-    /// # Errors
-    /// See [`DiskError`].
+    /// Writes the changed parts to stable storage. If the future is dropped, the next call completes the work.
     pub async fn save(&self) -> Result<(), DiskError> {
         let Some(file) = &self.file else {
             return Ok(());
@@ -182,7 +174,7 @@ impl Nvram {
                 present if present.changes == stored.changes => continue,
                 present => (present.changes, Bytes::from(present.content.clone())),
             };
-            // Taken out: after a write that was given up, only the file knows what it has.
+            // Take the cached record, so that the file is read again after an interrupted write.
             let mut record = match stored.record.take() {
                 Some(record) => record,
                 None => {
@@ -253,7 +245,7 @@ async fn find(file: &dyn Disk, part: Part, place: u64) -> Result<SlotContents, D
     })
 }
 
-/// The newest whole record: an empty one where none was ever written to its end, and `None` where one was and is whole no more.
+/// Reads the newest valid record. Returns an empty one if no write ever completed, and `None` if the part is damaged.
 async fn newest(file: &dyn Disk, part: Part) -> Result<Option<Record>, DiskError> {
     Ok(
         match (find(file, part, 0).await?, find(file, part, 1).await?) {
@@ -261,7 +253,7 @@ async fn newest(file: &dyn Disk, part: Part) -> Result<Option<Record>, DiskError
                 Some(if even.number > odd.number { even } else { odd })
             }
             (SlotContents::Valid(only), _) | (_, SlotContents::Valid(only)) => Some(only),
-            // The first has the number 1.
+            // The first record has number 1, so slot 0 is blank until the second write.
             (SlotContents::Blank, _) => Some(Record::default()),
             (SlotContents::Torn, _) => None,
         },
@@ -290,7 +282,7 @@ mod tests {
         ))
     }
 
-    /// Each by another life, as on the destinations of moves.
+    /// Saves through a new instance, as a migration's destination does.
     async fn save(file: &Arc<dyn Disk>, part: Part, content: &[u8]) {
         let nvram = Nvram::new(Some(file.clone()));
         nvram.set(part, content);
@@ -302,7 +294,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_torn_record_leaves_the_one_before_and_two_are_never_taken_for_a_new_machine() {
+    async fn only_one_torn_record_is_tolerated() {
         let file = blank();
         let tear = |number| file.write(Part::Tpm.offset(number) + HEAD_BYTES as u64, "?".into());
         assert_eq!(load(&file, Part::Tpm).await.unwrap(), "");
@@ -312,7 +304,7 @@ mod tests {
         assert_eq!(load(&file, Part::Tpm).await.unwrap(), "two");
         tear(2).await.unwrap();
         assert_eq!(load(&file, Part::Tpm).await.unwrap(), "one");
-        // The next goes over the torn one, and not over the only one that is whole.
+        // The next write replaces the torn record, not the only valid one.
         save(&file, Part::Tpm, b"three").await;
         assert_eq!(load(&file, Part::Tpm).await.unwrap(), "three");
         tear(2).await.unwrap();
@@ -323,7 +315,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_destination_saves_no_variables_before_it_has_all_of_them() {
+    async fn partial_variables_are_not_saved() {
         let file = blank();
         save(&file, Part::Variables, b"abcd").await;
         let nvram = Arc::new(Nvram::new(Some(file.clone())));

@@ -21,7 +21,7 @@ use tokio::io::Interest;
 use tokio::net::UnixStream;
 use tokio_stream::StreamExt;
 
-/// Files that nobody has spoken of yet: a storage move hands over every snapshot file of every disk.
+/// The limit for unused files. A storage migration passes every snapshot file of every disk.
 const WAITING_MAX: usize = 32 * cluster_model::storage::snapshots::SNAPSHOTS_MAX;
 
 /// The prefix of the names of descriptors that are not files. No file name has a colon.
@@ -46,10 +46,7 @@ pub struct PassedFiles {
 }
 
 impl PassedFiles {
-    /// Takes what comes on `listener`, from these users alone, for as long as this process lives.
-    ///
-    /// # Errors
-    /// When the runtime does not take the socket.
+    /// Starts a task that receives files on `listener`, only from `users`.
     pub fn receive(
         &self,
         listener: std::os::unix::net::UnixListener,
@@ -60,7 +57,7 @@ impl PassedFiles {
         tokio::spawn(async move {
             let mut connections = std::pin::pin!(proto::unix::only_from(connections, users));
             while let Some(connection) = connections.next().await {
-                // The connection ends when the file is here: whoever sent it waits for that.
+                // Closing the connection tells the sender that the file has arrived.
                 let taken = async {
                     let connection = connection?;
                     match take(&connection).await? {
@@ -79,7 +76,7 @@ impl PassedFiles {
         Ok(())
     }
 
-    /// Keeps a file until somebody speaks of it.
+    /// Keeps a file until a call refers to it.
     pub fn add(&self, file: (String, LocalFile)) {
         let mut waiting = self.waiting.locked();
         waiting.retain(|(name, _)| *name != file.0);
@@ -100,7 +97,7 @@ impl PassedFiles {
         std::mem::take(&mut self.descriptors.locked())
     }
 
-    /// The file of that name, if it has come.
+    /// Removes and returns the file with this name.
     pub fn take(&self, name: &str) -> Option<LocalFile> {
         let mut waiting = self.waiting.locked();
         let at = waiting.iter().position(|(known, _)| known == name)?;
@@ -108,7 +105,7 @@ impl PassedFiles {
     }
 }
 
-/// Reads into `bytes`; answers how many came, and the descriptor that came beside them.
+/// Reads into `bytes`, and returns the length and any attached descriptor.
 pub(crate) async fn receive(
     connection: &UnixStream,
     bytes: &mut [u8],

@@ -11,16 +11,12 @@ use crate::qemu_process::{StartError, open_vhost, tap_mode};
 use crate::spec::{MachineNic, ValidatedSpec};
 use crate::tap::{PluggedTap, TapError};
 
-/// Why a tap did not reach the monitor.
 #[derive(Debug, thiserror::Error)]
 pub enum PassError {
-    /// It cannot be created.
     #[error(transparent)]
     Tap(#[from] TapError),
-    /// It does not suit the NIC.
     #[error(transparent)]
     Unsuitable(#[from] StartError),
-    /// The monitor does not take it.
     #[error("cannot pass the tap to the monitor: {0}")]
     Send(#[from] io::Error),
 }
@@ -30,9 +26,6 @@ fn name(kind: &str, nic: &MachineNic, queue: usize) -> String {
 }
 
 /// Creates the tap of `nic` for the VM of `spec`, and passes it to the monitor that listens on `control`.
-///
-/// # Errors
-/// See [`PassError`].
 pub fn pass(spec: &ValidatedSpec, control: &Path, nic: &MachineNic) -> Result<(), PassError> {
     let mode = tap_mode(spec.file(), nic);
     let tap = PluggedTap::open_with(&nic.tap, &nic.bridge, nic.vlan, mode)?;

@@ -67,14 +67,14 @@ use crate::spec::Measure;
 use crate::usage::usage;
 use crate::{clock, confine};
 
-/// How often a shutdown request is repeated: a guest that is still booting misses it.
+/// The interval between shutdown requests: a guest that is still booting misses one.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(15);
-/// How long a QEMU that was to send its machine may take until that can be let go again.
+/// The longest wait for QEMU to end an outgoing migration, after which the guest can resume.
 const SETTLED_MAX: Duration = Duration::from_secs(10);
-/// Viewers of a screen at once: each costs QEMU a few MiB.
+/// Concurrent viewers of the screen: each costs QEMU a few MiB.
 const VIEWERS_MAX: usize = 8;
 
-/// A machine on QEMU, as its monitor sees it.
+/// The monitor's `Hypervisor` for a QEMU VM.
 #[derive(Debug)]
 struct QemuDriver {
     guest: Arc<QemuGuest>,
@@ -92,7 +92,7 @@ struct QemuDriver {
     certificate: Option<Certificate>,
     console: Arc<Console>,
     viewers: Arc<Semaphore>,
-    /// Other handles of disks that come along.
+    /// Second handles of the disks that an incoming storage migration fills.
     copies: Mutex<Vec<Arc<dyn Disk>>>,
     /// The guest's memory, in the engine's terms.
     regions: Vec<Region>,
@@ -219,7 +219,7 @@ impl Hypervisor for QemuDriver {
             seat.map_err(|_| format!("the screen already has {VIEWERS_MAX} viewers; close one"))?;
         let name = format!("viewer{}", clock::monotonic_ns());
         let server = consoles::on_runtime(self.guest.connect(&name).await?)?;
-        // Who comes here has shown a token to `clusterd`.
+        // `clusterd` has already authenticated the viewer.
         let client = json!({ "protocol": "vnc", "fdname": name, "skipauth": true });
         self.guest.call("add_client", client).await?;
         let gate_open = self.guest.requests.watch();
@@ -271,7 +271,7 @@ impl Hypervisor for QemuDriver {
 
     async fn drain(&self, timeout: Duration) -> Result<(), DrainError> {
         match tokio::time::timeout(timeout, self.nvram.save()).await {
-            // What a full volume refuses goes along in the stream.
+            // NVRAM contents that a full volume refuses still migrate in QEMU's stream.
             Ok(Ok(()) | Err(DiskError::GivenBack)) => {}
             Ok(Err(error)) => return Err(error.into()),
             Err(_) => return Err(DrainError::TimedOut(timeout)),
@@ -282,7 +282,7 @@ impl Hypervisor for QemuDriver {
             .await
     }
 
-    /// All else is in QEMU's own stream.
+    /// Saves the state that QEMU's own stream lacks.
     fn save(&self) -> Result<Vec<u8>, HostError> {
         let guest = &self.guest;
         let health = *guest.health();
@@ -334,7 +334,7 @@ impl Hypervisor for QemuDriver {
     }
 
     fn reset(&self) -> Result<(), HostError> {
-        // QEMU completes what the guest had asked of its disks first. Those of a frozen machine are held all the same.
+        // QEMU completes the guest's disk requests before it resets. A frozen VM's disks stay blocked regardless.
         if !self.current_disks().iter().any(|disk| disk.is_held()) {
             self.guest.requests.allow();
         }
@@ -351,7 +351,7 @@ impl Hypervisor for QemuDriver {
         IncomingMemory::Stream(Arc::new(self.incoming_stream()))
     }
 
-    /// QEMU slows its guest down by itself, as far as it was allowed to when it began.
+    /// Does nothing: QEMU throttles the guest itself, up to the limit set at the start of the migration.
     fn slow_down(&self, _: u8) {}
 
     async fn announce(&self) {

@@ -44,35 +44,29 @@ use crate::disk_server::socket_pair;
 use crate::spec::ValidatedSpec;
 use crate::tap::PluggedTap;
 
-/// Where swtpm has its state, in its own root: a folder that AppArmor's profile for it allows.
+/// swtpm's state file in its private root, in a directory that its AppArmor profile allows.
 const TPM_STATE: &str = "/tmp/tpm";
 
 const VHOST_NET: &str = "/dev/vhost-net";
 
-/// Why there is no QEMU.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The host lacks something.
     #[error(transparent)]
     NotInstalled(#[from] NotInstalled),
-    /// The host has no processes or descriptors left.
     #[error("cannot start QEMU: {0}")]
     Host(#[from] io::Error),
-    /// It was written by an older `clusterd`.
+    /// An older `clusterd` wrote the machine file.
     #[error(
         "the machine file does not specify a QEMU: install `clusterd` and `vmm` from the same release"
     )]
     NotNamed,
-    /// The bridge would drop the guest's largest frames.
+    /// The bridge would drop the largest frames of the guest.
     #[error(
         "the VM's NIC has MTU {needed}, but bridge {bridge} has MTU {found}: raise it on the uplink, then run `ip link set {bridge} mtu {needed}`"
     )]
     Mtu {
-        /// The bridge.
         bridge: String,
-        /// The NIC's MTU.
         needed: u16,
-        /// The bridge's MTU.
         found: u16,
     },
 }
@@ -106,35 +100,30 @@ pub(crate) fn open_vhost(
     }
 }
 
-/// A QEMU that waits to be let go, and our ends of its connections.
+/// A confined QEMU that has not executed yet, and the monitor's ends of its connections.
 #[derive(Debug)]
 pub struct PreparedQemu {
-    /// It.
     pub process: Process,
-    /// Where it is let go, and says what goes wrong.
+    /// Releases the child, and then carries its error output.
     pub waiting: ConfinedChild,
-    /// All that its guest can tell of how it was started: a machine goes on only where that is the same. Pluggable
-    /// devices are not included.
+    /// The guest-visible options, which must be equal on a migration's destination. Excludes pluggable devices.
     pub hardware: Vec<String>,
-    /// Its monitor.
     pub qmp: UnixStream,
-    /// Its serial port.
     pub serial: UnixStream,
-    /// The port of its guest's agent.
+    /// The guest agent's port.
     pub agent: UnixStream,
-    /// Where it asks for each disk, by the disk's number.
+    /// Each disk's number and NBD connection.
     pub disks: Vec<(usize, UnixStream)>,
-    /// And for each CD.
+    /// Each CD's NBD connection.
     pub cdroms: Vec<UnixStream>,
-    /// And for the variables of UEFI.
+    /// The NBD connection for the UEFI variables.
     pub variables: Option<UnixStream>,
-    /// Where it will find the firmware's code.
+    /// The file from which QEMU will read the firmware's code.
     pub code: File,
-    /// The host's UEFI, where the machine has no other.
+    /// The host's UEFI firmware, unless the VM has its own image.
     pub flash: Option<Flash>,
-    /// Its TPM.
     pub tpm: Option<PreparedTpm>,
-    /// Its network interfaces, which it has too.
+    /// The taps, which QEMU has also inherited.
     pub taps: Vec<PluggedTap>,
     /// For outgoing migrations with several connections; `None` unless QEMU is fully isolated.
     pub listener: Option<MigrationListener>,
@@ -144,20 +133,20 @@ pub struct PreparedQemu {
     pub has_user_faults: bool,
 }
 
-/// A swtpm that waits to be let go.
+/// A confined swtpm that has not executed yet.
 #[derive(Debug)]
 pub struct PreparedTpm {
-    /// Where it is let go, and says what goes wrong.
+    /// Releases the child, and then carries its error output.
     pub waiting: ConfinedChild,
-    /// All that it remembers.
+    /// swtpm's state file.
     pub state: File,
-    /// Its control channel.
+    /// The control channel to swtpm.
     pub swtpm: UnixStream,
-    /// What QEMU takes for that.
+    /// The connection that QEMU uses as swtpm's control channel.
     pub qemu: UnixStream,
 }
 
-/// What is kept open for the next child until it has it.
+/// Descriptors that stay open until the next child has inherited them.
 #[derive(Default)]
 struct InheritedFds(Vec<OwnedFd>);
 
@@ -170,17 +159,14 @@ impl InheritedFds {
         Ok(number)
     }
 
-    /// A connection: our end, and the number of the other.
+    /// Creates a connection, and returns this end and the child's descriptor number.
     fn pair(&mut self) -> io::Result<(UnixStream, RawFd)> {
         let (near, far) = UnixStream::pair()?;
         Ok((near, self.lend(far)?))
     }
 }
 
-/// Starts QEMU for a machine that boots from its disk. `folder` is the monitor's own.
-///
-/// # Errors
-/// See [`StartError`].
+/// Starts QEMU if the VM boots from disk. `folder` is the monitor's directory.
 pub fn prepare(
     spec: &ValidatedSpec,
     folder: &Path,
@@ -219,7 +205,7 @@ impl Starter<'_> {
         let flash = (is_uefi && self.qemu.firmware.is_none())
             .then(|| firmware::load(pc))
             .transpose()?;
-        // Before anything is lent to QEMU: swtpm would inherit it too.
+        // Start swtpm first, or it would inherit QEMU's descriptors too.
         let (tpm, far_tpm) = pc.tpm.then(|| self.start_tpm()).transpose()?.unzip();
         let mut lent = InheritedFds::default();
         let (qmp, serial, agent) = (lent.pair()?, lent.pair()?, lent.pair()?);
@@ -312,7 +298,7 @@ impl Starter<'_> {
         })
     }
 
-    /// Answers QEMU's end of its control channel too.
+    /// Starts swtpm, and also returns QEMU's end of the control channel.
     fn start_tpm(&self) -> Result<(PreparedTpm, UnixStream), StartError> {
         let mut lent = InheritedFds::default();
         let nameless = self.in_memory(c"tpm", &[])?;
@@ -324,7 +310,7 @@ impl Starter<'_> {
             ..self.launch(installed::swtpm()?, arguments)
         };
         let (_, mut waiting) = launch.spawn("swtpm")?;
-        // Newer ones follow no link to their state: it has a name wherever they have a root to keep it in.
+        // Newer versions of swtpm do not follow a link to their state, so use a named file if there is a private root.
         let named =
             process::last_child_path(&format!("root{TPM_STATE}")).filter(|_| waiting.has_root());
         let (state, path) =
@@ -358,7 +344,7 @@ impl Starter<'_> {
         }
     }
 
-    /// The disk that cloud-init looks for.
+    /// Builds the cloud-init seed disk.
     fn seed(&self) -> io::Result<Option<File>> {
         let (file, Some(config)) = (self.spec.file(), &self.pc.cloud_init) else {
             return Ok(None);
@@ -367,7 +353,7 @@ impl Starter<'_> {
         self.in_memory(c"cloud-init", &disk).map(Some)
     }
 
-    /// A file of the machine's user that is gone with its descriptors.
+    /// Creates an anonymous file that the VM's user owns.
     fn in_memory(&self, name: &CStr, content: &[u8]) -> io::Result<File> {
         let mut file = File::from(memfd_create(name, MFdFlags::MFD_CLOEXEC)?);
         file.write_all(content)?;

@@ -20,21 +20,15 @@ use tokio_stream::wrappers::UnixListenerStream;
 
 use crate::passed_files;
 
-/// How long to wait for `clusterd`. Leaves part of the dialer's timeout for connecting from an ordinary port.
+/// The longest wait for `clusterd`. Leaves part of the dialer's timeout for connecting from an ordinary port.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Creates the socket next to the control socket. Must be called before confinement.
-///
-/// # Errors
-/// If the socket cannot be created.
 pub fn bind(control: &Path) -> io::Result<UnixListener> {
     proto::unix::bind(&control.with_extension("ports"))
 }
 
 /// Makes this process request its storage connections on `listener`.
-///
-/// # Errors
-/// If the socket cannot be registered with the runtime.
 pub fn install(listener: UnixListener) -> io::Result<()> {
     reserved::set_provider(Daemon {
         channels: Mutex::new(proto::unix::accept_on(listener)?),

@@ -19,7 +19,7 @@ struct Mapped(MmapRegion<()>);
 
 impl Words for Mapped {
     fn set(&self, word: u64, value: u64) {
-        // Every word lies in the file: it was made for as many vCPUs.
+        // This cannot fail, because the file is sized for all vCPUs.
         if let Ok(place) = self.0.get_atomic_ref::<AtomicU64>(word as usize * 8) {
             place.store(value, Ordering::Release);
         }
@@ -32,10 +32,7 @@ fn map(file: File, bytes: u64) -> io::Result<Box<dyn Words>> {
     Ok(Box::new(Mapped(region)))
 }
 
-/// Makes the file for a monitor that listens on `control`, if a test asks for it.
-///
-/// # Errors
-/// See [`RunLogError`].
+/// Creates the run log next to `control`, if a test requests it.
 pub fn asked(control: &Path, vm: VmId, vcpus: u32) -> Result<Option<Arc<RunLog>>, RunLogError> {
     RunLog::asked(control, vm, vcpus, map)
 }
@@ -49,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_mapped_is_what_is_read() {
+    fn mapped_records_can_be_read_back() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("ctl.runs");
         let log = RunLog::create(&path, VmId(7), 1, map).unwrap();

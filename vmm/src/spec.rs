@@ -27,33 +27,20 @@ const TICKET_BYTES: usize = size_of::<Ticket>();
 /// The most addresses that a memory stream is accepted on.
 const LISTEN_MAX: usize = 8;
 
-/// Why a machine file is not one.
 #[derive(Debug, thiserror::Error)]
 pub enum SpecError {
-    /// It cannot be read.
     #[error("cannot read the machine file {}: {source}", path.display())]
     Read {
-        /// Where.
         path: PathBuf,
-        /// Why.
         source: std::io::Error,
     },
-    /// It is none that can be read here.
     #[error("the machine file {} is {source}", path.display())]
     Unreadable {
-        /// Where.
         path: PathBuf,
-        /// What is wrong, and where in it.
         source: ReadMachineFileError,
     },
-    /// A value is out of its range.
     #[error("invalid `{field}` in the machine file: {problem}")]
-    Field {
-        /// Which.
-        field: String,
-        /// What is wrong, and what would be right.
-        problem: String,
-    },
+    Field { field: String, problem: String },
 }
 
 fn field(field: impl Into<String>, problem: impl Into<String>) -> SpecError {
@@ -66,11 +53,8 @@ fn field(field: impl Into<String>, problem: impl Into<String>) -> SpecError {
 /// A snapshot of a disk.
 #[derive(Clone, Debug)]
 pub struct SnapshotSpec {
-    /// Which.
     pub id: SnapshotId,
-    /// What it keeps.
     pub keeps: Keeps,
-    /// Its file.
     pub disk: DiskSpec,
 }
 
@@ -86,9 +70,6 @@ pub struct ValidatedSpec {
 
 impl ValidatedSpec {
     /// Reads and checks a file.
-    ///
-    /// # Errors
-    /// See [`SpecError`].
     pub fn read(path: &Path) -> Result<ValidatedSpec, SpecError> {
         use std::io::Read;
         let error = |source| SpecError::Read {
@@ -108,9 +89,6 @@ impl ValidatedSpec {
     }
 
     /// Checks a file's contents.
-    ///
-    /// # Errors
-    /// See [`SpecError`].
     pub fn new(file: MachineFile) -> Result<ValidatedSpec, SpecError> {
         if file.token == Token::NONE || file.token.0 >= Token::LIMIT {
             return Err(field(
@@ -165,29 +143,25 @@ impl ValidatedSpec {
         })
     }
 
-    /// The file's contents.
     pub fn file(&self) -> &MachineFile {
         &self.file
     }
 
-    /// What to open for each disk.
+    /// Returns the parameters for opening each disk.
     pub fn disks(&self) -> &[DiskSpec] {
         &self.disks
     }
 
-    /// The files that it only reads, as it begins.
+    /// Returns the read-only files that the VM needs at startup.
     pub fn images(&self) -> impl Iterator<Item = &MachineImage> {
         let qemu = self.file.qemu.iter();
         let own = qemu.flat_map(|qemu| qemu.firmware.iter().chain(&qemu.memory));
         own.chain(&self.file.wishes.cdroms)
     }
 
-    /// What to open for such a file.
-    ///
-    /// # Errors
-    /// See [`SpecError`].
+    /// Returns the parameters for opening an image.
     pub fn image(&self, image: &MachineImage) -> Result<DiskSpec, SpecError> {
-        // What is only read needs no fence.
+        // A read-only file needs no fencing.
         let reader = MachineFile {
             token: image.token,
             on_isolation: OnIsolation::Freeze,
@@ -197,7 +171,7 @@ impl ValidatedSpec {
         check_disk(&reader, 0, &image.file)
     }
 
-    /// What to open for a disk that is added or moved later, and is under `token`.
+    /// Returns the parameters for opening a hot-added or moved disk under `token`.
     pub(crate) fn later_disk(
         &self,
         disk: &MachineDisk,
@@ -246,7 +220,7 @@ impl ValidatedSpec {
         }
     }
 
-    /// Whether it is the destination of a migration.
+    /// Returns whether this monitor is a migration's destination.
     pub fn is_incoming(&self) -> bool {
         self.file.incoming.is_some()
     }

@@ -32,14 +32,14 @@ const TAP_ADDRESS: [u8; 6] = [0xfe, 0xff, 0xff, 0xff, 0xff, 0xff];
 /// The largest MTU that the tun driver accepts for a tap.
 const MTU_MAX: libc::c_int = 65_521;
 
-/// A tap that is plugged in, its link down.
+/// A tap that is attached to its bridge. Its link is initially down.
 #[derive(Debug)]
 pub struct PluggedTap {
     name: String,
     file: File,
     more_queues: Vec<File>,
     mtu: u16,
-    /// Why its NIC has no vhost-net although it could use it.
+    /// The reason that vhost-net is unavailable, if the NIC could use it.
     pub(crate) vhost_error: Option<String>,
 }
 
@@ -74,19 +74,16 @@ impl TapMode {
 #[derive(Debug)]
 pub struct Tap {
     file: AsyncFd<File>,
-    /// Whether it is an interface, with a link to set.
+    /// False for a test's stand-in, which has no carrier.
     has_link: bool,
 }
 
-/// Why a tap cannot be had.
 #[derive(Debug, thiserror::Error)]
 pub enum TapError {
-    /// Not a name.
     #[error(
         "{0:?} is not a valid network interface name: use 1 to {NAME_BYTES_MAX} letters, digits, dots or dashes"
     )]
     Name(String),
-    /// The bridge does not take it.
     #[error(
         "cannot attach {name} to the bridge {bridge}: {source}; {}",
         if source.kind() == io::ErrorKind::PermissionDenied {
@@ -98,52 +95,35 @@ pub enum TapError {
         }
     )]
     Bridge {
-        /// The tap.
         name: String,
-        /// The bridge.
         bridge: String,
-        /// Why not.
         source: io::Error,
     },
-    /// It would not be in its VLAN.
     #[error("cannot put {name} into VLAN {vlan}: {source}")]
     Vlan {
-        /// The tap.
         name: String,
-        /// The VLAN.
         vlan: u16,
-        /// Why not.
         source: VlanError,
     },
-    /// The host refused.
     #[error("cannot {doing} {name}: {source}; this needs CAP_NET_ADMIN and the tun module")]
     Refused {
-        /// What was tried.
         doing: &'static str,
-        /// On which interface.
         name: String,
-        /// Why not.
         source: io::Error,
     },
 }
 
 impl PluggedTap {
-    /// Opens the tap `name`, makes it where it is missing and plugs it into `bridge`, its link down. A tap made here
-    /// is gone when it is closed. Takes CAP_NET_ADMIN; what is done with the tap later does not.
+    /// Opens or creates the tap `name`, and attaches it to `bridge` with its link down. A created tap disappears when
+    /// it is closed. Requires CAP_NET_ADMIN, but later operations do not.
     ///
-    /// With a `vlan` the tap is an access port of it: the guest's frames bear no tag, and it
-    /// neither hears nor reaches any other VLAN of the bridge.
-    ///
-    /// # Errors
-    /// See [`TapError`]; a bridge that does not keep VLANs apart is refused.
+    /// With a `vlan`, the tap is an access port: the guest's frames are untagged, and it is isolated from other VLANs.
+    /// This fails on a bridge without VLAN filtering.
     pub fn open(name: &str, bridge: &str, vlan: Option<u16>) -> Result<Self, TapError> {
         Self::open_with(name, bridge, vlan, TapMode::PLAIN)
     }
 
     /// Like [`open`](Self::open), with optional features.
-    ///
-    /// # Errors
-    /// See [`open`](Self::open).
     pub fn open_with(
         name: &str,
         bridge: &str,
@@ -183,8 +163,8 @@ impl PluggedTap {
                 source,
             })?;
         }
-        // The interface is up for good, its carrier comes and goes: a bridge looks at both, and only the first
-        // takes a privilege.
+        // The interface stays up, and only its carrier changes. A bridge checks both, and the carrier needs no
+        // privilege.
         take_up(&control, name).map_err(|source| refused("bring up", source))?;
         Ok(PluggedTap {
             name: name.into(),
@@ -212,7 +192,7 @@ impl PluggedTap {
         self.mtu
     }
 
-    /// It, for a process that is to have it too.
+    /// The descriptor of the first queue.
     pub fn file(&self) -> &File {
         &self.file
     }
@@ -223,19 +203,13 @@ impl PluggedTap {
     }
 
     /// Sets the link up or down.
-    ///
-    /// # Errors
-    /// What the host says.
     pub fn set_link(&self, up: bool) -> io::Result<()> {
         set_carrier(&self.file, up)
     }
 }
 
 impl Tap {
-    /// Puts a tap to use. Called on a tokio runtime.
-    ///
-    /// # Errors
-    /// [`TapError::Refused`] when it cannot be waited for.
+    /// Registers a tap with the current tokio runtime.
     pub fn new(plugged: PluggedTap) -> Result<Self, TapError> {
         let tap = Self::from_file(plugged.file).map_err(|source| TapError::Refused {
             doing: "poll",
@@ -249,9 +223,6 @@ impl Tap {
     }
 
     /// Sets the link up or down.
-    ///
-    /// # Errors
-    /// What the host says.
     pub fn set_link(&self, up: bool) -> io::Result<()> {
         if self.has_link {
             set_carrier(self.file.get_ref(), up)
@@ -260,10 +231,7 @@ impl Tap {
         }
     }
 
-    /// A tap, or anything else that carries one frame a read and write, already open and not blocking.
-    ///
-    /// # Errors
-    /// When it cannot be waited for.
+    /// Wraps any non-blocking file that transfers one frame per read or write.
     pub fn from_file(file: File) -> io::Result<Self> {
         Ok(Self {
             file: watch_file(file)?,
@@ -272,9 +240,6 @@ impl Tap {
     }
 
     /// Waits until a frame may be there.
-    ///
-    /// # Errors
-    /// When the runtime is gone.
     pub async fn readable(&self) -> io::Result<()> {
         // Left ready: only a read that finds nothing clears it.
         self.file
@@ -283,22 +248,15 @@ impl Tap {
             .map(|mut ready| ready.retain_ready())
     }
 
-    /// Reads one frame if there is one.
-    ///
-    /// # Errors
-    /// `WouldBlock` where there is none, and whatever the host says.
+    /// Reads one frame, or fails with `WouldBlock`.
     pub fn try_read(&self, frame: &mut [u8]) -> io::Result<usize> {
         self.file
             .try_io(Interest::READABLE, |mut file| file.read(frame))
     }
 
     /// Writes one frame.
-    ///
-    /// # Errors
-    /// What the host says.
     pub async fn write(&self, frame: &[u8]) -> io::Result<()> {
-        // Tried before it is waited for: a tap whose link was down when it was first looked at is writable
-        // once the link is up, and need not say so.
+        // Try before waiting: a tap that was registered with its link down may not signal that it has become writable.
         match self.file.get_ref().write(frame) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
             other => return other.map(|_| ()),
@@ -383,7 +341,7 @@ fn plug(control: &OwnedFd, mut port: libc::ifreq, bridge: &str) -> io::Result<()
     // SAFETY: SIOCGIFINDEX has filled this member.
     interface.ifr_ifru.ifru_ifindex = unsafe { port.ifr_ifru.ifru_ifindex };
     match ioctl(control, SIOCBRADDIF, &mut interface) {
-        // It is plugged in already.
+        // The tap is already attached.
         Err(error) if error.raw_os_error() == Some(libc::EBUSY) => Ok(()),
         other => other,
     }
@@ -398,7 +356,7 @@ fn take_up(control: &OwnedFd, name: &str) -> io::Result<()> {
     ioctl(control, libc::SIOCSIFFLAGS as libc::c_ulong, &mut interface)
 }
 
-/// Plugs the cable in or out (linux/if_tun.h, since Linux 5.0); asks for nothing but the open tap.
+/// Sets the carrier (linux/if_tun.h, since Linux 5.0), which needs no privilege.
 fn set_carrier(tap: &File, on: bool) -> io::Result<()> {
     let on = libc::c_int::from(on);
     // SAFETY: the descriptor is open, and TUNSETCARRIER reads one integer.

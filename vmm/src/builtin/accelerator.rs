@@ -18,58 +18,46 @@ use crate::builtin::kvm::{cpuid, exits, vm};
 use crate::builtin::memory::Backing;
 use crate::builtin::usermode;
 
-/// What a monitor opens before it gives up the right to.
+/// The means of executing a guest, opened before the monitor is confined.
 #[derive(Debug)]
 pub enum Accelerator {
-    /// KVM, open.
     Kvm(Kvm),
-    /// Nothing: the guest runs in user mode, or this process executes no guest.
+    /// The guest runs in user mode, or this process executes no guest.
     UserMode,
 }
 
-/// Why there is no virtual machine.
 #[derive(Debug, thiserror::Error)]
 pub enum MakeVmError {
-    /// KVM refused.
     #[error(transparent)]
     Kvm(#[from] KvmError),
-    /// The guest's memory cannot lie where its program expects it.
     #[error("cannot map the guest's memory for user mode: {0}")]
     Map(#[from] io::Error),
 }
 
-/// A virtual machine: memory, interrupts, clock.
+/// A VM's memory, interrupts and clock.
 #[derive(Debug)]
 pub enum Vm {
-    /// KVM's.
     Kvm(vm::Vm),
-    /// Of this process.
     UserMode(usermode::Vm),
 }
 
-/// One of its processors.
+/// A virtual CPU.
 #[derive(Debug)]
 pub enum Vcpu {
-    /// KVM's.
     Kvm(VcpuFd),
     /// A thread of this process.
     UserMode(usermode::Vcpu),
 }
 
-/// A thread's right to be kicked out of its guest, while it runs one vCPU.
+/// Lets other threads kick this thread out of the guest while it runs a vCPU.
 #[derive(Debug)]
 pub enum Registration {
-    /// Out of KVM_RUN.
     Kvm(kick::Registration),
-    /// Out of the guest's code.
     UserMode(usermode::Registration),
 }
 
 impl Accelerator {
     /// Opens KVM, unless guests are to run without it (`BATON_USER_MODE`).
-    ///
-    /// # Errors
-    /// When /dev/kvm is not there or this user may not open it.
     pub fn open() -> Result<Accelerator, KvmError> {
         if host_util::guests::in_user_mode() {
             return Ok(Accelerator::UserMode);
@@ -77,10 +65,7 @@ impl Accelerator {
         Ok(Accelerator::Kvm(vm::open()?))
     }
 
-    /// What guests of this host can be told that their processor can do; unknown in user mode.
-    ///
-    /// # Errors
-    /// When KVM does not say.
+    /// Returns the CPU features that this host can offer; unknown in user mode.
     pub fn cpu_features(&self) -> Result<CpuFeatures, KvmError> {
         match self {
             Accelerator::Kvm(kvm) => cpuid::features(kvm).map_err(kvm_error("CPUID")),
@@ -88,19 +73,16 @@ impl Accelerator {
         }
     }
 
-    /// What the memory of its guests has to be.
+    /// Returns the kind of guest memory that this accelerator needs.
     pub fn backing(&self) -> Backing {
         match self {
             Accelerator::Kvm(_) => Backing::Own,
-            // The guest's own view of it is a second one.
+            // The guest uses a second mapping.
             Accelerator::UserMode => Backing::Shared,
         }
     }
 
-    /// Makes a virtual machine with `memory`.
-    ///
-    /// # Errors
-    /// See [`MakeVmError`].
+    /// Creates a VM with `memory`.
     pub fn make_vm(self, memory: GuestMemory) -> Result<Vm, MakeVmError> {
         Ok(match self {
             Accelerator::Kvm(kvm) => Vm::Kvm(vm::Vm::new(kvm, memory)?),
@@ -113,7 +95,6 @@ impl Accelerator {
 }
 
 impl Vm {
-    /// The guest's memory.
     pub fn memory(&self) -> &GuestMemory {
         match self {
             Vm::Kvm(vm) => vm.memory(),
@@ -121,10 +102,7 @@ impl Vm {
         }
     }
 
-    /// What saving and restoring its vCPUs needs to know of this host.
-    ///
-    /// # Errors
-    /// When KVM does not say.
+    /// Returns the host properties needed to save and restore vCPUs.
     pub fn host_cpu(&self) -> Result<HostCpu, KvmError> {
         match self {
             Vm::Kvm(vm) => vm.host_cpu(),
@@ -132,10 +110,8 @@ impl Vm {
         }
     }
 
-    /// Makes vCPU `index` of `count`, whose guest is told of no more than `allowed`; in user mode it sees the host's.
-    ///
-    /// # Errors
-    /// When KVM refuses.
+    /// Creates vCPU `index` of `count` with at most the `allowed` features. In user mode, the guest sees the host's
+    /// features.
     pub fn create_vcpu(
         &self,
         index: u32,
@@ -149,9 +125,6 @@ impl Vm {
     }
 
     /// Begins or ends dirty logging.
-    ///
-    /// # Errors
-    /// When KVM refuses.
     pub fn log_dirty_pages(&self, on: bool) -> Result<(), KvmError> {
         match self {
             Vm::Kvm(vm) => vm.log_dirty_pages(on),
@@ -162,10 +135,7 @@ impl Vm {
         }
     }
 
-    /// The pages of a slot of `bytes` that the guest wrote, a bit each.
-    ///
-    /// # Errors
-    /// When KVM does not say.
+    /// Returns the bitmap of pages that the guest wrote in a slot of size `bytes`.
     pub fn dirty_pages(&self, slot: u32, bytes: u64) -> Result<Vec<u64>, KvmError> {
         match self {
             Vm::Kvm(vm) => vm.dirty_pages(slot, bytes),
@@ -173,10 +143,7 @@ impl Vm {
         }
     }
 
-    /// Clears those of a slot's `pages` from `first_page` on that are set in `bits`, which has a bit for each.
-    ///
-    /// # Errors
-    /// When KVM refuses.
+    /// Clears the dirty pages that are set in `bits`, which covers `pages` pages from `first_page`.
     pub fn clear_dirty_pages(
         &self,
         slot: u32,
@@ -210,9 +177,6 @@ impl Vm {
     }
 
     /// The guest's clock as KVM counts it (kvmclock), nanoseconds; 0 without KVM.
-    ///
-    /// # Errors
-    /// When KVM does not say.
     pub fn clock_ns(&self) -> Result<u64, KvmError> {
         match self {
             Vm::Kvm(vm) => vm.clock_ns(),
@@ -220,10 +184,7 @@ impl Vm {
         }
     }
 
-    /// Interrupt and timer chips and clock; with the vCPUs stopped.
-    ///
-    /// # Errors
-    /// When KVM does not say.
+    /// Saves the interrupt and timer chips and the clock. The vCPUs must be paused.
     pub fn save(&self) -> Result<VmState, KvmError> {
         match self {
             Vm::Kvm(vm) => vm.save(),
@@ -231,10 +192,7 @@ impl Vm {
         }
     }
 
-    /// Puts back what [`Vm::save`] said. The clock is put `elapsed_ns` later.
-    ///
-    /// # Errors
-    /// When the state is not one of such a VM, or KVM refuses it.
+    /// Restores the state from [`Vm::save`], and advances the clock by `elapsed_ns`.
     pub fn restore(&self, state: &VmState, elapsed_ns: u64) -> Result<(), RestoreVmError> {
         match self {
             Vm::Kvm(vm) => vm.restore(state, elapsed_ns),
@@ -242,10 +200,7 @@ impl Vm {
         }
     }
 
-    /// Puts the chips back to what [`Vm::save`] said of them; the clock goes on.
-    ///
-    /// # Errors
-    /// As [`Vm::restore`].
+    /// Restores the chips to `fresh`, and leaves the clock running.
     pub fn reset(&self, fresh: &VmState) -> Result<(), RestoreVmError> {
         match self {
             Vm::Kvm(vm) => vm.reset(fresh),
@@ -255,10 +210,7 @@ impl Vm {
 }
 
 impl Vcpu {
-    /// Registers the calling thread, which is to run it from now on.
-    ///
-    /// # Errors
-    /// When the host refuses what user mode needs.
+    /// Registers the calling thread as the one that runs this vCPU.
     pub fn register(&mut self) -> io::Result<Registration> {
         Ok(match self {
             Vcpu::Kvm(vcpu) => Registration::Kvm(kick::Registration::of_this_thread(vcpu)),
@@ -266,10 +218,7 @@ impl Vcpu {
         })
     }
 
-    /// Puts it at its start, if it has one.
-    ///
-    /// # Errors
-    /// When KVM refuses, or there is none and the guest needs it.
+    /// Sets the initial registers, if this vCPU runs at boot.
     pub fn enter(&mut self, index: u64, start: &Start) -> Result<(), BootError> {
         match self {
             Vcpu::Kvm(vcpu) => start::enter(vcpu, index, start),
@@ -277,10 +226,7 @@ impl Vcpu {
         }
     }
 
-    /// The rate of its time stamp counter, kHz.
-    ///
-    /// # Errors
-    /// When KVM does not say.
+    /// Returns the frequency of the time stamp counter.
     pub fn tsc_khz(&self) -> Result<u64, KvmError> {
         match self {
             Vcpu::Kvm(vcpu) => Ok(u64::from(
@@ -298,7 +244,7 @@ impl Vcpu {
         }
     }
 
-    /// Whether the next run only completes the last exit's instruction. A kick says so too.
+    /// Sets whether the next run only completes the last exit's instruction. A kick also sets this.
     pub fn set_immediate_exit(&mut self, immediate: bool) {
         match self {
             Vcpu::Kvm(vcpu) => vcpu.set_kvm_immediate_exit(immediate.into()),
@@ -306,9 +252,9 @@ impl Vcpu {
         }
     }
 
-    /// Guests that watch their own stalls are told that they were stopped on purpose.
+    /// Tells the guest's lockup detector that the pause was deliberate.
     pub(crate) fn notify_paused(&self) {
-        // A guest without kvmclock has nothing to be told.
+        // This fails harmlessly for a guest without kvmclock.
         if let Vcpu::Kvm(vcpu) = self
             && vcpu.kvmclock_ctrl().is_err()
         {
@@ -322,7 +268,7 @@ impl Vcpu {
         self.notify_paused();
     }
 
-    /// Whether it has halted with interrupts off, or never began: nothing the guest does can wake it.
+    /// Returns whether the vCPU has halted with interrupts off, or was never started.
     pub fn is_halted_for_good(&self) -> bool {
         match self {
             Vcpu::Kvm(vcpu) => cpu::is_halted_for_good(vcpu),
@@ -330,10 +276,7 @@ impl Vcpu {
         }
     }
 
-    /// Reads it, stopped, its last exit complete.
-    ///
-    /// # Errors
-    /// When KVM does not say.
+    /// Saves a paused vCPU whose last exit is complete.
     pub fn save(&self, host: &HostCpu) -> Result<CpuState, KvmError> {
         match self {
             Vcpu::Kvm(vcpu) => cpu::save(vcpu, host),
@@ -341,11 +284,8 @@ impl Vcpu {
         }
     }
 
-    /// Puts back what [`Vcpu::save`] said, on one that never ran. The counter goes on `elapsed_ns` later; the `first`
-    /// of a machine says where it stands, and the others agree.
-    ///
-    /// # Errors
-    /// When the state is not one of such a vCPU, or KVM refuses it.
+    /// Restores the state from [`Vcpu::save`] on a vCPU that never ran, and advances its TSC by `elapsed_ns`. The VM's
+    /// `first` vCPU sets the TSC, and the others synchronize with it.
     pub fn restore(
         &mut self,
         state: &CpuState,
@@ -360,15 +300,12 @@ impl Vcpu {
                 }
                 cpu::restore(vcpu, state, elapsed_ns, host)
             }
-            // On one host all counters agree: what the guest reads goes on by itself.
+            // The guest reads the host's TSC, which needs no adjustment on the same host.
             Vcpu::UserMode(vcpu) => Ok(vcpu.restore(state)?),
         }
     }
 
-    /// Puts it, stopped, back to what [`Vcpu::save`] said of it before it ever ran. Its counter goes on.
-    ///
-    /// # Errors
-    /// When KVM refuses.
+    /// Resets a paused vCPU to `fresh`, saved before it first ran. The TSC keeps running.
     pub fn reset(&mut self, fresh: &CpuState, host: &HostCpu) -> Result<(), RestoreCpuError> {
         match self {
             Vcpu::Kvm(vcpu) => cpu::reset(vcpu, fresh, host),
@@ -378,7 +315,7 @@ impl Vcpu {
 }
 
 impl Registration {
-    /// What others kick.
+    /// Returns the handle for kicking this thread.
     pub fn target(&self) -> Target {
         match self {
             Registration::Kvm(registration) => registration.target(),

@@ -50,79 +50,55 @@ pub trait BusDevice: Send + Sync {
     fn write(&self, offset: u64, data: &[u8], context: &ExitContext<'_>);
 }
 
-/// A device whose state travels with the machine.
+/// A device whose state migrates with the VM.
 ///
-/// The order of calls on a live machine: vCPUs stop, `quiesce` (all devices at once, while disks
-/// are not held), the disks drain and are held, `save`; then either `resume` here (after the log's
-/// word) or, elsewhere, `restore` on a device that never ran, then `resume`. A device is built
-/// quiesced: it touches guest memory only after its first `resume`.
+/// A migration pauses the vCPUs, calls `quiesce` on all devices while the disks still work, drains and holds the disks,
+/// and calls `save`. After a committed abort, the source calls `resume`. Otherwise the destination calls `restore` on a
+/// device that never ran, then `resume`. A new device is quiesced: it touches guest memory only after its first
+/// `resume`.
 #[async_trait]
 pub trait Migratable: Send + Sync {
-    /// Which kind of device, with its place where there may be several: `serial`, `virtio-blk:0`.
+    /// Returns the device type, with an index if there can be several: `serial`, `virtio-blk:0`.
     fn kind(&self) -> String;
     /// The version of the state that `save` writes.
     fn version(&self) -> u32;
-    /// Whether a saved machine may come without it: its guest then knows of none.
+    /// Returns whether a saved VM may lack this device, in which case its guest does not know of it.
     fn may_be_absent(&self) -> bool {
         false
     }
-    /// The state, of a quiesced device, as [`encode_state`] writes it.
-    ///
-    /// # Errors
-    /// When the device is not quiesced or cannot be asked.
+    /// Returns the state as [`encode_state`] writes it. Fails unless the device is quiesced.
     fn save(&self) -> Result<Vec<u8>, StateError>;
-    /// Takes up a state that the same kind of device saved.
-    ///
-    /// # Errors
-    /// When the version is unknown, or anything in the state is unknown, missing or out of range.
+    /// Restores the state of a device of the same kind. Fails on an unknown version, and on any unknown, missing or
+    /// out-of-range value.
     fn restore(&self, version: u32, state: &[u8]) -> Result<(), StateError>;
     /// Takes no new work from the guest's queues and returns when all work taken is complete: used
     /// rings written, interrupts raised. Work that is available and not taken stays in the queue.
     async fn quiesce(&self) {}
-    /// The machine's reset line: the device is as it was built, whatever it was doing. Of a request that it took before
-    /// it reads nothing more from guest memory that it acts upon, and answers it to nobody.
+    /// Returns the device to its initial state. Requests in flight are never completed, and data that they read from
+    /// guest memory after the reset is not used.
     fn reset(&self);
-    /// Works on; looks at the queues by itself, since a notification may have been lost on the way.
-    /// Called before every time the vCPUs are let go, so also on a device that was not quiesced (after a
-    /// freeze), where it changes nothing.
+    /// Resumes work and polls the queues, because a notification may have been lost. Called whenever the vCPUs resume,
+    /// so it must be harmless for a device that was not quiesced, as after a freeze.
     fn resume(&self) {}
 }
 
-/// Why a device's state could not be saved or restored.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StateError {
-    /// It still works.
     #[error("{kind} is not quiesced")]
-    NotQuiesced {
-        /// The device.
-        kind: String,
-    },
-    /// It was saved by another version.
+    NotQuiesced { kind: String },
     #[error(
         "{kind} was saved in version {found}, but this monitor supports {known}: upgrade this node, or migrate to a newer one"
     )]
     Version {
-        /// The device.
         kind: String,
-        /// The version in the state.
         found: u32,
-        /// The newest version known.
         known: u32,
     },
-    /// The state does not read as one.
     #[error("the saved state of {kind} is not valid: {reason}")]
-    Invalid {
-        /// The device.
-        kind: String,
-        /// What is wrong.
-        reason: String,
-    },
+    Invalid { kind: String, reason: String },
 }
 
-/// Writes a state; its type should `deny_unknown_fields`, so that nothing is left unread at the other end.
-///
-/// # Errors
-/// When the value has no JSON form.
+/// Serializes a state. Its type should use `deny_unknown_fields`, so that a destination ignores nothing.
 pub fn encode_state<T: Serialize>(kind: &str, state: &T) -> Result<Vec<u8>, StateError> {
     serde_json::to_vec(state).map_err(|error| StateError::Invalid {
         kind: kind.into(),
@@ -131,9 +107,6 @@ pub fn encode_state<T: Serialize>(kind: &str, state: &T) -> Result<Vec<u8>, Stat
 }
 
 /// Reads what [`encode_state`] wrote.
-///
-/// # Errors
-/// When it is not exactly one value of the type.
 pub fn decode_state<T: DeserializeOwned>(kind: &str, state: &[u8]) -> Result<T, StateError> {
     serde_json::from_slice(state).map_err(|error| StateError::Invalid {
         kind: kind.into(),
@@ -151,17 +124,12 @@ pub struct Bus {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the range {base:#x}+{length:#x} is in use or empty")]
 pub struct RangeTaken {
-    /// Its first address.
     pub base: u64,
-    /// Its length.
     pub length: u64,
 }
 
 impl Bus {
     /// Puts a device at `base`, over `length` addresses.
-    ///
-    /// # Errors
-    /// When part of the range is taken already.
     pub fn insert(
         &mut self,
         base: u64,
@@ -213,7 +181,7 @@ impl fmt::Debug for Bus {
     }
 }
 
-/// What a device is told about the exit it handles.
+/// The context of the vCPU exit that a device handles.
 #[derive(Clone, Copy, Debug)]
 pub struct ExitContext<'a> {
     /// The vCPU that exited.
@@ -222,13 +190,12 @@ pub struct ExitContext<'a> {
     seen: &'a AtomicU64,
 }
 
-/// Why [`ExitContext::wait`] returned.
+/// The reason that [`ExitContext::wait`] returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WaitOutcome {
-    /// Something happened: an interrupt line was triggered, or the machine is about to pause. It may
-    /// be nothing the guest waits for: it looks and waits again.
+    /// An interrupt was raised, or the VM is about to pause. The wakeup may be spurious for the guest, which then waits
+    /// again.
     Woken,
-    /// Nothing happened within the time.
     TimedOut,
 }
 
@@ -238,8 +205,8 @@ impl<'a> ExitContext<'a> {
         ExitContext { vcpu, wake, seen }
     }
 
-    /// Blocks the vCPU inside its exit until something happens, for `timeout` at most. What
-    /// happened since this vCPU's last wait counts, so that nothing is missed between looking and waiting.
+    /// Blocks the vCPU in its exit until a wakeup or `timeout`. A wakeup since this vCPU's last wait counts, so none is
+    /// lost between the guest's check and its wait.
     pub fn wait(&self, timeout: Duration) -> WaitOutcome {
         let (generation, waited) = self.wake.wait(self.seen.load(Ordering::Relaxed), timeout);
         self.seen.store(generation, Ordering::Relaxed);
@@ -255,13 +222,13 @@ pub struct WakeHub {
 }
 
 impl WakeHub {
-    /// Something happened.
+    /// Wakes all waiting vCPUs.
     pub fn wake_all(&self) {
         *self.generation.locked() += 1;
         self.changed.notify_all();
     }
 
-    /// Waits until the generation is not `seen`; answers the generation then.
+    /// Waits until the generation differs from `seen`, and returns it.
     fn wait(&self, seen: u64, timeout: Duration) -> (u64, WaitOutcome) {
         let deadline = Instant::now() + timeout;
         let mut generation = self.generation.locked();
@@ -280,10 +247,10 @@ impl WakeHub {
     }
 }
 
-/// Where interrupt lines end: KVM's irqchip, or a recorder in a test.
+/// The receiver of interrupts: KVM's irqchip, or a recorder in a test.
 pub trait InterruptController: Send + Sync {
-    /// Sets line `irq`; an edge is a `true` followed by a `false`. Done when it returns, so that a
-    /// state saved afterwards has it.
+    /// Sets line `irq`; an edge is `true` followed by `false`. Synchronous, so a state that is saved afterwards
+    /// includes the change.
     fn set_line(&self, irq: u32, high: bool);
 }
 
@@ -296,7 +263,6 @@ pub struct IrqLine {
 }
 
 impl IrqLine {
-    /// The line's number.
     pub fn irq(&self) -> u32 {
         self.irq
     }
@@ -320,17 +286,14 @@ impl fmt::Debug for IrqLine {
 /// Turns a guest's write to one address into an event without an exit to user space (ioeventfd).
 pub trait NotifyRegistry: Send + Sync {
     /// An event for 4-byte writes of `value` at the guest-physical `address`; the bus never sees them.
-    ///
-    /// # Errors
-    /// When KVM refuses.
     fn register_mmio(&self, address: u64, value: u32) -> io::Result<EventFd>;
 }
 
-/// Where the guest and the devices say what they want of the machine.
+/// Reports the guest's shutdown, reset or failure to the monitor.
 ///
-/// The first of it is remembered, in the vCPU's own thread: a guest says it once, and where its vCPUs stop for a
-/// cutover right after, nobody may act on it here. It is part of what is saved, and is said again whenever the guest is
-/// let go, wherever that is.
+/// The first event is recorded on the vCPU's thread. A guest signals it only once, and the source cannot act on it if a
+/// cutover follows immediately. The event is therefore saved with the VM, and repeated whenever the guest resumes, on
+/// either node.
 #[derive(Clone, Debug)]
 pub struct MachineEvents {
     send: mpsc::Sender<MachineEvent>,
@@ -338,7 +301,6 @@ pub struct MachineEvents {
 }
 
 impl MachineEvents {
-    /// Tells `send`.
     pub fn new(send: mpsc::Sender<MachineEvent>) -> MachineEvents {
         MachineEvents {
             send,
@@ -346,14 +308,14 @@ impl MachineEvents {
         }
     }
 
-    /// Says it.
+    /// Reports an event.
     pub fn tell(&self, event: MachineEvent) {
         self.first().get_or_insert_with(|| event.clone());
-        // Full: the machine has been told often enough.
+        // A full queue already contains an event.
         let _ = self.send.try_send(event);
     }
 
-    /// What was said first, if anything was.
+    /// Returns the first event since the last reset.
     pub(crate) fn pending(&self) -> Option<MachineEvent> {
         self.first().clone()
     }
@@ -364,22 +326,22 @@ impl MachineEvents {
         self.pending()
     }
 
-    /// Takes over what was said where the machine ran before.
+    /// Restores the pending event of a migrated VM.
     pub fn restore(&self, said: Option<MachineEvent>) {
         if said.is_some() {
             *self.first() = said;
         }
     }
 
-    /// The guest began anew: what it had asked for is done.
+    /// Clears the pending event after a reset.
     pub fn forget(&self) {
         *self.first() = None;
     }
 
-    /// Says again what was said.
+    /// Reports the pending event again.
     pub fn repeat(&self) {
         if let Some(event) = self.pending() {
-            // Full: as above.
+            // A full queue already contains an event.
             let _ = self.send.try_send(event);
         }
     }
@@ -389,12 +351,11 @@ impl MachineEvents {
     }
 }
 
-/// What every device is built with.
+/// The resources that every device is built with.
 #[derive(Clone)]
 pub struct DeviceContext {
-    /// The guest's memory.
     pub memory: GuestMemory,
-    /// Where interrupt lines end; see [`DeviceContext::irq_line`].
+    /// See [`DeviceContext::irq_line`].
     pub interrupts: Arc<dyn InterruptController>,
     /// Makes ioeventfds.
     pub notify: Arc<dyn NotifyRegistry>,
@@ -402,7 +363,7 @@ pub struct DeviceContext {
     pub wake: Arc<WakeHub>,
     /// Runs the devices' tasks.
     pub runtime: tokio::runtime::Handle,
-    /// Takes what the guest wants of the machine.
+    /// Receives the guest's shutdown, reset or failure.
     pub events: MachineEvents,
 }
 
@@ -468,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wait_ends_by_what_happened_before_it_began() {
+    fn wakeup_before_a_wait_is_not_lost() {
         let (wake, seen) = (WakeHub::default(), AtomicU64::new(0));
         let context = ExitContext::new(0, &wake, &seen);
         wake.wake_all();

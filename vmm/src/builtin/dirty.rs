@@ -1,4 +1,5 @@
-//! Tracks the pages written since they were last sent: by the guest (the accelerator's log) and by devices (vm-memory's bitmap).
+//! Tracks the pages that an outgoing migration must send again: those written by the guest (the accelerator's log) and
+//! by devices (vm-memory's bitmap). A missed write would corrupt the guest on the destination.
 //!
 //! [`DirtyLog::fetch`] reads the log without clearing it. [`DirtyLog::clear`] clears a chunk just before its pages are read, so a
 //! later write is logged again. vm-memory's bitmap can only be read and reset together, so its bits are kept here until they are
@@ -26,11 +27,8 @@ pub struct DirtyLog {
 }
 
 impl DirtyLog {
-    /// Begins to log; what was written before is not in it: whoever begins sends all pages once. (A machine that
-    /// arrived here itself has had every page written by the receiver.)
-    ///
-    /// # Errors
-    /// When KVM refuses.
+    /// Starts logging. Earlier writes need not appear in the log, so the caller must send all pages once. The devices'
+    /// bitmap is reset, because an incoming migration has marked every page.
     pub fn begin(vm: Arc<Vm>) -> Result<DirtyLog, KvmError> {
         vm.log_dirty_pages(true)?;
         for region in vm.memory().iter() {
@@ -52,11 +50,8 @@ impl DirtyLog {
         self.written.locked()
     }
 
-    /// The dirty pages of a slot (a region of RAM, counted in the order of addresses), devices' writes
-    /// included: a bit each, the lowest of the first word first. No bit beyond the slot's end is set.
-    ///
-    /// # Errors
-    /// When KVM does not say, or there is no such slot.
+    /// Returns the dirty bitmap of a slot (a RAM region, in address order), including device writes. Bit 0 of word 0 is
+    /// the first page. No bit beyond the slot's end is set.
     pub fn fetch(&self, slot: u32) -> Result<Vec<u64>, KvmError> {
         let region = self.region(slot)?;
         let mut words = self.vm.dirty_pages(slot, region.len())?;
@@ -81,8 +76,7 @@ impl DirtyLog {
     /// Clears the pages of a slot that are set in `bits`, whose first bit is `first_page`, so that the
     /// next write to them is logged.
     ///
-    /// # Errors
-    /// When KVM refuses, or `first_page` is not a multiple of [`PAGES_PER_WORD`].
+    /// `first_page` must be a multiple of [`PAGES_PER_WORD`].
     pub fn clear(&self, slot: u32, first_page: u64, bits: &[u64]) -> Result<(), KvmError> {
         if bits.is_empty() {
             return Ok(());

@@ -18,13 +18,14 @@ use abi::{BootParams, DISK_BLOCKS_MAX, PAGE_BYTES, VCPUS_MAX, WORKING_SET_START}
 /// point on every vCPU with RDI = [`PARAMS_ADDRESS`] and RSI = the vCPU's number.
 pub const PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/selfcheck-guest.elf"));
 
-/// Where the parameter record lies.
+/// The address of the parameter record.
 pub const PARAMS_ADDRESS: u64 = 0x3f_0000;
 
-/// Where the guest keeps its report record.
+/// The address of the report record.
 pub const REPORT_ADDRESS: u64 = 0x3f_1000;
 
-/// µs from one step of the guest to the next. Bounds the error of its blackout figure, and its idle cost: one exit each.
+/// The interval between the guest's steps. Bounds the error of its downtime measurement, and its idle cost of one exit
+/// per step.
 pub const STEP_US: u64 = 2_000;
 
 /// µs from one flush of the guest to the next.
@@ -36,7 +37,7 @@ pub const BLOCKS_PER_FLUSH: u64 = 4;
 /// Blocks of the disk that the guest uses: 16 MiB, which it scans at boot in a fraction of a second.
 pub const DISK_BLOCKS: u64 = 4_096;
 
-/// Where a working set of `working_set_mib` ends in a machine that has memory on both sides of the devices.
+/// Returns the end address of a working set, which continues above the device hole if necessary.
 pub const fn working_set_end(working_set_mib: u64) -> u64 {
     let bytes = working_set_mib << 20;
     let below = LOW_RAM_END - WORKING_SET_START;
@@ -55,54 +56,35 @@ pub const DISK_BYTES_MIN: u64 = (4 * abi::BLOCKS_PER_FLUSH_MAX + 1) * PAGE_BYTES
 pub struct GuestDisk {
     /// Physical address of its registers.
     pub mmio_address: u64,
-    /// Its size.
     pub bytes: u64,
 }
 
-/// Why the guest cannot be started so.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GuestParamsError {
-    /// No working set at all.
     #[error("the self-checking guest needs a working set of at least 1 MiB")]
     NoWorkingSet,
-    /// It does not fit.
     #[error(
         "a working set of {working_set_mib} MiB does not fit into {memory_mib} MiB of memory: \
          the guest itself takes 4 MiB; use at most {most_mib}"
     )]
     WorkingSetTooLarge {
-        /// What was asked for.
         working_set_mib: u64,
-        /// The machine's memory.
         memory_mib: u64,
-        /// What would fit.
         most_mib: u64,
     },
-    /// It has no stack for so many processors.
     #[error("the self-checking guest supports 1 to {VCPUS_MAX} vCPUs, not {vcpus}")]
-    TooManyVcpus {
-        /// How many were asked for.
-        vcpus: u32,
-    },
-    /// Its disk is too small.
+    TooManyVcpus { vcpus: u32 },
     #[error(
         "a disk of {bytes} bytes is too small for the self-checking guest: use at least {DISK_BYTES_MIN}"
     )]
-    DiskTooSmall {
-        /// The disk's size.
-        bytes: u64,
-    },
-    /// The clock would not run.
+    DiskTooSmall { bytes: u64 },
     #[error("the self-checking guest needs the TSC frequency, which is unknown")]
     NoTscFrequency,
 }
 
-/// The parameter record for machine `vm_id` with `memory_mib` MiB.
+/// Builds the guest's parameter record, or fails if the guest would refuse it.
 ///
 /// `vcpus` share the working set. `dirty_mib_s` is the rate at which they dirty it together; 0: it only checks; `u32::MAX`: as fast as it can.
-///
-/// # Errors
-/// When the guest would refuse them; see [`GuestParamsError`].
 pub fn boot_params(
     vm_id: u64,
     memory_mib: u64,
@@ -159,7 +141,7 @@ pub fn boot_params(
     })
 }
 
-/// A record's words as the bytes that lie in memory.
+/// Converts a record's words to their bytes in memory.
 pub fn record_bytes(words: &[u64]) -> Vec<u8> {
     words.iter().flat_map(|word| word.to_le_bytes()).collect()
 }

@@ -3,10 +3,10 @@
 /// The page size that dirty logging and migration count in.
 pub const PAGE_BYTES: u64 = 4096;
 
-/// RAM below this address is one region from zero; what does not fit lies from [`HIGH_RAM_START`].
+/// The end of the first RAM region. Further RAM starts at [`HIGH_RAM_START`].
 pub const LOW_RAM_END: u64 = 0xd000_0000;
 
-/// Where RAM goes on above the devices.
+/// The start of the RAM above the devices.
 pub const HIGH_RAM_START: u64 = 1 << 32;
 
 /// The first virtio-mmio slot.
@@ -15,7 +15,7 @@ pub const VIRTIO_MMIO_BASE: u64 = 0xd000_0000;
 /// The bytes of one virtio-mmio slot.
 pub const VIRTIO_MMIO_SLOT_BYTES: u64 = 0x1000;
 
-/// How many virtio-mmio slots there are.
+/// The number of virtio-mmio slots.
 pub const VIRTIO_SLOTS_MAX: usize = VIRTIO_IRQS.len();
 
 /// The interrupt of each slot: those that no device of the PC platform has.
@@ -49,7 +49,7 @@ pub const REPORT_PORTS: u64 = 16;
 /// The chipset's reset control register.
 pub const RESET_CONTROL_PORT: u64 = 0xcf9;
 
-/// Where a guest says that it has crashed.
+/// The port through which a guest reports a crash.
 pub const PVPANIC_PORT: u64 = 0x505;
 
 /// The keyboard controller, of which only the reset line is there: port 0x64, value 0xfe.

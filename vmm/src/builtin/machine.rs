@@ -1,4 +1,8 @@
-//! One VM's virtual hardware: memory, vCPUs, devices and the gate, saved and restored together.
+//! One VM's virtual hardware: memory, vCPUs and devices, saved and restored together.
+//!
+//! Only the *gate* can start the vCPUs: it requires a run permit, and pauses them when the node's lease expires. For a
+//! migration, the driver pauses, drains and saves the source's [`Machine`], and restores the state into a new one on
+//! the destination. Memory is transferred separately.
 
 use std::io;
 use std::sync::Arc;
@@ -29,35 +33,30 @@ use crate::gate::{Gate, Lapsed, OnLapse};
 use crate::permit::RunPermit;
 use crate::run_log::RunLog;
 
-/// What a machine consists of.
 #[derive(Debug)]
 pub struct Config {
-    /// What executes the guest.
     pub accelerator: Accelerator,
-    /// Memory, MiB.
     pub memory_mib: u64,
-    /// Virtual processors.
     pub vcpus: u32,
-    /// What the guest is told of them.
+    /// The CPU features that the guest may see.
     pub cpu: CpuFeatures,
     /// Opened disks.
     pub disks: Vec<Arc<WatchedDisk>>,
-    /// What follows when the lease runs out.
+    /// The action at lease expiry.
     pub on_lapse: OnLapse,
-    /// Where its vCPUs write down when they executed, if a test asks for it.
+    /// Records when the vCPUs execute, if a test requests that.
     pub run_log: Option<Arc<RunLog>>,
 }
 
-/// The devices of a machine, built.
+/// A VM's devices.
 #[derive(Default)]
 pub struct DeviceSet {
-    /// Where the guest reaches them.
     pub buses: Buses,
-    /// Those with a state, in an order that every monitor of this machine has.
+    /// The devices with state, in the same order on every monitor of this VM.
     pub migratable: Vec<Arc<dyn Migratable>>,
 }
 
-/// A machine. It does not run until its gate is given a permit.
+/// A VM's hardware. It does not run until its gate receives a run permit.
 pub struct Machine {
     vm: Arc<Vm>,
     gate: Arc<Gate>,
@@ -68,13 +67,13 @@ pub struct Machine {
     fresh: InitialState,
 }
 
-/// What KVM's parts were like before the first instruction: a reset puts them back to it.
+/// The accelerator's power-on state, which a reset restores.
 struct InitialState {
     cpus: Vec<CpuState>,
     vm: VmState,
 }
 
-/// What the gate lets go and stops: vCPUs, and the devices that work for them.
+/// The vCPUs and devices, as the gate controls them.
 struct KvmGuest {
     vcpus: Vcpus,
     devices: Vec<Arc<dyn Migratable>>,
@@ -121,112 +120,77 @@ impl std::fmt::Debug for Machine {
     }
 }
 
-/// Why a machine could not be built.
 #[derive(Debug, thiserror::Error)]
 pub enum AssembleError {
-    /// No memory.
     #[error(transparent)]
     Memory(#[from] MemoryError),
-    /// No virtual machine.
     #[error(transparent)]
     Vm(#[from] MakeVmError),
-    /// KVM refused.
     #[error(transparent)]
     Kvm(#[from] KvmError),
-    /// What it should boot cannot be loaded.
     #[error(transparent)]
     Boot(#[from] BootError),
-    /// A device could not be built.
     #[error("cannot create the VM's devices: {0}")]
     Devices(Box<dyn std::error::Error + Send + Sync>),
-    /// The host has no threads or timers left.
     #[error("cannot create a thread or a timer: {0}")]
     Host(#[from] io::Error),
 }
 
-/// Why a machine could not be saved.
 #[derive(Debug, thiserror::Error)]
 pub enum SaveError {
-    /// It runs.
     #[error("the VM's vCPUs are not stopped")]
     Running,
-    /// KVM does not say.
     #[error(transparent)]
     Kvm(#[from] KvmError),
-    /// A device cannot be saved.
     #[error(transparent)]
     Device(#[from] StateError),
 }
 
-/// Why a state could not be put into a machine.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
-    /// It does not read as one.
     #[error(transparent)]
     Read(#[from] ReadStateError),
-    /// It is another machine's.
     #[error("the saved VM has {what} {saved}, but this one has {here}")]
     OtherMachine {
-        /// What differs.
         what: &'static str,
-        /// As saved.
         saved: String,
-        /// Here.
         here: String,
     },
-    /// The VM's part.
     #[error(transparent)]
     Vm(#[from] RestoreVmError),
-    /// A vCPU's part.
     #[error("cannot restore vCPU {index}: {source}")]
     Cpu {
-        /// Which.
         index: usize,
-        /// Why.
         source: RestoreCpuError,
     },
-    /// A device's part.
     #[error(transparent)]
     Device(#[from] StateError),
-    /// The machine is ending.
     #[error("the VM's vCPU threads have exited")]
     Gone,
 }
 
-/// Why a machine could not be reset.
 #[derive(Debug, thiserror::Error)]
 pub enum ResetError {
-    /// It runs.
     #[error("the VM's vCPUs are not stopped")]
     Running,
-    /// The machine is ending.
     #[error("the VM's vCPU threads have exited")]
     Gone,
-    /// Its memory cannot be cleared.
     #[error("cannot clear the guest's memory: {0}")]
     Memory(#[from] io::Error),
-    /// What it boots cannot be loaded again.
     #[error(transparent)]
     Boot(#[from] BootError),
-    /// A vCPU's part.
     #[error("cannot reset vCPU {index}: {source}")]
     Cpu {
-        /// Which.
         index: usize,
-        /// Why.
         source: RestoreCpuError,
     },
-    /// The VM's part.
     #[error(transparent)]
     Vm(#[from] RestoreVmError),
 }
 
 impl Machine {
-    /// Builds a machine: `attach` builds the devices, `load` puts into memory what it boots, given
-    /// the TSC's rate in kHz; without `load` it waits for a saved state.
-    ///
-    /// # Errors
-    /// See [`AssembleError`].
+    /// Builds a VM. `attach` creates the devices. `load` writes the guest into memory, given the TSC frequency in kHz;
+    /// without it, the VM waits for a saved state.
     pub fn assemble(
         config: Config,
         events: mpsc::Sender<MachineEvent>,
@@ -290,17 +254,15 @@ impl Machine {
         })
     }
 
-    /// The VM.
     pub fn vm(&self) -> &Arc<Vm> {
         &self.vm
     }
 
-    /// The gate.
     pub fn gate(&self) -> &Arc<Gate> {
         &self.gate
     }
 
-    /// What the guest and the devices have asked of the machine.
+    /// The guest's shutdown, reset and failure events.
     pub fn events(&self) -> &MachineEvents {
         &self.guest.events
     }
@@ -310,21 +272,16 @@ impl Machine {
         self.guest.vcpus.are_parked()
     }
 
-    /// The disks.
     pub fn disks(&self) -> &[Arc<WatchedDisk>] {
         &self.disks
     }
 
-    /// The guest's memory.
     pub fn memory(&self) -> &GuestMemory {
         self.vm.memory()
     }
 
-    /// With the vCPUs stopped: devices take no new work and complete what they took, the disks
-    /// complete all I/O and commit it. The caller then holds them, if the machine is still stopped.
-    ///
-    /// # Errors
-    /// When a disk does not drain.
+    /// Quiesces the devices, then completes and commits all disk I/O. The vCPUs must be paused. The caller then holds
+    /// the disks, if the VM is still paused.
     pub async fn drain(&self, timeout: Duration) -> Result<(), DrainError> {
         let all = async {
             join_all(self.guest.devices.iter().map(|device| device.quiesce())).await;
@@ -336,10 +293,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Saves everything but the memory, of a machine whose vCPUs are stopped and which is drained.
-    ///
-    /// # Errors
-    /// See [`SaveError`].
+    /// Saves everything except memory. The VM must be paused and drained.
     pub fn save(&self) -> Result<MachineState, SaveError> {
         let vcpus = &self.guest.vcpus;
         if !vcpus.are_parked() {
@@ -371,10 +325,8 @@ impl Machine {
         })
     }
 
-    /// Puts a saved state into a machine that never ran; the guest's clocks go on by the time that it was `away`.
-    ///
-    /// # Errors
-    /// See [`RestoreError`]. After one the machine is of no use.
+    /// Restores a saved state into a VM that never ran, and advances the guest's clocks by `away`. After an error, the
+    /// VM is unusable.
     pub fn restore(&self, state: &MachineState, away: Duration) -> Result<(), RestoreError> {
         let differs = |what, saved: String, here: String| {
             if saved == here {
@@ -428,11 +380,8 @@ impl Machine {
         Ok(())
     }
 
-    /// Puts a stopped machine back to before its first instruction; `load` puts into its memory what it boots, as in
-    /// [`Machine::assemble`]. What its guest still had under way in a device is answered to nobody.
-    ///
-    /// # Errors
-    /// See [`ResetError`]. After one the machine is of no use.
+    /// Resets a paused VM to its power-on state, and discards its device requests. `load` works as in
+    /// [`Machine::assemble`]. After an error, the VM is unusable.
     pub fn reset(
         &self,
         load: impl FnOnce(&GuestMemory, u64) -> Result<Start, BootError>,
@@ -441,7 +390,7 @@ impl Machine {
         if !vcpus.are_parked() {
             return Err(ResetError::Running);
         }
-        // The devices first: what they took from the guest's memory after this they throw away.
+        // Reset the devices first, so that they discard anything that they read from the cleared memory.
         for device in &self.guest.devices {
             device.reset();
         }
@@ -464,13 +413,13 @@ impl Machine {
         Ok(())
     }
 
-    /// Has the vCPUs rest for `percent` of the time, until the future is dropped.
+    /// Makes the vCPUs sleep for `percent` of the time, until the future is dropped.
     pub async fn slow_down(&self, percent: u8) {
         self.guest.vcpus.slow_down(percent).await;
     }
 
-    /// Whether every vCPU has stopped for good: halted, with interrupts off. That is how a kernel ends that knows no
-    /// way to switch its machine off. Asks the vCPUs, which go on as they were.
+    /// Returns whether every vCPU has halted with interrupts off, as in a kernel that cannot power off. Does not pause
+    /// the guest.
     pub async fn is_halted(&self) -> bool {
         self.guest.vcpus.are_halted().await
     }

@@ -15,25 +15,12 @@ use vm_memory::{
 use crate::builtin::devices::GuestMemory;
 use crate::builtin::layout::{HIGH_RAM_START, LOW_RAM_END, PAGE_BYTES};
 
-/// Why the guest's memory could not be had.
 #[derive(Debug, thiserror::Error)]
 pub enum MemoryError {
-    /// The host refused the memfd.
     #[error("cannot reserve {mib} MiB of guest memory: {source}")]
-    Reserve {
-        /// How much was asked for.
-        mib: u64,
-        /// Why not.
-        source: io::Error,
-    },
-    /// The host refused the mapping.
+    Reserve { mib: u64, source: io::Error },
     #[error("cannot map {mib} MiB of guest memory: {reason}")]
-    Map {
-        /// How much was asked for.
-        mib: u64,
-        /// Why not.
-        reason: String,
-    },
+    Map { mib: u64, reason: String },
 }
 
 /// The regions of a guest with `bytes` of memory: first address and length.
@@ -45,20 +32,17 @@ pub fn regions(bytes: u64) -> Vec<(u64, u64)> {
     }
 }
 
-/// What guest memory is made of.
+/// The host memory behind guest RAM.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Backing {
-    /// This process's own memory: in huge pages where the host has any, which most hosts give to nothing else. A guest in small pages
-    /// is slower, and the making of a destination costs seconds a GiB.
+    /// Private anonymous memory, the only kind that gets huge pages on most hosts. With small pages, a guest is slower,
+    /// and filling a destination takes seconds per GiB.
     Own,
     /// A memfd, which can be mapped a second time.
     Shared,
 }
 
 /// Reserves and maps `mib` MiB; pages are filled in as they are touched.
-///
-/// # Errors
-/// See [`MemoryError`].
 pub fn allocate(mib: u64, backing: Backing) -> Result<GuestMemory, MemoryError> {
     let ranges = regions(mib << 20);
     let memory = match backing {
@@ -77,7 +61,6 @@ pub fn allocate(mib: u64, backing: Backing) -> Result<GuestMemory, MemoryError> 
         reason: error.to_string(),
     })?;
     for region in memory.iter() {
-        // Not in anybody's core dump.
         if let Err(error) = advise(region.as_ptr(), region.len() as usize, libc::MADV_DONTDUMP) {
             tracing::debug!(%error, "cannot exclude guest memory from core dumps");
         }
@@ -110,9 +93,9 @@ fn own(ranges: &[(u64, u64)]) -> Result<GuestMemoryMmap<AtomicBitmap>, MapError>
     Ok(GuestMemoryMmap::from_regions(regions)?)
 }
 
-/// A mapping that begins where a huge page does, as guest-physical memory does: else the processor's tables for the guest cannot use it.
-/// Kernels from 6.7 on do that by themselves. Older ones put each mapping right below the last one, so that a small one before it
-/// brings it into its place.
+/// Creates a mapping that is aligned to a huge page, which nested paging needs to use huge pages. Linux 6.7 and later
+/// align it automatically. Older kernels put each mapping directly below the previous one, so a small filler shifts it
+/// into place.
 fn aligned(length: usize) -> Result<MmapRegion<AtomicBitmap>, vm_memory::mmap::MmapRegionError> {
     const HUGE_PAGE_BYTES: usize = 2 << 20;
     let mapping = MmapRegion::new(length)?;
@@ -139,11 +122,7 @@ fn shared(
     Ok(GuestMemoryMmap::from_ranges_with_files(ranges)?)
 }
 
-/// Makes all of it zero and gives its pages back to the host. Each page counts as written by a device, so that a
-/// migration under way sends it again.
-///
-/// # Errors
-/// When the host refuses.
+/// Zeroes all memory by releasing it to the host. Marks every page dirty, so that a running migration sends it again.
 pub fn clear(memory: &GuestMemory) -> io::Result<()> {
     for region in memory.iter() {
         advise(region.as_ptr(), region.len() as usize, unused(region))?;
@@ -152,11 +131,7 @@ pub fn clear(memory: &GuestMemory) -> io::Result<()> {
     Ok(())
 }
 
-/// Gives whole pages back to the host that the guest does not use; they are zero from then on. Each counts as written by a device, so that a
-/// migration under way knows of it.
-///
-/// # Errors
-/// When the host refuses, or it is no memory.
+/// Releases the whole pages in a range to the host. They become zero, and are marked dirty for a running migration.
 pub fn give_back(memory: &GuestMemory, address: u64, bytes: u64) -> io::Result<()> {
     let first = address.next_multiple_of(PAGE_BYTES);
     let end = (address + bytes) & !(PAGE_BYTES - 1);
@@ -167,7 +142,7 @@ pub fn give_back(memory: &GuestMemory, address: u64, bytes: u64) -> io::Result<(
     if pages == 0 {
         return Ok(());
     }
-    // Within the mapping, as was just compared.
+    // The range was just checked against the mapping.
     let at = region.as_ptr().wrapping_add(start as usize);
     let bytes = (pages * PAGE_BYTES) as usize;
     advise(at, bytes, unused(region))?;
@@ -175,7 +150,7 @@ pub fn give_back(memory: &GuestMemory, address: u64, bytes: u64) -> io::Result<(
     Ok(())
 }
 
-/// The advice that makes pages zero for whoever has them mapped, KVM too: of a memfd because it has a hole there.
+/// Returns the advice that zeroes pages in all mappings, including KVM's. A memfd needs a hole punched.
 fn unused(region: &GuestRegionMmap<AtomicBitmap>) -> libc::c_int {
     match region.file_offset() {
         Some(_) => libc::MADV_REMOVE,
@@ -183,17 +158,14 @@ fn unused(region: &GuestRegionMmap<AtomicBitmap>) -> libc::c_int {
     }
 }
 
-/// Drops pages of one region: whoever touches one finds zeroes, or waits where missing pages are waited for
-/// ([`crate::builtin::userfault`]).
-///
-/// # Errors
-/// When the host refuses, or there are no such pages.
+/// Discards pages of one region. They then read as zero, or block if they are registered with
+/// [`crate::builtin::userfault`].
 pub fn forget(memory: &GuestMemory, region: usize, first_page: u64, pages: u64) -> io::Result<()> {
     let region = memory.iter().nth(region);
     let (start, bytes) = (first_page * PAGE_BYTES, pages * PAGE_BYTES);
     let region = region.filter(|region| start + bytes <= region.len());
     let region = region.ok_or(io::ErrorKind::InvalidInput)?;
-    // Within the mapping, as was just compared.
+    // The range was just checked against the mapping.
     let first = region.as_ptr().wrapping_add(start as usize);
     advise(first, bytes as usize, unused(region))
 }
@@ -214,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_beyond_the_devices_goes_on_above_four_gib() {
+    fn large_memory_continues_above_4_gib() {
         assert_eq!(regions(64 << 20), [(0, 64 << 20)]);
         assert_eq!(regions(LOW_RAM_END), [(0, LOW_RAM_END)]);
         assert_eq!(
@@ -231,8 +203,8 @@ mod tests {
     }
 
     #[test]
-    fn memory_begins_where_a_huge_page_does() {
-        // Whatever lies about.
+    fn memory_is_aligned_to_a_huge_page() {
+        // Other mappings must not affect the alignment.
         let _small: Vec<_> = (0..5).map(|_| allocate(1, Backing::Own)).collect();
         let memory = allocate(6, Backing::Own).unwrap();
         let region = memory.iter().next().unwrap();

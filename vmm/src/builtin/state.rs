@@ -19,17 +19,17 @@ pub const STATE_BYTES_MAX: usize = 64 << 20;
 pub struct MachineState {
     /// See [`STATE_VERSION`].
     pub version: u32,
-    /// Guest memory, MiB; the restoring machine must have as much.
+    /// The destination must have the same amount of memory.
     pub memory_mib: u64,
     /// One for each vCPU, in their order.
     pub cpus: Vec<CpuState>,
     /// Irqchip, PIT, clock.
     pub vm: VmState,
-    /// One for each device, in the machine's order.
+    /// One for each device, in the VM's order.
     pub devices: Vec<DeviceState>,
-    /// CLOCK_MONOTONIC of its host when it was saved, ns: the guest's clocks go on by the time since.
+    /// The source's CLOCK_MONOTONIC at the save. The guest's clocks advance by the time since.
     pub saved_at_ns: u64,
-    /// What the guest had asked for and nobody acted on, since it was stopped for its cutover right after.
+    /// A shutdown, reset or failure that the source did not handle, because the cutover followed immediately.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended: Option<MachineEvent>,
 }
@@ -38,49 +38,32 @@ pub struct MachineState {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DeviceState {
-    /// Which device.
     pub kind: String,
     /// The version of its state.
     pub version: u32,
-    /// As the device wrote it.
+    /// The device's own encoding.
     pub state: Hex,
 }
 
-/// Why a document is not a saved machine that can be restored here.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadStateError {
-    /// It is too large.
     #[error("the VM state of {bytes} bytes exceeds the limit of {STATE_BYTES_MAX}")]
-    TooLarge {
-        /// Its size.
-        bytes: usize,
-    },
-    /// It does not read as one.
+    TooLarge { bytes: usize },
     #[error("the VM state is damaged or has an unknown format: {0}")]
     Malformed(#[from] serde_json::Error),
-    /// Another version wrote it.
     #[error(
         "the VM state has version {found}, but this monitor supports {STATE_VERSION}: upgrade this node first"
     )]
-    Version {
-        /// The version.
-        found: u32,
-    },
+    Version { found: u32 },
 }
 
 impl MachineState {
-    /// The document.
-    ///
-    /// # Panics
-    /// Never: every part has a JSON form.
+    /// Serializes the state as JSON.
     pub fn to_bytes(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("numbers and text have a JSON form")
     }
 
     /// Reads a document.
-    ///
-    /// # Errors
-    /// See [`ReadStateError`].
     pub fn from_bytes(bytes: &[u8]) -> Result<MachineState, ReadStateError> {
         /// The one field that every version has.
         #[derive(Deserialize)]
@@ -122,7 +105,7 @@ mod tests {
     fn a_state_makes_the_round_trip() {
         let bytes = sample().to_bytes();
         assert_eq!(MachineState::from_bytes(&bytes).unwrap(), sample());
-        // An older monitor, which knows nothing of it, reads what has none.
+        // The field is omitted when empty, so that an older monitor can read the state.
         assert!(!String::from_utf8(bytes).unwrap().contains("ended"));
         let ended = MachineState {
             ended: Some(MachineEvent::Reset),

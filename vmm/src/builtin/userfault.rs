@@ -1,4 +1,5 @@
-//! Handles missing guest pages with userfaultfd(2) (Documentation/admin-guide/mm/userfaultfd.rst). Uses `unsafe` for its system calls.
+//! Handles the guest pages that are missing during a post-copy migration, with userfaultfd(2)
+//! (Documentation/admin-guide/mm/userfaultfd.rst). Uses `unsafe` for its system calls.
 //!
 //! A thread or vCPU that touches a missing page blocks until the page is installed. KVM accesses guest memory from the kernel, and
 //! handling those faults requires the right to trace any process or to open `/dev/userfaultfd`. The descriptor is therefore created
@@ -22,37 +23,34 @@ use crate::builtin::layout::PAGE_BYTES;
 
 /// `_IO(0xaa, 0x00)`, of `/dev/userfaultfd` (linux/userfaultfd.h).
 const USERFAULTFD_IOC_NEW: libc::c_ulong = 0xaa00;
-/// Bytes of a message, and where in it the address of a fault stands.
+/// The size of a message, and the offset of its fault address.
 const MESSAGE_BYTES: usize = 32;
 const ADDRESS_AT: usize = 16;
 /// Messages that are read at once.
 const MESSAGES_MAX: usize = 32;
 
-/// Watches over a part of this process's memory.
+/// A userfaultfd descriptor.
 #[derive(Debug)]
 pub struct UserFaults(File);
 
 impl UserFaults {
-    /// Asks the host for it.
-    ///
-    /// # Errors
-    /// When this process may not.
+    /// Creates the descriptor. Fails if the process lacks the privilege.
     pub fn open() -> io::Result<UserFaults> {
         let flags = libc::O_CLOEXEC | libc::O_NONBLOCK;
-        // SAFETY: the call takes flags and answers with a descriptor or -1.
+        // SAFETY: the call takes flags and returns a descriptor or -1.
         let made = unsafe { libc::syscall(libc::SYS_userfaultfd, flags) } as libc::c_int;
         let made = match made {
             0.. => made,
             _ => {
                 let device = File::open("/dev/userfaultfd")?;
-                // SAFETY: this request takes flags by value and answers with a descriptor or -1.
+                // SAFETY: this request takes flags by value and returns a descriptor or -1.
                 unsafe { libc::ioctl(device.as_raw_fd(), USERFAULTFD_IOC_NEW, flags) }
             }
         };
         if made < 0 {
             return Err(io::Error::last_os_error());
         }
-        // SAFETY: the kernel has just made this descriptor, and nobody else knows of it.
+        // SAFETY: the kernel has just created this descriptor, and nothing else owns it.
         let faults = UserFaults(unsafe { File::from_raw_fd(made) });
         let mut api = uffdio_api {
             api: UFFD_API.into(),
@@ -63,7 +61,7 @@ impl UserFaults {
         Ok(faults)
     }
 
-    /// One of the requests above, with the structure that belongs to it.
+    /// Performs an ioctl. `argument` must be the structure that `request` expects.
     fn request<T>(&self, request: u32, argument: &mut T) -> io::Result<()> {
         // SAFETY: each request is called with the structure that the kernel's header gives it, which the kernel reads and writes
         // during the call. Memory that the structures name is only given contents where it has none (see `copy` and `zero`).
@@ -80,10 +78,7 @@ impl UserFaults {
         }
     }
 
-    /// From now on who touches a page of this range that is not there waits.
-    ///
-    /// # Errors
-    /// When the kernel refuses.
+    /// Registers a range, so that accesses to its missing pages block.
     pub fn watch(&self, start: u64, len: u64) -> io::Result<()> {
         let mut register = uffdio_register {
             range: uffdio_range { start, len },
@@ -93,26 +88,17 @@ impl UserFaults {
         self.request(UFFDIO_REGISTER, &mut register)
     }
 
-    /// Nobody waits there any more.
-    ///
-    /// # Errors
-    /// When the kernel refuses.
+    /// Unregisters a range.
     pub fn leave(&self, start: u64, len: u64) -> io::Result<()> {
         self.request(UFFDIO_UNREGISTER, &mut uffdio_range { start, len })
     }
 
     /// Wakes the threads that wait in this range, after its pages were filled through another mapping.
-    ///
-    /// # Errors
-    /// When the kernel refuses.
     pub fn wake(&self, start: u64, len: u64) -> io::Result<()> {
         self.request(UFFDIO_WAKE, &mut uffdio_range { start, len })
     }
 
-    /// Addresses that were touched, within `wait`.
-    ///
-    /// # Errors
-    /// When the kernel refuses.
+    /// Waits up to `wait` for faults, and returns their page addresses.
     pub fn touched(&self, wait: Duration) -> io::Result<Vec<u64>> {
         let mut poll = libc::pollfd {
             fd: self.0.as_raw_fd(),
@@ -144,10 +130,7 @@ impl UserFaults {
         Ok(faults.map(address).collect())
     }
 
-    /// Puts whole pages to `start`, those that are not there; whoever waits for one goes on.
-    ///
-    /// # Errors
-    /// When the kernel refuses.
+    /// Installs whole pages at `start` and wakes their waiters. Pages that are already present are unchanged.
     pub fn copy(&self, start: u64, data: &[u8]) -> io::Result<()> {
         self.fill(start, data.len() as u64, |done, left| {
             let mut copy = uffdio_copy {
@@ -162,10 +145,7 @@ impl UserFaults {
         })
     }
 
-    /// Has `len` bytes from `start` on be zero, in pages that are not there.
-    ///
-    /// # Errors
-    /// When the kernel refuses.
+    /// Installs zeroes for the missing pages of a range.
     pub fn zero(&self, start: u64, len: u64) -> io::Result<()> {
         self.fill(start, len, |done, left| {
             let range = uffdio_range {
@@ -182,8 +162,8 @@ impl UserFaults {
         })
     }
 
-    /// Repeats a request until its whole range is there: it ends at a page that is there already, and when the process's memory was
-    /// being changed otherwise.
+    /// Repeats a request until the range is filled. A request stops at a present page, and when the address space
+    /// changes concurrently.
     fn fill(
         &self,
         start: u64,
@@ -197,7 +177,7 @@ impl UserFaults {
             match answer.map_err(|error| (error.raw_os_error(), error)) {
                 Ok(()) | Err((Some(libc::EAGAIN), _)) => {}
                 Err((Some(libc::EEXIST), _)) => {
-                    // Who came to wait for it just before it was there is woken too.
+                    // Wake any thread that faulted just before the page appeared.
                     self.wake(start + done, PAGE_BYTES)?;
                     done += PAGE_BYTES;
                 }
@@ -218,10 +198,9 @@ mod tests {
     use crate::builtin::memory::{Backing, allocate, forget};
 
     #[test]
-    fn who_touches_a_missing_page_waits_until_it_is_there_and_others_stay_as_they_are() {
+    fn only_missing_pages_block_and_are_filled() {
         let Ok(faults) = UserFaults::open() else {
-            let test =
-                "who_touches_a_missing_page_waits_until_it_is_there_and_others_stay_as_they_are";
+            let test = "only_missing_pages_block_and_are_filled";
             host_util::skip!(test, "this user may not wait for pages (userfaultfd)");
             return;
         };
@@ -248,7 +227,7 @@ mod tests {
         }
         assert_eq!(touched, [start + 3 * PAGE_BYTES]);
         assert!(!touching.is_finished());
-        // Two that are there, three that are not, one that is.
+        // Two present pages, three missing ones, and another present one.
         let mut pages = vec![0u8; 6 * PAGE_BYTES as usize];
         for at in 0..6 {
             pages[at * PAGE_BYTES as usize] = 100 + at as u8;

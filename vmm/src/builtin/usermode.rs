@@ -39,7 +39,7 @@ use views::Views;
 /// The longest instruction of x86-64, bytes.
 const INSTRUCTION_BYTES_MAX: u64 = 15;
 
-/// The virtual machine: memory where the guest looks for it.
+/// A VM whose memory is mapped at the guest's addresses.
 #[derive(Debug)]
 pub struct Vm {
     memory: GuestMemory,
@@ -48,10 +48,7 @@ pub struct Vm {
 }
 
 impl Vm {
-    /// Maps `memory` where its guest will look for it.
-    ///
-    /// # Errors
-    /// When something else lies there, as another machine of this process.
+    /// Maps `memory` at the guest's addresses. Fails if they are in use, for example by another VM in this process.
     pub fn new(memory: GuestMemory) -> io::Result<Vm> {
         Ok(Vm {
             views: Arc::new(Views::map(&memory)?),
@@ -60,17 +57,15 @@ impl Vm {
         })
     }
 
-    /// The guest's memory.
     pub fn memory(&self) -> &GuestMemory {
         &self.memory
     }
 
-    /// What the guest sees of it, and which pages it writes.
+    /// Returns the guest's mappings, which track dirty pages.
     pub(crate) fn views(&self) -> &Views {
         &self.views
     }
 
-    /// Makes a vCPU.
     pub fn create_vcpu(&self) -> Vcpu {
         Vcpu {
             memory: self.memory.clone(),
@@ -86,7 +81,7 @@ impl Vm {
     }
 }
 
-/// A processor: its registers, while no thread runs it.
+/// A vCPU's registers while it is outside the guest.
 #[derive(Debug)]
 pub struct Vcpu {
     memory: GuestMemory,
@@ -94,12 +89,12 @@ pub struct Vcpu {
     tsc_khz: u64,
     registers: kvm_regs,
     extended: Box<FpuState>,
-    /// Whether it has a first instruction.
+    /// Whether the vCPU has been started.
     begun: bool,
     halted: bool,
-    /// What the present access writes, or is to read.
+    /// The data of the current device access.
     data: [u8; 8],
-    /// The access whose answer the guest has not taken yet.
+    /// A read whose result has not been stored in the registers yet.
     read: Option<Access>,
 }
 
@@ -116,10 +111,7 @@ impl Vcpu {
         self.halted || !self.begun
     }
 
-    /// Puts it at its start, if it has one.
-    ///
-    /// # Errors
-    /// When the guest begins in a mode that no program has.
+    /// Sets the initial registers, if this vCPU runs at boot. Fails for a 32-bit entry, which needs KVM.
     pub(crate) fn enter(&mut self, index: u64, start: &Start) -> Result<(), BootError> {
         if start.mode == Mode::Protected32 {
             return Err(BootError::NeedsKvm);
@@ -148,10 +140,7 @@ impl Vcpu {
         }
     }
 
-    /// Puts back what [`Vcpu::save`] said.
-    ///
-    /// # Errors
-    /// When it is the state of a processor of KVM.
+    /// Restores the state from [`Vcpu::save`]. Refuses the state of a KVM vCPU.
     pub(crate) fn restore(&mut self, state: &CpuState) -> Result<(), StateFormatError> {
         let (&[begun], true) = (&state.mp_state.0[..], state.sregs.0.is_empty()) else {
             return Err(StateFormatError { part: "mp_state" });
@@ -165,7 +154,7 @@ impl Vcpu {
         Ok(())
     }
 
-    /// Runs the guest until it needs something.
+    /// Runs the guest until the next exit.
     pub(crate) fn run(&mut self) -> Exit<'_> {
         if let Some(access) = self.read.take() {
             access.answer(&mut self.registers, self.data);
@@ -196,7 +185,7 @@ impl Vcpu {
             self.halted = false;
             let mut code = [0; INSTRUCTION_BYTES_MAX as usize];
             let at = GuestAddress(self.registers.rip);
-            // What stands at the end of the guest's memory is shorter, and what stands nowhere has no bytes.
+            // The read is short at the end of guest memory, and empty outside it.
             let _ = self.memory.read(&mut code, at);
             let (step, length) = decode::decode(&trap, &self.registers, &code);
             self.registers.rip += length;
@@ -241,7 +230,7 @@ impl Vcpu {
     }
 }
 
-/// A guest that is a program takes no interrupts: it looks for itself.
+/// Discards interrupts, because user-mode guests poll.
 #[derive(Debug)]
 pub(crate) struct NoInterrupts;
 

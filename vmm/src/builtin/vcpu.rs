@@ -1,5 +1,9 @@
 //! The vCPU threads: parks, starts and pauses them, and dispatches their exits.
 //!
+//! The monitor's *gate* starts the threads when it has a run permit, and gives them the node's lease deadline. The
+//! guest must not execute after that deadline, because another node may then restart the VM. A *kick* is a signal that
+//! forces a vCPU out of the guest.
+//!
 //! ```text
 //!            let_go                      pause (signal + immediate_exit)
 //!   parked ─────────► in KVM_RUN ⇄ exits ───────────────► last exit completed ──► parked
@@ -8,7 +12,7 @@
 //!     └─ jobs: save, restore, initial registers
 //! ```
 //!
-//! A throttled vCPU is kicked out of the guest in every [`THROTTLE_PERIOD`] and sleeps for part of it, as it does inside a device.
+//! A throttled vCPU is kicked once per [`THROTTLE_PERIOD`], and sleeps for part of it.
 //!
 //! A vCPU checks the lease deadline before each entry, so a late timer or gate thread cannot keep it running. One window remains:
 //! the thread may be preempted, or the process stopped, between the check and KVM_RUN, and then enters after the deadline. It runs
@@ -33,25 +37,25 @@ use crate::clock;
 use crate::confine::{ThreadKind, narrow};
 use crate::run_log::{RunLog, VcpuRunLog};
 
-/// How often a vCPU that has not stopped is kicked again: a signal is never lost, but a vCPU may
-/// be inside a device that was woken just before it began to wait.
+/// The interval between kicks of a vCPU that has not stopped. A signal is never lost, but the vCPU may be in a device
+/// that was woken just before it began to wait.
 const KICK_AGAIN: Duration = Duration::from_millis(20);
 
 /// Accesses that completing one instruction may still need; string I/O goes in bursts of a page.
 const COMPLETING_EXITS_MAX: usize = 8192;
 
-/// How long vCPUs are given to say whether they are halted: a kick and an exit, many times over.
+/// The time that vCPUs get to report whether they are halted: many times a kick and an exit.
 const HALT_CHECK_WAIT: Duration = Duration::from_millis(50);
 
-/// How long HLT lasts where no irqchip wakes the vCPU.
+/// The duration of HLT when no irqchip wakes the vCPU.
 const HALT: Duration = Duration::from_millis(100);
 
-/// A slowed guest goes and rests once in this time: long enough for its exits to cost little, short enough for its
-/// network and its timers not to notice much.
+/// A throttled guest runs and sleeps once per period: long enough to make the exits cheap, and short enough not to
+/// disturb its network and timers much.
 const THROTTLE_PERIOD: Duration = Duration::from_millis(50);
 
-/// How long a vCPU whose deadline has passed stands aside before it looks again: the gate's thread, which is on its
-/// way, ends the wait; what is looked for is an extension that was being entered when the vCPU looked.
+/// The interval at which a vCPU rereads an expired deadline, in case an extension raced with its check. Normally the
+/// gate's thread ends the wait sooner.
 const DEADLINE_RECHECK: Duration = Duration::from_millis(5);
 
 /// The buses that exits lead to.
@@ -63,14 +67,14 @@ pub struct Buses {
     pub mmio: Bus,
 }
 
-/// The vCPU threads of one machine.
+/// The vCPU threads of one VM.
 #[derive(Debug)]
 pub struct Vcpus {
     threads: Vec<Thread>,
     wake: Arc<WakeHub>,
-    /// CLOCK_BOOTTIME from which on no vCPU enters the guest; 0 until there is one.
+    /// The lease deadline (CLOCK_BOOTTIME), after which no vCPU enters the guest; 0 until it is set.
     deadline_ns: Arc<AtomicU64>,
-    /// CLOCK_MONOTONIC until which no vCPU enters the guest because it is slowed down.
+    /// The end of the current throttling sleep (CLOCK_MONOTONIC).
     throttled_until_ns: Arc<AtomicU64>,
 }
 
@@ -88,7 +92,7 @@ struct Shared {
     slot: Mutex<Slot>,
     changed: Condvar,
     pause: AtomicBool,
-    /// Whether somebody wants to know if it is halted, and what was found.
+    /// Requests a halt check, whose result is stored in `halted`.
     check_halt: AtomicBool,
     halted: AtomicBool,
 }
@@ -97,7 +101,7 @@ struct Shared {
 struct Slot {
     command: Command,
     parked: bool,
-    /// CLOCK_MONOTONIC when KVM_RUN was left for good.
+    /// The time at which the vCPU last stopped executing (CLOCK_MONOTONIC).
     stopped_ns: u64,
     job: Option<Job>,
 }
@@ -131,9 +135,6 @@ impl Shared {
 
 impl Vcpus {
     /// Starts a parked thread for each vCPU.
-    ///
-    /// # Errors
-    /// When the host has no thread left.
     pub fn start(
         vcpus: Vec<Vcpu>,
         buses: &Buses,
@@ -146,7 +147,7 @@ impl Vcpus {
         let mut threads = Vec::with_capacity(vcpus.len());
         for (index, mut fd) in vcpus.into_iter().enumerate() {
             let shared = Arc::new(Shared::default());
-            // Its thread is not in the guest, whether or not it has begun.
+            // The vCPU counts as parked even before its thread has started.
             shared.lock().parked = true;
             let (send_target, target) = std_mpsc::channel();
             let thread = Runner {
@@ -191,17 +192,16 @@ impl Vcpus {
         })
     }
 
-    /// Moves the deadline that every vCPU looks at. Only the gate calls this, by way of its guest.
+    /// Sets the deadline that every vCPU checks. Only the gate calls this, through its `Guest`.
     pub(crate) fn set_deadline(&self, deadline_ns: u64) {
         self.deadline_ns.store(deadline_ns, Ordering::SeqCst);
     }
 
-    /// How many there are.
     pub fn count(&self) -> usize {
         self.threads.len()
     }
 
-    /// Lets the guest run. Only the gate calls this, by way of its guest and with a permit in its hand.
+    /// Starts the guest. Only the gate calls this, through its `Guest` and with a run permit.
     pub(crate) fn let_go(&self) {
         for thread in &self.threads {
             let mut slot = thread.shared.lock();
@@ -211,12 +211,12 @@ impl Vcpus {
         }
     }
 
-    /// Stops the guest; answers when the last vCPU left it (CLOCK_MONOTONIC ns, 0 if none ever ran).
-    /// Pausing what is paused changes nothing.
+    /// Pauses the guest, and returns the time at which the last vCPU left it (CLOCK_MONOTONIC ns; 0 if none ever ran).
+    /// Idempotent.
     ///
     /// # Errors
-    /// When a vCPU does not stop within `timeout`; the others are stopped, and it will be. Counted is the time in which
-    /// vCPUs could have stopped: what the whole process stood still for is none of it.
+    /// Fails if a vCPU does not stop within `timeout`; every vCPU still stops as soon as it can. Time during which the
+    /// whole process was stalled does not count.
     pub fn pause(&self, timeout: Duration) -> Result<u64, PauseTimedOut> {
         let begun = Instant::now();
         let mut kicks_left = timeout.as_millis() / KICK_AGAIN.as_millis();
@@ -254,8 +254,8 @@ impl Vcpus {
         Ok(stopped_ns)
     }
 
-    /// Whether every vCPU is halted and no interrupt can wake it: looked at in passing, on their own threads. `false`
-    /// where they are stopped, or do not say.
+    /// Returns whether every vCPU is halted with interrupts off. Each checks on its own thread, without a pause. A
+    /// parked or unresponsive vCPU counts as not halted.
     pub(crate) async fn are_halted(&self) -> bool {
         for thread in &self.threads {
             thread.shared.halted.store(false, Ordering::SeqCst);
@@ -268,9 +268,9 @@ impl Vcpus {
             .all(|thread| thread.shared.halted.load(Ordering::SeqCst))
     }
 
-    /// Has the vCPUs rest for `percent` of every [`THROTTLE_PERIOD`], until the future is dropped.
+    /// Makes the vCPUs sleep for `percent` of every [`THROTTLE_PERIOD`], until the future is dropped.
     pub(crate) async fn slow_down(&self, percent: u8) {
-        /// However it ends, they go on.
+        /// Ends the throttling when dropped.
         struct Unthrottle<'a>(&'a Vcpus);
         impl Drop for Unthrottle<'_> {
             fn drop(&mut self) {
@@ -357,7 +357,7 @@ impl Drop for Vcpus {
     }
 }
 
-/// What one thread works with.
+/// The state of one vCPU thread.
 struct Runner {
     index: u32,
     shared: Arc<Shared>,
@@ -370,13 +370,13 @@ struct Runner {
     run_log: Option<VcpuRunLog>,
 }
 
-/// What an exit led to.
+/// The next step after an exit.
 enum ExitAction {
-    /// Into the guest again.
+    /// Reenter the guest.
     Enter,
-    /// The vCPU was interrupted: look whether to pause.
+    /// The vCPU was kicked: check whether to pause.
     Interrupted,
-    /// The machine ends or fails.
+    /// The VM has ended or failed.
     Ended(MachineEvent),
 }
 
@@ -416,20 +416,21 @@ impl Runner {
         }
     }
 
-    /// In and out of the guest until a pause or an end; says since when it is out of it (CLOCK_MONOTONIC ns).
+    /// Runs the guest until it is paused or ends. Also returns the time since which it has not executed
+    /// (CLOCK_MONOTONIC ns).
     fn run(&self, vcpu: &mut Vcpu) -> (Option<MachineEvent>, u64) {
         let mut throttled_since_ns = None;
         if let Some(log) = &self.run_log {
             log.begin_anew();
         }
         loop {
-            // In this order: a kick before the look at `pause` is seen there, one after it stays in
+            // The order matters: a kick before the check of `pause` is seen by that check, and a later one stays in
             // `immediate_exit` and ends the next KVM_RUN at once.
             vcpu.set_immediate_exit(false);
             compiler_fence(Ordering::SeqCst);
             if self.shared.pause.load(Ordering::SeqCst) {
                 if let Some(log) = &self.run_log {
-                    // It may have been outside the guest, in a device, when the gate closed at its deadline.
+                    // The vCPU may have been in a device when the gate closed at the deadline.
                     let deadline_ns = self.deadline_ns.load(Ordering::SeqCst);
                     if clock::boottime_ns() >= deadline_ns {
                         log.stand(deadline_ns);
@@ -437,13 +438,13 @@ impl Runner {
                 }
                 return (None, throttled_since_ns.unwrap_or_else(clock::monotonic_ns));
             }
-            // Before the look at the deadline too: it may pass meanwhile.
+            // Sleep before checking the deadline, which may pass during the sleep.
             if let Some(since_ns) = self.wait_if_throttled() {
                 throttled_since_ns.get_or_insert(since_ns);
                 continue;
             }
             throttled_since_ns = None;
-            // Before the look at the deadline: whoever reads the log sees no entry after it that there was not.
+            // Read the time before checking the deadline, so that the run log never shows a timely entry as late.
             let entered_ns = self.run_log.as_ref().map(|_| clock::monotonic_ns());
             let deadline_ns = self.deadline_ns.load(Ordering::SeqCst);
             if clock::boottime_ns() >= deadline_ns {
@@ -458,8 +459,8 @@ impl Runner {
         }
     }
 
-    /// Waits outside of the guest while it is slowed down; says since when, if it did. An interrupt ends the wait too early, and
-    /// it is gone back to; a pause ends it for good.
+    /// Sleeps if the guest is throttled, and returns the start of the sleep. An interrupt or a pause ends the sleep
+    /// early, so the caller loops.
     fn wait_if_throttled(&self) -> Option<u64> {
         let until_ns = self.throttled_until_ns.load(Ordering::SeqCst);
         if until_ns == 0 {
@@ -474,7 +475,7 @@ impl Runner {
         Some(now_ns)
     }
 
-    /// Says whether this vCPU is halted for good, if somebody asked.
+    /// Answers a pending halt check.
     fn check_halt(&self, vcpu: &Vcpu) {
         if self.shared.check_halt.swap(false, Ordering::SeqCst) {
             let halted = vcpu.is_halted_for_good();
@@ -482,7 +483,7 @@ impl Runner {
         }
     }
 
-    /// Waits outside the guest for the gate, or for another deadline.
+    /// Waits outside the guest until the gate pauses the vCPU or the deadline is due for another check.
     fn wait_past_deadline(&self, deadline_ns: u64) {
         if let Some(log) = &self.run_log {
             log.stand(deadline_ns);
@@ -490,7 +491,7 @@ impl Runner {
         ExitContext::new(self.index, &self.wake, &self.seen).wait(DEADLINE_RECHECK);
     }
 
-    /// Into the guest, and out of it again.
+    /// Enters the guest once, and handles the exit.
     fn enter(&self, vcpu: &mut Vcpu, entered_ns: Option<u64>, deadline_ns: u64) -> ExitAction {
         let log = self.run_log.as_ref().zip(entered_ns);
         if let Some((log, entered_ns)) = log {
@@ -500,8 +501,8 @@ impl Runner {
         if let Some((log, _)) = log {
             let interrupted = matches!(exit, Exit::Interrupted);
             let left_ns = clock::monotonic_ns();
-            // Read after the exit: the deadline never moves once it has passed, and is moved back no further than to
-            // the moment itself.
+            // The deadline can be read after the exit: it never changes once it has passed, and is never moved into the
+            // past.
             log.leave(
                 left_ns,
                 self.deadline_ns.load(Ordering::SeqCst),
@@ -511,7 +512,7 @@ impl Runner {
         self.handle_exit(exit)
     }
 
-    /// Completes the last exit's instruction without entering the guest, so that registers are whole.
+    /// Completes the last exit's instruction without entering the guest, so that the registers are consistent.
     fn complete(&self, vcpu: &mut Vcpu) -> Option<MachineEvent> {
         for _ in 0..COMPLETING_EXITS_MAX {
             vcpu.set_immediate_exit(true);

@@ -1,4 +1,6 @@
-//! Gives the migration engine access to guest memory and its dirty log.
+//! Gives the migration engine access to the built-in VMM's guest memory. The source reads pages and the log of *dirty*
+//! pages, which were written since they were sent. The destination writes pages. The engine addresses a page by its RAM
+//! region and its index there.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -25,7 +27,6 @@ pub(super) struct IncomingMemory {
     faults: Option<Arc<UserFaults>>,
 }
 
-/// The guest's memory as the engine counts it.
 fn regions(memory: &GuestMemory) -> Vec<Region> {
     memory
         .iter()
@@ -36,7 +37,7 @@ fn regions(memory: &GuestMemory) -> Vec<Region> {
         .collect()
 }
 
-/// The guest's address of a page; the engine names no page outside the regions.
+/// Returns a page's guest-physical address. The engine names no page outside the regions.
 fn address(memory: &GuestMemory, region: usize, page: u64) -> Result<GuestAddress, HostError> {
     let region = memory.iter().nth(region).ok_or("no such region")?;
     let offset = page
@@ -106,7 +107,7 @@ impl IncomingMemory {
         IncomingMemory { machine, faults }
     }
 
-    /// Whether something was received for a page before.
+    /// Returns whether data was already received for a page.
     fn was_written(&self, region: usize, page: u64) -> bool {
         let region = self.machine.memory().iter().nth(region);
         let offset = page.saturating_mul(PAGE_SIZE as u64) as usize;
@@ -142,7 +143,7 @@ impl MemorySink for IncomingMemory {
     fn zero_pages(&self, region: usize, first_page: u64, count: u64) -> Result<(), HostError> {
         const ZEROES: [u8; PAGE_SIZE] = [0; PAGE_SIZE];
         for page in first_page..first_page.saturating_add(count) {
-            // A page of a new machine that nobody wrote is zero, and takes no memory of the host.
+            // An unwritten page is already zero, and uses no host memory.
             if self.was_written(region, page) {
                 self.write_pages(region, page, &ZEROES)?;
             }

@@ -37,47 +37,37 @@ use crate::handles::{Handles, Images};
 use crate::spec::ValidatedSpec;
 use crate::tap::Tap;
 
-/// A machine and the handles on its devices that its monitor needs.
+/// A VM, and the device handles that its monitor needs.
 #[derive(Debug)]
 pub struct Platform {
-    /// The machine.
     pub machine: Arc<Machine>,
-    /// Its serial console.
     pub console: Arc<Console>,
-    /// The self-checking guest's port, where that is what it boots.
+    /// Present if the VM boots the self-checking guest.
     pub selfcheck: Option<Arc<SelfCheck>>,
-    /// Its disks' devices.
     pub blocks: Vec<Arc<Block>>,
-    /// Its network interfaces.
     pub nics: Vec<Arc<Net>>,
-    /// The kernel's count of this process's memory.
+    /// `/proc/self/statm`.
     pub memory_counts: Option<File>,
-    /// What has missing pages waited for, where that may be.
+    /// Present if post-copy is possible.
     pub user_faults: Option<Arc<UserFaults>>,
-    /// Second handles of the disks that come along with it, until they are taken.
+    /// Second handles of the disks that an incoming migration copies, until they are taken.
     pub copies: Mutex<Vec<Arc<dyn Disk>>>,
     /// Opens the files of its snapshots.
     pub snapshots: VolumeFiles,
-    /// What it boots, for a reset.
+    /// Kept to reload the guest at a reset.
     spec: ValidatedSpec,
     images: Option<Images>,
 }
 
 impl Platform {
-    /// Puts the stopped machine back to before its first instruction.
-    ///
-    /// # Errors
-    /// See [`ResetError`].
+    /// Resets the paused VM to its power-on state.
     pub fn reset(&self) -> Result<(), ResetError> {
         self.machine
             .reset(|memory, khz| load_guest(&self.spec, self.images.as_ref(), memory, khz))
     }
 }
 
-/// Builds the machine that `spec` describes, loaded with what it boots unless it is an incoming one.
-///
-/// # Errors
-/// See [`BuildError`].
+/// Builds the VM that `spec` describes, and loads its guest unless it arrives by migration.
 pub async fn build(
     spec: &ValidatedSpec,
     handles: Handles,
@@ -87,7 +77,7 @@ pub async fn build(
     let Handles {
         accelerator,
         taps,
-        // Another driver's.
+        // Only the QEMU driver uses this.
         qemu: _,
         local_disks,
         local_snapshots,
@@ -97,7 +87,7 @@ pub async fn build(
         memory_counts,
         user_faults,
         run_log,
-        // The driver's.
+        // The caller keeps this.
         rdma: _,
     } = handles;
     let copies = open_copies(spec, &local_disks).await?;
@@ -201,7 +191,7 @@ pub async fn build(
         |memory: &GuestMemory, tsc_khz: u64| load_guest(spec, images.as_ref(), memory, tsc_khz);
     let load = (!spec.is_incoming()).then_some(load);
     let machine = {
-        // Devices touch guest memory, which may not be there yet: they wait on threads of their own.
+        // In post-copy, devices can block on missing guest memory, so they get their own threads.
         let apart = user_faults
             .is_some()
             .then(|| dedicated_runtime::threads("devices"));
@@ -224,7 +214,7 @@ pub async fn build(
     })
 }
 
-/// Where the balloon lies, behind everything else; a machine that has a device in every slot has none.
+/// Returns the balloon's slot, after all other devices. A VM with no free slot has no balloon.
 fn balloon_slot(file: &MachineFile) -> Option<usize> {
     let slot = file.disks.len() + file.nics.len();
     let has_driver = matches!(file.boot, Boot::Linux { .. });
@@ -259,7 +249,7 @@ fn load_guest(
             )?;
             selfcheck::load(memory, &params)
         }
-        // QEMU has it.
+        // QEMU runs these VMs.
         Boot::Disk { .. } => Err(BootError::NotOpened),
         Boot::Linux { cmdline, .. } => {
             let images = images.ok_or(BootError::NotOpened)?;

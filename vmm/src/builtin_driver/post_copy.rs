@@ -1,4 +1,8 @@
-//! Installs the pages that arrive during post-copy, and reports the guest's page faults.
+//! Installs the pages that arrive during post-copy, and reports the guest's page faults to the migration engine.
+//!
+//! In post-copy, the guest resumes on the destination before all of its memory has arrived. It must never read an
+//! outdated page, so those are discarded first. An access to one then blocks in userfaultfd until the page is
+//! installed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,8 +15,8 @@ use crate::builtin::memory;
 use crate::builtin::userfault::UserFaults;
 use crate::builtin::usermode;
 
-/// Where a huge page's worth of memory lacks more pieces than that, all of it is fetched again: to drop one costs a system call and splits the
-/// huge page, to send one more a few microseconds.
+/// A huge page with more missing ranges than this is fetched whole. Discarding a range costs a system call and splits
+/// the huge page, while sending another page costs a few microseconds.
 const PIECES_MAX: u32 = 4;
 
 const CHUNK_WORDS: usize = CHUNK_PAGES as usize / 64;
@@ -59,7 +63,7 @@ impl MissingPages {
     }
 }
 
-/// Has pieces of memory that lack many pages lack all of them, up to `pages`.
+/// Marks each chunk with more than [`PIECES_MAX`] missing ranges as entirely missing, in a region of `pages`.
 fn widen(missing: &mut [u64], pages: u64) {
     for (chunk, words) in missing.chunks_mut(CHUNK_WORDS).enumerate() {
         let mut before = 0;
@@ -85,7 +89,7 @@ impl PostCopyPages for MissingPages {
         let memory = self.machine.memory();
         for (region, ((start, len), missing)) in self.ranges().into_iter().zip(missing).enumerate()
         {
-            // Before anything is dropped: the kernel may make a huge page of what is left, and zeroes of what is not.
+            // Register before discarding, or the kernel could form a huge page and fill the holes with zeroes.
             self.faults.watch(start, len)?;
             if let Some((start, len)) = self.guest_view(region, 0, len) {
                 self.faults.watch(start, len)?;
@@ -151,11 +155,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_that_lacks_many_pieces_lacks_all_of_it_and_nothing_beyond_its_end() {
+    fn fragmented_chunk_is_fetched_whole() {
         let mut missing = vec![0u64; 700usize.div_ceil(64)];
         missing[0] = u64::MAX;
         missing[1] = 0b101_0111;
-        // Joined to the piece before it.
+        // The first bits of word 1 continue the range of word 0.
         let few = missing.clone();
         widen(&mut missing, 700);
         assert_eq!(missing, few, "four pieces");

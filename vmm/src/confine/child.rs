@@ -24,11 +24,11 @@ use serde::{Deserialize, Serialize};
 use super::{SECCOMP, become_user, files, holds, measure, not_root, privileges, root, syscalls};
 use crate::spec::Measure;
 
-/// Has a [`Launch`] as JSON, in the environment of a child.
+/// The environment variable that passes a [`Launch`] to the child, as JSON.
 const VARIABLE: &str = "BATON_CHILD";
-/// What of the environment its program gets.
+/// The environment variables that the child's program receives.
 const PASSED_ON: [&str; 3] = ["LD_LIBRARY_PATH", "QEMU_MODULE_DIR", "TZ"];
-/// What any program reads of a host.
+/// The host files that every program needs.
 const HOST_PATHS: [&str; 6] = [
     "/lib",
     "/lib64",
@@ -37,7 +37,7 @@ const HOST_PATHS: [&str; 6] = [
     "/etc/ld.so.cache",
     "/etc/localtime",
 ];
-/// And below the folder that it was installed into.
+/// The directories that a program needs below its installation prefix.
 const PREFIX_PATHS: [&str; 6] = [
     "lib",
     "lib64",
@@ -50,19 +50,18 @@ const PREFIX_PATHS: [&str; 6] = [
 pub const SOCKETS: &str = "/run";
 /// The device that post-copy needs.
 pub const USER_FAULTS: &str = "/dev/userfaultfd";
-/// For a child to confine itself: it takes milliseconds.
+/// The limit for a child to confine itself, which takes milliseconds.
 const CONFINE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// A program that is to be a monitor's child.
+/// The program and sandbox settings of a child.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Launch {
-    /// Its file, by its whole path.
+    /// An absolute path.
     pub program: PathBuf,
-    /// What it is started with.
     pub arguments: Vec<String>,
     /// Whether it has /dev/kvm.
     pub kvm: bool,
-    /// An empty file in memory that it may write, by its path in its own root, where it gets one.
+    /// The path of an empty, writable in-memory file in the private root, if the child gets such a root.
     pub written: Option<String>,
     /// Whether it has [`USER_FAULTS`].
     #[serde(default)]
@@ -70,20 +69,20 @@ pub struct Launch {
     /// Whether it may use Unix sockets in [`SOCKETS`]. That needs a private root and network, which hide all other sockets.
     #[serde(default)]
     pub sockets: bool,
-    /// The machine's user.
+    /// The VM's user.
     pub uid: Option<u32>,
-    /// A folder that its root can be mounted over.
+    /// The mount point for the private root.
     pub folder: PathBuf,
 }
 
 /// A child that is confined, and has not executed its program yet.
 #[derive(Debug)]
 pub struct ConfinedChild {
-    /// Its standard input, output and error.
+    /// The child's standard input, output and error.
     socket: UnixStream,
-    /// What confines it, each as `qemu: seccomp`.
+    /// The child's confinement, with names such as `qemu: seccomp`.
     pub measures: Vec<Measure>,
-    /// An argument that is known only now; empty: none.
+    /// An argument that is known only after confinement; may be empty.
     pub last_argument: String,
 }
 
@@ -98,10 +97,7 @@ impl ConfinedChild {
         is_isolated(&self.measures)
     }
 
-    /// Has it execute its program; answers where that says what goes wrong.
-    ///
-    /// # Errors
-    /// When it has ended.
+    /// Lets the child execute its program, and returns its error output.
     pub fn let_go(mut self) -> io::Result<UnixStream> {
         writeln!(self.socket, "{}", self.last_argument)?;
         Ok(self.socket)
@@ -123,11 +119,8 @@ fn is_isolated(measures: &[Measure]) -> bool {
 }
 
 impl Launch {
-    /// Starts it, with every descriptor that is not closed on exec; answers its number. Called on the main thread, while that is the only
-    /// one: the child dies with it.
-    ///
-    /// # Errors
-    /// When it cannot be started, or cannot become its user.
+    /// Starts the child, which inherits every descriptor without close-on-exec, and returns its PID. Call this on the
+    /// main thread before any other exists: the child dies with the calling thread.
     pub fn spawn(&self, name: &str) -> io::Result<(u32, ConfinedChild)> {
         let (socket, far) = UnixStream::pair()?;
         let (far, own) = (OwnedFd::from(far), File::open("/proc/self/ns/pid")?);
@@ -139,12 +132,12 @@ impl Launch {
             .stderr(far)
             .spawn();
         if apart {
-            // Who is to have children elsewhere can have no threads.
+            // A process cannot create threads while its children go to another PID namespace.
             setns(own, CloneFlags::CLONE_NEWPID)?;
         }
         let pid = child?.id();
         socket.set_read_timeout(Some(CONFINE_TIMEOUT))?;
-        // It says nothing more before it is let go.
+        // The child writes only this line before it is released, so buffering loses nothing.
         let mut line = String::new();
         io::BufRead::read_line(&mut io::BufReader::new(&socket), &mut line)?;
         let told = serde_json::from_str(&line);
@@ -162,7 +155,8 @@ impl Launch {
         ))
     }
 
-    /// Where this process was started as a child, it becomes that, or answers why not. Called first.
+    /// If this process was started as a child, executes its program and returns only on failure. `main` calls this
+    /// first.
     pub fn become_it() -> Option<io::Error> {
         let told = std::env::var(VARIABLE).ok()?;
         let launch = serde_json::from_str(&told).map_err(io::Error::from);
@@ -171,7 +165,7 @@ impl Launch {
 
     fn execute(self) -> io::Result<Infallible> {
         let measures = self.confine()?;
-        // After the change of user, which clears it. A monitor that died before has closed what is read next.
+        // Set after the user change, which clears it. If the monitor died earlier, the exchange below fails.
         nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)?;
         writeln!(io::stdout(), "{}", serde_json::to_string(&measures)?)?;
         let last = io::stdin()
@@ -189,7 +183,7 @@ impl Launch {
             .exec())
     }
 
-    /// All that it can read.
+    /// Lists the paths that the child may read.
     fn readable(&self) -> Vec<PathBuf> {
         let prefix = self.program.ancestors().nth(2).unwrap_or(Path::new("/"));
         let own = PREFIX_PATHS.iter().map(|below| prefix.join(below));

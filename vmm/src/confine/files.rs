@@ -7,7 +7,7 @@ use landlock::{
     RulesetAttr, RulesetCreatedAttr, RulesetError, RulesetStatus, Scope,
 };
 
-/// Read to find a server by its name; the C library loads modules for it.
+/// The configuration of name resolution.
 const READABLE: [&str; 6] = [
     "/etc/hosts",
     "/etc/resolv.conf",
@@ -16,13 +16,12 @@ const READABLE: [&str; 6] = [
     "/etc/gai.conf",
     "/run/systemd/resolve",
 ];
-/// Where those modules lie, on a host's own root.
+/// The locations of the C library's name resolution modules.
 const LIBRARIES: [&str; 4] = ["/lib", "/lib64", "/usr/lib", "/etc/ld.so.cache"];
 
-/// The newest interface that is asked for; an older kernel enforces what it knows of it.
+/// The requested Landlock ABI. An older kernel enforces the subset that it supports.
 const NEWEST: ABI = ABI::V6;
 
-/// Why nothing is enforced.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FilesError {
     #[error(
@@ -33,9 +32,8 @@ pub(super) enum FilesError {
     Rules(#[from] RulesetError),
 }
 
-/// Shuts the file system, but for what `READABLE` names, and `devices`. With an `empty_root` there are no libraries either. A process
-/// `has_child` that it has to stop: whom it may signal is then said by the filter of system calls alone, since that child is none of
-/// those that this is about.
+/// Denies file access except to `READABLE`, `devices` and, without an `empty_root`, the libraries. With `has_child`,
+/// only seccomp restricts signals: the monitor must be able to stop that child, which is outside its Landlock domain.
 pub(super) fn restrict<'a>(
     empty_root: bool,
     has_child: bool,
@@ -84,7 +82,8 @@ pub(super) fn restrict<'a>(
     }
 }
 
-/// Shuts the file system for a program that is yet to be executed, but for what it reads, its `devices`, and a directory for `sockets`.
+/// Restricts a program that is about to be executed to reading `readable`, using `devices`, and creating sockets in
+/// `sockets`.
 pub(super) fn restrict_program(
     readable: &[std::path::PathBuf],
     devices: &[&str],

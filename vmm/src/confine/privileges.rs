@@ -10,7 +10,7 @@ use nix::unistd::{Gid, Uid, setgroups, setresgid, setresuid};
 /// `_LINUX_CAPABILITY_VERSION_3` (linux/capability.h).
 const CAPABILITY_VERSION: u32 = 0x2008_0522;
 
-/// Bits of capabilities that the kernel's interface has room for.
+/// The highest capability number that the kernel's interface can represent.
 const CAPABILITIES_MAX: libc::c_ulong = 63;
 
 /// `struct __user_cap_header_struct` (linux/capability.h).
@@ -48,14 +48,14 @@ pub(crate) fn dependent_command(program: impl AsRef<std::ffi::OsStr>) -> Command
 
 /// Closes every descriptor from `first` on. Only for the beginning of a process, before anything owns one.
 pub(super) fn close_from(first: libc::c_uint) {
-    // SAFETY: nothing in this process owns a descriptor yet, so none is closed under its owner. A kernel before 5.9
-    // does not know the call, and then nothing happens: whoever starts monitors marks its own close-on-exec.
+    // SAFETY: nothing in this process owns a descriptor yet, so none is closed under its owner. Kernels before 5.9 lack
+    // the call, which is harmless: `clusterd` marks its descriptors close-on-exec.
     let _ = unsafe { libc::syscall(libc::SYS_close_range, first, libc::c_uint::MAX, 0) };
 }
 
-/// Becomes `uid`, with the group of the same number and no other, for good.
+/// Permanently switches to `uid` and the group with the same number, without supplementary groups.
 pub(super) fn become_user(uid: u32) -> io::Result<()> {
-    // While it may: with another user it has no right to.
+    // This needs privileges, so it precedes the user change.
     drop_bounding_set();
     let (user, group) = (Uid::from_raw(uid), Gid::from_raw(uid));
     setgroups(&[])?;
@@ -89,7 +89,7 @@ pub(super) fn drop_all() -> io::Result<()> {
     Ok(())
 }
 
-/// What could be gained by executing a file: refused where it needs a privilege, and then there is none to lose.
+/// Drops the capabilities that executing a file could grant. The kernel refuses this only to an unprivileged process.
 fn drop_bounding_set() {
     for capability in 0..=CAPABILITIES_MAX {
         // SAFETY: the call takes numbers alone and changes nothing but this process's bounding set.

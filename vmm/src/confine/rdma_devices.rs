@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use migration_core::tls::rdma::{self, Devices, Found};
 
-/// Where the kernel shows them to programs.
+/// The directory of the device files.
 const FOLDER: &str = "/dev/infiniband";
 const NAME: &str = "uverbs";
 
@@ -17,7 +17,7 @@ pub struct RdmaDevices {
 }
 
 impl RdmaDevices {
-    /// Looks for them; there are none in a build without the feature `rdma`.
+    /// Finds the devices. A build without the feature `rdma` has none.
     pub fn look() -> RdmaDevices {
         let Ok(found) = rdma::look() else {
             return RdmaDevices::default();
@@ -32,7 +32,7 @@ impl RdmaDevices {
         }
     }
 
-    /// Opens them, for good.
+    /// Opens the devices for the rest of the process's lifetime.
     pub fn open(self) -> Option<Devices> {
         self.found.map(Devices::open)
     }

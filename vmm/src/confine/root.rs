@@ -9,7 +9,7 @@ use nix::sched::{CloneFlags, unshare};
 use nix::sys::stat::{Mode, SFlag, mknod, umask};
 use nix::unistd::{chdir, chroot, pivot_root};
 
-/// What the C library reads to find a server by its name, as it is when the monitor starts.
+/// The configuration of name resolution, copied when the monitor starts.
 const NAMES: [&str; 5] = [
     "/etc/hosts",
     "/etc/resolv.conf",
@@ -18,13 +18,12 @@ const NAMES: [&str; 5] = [
     "/etc/gai.conf",
 ];
 
-/// More of one file is not taken along.
+/// Longer files are truncated.
 const FILE_BYTES_MAX: u64 = 256 * 1024;
 
 const NONE: Option<&str> = None;
 
-/// Leaves the host's files behind: the process's root becomes an empty file system, mounted over `folder` where
-/// nobody else sees it, then made read-only. Of the host's devices it has `devices`. Takes root.
+/// Switches to a read-only root with only [`NAMES`] and `devices`, mounted privately over `folder`. Requires root.
 pub(super) fn empty<'a>(folder: &Path, devices: impl Iterator<Item = &'a Path>) -> io::Result<()> {
     let taken: Vec<(&str, Vec<u8>)> = NAMES
         .into_iter()
@@ -42,8 +41,8 @@ pub(super) fn empty<'a>(folder: &Path, devices: impl Iterator<Item = &'a Path>) 
     enter(folder, plain)
 }
 
-/// The same for a program: of the host it has what is `readable`, read-only, and `devices`, which are `user`'s here. Of /proc it has
-/// the processes of its own namespace, to open again by name what it inherits.
+/// Switches to a root for a child's program: `readable` is mounted read-only, and `user` owns `devices`. /proc shows
+/// only the child's PID namespace, and lets it reopen inherited descriptors by name.
 pub(super) fn of_program(
     folder: &Path,
     readable: &[PathBuf],
@@ -66,7 +65,7 @@ pub(super) fn of_program(
         )?;
     }
     for device in devices {
-        // Made anew, since the host's may be for root or a group alone.
+        // Create a new node, because the host's may be restricted to root or a group.
         let place = place_of(folder, device.as_ref())?;
         mknod(
             &place,
@@ -107,10 +106,10 @@ pub(super) fn of_program(
     enter(folder, plain)
 }
 
-/// Has an empty file system over `folder`, where nobody else sees it.
+/// Enters private namespaces, and mounts an empty file system over `folder`.
 fn begin(folder: &Path, plain: MsFlags) -> io::Result<()> {
     unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWIPC | CloneFlags::CLONE_NEWUTS)?;
-    // What happens in here stays here.
+    // Keep mounts from propagating to the host.
     mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE)?;
     Ok(mount(
         Some("none"),
@@ -127,7 +126,7 @@ fn place_of(folder: &Path, path: &Path) -> io::Result<PathBuf> {
     Ok(place)
 }
 
-/// Has a file or folder of the host in its place below `folder`.
+/// Bind-mounts a host file or directory at the same path below `folder`.
 fn bind(folder: &Path, path: &Path) -> io::Result<PathBuf> {
     let place = place_of(folder, path)?;
     match path.is_dir() {
@@ -149,10 +148,9 @@ fn enter(folder: &Path, plain: MsFlags) -> io::Result<()> {
     )?;
     chdir(folder)?;
     match pivot_root(".", ".") {
-        // The old root lies on top of the new one now, and is taken away.
+        // The old root is now mounted on top of the new one.
         Ok(()) => umount2(".", MntFlags::MNT_DETACH)?,
-        // The host's root is the kernel's first one, which cannot be exchanged: it is covered instead. Without
-        // capabilities there is no way back from under it.
+        // The kernel's initial root cannot be pivoted, so cover it instead. Leaving the chroot would need capabilities.
         Err(nix::errno::Errno::EINVAL) => {
             mount(Some("."), "/", NONE, MsFlags::MS_MOVE, NONE)?;
             chroot(".")?;

@@ -17,17 +17,14 @@ use seccompiler::{
 pub enum ThreadKind {
     /// Runs a vCPU and the devices that it reaches.
     Vcpu,
-    /// Stops the machine when its lease runs out.
+    /// Freezes the VM when its lease expires.
     Lease,
 }
 
-/// Why there is no filter.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FilterError {
-    /// It cannot be made.
     #[error("cannot build the seccomp filter: {0}")]
     Build(#[from] seccompiler::BackendError),
-    /// The kernel does not take it.
     #[error("cannot install the seccomp filter: {0}")]
     Install(#[from] seccompiler::Error),
 }
@@ -70,7 +67,7 @@ const EVERY: [c_long; 34] = [
     libc::SYS_writev,
 ];
 
-/// Beyond [`EVERY`]: files, events, sockets that there are, and those of TCP that are made.
+/// Additional calls for the process: files, events and sockets.
 const PROCESS: [c_long; 59] = [
     libc::SYS_accept4,
     libc::SYS_bind,
@@ -136,17 +133,17 @@ const PROCESS: [c_long; 59] = [
 /// The group of KVM's requests, in bits 8 to 15 (linux/kvm.h: KVMIO).
 const KVM_REQUESTS: u64 = 0xae00;
 const REQUEST_GROUP: u64 = 0xff00;
-/// And of userfaultfd's (linux/userfaultfd.h: UFFDIO).
+/// The group of userfaultfd's requests (linux/userfaultfd.h: UFFDIO).
 const USERFAULT_REQUESTS: u64 = 0xaa00;
 
-/// And of RDMA devices (rdma/rdma_user_ioctl_cmds.h: RDMA_IOCTL_MAGIC).
+/// The group of RDMA requests (rdma/rdma_user_ioctl_cmds.h: RDMA_IOCTL_MAGIC).
 const RDMA_REQUESTS: u64 = 0x1b00;
 
-/// Switches a tap's carrier (linux/if_tun.h), and asks for non-blocking I/O and for waiting bytes.
+/// The ioctl that switches a tap's carrier (linux/if_tun.h).
 pub(crate) const TUNSETCARRIER: u64 = 0x4004_54e2;
 const REQUESTS: [u64; 3] = [TUNSETCARRIER, libc::FIONBIO, libc::FIONREAD];
 
-/// Whether the process is confined: threads of one that is not (a test's) are left alone too.
+/// Whether the process is confined. If not, as in tests, its threads get no filter either.
 static CONFINED: AtomicBool = AtomicBool::new(false);
 
 type Rules = BTreeMap<c_long, Vec<SeccompRule>>;
@@ -174,14 +171,14 @@ fn masked(argument: u8, mask: u64, value: u64) -> Result<SeccompRule, FilterErro
     )
 }
 
-/// The process of another hypervisor, if this one watches over it: it may be stopped and waited for.
+/// The PID of the supervised hypervisor, which this process may signal and wait for.
 static CHILD: OnceLock<u32> = OnceLock::new();
 
 fn signals(rules: &mut Rules, mut whom: Vec<SeccompRule>) -> Result<(), FilterError> {
     if let Some(child) = CHILD.get() {
         whom.push(equals(0, u64::from(*child))?);
         rules.insert(libc::SYS_wait4, vec![equals(0, u64::from(*child))?]);
-        // What it is told goes over a socket.
+        // QMP commands are sent over a socket.
         rules.insert(libc::SYS_sendto, Vec::new());
     }
     if !whom.is_empty() {
@@ -193,7 +190,7 @@ fn signals(rules: &mut Rules, mut whom: Vec<SeccompRule>) -> Result<(), FilterEr
 fn every() -> Result<Rules, FilterError> {
     let mut rules: Rules = EVERY.into_iter().map(|call| (call, Vec::new())).collect();
     let own = u64::from(std::process::id());
-    // To its own threads: a vCPU is kicked by a signal.
+    // Signals to this process's threads kick the vCPUs.
     rules.insert(libc::SYS_tgkill, vec![equals(0, own)?]);
     Ok(rules)
 }
@@ -203,7 +200,7 @@ fn process(names: bool, rdma: bool) -> Result<Rules, FilterError> {
     rules.extend(PROCESS.into_iter().map(|call| (call, Vec::new())));
     let own = u64::from(std::process::id());
     signals(&mut rules, vec![equals(0, own)?])?;
-    // Threads, no processes; clone3 hides its flags from filters, and is answered as by a kernel without it.
+    // Allow threads, but not processes. A filter cannot see the flags of clone3, so that fails with ENOSYS.
     let thread = libc::CLONE_THREAD as u64;
     rules.insert(libc::SYS_clone, vec![masked(0, thread, thread)?]);
     let mut requests = vec![
@@ -238,9 +235,9 @@ fn process(names: bool, rdma: bool) -> Result<Rules, FilterError> {
         libc::SYS_prctl,
         vec![
             equals(0, libc::PR_SET_NAME as u64)?,
-            // Threads narrow themselves further.
+            // Threads need this to add their own filters.
             equals(0, libc::PR_SET_NO_NEW_PRIVS as u64)?,
-            // Anonymous memory's name, which newer C libraries give.
+            // Newer C libraries name their anonymous mappings.
             equals(0, libc::PR_SET_VMA as u64)?,
         ],
     );
@@ -285,8 +282,8 @@ fn install(
     Ok(seccompiler::apply_filter(&program)?)
 }
 
-/// Confines this thread and all that it starts; with `names` it may ask name servers (UDP), with `rdma` its network
-/// cards, and `child` is a process that it may stop.
+/// Confines this thread and all that it starts. `names` allows UDP for DNS, `rdma` allows RDMA ioctls, and `child` may
+/// be signaled.
 pub(super) fn enter_process(
     names: bool,
     rdma: bool,
@@ -296,7 +293,7 @@ pub(super) fn enter_process(
         CHILD.get_or_init(|| child);
     }
     let refused = SeccompAction::Errno(libc::EPERM as u32);
-    // Built before the first is installed.
+    // Build the rules before any filter is installed.
     let rules = process(names, rdma)?;
     let hidden = Rules::from([(libc::SYS_clone3, Vec::new())]);
     install(
@@ -321,8 +318,8 @@ pub(super) fn enter_thread(kind: ThreadKind) -> Result<(), FilterError> {
     )
 }
 
-/// What a monitor's children never need: ways out, ways into other processes, and the parts of the kernel that are broken into
-/// most. What they do need changes with each of their releases, so their own filters say the rest.
+/// The calls that a monitor's children never need: networking, access to other processes, and the most exploited parts
+/// of the kernel. The needed calls change with each release, so the children's own filters cover the rest.
 const NOT_FOR_CHILDREN: [c_long; 24] = [
     libc::SYS_tkill,
     libc::SYS_timer_create,
@@ -352,7 +349,7 @@ const NOT_FOR_CHILDREN: [c_long; 24] = [
 
 /// Confines this process, and the program that it executes next. With `unix_sockets`, it may create and use those.
 pub(super) fn enter_child(unix_sockets: bool) -> Result<(), FilterError> {
-    /// With it, as with a timer, a process could have the kernel send it SIGCONT.
+    /// Like a timer, this would let a suspended process arrange its own SIGCONT.
     const F_SETSIG: u64 = 10;
     let mut refused: Rules = NOT_FOR_CHILDREN.map(|call| (call, Vec::new())).into();
     if unix_sockets {
@@ -364,7 +361,7 @@ pub(super) fn enter_child(unix_sockets: bool) -> Result<(), FilterError> {
         refused.insert(libc::SYS_socket, vec![other]);
     }
     refused.insert(libc::SYS_fcntl, vec![equals(1, F_SETSIG)?]);
-    // The links of its taps are its monitor's to raise.
+    // Only the monitor may bring a tap's link up.
     let of_taps =
         [TUNSETCARRIER, libc::TUNSETPERSIST, libc::SIOCSIFHWADDR].map(|request| equals(1, request));
     refused.insert(

@@ -24,7 +24,7 @@ fn block(byte: u8) -> Bytes {
 }
 
 #[tokio::test]
-async fn a_full_virtio_queue_of_writes_is_in_flight_and_later_requests_wait_for_them() {
+async fn later_requests_wait_for_queued_writes() {
     let folder = tempfile::tempdir().unwrap();
     let (served, disk, _gate) = served(&folder);
     disk.hold();
@@ -44,7 +44,7 @@ async fn a_full_virtio_queue_of_writes_is_in_flight_and_later_requests_wait_for_
 }
 
 #[tokio::test]
-async fn a_drain_includes_acknowledged_writes_and_a_closed_gate_acknowledges_none() {
+async fn drain_includes_acknowledged_writes() {
     let folder = tempfile::tempdir().unwrap();
     let (served, disk, gate) = served(&folder);
     // This runtime has one thread, so the write has not begun when the drain does.
@@ -65,7 +65,7 @@ async fn a_write_that_cannot_succeed_is_not_acknowledged() {
 }
 
 #[tokio::test]
-async fn the_failure_of_an_acknowledged_write_fails_the_next_flush() {
+async fn failed_queued_write_fails_the_next_flush() {
     let queue = WriteQueue::default();
     let room = queue.reserve(&(0..BLOCK), BLOCK).await.unwrap();
     queue.spawn((0..BLOCK, room), async { Err(DiskError::Closed) });

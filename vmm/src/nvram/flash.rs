@@ -14,8 +14,8 @@ use tokio::sync::watch;
 
 use super::{Nvram, Part};
 
-/// The flash of a machine's variables. That of a destination reads as zeroes, until QEMU writes all that came with the machine in
-/// one go, as it does when it lets the guest go on.
+/// The flash device for UEFI variables. On a migration's destination it reads as zeroes until QEMU writes the whole
+/// contents at once, which it does when it resumes the guest.
 #[derive(Debug)]
 pub struct VariableFlash {
     nvram: Arc<Nvram>,
@@ -23,7 +23,7 @@ pub struct VariableFlash {
 }
 
 impl VariableFlash {
-    /// Of that size, which is that of the variables in `nvram` if it has any.
+    /// Creates the device. `size_bytes` must match the variables in `nvram`, if it has any.
     pub fn new(nvram: Arc<Nvram>, size_bytes: usize) -> VariableFlash {
         VariableFlash { nvram, size_bytes }
     }
@@ -67,7 +67,7 @@ impl Disk for VariableFlash {
         Ok(())
     }
 
-    // What follows is about a volume: the gate does all of it to the file that this is saved in.
+    // The remaining methods do nothing: the gate applies them to the NVRAM's file instead.
 
     async fn flush(&self) -> Result<(), DiskError> {
         Ok(())

@@ -16,12 +16,13 @@ use crate::clock;
 const SYNC_TIMEOUT: Duration = Duration::from_secs(20);
 /// The longest line that is read.
 const LINE_BYTES_MAX: u64 = 256 << 10;
-/// Addresses that are told on: they ride in every heartbeat.
+/// The limit for reported addresses, which are part of every heartbeat.
 const ADDRESSES_MAX: usize = 8;
-/// No JSON has it: it has either side forget what it has read of a message.
+/// A byte that is invalid in JSON, and makes either side discard a partial message.
 const SYNC_DELIMITER: u8 = 0xff;
 
-/// The agent's port. It knows no connections: what an earlier question left behind, here or on another node, is still in it.
+/// The agent's port. It is connectionless, so it may still contain data from an earlier command, even one sent on
+/// another node.
 #[derive(Debug)]
 pub(super) struct Agent(Mutex<BufReader<UnixStream>>);
 
@@ -30,7 +31,7 @@ impl Agent {
         Agent(Mutex::new(BufReader::new(port)))
     }
 
-    /// Gives a command, and waits for its answer.
+    /// Sends a command and waits for its reply.
     pub async fn ask(
         &self,
         command: &str,
@@ -41,7 +42,7 @@ impl Agent {
         answer.ok_or_else(|| format!("the guest agent did not respond to `{command}`").into())
     }
 
-    /// The same; `None` where the agent has been given it and says nothing in time.
+    /// Like [`Self::ask`], but returns `None` if the command was sent and the reply timed out.
     pub async fn give(
         &self,
         command: &str,
@@ -51,7 +52,8 @@ impl Agent {
         let until = tokio::time::Instant::now() + timeout;
         let pending = tokio::time::timeout(timeout.min(SYNC_TIMEOUT), async {
             let mut port = self.0.lock().await;
-            // Only an agent that has just answered is given anything: one that starts tomorrow finds no shutdown waiting.
+            // Send commands only to an agent that has just answered, so that one that starts later finds no stale
+            // shutdown.
             let id = clock::monotonic_ns() % (1 << 53);
             port.write_all(&[SYNC_DELIMITER]).await?;
             write_command(&mut port, "guest-sync-delimited", json!({ "id": id })).await?;
@@ -72,7 +74,7 @@ impl Agent {
     }
 }
 
-/// The agent has answered, and does not do that.
+/// The agent replied with an error.
 #[derive(Debug, thiserror::Error)]
 #[error("the guest agent refused `{0}`")]
 pub(super) struct Refused(String);
@@ -86,7 +88,7 @@ async fn write_command(
     port.write_all(format!("{message}\n").as_bytes()).await
 }
 
-/// The next line; what is no JSON is `null`.
+/// Reads the next line. Invalid JSON becomes `null`.
 async fn read_reply(port: &mut BufReader<UnixStream>) -> Result<Value, HostError> {
     let mut line = Vec::new();
     if port
@@ -104,7 +106,7 @@ async fn read_reply(port: &mut BufReader<UnixStream>) -> Result<Value, HostError
     Ok(serde_json::from_slice(message).unwrap_or_default())
 }
 
-/// Where others can reach a guest, out of its answer to `guest-network-get-interfaces`.
+/// Extracts the externally reachable addresses from the reply to `guest-network-get-interfaces`.
 pub(super) fn addresses(reply: &Value) -> Vec<IpAddr> {
     let interfaces = reply.as_array().into_iter().flatten();
     let all = interfaces
@@ -127,7 +129,7 @@ mod tests {
     const SOON: Duration = Duration::from_secs(20);
 
     #[tokio::test]
-    async fn an_answer_is_found_behind_old_ones_and_nonsense() {
+    async fn stale_and_invalid_replies_are_skipped() {
         let (near, far) = UnixStream::pair().unwrap();
         tokio::spawn(async move {
             let mut far = BufReader::new(far);
@@ -146,7 +148,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_guest_that_does_not_answer_is_left_no_command_to_find_later() {
+    async fn silent_agent_is_sent_no_command() {
         let (near, mut far) = UnixStream::pair().unwrap();
         let pending = Agent::new(near)
             .give("guest-shutdown", json!({}), Duration::from_millis(20))
@@ -158,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn only_addresses_that_others_can_reach_are_told_on() {
+    fn only_reachable_addresses_are_reported() {
         let reply =
             ["127.0.0.1", "fe80::1", "\x1b[2J", "10.0.0.5"].map(|it| json!({ "ip-address": it }));
         assert_eq!(

@@ -39,13 +39,10 @@ use crate::qemu_process::secure_boot::Certificate;
 use crate::qemu_process::{Flash, PreparedQemu, PreparedTpm, StartError};
 use crate::spec::{MachineImage, Measure, ValidatedSpec};
 
-/// Variables come in bursts of hundreds of writes: they are saved this long after the first.
+/// The delay before UEFI variables are saved, because they change in bursts of hundreds of writes.
 const SAVED_AFTER: Duration = Duration::from_millis(100);
 
-/// Gives a QEMU all that its machine is made of, and starts to watch over it.
-///
-/// # Errors
-/// See [`BuildError`].
+/// Connects a waiting QEMU to its disks and firmware, and starts its monitor.
 pub async fn start(
     spec: &ValidatedSpec,
     qemu: PreparedQemu,
@@ -193,7 +190,7 @@ async fn resume(driver: &QemuDriver, memory: &MachineImage) -> Result<(), HostEr
     .await?;
     let guest = driver.guest.clone();
     guest.clock_is_behind.store(true, Ordering::SeqCst);
-    // It may have been saved before the thaw of an earlier snapshot had come.
+    // The memory may have been saved while an earlier snapshot still had the file systems frozen.
     driver.services.frozen.store(true, Ordering::SeqCst);
     blocking(move || guest.wait_until_loaded()).await
 }
@@ -209,7 +206,7 @@ async fn save_behind(nvram: Arc<Nvram>, requests: Arc<RequestGate>) {
     }
 }
 
-/// What there is of a machine before its QEMU.
+/// The parts of a VM that exist before QEMU starts.
 struct Parts<'s> {
     spec: &'s ValidatedSpec,
     files: VolumeFiles,

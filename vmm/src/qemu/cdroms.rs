@@ -13,12 +13,12 @@ use super::guest::QemuGuest;
 use crate::disks::VolumeFiles;
 use crate::spec::MachineImage;
 
-/// What is in a CD drive.
+/// The medium in a CD drive.
 #[derive(Clone, Debug)]
 pub(super) struct Medium {
     /// The image's file; no other image ever has its name.
     pub path: String,
-    /// What QEMU calls it.
+    /// The name of QEMU's block node.
     pub node: String,
     pub disk: Arc<dyn Disk>,
 }
@@ -31,7 +31,7 @@ pub(super) struct Cdroms {
 }
 
 impl Cdroms {
-    /// As QEMU was started with them.
+    /// Records the media that QEMU was started with.
     pub fn new(guest: Arc<QemuGuest>, media: &[Medium]) -> Cdroms {
         Cdroms {
             guest,
@@ -49,7 +49,7 @@ impl Cdroms {
         }
     }
 
-    /// Has these in the CD drives, and nothing in the others.
+    /// Inserts the `wanted` images in order, and empties the other drives.
     pub async fn load(
         &self,
         wanted: &[MachineImage],
@@ -75,7 +75,7 @@ impl Cdroms {
                 let disk = files.open_image(image).await?;
                 let node =
                     exports::add(&self.guest, disk.clone(), true, Default::default()).await?;
-                // QEMU may put it in when nobody waits any more: then it is taken out before the next.
+                // QEMU may insert the medium after a timeout. This placeholder makes the next attempt remove it.
                 self.media.locked()[number] = Some(Medium {
                     path: String::new(),
                     node: node.clone(),

@@ -16,9 +16,10 @@ use crate::qemu_process::{cpu_model, installed};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Compatibility {
     pub qemu: Qemu,
-    /// What it was started with, but for what is another in each process.
+    /// The command line, without the options that differ between processes.
     hardware: Vec<String>,
-    /// What the guest was told that its processor can do; a named model has all of its own, or QEMU would not have started.
+    /// The guest's CPU features. Empty for a named model, because QEMU starts only if it has all of that model's
+    /// features.
     features: Vec<String>,
 }
 
@@ -37,7 +38,7 @@ pub(super) enum Incompatibility {
 }
 
 impl Compatibility {
-    /// Asks a QEMU that was started so.
+    /// Queries a QEMU that was started with `hardware`.
     pub async fn of(
         guest: &Arc<QemuGuest>,
         named: &MachineQemu,
@@ -71,7 +72,7 @@ impl Compatibility {
         self.qemu.version >= QemuVersion(9, 0)
     }
 
-    /// Whether a machine of `source` can go on in this one.
+    /// Checks that this QEMU can continue the guest of `source`.
     pub fn admits(&self, source: &Compatibility) -> Result<(), Incompatibility> {
         self.qemu
             .follows(source.qemu)
@@ -103,7 +104,7 @@ mod tests {
     type Change = fn(&mut Compatibility);
 
     #[test]
-    fn a_machine_goes_on_where_its_guest_finds_all_that_it_was_told_of() {
+    fn destination_must_match_the_guest() {
         let here = Compatibility {
             qemu: Qemu {
                 version: QemuVersion(10, 0),

@@ -13,14 +13,14 @@ use tokio::sync::watch;
 
 use crate::console::Console;
 
-/// What is carried at a time.
+/// The size of the copy buffers.
 const PIECE_BYTES: usize = 64 << 10;
-/// Of a child's complaints so many lines go into the log in a minute, each so long at most: a guest can cause them.
+/// Limits on logging a child's error output, which a guest can provoke.
 const LINES_A_MINUTE: u32 = 20;
 const LINE_BYTES_MAX: u64 = 400;
-/// So many of the last say why it has ended.
+/// The number of final lines that explain a child's exit.
 const LINES_KEPT: usize = 2;
-/// For how long the last of them are waited for.
+/// The longest wait for those lines.
 const EXIT_TIMEOUT: Duration = Duration::from_millis(200);
 
 pub(super) fn on_runtime(socket: StdStream) -> io::Result<UnixStream> {
@@ -28,7 +28,7 @@ pub(super) fn on_runtime(socket: StdStream) -> io::Result<UnixStream> {
     UnixStream::from_std(socket)
 }
 
-/// Carries what the guest prints and what is typed for it, while it `gate_open`.
+/// Forwards the serial port's input and output while the gate is open.
 pub(super) async fn console(
     serial: UnixStream,
     console: Arc<Console>,
@@ -57,7 +57,7 @@ pub(super) async fn console(
                     Ok(0) | Err(_) => return,
                     Ok(count) => count,
                 },
-                // What it printed up to its stop is not left behind when it moves.
+                // Collect the output from just before a pause, which a migration would otherwise lose.
                 _ = gate_open.changed() => rustix::io::read(prints.as_ref(), &mut buffer[..]).unwrap_or(0),
             };
             console.write_output(&buffer[..read]);
@@ -69,7 +69,7 @@ pub(super) async fn console(
     }
 }
 
-/// Carries between QEMU's VNC server and a viewer while the guest `gate_open`, until one of them has gone.
+/// Connects a viewer to QEMU's VNC server until either disconnects. Data waits while the gate is closed.
 pub(super) async fn screen(
     server: UnixStream,
     viewer: DuplexStream,
@@ -109,12 +109,12 @@ pub(super) struct StderrLog {
 struct StderrState {
     last: VecDeque<String>,
     is_over: bool,
-    /// When the minute began, and the lines of it.
+    /// The start of the current minute, and its line count.
     minute: Option<(Instant, u32)>,
 }
 
 impl StderrState {
-    /// Takes note of a line; answers whether it is for the log.
+    /// Records a line, and returns whether to log it.
     fn note(&mut self, line: String, now: Instant) -> bool {
         self.last.push_back(line);
         if self.last.len() > LINES_KEPT {
@@ -130,7 +130,7 @@ impl StderrState {
 }
 
 impl StderrLog {
-    /// Hears those of `child` from now on.
+    /// Starts a thread that reads the error output of `child`.
     pub fn of(child: &'static str, socket: StdStream) -> io::Result<Arc<StderrLog>> {
         socket.set_read_timeout(None)?;
         let stderr = Arc::<StderrLog>::default();
@@ -158,7 +158,7 @@ impl StderrLog {
         self.ended.notify_all();
     }
 
-    /// What it said last, where it has ended and said anything.
+    /// Returns the child's last lines, if it has exited and printed any.
     pub fn last_lines(&self) -> Option<String> {
         let state = self.state.lock().ok()?;
         let (state, _) = self
@@ -176,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_child_that_complains_without_end_fills_no_log_and_its_last_words_are_kept() {
+    fn stderr_is_rate_limited_and_its_end_kept() {
         let (mut state, now) = (StderrState::default(), Instant::now());
         let logged = (0..10_000).filter(|_| state.note("again".into(), now));
         assert_eq!(logged.count(), LINES_A_MINUTE as usize);

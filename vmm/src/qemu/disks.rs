@@ -34,7 +34,7 @@ pub(super) struct Drive {
 struct Nodes {
     /// The one that the guest's device uses.
     raw: String,
-    /// Its child, which is replaced when the disk grows.
+    /// The child of `raw`, which is replaced when the disk grows.
     connection: String,
 }
 

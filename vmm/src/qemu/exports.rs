@@ -22,7 +22,7 @@ pub(super) fn serve(
     serve_until(CancellationToken::new(), socket, disk, read_only)
 }
 
-/// The same, but at most until `closed` is cancelled.
+/// Like [`serve`], but also ends when `closed` is cancelled.
 pub(super) fn serve_until(
     closed: CancellationToken,
     socket: UnixStream,

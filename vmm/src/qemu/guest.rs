@@ -1,4 +1,11 @@
-//! Implements the gate's `Guest` trait for QEMU: resumes it under a permit, and pauses it even when it does not respond.
+//! Resumes QEMU's guest under a run permit, and pauses it even when QEMU does not respond.
+//!
+//! The monitor's *gate* calls this implementation of its `Guest` trait. Without a permit, the guest must not execute or
+//! reach its disks and network, because another node may own the VM. QEMU is not trusted to comply: a pause also takes
+//! the tap links down and blocks disk requests, and falls back to SIGSTOP if QMP `stop` is not confirmed. A *freeze*,
+//! the pause at lease expiry, always uses SIGSTOP.
+//!
+//! This module also tracks QEMU's events, including the progress of a migration.
 
 use std::collections::BTreeSet;
 use std::os::fd::AsFd;
@@ -25,19 +32,19 @@ use crate::qemu_process::Process;
 use crate::qemu_process::qmp::{PendingCommand, Qmp, QmpError, QmpMessage};
 use crate::tap::PluggedTap;
 
-/// From its start to its first word; on a busy host it has much to load.
+/// The limit for QEMU's startup, which is slow on a busy host.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(15);
-/// What takes milliseconds.
+/// The limit for commands that normally take milliseconds.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
-/// For how long `stop` and `cont` are waited for, with the gate locked. A `stop` waits for the disks, which may be held: then the
-/// kernel stops QEMU.
+/// The limit for `stop` and `cont`, during which the gate is locked. `stop` waits for the disks, which may be held;
+/// QEMU then gets SIGSTOP.
 const GATE_TIMEOUT: Duration = Duration::from_millis(50);
-/// How often it is looked whether a stop or a reset has come about.
+/// The polling interval while waiting for a stop or a reset.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
-/// A guest that stood still for longer has its clock set, ns; less is for its own time service to even out.
+/// After a longer pause, the guest's clock is set. Its own time service corrects smaller errors.
 const CLOCK_BEHIND_NS: u64 = 1_000_000_000;
 
-/// What the gate lets go and stops.
+/// A QEMU process and its guest, as the gate controls them.
 #[derive(Debug)]
 pub(super) struct QemuGuest {
     pub qmp: Qmp,
@@ -46,22 +53,21 @@ pub(super) struct QemuGuest {
     links: Mutex<Links>,
     /// The IDs of removed devices, until they are handled.
     pub deleted: watch::Sender<BTreeSet<String>>,
-    /// How many names were given to objects in QEMU.
+    /// The counter for [`Self::unique_name`].
     names: AtomicU64,
     pub reporter: Arc<OutcomeReporter>,
-    /// There while its guest may run: what QEMU does by itself is held against it.
+    /// Present while the guest may run. If QEMU resumes the guest without it, the guest is paused again.
     permitted: Mutex<Option<ResumePermission>>,
-    /// When its guest was last stopped, by whomever (CLOCK_MONOTONIC, ns); 0 while it runs.
+    /// The start of the current pause, whatever caused it (CLOCK_MONOTONIC); 0 while the guest runs.
     stopped_ns: AtomicU64,
-    /// Whether its guest's clock has missed more than a moment.
+    /// Whether the guest's clock must be set after a long pause.
     pub clock_is_behind: AtomicBool,
     pub clock_latch: ClockLatch,
     health: Mutex<GuestHealth>,
-    /// Told when there may be something to ask of QEMU or of the guest's agent.
+    /// Wakes the task that polls QEMU and the guest agent.
     pub poll_wakeup: Notify,
-    /// How its machine's passage stands.
     pub migration: watch::Sender<MigrationProgress>,
-    /// Whether it still has a part in an attempt to send its machine.
+    /// Whether an outgoing migration is in progress or still being cleaned up.
     pub sending: watch::Sender<bool>,
 }
 
@@ -80,7 +86,7 @@ fn set_link(tap: &PluggedTap, up: bool) {
     }
 }
 
-/// The right to say `cont`: made of a run permit, and gone when the gate stops the guest.
+/// The right to send `cont`. Only a run permit creates it, and it is dropped when the gate pauses the guest.
 #[derive(Debug)]
 struct ResumePermission(());
 
@@ -97,9 +103,9 @@ impl ResumePermission {
 /// The progress of a migration, as QEMU reports it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct MigrationProgress {
-    /// As it calls it (MigrationStatus).
+    /// QEMU's `MigrationStatus`.
     pub status: String,
-    /// How often it has looked for what is dirty.
+    /// The number of dirty bitmap synchronizations.
     pub pass: u64,
 }
 
@@ -114,12 +120,13 @@ impl MigrationProgress {
     }
 }
 
-/// How the guest has ended since the last reset, if it has.
+/// The guest's end since the last reset, if any.
 #[derive(Clone, Debug, Default)]
 pub(super) struct GuestOutcome {
-    /// The first that its guest has asked for: it goes along where the machine goes.
+    /// The guest's first shutdown, reset or crash. It migrates with the VM.
     pub asked: Option<MachineEvent>,
-    /// Why these processes cannot run it any more. That stays here: a destination that has all of it is none the worse.
+    /// The reason that QEMU or swtpm cannot continue. It does not migrate, because a destination with the complete
+    /// state is unaffected.
     pub broken: Option<String>,
 }
 
@@ -159,14 +166,15 @@ impl OutcomeReporter {
 
     fn repeat(&self) {
         if let Some(event) = self.outcome.borrow().event() {
-            // A full queue has said as much.
+            // A full queue already contains an event.
             let _ = self.events.try_send(event);
         }
     }
 }
 
 impl QemuGuest {
-    /// Waits for a QEMU's greeting on `socket`, and hears it from then on. `last_lines` are what it said as it ended.
+    /// Waits for QEMU's greeting on `socket`, and then handles its events. `last_lines` returns its error output after
+    /// it has exited.
     pub fn greet(
         (process, socket): (Process, UnixStream),
         (requests, taps): (Arc<RequestGate>, Taps),
@@ -180,7 +188,7 @@ impl QemuGuest {
                 (QmpMessage::Event(name, data), Some(guest)) => guest.on_event(&name, &data),
                 (QmpMessage::Event(..), None) => {}
                 (QmpMessage::Ended(why), guest) => {
-                    // Whoever waits for its word on a migration has it now.
+                    // Wake the tasks that wait for the end of a migration.
                     if let Some(guest) = guest.filter(|it| !it.migration.borrow().is_over()) {
                         guest
                             .migration
@@ -279,7 +287,7 @@ impl QemuGuest {
         }
     }
 
-    /// Takes note of an event. It must not wait for an answer of QEMU's.
+    /// Handles an event on the QMP reader thread, and so must not wait for a reply.
     fn on_event(self: Arc<Self>, event: &str, data: &Value) {
         let end = self.health().on_event(event, data);
         if let Some(end) = end {
@@ -298,7 +306,7 @@ impl QemuGuest {
                 self.migration.send_modify(|migration| {
                     migration.status = data["status"].as_str().unwrap_or_default().to_owned();
                 });
-                // As long as it was at it, it may have refused to go on.
+                // QEMU may have refused `cont` during the migration.
                 let is_over = self.migration.borrow().is_over();
                 if is_over {
                     self.retry_resume();
@@ -311,7 +319,7 @@ impl QemuGuest {
         }
     }
 
-    /// Says `cont` once more, if its guest is let go. Whether that helps is seen when it is next looked after.
+    /// Sends `cont` again if the guest may run. The next poll checks the result.
     pub fn retry_resume(&self) {
         if let Some(permitted) = &*self.permitted() {
             let _ = permitted.send_cont(&self.qmp);
@@ -319,7 +327,7 @@ impl QemuGuest {
     }
 
     fn note_stop(&self) {
-        // The first word of it counts.
+        // Keep the earliest time.
         let _ = self.stopped_ns.compare_exchange(
             0,
             clock::monotonic_ns(),
@@ -328,7 +336,7 @@ impl QemuGuest {
         );
     }
 
-    /// Whether its guest stands still, and has for so long that its clock will have to be set.
+    /// Returns whether the guest has been paused for so long that its clock must be set.
     pub fn has_paused_long(&self) -> bool {
         let since = self.stopped_ns.load(Ordering::SeqCst);
         since != 0 && clock::monotonic_ns().saturating_sub(since) > CLOCK_BEHIND_NS
@@ -351,7 +359,7 @@ impl QemuGuest {
         tracing::warn!("QEMU resumed the guest unexpectedly; pausing it again");
         let stop = self.qmp.give("stop", Value::Null);
         drop(permitted);
-        // Its answer comes on this thread.
+        // The reply arrives on this thread, so another one must wait for it.
         let watched = std::thread::Builder::new().spawn(move || {
             if stop
                 .and_then(|pending| pending.answer(GATE_TIMEOUT))
@@ -373,12 +381,12 @@ impl QemuGuest {
         self.permitted.locked()
     }
 
-    /// Whether its guest is let go.
+    /// Returns whether the guest is permitted to run.
     pub fn runs(&self) -> bool {
         self.permitted().is_some()
     }
 
-    /// Takes the guest's right to run away.
+    /// Takes the links down and revokes the permission to run. No `cont` can be sent while the guard is held.
     fn revoke(&self) -> MutexGuard<'_, Option<ResumePermission>> {
         self.set_links(false);
         let mut permitted = self.permitted();
@@ -386,7 +394,7 @@ impl QemuGuest {
         permitted
     }
 
-    /// And says so to QEMU.
+    /// Revokes the permission to run, and sends `stop`.
     fn send_stop(&self) -> Result<PendingCommand, QmpError> {
         let _revoked = self.revoke();
         self.qmp.give("stop", Value::Null)
@@ -402,7 +410,7 @@ impl QemuGuest {
         })
     }
 
-    /// Shuts its disks, and has the kernel stop it unless its word is `stop_confirmed`; answers since when its guest stands still.
+    /// Blocks disk requests, and suspends QEMU unless it has confirmed the stop. Returns the start of the pause.
     fn finish_pause(&self, stop_confirmed: bool, timeout: Duration) -> Result<u64, PauseTimedOut> {
         self.requests.forbid();
         if !stop_confirmed {
@@ -438,13 +446,14 @@ impl QemuGuest {
         Ok(self.qmp.lend(name, file.as_fd(), COMMAND_TIMEOUT)?)
     }
 
-    /// Asks for what a migration or a reset needs, also of a QEMU that the kernel has stopped: that has been told `stop` before.
+    /// Executes a command for a migration or a reset. Wakes a suspended QEMU first, which is safe because it was sent
+    /// `stop` before its suspension.
     pub fn ask(&self, command: &'static str, arguments: Value) -> Result<Value, HostError> {
         self.process.thaw()?;
         Ok(self.qmp.ask(command, arguments, COMMAND_TIMEOUT)?)
     }
 
-    /// Asks for anything else. A QEMU that the kernel has stopped stays so, and does not answer.
+    /// Executes any other command. A suspended QEMU stays suspended, and the command times out.
     pub async fn call(
         self: &Arc<Self>,
         command: &'static str,
@@ -454,7 +463,7 @@ impl QemuGuest {
         blocking(move || Ok(guest.qmp.ask(command, arguments, COMMAND_TIMEOUT)?)).await
     }
 
-    /// A new connection, whose other end QEMU knows by that name.
+    /// Creates a connection, and passes its other end to QEMU as `name`.
     pub async fn connect(self: &Arc<Self>, name: &str) -> Result<UnixStream, HostError> {
         let (near, far) = UnixStream::pair()?;
         let (guest, name) = (self.clone(), name.to_owned());
@@ -467,7 +476,7 @@ impl QemuGuest {
         Ok(status["status"].as_str().unwrap_or_default().to_owned())
     }
 
-    /// Back to before its first instruction, of a guest that stands still.
+    /// Resets a paused guest to its power-on state.
     pub fn reset(&self) -> Result<(), HostError> {
         let on_reboot = |what| json!({ "reboot": what });
         self.ask("set-action", on_reboot("reset"))?;
@@ -520,7 +529,7 @@ impl Guest for QemuGuest {
                     .send_cont(&self.qmp)
             })
         };
-        // The gate is locked meanwhile, and its deadline waits for it: whoever is silent for longer may yet do it.
+        // Wait only briefly, because the locked gate cannot enforce its deadline. A slow QEMU may still resume later.
         match told.map(|pending| pending.answer(GATE_TIMEOUT)) {
             Ok(Ok(_)) => {}
             Ok(Err(error @ QmpError::Silent { .. })) => {
@@ -529,7 +538,7 @@ impl Guest for QemuGuest {
             Ok(Err(error)) if *self.sending.borrow() => {
                 tracing::info!(%error, "QEMU will resume the guest when its migration has ended");
             }
-            // A guest that has shut down, or asked for a reset, does not go on.
+            // A guest that has shut down or requested a reset cannot resume.
             Ok(Err(QmpError::Refused { .. })) if self.reporter.outcome.borrow().asked.is_some() => {
             }
             Ok(Err(error)) | Err(error) => self.reporter.fail(error.to_string()),
@@ -539,7 +548,8 @@ impl Guest for QemuGuest {
     }
 
     fn pause(&self, timeout: Duration) -> Result<u64, PauseTimedOut> {
-        // It has stopped and flushed by itself. A `stop` would flush once more, within the blackout and into disks that are shutting.
+        // QEMU has paused and flushed for the switchover. `stop` would flush again, within the downtime and to disks
+        // that are being blocked.
         if self.migration.borrow().is_paused() {
             drop(self.revoke());
             return self.finish_pause(true, timeout);
@@ -551,7 +561,8 @@ impl Guest for QemuGuest {
     }
 
     fn freeze(&self, timeout: Duration) -> Result<u64, PauseTimedOut> {
-        // `stop` first, so that the guest's clock stands. Its event comes before its flush, its answer never while the disks are held.
+        // Send `stop` first, so that the guest's clock stops. Wait for its event, which precedes the flush: the reply
+        // never comes while the disks are held.
         let (pending, begun) = (self.send_stop(), Instant::now());
         while pending.is_ok()
             && self.stopped_ns.load(Ordering::SeqCst) == 0
@@ -562,7 +573,8 @@ impl Guest for QemuGuest {
         self.finish_pause(false, timeout)
     }
 
-    /// Nothing rests on when it does: so it has the time that its disks need.
+    /// Pauses a guest that keeps its permit. Safety does not depend on the timing, so QEMU may take as long as its
+    /// disks need.
     fn stand(&self, permit: &RunPermit, _: Duration) -> Result<(), PauseTimedOut> {
         self.requests.allow();
         if let Err(error) = self.clock_latch.trigger(&self.qmp, permit) {
@@ -583,7 +595,7 @@ impl Guest for QemuGuest {
     }
 }
 
-/// Runs what waits for QEMU where it holds up no task.
+/// Runs work that waits for QEMU on a blocking thread.
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, HostError> + Send + 'static,
 ) -> Result<T, HostError> {

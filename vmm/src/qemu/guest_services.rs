@@ -15,12 +15,12 @@ use super::disks::Disks;
 use super::guest::QemuGuest;
 use super::outgoing::blocked;
 
-/// How often a machine is looked after when nothing happens, and at most when a guest has much happen.
+/// The longest and the shortest time between polls. Events cause an early poll.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const POLL_PAUSE: Duration = Duration::from_millis(50);
-/// For what an agent does at once.
+/// The limit for commands that the agent executes immediately.
 const AGENT_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a busy guest may take to answer a ping.
+/// The time that a busy guest may take to answer a ping.
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Talks to one VM's guest agent, and tracks the requests that are still pending.
@@ -29,14 +29,14 @@ pub(super) struct GuestServices {
     guest: Arc<QemuGuest>,
     agent: Agent,
     disks: Arc<Disks>,
-    /// How long the agent may be silent; 0: forever.
+    /// The longest tolerated silence of the agent; 0: unlimited.
     agent_timeout_s: AtomicU32,
     pub report: watch::Sender<HypervisorReport>,
-    /// Whether its file systems may be frozen.
+    /// Whether the guest's file systems may be frozen.
     pub frozen: AtomicBool,
-    /// Whether they are to stay so.
+    /// Whether the file systems should stay frozen.
     wanted_frozen: AtomicBool,
-    /// Held while they are frozen or thawed.
+    /// Serializes freezing and thawing.
     freezer: tokio::sync::Mutex<()>,
 }
 
@@ -49,7 +49,7 @@ fn is_settled(answer: &Result<Value, HostError>) -> bool {
 }
 
 impl GuestServices {
-    /// Begins to look after it.
+    /// Starts the polling tasks.
     pub fn begin(guest: Arc<QemuGuest>, agent: Agent, disks: Arc<Disks>) -> Arc<GuestServices> {
         let services = Arc::new(GuestServices {
             guest,
@@ -116,7 +116,7 @@ impl GuestServices {
         let mut gate_open = self.guest.requests.watch();
         while gate_open.wait_for(|gate_open| *gate_open).await.is_ok() {
             self.thaw_if_pending().await;
-            // Not in a blackout, nor in the moment after it.
+            // Avoid polling during a migration's downtime or just after it.
             tokio::time::sleep(POLL_PAUSE).await;
             if !*self.guest.sending.borrow()
                 && let Err(error) = self.poll().await
@@ -132,7 +132,7 @@ impl GuestServices {
         if status["status"] == "internal-error" {
             self.guest.reporter.fail("KVM cannot continue running this guest; if KVM is nested or emulated, try qemu-accel = \"tcg\"".into());
         }
-        // It may have refused `cont` when nobody waited for the answer any more.
+        // QEMU may have refused `cont` after the wait for its reply had ended.
         if matches!(status["status"].as_str(), Some("paused" | "postmigrate")) {
             self.guest.retry_resume();
         }
@@ -204,7 +204,7 @@ impl GuestServices {
         }
         let _freezer = self.freezer.lock().await;
         self.wanted_frozen.store(true, Ordering::SeqCst);
-        // Before it is asked: it may do so when nobody waits any more.
+        // Set before the request, because the agent may freeze after the timeout.
         self.frozen.store(true, Ordering::SeqCst);
         let mut gate_open = self.guest.requests.watch();
         let frozen = tokio::select! {
@@ -235,7 +235,7 @@ impl GuestServices {
                 .agent
                 .ask("guest-fsfreeze-thaw", json!({}), AGENT_TIMEOUT)
                 .await;
-            // One that may not freeze at all refuses both; one that could not thaw is asked again.
+            // An agent that has freezing disabled refuses both commands. A failed thaw is retried.
             let still = thawed.is_err() && {
                 let status = self
                     .agent
@@ -247,10 +247,10 @@ impl GuestServices {
         }
     }
 
-    /// By its agent, which a guest hears with its screen locked too; else by ACPI.
+    /// Requests a shutdown through the agent, which also works with a locked screen, or else through ACPI.
     pub async fn press_power_button(&self) -> Result<(), HostError> {
         self.guest.health().shutdown_requested();
-        // One that does it says nothing.
+        // The agent does not reply to a successful shutdown.
         let by_agent = self.has_agent().await
             && self
                 .agent

@@ -11,7 +11,7 @@ const INTERVAL_MAX: Duration = Duration::from_secs(15);
 /// Extra time for an agent that may still be working on a file system freeze that timed out.
 const FREEZE_GRACE: Duration = Duration::from_secs(600);
 
-/// What is known about the guest since it booted. It migrates with the VM.
+/// The guest's health since it booted. It migrates with the VM.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct GuestHealth {
@@ -19,7 +19,7 @@ pub(super) struct GuestHealth {
     dumping: bool,
     /// The agent has answered since the boot, and since the last shutdown request.
     agent_expected: bool,
-    /// How long the agent has been silent; `None` before the first unanswered ping.
+    /// The duration of the agent's silence; `None` before the first unanswered ping.
     #[serde(skip)]
     silence: Option<Duration>,
 }
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn only_uninterrupted_silence_of_an_agent_that_ran_is_a_crash() {
+    fn only_unbroken_agent_silence_is_a_crash() {
         let cases: [(&str, Change, Option<u32>); 7] = [
             ("nothing", |_| (), Some(1)),
             ("an answer", GuestHealth::agent_answered, Some(4)),
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stalled_host_or_an_unfinished_freeze_delays_the_crash() {
+    fn stall_or_freeze_delays_the_crash() {
         assert_eq!(pings_until_crash(watched(), 100 * TIMEOUT, false), Some(3));
         assert_eq!(pings_until_crash(watched(), INTERVAL, true), Some(64));
     }

@@ -23,7 +23,7 @@ use crate::qemu_process::qmp::QmpError;
 use crate::qemu_process::{DeviceModels, device_id};
 use crate::spec::{MachineDisk, MachineFile, MachineNic};
 
-/// How often a removal request is repeated: a guest that is still booting misses it.
+/// The interval between removal requests: a guest that is still booting misses one.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug)]

@@ -1,4 +1,8 @@
-//! Runs QEMU's incoming migration for the migration engine.
+//! Runs QEMU's incoming migration for the migration engine, or for loading a snapshot's memory.
+//!
+//! The caller writes the source QEMU's stream to one or more *lanes*, which are Unix connections to this QEMU. The
+//! lanes open only if the two processes are compatible. The loaded guest must stay paused, because only a run permit
+//! may resume it.
 
 use std::io;
 use std::os::unix::net::UnixStream;
@@ -16,9 +20,9 @@ use super::consoles::on_runtime;
 use super::guest::{MigrationProgress, QemuGuest, blocking};
 use crate::qemu_process::MigrationDialer;
 
-/// How long QEMU may take to load what it has been given.
+/// The time that QEMU may take to load the state that it has received.
 const LOAD_MAX: Duration = Duration::from_secs(20);
-/// How often QEMU is asked whether it has loaded the devices of a post-copy migration; it sends no event for that.
+/// The polling interval until QEMU has loaded the devices of a post-copy migration; it sends no event for that.
 const LOAD_POLL: Duration = Duration::from_micros(500);
 /// The send buffer towards QEMU: a whole chunk is written at once.
 const SOCKET_BUFFER_BYTES: usize = 512 << 10;
@@ -169,7 +173,7 @@ impl QemuGuest {
         Ok(())
     }
 
-    /// Why a migration has not come about, in QEMU's words.
+    /// Returns QEMU's reason for a failed migration.
     pub(super) fn failure_reason(&self) -> String {
         let reply = self.ask("query-migrate", Value::Null);
         match reply.as_ref().map(|reply| reply["error-desc"].as_str()) {

@@ -1,4 +1,8 @@
-//! Runs QEMU's outgoing migration for the migration engine.
+//! Runs QEMU's outgoing migration for the migration engine, or for saving a snapshot's memory.
+//!
+//! QEMU writes its stream to one or more *lanes*, which are Unix connections that the engine reads. At the
+//! *switchover*, QEMU pauses the guest and waits. The source then flushes its disks and reports *quiet*: a promise not
+//! to resume the guest unless the cluster aborts the migration. `send_rest` lets QEMU finish.
 //!
 //! If the stream fails between the last pages and its end, QEMU resumes the guest on its own (migration_iteration_finish in
 //! migration/migration.c). This end of the stream therefore never fails: it is read to the end even when the destination is gone,
@@ -46,11 +50,11 @@ const BYTES_S_MIN: u64 = 10;
 /// QEMU's first throttling step and the following ones, percent.
 const THROTTLE_FIRST_PERCENT: u8 = 20;
 const THROTTLE_STEP_PERCENT: u8 = 10;
-/// How long QEMU may take to connect, to answer, or to finish an earlier migration.
+/// The time that QEMU may take to connect, to answer, or to finish an earlier migration.
 const QEMU_TIMEOUT: Duration = Duration::from_secs(5);
-/// QEMU's counters are read this often, and after each pass...
+/// The interval at which QEMU's counters are read. They are also read after each pass.
 const SAMPLE_EVERY: Duration = Duration::from_millis(50);
-/// ...but no more often than this, because the passes of an idle guest take microseconds.
+/// The shortest time between readings, because the passes of an idle guest take microseconds.
 const SAMPLE_PAUSE: Duration = Duration::from_millis(5);
 /// Disks are flushed this often during the copy, which leaves little for the flush within the downtime.
 const FLUSH_EVERY: Duration = Duration::from_millis(500);
@@ -68,7 +72,7 @@ pub(super) struct OutgoingStream {
     pub attempt: Arc<Attempt>,
 }
 
-/// What the engine has decided so far.
+/// The engine's decisions so far.
 #[derive(Default)]
 pub(super) struct Attempt {
     quiet: AtomicBool,
@@ -77,9 +81,9 @@ pub(super) struct Attempt {
     pre_copy: CancellationToken,
 }
 
-/// Why QEMU would not send its machine, out of its answers to `query-status` and `query-migrate`.
+/// Returns the reason that QEMU cannot migrate the VM, given its replies to `query-status` and `query-migrate`.
 pub(super) fn blocked(status: &Value, migration: &Value, clock: &ClockLatch) -> Option<String> {
-    /// Of what QEMU says: it rides in heartbeats.
+    /// The reason is part of every heartbeat.
     const REASON_CHARS_MAX: usize = 200;
     if status["status"] == "postmigrate" || clock.is_needed() {
         return Some(SENT_WHILE_PAUSED.into());
@@ -131,7 +135,8 @@ impl StreamSource for OutgoingStream {
         self.ask("migrate-set-parameters", limit).await
     }
 
-    /// QEMU holds its bitmap's mutex while a write blocks, and its auto-converge timer takes that mutex in the main loop.
+    /// Throttles QEMU while the link is down, so that its main loop does not hang: QEMU holds its bitmap's mutex while
+    /// a write blocks, and its auto-converge timer takes that mutex.
     async fn set_link_down(&self, down: bool) {
         let limit = json!({ "max-bandwidth": if down { BYTES_S_MIN } else { BYTES_S_MAX } });
         if let Err(error) = self.guest.qmp.give("migrate-set-parameters", limit) {
@@ -141,7 +146,7 @@ impl StreamSource for OutgoingStream {
 
     fn send_rest(&self) {
         self.attempt.quiet.store(true, Ordering::SeqCst);
-        // It may have been the kernel that stopped it.
+        // The pause may have suspended the process.
         if let Err(error) = self.guest.process.thaw() {
             tracing::warn!(%error, "cannot resume the QEMU process");
         }
@@ -354,7 +359,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_blocks_a_migration_is_told_in_qemus_words() {
+    fn migration_blocker_is_reported() {
         let runs = json!({ "status": "running" });
         assert_eq!(blocked(&runs, &json!({}), &ClockLatch::default()), None);
         let why = blocked(

@@ -16,9 +16,9 @@ use tokio::time::timeout;
 use xxhash_rust::xxh3::Xxh3;
 
 const HEAD_BYTES: u64 = 64 << 10;
-/// What is written and read at a time; the disk has several requests under way for it.
+/// The size of one read or write, which the disk splits into concurrent requests.
 const PIECE_BYTES: usize = 4 << 20;
-/// A volume that takes nothing for so long is full or gone, and the guest stands still meanwhile.
+/// A volume that stalls for this long is full or unreachable, and the guest is paused meanwhile.
 const IO_TIMEOUT: Duration = Duration::from_secs(20);
 
 async fn in_time<T>(asked: impl Future<Output = Result<T, DiskError>>) -> Result<T, HostError> {
@@ -26,7 +26,7 @@ async fn in_time<T>(asked: impl Future<Output = Result<T, DiskError>>) -> Result
     Ok(answer.map_err(|_| "the volume is full or not responding")??)
 }
 
-/// Has a QEMU whose guest stands still send its machine into `file`.
+/// Saves the memory and device state of a paused guest to `file`.
 pub(super) async fn save(stream: &dyn StreamSource, file: &dyn Disk) -> Result<(), HostError> {
     const ENDED_EARLY: &str = "QEMU's stream ended early";
     let mut outflow = stream.begin(StreamLayout::SINGLE, 0).await?;
@@ -66,7 +66,7 @@ pub(super) async fn save(stream: &dyn StreamSource, file: &dyn Disk) -> Result<(
     in_time(file.flush()).await
 }
 
-/// Gives what `file` has to a QEMU that waits for a machine. After an error that must not run.
+/// Loads `file` into a QEMU that waits for an incoming migration. After an error, the guest must not run.
 pub(super) async fn load(sink: &dyn StreamSink, file: &dyn Disk) -> Result<(), HostError> {
     const DAMAGED: &str = "the memory file is damaged";
     let mut head = in_time(file.read(0, HEAD_BYTES as u32)).await?;

@@ -24,9 +24,10 @@ use crate::disk_server::RequestGate;
 use crate::nvram::{Nvram, Part};
 use crate::passed_files::receive;
 
-/// More than a command or an answer has; states that move come in several such pieces.
+/// Larger than any command or reply. Migrated state arrives in several pieces.
 const MESSAGE_BYTES: usize = 8 << 10;
-/// For how long an answer waits for the volume: drivers give a TPM 750 ms at least. After that the guest's next flush waits instead.
+/// The longest delay of a reply for saving; drivers allow a TPM at least 750 ms. After that, the guest's next flush
+/// waits instead.
 const SAVED_WITHIN: Duration = Duration::from_millis(500);
 
 /// The two sides, and where the state goes.
@@ -53,15 +54,12 @@ async fn read(channel: &mut Option<UnixStream>, buffer: &mut [u8]) -> io::Result
 }
 
 impl Tpm {
-    /// Carries until QEMU has ended.
-    ///
-    /// # Errors
-    /// When swtpm has.
+    /// Forwards messages until QEMU exits. Fails if swtpm exits.
     pub async fn forward(mut self) -> io::Result<()> {
         let [mut order, mut done, mut command, mut answer] =
             [(); 4].map(|()| vec![0; MESSAGE_BYTES]);
         let (mut guest, mut chip) = (None::<UnixStream>, None::<UnixStream>);
-        // Whether it works on a command of the guest's.
+        // Whether swtpm is executing a guest command.
         let mut busy = false;
         loop {
             tokio::select! {
@@ -78,7 +76,7 @@ impl Tpm {
                     if !busy {
                         self.note_state()?;
                     }
-                    // That QEMU has gone is read next.
+                    // The next read detects a QEMU that has exited.
                     let _ = self.qemu.write_all(&done[..count]).await;
                 }
                 count = read(&mut guest, &mut command) => match (count, &mut chip) {
@@ -115,7 +113,7 @@ impl Tpm {
         on_runtime(near)
     }
 
-    /// Answers whether it has changed.
+    /// Copies swtpm's state to the NVRAM, and returns whether it changed.
     fn note_state(&self) -> io::Result<bool> {
         let length = self.state.metadata()?.len();
         if length > Part::Tpm.bytes_max() as u64 {
@@ -126,7 +124,7 @@ impl Tpm {
         Ok(self.nvram.set(Part::Tpm, &state))
     }
 
-    /// Waits until the state is saved, or the guest is stopped: QEMU sends no machine whose TPM owes an answer.
+    /// Waits until the state is saved or the guest is paused: QEMU does not migrate a VM with an outstanding TPM reply.
     async fn saved(&self) {
         let mut gate_open = self.requests.watch();
         if !*gate_open.borrow() {
@@ -137,7 +135,7 @@ impl Tpm {
             let _admitted = requests.admitted().await;
             nvram.save().await
         });
-        // What fails here fails for whoever saves next, and is told there.
+        // The next save repeats and reports a failure.
         tokio::select! {
             _ = tokio::time::timeout(SAVED_WITHIN, saving) => {}
             _ = gate_open.wait_for(|gate_open| !gate_open) => {}

@@ -23,7 +23,7 @@ use super::cpu_argument::cpu;
 use super::devices::DeviceModels;
 use super::slots;
 
-/// What QEMU inherits, by the descriptors' numbers.
+/// The numbers of the descriptors that QEMU inherits.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Inherited {
     pub qmp: RawFd,
@@ -55,7 +55,7 @@ pub(super) struct InheritedTap {
 #[derive(Debug, Default)]
 pub(super) struct CommandLine {
     pub arguments: Vec<String>,
-    /// What of it must be the same wherever the machine goes on.
+    /// The options that must be equal on a migration's destination.
     pub hardware: Vec<String>,
 }
 
@@ -81,7 +81,7 @@ impl CommandLine {
         line.cards(file, &models, inherited);
         line.host("-chardev", format!("socket,id=qmp,fd={}", inherited.qmp));
         line.host("-mon", "chardev=qmp,mode=control");
-        // What the guest asks for by itself is carried out by the monitor, which knows of the machine's policies.
+        // The monitor handles the guest's reboots and shutdowns, because it knows the VM's policies.
         line.host("-action", "reboot=shutdown,shutdown=pause,panic=pause");
         line.host(
             "-sandbox",
@@ -94,7 +94,7 @@ impl CommandLine {
         line
     }
 
-    /// What may be another in each process that runs the machine.
+    /// Adds an option that may differ between source and destination.
     fn host(&mut self, option: &str, value: impl Into<String>) {
         self.arguments.extend([option.to_owned(), value.into()]);
     }
@@ -105,7 +105,7 @@ impl CommandLine {
         self.host(option, value);
     }
 
-    /// A device, and what of it may be another in each process.
+    /// Adds a device. The options in `here` may differ between source and destination.
     fn device(&mut self, device: &str, here: &str) {
         self.hardware.push(format!("-device {device}"));
         self.host("-device", format!("{device}{here}"));
@@ -120,7 +120,7 @@ impl CommandLine {
 
     fn board(&mut self, file: &MachineFile, pc: &Pc, qemu: &MachineQemu) {
         let kind = pc.machine_type.as_deref().unwrap_or("q35");
-        // Left to QEMU, it would follow what each host's KVM has. Without it an emulated processor does not reach a text screen.
+        // QEMU's default for SMM depends on the host's KVM. An emulated CPU cannot reach the text screen without SMM.
         let smm = if pc.firmware == Firmware::UefiSecure || !qemu.kvm {
             "on"
         } else {
@@ -131,7 +131,7 @@ impl CommandLine {
             "-machine",
             format!("{kind},smm={smm},hpet={hpet},vmport=off"),
         );
-        // What it has translated stays within the machine's allowance of memory.
+        // Keep the translation cache within the VM's memory allowance.
         self.host("-accel", if qemu.kvm { "kvm" } else { "tcg,tb-size=128" });
         self.guest("-cpu", cpu(file, pc, qemu));
         if file.vcpus > XAPIC_VCPUS_MAX {
@@ -164,7 +164,7 @@ impl CommandLine {
         let base = if pc.local_time { "localtime" } else { "utc" };
         let drift = if pc.is_windows() { "slew" } else { "none" };
         self.guest("-rtc", format!("base={base},driftfix={drift}"));
-        // A guest that sleeps would be woken by others than its permit.
+        // A sleeping guest could be woken without a run permit.
         self.guest("-global", "ICH9-LPC.disable_s3=1");
         self.guest("-global", "ICH9-LPC.disable_s4=1");
     }
@@ -218,7 +218,7 @@ impl CommandLine {
             self.device(device, "");
         }
         if let Some(vsock) = inherited.vsock {
-            // The first three are the host's own (vsock(7)); no machine has so low a number.
+            // CIDs 0 to 2 are reserved (vsock(7)); no VM has such a low ID.
             let address = (file.guest_id().0 % u64::from(u32::MAX)).max(3);
             self.device(
                 &format!("vhost-vsock-pci,addr=0x7,guest-cid={address}"),
@@ -262,7 +262,7 @@ impl CommandLine {
         let revision = pc.hardware_revision;
         let seen = file.disks.iter().enumerate();
         let seen = seen.filter(|(_, disk)| disk.bus != Bus::Nvram);
-        // Kernels of cloud images know no AHCI, and installers of other systems no virtio.
+        // Cloud image kernels lack AHCI, and other systems' installers lack virtio.
         let cdroms_on_scsi = pc.os == Os::Linux;
         let needed = seen.clone().filter_map(|(number, disk)| {
             slots::disk(revision, disk.bus, disk.slot.map_or(number, usize::from)).1
@@ -404,9 +404,9 @@ mod tests {
         .hardware
     }
 
-    /// Whoever changes it keeps machines that run from moving to nodes that have the change, and snapshots' memory from going on.
+    /// A change would break migration to upgraded nodes, and resuming from memory snapshots.
     #[test]
-    fn what_a_guest_finds_is_what_it_always_found() {
+    fn revision_1_does_not_change() {
         let found = hardware(&windows(), 3, 1).join("\n");
         assert!(
             found == include_str!("../../tests/levels/2/pc.txt").trim_end(),
@@ -483,7 +483,7 @@ mod tests {
     }
 
     #[test]
-    fn a_nic_disables_only_the_features_that_its_machine_type_has() {
+    fn nic_disables_only_existing_features() {
         let mut file = linux(HardwareRevision::V3);
         file.nics[0].model = NicModel::Virtio;
         for (machine_type, disabled) in [
@@ -533,7 +533,7 @@ mod tests {
     }
 
     #[test]
-    fn descriptors_names_cds_and_larger_disks_make_no_other_hardware() {
+    fn host_details_are_not_hardware() {
         let mut later = windows();
         later.vm_name = "www".into();
         later.disks[0].size_bytes *= 4;

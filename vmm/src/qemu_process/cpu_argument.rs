@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn features_are_exact_and_only_revision_5_has_the_new_enlightenments() {
+    fn only_revision_5_adds_enlightenments() {
         let before =
             format!("GraniteRapids-v2,enforce=on,vmx=on,avx10=off,avx10-version=0{ENLIGHTENMENTS}");
         assert_eq!(nested_windows(4), before);

@@ -104,7 +104,7 @@ impl DeviceModels {
         options
     }
 
-    /// As [`DeviceModels::disk`], for a NIC.
+    /// Like [`DeviceModels::disk`], for a NIC.
     pub fn nic(&self, number: usize, nic: &MachineNic) -> String {
         let slot = nic.slot.map_or(number, usize::from);
         let kind = match nic.model {
@@ -165,7 +165,7 @@ impl DeviceModels {
     }
 }
 
-/// How a NIC's tap must be opened. The guest sees both properties.
+/// Returns the mode for a NIC's tap. The guest can observe both of its properties.
 pub(crate) fn tap_mode(file: &MachineFile, nic: &MachineNic) -> TapMode {
     let models = file.boot.pc().map(|pc| DeviceModels::of(file, pc));
     models.map_or(TapMode::PLAIN, |models| models.tap_mode(nic))

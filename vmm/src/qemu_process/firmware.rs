@@ -10,21 +10,17 @@ use serde_json::Value;
 use super::not_installed::NotInstalled;
 use super::secure_boot::Certificate;
 
-/// A firmware.
+/// A firmware's code and initial variables.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Flash {
-    /// What is executed.
     pub code: Vec<u8>,
-    /// The variables that a new machine begins with; none of a BIOS.
+    /// The variables of a new VM; empty for a BIOS.
     pub variables: Vec<u8>,
 }
 
 impl Flash {
-    /// Of one file. That of UEFI begins with its variables, as a firmware volume that says its own length (UEFI Platform
-    /// Initialization, volume 3, EFI_FIRMWARE_VOLUME_HEADER).
-    ///
-    /// # Errors
-    /// When it is not laid out so.
+    /// Splits a firmware image. A UEFI image must begin with its variables, as a firmware volume whose header has its
+    /// length (UEFI Platform Initialization, volume 3, EFI_FIRMWARE_VOLUME_HEADER).
     pub fn of_image(firmware: Firmware, mut image: Vec<u8>) -> Result<Flash, HostError> {
         /// The beginning of EFI_SYSTEM_NV_DATA_FV_GUID.
         const VARIABLES: [u8; 8] = [0x8d, 0x2b, 0xf1, 0xff, 0x96, 0x76, 0x8b, 0x4c];
@@ -106,7 +102,7 @@ pub(super) fn load(pc: &Pc) -> Result<Flash, NotInstalled> {
 /// Lists Microsoft's current certificates that a new VM with Secure Boot would lack on this host.
 ///
 /// # Errors
-/// When the host has no firmware with Secure Boot.
+/// Fails if the host has no firmware with Secure Boot.
 pub fn missing_certificates() -> Result<Vec<&'static str>, NotInstalled> {
     let firmware = Firmware::UefiSecure;
     let flash = load(&Pc {

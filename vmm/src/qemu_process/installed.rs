@@ -25,12 +25,12 @@ use super::{cpu_models, firmware};
 const QEMU: &str = "qemu-system-x86_64";
 const QEMU_KVM: &str = "/usr/libexec/qemu-kvm";
 
-/// Machine types, and processor models, that a node tells the log of: more than any QEMU can be on one host.
+/// The limit for the machine types and for the CPU models that a node reports: more than any QEMU supports on one host.
 const NAMES_MAX: usize = 128;
-/// For each answer of a QEMU that runs no machine.
+/// The limit for each reply of a QEMU that runs no guest.
 pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// The file of a program: itself where it is a path, else the first in PATH.
+/// Resolves a program's path, searching PATH if necessary.
 fn find(program: &Path) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let folders = std::env::split_paths(&path).chain(["/usr/bin".into()]);
@@ -49,10 +49,7 @@ pub(super) fn swtpm() -> Result<PathBuf, NotInstalled> {
     find("swtpm".as_ref()).ok_or(NotInstalled::Swtpm)
 }
 
-/// Asks that QEMU what it can be, with the host's processor (`kvm`) or an emulated one.
-///
-/// # Errors
-/// When it is not there, or does not say.
+/// Queries a QEMU's capabilities under KVM or emulation.
 pub fn facts(program: &Path, kvm: bool) -> Result<QemuFacts, HostError> {
     let (near, far) = UnixStream::pair()?;
     let mut asked = crate::confine::dependent_command(qemu(program)?)
@@ -118,7 +115,7 @@ fn ask(qmp: &Qmp, kvm: bool) -> Result<QemuFacts, QmpError> {
     })
 }
 
-/// Out of the answer to `query-version`.
+/// Parses the reply to `query-version`.
 pub fn version(reply: &Value) -> QemuVersion {
     let number = |name: &str| {
         reply["qemu"][name]
@@ -128,7 +125,7 @@ pub fn version(reply: &Value) -> QemuVersion {
     QemuVersion(number("major").unwrap_or(0), number("minor").unwrap_or(0))
 }
 
-/// What a processor has, out of the answer to `query-cpu-model-expansion`.
+/// Extracts the enabled CPU features from the reply to `query-cpu-model-expansion`.
 pub fn features(reply: &Value) -> Vec<String> {
     let all = reply["model"]["props"].as_object().into_iter().flatten();
     let has = all.filter(|(_, value)| **value == true);
@@ -202,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn machine_types_are_told_newest_first_by_their_numbers() {
+    fn machine_types_are_sorted_newest_first() {
         let names = [
             "pc-q35-9.2",
             "pc-i440fx-10.0",
@@ -218,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn a_uefi_image_is_parted_where_its_variables_end_and_other_files_are_refused() {
+    fn uefi_image_is_split_after_its_variables() {
         let mut image = vec![0; 8_192];
         assert!(Flash::of_image(Firmware::Uefi, image.clone()).is_err());
         image[16..24].copy_from_slice(&[0x8d, 0x2b, 0xf1, 0xff, 0x96, 0x76, 0x8b, 0x4c]);

@@ -5,21 +5,17 @@ use std::path::PathBuf;
 /// The kernel's side of vsock devices.
 pub(super) const VSOCK: &str = "/dev/vhost-vsock";
 
-/// What a host lacks.
+/// A missing host component.
 #[derive(Debug, thiserror::Error)]
 pub enum NotInstalled {
-    /// QEMU.
     #[error("{} is not installed on this node: apt-get install qemu-system-x86, or dnf install qemu-kvm", .0.display())]
     Qemu(PathBuf),
-    /// swtpm.
     #[error("swtpm is not installed on this node: apt-get install swtpm, or dnf install swtpm")]
     Swtpm,
-    /// UEFI.
     #[error(
         "the required UEFI firmware is not installed on this node: apt-get install ovmf, or dnf install edk2-ovmf"
     )]
     Uefi,
-    /// vsock.
     #[error("cannot open {VSOCK} on this node: modprobe vhost_vsock")]
     Vsock,
 }

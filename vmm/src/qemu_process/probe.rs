@@ -25,17 +25,11 @@ const PROFILES: [[&str; 4]; 3] = [
 ];
 
 /// Returns QEMU's error message for each profile that does not start.
-///
-/// # Errors
-/// When QEMU is missing or cannot be executed.
 pub fn failures(program: &Path, kvm: bool) -> Result<Vec<String>, HostError> {
     failures_with_cpu(program, kvm, None)
 }
 
 /// [`failures`] with a CPU model and its features instead of QEMU's `max`.
-///
-/// # Errors
-/// When QEMU is missing or cannot be executed.
 pub fn failures_with_cpu(
     program: &Path,
     kvm: bool,

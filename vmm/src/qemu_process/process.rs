@@ -1,4 +1,5 @@
-//! A QEMU process, which can be suspended by a signal even when it does not respond.
+//! A QEMU process, which can be suspended by a signal even when it does not respond. The QEMU driver relies on this to
+//! stop a guest whose lease has expired.
 
 use std::fs::File;
 use std::io;
@@ -12,7 +13,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
 
-/// How often it is looked whether it has stopped.
+/// The polling interval while waiting for the process to stop.
 const POLL_INTERVAL: Duration = Duration::from_micros(200);
 
 /// A QEMU that was started; it is killed when this is dropped, and when this process ends.
@@ -20,22 +21,22 @@ const POLL_INTERVAL: Duration = Duration::from_micros(200);
 pub struct Process {
     pid: Pid,
     state: Mutex<State>,
-    /// The kernel's count of its memory.
+    /// The process's `/proc/PID/statm`.
     pub memory_counts: Option<File>,
-    /// And of its time.
+    /// The process's `/proc/PID/stat`.
     times: Option<File>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     Runs,
-    /// The kernel keeps it still.
+    /// Suspended by SIGSTOP.
     Frozen,
-    /// It is gone, and its number may be another's by now.
+    /// Reaped, so the PID may have been reused.
     Ended,
 }
 
-/// A file in /proc of the child that was started last: there it has the host's number, not ours.
+/// Returns a path in /proc for the most recent child. /proc uses the host's PIDs, not those of this namespace.
 pub(super) fn last_child_path(name: &str) -> Option<String> {
     let children = std::fs::read_to_string("/proc/thread-self/children").ok()?;
     Some(format!(
@@ -45,7 +46,7 @@ pub(super) fn last_child_path(name: &str) -> Option<String> {
 }
 
 impl Process {
-    /// The child that was started last, which has that number here.
+    /// Takes ownership of the most recent child, which has `pid` in this namespace.
     pub(crate) fn last_child(pid: u32) -> Process {
         let open = |name| File::open(last_child_path(name)?).ok();
         Process {
@@ -56,7 +57,7 @@ impl Process {
         }
     }
 
-    /// The processor time that it has had, ns (proc_pid_stat(5), fields 14 and 15, in hundredths of a second).
+    /// Returns the CPU time used (proc_pid_stat(5), fields 14 and 15, which count hundredths of a second).
     pub fn cpu_ns(&self) -> Option<u64> {
         let mut bytes = [0; 512];
         let read = self.times.as_ref()?.read_at(&mut bytes, 0).ok()?;
@@ -66,7 +67,6 @@ impl Process {
         ticks?.checked_mul(10_000_000)
     }
 
-    /// Its number.
     pub fn id(&self) -> u32 {
         self.pid.as_raw().unsigned_abs()
     }
@@ -75,10 +75,7 @@ impl Process {
         self.state.locked()
     }
 
-    /// Has the kernel stop every thread of it, and waits until they stand.
-    ///
-    /// # Errors
-    /// When they do not within `timeout`.
+    /// Sends SIGSTOP, and waits up to `timeout` until all threads have stopped.
     pub fn freeze(&self, timeout: Duration) -> io::Result<()> {
         let mut state = self.state();
         if *state != State::Runs {
@@ -104,10 +101,7 @@ impl Process {
         Ok(())
     }
 
-    /// Lets it go on where it stood; also after a freeze that it was too late for, and which has come about since.
-    ///
-    /// # Errors
-    /// What the kernel says.
+    /// Sends SIGCONT. This also undoes a freeze that took effect after its timeout.
     pub fn thaw(&self) -> io::Result<()> {
         let mut state = self.state();
         if *state != State::Ended {
@@ -121,7 +115,7 @@ impl Process {
 impl Drop for Process {
     fn drop(&mut self) {
         if *self.state() != State::Ended {
-            // It may have ended by itself; nobody else has its number before it was waited for.
+            // The process may have exited, but its PID cannot be reused before it is reaped.
             let _ = kill(self.pid, Signal::SIGKILL);
             let _ = waitpid(self.pid, None);
         }

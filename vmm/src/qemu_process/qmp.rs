@@ -21,33 +21,23 @@ use serde_json::{Value, json};
 
 /// The longest line that is read.
 const LINE_BYTES_MAX: u64 = 1 << 20;
-/// Of what QEMU says goes into errors and logs.
+/// The limit for QEMU's text in errors and logs.
 const TEXT_CHARS_MAX: usize = 300;
-/// Answers that are waited for at one time; a monitor has a handful of threads that ask.
+/// The limit for outstanding replies; only a few threads send commands.
 const WAITING_MAX: usize = 64;
-/// The greeting is waited for like the answer to a command before the first.
+/// The greeting is treated as the reply to a command with this ID.
 const GREETING_ID: u64 = 0;
 
-/// Why a command was not done.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum QmpError {
-    /// QEMU refuses it.
     #[error("QEMU refused `{command}`: {said}")]
-    Refused {
-        /// Which.
-        command: &'static str,
-        /// Its words.
-        said: String,
-    },
-    /// It does not answer in time, or does not even take the command: it may yet do it, or never.
+    Refused { command: &'static str, said: String },
+    /// QEMU did not reply in time, or did not read the command. It may still execute the command later.
     #[error("QEMU did not respond to `{command}` within {} ms", waited.as_millis())]
     Silent {
-        /// Which.
         command: &'static str,
-        /// How long was waited.
         waited: Duration,
     },
-    /// It has ended.
     #[error("QEMU has exited")]
     Ended,
 }
@@ -57,7 +47,7 @@ pub enum QmpError {
 pub enum QmpMessage {
     /// An event: its name and data.
     Event(String, Value),
-    /// It has ended, or talks nonsense: nothing more comes.
+    /// QEMU has exited or sent invalid data. No more messages follow.
     Ended(String),
 }
 
@@ -68,20 +58,19 @@ enum Reply {
     Error { description: String },
 }
 
-/// Who waits for an answer.
+/// The callers that wait for replies.
 #[derive(Debug, Default)]
 struct PendingReplies {
     by_id: HashMap<u64, SyncSender<Reply>>,
     next_id: u64,
-    /// No answer comes any more.
+    /// The connection has ended.
     ended: bool,
 }
 
-/// The way to QEMU.
 #[derive(Debug)]
 struct CommandWriter {
     socket: UnixStream,
-    /// The rest of a line of which the socket took a part. It goes before the next, or QEMU would understand neither.
+    /// The rest of a partly sent line. It must precede the next line, or QEMU could parse neither.
     unsent: Vec<u8>,
 }
 
@@ -119,10 +108,7 @@ impl Drop for PendingCommand {
 }
 
 impl PendingCommand {
-    /// Waits for its answer.
-    ///
-    /// # Errors
-    /// See [`QmpError`].
+    /// Waits for the reply.
     pub fn answer(&self, timeout: Duration) -> Result<Value, QmpError> {
         use std::sync::mpsc::RecvTimeoutError::{Disconnected, Timeout};
         let command = self.command;
@@ -142,10 +128,7 @@ impl PendingCommand {
 }
 
 impl Qmp {
-    /// Talks to the QEMU behind that socket, which has not been greeted yet; `on_message` is told what it says by itself.
-    ///
-    /// # Errors
-    /// When it does not greet within `timeout`, or has ended.
+    /// Waits for QEMU's greeting and negotiates capabilities. `on_message` receives events on the reader thread.
     pub fn start(
         socket: UnixStream,
         timeout: Duration,
@@ -166,7 +149,7 @@ impl Qmp {
             .name("qmp".into())
             .spawn(move || {
                 let why = listen(reader, &waiting, &on_message);
-                // Whoever still waits hears that there is nobody.
+                // Dropping the senders wakes all waiting callers.
                 *waiting.locked() = PendingReplies {
                     ended: true,
                     ..PendingReplies::default()
@@ -179,10 +162,7 @@ impl Qmp {
         Ok(qmp)
     }
 
-    /// Gives a command; its answer can be waited for, or not.
-    ///
-    /// # Errors
-    /// At once, when QEMU has ended or takes no more.
+    /// Sends a command without blocking. Fails immediately if QEMU has exited or accepts no more commands.
     pub fn give(
         &self,
         command: &'static str,
@@ -210,7 +190,7 @@ impl Qmp {
         }
     }
 
-    /// Takes the next id, whose answer is waited for from now on.
+    /// Allocates the next ID, and registers for its reply.
     fn wait_for(&self, command: &'static str) -> Result<PendingCommand, QmpError> {
         let mut waiting = self.waiting.locked();
         if waiting.ended {
@@ -231,10 +211,7 @@ impl Qmp {
         })
     }
 
-    /// Gives QEMU a file, which it knows by that name from then on (`getfd`); it comes with the command, as unix(7) says.
-    ///
-    /// # Errors
-    /// See [`QmpError`].
+    /// Passes a descriptor to QEMU under `name` (`getfd`, with SCM_RIGHTS).
     pub fn lend(
         &self,
         name: &str,
@@ -246,10 +223,7 @@ impl Qmp {
         pending.answer(timeout).map(drop)
     }
 
-    /// Gives a command and waits for its answer.
-    ///
-    /// # Errors
-    /// See [`QmpError`].
+    /// Sends a command and waits for its reply.
     pub fn ask(
         &self,
         command: &'static str,
@@ -278,11 +252,11 @@ impl CommandWriter {
     }
 
     fn offer(&self, bytes: &[u8], files: &[RawFd]) -> nix::Result<usize> {
-        // A flag of the call and not of the socket, on which the listening thread does wait.
+        // The socket itself must stay blocking for the reader thread.
         let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL;
         let socket = self.socket.as_raw_fd();
         if files.is_empty() {
-            // The deadline's thread may call sendto(2), and not sendmsg(2).
+            // The lease thread's seccomp filter allows sendto(2), but not sendmsg(2).
             return send(socket, bytes, flags);
         }
         let rights = [ControlMessage::ScmRights(files)];
@@ -290,7 +264,7 @@ impl CommandWriter {
     }
 }
 
-/// Hands on what comes, until nothing does; answers why.
+/// Dispatches QEMU's messages until the connection ends, and returns the reason.
 fn listen(
     socket: UnixStream,
     waiting: &Mutex<PendingReplies>,
@@ -322,7 +296,7 @@ fn listen(
             on_message(QmpMessage::Event(event, message["data"].take()));
             continue;
         }
-        // What answers nothing, and what nobody waits for, is dropped.
+        // Unknown messages and unexpected replies are dropped.
         if let Some((id, answer)) = answer_in(message)
             && let Some(waits) = waiting.locked().by_id.remove(&id)
         {
@@ -331,7 +305,7 @@ fn listen(
     }
 }
 
-/// Which command a message answers, and how. Only `return` says that one is done.
+/// Parses a reply and its command's ID. Only `return` counts as success.
 fn answer_in(mut message: Value) -> Option<(u64, Reply)> {
     if let Some(greeting) = message.get_mut("QMP") {
         return Some((GREETING_ID, Reply::Return(greeting.take())));

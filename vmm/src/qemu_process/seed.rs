@@ -6,14 +6,11 @@ use cluster_model::replicated::state::CloudInit;
 use fatfs::{FileSystem, FormatVolumeOptions, FsOptions, format_volume};
 use serde_json::json;
 
-/// Room for what a machine may be told, twice over.
+/// Twice the largest cloud-init configuration.
 const BYTES: usize = 1 << 20;
 const LABEL: [u8; 11] = *b"CIDATA     ";
 
-/// The disk. `identity` is the machine's alone: cloud-init goes to work again where it finds another than before.
-///
-/// # Errors
-/// When it does not fit.
+/// Builds the disk image. `identity` is unique to the VM: cloud-init runs again when it changes.
 pub fn disk(config: &CloudInit, identity: &str, name: &str) -> io::Result<Vec<u8>> {
     let mut bytes = Cursor::new(vec![0; BYTES]);
     format_volume(&mut bytes, FormatVolumeOptions::new().volume_label(LABEL))?;
@@ -42,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cloud_init_finds_its_files_by_their_names_on_a_disk_of_that_label() {
+    fn seed_has_the_nocloud_label_and_files() {
         let mut config = CloudInit {
             user_data: "#cloud-config\n{}\n".repeat(2_000),
             network_config: String::new(),

@@ -1,4 +1,5 @@
-//! Where a disk or NIC appears to the guest. The address depends only on its bus and slot, so adding or removing one moves no other.
+//! Assigns the guest-visible addresses of disks and NICs. An address depends only on the bus and slot, so adding or
+//! removing a device moves no other.
 
 use cluster_model::replicated::limits::{CDROMS, DISKS_MAX};
 use cluster_model::replicated::state::{Bus, HardwareRevision};

@@ -1,4 +1,4 @@
-//! What a machine file must be.
+//! Validation of machine files.
 
 use super::*;
 use cluster_model::replicated::state::Boot;
@@ -21,7 +21,7 @@ fn check(value: Value) -> Result<ValidatedSpec, SpecError> {
 }
 
 #[test]
-fn a_good_file_is_taken_whole() {
+fn valid_file_is_accepted() {
     let spec = check(good()).unwrap();
     assert_eq!(spec.disks().len(), 1);
     assert_eq!(spec.macs(), [[0x52, 0x54, 0, 0x12, 0x34, 0x56]]);
@@ -46,7 +46,7 @@ fn each_unusable_value_is_named() {
             "working_set_mib",
         ),
         ("/disks/0/volume", json!("ftp://x"), "disks[0].volume"),
-        // TLS is required and nobody vouches for the server: never plain instead.
+        // Required TLS without a CA must not fall back to plaintext.
         (
             "/disks/0/volume",
             json!("nfs://127.0.0.1/export?tls=require"),
@@ -75,7 +75,7 @@ fn each_unusable_value_is_named() {
     }
 }
 
-/// What the log answers to a machine of these measures that boots so.
+/// Returns whether the replicated state accepts such a VM.
 fn cluster_admits(memory_mib: u64, vcpus: u32, disks: &[u64], nics: usize, boot: &Value) -> bool {
     let command = |command| cluster_model::Envelope {
         request: cluster_model::RequestId(format!("{command:?}")),
@@ -92,16 +92,7 @@ fn cluster_admits(memory_mib: u64, vcpus: u32, disks: &[u64], nics: usize, boot:
     });
     let disks = disks.iter().enumerate().map(|(index, bytes)| {
         let path = format!("{index}.raw");
-        cluster_model::DiskSpec {
-            slot: None,
-            serial: None,
-            read_only: false,
-            volume: name("vol"),
-            path,
-            size_bytes: *bytes,
-            source: cluster_model::DiskSource::Blank,
-            bus: Default::default(),
-        }
+        serde_json::from_value(json!({"volume": "vol", "path": path, "size_bytes": bytes})).unwrap()
     });
     let disks = disks.collect();
     let commands = [
@@ -138,7 +129,7 @@ fn cluster_admits(memory_mib: u64, vcpus: u32, disks: &[u64], nics: usize, boot:
 }
 
 #[test]
-fn what_the_door_lets_in_at_its_limits_the_monitor_can_be_and_beyond_both_refuse() {
+fn cluster_and_monitor_have_the_same_limits() {
     use crate::builtin::guest::boot_params;
     use cluster_model::replicated::limits;
     let linux = |cmdline: usize| json!({"linux": {"kernel": "/k", "initrd": null, "cmdline": "x".repeat(cmdline)}});
@@ -174,7 +165,7 @@ fn what_the_door_lets_in_at_its_limits_the_monitor_can_be_and_beyond_both_refuse
     ] {
         let what = format!("{memory_mib} MiB, {vcpus} vCPUs, {boot}");
         let admitted = cluster_admits(memory_mib, vcpus, disks, nics, &boot);
-        assert_eq!(admitted, right, "the door: {what}");
+        assert_eq!(admitted, right, "the cluster: {what}");
         let mut file = good();
         file["memory_mib"] = json!(memory_mib);
         file["vcpus"] = json!(vcpus);
@@ -209,7 +200,7 @@ fn what_the_door_lets_in_at_its_limits_the_monitor_can_be_and_beyond_both_refuse
 }
 
 #[test]
-fn a_file_that_cannot_be_read_here_is_named_with_what_is_wrong() {
+fn read_error_names_the_file_and_cause() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("machine.json");
     let read = |file: Value| {

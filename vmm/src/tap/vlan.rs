@@ -17,7 +17,7 @@ use nix::sys::socket::{
 const VLAN_MIN: u16 = 1;
 const VLAN_MAX: u16 = 4094;
 
-/// Of linux/if_link.h and linux/if_bridge.h.
+/// Constants from linux/if_link.h and linux/if_bridge.h.
 const IFLA_BR_VLAN_FILTERING: u16 = 7;
 const IFLA_BRIDGE_VLAN_INFO: u16 = 2;
 const VLAN_INFO_PVID: u16 = 1 << 1;
@@ -25,29 +25,25 @@ const VLAN_INFO_UNTAGGED: u16 = 1 << 2;
 const VLAN_INFO_RANGE_BEGIN: u16 = 1 << 3;
 const VLAN_INFO_RANGE_END: u16 = 1 << 4;
 
-/// Both heads of a message.
+/// The size of `nlmsghdr` and `ifinfomsg` together.
 const HEADS_BYTES: usize = 32;
 /// The description of a bridge takes some 2 KiB.
 const ANSWER_BYTES_MAX: usize = 32 << 10;
 
-/// Why a port cannot be in a VLAN.
 #[derive(Debug, thiserror::Error)]
 pub enum VlanError {
-    /// There is no such VLAN.
     #[error("VLAN IDs range from {VLAN_MIN} to {VLAN_MAX}")]
     Number,
-    /// The bridge would take the setting, and pass every frame untagged all the same.
+    /// The bridge would accept the setting, but forward every frame untagged.
     #[error(
         "VLAN filtering is disabled on the bridge {0}; enable it (`ip link set {0} type bridge vlan_filtering 1`) and \
          allow the VLAN on its uplink (`bridge vlan add dev UPLINK vid VLAN`), or remove the VLAN from the interface"
     )]
     NoFiltering(String),
-    /// It was there before, and is plugged in elsewhere.
     #[error(
         "the tap is attached to a bridge other than {0}; detach it (`ip link set TAP nomaster`)"
     )]
     OtherBridge(String),
-    /// The host refused.
     #[error(transparent)]
     Host(#[from] io::Error),
 }
@@ -71,7 +67,7 @@ pub(super) fn make_access_port(port: &str, bridge: &str, vlan: u16) -> Result<()
     if filtering.into_iter().try_fold(&described[..], find) != Some(&[1]) {
         return Err(VlanError::NoFiltering(bridge.into()));
     }
-    // All of them: the bridge's default need not be 1, and a tap that was there before may be in any.
+    // Remove all VLANs: the bridge's default need not be 1, and an existing tap may be in any.
     let all = [
         (VLAN_INFO_RANGE_BEGIN, VLAN_MIN),
         (VLAN_INFO_RANGE_END, VLAN_MAX),
@@ -96,7 +92,8 @@ fn change(kind: u16, index: u32, vlans: &[(u16, u16)]) -> io::Result<()> {
     ask(kind, libc::AF_BRIDGE, index, &all).map(drop)
 }
 
-/// One request about an interface; the attributes of its answer. On a socket of its own, so that no answer is another's.
+/// Sends a request about an interface, and returns the reply's attributes. A new socket keeps replies from being
+/// confused.
 fn ask(kind: u16, family: libc::c_int, index: u32, attributes: &[u8]) -> io::Result<Vec<u8>> {
     let request = [
         &((HEADS_BYTES + attributes.len()) as u32).to_ne_bytes()[..],

@@ -29,9 +29,9 @@ use crate::builtin::layout::{
 
 /// The longest command line that Linux takes.
 const CMDLINE_BYTES_MAX: usize = 2048;
-/// What a device adds to it at most: ` virtio_mmio.device=4K@0xd0008000:15`.
+/// The most that one device adds to the command line: ` virtio_mmio.device=4K@0xd0008000:15`.
 const CMDLINE_DEVICE_BYTES: usize = 37;
-/// What is left of it for the machine's own, with every slot occupied and a closing zero.
+/// The space left for the VM's own command line, after all device slots and the terminator.
 pub(crate) const CMDLINE_ROOM_BYTES: usize =
     CMDLINE_BYTES_MAX - VIRTIO_SLOTS_MAX * CMDLINE_DEVICE_BYTES - 1;
 const CMDLINE_ADDRESS: u64 = 0x9_1000;
@@ -39,9 +39,9 @@ const ZERO_PAGE_ADDRESS: u64 = 0x9_2000;
 const START_INFO_ADDRESS: u64 = 0x9_4000;
 const MODULES_ADDRESS: u64 = 0x9_4100;
 const MEMORY_MAP_ADDRESS: u64 = 0x9_4200;
-/// Where kernels lie at the lowest.
+/// The lowest load address of a kernel.
 const HIGH_MEMORY: u64 = 0x10_0000;
-/// Where a bzImage is put, unless it prefers another place.
+/// The load address of a bzImage, which may then unpack itself elsewhere.
 const KERNEL_ADDRESS: u64 = 0x100_0000;
 /// From the 64-bit kernel's start to its 64-bit entry.
 const ENTRY_64: u64 = 0x200;
@@ -51,10 +51,10 @@ const E820_RAM: u32 = 1;
 const PVH_MAGIC: u32 = 0x336e_c578;
 const BOOT_FLAG: u16 = 0xaa55;
 const HDRS: u32 = 0x5372_6448;
-/// "A loader without a number of its own".
+/// The ID of an unregistered boot loader.
 const LOADER_UNKNOWN: u8 = 0xff;
 
-/// A file to load from, open.
+/// An open kernel or initramfs.
 #[derive(Debug)]
 pub struct ImageFile {
     path: PathBuf,
@@ -62,10 +62,7 @@ pub struct ImageFile {
 }
 
 impl ImageFile {
-    /// Opens the `what` at `path`.
-    ///
-    /// # Errors
-    /// [`BootError::File`].
+    /// Opens `path`. `what` names the file in errors.
     pub fn open(what: &'static str, path: &Path) -> Result<ImageFile, BootError> {
         let path = path.to_owned();
         match File::open(&path) {
@@ -75,7 +72,7 @@ impl ImageFile {
     }
 }
 
-/// What to load.
+/// The inputs of a direct Linux boot.
 #[derive(Clone, Debug)]
 pub struct LinuxImage<'a> {
     /// An ELF vmlinux or a bzImage.
@@ -84,16 +81,12 @@ pub struct LinuxImage<'a> {
     pub initrd: Option<&'a ImageFile>,
     /// The command line; the devices are appended.
     pub cmdline: &'a str,
-    /// How many vCPUs the machine has.
     pub vcpus: u32,
-    /// How many virtio-mmio slots are occupied.
+    /// The number of occupied virtio-mmio slots.
     pub virtio_slots: usize,
 }
 
-/// Loads kernel, initramfs, command line and tables; answers where the first vCPU begins.
-///
-/// # Errors
-/// See [`BootError`].
+/// Loads the kernel, initramfs, command line and tables, and returns the first vCPU's entry state.
 pub fn load(memory: &GuestMemory, image: &LinuxImage<'_>) -> Result<Start, BootError> {
     let memory_mib = memory.iter().map(|region| region.len()).sum::<u64>() >> 20;
     let path = &image.kernel.path;
@@ -239,7 +232,7 @@ fn load_initrd(
         source,
     };
     let mut file = initrd.file.try_clone().map_err(error)?;
-    // A clone stands where the last reader left off: at the end, when the guest reboots.
+    // A cloned descriptor shares its offset, which is at the end after the first boot.
     file.rewind().map_err(error)?;
     let length = file.metadata().map_err(error)?.len();
     let fits = |address: &u64| {

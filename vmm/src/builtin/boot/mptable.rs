@@ -4,7 +4,7 @@ use vm_memory::{Bytes, GuestAddress, GuestMemoryError};
 
 use crate::builtin::devices::GuestMemory;
 
-/// Where the floating pointer stands: the last KiB of base memory, where systems look for it.
+/// The address of the floating pointer: the last KiB of base memory, which guests search.
 pub const MPTABLE_ADDRESS: u64 = 0x9_fc00;
 
 /// The most vCPUs whose entries fit into that KiB with everything else.
@@ -17,9 +17,6 @@ const APIC_VERSION: u8 = 0x14;
 const ISA_LINES: u8 = 16;
 
 /// Writes the table for `cpus` processors; local APIC ids are their numbers, the IOAPIC's the next.
-///
-/// # Errors
-/// When there is no memory at [`MPTABLE_ADDRESS`].
 pub fn write(memory: &GuestMemory, cpus: u32) -> Result<(), GuestMemoryError> {
     let table = table(cpus.min(MPTABLE_CPUS_MAX) as u8);
     let mut pointer = Vec::with_capacity(16);
@@ -74,7 +71,7 @@ fn table(cpus: u8) -> Vec<u8> {
     table
 }
 
-/// What makes the bytes' sum zero.
+/// Returns the byte that makes the sum zero.
 fn checksum(bytes: &[u8]) -> u8 {
     bytes
         .iter()
@@ -87,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_table_sums_to_zero_says_its_length_and_fits_below_base_memorys_end() {
+    fn table_is_valid_and_fits_base_memory() {
         for cpus in [1, 2, MPTABLE_CPUS_MAX as u8] {
             let table = table(cpus);
             assert_eq!(

@@ -12,10 +12,7 @@ use crate::builtin::guest::abi::{BootParams, LOAD_ADDRESS, PAGE_BYTES};
 use crate::builtin::guest::{PARAMS_ADDRESS, PROGRAM, record_bytes};
 use crate::builtin::layout::{VIRTIO_SLOTS_MAX, virtio_mmio_address};
 
-/// Loads the guest with its parameters; answers where it begins, on every vCPU.
-///
-/// # Errors
-/// See [`BootError`].
+/// Loads the guest and its parameters, and returns the entry state for all vCPUs.
 pub fn load(memory: &GuestMemory, params: &BootParams) -> Result<Start, BootError> {
     let bad = |reason: String| BootError::Kernel {
         path: "(the built-in guest)".into(),

@@ -8,7 +8,7 @@ use super::{BootError, GDT_ADDRESS, PAGE_TABLES_ADDRESS, PAGE_TABLES_END};
 use crate::builtin::devices::GuestMemory;
 use crate::builtin::kvm::error::kvm_error;
 
-/// How the guest begins.
+/// The CPU mode at boot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
     /// 64-bit, CPL3 with IOPL 3, paging by [`write_identity_map`] with user pages.
@@ -19,10 +19,9 @@ pub enum Mode {
     Protected32,
 }
 
-/// Where the guest begins.
+/// The guest's entry state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Start {
-    /// How.
     pub mode: Mode,
     /// The first instruction.
     pub rip: u64,
@@ -32,13 +31,13 @@ pub struct Start {
     pub rsi: u64,
     /// PVH's `hvm_start_info`.
     pub rbx: u64,
-    /// Every vCPU begins there, its number in RSI. Else only the first does, and the others wait until it wakes them,
-    /// as an operating system expects.
+    /// Whether every vCPU starts here, with its index in RSI. Otherwise the others wait for the first to start them, as
+    /// an operating system expects.
     pub on_every_vcpu: bool,
 }
 
 impl Start {
-    /// Whether vCPU `index` begins of itself.
+    /// Returns whether vCPU `index` runs at boot.
     pub fn is_of(&self, index: u64) -> bool {
         index == 0 || self.on_every_vcpu
     }
@@ -64,12 +63,12 @@ const CODE_SELECTOR: u16 = 0x08;
 const DATA_SELECTOR: u16 = 0x10;
 const TASK_SELECTOR: u16 = 0x18;
 
-/// The task state segment: its I/O permission bitmap lets CPL3 use every port. IOPL 3 says the same, but
-/// KVM's software emulation of it (PVM) forgets IOPL and asks the bitmap.
+/// The task state segment, whose I/O permission bitmap lets CPL3 use every port. IOPL 3 should suffice, but KVM's
+/// software implementation (PVM) checks only the bitmap.
 const TASK_ADDRESS: u64 = 0x1000;
 const TASK_BITMAP_POINTER: u64 = 0x66;
 const TASK_BITMAP: u16 = 0x68;
-/// A bit a port, and a byte of ones behind them (Intel SDM, volume 1, "I/O Permission Bit Map").
+/// One bit per port, followed by a byte of ones (Intel SDM, volume 1, "I/O Permission Bit Map").
 const TASK_LIMIT: u32 = TASK_BITMAP as u32 + 0x1_0000 / 8;
 
 /// CR0: PE, MP, ET, NE, WP, AM, PG.
@@ -123,18 +122,12 @@ fn descriptor(segment: &kvm_segment) -> u64 {
         | (segment.base >> 24 & 0xff) << 56
 }
 
-/// Gives `memory` the tables that the first registers refer to.
-///
-/// # Errors
-/// When the guest has no such memory.
+/// Writes the tables that the initial registers refer to.
 pub fn prepare(memory: &GuestMemory, start: &Start) -> Result<(), BootError> {
     Segments::of(start.mode).write(memory)
 }
 
-/// Puts vCPU `index` at its start, if it has one.
-///
-/// # Errors
-/// When KVM refuses.
+/// Sets the initial registers of vCPU `index`, if it runs at boot.
 pub fn enter(vcpu: &VcpuFd, index: u64, start: &Start) -> Result<(), BootError> {
     let segments = Segments::of(start.mode);
     if start.is_of(index) {
@@ -157,7 +150,7 @@ pub fn enter(vcpu: &VcpuFd, index: u64, start: &Start) -> Result<(), BootError> 
             .map_err(kvm_error("segment registers"))?;
         vcpu.set_regs(&start.registers(index))
             .map_err(kvm_error("registers"))?;
-        // With an irqchip all but the first wait for INIT and SIPI, of which this guest knows nothing.
+        // With an irqchip, the other vCPUs would wait for INIT and SIPI, which the self-checking guest never sends.
         let runnable = kvm_mp_state {
             mp_state: KVM_MP_STATE_RUNNABLE,
         };
@@ -166,7 +159,7 @@ pub fn enter(vcpu: &VcpuFd, index: u64, start: &Start) -> Result<(), BootError> 
     Ok(())
 }
 
-/// What the first segment registers hold.
+/// The initial segment registers.
 struct Segments {
     code: kvm_segment,
     data: kvm_segment,
@@ -205,7 +198,7 @@ impl Segments {
         }
     }
 
-    /// Writes the descriptor table and the task state segment, which all vCPUs share: nobody switches tasks.
+    /// Writes the descriptor table and the task state segment. All vCPUs can share them, because none switches tasks.
     fn write(&self, memory: &GuestMemory) -> Result<(), BootError> {
         memory.write_obj(
             TASK_BITMAP,
@@ -246,9 +239,6 @@ pub(crate) const IDENTITY_MAP_BYTES_MAX: u64 =
 
 /// Maps each of the first `bytes` to itself, in 2 MiB pages that the kernel, and with `user` also
 /// CPL3, may read, write and execute.
-///
-/// # Errors
-/// When the tables do not fit below [`PAGE_TABLES_END`] or not into the guest's memory.
 pub fn write_identity_map(memory: &GuestMemory, bytes: u64, user: bool) -> Result<(), BootError> {
     const PRESENT_WRITABLE: u64 = 0x3;
     const USER: u64 = 0x4;

@@ -7,19 +7,17 @@ use super::{
 };
 use async_trait::async_trait;
 
-/// The command port, from the first port of the controller on.
+/// The offset of the command port.
 const COMMAND: u64 = 4;
 /// Pulses the processor's reset line.
 const PULSE_RESET: u8 = 0xfe;
 
-/// The controller.
 #[derive(Debug)]
 pub struct I8042 {
     events: MachineEvents,
 }
 
 impl I8042 {
-    /// The controller; a reset is told to the machine.
     pub fn new(context: &DeviceContext) -> Arc<Self> {
         Arc::new(Self {
             events: context.events.clone(),
@@ -29,7 +27,7 @@ impl I8042 {
 
 impl BusDevice for I8042 {
     fn read(&self, _: u64, data: &mut [u8], _: &ExitContext<'_>) {
-        // No input, and room for a command: a kernel that waits before it resets does not wait for ever.
+        // Report no input and readiness for a command, so that a kernel that polls before a reset does not hang.
         data.fill(0);
     }
 

@@ -14,7 +14,6 @@ pub struct ResetControl {
 }
 
 impl ResetControl {
-    /// The register; a reset is told to the machine.
     pub fn new(context: &DeviceContext) -> Arc<Self> {
         Arc::new(Self {
             events: context.events.clone(),
@@ -36,19 +35,18 @@ impl BusDevice for ResetControl {
     }
 }
 
-/// The guest has crashed, and nothing in it will bring it up again (QEMU, docs/specs/pvpanic.rst).
+/// The guest has crashed and cannot recover (QEMU, docs/specs/pvpanic.rst).
 const PANICKED: u8 = 1 << 0;
-/// The guest has crashed, and a second kernel in it takes over: it is left alone.
+/// The guest has crashed and runs a crash kernel, so the monitor does not intervene.
 const CRASH_LOADED: u8 = 1 << 1;
 
-/// pvpanic: where a guest that has a driver for it says that it crashed.
+/// The pvpanic port, through which a guest reports a crash.
 #[derive(Debug)]
 pub struct PvPanic {
     events: MachineEvents,
 }
 
 impl PvPanic {
-    /// The port; a crash is told to the machine.
     pub fn new(context: &DeviceContext) -> Arc<Self> {
         Arc::new(Self {
             events: context.events.clone(),
@@ -80,7 +78,7 @@ mod tests {
     use crate::builtin::devices::testing::Bench;
 
     #[tokio::test]
-    async fn a_reset_and_a_crash_are_told_apart() {
+    async fn reset_and_crash_are_distinct_events() {
         let mut bench = Bench::new();
         let (reset, panic) = (
             ResetControl::new(&bench.context),

@@ -30,7 +30,6 @@ use crate::builtin::guest::abi::{
 pub use report::GuestReport;
 use witness::Witness;
 
-/// The device.
 #[derive(Debug)]
 pub struct SelfCheck {
     memory: GuestMemory,
@@ -41,7 +40,8 @@ pub struct SelfCheck {
 }
 
 impl SelfCheck {
-    /// The device; the guest keeps its report record at `report_address`. Flushed numbers are appended to `witness`.
+    /// Creates the device for a guest whose report is at `report_address`. Flushed block numbers are appended to
+    /// `witness`.
     pub fn new(
         context: &DeviceContext,
         report_address: u64,
@@ -56,17 +56,17 @@ impl SelfCheck {
         })
     }
 
-    /// What the guest reported last.
+    /// Returns the guest's latest report.
     pub fn report(&self) -> GuestReport {
         self.report.borrow().clone()
     }
 
-    /// Tells of every report.
+    /// Subscribes to the reports.
     pub fn watch(&self) -> watch::Receiver<GuestReport> {
         self.report.subscribe()
     }
 
-    /// The longest gap since this was asked last.
+    /// Returns and resets the longest clock gap.
     pub fn take_longest_gap(&self) -> Duration {
         let mut longest = 0;
         self.report.send_if_modified(|report| {
@@ -84,7 +84,7 @@ impl SelfCheck {
             return;
         };
         let before = self.report();
-        // The witness comes first: a number that it does not have was never promised to anyone.
+        // Write the witness first, so that it contains every flush that is reported elsewhere.
         if let Some(witness) = &self.witness {
             let noted = witness.locked().note(before.last.as_ref(), &report);
             if let Err(error) = noted {

@@ -1,4 +1,4 @@
-//! The serial port: a 16550 between the guest and the machine's console.
+//! The serial port: a 16550 between the guest and the VM's console.
 
 mod state;
 
@@ -22,7 +22,7 @@ pub struct Serial {
     uart: Mutex<Uart<Line, NoEvents, Output>>,
     console: Arc<Console>,
     irq: IrqLine,
-    /// Its state was saved: what is typed now would be in neither machine.
+    /// Set from a save until the next resume. Input accepted in that time would be lost in a migration.
     saved: AtomicBool,
     _tasks: Tasks,
 }
@@ -35,7 +35,7 @@ impl std::fmt::Debug for Serial {
     }
 }
 
-/// The interrupt line as the UART wants it.
+/// Adapts the interrupt line for the UART.
 struct Line(IrqLine);
 
 impl Trigger for Line {
@@ -47,7 +47,7 @@ impl Trigger for Line {
     }
 }
 
-/// Where the guest's bytes go.
+/// Forwards the guest's output to the console.
 struct Output(Arc<Console>);
 
 impl io::Write for Output {
@@ -62,7 +62,7 @@ impl io::Write for Output {
 }
 
 impl Serial {
-    /// The port, with `irq` as its interrupt. What is typed on the console reaches the guest as it reads.
+    /// Creates the port. Console input is delivered as fast as the guest reads it.
     pub fn new(context: &DeviceContext, irq: u32, console: Arc<Console>) -> Arc<Self> {
         let irq = context.irq_line(irq);
         Arc::new_cyclic(|serial| {
@@ -91,7 +91,7 @@ impl Serial {
         let room = uart.fifo_capacity();
         if room > 0 && !self.saved.load(Ordering::SeqCst) {
             let typed = self.console.take_input(room);
-            // A loop-back test of the driver's refuses input: what is typed meanwhile is lost, as on a real line.
+            // Input is lost during the driver's loopback test, as on real hardware.
             if let Err(error) = uart.enqueue_raw_bytes(&typed) {
                 tracing::debug!(%error, "dropped console input");
             }
@@ -103,7 +103,7 @@ fn uart(irq: &IrqLine, console: &Arc<Console>) -> Uart<Line, NoEvents, Output> {
     Uart::new(Line(irq.clone()), Output(console.clone()))
 }
 
-/// Hands typed input on until the port or the console is gone.
+/// Forwards console input until the port or the console is dropped.
 async fn feed(serial: Weak<Serial>, mut typed: watch::Receiver<u64>) {
     while typed.changed().await.is_ok() {
         let Some(serial) = serial.upgrade() else {

@@ -1,4 +1,4 @@
-//! What device tests stand on: a machine without KVM that records interrupts.
+//! A fixture for device tests, which needs no KVM and records interrupts.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,10 +13,9 @@ use super::{
 };
 use crate::builtin::memory;
 
-/// Memory of the test machine, MiB.
 pub(crate) const MEMORY_MIB: u64 = 8;
 
-/// A machine for devices.
+/// The environment of a device under test.
 pub(crate) struct Bench {
     pub(crate) context: DeviceContext,
     pub(crate) events: mpsc::Receiver<MachineEvent>,
@@ -29,7 +28,7 @@ pub(crate) struct Bench {
 pub(crate) struct Lines(Mutex<Vec<u32>>);
 
 impl Lines {
-    /// How often line `irq` was raised.
+    /// Counts the interrupts on line `irq`.
     pub(crate) fn edges(&self, irq: u32) -> usize {
         self.0
             .lock()
@@ -48,7 +47,7 @@ impl InterruptController for Lines {
     }
 }
 
-/// Keeps the events that were asked for, instead of KVM.
+/// Refuses ioeventfds, so that notifications arrive as register writes.
 #[derive(Default)]
 pub(crate) struct Notifications;
 
@@ -59,7 +58,7 @@ impl NotifyRegistry for Notifications {
 }
 
 impl Bench {
-    /// A machine on the current runtime.
+    /// Creates the fixture on the current runtime.
     pub(crate) fn new() -> Self {
         let (sender, events) = mpsc::channel(16);
         let lines = Arc::new(Lines::default());
@@ -112,7 +111,6 @@ pub(crate) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
     }
 }
 
-/// The count of an atomic, for conditions.
 pub(crate) fn load(count: &AtomicU64) -> u64 {
     count.load(Ordering::SeqCst)
 }

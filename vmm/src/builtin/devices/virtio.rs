@@ -6,9 +6,8 @@
 //!                                     └────── complete ──────┘
 //! ```
 //!
-//! The transport owns everything that the specification calls device state: status, features, queues. It is one
-//! `Arc` that the bus and the device's task share, so a request is taken, completed, saved and reset under one lock.
-//! A device adds what is its own: what a request means.
+//! The transport owns the status, features and queues. The bus and the device's task share it, so requests are taken,
+//! completed, saved and reset under one lock. A device only interprets the requests.
 
 pub mod balloon;
 pub mod block;

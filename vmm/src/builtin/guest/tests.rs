@@ -7,7 +7,7 @@ use super::abi::{
 use super::*;
 
 #[test]
-fn every_page_is_written_once_a_round_and_its_generation_follows_from_the_count() {
+fn page_generation_follows_the_write_count() {
     for pages in [1, 2, 3, 7, 64, 255, 256, 1000] {
         let order = PageOrder::new(pages);
         let mut generations = vec![0; pages as usize];
@@ -30,7 +30,7 @@ fn every_page_is_written_once_a_round_and_its_generation_follows_from_the_count(
 }
 
 #[test]
-fn the_vcpus_parts_are_everything_once_and_alike() {
+fn vcpu_parts_are_an_even_partition() {
     for (whole, vcpus) in [(256, 1), (256, 3), (256, 32), (1000, 7), (7, 4), (2, 4)] {
         let mut next = 0;
         for vcpu in 0..vcpus {
@@ -91,7 +91,7 @@ fn a_block_with_any_bit_changed_is_damaged() {
 }
 
 #[test]
-fn a_record_survives_the_way_and_a_damaged_one_does_not() {
+fn damaged_record_is_rejected() {
     let params = boot_params(9, 64, 1, 32, 100, None, 2_000_000).unwrap();
     let mut words = params.to_words();
     assert_eq!(BootParams::from_words(&words), Some(params));
@@ -103,7 +103,7 @@ fn a_record_survives_the_way_and_a_damaged_one_does_not() {
 }
 
 #[test]
-fn a_large_working_set_goes_on_above_the_devices() {
+fn large_working_set_skips_the_device_hole() {
     let params = boot_params(1, 8192, 1, 8188, 0, None, 1).unwrap();
     assert_eq!(
         params.range0_start + params.range0_pages * PAGE_BYTES,
@@ -123,7 +123,7 @@ fn a_large_working_set_goes_on_above_the_devices() {
 }
 
 #[test]
-fn parameters_that_cannot_work_are_refused_with_what_would() {
+fn invalid_parameters_are_refused() {
     let disk = |bytes| {
         Some(GuestDisk {
             mmio_address: 0xd000_0000,

@@ -17,12 +17,12 @@ use super::hex::{Hex, StateFormatError};
 /// The time stamp counter's MSR.
 const MSR_IA32_TSC: u32 = 0x10;
 
-/// What was added to it.
+/// The accumulated adjustment of the counter.
 const MSR_IA32_TSC_ADJUST: u32 = 0x3b;
 
 /// The deadline timer's MSR: set after the counter that it is compared with.
 const MSR_IA32_TSC_DEADLINE: u32 = 0x6e0;
-/// Further than the second within which KVM takes one counter for another's, from either side, ns.
+/// An offset well beyond the one second within which KVM synchronizes TSC writes.
 const FAR_NS: u64 = 4_000_000_000;
 
 /// MSRs of one vCPU, at most; KVM's list has some 40 to 100.
@@ -41,7 +41,7 @@ pub(crate) struct Leaf {
     registers: [u32; 4],
 }
 
-/// A vCPU's part of a saved machine.
+/// A vCPU's saved state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CpuState {
@@ -59,47 +59,35 @@ pub struct CpuState {
     pub(crate) tsc_khz: u32,
 }
 
-/// Why a vCPU's state could not be put back.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreCpuError {
-    /// It does not read as one.
     #[error(transparent)]
     Format(#[from] StateFormatError),
-    /// KVM refused it.
     #[error(transparent)]
     Kvm(#[from] KvmError),
-    /// The guest would crash as soon as it used them.
+    /// The guest would crash when it used one of these features.
     #[error(
         "this host's CPU lacks features that the guest was started with ({}): migrate the VM to a host that has them, or restart it here",
         .0.join(", ")
     )]
     Lacks(Vec<String>),
-    /// KVM refused the value of an MSR.
     #[error(
         "this host's KVM rejects the saved value {value:#x} of MSR {index:#x}: the CPUs differ"
     )]
-    Msr {
-        /// Which.
-        index: u32,
-        /// The value.
-        value: u64,
-    },
+    Msr { index: u32, value: u64 },
 }
 
-/// What [`save`] and [`restore`] need to know of the host.
+/// The host properties that [`save`] and [`restore`] need.
 #[derive(Clone, Debug, Default)]
 pub struct HostCpu {
     msrs: Vec<u32>,
-    /// MSRs that say what the processor can do: KVM lets nobody change them once a vCPU has run.
+    /// The feature MSRs, which KVM makes read-only once a vCPU has run.
     features: Vec<u32>,
     irqchip: bool,
 }
 
 impl HostCpu {
     /// Asks KVM once, for all vCPUs.
-    ///
-    /// # Errors
-    /// When KVM does not say.
     pub fn new(kvm: &Kvm, irqchip: bool) -> Result<HostCpu, KvmError> {
         let list = kvm
             .get_msr_index_list()
@@ -129,11 +117,8 @@ pub fn is_halted_for_good(vcpu: &VcpuFd) -> bool {
 }
 
 /// Reads a stopped vCPU, whose last exit is complete.
-///
-/// # Errors
-/// When KVM does not say.
 pub fn save(vcpu: &VcpuFd, host: &HostCpu) -> Result<CpuState, KvmError> {
-    // KVM_GET_MP_STATE first: it takes up INIT and SIPI that are pending in the LAPIC.
+    // KVM_GET_MP_STATE comes first, because it processes INIT and SIPI that are pending in the LAPIC.
     let mp_state = vcpu.get_mp_state().map_err(kvm_error("mp_state"))?;
     let cpuid = vcpu
         .get_cpuid2(KVM_MAX_CPUID_ENTRIES)
@@ -188,16 +173,13 @@ fn read_msrs(vcpu: &VcpuFd, indices: &[u32]) -> Result<Vec<(u32, u64)>, KvmError
                 .iter()
                 .map(|entry| (entry.index, entry.data)),
         );
-        // KVM stops at one it lists and yet cannot read on this processor: that one has no state.
+        // KVM stops at a listed MSR that it cannot read on this CPU. That MSR has no state, so skip it.
         rest = &rest[(read + usize::from(read < batch.len()))..];
     }
     Ok(values)
 }
 
-/// Puts back what [`save`] said, on a vCPU that never ran. The counter goes on `elapsed_ns` later.
-///
-/// # Errors
-/// When the state is not one of a vCPU, or KVM refuses it.
+/// Restores the state from [`save`] on a vCPU that never ran, and advances its TSC by `elapsed_ns`.
 pub fn restore(
     vcpu: &VcpuFd,
     state: &CpuState,
@@ -206,7 +188,7 @@ pub fn restore(
 ) -> Result<(), RestoreCpuError> {
     let leaves: Vec<kvm_cpuid_entry2> = state.cpuid.iter().map(Leaf::entry).collect();
     let cpuid = CpuId::from_entries(&leaves).map_err(|_| StateFormatError { part: "cpuid" })?;
-    // It was told what this host can do when it was made.
+    // The new vCPU has the features that this host offers.
     let here = vcpu
         .get_cpuid2(KVM_MAX_CPUID_ENTRIES)
         .map_err(kvm_error("CPUID"))?;
@@ -234,14 +216,12 @@ pub fn restore(
     put_events(vcpu, state)
 }
 
-/// Has KVM set the counter that [`restore`] writes next as it stands. For the machine's first vCPU; the others then agree.
+/// Makes KVM apply the next TSC write of [`restore`] exactly. Call this for the first vCPU; the others then synchronize
+/// with it.
 ///
-/// A counter written within a second of what KVM expects is taken for one that is meant to agree with the other vCPUs, and
-/// not set at all (`kvm_synchronize_tsc` in arch/x86/kvm/x86.c, before Linux 6.8): right for those others, but the clock of a
-/// guest younger than that went back. Once a value far from both has been there, none is expected so near.
-///
-/// # Errors
-/// When KVM refuses.
+/// KVM treats a write within one second of its expected value as a request to synchronize, and ignores the value
+/// (`kvm_synchronize_tsc` in arch/x86/kvm/x86.c, before Linux 6.8). The clock of a very young guest would go back.
+/// Writing a distant value first moves KVM's expectation away.
 pub fn expect_any_counter(vcpu: &VcpuFd, state: &CpuState) -> Result<(), RestoreCpuError> {
     let counter = state.msrs.iter().find(|(index, _)| *index == MSR_IA32_TSC);
     let far =
@@ -249,10 +229,7 @@ pub fn expect_any_counter(vcpu: &VcpuFd, state: &CpuState) -> Result<(), Restore
     write_msrs(vcpu, far.into_iter())
 }
 
-/// Puts a stopped vCPU back to what [`save`] said of it before it ever ran. Its CPUID stays, and its counter goes on.
-///
-/// # Errors
-/// When KVM refuses.
+/// Resets a paused vCPU to `fresh`, saved before it first ran. CPUID is unchanged, and the TSC keeps running.
 pub fn reset(vcpu: &VcpuFd, fresh: &CpuState, host: &HostCpu) -> Result<(), RestoreCpuError> {
     put_registers(vcpu, fresh, host)?;
     let stays = |index| {
@@ -320,7 +297,7 @@ fn write_msrs(
         if written == batch.len() {
             continue;
         }
-        // A zero that cannot be written is one that cannot be anything else.
+        // An MSR that refuses zero is unsupported, and is zero anyway.
         let refused = rest.first().unwrap_or(first);
         if refused.data != 0 {
             return Err(RestoreCpuError::Msr {

@@ -8,7 +8,7 @@ use kvm_ioctls::Kvm;
 
 use super::{feature_msrs, features};
 
-/// Leaf 1, EDX: there may be more than one logical processor, and EBX says how many.
+/// Leaf 1, EDX: EBX contains the number of logical processors.
 const EDX_HTT: u32 = 1 << 28;
 /// Leaf 1, ECX.
 const ECX_TSC_DEADLINE: u32 = 1 << 24;
@@ -18,10 +18,7 @@ const ECX_HYPERVISOR: u32 = 1 << 31;
 const LEVEL_THREADS: u32 = 1;
 const LEVEL_CORES: u32 = 2;
 
-/// KVM's leaves for vCPU `index` of `count`, whose guest is told of no more than `allowed`.
-///
-/// # Errors
-/// When KVM does not say.
+/// Returns the leaves for vCPU `index` of `count`, with at most the `allowed` features.
 pub fn for_vcpu(
     kvm: &Kvm,
     index: u32,
@@ -33,10 +30,7 @@ pub fn for_vcpu(
     CpuId::from_entries(&leaves).map_err(|_| kvm_ioctls::Error::new(libc::E2BIG))
 }
 
-/// What guests of this host can be told that their processor can do.
-///
-/// # Errors
-/// When KVM does not say.
+/// Returns the CPU features that this host can offer.
 pub fn features(kvm: &Kvm) -> Result<CpuFeatures, kvm_ioctls::Error> {
     let features = features::of(&offered(kvm, 0, 1)?);
     Ok(features.with_arch_capabilities(Some(feature_msrs::arch_capabilities(kvm))))
@@ -48,7 +42,7 @@ fn offered(kvm: &Kvm, index: u32, count: u32) -> Result<Vec<kvm_cpuid_entry2>, k
     Ok(leaves(supported.as_slice(), tsc_deadline, index, count))
 }
 
-/// What vCPU `index` of `count` is told where KVM supports `supported`.
+/// Derives the leaves of vCPU `index` of `count` from those that KVM supports.
 ///
 /// Left out, so that the state of the vCPU is the same on every host: performance counters (0xa),
 /// SGX (7 and 0x12), processor trace (7 and 0x14), AMX (7 and 0x1d, 0x1e), whose state is larger
@@ -84,8 +78,8 @@ fn leaves(
             (0xd, 17 | 18) => continue,
             (0xa, _) => (entry.eax, entry.ebx, entry.ecx, entry.edx) = (0, 0, 0, 0),
             (0x12 | 0x14 | 0x1d | 0x1e, _) => continue,
-            // Topology: one thread a core, all cores in one package. KVM itself lists the host's levels, and newer ones
-            // nothing but an empty first one.
+            // Topology: one thread per core, all cores in one package. KVM lists the host's levels or, in newer
+            // versions, only an empty first level.
             (0xb | 0x1f, 0) => {
                 let level = |level, shift, count, kind| kvm_cpuid_entry2 {
                     function: entry.function,
@@ -101,7 +95,7 @@ fn leaves(
                 entry = level(1, core_bits, count, LEVEL_CORES);
             }
             (0xb | 0x1f, _) => continue,
-            // The same in AMD's words: APIC id, core, node.
+            // AMD's topology leaf: APIC ID, core, node.
             (0x8000_001e, _) => (entry.eax, entry.ebx, entry.ecx) = (index, index & 0xff, 0),
             _ => {}
         }
@@ -123,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn every_vcpu_is_a_core_of_one_package_whatever_levels_kvm_lists() {
+    fn vcpus_are_cores_of_one_package() {
         let count = 3;
         for listed in [1, 3] {
             let mut supported = vec![leaf(1, 0), leaf(0x8000_001e, 0)];

@@ -6,8 +6,8 @@ use crate::builtin::exit::Exit;
 
 /// Enters the guest until the next exit.
 pub fn run(vcpu: &mut VcpuFd) -> Exit<'_> {
-    // The exit is named first and its data fetched after, since the access size of string I/O
-    // stands only in the run page, which `VcpuExit` keeps borrowed.
+    // The data is fetched in a second step, because the access size of string I/O is only in the run page, which
+    // `VcpuExit` borrows.
     let failed = match vcpu.run() {
         Ok(VcpuExit::IoIn(..) | VcpuExit::IoOut(..)) => return port_io(vcpu),
         Ok(VcpuExit::MmioRead(..) | VcpuExit::MmioWrite(..)) => return memory_io(vcpu),

@@ -22,7 +22,7 @@ fn is_of(leaf: &kvm_cpuid_entry2, word: &Word) -> bool {
     (leaf.function, leaf.index) == word.leaf
 }
 
-/// What those leaves say that the processor can do.
+/// Extracts the CPU features from CPUID leaves.
 pub fn of(leaves: &[kvm_cpuid_entry2]) -> CpuFeatures {
     CpuFeatures::read(|word| {
         let leaf = leaves.iter().find(|leaf| is_of(leaf, word)).copied();
@@ -30,7 +30,7 @@ pub fn of(leaves: &[kvm_cpuid_entry2]) -> CpuFeatures {
     })
 }
 
-/// Takes out of what a guest is told whatever is not in `allowed`; nothing, where that is unknown.
+/// Removes the features that are not in `allowed`, unless that set is unknown.
 pub fn keep(leaves: &mut Vec<kvm_cpuid_entry2>, allowed: &CpuFeatures) {
     if allowed.is_unknown() {
         return;
@@ -45,7 +45,7 @@ pub fn keep(leaves: &mut Vec<kvm_cpuid_entry2>, allowed: &CpuFeatures) {
     keep_states(leaves);
 }
 
-/// Has the leaves of XSAVE's states agree with those that are left: a sub-leaf for each, and the size of them all.
+/// Updates the XSAVE sub-leaves and total size to match the remaining state components.
 fn keep_states(leaves: &mut Vec<kvm_cpuid_entry2>) {
     let find = |leaves: &[kvm_cpuid_entry2], index| {
         let mut leaves = leaves.iter();
@@ -56,7 +56,7 @@ fn keep_states(leaves: &mut Vec<kvm_cpuid_entry2>) {
     let Some(states) = find(leaves, STATES.1) else {
         return;
     };
-    // Those of programs, and those that only a kernel saves.
+    // User and supervisor components.
     let kept = states.eax | find(leaves, 1).map_or(0, |leaf| leaf.ecx);
     let has = |states: u32, leaf: &kvm_cpuid_entry2| {
         leaf.index < u32::BITS && states & 1 << leaf.index != 0
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_guest_was_promised_and_this_host_cannot_do_is_named() {
+    fn missing_features_are_named() {
         let old = [leaf(1, 0, [0x50654, 0, 1 << 25, 0]), leaf(7, 0, [0; 4])];
         let new = [
             leaf(1, 0, [0x606a6, 1 << 16, 1 << 25 | 1 << 28, 0]),
@@ -109,12 +109,12 @@ mod tests {
                 "avx512_bf16"
             ]
         );
-        // The other way there is nothing that it would miss.
+        // Nothing is missing in the other direction.
         assert_eq!(of(&old).missing_on(&of(&new)), [""; 0]);
     }
 
     #[test]
-    fn what_the_guest_has_switched_on_itself_or_is_only_quick_is_no_feature() {
+    fn runtime_and_speed_bits_are_not_features() {
         let boots = [
             leaf(1, 0, [0, 0, 1 << 26, 0]),
             leaf(7, 0, [0, 0, 1 << 3, 0]),
@@ -128,8 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_guest_is_told_of_no_more_than_it_is_to_know_and_its_registers_have_the_room_that_says_so()
-    {
+    fn masking_also_shrinks_the_xsave_area() {
         let avx = |there: bool| if there { 1 << 28 } else { 0 };
         let avx512 = |there: bool| if there { 0b111 << 5 } else { 0 };
         // x87, SSE, AVX and AVX-512's three; as an Intel server lists them, with one that only kernels save.
@@ -157,7 +156,7 @@ mod tests {
         let states = leaves.iter().filter(|leaf| leaf.function == 0xd);
         let states: Vec<_> = states.map(|leaf| (leaf.index, leaf.ecx)).collect();
         assert_eq!(states, [(0, 576 + 256), (1, 1 << 11), (2, 0), (11, 1)]);
-        // The rest is the host's: what it is, and how many there are.
+        // The CPU's identity and topology are unchanged.
         assert_eq!(leaves[0].ebx, 7 << 16);
         let mut all = host(true);
         keep(&mut all, &CpuFeatures::default());

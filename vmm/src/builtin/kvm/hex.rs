@@ -10,11 +10,10 @@ use super::pod::{self, Pod};
 #[derive(Clone, PartialEq, Eq)]
 pub struct Hex(pub Vec<u8>);
 
-/// A part of a machine's state has another size or order than this monitor's KVM knows.
+/// A part of the saved state has an unexpected size or order.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("this monitor cannot restore the saved `{part}`")]
 pub struct StateFormatError {
-    /// Which part.
     pub part: &'static str,
 }
 
@@ -24,10 +23,7 @@ impl Hex {
         Hex(pod::to_bytes(value))
     }
 
-    /// The kernel structure.
-    ///
-    /// # Errors
-    /// When the length is another.
+    /// Decodes a kernel structure. Fails if the length differs.
     pub fn pod<T: Pod>(&self, part: &'static str) -> Result<T, StateFormatError> {
         pod::from_bytes(&self.0).ok_or(StateFormatError { part })
     }

@@ -30,7 +30,7 @@ fn signal() -> libc::c_int {
     libc::SIGRTMIN()
 }
 
-/// Installs the handler, once a process.
+/// Installs the handler once per process.
 fn install() {
     static INSTALLED: Once = Once::new();
     INSTALLED.call_once(|| {
@@ -44,7 +44,7 @@ fn install() {
     });
 }
 
-/// This thread's right to be kicked, while it runs one vCPU.
+/// Lets other threads kick this thread while it runs a vCPU.
 #[derive(Debug)]
 pub struct Registration {
     thread: libc::pthread_t,
@@ -67,7 +67,7 @@ impl Registration {
         Registration { thread }
     }
 
-    /// What others kick.
+    /// Returns the handle for kicking this thread.
     pub fn target(&self) -> Target {
         Target {
             thread: self.thread,
@@ -83,7 +83,7 @@ impl Drop for Registration {
 }
 
 impl Target {
-    /// The calling thread, which takes `signal` for a kick.
+    /// Returns a handle that kicks the calling thread with `signal`.
     pub(crate) fn of_this_thread(signal: libc::c_int) -> Target {
         // SAFETY: no precondition.
         let thread = unsafe { libc::pthread_self() };
@@ -91,9 +91,6 @@ impl Target {
     }
 
     /// Kicks the thread.
-    ///
-    /// # Errors
-    /// When there is no such thread any more.
     pub fn kick(self) -> io::Result<()> {
         // SAFETY: the caller keeps the thread's handle unjoined, so that the id stays valid.
         let answer = unsafe { libc::pthread_kill(self.thread, self.signal) };

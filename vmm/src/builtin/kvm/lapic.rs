@@ -6,9 +6,6 @@ use kvm_ioctls::VcpuFd;
 use super::error::{KvmError, kvm_error};
 
 /// LINT0 takes the PIC's interrupts and LINT1 the NMI, as firmware leaves them.
-///
-/// # Errors
-/// When KVM refuses.
 pub(super) fn wire(vcpu: &VcpuFd) -> Result<(), KvmError> {
     const LVT_LINT0: usize = 0x350;
     const LVT_LINT1: usize = 0x360;

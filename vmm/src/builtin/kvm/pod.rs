@@ -42,7 +42,7 @@ pub fn to_bytes<T: Pod>(value: &T) -> Vec<u8> {
         .to_vec()
 }
 
-/// The value that [`to_bytes`] made these bytes of; `None` when the length is another.
+/// Reverses [`to_bytes`]. Returns `None` if the length differs.
 pub fn from_bytes<T: Pod>(bytes: &[u8]) -> Option<T> {
     if bytes.len() != size_of::<T>() {
         return None;
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_make_the_round_trip_and_a_wrong_length_is_refused() {
+    fn round_trip_needs_the_exact_length() {
         let regs = kvm_regs {
             rip: 0x1234,
             rflags: 2,

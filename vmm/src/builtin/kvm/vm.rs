@@ -35,7 +35,7 @@ use numbers::KVM_CLEAR_DIRTY_LOG;
 
 /// Three pages that Intel's VMX needs, out of the way of RAM and devices.
 const TSS_ADDRESS: usize = 0xfffb_d000;
-/// One page more for the same.
+/// Another page that VMX needs.
 const IDENTITY_MAP_ADDRESS: u64 = 0xfffb_c000;
 
 /// The VM and the memory it maps.
@@ -50,9 +50,6 @@ pub struct Vm {
 }
 
 /// Opens KVM.
-///
-/// # Errors
-/// When /dev/kvm is not there or this user may not open it.
 pub fn open() -> Result<Kvm, KvmError> {
     Kvm::new().map_err(kvm_error(
         "access (check that /dev/kvm exists and that this user can open it)",
@@ -60,10 +57,7 @@ pub fn open() -> Result<Kvm, KvmError> {
 }
 
 impl Vm {
-    /// Makes the VM with `memory` as its RAM, and irqchip and PIT where KVM has them.
-    ///
-    /// # Errors
-    /// When KVM refuses.
+    /// Creates a VM with `memory` as its RAM, and an irqchip and PIT if KVM has them.
     pub fn new(kvm: Kvm, memory: GuestMemory) -> Result<Vm, KvmError> {
         let fd = kvm.create_vm().map_err(kvm_error("a VM"))?;
         fd.set_identity_map_address(IDENTITY_MAP_ADDRESS)
@@ -102,23 +96,16 @@ impl Vm {
         Ok(vm)
     }
 
-    /// What saving and restoring its vCPUs needs to know of this host.
-    ///
-    /// # Errors
-    /// When KVM does not say.
+    /// Returns the host properties needed to save and restore vCPUs.
     pub fn host_cpu(&self) -> Result<HostCpu, KvmError> {
         HostCpu::new(&self.kvm, self.irqchip)
     }
 
-    /// The guest's memory.
     pub fn memory(&self) -> &GuestMemory {
         &self.memory
     }
 
-    /// Makes vCPU `index` of `count`, whose guest is told of no more than `allowed`.
-    ///
-    /// # Errors
-    /// When KVM refuses.
+    /// Creates vCPU `index` of `count` with at most the `allowed` features.
     pub fn create_vcpu(
         &self,
         index: u32,
@@ -139,26 +126,17 @@ impl Vm {
     }
 
     /// Begins or ends dirty logging. When it begins every page counts as dirty.
-    ///
-    /// # Errors
-    /// When KVM refuses.
     pub fn log_dirty_pages(&self, on: bool) -> Result<(), KvmError> {
         self.set_slots(if on { KVM_MEM_LOG_DIRTY_PAGES } else { 0 })
     }
 
-    /// The pages of a slot of `bytes` that the guest wrote, a bit each.
-    ///
-    /// # Errors
-    /// When KVM does not say.
+    /// Returns the bitmap of pages that the guest wrote in a slot of size `bytes`.
     pub fn dirty_pages(&self, slot: u32, bytes: u64) -> Result<Vec<u64>, KvmError> {
         let words = self.fd.get_dirty_log(slot, bytes as usize);
         words.map_err(kvm_error("the dirty log"))
     }
 
-    /// Clears those of a slot's `pages` from `first_page` on that are set in `bits`, which has a bit for each.
-    ///
-    /// # Errors
-    /// When KVM refuses.
+    /// Clears the dirty pages that are set in `bits`, which covers `pages` pages from `first_page`.
     pub fn clear_dirty_pages(
         &self,
         slot: u32,
@@ -167,7 +145,7 @@ impl Vm {
         bits: &[u64],
     ) -> Result<(), KvmError> {
         if !self.manual_dirty_log {
-            // Then fetching has cleared them, and whoever fetches keeps what it says.
+            // Fetching has already cleared the log, and the caller keeps the result.
             return Ok(());
         }
         let request = kvm_clear_dirty_log {
@@ -219,17 +197,11 @@ impl Vm {
     }
 
     /// The guest's clock as KVM counts it (kvmclock), nanoseconds.
-    ///
-    /// # Errors
-    /// When KVM does not say.
     pub fn clock_ns(&self) -> Result<u64, KvmError> {
         Ok(self.fd.get_clock().map_err(kvm_error("the clock"))?.clock)
     }
 
-    /// Irqchip, PIT and clock; with the vCPUs stopped.
-    ///
-    /// # Errors
-    /// When KVM does not say.
+    /// Saves the irqchip, PIT and clock. The vCPUs must be paused.
     pub fn save(&self) -> Result<VmState, KvmError> {
         let mut state = VmState::default();
         if self.irqchip {
@@ -252,10 +224,7 @@ impl Vm {
         Ok(state)
     }
 
-    /// Puts back what [`Vm::save`] said. The clock is put `elapsed_ns` later.
-    ///
-    /// # Errors
-    /// When the state is not one of such a VM, or KVM refuses it.
+    /// Restores the state from [`Vm::save`], and advances the clock by `elapsed_ns`.
     pub fn restore(&self, state: &VmState, elapsed_ns: u64) -> Result<(), RestoreVmError> {
         self.put_chips(state)?;
         // The elapsed time is added here and not by KVM (KVM_CLOCK_REALTIME), which older hosts lack.
@@ -268,10 +237,7 @@ impl Vm {
         Ok(())
     }
 
-    /// Puts irqchip and PIT back to what [`Vm::save`] said of them; the clock goes on.
-    ///
-    /// # Errors
-    /// As [`Vm::restore`].
+    /// Restores the irqchip and PIT to `fresh`, and leaves the clock running.
     pub fn reset(&self, fresh: &VmState) -> Result<(), RestoreVmError> {
         self.put_chips(fresh)
     }
@@ -310,7 +276,7 @@ const CHIPS: [u32; 3] = [
     KVM_IRQCHIP_IOAPIC,
 ];
 
-/// The VM's own part of a saved machine.
+/// The saved state of the in-kernel chips and clock.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct VmState {
@@ -320,10 +286,7 @@ pub struct VmState {
 }
 
 impl VmState {
-    /// Whether it is one of a machine without chips in the kernel.
-    ///
-    /// # Errors
-    /// When it is not.
+    /// Checks that the state has no in-kernel chips.
     pub(crate) fn without_chips(&self) -> Result<(), RestoreVmError> {
         match self.irqchips.len() + usize::from(self.pit.is_some()) {
             0 => Ok(()),
@@ -332,23 +295,14 @@ impl VmState {
     }
 }
 
-/// Why a VM's state could not be put back.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreVmError {
-    /// It has other devices in the kernel.
     #[error(
         "the VM was saved with {saved} in-kernel interrupt and timer chips; this KVM has {here}"
     )]
-    OtherPlatform {
-        /// How many there were.
-        saved: usize,
-        /// How many there are.
-        here: usize,
-    },
-    /// It does not read as one.
+    OtherPlatform { saved: usize, here: usize },
     #[error(transparent)]
     Format(#[from] StateFormatError),
-    /// KVM refused it.
     #[error(transparent)]
     Kvm(#[from] KvmError),
 }

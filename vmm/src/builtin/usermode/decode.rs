@@ -6,7 +6,7 @@ use kvm_bindings::kvm_regs;
 const GENERAL_PROTECTION: u64 = 13;
 const PAGE_FAULT: u64 = 14;
 
-/// Where the guest trapped, as the processor says it.
+/// A CPU exception in guest code.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Fault {
     /// The exception's number.
@@ -15,7 +15,7 @@ pub(super) struct Fault {
     pub address: u64,
 }
 
-/// What it was about.
+/// The effect of a trapping instruction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     /// A device is read or written.
@@ -33,18 +33,17 @@ pub(super) enum Step {
 /// An access to a device, by the accumulator.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Access {
-    /// The port; or a register in memory.
+    /// `None` for a memory-mapped register.
     pub port: Option<u16>,
-    /// That register's address.
+    /// The address of a memory-mapped register.
     pub address: u64,
     /// Bytes.
     pub size: usize,
-    /// Out of the accumulator.
     pub write: bool,
 }
 
 impl Access {
-    /// Gives the accumulator what was read: 32 bits clear the rest of it, fewer leave it.
+    /// Stores a read's result in RAX. A 32-bit read clears the upper bits, and a smaller one keeps them.
     pub(super) fn answer(&self, registers: &mut kvm_regs, data: [u8; 8]) {
         let mask = match self.size {
             4 => u64::MAX,
@@ -55,7 +54,7 @@ impl Access {
     }
 }
 
-/// What the instruction at the beginning of `code` wanted, and its length.
+/// Decodes the first instruction in `code`, and returns its effect and length.
 pub(super) fn decode(fault: &Fault, registers: &kvm_regs, code: &[u8]) -> (Step, u64) {
     let port = |port: Option<u16>, size, write, length| {
         let access = Access {
@@ -87,7 +86,7 @@ pub(super) fn decode(fault: &Fault, registers: &kvm_regs, code: &[u8]) -> (Step,
         (GENERAL_PROTECTION, [0x66, 0xed, ..]) => port(None, 2, false, 2),            // in ax, dx
         (GENERAL_PROTECTION, [0x66, 0xef, ..]) => port(None, 2, true, 2),             // out dx, ax
         (GENERAL_PROTECTION, [0xf4, ..]) => (Step::Halt, 1),
-        // lidt [rip + …]: it has no handlers before it, and none after.
+        // lidt [rip + …] is ignored, because the guest has no handlers either way.
         (GENERAL_PROTECTION, [0x0f, 0x01, 0x1d, ..]) => (Step::Skip, 7),
         (GENERAL_PROTECTION, _) => (Step::Privileged, 0),
         (PAGE_FAULT, [0x8b, 0x02, ..]) => memory(false, 2), // mov eax, [rdx]
@@ -129,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_device_nor_halt_is_a_crash_or_a_kernels() {
+    fn other_traps_fault_or_need_kvm() {
         assert_eq!(of(13, &[0xf4]), (Step::Halt, 1));
         assert_eq!(of(13, &[0x0f, 0x22, 0xd8]), (Step::Privileged, 0)); // mov cr3, rax
         assert_eq!(of(6, &[0x0f, 0x0b]), (Step::TripleFault, 0));
@@ -145,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_read_clears_the_accumulators_upper_half_only_with_32_bits() {
+    fn only_32_bit_reads_clear_upper_rax() {
         let read = |size| {
             let mut registers = kvm_regs {
                 rax: u64::MAX,

@@ -18,25 +18,23 @@ use super::decode::Fault;
 use super::views::Views;
 use crate::builtin::kvm::kick::Target;
 
-/// The most bytes that a processor's other registers are kept in: with AVX-512 it is 2.7 KiB.
+/// The limit for floating-point and vector state, which takes 2.7 KiB with AVX-512.
 const EXTENDED_BYTES_MAX: usize = 4096;
 
-/// The handler's stack: the guest's own is not for it.
+/// The size of the handler's stack. It must not use the guest's.
 const STACK_BYTES: usize = 64 << 10;
 
 /// Flags of the guest's own arithmetic, and the direction (Intel SDM, volume 1, section 3.4.3).
 const OWN_FLAGS: u64 = 0xcd5;
 
-/// Why the guest was left.
+/// The reason for leaving the guest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Trap {
-    /// Somebody asked for it.
     Kicked,
-    /// Its code cannot go on by itself.
     Fault(Fault),
     /// The host's processor has more registers than fit.
     TooLarge,
-    /// The registers that it was to go on with are not of this processor.
+    /// The saved registers are from a different kind of CPU.
     Other,
 }
 
@@ -63,7 +61,7 @@ impl std::fmt::Debug for FpuState {
 }
 
 impl FpuState {
-    /// None for one that never ran.
+    /// Empty for a vCPU that never ran.
     pub(super) fn bytes(&self) -> &[u8] {
         &self.bytes[..self.length]
     }
@@ -82,7 +80,7 @@ impl FpuState {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ThreadMode {
     Outside,
-    /// The next illegal instruction is the way in.
+    /// The next illegal instruction enters the guest.
     Entering,
     Inside,
 }
@@ -102,7 +100,7 @@ thread_local! {
     static VIEWS: Cell<*const Views> = const { Cell::new(ptr::null()) };
 }
 
-/// Where the kernel keeps a general register, and the guest's own of that name.
+/// Pairs each general register with its index in a signal frame.
 fn general(registers: &mut kvm_regs) -> [(libc::c_int, &mut u64); 17] {
     [
         (libc::REG_RAX, &mut registers.rax),
@@ -125,7 +123,7 @@ fn general(registers: &mut kvm_regs) -> [(libc::c_int, &mut u64); 17] {
     ]
 }
 
-/// Whether the next [`run`] ends at once.
+/// Sets whether the next [`run`] returns immediately.
 pub fn set_immediate_exit(immediate: bool) {
     KICKED.with(|kicked| kicked.store(immediate, Ordering::SeqCst));
 }
@@ -134,7 +132,7 @@ pub(super) fn is_kicked() -> bool {
     KICKED.with(|kicked| kicked.load(Ordering::SeqCst))
 }
 
-/// Has the guest go on from these registers until it traps, on a thread with a [`Registration`].
+/// Runs the guest from these registers until it traps. The thread must have a [`Registration`].
 pub(super) fn run(registers: &mut kvm_regs, extended: &mut FpuState) -> Trap {
     let mut all: General = [0; 23];
     all[libc::REG_EFL as usize] = registers.rflags as libc::greg_t;
@@ -144,8 +142,8 @@ pub(super) fn run(registers: &mut kvm_regs, extended: &mut FpuState) -> Trap {
     GUEST.set(all);
     GUEST_EXTENDED.set(*extended);
     MODE.set(ThreadMode::Entering);
-    // SAFETY: the handler, which this thread's registration installed, puts every register back as it is here and goes on
-    // behind the instruction. Between, the guest's code runs on the guest's stack and memory.
+    // SAFETY: the handler, which this thread's registration installed, restores every register and continues after the
+    // instruction. In between, the guest's code runs on the guest's stack and memory.
     unsafe { asm!("ud2") };
     let all = GUEST.get();
     for (index, register) in general(registers) {
@@ -172,8 +170,8 @@ extern "C" fn on_signal(signal: libc::c_int, _: *mut libc::siginfo_t, frame: *mu
         }
         ThreadMode::Inside => leave(machine, kick),
         _ if kick => {}
-        // The monitor's own fault: it dies of it, as it would have without this handler.
-        // SAFETY: the default action is one that every signal has.
+        // A fault in the monitor itself must kill it, as it would without this handler.
+        // SAFETY: the default action is valid for every signal.
         _ => unsafe {
             libc::signal(signal, libc::SIG_DFL);
         },
@@ -193,7 +191,7 @@ fn enter(machine: &mut libc::mcontext_t) {
         return refused(Trap::TooLarge);
     };
     let guests = GUEST_EXTENDED.get();
-    // One that never ran begins with what is there.
+    // A vCPU that never ran starts with the thread's current state.
     if guests.length != 0 && !put_extended(machine, &guests) {
         return refused(Trap::Other);
     }
@@ -209,7 +207,7 @@ fn enter(machine: &mut libc::mcontext_t) {
     MODE.set(ThreadMode::Inside);
 }
 
-/// Puts the monitor's registers back, unless the guest may just go on.
+/// Restores the monitor's registers, unless the fault only marks a page dirty.
 fn leave(machine: &mut libc::mcontext_t, kick: bool) {
     let fault = Fault {
         exception: machine.gregs[libc::REG_TRAPNO as usize] as u64,
@@ -217,7 +215,7 @@ fn leave(machine: &mut libc::mcontext_t, kick: bool) {
     };
     if !kick && fault.exception == PAGE_FAULT {
         let views = VIEWS.get();
-        // SAFETY: this thread's registration, which lives while the guest runs, holds them.
+        // SAFETY: this thread's registration keeps the views alive while the guest runs.
         if let Some(views) = unsafe { views.as_ref() }
             && views.allow(fault.address)
         {
@@ -240,8 +238,8 @@ fn leave(machine: &mut libc::mcontext_t, kick: bool) {
 
 const PAGE_FAULT: u64 = 14;
 
-/// Bytes of the frame's part for the extended registers. Behind the first 464, which every processor has, stands a magic
-/// number and the length of all (`struct _fpx_sw_bytes`, arch/x86/include/uapi/asm/sigcontext.h).
+/// Returns the size of the frame's floating-point state. A magic number and the total length follow the first 464
+/// bytes, which every CPU has (`struct _fpx_sw_bytes`, arch/x86/include/uapi/asm/sigcontext.h).
 fn extended_length(machine: &libc::mcontext_t) -> usize {
     const LEGACY: usize = 512;
     const MAGIC: u32 = 0x4650_5853;
@@ -266,25 +264,25 @@ fn extended_of(machine: &libc::mcontext_t) -> Option<FpuState> {
         ..FpuState::default()
     };
     let bytes = extended.bytes.get_mut(..extended.length)?;
-    // SAFETY: the frame has as many, and no reference to them.
+    // SAFETY: the frame has this many bytes, and no reference to them exists.
     unsafe {
         ptr::copy_nonoverlapping(machine.fpregs.cast::<u8>(), bytes.as_mut_ptr(), bytes.len());
     }
     Some(extended)
 }
 
-/// Whether they are of the same kind of processor.
+/// Writes the state into the frame. Returns `false` if it is from a different kind of CPU.
 fn put_extended(machine: &mut libc::mcontext_t, extended: &FpuState) -> bool {
     if extended.length != extended_length(machine) {
         return false;
     }
     let bytes = extended.bytes();
-    // SAFETY: the frame has as many; what the kernel does not take it refuses.
+    // SAFETY: the frame has this many bytes, and the kernel rejects invalid contents.
     unsafe { ptr::copy_nonoverlapping(bytes.as_ptr(), machine.fpregs.cast::<u8>(), bytes.len()) };
     true
 }
 
-/// KVM's kick has the one before.
+/// KVM's kick uses SIGRTMIN itself.
 fn kick_signal() -> libc::c_int {
     libc::SIGRTMIN() + 1
 }
@@ -300,7 +298,7 @@ fn signals() -> [libc::c_int; 6] {
     ]
 }
 
-/// Installs the handler, once a process.
+/// Installs the handler once per process.
 fn install() {
     static INSTALLED: Once = Once::new();
     INSTALLED.call_once(|| {
@@ -309,7 +307,7 @@ fn install() {
             let mut action: libc::sigaction = unsafe { std::mem::zeroed() };
             action.sa_sigaction = on_signal as *const () as usize;
             action.sa_flags = libc::SA_SIGINFO | libc::SA_ONSTACK;
-            // SAFETY: a set of this function's own.
+            // SAFETY: the set is a valid local variable.
             unsafe { libc::sigfillset(&mut action.sa_mask) };
             // SAFETY: the handler is async-signal-safe: it works on const-initialised cells of its thread and asks the
             // kernel for `mprotect` alone.
@@ -319,7 +317,7 @@ fn install() {
     });
 }
 
-/// This thread's right to run a guest's code. It stays on its thread.
+/// Prepares a thread to run guest code. Must stay on that thread.
 #[derive(Debug)]
 pub struct Registration {
     /// Held for the handler.
@@ -337,14 +335,14 @@ impl Registration {
             ss_flags: 0,
             ss_size: stack.len(),
         };
-        // SAFETY: the stack lives until the registration ends, which takes it away first.
+        // SAFETY: the stack lives as long as the registration, whose `drop` disables it first.
         if unsafe { libc::sigaltstack(&place, ptr::null_mut()) } != 0 {
             return Err(io::Error::last_os_error());
         }
         // Other signals are for other threads: their handlers would be on the guest's stack.
         // SAFETY: all-zero is a valid set, and filled below.
         let mut others: libc::sigset_t = unsafe { std::mem::zeroed() };
-        // SAFETY: a set of this function's own.
+        // SAFETY: the set is a valid local variable.
         unsafe { libc::sigfillset(&mut others) };
         for signal in signals() {
             // SAFETY: as above.
@@ -360,7 +358,7 @@ impl Registration {
         })
     }
 
-    /// What others kick.
+    /// Returns the handle for kicking this thread.
     pub fn target(&self) -> Target {
         Target::of_this_thread(kick_signal())
     }
@@ -379,10 +377,10 @@ impl Drop for Registration {
     }
 }
 
-/// The rate of the time stamp counter, kHz, against the host's clock.
+/// Measures the TSC frequency against the host's clock.
 pub(super) fn tsc_khz() -> u64 {
     const WATCHED: Duration = Duration::from_millis(20);
-    // Of several readings that between whose two clocks least time went by: another thread may have had its turn there.
+    // Use the fastest of several readings, because the thread may be preempted between the two clocks.
     let counter = || {
         let read = |_| {
             let begun = Instant::now();

@@ -9,7 +9,7 @@ use vm_memory::{Address, GuestMemoryBackend, GuestMemoryRegion};
 use crate::builtin::devices::GuestMemory;
 use crate::builtin::layout::PAGE_BYTES;
 
-/// No program may map anything below this (vm.mmap_min_addr); nothing that such guests touch lies there.
+/// The lowest address that a process may map (vm.mmap_min_addr). User-mode guests use nothing below it.
 pub(crate) const LOWEST: u64 = 0x1_0000;
 
 const READ: libc::c_int = libc::PROT_READ | libc::PROT_EXEC;
@@ -24,21 +24,18 @@ struct View {
     start: u64,
     bytes: u64,
     watched: AtomicBool,
-    /// Written since it was cleared: a bit a page.
+    /// One bit per page that was written since it was cleared.
     dirty: Vec<AtomicU64>,
 }
 
 impl Views {
-    /// Maps all of `memory`.
-    ///
-    /// # Errors
-    /// When something else lies there.
+    /// Maps all of `memory`. Fails if its addresses are in use.
     pub(super) fn map(memory: &GuestMemory) -> io::Result<Views> {
         let views = memory.iter().map(View::map);
         Ok(Views(views.collect::<io::Result<_>>()?))
     }
 
-    /// Begins or ends to watch; what was written before is not dirty.
+    /// Starts or stops dirty tracking. Earlier writes are not dirty.
     pub(crate) fn log(&self, on: bool) {
         for view in &self.0 {
             for word in &view.dirty {
@@ -59,15 +56,16 @@ impl Views {
             .collect()
     }
 
-    /// Has the next write be seen to those of a region's `pages` from `first` on, a multiple of 64, that are set in `bits`.
+    /// Clears and write-protects the pages that are set in `bits`, which covers `pages` pages from `first`, a multiple
+    /// of 64.
     pub(crate) fn clear(&self, region: u32, first: u64, pages: u64, bits: &[u64]) {
         let Some(view) = self.0.get(region as usize) else {
             return;
         };
         let end = (first + pages).min(view.pages());
         let from = ((first / 64) as usize).min(view.dirty.len());
-        // Forgotten first, watched then: whoever writes in between writes before its page is read, and whoever writes
-        // after traps. The trap allows first and notes then, so that neither order leaves a write that nobody noted.
+        // Clear, then protect: a write in between precedes the caller's read of the page, and a later one traps. The
+        // trap handler unprotects, then marks, so no interleaving loses a write.
         for (word, bits) in view.dirty[from..].iter().zip(bits) {
             word.fetch_and(!bits, Ordering::SeqCst);
         }
@@ -86,8 +84,7 @@ impl Views {
         }
     }
 
-    /// Whether the guest may go on after a fault at `address`: it wrote to a page that was watched. Called in a signal
-    /// handler.
+    /// Handles a write to a protected page. Returns `false` if `address` is not guest memory. Runs in a signal handler.
     pub(super) fn allow(&self, address: u64) -> bool {
         let view = self
             .0
@@ -101,7 +98,7 @@ impl Views {
             if view.protect(page, 1, WRITE) {
                 view.dirty[(page / 64) as usize].fetch_or(1 << (page % 64), Ordering::SeqCst);
             } else {
-                // The host has no more ranges for this process (vm.max_map_count): all of it may be written then.
+                // The process has too many mappings (vm.max_map_count), so make everything writable and dirty.
                 view.protect(0, view.pages(), WRITE);
                 for word in &view.dirty {
                     word.store(u64::MAX, Ordering::SeqCst);
@@ -146,7 +143,7 @@ impl View {
         self.bytes / PAGE_BYTES
     }
 
-    /// Says what the guest may do with `pages` from `first` on; whether the host does it.
+    /// Sets the protection of `pages` pages from `first`, and returns whether that succeeded.
     fn protect(&self, first: u64, pages: u64, may: libc::c_int) -> bool {
         let start = (self.start + first * PAGE_BYTES).max(LOWEST);
         let end = self.start + (first + pages) * PAGE_BYTES;
@@ -162,7 +159,7 @@ impl Drop for View {
     fn drop(&mut self) {
         let start = self.start.max(LOWEST);
         let bytes = (self.start + self.bytes - start) as usize;
-        // SAFETY: the view's own mapping; whoever runs the guest's code holds the views.
+        // SAFETY: this view owns the mapping, and every thread that runs guest code keeps the views alive.
         unsafe { libc::munmap(start as *mut libc::c_void, bytes) };
     }
 }
@@ -172,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_write_is_noted_until_it_is_cleared_and_only_while_it_is_watched() {
+    fn writes_are_tracked_until_cleared() {
         let memory =
             crate::builtin::memory::allocate(2, crate::builtin::memory::Backing::Shared).unwrap();
         let views = Views::map(&memory).unwrap();

@@ -1,4 +1,4 @@
-//! A QEMU that does not do as it is told: a process that only sleeps, and the test in its place on the socket.
+//! A misbehaving QEMU, simulated by a sleeping process and a fake QMP peer.
 
 use std::io::{BufRead, BufReader, Write};
 
@@ -6,7 +6,7 @@ use super::*;
 
 const LONG: Duration = Duration::from_secs(30);
 
-/// It says yes to everything, to `stop` only if it `lies`; and stops nothing.
+/// Creates a QEMU that never pauses. It acknowledges every command, but `stop` only if it `lies`.
 fn disobedient(lies: bool) -> (Arc<QemuGuest>, UnixStream) {
     #[expect(clippy::zombie_processes, reason = "`Process` waits for it")]
     let child = std::process::Command::new("sleep")
@@ -48,7 +48,7 @@ fn until(is_so: impl Fn() -> bool) {
 }
 
 #[test]
-fn one_that_ignores_stop_is_stopped_by_the_kernel_and_reaches_no_disk() {
+fn ignored_stop_suspends_qemu_and_its_disks() {
     let (guest, _peer) = disobedient(false);
     guest.requests.allow();
     guest.pause(LONG).unwrap();
@@ -56,14 +56,14 @@ fn one_that_ignores_stop_is_stopped_by_the_kernel_and_reaches_no_disk() {
 }
 
 #[test]
-fn a_freeze_does_not_rest_on_its_word() {
+fn freeze_suspends_even_a_confirmed_stop() {
     let (guest, _peer) = disobedient(true);
     guest.freeze(LONG).unwrap();
     assert!(is_stopped(&guest));
 }
 
 #[test]
-fn one_that_lets_its_guest_run_without_a_permit_is_stopped_and_unknown_events_mean_nothing() {
+fn resume_without_a_permit_suspends_qemu() {
     let (guest, mut peer) = disobedient(false);
     for event in ["NEW_IN_QEMU_20", "RESUME"] {
         writeln!(peer, "{}", json!({ "event": event })).unwrap();
@@ -73,7 +73,7 @@ fn one_that_lets_its_guest_run_without_a_permit_is_stopped_and_unknown_events_me
 }
 
 #[test]
-fn one_that_dies_fails_its_machine_with_its_last_words() {
+fn qemu_exit_fails_the_vm_with_its_stderr() {
     let (guest, peer) = disobedient(true);
     peer.shutdown(std::net::Shutdown::Both).unwrap();
     let failed = Some(MachineEvent::Failed(

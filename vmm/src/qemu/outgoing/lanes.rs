@@ -1,4 +1,7 @@
-//! The monitor's ends of QEMU's outgoing connections. They never fail, even when the destination is gone.
+//! The monitor's ends of QEMU's outgoing migration connections (*lanes*), which the migration engine reads.
+//!
+//! They never fail, even when the destination is gone, because QEMU would then resume the guest without a permit. In
+//! post-copy, the *return path* carries the destination's page requests back to QEMU.
 
 use std::convert::Infallible;
 use std::io;
@@ -90,7 +93,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_dropped_lane_ends_the_return_path_and_discards_the_rest() {
+    async fn dropped_lane_lets_qemu_finish() {
         let ((near, mut qemu), (open, mut closed)) =
             (UnixStream::pair().unwrap(), mpsc::channel(1));
         let mut lane = with_return_path(near, open, CancellationToken::new());

@@ -1,4 +1,5 @@
-//! Derives copy rounds from QEMU's counters. The caller supplies the time.
+//! Derives copy rounds from QEMU's counters, for the policy that decides when an outgoing migration switches over. A
+//! *round* sends the pages that were dirty at its start. The caller supplies the time.
 //!
 //! QEMU synchronizes its dirty bitmap at the end of each pass. With auto-converge it also does so every 5 s in mid-pass
 //! (migration/cpu-throttle.c), and it counts both alike.

@@ -1,4 +1,4 @@
-//! The client before what real QEMUs have said, and before peers that lie or hang.
+//! Tests the client against recorded QEMU transcripts, and against peers that misbehave or hang.
 
 use std::io::{IoSliceMut, Write};
 use std::os::fd::AsFd;
@@ -21,7 +21,7 @@ impl Peer {
         let _ = (&self.0).write_all(format!("{line}\r\n").as_bytes());
     }
 
-    /// The one command that is under way. `getfd` has its file with it, and no other has.
+    /// Reads the pending command, and checks that only `getfd` carries a descriptor.
     fn is_asked(&self) -> Value {
         let (mut line, mut control) = ([0; 1024], nix::cmsg_space!(RawFd));
         let mut parts = [IoSliceMut::new(&mut line)];
@@ -66,7 +66,7 @@ fn greeted() -> (Qmp, Receiver<QmpMessage>, Peer) {
     (qmp, messages, peer)
 }
 
-/// Gives the commands of each version's transcript; compares the states and refusals that are answered, and the events.
+/// Replays each version's transcript, and compares the returned states, errors and events.
 fn check(name: &str, answers: &[&str], events: &str) {
     for version in VERSIONS {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/transcripts");
@@ -117,7 +117,7 @@ fn a_recorded_qemu_starts_stops_and_refuses() {
 }
 
 #[test]
-fn a_recorded_source_stops_before_its_switchover_and_stays_so() {
+fn source_stays_paused_after_switchover() {
     check(
         "source",
         &["finish-migrate", "completed", "postmigrate"],
@@ -135,7 +135,7 @@ fn a_recorded_destination_is_paused_when_it_has_completed() {
 }
 
 #[test]
-fn what_is_unknown_ends_nothing_and_answers_nobody() {
+fn unknown_messages_are_ignored() {
     let (qmp, messages, peer) = greeted();
     let [stop, cont] = ["stop", "cont"].map(|name| qmp.give(name, Value::Null).unwrap());
     for line in [
@@ -159,7 +159,7 @@ fn what_is_unknown_ends_nothing_and_answers_nobody() {
 }
 
 #[test]
-fn nonsense_ends_the_conversation_for_who_waits_and_who_comes_later() {
+fn invalid_message_ends_the_connection() {
     let (deep, endless) = ("[".repeat(10_000), " ".repeat(LINE_BYTES_MAX as usize));
     for line in ["no JSON", "[1]", "7", "null", "\"return\"", &deep, &endless] {
         let (qmp, messages, peer) = greeted();
@@ -183,7 +183,7 @@ fn an_answer_is_no_greeting() {
 }
 
 #[test]
-fn a_qemu_that_does_not_read_keeps_nobody_waiting_and_gets_whole_lines_when_it_does() {
+fn full_socket_never_blocks_or_tears_lines() {
     // Lines that the socket takes whole or not at all, and one of which it takes a part.
     for arguments in [Value::Null, json!("x".repeat(1 << 20))] {
         let (qmp, _messages, peer) = greeted();
@@ -204,7 +204,7 @@ fn a_qemu_that_does_not_read_keeps_nobody_waiting_and_gets_whole_lines_when_it_d
 }
 
 #[test]
-fn only_so_many_answers_are_waited_for() {
+fn pending_replies_are_limited() {
     let (qmp, _messages, _peer) = greeted();
     let give = || qmp.give("stop", Value::Null);
     let mut pending: Vec<PendingCommand> = std::iter::from_fn(|| give().ok()).collect();

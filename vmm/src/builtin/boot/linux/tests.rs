@@ -1,4 +1,4 @@
-//! Kernels whose headers ask for what no machine has: refused with words, whatever is added up.
+//! Kernel headers with extreme addresses cause errors, not overflows.
 
 use super::*;
 use crate::builtin::memory::Backing;
@@ -26,7 +26,7 @@ fn refused(kernel: &[u8]) -> String {
     load(&memory, &image).unwrap_err().to_string()
 }
 
-/// A bzImage without code that wants to be unpacked there.
+/// Builds an empty bzImage with this preferred load address.
 fn bzimage(preferred: u64) -> Vec<u8> {
     let mut image = vec![0; 3 * 512];
     let mut put = |at: usize, bytes: &[u8]| image[at..at + bytes.len()].copy_from_slice(bytes);
@@ -40,7 +40,7 @@ fn bzimage(preferred: u64) -> Vec<u8> {
     image
 }
 
-/// An ELF of one segment, whose unwritten part reaches there.
+/// Builds an ELF file with one segment whose bss ends at `end`.
 fn elf(end: u64) -> Vec<u8> {
     const ADDRESS: u64 = 0x10_0000;
     let mut image = b"\x7fELF\x02\x01\x01\0\0\0\0\0\0\0\0\0\x02\0\x3e\0\x01\0\0\0".to_vec();
@@ -56,13 +56,13 @@ fn elf(end: u64) -> Vec<u8> {
 }
 
 #[test]
-fn a_kernel_that_prefers_an_address_at_the_end_of_all_is_refused() {
+fn overflowing_load_address_is_refused() {
     let problem = refused(&bzimage(u64::MAX - 0x1000));
     assert!(problem.contains("preferred load address"), "{problem}");
 }
 
 #[test]
-fn an_initrd_has_no_room_behind_a_kernel_that_ends_beyond_memory() {
+fn initrd_beyond_memory_is_refused() {
     for kernel in [
         bzimage(1 << 40),
         bzimage(u64::MAX - 0x10_0000),
@@ -75,7 +75,7 @@ fn an_initrd_has_no_room_behind_a_kernel_that_ends_beyond_memory() {
 }
 
 #[test]
-fn the_longest_command_line_has_room_beside_every_device() {
+fn longest_cmdline_fits_with_all_devices() {
     use cluster_model::replicated::limits::{CMDLINE_BYTES_MAX, SLOTS_MAX};
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("kernel");

@@ -26,7 +26,7 @@ async fn only_a_pulse_of_the_reset_line_resets() {
 }
 
 #[tokio::test]
-async fn it_has_no_state_and_takes_none() {
+async fn only_an_empty_state_is_accepted() {
     let bench = Bench::new();
     let controller = I8042::new(&bench.context);
     controller.restore(1, &controller.save().unwrap()).unwrap();

@@ -2,7 +2,7 @@
 
 use crate::builtin::guest::abi::{ErrorCode, FLAG_FILLED, FLAG_SCANNED, Report};
 
-/// What the guest reported, as far as it has.
+/// The guest's reports so far.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GuestReport {
     /// The last report; none before the first.
@@ -11,12 +11,12 @@ pub struct GuestReport {
     pub longest_gap_ns: u64,
     /// Reports whose record did not match its checksum.
     pub damaged_records: u64,
-    /// Why the witness file could not be written; from then on it proves nothing.
+    /// The error from writing the witness file, which proves nothing afterwards.
     pub witness_failure: Option<String>,
 }
 
 impl GuestReport {
-    /// Takes up a new report.
+    /// Records a new report.
     pub fn take(&mut self, report: Report) {
         self.longest_gap_ns = self.longest_gap_ns.max(report.gap_ns);
         self.last = Some(report);
@@ -27,7 +27,7 @@ impl GuestReport {
         self.last.map_or(0, |report| report.errors) + self.damaged_records
     }
 
-    /// The first failed check in words.
+    /// Describes the first failed check.
     pub fn error(&self) -> Option<String> {
         let guest = self
             .last
@@ -44,7 +44,7 @@ impl GuestReport {
             .is_some_and(|report| report.flags & FLAG_FILLED != 0)
     }
 
-    /// The highest number such that it and all before it were on the disk at boot, once the guest has looked.
+    /// Returns the block number up to which the disk was intact at boot, once the guest has scanned it.
     pub fn found_at_boot(&self) -> Option<u64> {
         self.last
             .filter(|report| report.flags & FLAG_SCANNED != 0)
@@ -52,7 +52,7 @@ impl GuestReport {
     }
 }
 
-/// The first failed check of a report in words.
+/// Describes a report's first failed check.
 pub fn describe(report: &Report) -> String {
     let Report {
         error_where: place,

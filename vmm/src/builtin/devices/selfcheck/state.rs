@@ -19,7 +19,6 @@ struct State {
     witness_failure: Option<String>,
 }
 
-/// Saves the device.
 pub fn save(device: &SelfCheck) -> Result<Vec<u8>, StateError> {
     let report = device.report();
     let state = State {
@@ -31,7 +30,6 @@ pub fn save(device: &SelfCheck) -> Result<Vec<u8>, StateError> {
     encode_state(&device.kind(), &state)
 }
 
-/// Restores the device.
 pub fn restore(device: &SelfCheck, version: u32, state: &[u8]) -> Result<(), StateError> {
     let kind = device.kind();
     if version != VERSION {

@@ -33,7 +33,7 @@ fn report(life: u64, found: u64, flushed: u64) -> Report {
 }
 
 #[tokio::test]
-async fn a_report_is_taken_and_the_longest_gap_is_kept_until_it_is_asked() {
+async fn longest_gap_is_kept_until_taken() {
     let bench = Bench::new();
     let device = SelfCheck::new(&bench.context, REPORT_ADDRESS, None);
     assert_eq!(device.report(), GuestReport::default());
@@ -121,7 +121,7 @@ async fn the_witness_has_every_flush_and_every_boot_once() {
     for flushed in [0, 8, 8, 12] {
         send(&bench, &device, &report(1, 8, flushed));
     }
-    // The destination of a migration goes on in the same file and repeats nothing.
+    // A migration's destination appends to the same file, and repeats nothing.
     let there = SelfCheck::new(
         &bench.context,
         REPORT_ADDRESS,
@@ -185,7 +185,7 @@ fn a_boot_that_finds_less_than_was_flushed_is_a_loss() {
 }
 
 #[tokio::test]
-async fn a_witness_that_cannot_be_written_is_told() {
+async fn witness_write_error_is_reported() {
     let bench = Bench::new();
     let path = std::path::PathBuf::from("/dev/full");
     let device = SelfCheck::new(
@@ -214,7 +214,7 @@ fn a_file_that_is_no_witness_is_refused() {
 }
 
 #[tokio::test]
-async fn a_wait_lasts_as_asked_unless_something_happens() {
+async fn wait_ends_at_timeout_or_wakeup() {
     let bench = Bench::new();
     let device = SelfCheck::new(&bench.context, REPORT_ADDRESS, None);
     let begun = Instant::now();
@@ -231,7 +231,7 @@ async fn a_wait_lasts_as_asked_unless_something_happens() {
 }
 
 #[tokio::test]
-async fn a_guest_that_ends_or_gives_up_is_told() {
+async fn guest_exit_and_failure_are_reported() {
     let mut bench = Bench::new();
     let device = SelfCheck::new(&bench.context, REPORT_ADDRESS, None);
     bench.write(device.as_ref(), EXIT, &0u32.to_le_bytes());

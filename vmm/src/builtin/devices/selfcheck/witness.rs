@@ -31,10 +31,7 @@ pub struct WitnessError {
 }
 
 impl Witness {
-    /// Opens the file at `path`, makes it where there is none.
-    ///
-    /// # Errors
-    /// When it cannot be opened.
+    /// Opens or creates the file.
     pub fn open(path: PathBuf) -> Result<Self, WitnessError> {
         match OpenOptions::new().append(true).create(true).open(&path) {
             Ok(file) => Ok(Self { path, file }),
@@ -42,10 +39,7 @@ impl Witness {
         }
     }
 
-    /// Appends what `report` says beyond `before`.
-    ///
-    /// # Errors
-    /// When the file cannot be written.
+    /// Appends the events between `before` and `report`.
     pub fn note(&mut self, before: Option<&Report>, report: &Report) -> Result<(), WitnessError> {
         let mut lines = String::new();
         let known = before.filter(|before| before.life == report.life);
@@ -59,7 +53,7 @@ impl Witness {
         if lines.is_empty() {
             return Ok(());
         }
-        // One write a call: lines of two monitors never mix.
+        // A single write keeps the lines of two monitors from interleaving.
         self.file
             .write_all(lines.as_bytes())
             .map_err(|source| WitnessError {
@@ -72,16 +66,14 @@ impl Witness {
 /// One line of the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WitnessEvent {
-    /// A boot found its disk whole up to `number`.
+    /// A boot found its disk intact up to block `number`.
     Found {
-        /// The block's number.
         number: u64,
         /// Counts the boots from this disk.
         life: u64,
     },
     /// A flush that covers `number` completed.
     Flushed {
-        /// The block's number.
         number: u64,
         /// Counts the boots from this disk.
         life: u64,
@@ -94,16 +86,11 @@ pub enum WitnessEvent {
     "a guest found its disk intact up to block {found}, but block {flushed} had already been flushed"
 )]
 pub struct Loss {
-    /// What it found.
     pub found: u64,
-    /// What had been promised.
     pub flushed: u64,
 }
 
 /// Reads a witness file.
-///
-/// # Errors
-/// When it cannot be read, or a line is none of a witness's.
 pub fn read(path: &Path) -> io::Result<Vec<WitnessEvent>> {
     let text = std::fs::read_to_string(path)?;
     text.lines()
@@ -141,7 +128,7 @@ pub fn losses(events: &[WitnessEvent]) -> Vec<Loss> {
                     found,
                     flushed: promised,
                 });
-                // What is gone is gone: later boots are judged by what came after it.
+                // Report each loss once: later boots are compared with what remained.
                 promised = found;
             }
             WitnessEvent::Found { .. } => {}

@@ -29,7 +29,6 @@ struct State {
     received: Vec<u8>,
 }
 
-/// Saves the port.
 pub fn save(serial: &Serial) -> Result<Vec<u8>, StateError> {
     let uart = serial.lock();
     serial.saved.store(true, Ordering::SeqCst);
@@ -52,7 +51,6 @@ pub fn save(serial: &Serial) -> Result<Vec<u8>, StateError> {
     )
 }
 
-/// Restores the port.
 pub fn restore(serial: &Serial, version: u32, state: &[u8]) -> Result<(), StateError> {
     let kind = serial.kind();
     if version != VERSION {

@@ -10,7 +10,7 @@ const LINE_STATUS: u64 = 5;
 const DATA_READY: u8 = 1;
 
 #[tokio::test]
-async fn what_the_guest_writes_is_on_the_console() {
+async fn guest_output_reaches_the_console() {
     let bench = Bench::new();
     let console = Arc::new(Console::default());
     let serial = Serial::new(&bench.context, IRQ, console.clone());
@@ -23,7 +23,7 @@ async fn what_the_guest_writes_is_on_the_console() {
 }
 
 #[tokio::test]
-async fn what_is_typed_reaches_the_guest_with_an_interrupt_however_long_it_is() {
+async fn long_input_arrives_with_an_interrupt() {
     let bench = Bench::new();
     let console = Arc::new(Console::default());
     let serial = Serial::new(&bench.context, IRQ, console.clone());
@@ -50,7 +50,7 @@ async fn registers_and_unread_input_travel() {
     .await;
     bench.write(serial.as_ref(), 7, &[0x5a]);
     let saved = serial.save().unwrap();
-    // What comes now is in neither machine until this one goes on: whoever typed it types it again.
+    // Input after the save is not consumed, so the client can send it again.
     console.type_input(b"d");
     bench.read_byte(serial.as_ref(), LINE_STATUS);
     assert_eq!(*console.watch_taken().borrow(), 3);
@@ -65,7 +65,7 @@ async fn registers_and_unread_input_travel() {
 }
 
 #[tokio::test]
-async fn a_state_that_no_port_saved_is_refused() {
+async fn invalid_state_is_refused() {
     let bench = Bench::new();
     let serial = Serial::new(&bench.context, IRQ, Arc::new(Console::default()));
     let saved = serial.save().unwrap();
@@ -86,7 +86,7 @@ async fn a_state_that_no_port_saved_is_refused() {
 }
 
 #[tokio::test]
-async fn what_an_earlier_level_saved_is_taken_up() {
+async fn level_1_state_is_restored() {
     let saved = include_bytes!("../../../../tests/levels/1/serial.json");
     let bench = Bench::new();
     let serial = Serial::new(&bench.context, IRQ, Arc::new(Console::default()));

@@ -15,20 +15,19 @@ use crate::builtin::devices::{
 use crate::builtin::memory;
 
 const DEVICE_ID: u32 = 5;
-/// Free pages are reported on a queue of their own. A guest that expects something of the contents of free pages does not take it.
+/// Free page reporting, on its own queue. A guest that relies on the contents of free pages declines it.
 const FEATURE_REPORTING: u64 = 1 << 5;
-/// Every driver has queues for pages that it gives and takes on request; nobody requests any here.
+/// Every driver has the inflate and deflate queues, which this device never asks it to use.
 const INFLATE: usize = 0;
 const DEFLATE: usize = 1;
 const REPORTING: usize = 2;
 /// Requests that a driver can queue; it waits for each.
 const QUEUE_SIZE_MAX: u16 = 64;
-/// The configuration: pages wanted, pages had, a command that is not used, what free pages hold.
+/// The configuration: target pages, actual pages, an unused command, and the poison value.
 const CONFIG_BYTES: usize = 16;
 /// The version of the saved state.
 const VERSION: u32 = 1;
 
-/// The device.
 #[derive(Debug)]
 pub struct Balloon {
     transport: Arc<Transport>,
@@ -36,10 +35,7 @@ pub struct Balloon {
 }
 
 impl Balloon {
-    /// The device with its registers at `address` and that interrupt, quiesced.
-    ///
-    /// # Errors
-    /// When a queue cannot be made.
+    /// Creates a quiesced device with its registers at `address`.
     pub fn new(
         context: &DeviceContext,
         address: u64,
@@ -51,7 +47,7 @@ impl Balloon {
             features: FEATURE_VERSION_1 | FEATURE_INDIRECT | FEATURE_REPORTING,
             queue_sizes: vec![QUEUE_SIZE_MAX; 3],
             queues_min: 3,
-            // Nothing of it is copied: it is as large as what it names.
+            // Reported ranges are not copied, so their size needs no limit.
             request_bytes_max: u64::MAX,
             config: vec![0; CONFIG_BYTES],
         };
@@ -104,7 +100,7 @@ impl Migratable for Balloon {
         VERSION
     }
 
-    /// Guests that began before monitors had it know nothing of it.
+    /// Guests that booted under an older monitor have no balloon.
     fn may_be_absent(&self) -> bool {
         true
     }
@@ -148,7 +144,7 @@ mod tests {
     use crate::builtin::layout::PAGE_BYTES;
 
     #[tokio::test]
-    async fn pages_that_the_guest_reports_free_are_zero_afterwards_and_no_others() {
+    async fn only_reported_pages_are_zeroed() {
         use vm_memory::bitmap::Bitmap;
         let bench = Bench::new();
         let balloon = Balloon::new(&bench.context, 0xd000_0000, 5).unwrap();
@@ -158,12 +154,12 @@ mod tests {
         for number in 0..6 {
             memory.write_obj(number + 1, page(number)).unwrap();
         }
-        // The driver takes its queues before it says that it is ready.
+        // The driver sets up its queues before it reports readiness.
         let _first = Driver::start(&balloon.transport, FEATURE_REPORTING);
         let mut driver = Driver::queue(&balloon.transport, REPORTING as u64);
         let region = memory.iter().next().unwrap();
         std::ops::Deref::deref(region).bitmap().reset();
-        // Two whole pages, and one that is whole in part only.
+        // Two whole pages, and an unaligned range that covers no whole page.
         let bytes = PAGE_BYTES as u32;
         driver.chain(
             0,

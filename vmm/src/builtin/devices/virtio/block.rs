@@ -36,7 +36,7 @@ pub const SECTOR_BYTES: u64 = 512;
 
 /// The block size that disk images are made for: partition tables count in it.
 const BLOCK_BYTES: u32 = 512;
-/// Blocks of the size that storage likes, as a power of two of [`BLOCK_BYTES`]: 4 KiB.
+/// The physical block size, as a power of two times [`BLOCK_BYTES`]: 4 KiB.
 const PHYSICAL_BLOCK_EXPONENT: u8 = 3;
 /// Bytes in one piece of a request; with [`SEGMENTS_MAX`] it keeps a request within what the monitor accepts.
 const SEGMENT_BYTES_MAX: u32 = 64 << 10;
@@ -53,29 +53,26 @@ const FEATURE_TOPOLOGY: u64 = 1 << 10;
 const FEATURE_DISCARD: u64 = 1 << 13;
 const FEATURE_WRITE_ZEROES: u64 = 1 << 14;
 
-/// What is given back at a time: where nothing can be, it costs nothing, and a file system does it at once.
+/// The largest discard. It is either ignored or completed at once by the file system.
 const DISCARD_BYTES_MAX: u64 = 1 << 30;
-/// What is zeroed at a time: an NFS server is sent the zeroes, and a machine that moves waits for them.
+/// The largest write of zeroes. An NFS server receives them as data, and a migration waits for that.
 const ZEROES_BYTES_MAX: u64 = 4 << 20;
 
-/// What the disk is called and whether it may be written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BlockConfig {
-    /// Its place among the machine's disks.
+    /// The position among the VM's disks.
     pub index: usize,
     /// Guest-physical address of its registers.
     pub address: u64,
-    /// Its interrupt.
     pub irq: u32,
-    /// What the guest sees as the disk's serial number; the first 20 bytes count.
+    /// The serial number, of which the guest sees the first 20 bytes.
     pub serial: String,
     /// Held under a shared lease.
     pub read_only: bool,
-    /// Whether the guest can give back what it does not need, and have stretches zeroed.
+    /// Whether to offer discard and write-zeroes.
     pub discards: bool,
 }
 
-/// The device.
 #[derive(Debug)]
 pub struct Block {
     transport: Arc<Transport>,
@@ -84,10 +81,7 @@ pub struct Block {
 }
 
 impl Block {
-    /// The device on `disk`, quiesced.
-    ///
-    /// # Errors
-    /// When the queue cannot be made.
+    /// Creates a quiesced device on `disk`.
     pub fn new(
         context: &DeviceContext,
         config: &BlockConfig,
@@ -134,7 +128,7 @@ impl Block {
         }))
     }
 
-    /// Tells the guest how large the disk is by now.
+    /// Notifies the guest of the disk's new size.
     pub fn has_grown(&self) {
         let sectors = self.disk.size_bytes() / SECTOR_BYTES;
         self.transport
@@ -147,8 +141,8 @@ impl Block {
     }
 }
 
-/// The configuration space (virtio 1.x, section 5.2.4): capacity, segment limits, no geometry, block sizes, one queue, and what may
-/// be given back or zeroed at a time, in one stretch each.
+/// Builds the configuration space (virtio 1.x, section 5.2.4): capacity, segment limits, no geometry, block sizes, one
+/// queue, and the limits for discard and write-zeroes, with one range each.
 fn config_space(sectors: u64) -> Vec<u8> {
     let mut config = Vec::with_capacity(60);
     config.extend(sectors.to_le_bytes());
@@ -211,10 +205,10 @@ impl Migratable for Block {
     }
 }
 
-/// How a request ended.
+/// The outcome of a request.
 enum Answer {
     Done(Bytes),
-    /// The disk takes it later, here or elsewhere.
+    /// The request must be retried, here or on a migration's destination.
     GivenBack,
     Failed,
     Unsupported,
@@ -258,12 +252,12 @@ impl Server {
             self.disk.size_bytes() / SECTOR_BYTES,
             self.read_only,
         );
-        // What was read of memory after a reset is not what the guest meant to write.
+        // Data that was read from guest memory after a reset must not be written.
         if !self.transport.is_current(&request) {
             return (request, Answer::Failed);
         }
         let result: Result<Bytes, DiskError> = match command {
-            // Nothing is always there.
+            // Empty requests always succeed.
             Ok(Command::Read { bytes: 0, .. }) => Ok(Bytes::new()),
             Ok(Command::Write { data, .. }) if data.is_empty() => Ok(Bytes::new()),
             Ok(Command::Read { offset, bytes }) => self.disk.read(offset, bytes).await,

@@ -10,9 +10,9 @@ use crate::builtin::devices::GuestMemory;
 /// that the devices state.
 pub const PIECES_MAX: usize = 256;
 
-/// Bytes of one request at most: what the monitor may have to keep for it.
+/// The largest request, which the monitor may have to buffer.
 pub const REQUEST_BYTES_MAX: u64 = 4 << 20;
-/// What comes on top of it for a request's header and status.
+/// The additional allowance for a request's header and status.
 const HEADER_BYTES_MAX: u64 = 4096;
 
 /// Pieces of guest memory that make up one run of bytes.
@@ -22,38 +22,28 @@ pub struct Buffers {
     bytes: usize,
 }
 
-/// What a driver put into a queue that is no request.
+/// A malformed descriptor chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChainError {
-    /// The chain breaks off: a loop, an index or table out of range.
+    /// The chain has a loop, or an index or table that is out of range.
     #[error("the descriptor chain does not end properly")]
     Broken,
-    /// More than [`PIECES_MAX`].
     #[error("the descriptor chain has more than {PIECES_MAX} descriptors")]
     TooManyPieces,
-    /// More than [`REQUEST_BYTES_MAX`].
     #[error("the request is larger than {REQUEST_BYTES_MAX} bytes")]
     TooLarge,
-    /// A piece is not in guest memory.
     #[error("{length} bytes at {address:#x} are not in guest memory")]
-    OutOfRange {
-        /// Guest-physical.
-        address: u64,
-        /// How many.
-        length: u32,
-    },
-    /// The specification wants all that the device reads before all that it writes.
+    OutOfRange { address: u64, length: u32 },
     #[error("a readable descriptor follows a writable one")]
     Order,
 }
 
 impl Buffers {
-    /// How many bytes.
+    /// The total length in bytes.
     pub fn len(&self) -> usize {
         self.bytes
     }
 
-    /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         self.bytes == 0
     }
@@ -82,10 +72,7 @@ impl Buffers {
         pieces.map(|(at, bytes)| (at.0, *bytes as u32)).collect()
     }
 
-    /// What [`Buffers::pieces`] said of a request that [`collect`] had let through.
-    ///
-    /// # Errors
-    /// When that cannot be so.
+    /// Rebuilds and validates buffers from the result of [`Buffers::pieces`].
     pub fn from_pieces(pieces: &[(u64, u32)], memory: &GuestMemory) -> Result<Buffers, ChainError> {
         if pieces.len() > PIECES_MAX {
             return Err(ChainError::TooManyPieces);
@@ -113,10 +100,7 @@ impl Buffers {
         })
     }
 
-    /// Copies bytes from `from` on into `data`, as far as there are any; answers how many.
-    ///
-    /// # Errors
-    /// When guest memory cannot be read.
+    /// Copies the bytes from offset `from` into `data`, and returns the number copied.
     pub fn read(
         &self,
         memory: &GuestMemoryMmap<AtomicBitmap>,
@@ -131,10 +115,7 @@ impl Buffers {
         Ok(done)
     }
 
-    /// Copies `data` to the bytes from `from` on, as far as there is room; answers how many. The pages count as dirty.
-    ///
-    /// # Errors
-    /// When guest memory cannot be written.
+    /// Copies as much of `data` as fits at offset `from`, marks the pages dirty, and returns the number of bytes.
     pub fn write(
         &self,
         memory: &GuestMemoryMmap<AtomicBitmap>,
@@ -150,17 +131,14 @@ impl Buffers {
     }
 }
 
-/// What the device reads and what it writes for one request.
-///
-/// # Errors
-/// When the chain is no well-formed request; see [`ChainError`].
+/// Validates a chain, and splits it into its readable and writable buffers.
 pub fn collect(
     chain: DescriptorChain<GuestMemory>,
     memory: &GuestMemory,
     bytes_max: u64,
 ) -> Result<(Buffers, Buffers), ChainError> {
     let (mut readable, mut writable) = (Buffers::default(), Buffers::default());
-    // The iterator ends in silence on whatever is wrong; then the last piece it gave said that another follows.
+    // The iterator stops silently at an error. Its last descriptor then still has the NEXT flag.
     let mut ended = false;
     for (index, piece) in chain.enumerate() {
         if index == PIECES_MAX {

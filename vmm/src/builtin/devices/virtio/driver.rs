@@ -6,7 +6,7 @@ use super::FEATURE_VERSION_1;
 use super::mmio::{Transport, register, status};
 use crate::builtin::devices::GuestMemory;
 
-/// Where the rings of queue `n` lie: `RINGS + n × RINGS_BYTES`.
+/// The rings of queue `n` are at `RINGS + n × RINGS_BYTES`.
 pub(crate) const RINGS: u64 = 0x10_0000;
 const RINGS_BYTES: u64 = 0x1_0000;
 const AVAILABLE: u64 = 0x4000;
@@ -129,7 +129,7 @@ impl<'a> Driver<'a> {
         }
     }
 
-    /// Makes the chain at `head` available, without telling.
+    /// Makes the chain at `head` available, without a notification.
     pub(crate) fn offer(&mut self, head: u16) {
         let ring = self.rings() + AVAILABLE;
         let place = ring + 4 + 2 * u64::from(self.available % QUEUE_SIZE);
@@ -138,7 +138,7 @@ impl<'a> Driver<'a> {
         self.set_available(self.available);
     }
 
-    /// Says that so many chains were made available.
+    /// Sets the available index.
     pub(crate) fn set_available(&self, index: u16) {
         self.memory
             .write_obj(index, GuestAddress(self.rings() + AVAILABLE + 2))
@@ -152,12 +152,11 @@ impl<'a> Driver<'a> {
             .unwrap();
     }
 
-    /// Tells the device.
     pub(crate) fn notify(&self) {
         set(self.transport, register::QUEUE_NOTIFY, self.queue as u32);
     }
 
-    /// The next completed chain and how many bytes the device says it wrote.
+    /// Returns the next completed chain's head and written length.
     pub(crate) fn used(&mut self) -> Option<(u32, u32)> {
         let ring = self.rings() + USED;
         if self.memory.read_obj::<u16>(GuestAddress(ring + 2)).unwrap() == self.used {

@@ -75,7 +75,7 @@ const INTERRUPT_USED: u32 = 1;
 const INTERRUPT_CONFIG: u32 = 2;
 const AVAILABLE_NO_INTERRUPT: u16 = 1;
 
-/// What a device is, as its registers say it.
+/// A device's fixed properties.
 #[derive(Clone, Debug)]
 pub struct Description {
     /// For the log and the saved state: `virtio-blk:0`.
@@ -86,24 +86,22 @@ pub struct Description {
     pub features: u64,
     /// The largest size of each queue.
     pub queue_sizes: Vec<u16>,
-    /// So many of them a saved state has at least: a monitor that offers fewer may have written it.
+    /// The fewest queues in a valid saved state, which an older monitor may have written.
     pub queues_min: usize,
-    /// Bytes of one request at most: what the monitor may have to keep for it.
+    /// The largest request, which the monitor may have to buffer.
     pub request_bytes_max: u64,
-    /// The device's configuration space, as it begins.
+    /// The initial configuration space.
     pub config: Vec<u8>,
 }
 
 /// A request that a device works on.
 #[derive(Debug)]
 pub struct Request {
-    /// What the device reads.
     pub readable: Buffers,
-    /// What the device writes.
     pub writable: Buffers,
     queue: usize,
     head: u16,
-    /// Which life of the device it belongs to; after a reset the driver has forgotten it.
+    /// The device's reset count when the request was taken. A reset invalidates the request.
     epoch: u64,
 }
 
@@ -115,10 +113,10 @@ pub struct Transport {
     irq: IrqLine,
     wake: Arc<WakeHub>,
     kicks: Vec<Notify>,
-    /// Told when the last request in flight is complete.
+    /// Notified when the last request in flight completes.
     idle: Notify,
-    /// Whether requests may be taken: from the first resume on, and not while quiesced. Beside the lock, which who waits for the guest's
-    /// memory may hold.
+    /// Whether requests may be taken: after a resume and until a quiesce. Kept outside the lock, whose holder may be
+    /// blocked on missing guest memory.
     running: AtomicBool,
     state: Mutex<State>,
 }
@@ -141,7 +139,7 @@ struct State {
 }
 
 impl Transport {
-    /// A transport whose registers lie at `address` and whose interrupt is `irq`. Quiesced until its first resume.
+    /// Creates a quiesced transport with its registers at `address`.
     pub(crate) fn new(
         context: &DeviceContext,
         address: u64,
@@ -185,19 +183,17 @@ impl Transport {
                 Ok(event) => {
                     tasks.spawn(&context.runtime, forward(transport.clone(), queue, event))
                 }
-                // Then the notification is an exit like any other write: slower, nothing else.
+                // Notifications then cause ordinary exits, which is only slower.
                 Err(error) => tracing::debug!(device = transport.name(), %error, "no ioeventfd"),
             }
         }
         Ok(transport)
     }
 
-    /// The device's name.
     pub fn name(&self) -> &str {
         &self.description.name
     }
 
-    /// The guest's memory.
     pub fn memory(&self) -> &GuestMemory {
         &self.memory
     }
@@ -211,21 +207,21 @@ impl Transport {
         self.state.locked()
     }
 
-    /// There may be work in a queue.
+    /// Signals that a queue may have work.
     pub fn kick(&self, queue: usize) {
         if let Some(kick) = self.kicks.get(queue) {
             kick.notify_one();
         }
     }
 
-    /// Waits until there may be work in a queue that has been looked through before.
+    /// Waits until an emptied queue may have work again.
     pub async fn kicked(&self, queue: usize) {
         self.kicks[queue].notified().await;
     }
 
-    /// The next request of a queue. `None`: look again when kicked.
+    /// Takes the next request from a queue. After `None`, wait for a kick.
     ///
-    /// What is no well-formed request is given back to the driver unserved.
+    /// Malformed requests are returned to the driver unserved.
     pub fn take(&self, queue: usize) -> Option<Request> {
         let mut state = self.lock();
         loop {
@@ -283,7 +279,7 @@ impl Transport {
         self.put_used(state, queue, head, 0);
     }
 
-    /// Ends a request: `answer` writes guest memory and says how many bytes it wrote. After a reset it is not called.
+    /// Completes a request. `answer` writes guest memory and returns the length; it is not called after a reset.
     pub fn complete(
         &self,
         request: &Request,
@@ -297,8 +293,7 @@ impl Transport {
         self.finish_request(&mut state);
     }
 
-    /// Takes a request back that was not served and answered to nobody: [`Transport::take`] gives it out again, here or where
-    /// the saved state goes.
+    /// Requeues an unserved request. [`Transport::take`] returns it again, here or on a migration's destination.
     pub fn put_back(&self, request: Request) {
         let queue = request.queue;
         let mut state = self.lock();
@@ -324,7 +319,7 @@ impl Transport {
             .and_then(|()| interrupt_wanted(rings, self.memory.as_ref()));
         match wanted {
             Ok(true) => self.interrupt(state, INTERRUPT_USED),
-            // A guest that polls may block inside an exit until something happens: this is something.
+            // A polling guest may be blocked in an exit.
             Ok(false) => self.wake.wake_all(),
             Err(error) => self.fail(state, &error),
         }
@@ -335,7 +330,7 @@ impl Transport {
         self.irq.trigger();
     }
 
-    /// The queue cannot be used any more until the driver resets the device.
+    /// Disables the device until the driver resets it.
     fn fail(&self, state: &mut State, error: &virtio_queue::Error) {
         tracing::warn!(device = self.name(), %error, "the guest driver corrupted a queue and must reset the device");
         state.status |= status::NEEDS_RESET;
@@ -344,7 +339,7 @@ impl Transport {
         }
     }
 
-    /// The guest reads.
+    /// Handles a register or configuration read.
     pub fn read(&self, offset: u64, data: &mut [u8]) {
         data.fill(0);
         if offset >= register::CONFIG {
@@ -380,7 +375,7 @@ impl Transport {
         }
     }
 
-    /// The guest writes.
+    /// Handles a register write.
     pub fn write(&self, offset: u64, data: &[u8]) {
         // No device here has configuration that a driver may write, and registers are 32 bits wide.
         if let (true, Ok(data)) = (offset < register::CONFIG, <[u8; 4]>::try_from(data)) {
@@ -435,7 +430,7 @@ impl Transport {
         }
     }
 
-    /// Changes a part of the configuration space, and has the driver look at it where it should.
+    /// Changes part of the configuration space. With `look`, also interrupts the driver.
     pub fn change_config(&self, at: usize, bytes: &[u8], look: bool) {
         let mut state = self.lock();
         let Some(part) = state.config.get_mut(at..at + bytes.len()) else {
@@ -448,12 +443,12 @@ impl Transport {
         }
     }
 
-    /// Whether the driver that made this request is still there.
+    /// Returns whether the request was taken after the last reset.
     pub fn is_current(&self, request: &Request) -> bool {
         request.epoch == self.lock().epoch
     }
 
-    /// As the driver's reset: it has forgotten every request.
+    /// Resets the device as its driver would, which invalidates all requests.
     pub fn reset(&self) {
         self.reset_state(&mut self.lock());
     }
@@ -478,7 +473,7 @@ impl Transport {
             return;
         };
         if queue.ready() {
-            // A ready queue does not change but by being made unready.
+            // The only change allowed to a ready queue is disabling it.
             if offset == register::QUEUE_READY && value == 0 {
                 queue.set_ready(false);
             }
@@ -518,10 +513,10 @@ impl Transport {
         }
     }
 
-    /// Takes requests, those included that were left in the queues.
+    /// Resumes taking requests, including those left in the queues.
     pub fn resume(&self) {
         let was_running = self.running.swap(true, Ordering::SeqCst);
-        // The edge may have come before the interrupt controller's state was put back.
+        // The interrupt may have been raised before the interrupt controller was restored.
         if !was_running && self.lock().interrupt_status != 0 {
             self.irq.trigger();
         }
@@ -554,7 +549,7 @@ fn interrupt_wanted(
     if queue.event_idx_enabled() {
         return queue.needs_notification(memory);
     }
-    // The used index must be seen before the driver's wish is read, or both sides would wait.
+    // The used index must be visible before the driver's flags are read, or both sides could wait.
     std::sync::atomic::fence(std::sync::atomic::Ordering::SeqCst);
     let flags: u16 = memory
         .load(

@@ -42,36 +42,32 @@ const FEATURE_MAC: u64 = 1 << 5;
 const FEATURE_STATUS: u64 = 1 << 16;
 const FEATURE_CONTROL: u64 = 1 << 17;
 const FEATURE_GUEST_ANNOUNCE: u64 = 1 << 21;
-/// Where the status stands in the configuration, behind the address.
+/// The offset of the status in the configuration space, after the MAC address.
 const STATUS_AT: usize = 6;
 const STATUS_LINK_UP: u16 = 1;
 const STATUS_ANNOUNCE: u16 = 2;
-/// The guest says that it has seen [`STATUS_ANNOUNCE`].
+/// The guest's acknowledgement of [`STATUS_ANNOUNCE`].
 const COMMAND_ANNOUNCED: [u8; 2] = [3, 0];
 const CONTROL_OK: u8 = 0;
 const CONTROL_ERROR: u8 = 1;
-/// Addresses of one interface that are remembered: a guest may have any number, and mostly has two or three.
+/// The limit for remembered IPv6 addresses. A guest typically has two or three per interface.
 const IPV6_MAX: usize = 8;
 /// `struct virtio_net_hdr` with `num_buffers`, which is all zeroes but that count.
 const HEADER_BYTES: usize = 12;
 const HEADER: [u8; HEADER_BYTES] = [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0];
 
-/// Where the interface lies and what it is called.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NetConfig {
-    /// Its place among the machine's interfaces.
+    /// The position among the VM's NICs.
     pub index: usize,
     /// Guest-physical address of its registers.
     pub address: u64,
-    /// Its interrupt.
     pub irq: u32,
-    /// Its address on the network.
     pub mac: MacAddress,
-    /// Whether its guest can be asked to announce itself, which every monitor that it may move to has to know.
+    /// Whether to offer guest announcements. Every monitor that the VM may migrate to must support them.
     pub guest_announces: bool,
 }
 
-/// The device.
 #[derive(Debug)]
 pub struct Net {
     transport: Arc<Transport>,
@@ -80,7 +76,7 @@ pub struct Net {
     _tasks: Tasks,
 }
 
-/// What the device's tasks share.
+/// The state that the device's tasks share.
 #[derive(Debug)]
 struct Port {
     tap: Tap,
@@ -91,28 +87,22 @@ struct Port {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Claimed {
-    /// The last one.
+    /// The most recent address.
     ipv4: Option<Ipv4Addr>,
-    /// The last first.
+    /// Most recent first.
     ipv6: Vec<Ipv6Addr>,
 }
 
-/// Why the interface cannot be made.
 #[derive(Debug, thiserror::Error)]
 pub enum NetError {
-    /// The queues.
     #[error("cannot create a queue: {0}")]
     Queue(#[from] virtio_queue::Error),
-    /// The tap cannot be waited for.
     #[error("cannot use the tap device: {0}")]
     Tap(#[from] io::Error),
 }
 
 impl Net {
-    /// The interface on `tap`, quiesced.
-    ///
-    /// # Errors
-    /// See [`NetError`].
+    /// Creates a quiesced NIC on `tap`.
     pub fn new(
         context: &DeviceContext,
         config: &NetConfig,
@@ -171,11 +161,8 @@ impl Net {
         }
     }
 
-    /// Tells the network where the machine is now: a RARP, and a gratuitous ARP and neighbour advertisements where its addresses are
-    /// known. A guest that can do it itself is asked, each time, since a frame may be lost.
-    ///
-    /// # Errors
-    /// When the tap does not take the frames.
+    /// Announces the VM's location with a RARP, and with a gratuitous ARP and neighbor advertisements for its known
+    /// addresses. A guest that can announce itself is asked on every call, because a frame may be lost.
     pub async fn announce(&self) -> io::Result<()> {
         let Port { tap, mac, .. } = &*self.port;
         tap.write(&announce::rarp(*mac)).await?;
@@ -185,7 +172,7 @@ impl Net {
         }
         let wants = FEATURE_CONTROL | FEATURE_GUEST_ANNOUNCE;
         if self.transport.features() & wants == wants {
-            // It alone knows which addresses it still has.
+            // Only the guest knows which addresses it still has.
             let status = STATUS_LINK_UP | STATUS_ANNOUNCE;
             self.transport
                 .change_config(STATUS_AT, &status.to_le_bytes(), true);
@@ -204,7 +191,7 @@ impl Port {
         self.claimed.locked()
     }
 
-    /// Forgets an address that somebody else has now: service addresses go from one machine to another.
+    /// Forgets an address that another interface now claims, because service addresses move between hosts.
     fn observe_incoming(&self, frame: &[u8]) {
         let Some(from) = frame.get(6..12).and_then(|from| from.try_into().ok()) else {
             return;
@@ -220,7 +207,7 @@ impl Port {
         }
     }
 
-    /// Remembers what a frame of the guest's says of its addresses.
+    /// Records the address that a frame from the guest claims.
     fn observe_outgoing(&self, frame: &[u8]) {
         if let Some(address) = announce::claimed_address(frame, self.mac) {
             self.claimed().ipv4 = Some(address);
@@ -233,7 +220,7 @@ impl Port {
     }
 }
 
-/// Brings frames to the guest.
+/// Delivers frames to the guest.
 async fn receive(transport: Arc<Transport>, port: Arc<Port>) {
     let mut frame = vec![0; FRAME_BYTES_MAX];
     loop {
@@ -267,7 +254,7 @@ async fn receive(transport: Arc<Transport>, port: Arc<Port>) {
     }
 }
 
-/// Brings frames to the network.
+/// Sends the guest's frames.
 async fn send(transport: Arc<Transport>, port: Arc<Port>) {
     let mut frame = vec![0; HEADER_BYTES + FRAME_BYTES_MAX];
     loop {
@@ -287,7 +274,7 @@ async fn send(transport: Arc<Transport>, port: Arc<Port>) {
     }
 }
 
-/// Takes the driver's commands: the one that there is says that it has announced itself.
+/// Serves the control queue, whose only command acknowledges an announcement request.
 async fn control(transport: Arc<Transport>) {
     loop {
         let Some(request) = transport.take(CONTROL) else {
@@ -308,7 +295,7 @@ async fn control(transport: Arc<Transport>) {
     }
 }
 
-/// The frame of a request, without its virtio header; `None` where it is no frame.
+/// Returns a request's frame without its virtio header, or `None` if it is malformed.
 fn outgoing<'a>(request: &Request, transport: &Transport, frame: &'a mut [u8]) -> Option<&'a [u8]> {
     if request.readable.len() > frame.len() {
         return None;

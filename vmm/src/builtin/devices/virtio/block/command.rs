@@ -10,92 +10,63 @@ use crate::builtin::devices::virtio::mmio::Request;
 
 /// The header: type, reserved, sector.
 const HEADER_BYTES: usize = 16;
-/// Types of requests about stretches (virtio 1.x, section 5.2.6)...
+/// The request types that name a range (virtio 1.x, section 5.2.6).
 const DISCARD: u64 = 11;
 const WRITE_ZEROES: u64 = 13;
-/// ...which they name after the header: first sector, count, flags.
+/// The size of a range, which follows the header: first sector, count, flags.
 const RANGE_BYTES: usize = 16;
-/// The room of what is zeroed may be given back.
+/// The flag that allows deallocating a zeroed range.
 const MAY_FREE: u64 = 1;
-/// The length of a disk's name.
+/// The length of a disk's serial number.
 pub const ID_BYTES: usize = 20;
 
-/// A valid request.
+/// A valid request. Offsets and lengths are in bytes, and are multiples of the sector size.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Read so many bytes.
     Read {
-        /// From this byte on.
         offset: u64,
-        /// How many; a multiple of the sector size.
         bytes: u32,
     },
-    /// Write.
     Write {
-        /// From this byte on.
         offset: u64,
-        /// What; a multiple of the sector size.
         data: Bytes,
     },
-    /// What is there is not needed any more.
     Discard {
-        /// From this byte on.
         offset: u64,
-        /// How many.
         length: u64,
     },
-    /// It is to read as zeroes.
     WriteZeroes {
-        /// From this byte on.
         offset: u64,
-        /// How many.
         length: u64,
-        /// Whether its room may be given back.
+        /// Whether the range may be deallocated.
         may_free: bool,
     },
-    /// Make durable what was written.
     Flush,
-    /// Tell the disk's name.
+    /// Read the serial number.
     GetId,
-    /// Another type.
     Unknown(u32),
 }
 
-/// Why a request is no command.
 #[derive(Debug, thiserror::Error)]
 pub enum CommandError {
-    /// No whole header, or nowhere to put the status.
     #[error("the request has no header or no status buffer")]
     Incomplete,
-    /// Not whole sectors, or too many.
     #[error("{bytes} bytes is not a whole number of sectors, or exceeds {REQUEST_BYTES_MAX} bytes")]
-    Length {
-        /// How many.
-        bytes: usize,
-    },
-    /// Beyond the end.
+    Length { bytes: usize },
     #[error("{bytes} bytes at sector {sector} are beyond the disk's {sectors} sectors")]
     OutOfRange {
-        /// Where.
         sector: u64,
-        /// How many.
         bytes: usize,
-        /// The disk's size.
         sectors: u64,
     },
-    /// A write to a disk under a shared lease.
     #[error("the disk is read-only")]
     ReadOnly,
-    /// The guest's memory did not give the data.
     #[error("cannot read the request's memory: {0}")]
     Memory(#[from] GuestMemoryError),
 }
 
 impl Command {
     /// Reads and checks a request against a disk of `sectors` sectors.
-    ///
-    /// # Errors
-    /// See [`CommandError`].
     pub fn parse(
         request: &Request,
         memory: &vm_memory::GuestMemoryMmap<AtomicBitmap>,
@@ -133,7 +104,7 @@ impl Command {
             DISCARD | WRITE_ZEROES => {
                 let mut stretch = [0; RANGE_BYTES];
                 let bytes = request.readable.len().saturating_sub(HEADER_BYTES);
-                // More than one at a time are not offered.
+                // The device offers only one range per request.
                 if bytes != RANGE_BYTES {
                     return Err(CommandError::Length { bytes });
                 }

@@ -1,4 +1,4 @@
-//! The block device on a disk in memory: what it serves, what it refuses, how it stops and goes on.
+//! Tests the block device on an in-memory disk.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -130,7 +130,7 @@ impl Disk for MemoryDisk {
     }
 }
 
-/// The device as it goes on elsewhere, with its machine's memory.
+/// Migrates the device and the guest's memory to another fixture.
 fn moved(block: &Block, to: &Bench, disk: &Arc<MemoryDisk>) -> Arc<Block> {
     let saved = block.save().unwrap();
     let there = built(to, disk, false);
@@ -192,7 +192,7 @@ fn status_of(block: &Block, head: u16) -> u8 {
         .unwrap()
 }
 
-/// Does one request and answers its status and the length that the device reported.
+/// Executes one request, and returns its status and reported length.
 async fn ask(
     block: &Block,
     driver: &mut Driver<'_>,
@@ -207,7 +207,7 @@ async fn ask(
 }
 
 #[tokio::test]
-async fn what_a_guest_gives_back_or_has_zeroed_is_one_stretch_within_the_disk() {
+async fn discard_and_zero_ranges_are_validated() {
     let (bench, disk) = (Bench::new(), MemoryDisk::new());
     let block = device(&bench, &disk, false);
     let features = FEATURE_DISCARD | FEATURE_WRITE_ZEROES;
@@ -243,7 +243,7 @@ async fn what_a_guest_gives_back_or_has_zeroed_is_one_stretch_within_the_disk() 
 }
 
 #[tokio::test]
-async fn a_guest_is_told_when_its_disk_has_grown() {
+async fn guest_is_notified_of_a_larger_disk() {
     let (bench, disk) = (Bench::new(), MemoryDisk::new());
     let block = device(&bench, &disk, false);
     let _driver = Driver::start(block.transport(), FEATURE_FLUSH);
@@ -267,7 +267,7 @@ async fn a_guest_is_told_when_its_disk_has_grown() {
 }
 
 #[tokio::test]
-async fn what_was_written_is_read_back_through_any_pieces() {
+async fn data_survives_any_segmentation() {
     let (bench, disk) = (Bench::new(), MemoryDisk::new());
     let block = device(&bench, &disk, false);
     let mut driver = Driver::start(block.transport(), FEATURE_FLUSH | FEATURE_EVENT_INDEX);
@@ -314,7 +314,7 @@ async fn what_was_written_is_read_back_through_any_pieces() {
 }
 
 #[tokio::test]
-async fn the_configuration_says_capacity_limits_and_block_size() {
+async fn config_has_capacity_and_limits() {
     let (bench, disk) = (Bench::new(), MemoryDisk::new());
     let block = device(&bench, &disk, false);
     let mut config = [0; 32];
@@ -331,7 +331,7 @@ async fn the_configuration_says_capacity_limits_and_block_size() {
 }
 
 #[tokio::test]
-async fn a_request_that_cannot_be_served_fails_and_the_disk_never_sees_it() {
+async fn invalid_request_never_reaches_the_disk() {
     let (bench, disk) = (Bench::new(), MemoryDisk::new());
     let block = device(&bench, &disk, false);
     let mut driver = Driver::start(block.transport(), FEATURE_FLUSH);
@@ -414,7 +414,7 @@ async fn a_held_disk_pends_and_quiesce_waits_for_it() {
         let block = block.clone();
         async move { block.quiesce().await }
     });
-    // Taken by nobody: the device is quiescing as soon as a save is refused for no other reason.
+    // Let the quiesce begin, so that the next request stays in the queue.
     tokio::task::yield_now().await;
     assert!(!quiet.is_finished());
     assert!(block.save().is_err());
@@ -428,7 +428,7 @@ async fn a_held_disk_pends_and_quiesce_waits_for_it() {
     assert_eq!(driver.used(), None);
     assert_eq!(load(&disk.begun), 1);
 
-    // The flush was left in the queue: the next machine takes it, without being told.
+    // The destination finds the queued flush without a notification.
     let (other, other_disk) = (Bench::new(), MemoryDisk::new());
     let there = moved(&block, &other, &other_disk);
     let mut driver = driver.moved_to(there.transport());
@@ -437,7 +437,7 @@ async fn a_held_disk_pends_and_quiesce_waits_for_it() {
 }
 
 #[tokio::test]
-async fn what_a_full_disk_gives_back_is_asked_for_again_where_the_machine_goes() {
+async fn write_to_a_full_disk_migrates() {
     let (bench, disk) = (Bench::new(), MemoryDisk::new());
     let block = device(&bench, &disk, false);
     let mut driver = Driver::start(block.transport(), FEATURE_FLUSH);
@@ -463,7 +463,7 @@ async fn what_a_full_disk_gives_back_is_asked_for_again_where_the_machine_goes()
         [7; 1024]
     );
 
-    // Where the move is given up, the same device asks again.
+    // After an abort, the source's device retries the write.
     disk.give_back(false);
     disk.full.send_replace(false);
     block.resume();
@@ -472,7 +472,7 @@ async fn what_a_full_disk_gives_back_is_asked_for_again_where_the_machine_goes()
 }
 
 #[tokio::test]
-async fn a_request_put_back_that_no_device_can_have_saved_is_refused() {
+async fn invalid_saved_request_is_refused() {
     let (bench, disk) = (Bench::new(), MemoryDisk::new());
     let block = device(&bench, &disk, false);
     let mut driver = Driver::start(block.transport(), FEATURE_FLUSH);
@@ -517,7 +517,7 @@ async fn a_request_put_back_that_no_device_can_have_saved_is_refused() {
 }
 
 #[tokio::test]
-async fn no_more_than_the_bound_is_on_the_disk_at_once() {
+async fn requests_in_flight_are_limited() {
     let (bench, disk) = (Bench::new(), MemoryDisk::new());
     let block = device(&bench, &disk, false);
     let mut driver = Driver::start(block.transport(), FEATURE_FLUSH);
@@ -535,7 +535,7 @@ async fn no_more_than_the_bound_is_on_the_disk_at_once() {
 }
 
 #[tokio::test]
-async fn a_reset_while_the_disk_works_leaves_the_new_driver_alone() {
+async fn reset_discards_requests_in_flight() {
     let (bench, disk) = (Bench::new(), MemoryDisk::new());
     let block = device(&bench, &disk, false);
     let mut driver = Driver::start(block.transport(), FEATURE_FLUSH);
@@ -577,7 +577,7 @@ async fn a_state_of_another_version_or_kind_is_refused() {
 }
 
 #[tokio::test]
-async fn what_an_earlier_level_saved_is_taken_up() {
+async fn level_1_state_is_restored() {
     let saved = include_bytes!("../../../../../tests/levels/1/virtio-blk.json");
     let bench = Bench::new();
     let block = built(&bench, &MemoryDisk::new(), false);

@@ -9,27 +9,26 @@ use super::{Request, Transport, status};
 use crate::builtin::devices::StateError;
 use crate::builtin::devices::virtio::buffers::Buffers;
 
-/// Everything that the driver has set up and what is not acknowledged yet.
+/// The driver's settings, and the pending interrupts and requests.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TransportState {
     /// The status register.
     pub status: u32,
-    /// Which half of the offered features is shown.
+    /// Selects a half of the offered features.
     pub device_features_select: u32,
-    /// Which half of the accepted features is written.
+    /// Selects a half of the accepted features.
     pub driver_features_select: u32,
     /// The accepted features.
     pub driver_features: u64,
-    /// The queue that the queue registers mean.
+    /// The queue that the queue registers refer to.
     pub queue_select: u32,
     /// Interrupts that the driver has not acknowledged.
     pub interrupt_status: u32,
     /// Counts changes of the configuration space.
     pub config_generation: u32,
-    /// The queues.
     pub queues: Vec<QueueState>,
-    /// Requests that were taken and not served. A monitor that knows of none refuses a state that has some.
+    /// Requests that were taken but not served. An older monitor refuses a state that has any.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub put_back: Vec<RequestState>,
 }
@@ -38,17 +37,16 @@ pub struct TransportState {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RequestState {
-    /// The queue it came from.
     pub queue: u16,
-    /// Its first descriptor, by which the driver knows it.
+    /// The first descriptor, which identifies the request to the driver.
     pub head: u16,
-    /// What the device reads: guest-physical addresses and bytes.
+    /// The guest-physical address and length of each buffer that the device reads.
     pub readable: Vec<(u64, u32)>,
-    /// What the device writes, likewise.
+    /// The same for the buffers that the device writes.
     pub writable: Vec<(u64, u32)>,
 }
 
-/// One queue: where its rings lie and how far each side of it was worked through.
+/// One queue's ring addresses and positions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct QueueState {
@@ -73,10 +71,8 @@ pub struct QueueState {
 }
 
 impl Transport {
-    /// The state, with nothing half done: every request is in a used ring, still available, or put back.
-    ///
-    /// # Errors
-    /// When it still works.
+    /// Saves the state. Fails unless the device is quiesced, so every request is completed, still available or
+    /// requeued.
     pub fn save(&self) -> Result<TransportState, StateError> {
         let state = self.lock();
         if self.running.load(Ordering::SeqCst) || state.in_flight > 0 {
@@ -97,10 +93,7 @@ impl Transport {
         })
     }
 
-    /// Takes up a saved state.
-    ///
-    /// # Errors
-    /// When it is not one that a device like this can have saved; nothing has changed then.
+    /// Restores a saved state. An invalid state is refused and changes nothing.
     pub fn restore(&self, saved: &TransportState) -> Result<(), StateError> {
         let invalid = |reason: String| StateError::Invalid {
             kind: self.name().into(),

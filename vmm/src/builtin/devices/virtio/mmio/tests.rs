@@ -42,7 +42,7 @@ fn simple(driver: &mut Driver<'_>) {
 }
 
 #[tokio::test]
-async fn the_registers_say_what_the_device_is() {
+async fn registers_describe_the_device() {
     let bench = Bench::new();
     let transport = transport(&bench);
     let read = |register| get(&transport, register);
@@ -74,7 +74,7 @@ async fn the_registers_say_what_the_device_is() {
 }
 
 #[tokio::test]
-async fn features_that_were_not_offered_and_legacy_drivers_are_refused() {
+async fn unknown_features_and_legacy_are_refused() {
     let bench = Bench::new();
     let transport = transport(&bench);
     for features in [FEATURE_VERSION_1 | 1 << 3, 1 << 9, 0] {
@@ -147,7 +147,7 @@ async fn a_driver_that_polls_is_not_interrupted() {
 }
 
 #[tokio::test]
-async fn what_the_device_writes_is_dirty() {
+async fn device_writes_mark_pages_dirty() {
     use vm_memory::bitmap::Bitmap;
     use vm_memory::{GuestMemoryBackend, GuestMemoryRegion, GuestRegionMmap};
     let bench = Bench::new();
@@ -239,7 +239,7 @@ async fn pieces_of_no_length_are_passed_over() {
 }
 
 #[tokio::test]
-async fn an_indirect_table_is_followed_once_and_a_bad_one_is_given_back() {
+async fn indirect_tables_are_validated() {
     const INDIRECT: u16 = 4;
     let bench = Bench::new();
     let transport = transport(&bench);
@@ -306,7 +306,7 @@ async fn an_indirect_table_is_followed_once_and_a_bad_one_is_given_back() {
 }
 
 #[tokio::test]
-async fn a_queue_that_makes_no_sense_stops_the_device_until_it_is_reset() {
+async fn corrupt_queue_needs_a_reset() {
     let bench = Bench::new();
     let transport = transport(&bench);
     let mut driver = Driver::start(&transport, 0);
@@ -358,7 +358,7 @@ async fn rings_outside_memory_do_not_become_ready() {
 }
 
 #[tokio::test]
-async fn nothing_is_written_for_a_request_that_a_reset_has_forgotten() {
+async fn reset_suppresses_completions() {
     let bench = Bench::new();
     let transport = transport(&bench);
     let mut driver = Driver::start(&transport, 0);
@@ -373,7 +373,7 @@ async fn nothing_is_written_for_a_request_that_a_reset_has_forgotten() {
 }
 
 #[tokio::test]
-async fn quiesce_waits_for_what_was_taken_and_leaves_the_rest() {
+async fn quiesce_waits_only_for_taken_requests() {
     let bench = Bench::new();
     let transport = transport(&bench);
     let mut driver = Driver::start(&transport, 0);
@@ -402,7 +402,7 @@ async fn quiesce_waits_for_what_was_taken_and_leaves_the_rest() {
 }
 
 #[tokio::test]
-async fn a_restored_device_goes_on_with_the_next_request() {
+async fn restore_continues_with_the_next_request() {
     let (first, second) = (Bench::new(), Bench::new());
     let here = transport(&first);
     let mut driver = Driver::start(&here, FEATURE_EVENT_INDEX);
@@ -445,7 +445,7 @@ async fn a_restored_device_goes_on_with_the_next_request() {
 }
 
 #[tokio::test]
-async fn a_state_that_no_such_device_saved_is_refused() {
+async fn invalid_state_is_refused() {
     let bench = Bench::new();
     let transport = transport(&bench);
     Driver::start(&transport, 0);

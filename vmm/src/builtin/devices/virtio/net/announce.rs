@@ -58,12 +58,12 @@ impl fmt::Display for MacAddress {
     }
 }
 
-/// "I am `mac`; who knows my address?" Nobody answers, every bridge learns.
+/// Builds a RARP request, which gets no reply but teaches every bridge the port of `mac`.
 pub fn rarp(mac: MacAddress) -> [u8; FRAME_BYTES] {
     frame(TYPE_RARP, RARP_REQUEST, mac, Ipv4Addr::UNSPECIFIED, mac.0)
 }
 
-/// "`address` is at `mac`."
+/// Builds an ARP announcement that `address` is at `mac`.
 pub fn gratuitous_arp(mac: MacAddress, address: Ipv4Addr) -> [u8; FRAME_BYTES] {
     frame(TYPE_ARP, ARP_REQUEST, mac, address, [0; 6])
 }
@@ -112,9 +112,9 @@ const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
 const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 const ALL_NODES_MAC: [u8; 6] = [0x33, 0x33, 0, 0, 0, 1];
 
-/// "`address` is at `mac`, whatever you knew before."
+/// Builds an advertisement that `address` is at `mac`.
 pub fn neighbour_advertisement(mac: MacAddress, address: Ipv6Addr) -> [u8; ADVERTISEMENT_BYTES] {
-    /// It replaces what is cached.
+    /// The flag that replaces cached entries.
     const OVERRIDE: u8 = 0x20;
     /// The target's link-layer address, in units of eight bytes.
     const TARGET_LINK_LAYER: [u8; 2] = [2, 1];
@@ -161,7 +161,8 @@ fn checksum(from: Ipv6Addr, to: Ipv6Addr, message: &[u8]) -> u16 {
     !(sum as u16)
 }
 
-/// The IPv6 address that a frame of the guest's claims for `mac`: that of an advertisement, or of who looks for a neighbour.
+/// Returns the IPv6 address that a frame claims for `mac`: the target of a neighbor advertisement, or the source of a
+/// solicitation.
 pub fn claimed_ipv6(frame: &[u8], mac: MacAddress) -> Option<Ipv6Addr> {
     const HEADERS: usize = ETHERNET_HEADER_BYTES + IPV6_HEADER_BYTES;
     if frame.get(12..14)? != TYPE_IPV6.to_be_bytes() || frame.get(6..12)? != mac.0 {
@@ -169,7 +170,7 @@ pub fn claimed_ipv6(frame: &[u8], mac: MacAddress) -> Option<Ipv6Addr> {
     }
     let at = match (*frame.get(20)?, *frame.get(HEADERS)?) {
         (ICMPV6, NEIGHBOUR_ADVERTISEMENT) => HEADERS + 8,
-        // Its sender; nobody yet while the guest asks whether an address is free.
+        // The source is unspecified during duplicate address detection.
         (ICMPV6, NEIGHBOUR_SOLICITATION) => ETHERNET_HEADER_BYTES + 8,
         _ => return None,
     };

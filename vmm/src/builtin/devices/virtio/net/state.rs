@@ -17,7 +17,7 @@ struct State {
     transport: TransportState,
     mac: String,
     ipv4: Option<Ipv4Addr>,
-    /// Told where the guest can announce itself: a monitor that does not know of it knows neither.
+    /// Saved only with guest announcements, because monitors without that feature reject the field.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     ipv6: Vec<Ipv6Addr>,
 }

@@ -1,4 +1,4 @@
-//! The network interface on one end of a datagram pair in the tap's place: a frame a read, a frame a write.
+//! Tests the NIC with a datagram socket pair in place of the tap.
 
 use std::fs::File;
 use std::os::fd::OwnedFd;
@@ -39,7 +39,7 @@ fn drivers(net: &Net) -> (Driver<'_>, Driver<'_>) {
     (receive, Driver::queue(net.transport(), 1))
 }
 
-/// An ARP request by the guest: who has 10.0.0.1, tell 10.0.0.7.
+/// A gratuitous ARP for 10.0.0.7.
 fn arp() -> Vec<u8> {
     announce::gratuitous_arp(MAC, Ipv4Addr::new(10, 0, 0, 7)).to_vec()
 }
@@ -79,7 +79,7 @@ async fn a_frame_reaches_the_guest_behind_a_header() {
 }
 
 #[tokio::test]
-async fn a_frame_waits_for_a_buffer_and_one_that_is_too_large_is_dropped() {
+async fn frame_waits_for_a_buffer_and_must_fit() {
     let bench = Bench::new();
     let (net, far) = device(&bench);
     net.resume();
@@ -97,7 +97,7 @@ async fn a_frame_waits_for_a_buffer_and_one_that_is_too_large_is_dropped() {
 }
 
 #[tokio::test]
-async fn the_guests_frames_go_out_without_their_header_and_malformed_ones_do_not() {
+async fn only_valid_frames_are_sent() {
     let bench = Bench::new();
     let (net, far) = device(&bench);
     net.resume();
@@ -128,7 +128,7 @@ async fn the_guests_frames_go_out_without_their_header_and_malformed_ones_do_not
 }
 
 #[tokio::test]
-async fn after_a_migration_the_interface_announces_what_its_guest_claimed() {
+async fn claimed_address_survives_migration() {
     let bench = Bench::new();
     let (net, _far) = device(&bench);
     net.resume();
@@ -155,7 +155,7 @@ async fn after_a_migration_the_interface_announces_what_its_guest_claimed() {
 }
 
 #[tokio::test]
-async fn the_guest_is_asked_to_announce_itself_and_says_that_it_has() {
+async fn guest_acknowledges_announce_requests() {
     const STATUS: u64 = register::CONFIG + STATUS_AT as u64;
     let bench = Bench::new();
     let (net, _far) = device(&bench);
@@ -182,13 +182,13 @@ async fn the_guest_is_asked_to_announce_itself_and_says_that_it_has() {
         assert_eq!(said, answer, "{command:?}");
     }
     assert_eq!(status(), STATUS_LINK_UP);
-    // What it said may have been lost.
+    // The request is repeated, because the guest's announcement may have been lost.
     net.announce().await.unwrap();
     assert_eq!(status(), STATUS_LINK_UP | STATUS_ANNOUNCE);
 }
 
 #[tokio::test]
-async fn an_address_that_another_machine_has_taken_over_is_announced_no_more() {
+async fn address_claimed_elsewhere_is_forgotten() {
     let bench = Bench::new();
     let (net, _far) = device(&bench);
     let other = MacAddress([2, 0, 0, 0, 0, 9]);
@@ -209,7 +209,7 @@ async fn an_address_that_another_machine_has_taken_over_is_announced_no_more() {
 }
 
 #[tokio::test]
-async fn a_guest_comes_from_a_monitor_that_cannot_ask_it_and_does_not_go_to_one() {
+async fn announce_feature_migrates_only_forward() {
     let (here, there) = (Bench::new(), Bench::new());
     let ((old, _), (new, _)) = (device_that(&here, false), device_that(&there, true));
     drivers(&old);
@@ -222,7 +222,7 @@ async fn a_guest_comes_from_a_monitor_that_cannot_ask_it_and_does_not_go_to_one(
 }
 
 #[tokio::test]
-async fn what_an_earlier_level_saved_is_taken_up() {
+async fn level_1_state_is_restored() {
     let saved = include_bytes!("../../../../../tests/levels/1/virtio-net.json");
     for guest_announces in [false, true] {
         let bench = Bench::new();
@@ -236,7 +236,7 @@ async fn what_an_earlier_level_saved_is_taken_up() {
 const ADDRESS: Ipv6Addr = Ipv6Addr::new(0xfd00, 1, 0, 0, 0, 0, 0, 7);
 
 #[test]
-fn an_advertisement_names_an_address_and_its_checksum_is_right() {
+fn neighbor_advertisement_is_valid() {
     let frame = announce::neighbour_advertisement(MAC, ADDRESS);
     assert_eq!(announce::claimed_ipv6(&frame, MAC), Some(ADDRESS));
     assert_eq!(announce::claimed_ipv6(&frame, MacAddress([2; 6])), None);
@@ -251,7 +251,7 @@ fn an_advertisement_names_an_address_and_its_checksum_is_right() {
         .map(|pair| u32::from(pair[0]) << 8 | u32::from(pair[1]));
     let sum: u32 = words.sum();
     assert_eq!((sum & 0xffff) + (sum >> 16), 0xffff);
-    // Who looks for a neighbour names itself in the packet's head.
+    // A solicitation claims its source address.
     let mut looks = frame;
     looks[54] = 135;
     assert_eq!(announce::claimed_ipv6(&looks, MAC), Some(ADDRESS));
@@ -299,7 +299,7 @@ fn the_announcements_are_the_frames_of_the_standards() {
 }
 
 #[test]
-fn only_addresses_of_one_interface_are_mac_addresses() {
+fn only_unicast_mac_addresses_parse() {
     assert_eq!("52:54:00:01:02:03".parse(), Ok(MAC));
     assert_eq!(MAC.to_string(), "52:54:00:01:02:03");
     for text in [
