@@ -20,7 +20,7 @@ use monitor_core::monitor::{EventChannels, Monitor};
 use storage_disk::disk::StorageRoutes;
 use tokio::task::JoinSet;
 
-use self::platform::{self, Platform};
+use self::platform::Platform;
 use crate::build_error::BuildError;
 use crate::builtin::machine::Machine;
 use crate::builtin::state::MachineState;

@@ -26,7 +26,7 @@ fn disobedient(lies: bool) -> (Arc<QemuGuest>, UnixStream) {
     });
     let reporter = Arc::new(OutcomeReporter::new(mpsc::channel(1).0));
     let guest = QemuGuest::greet(
-        (Process::youngest(child.id()), near),
+        (Process::last_child(child.id()), near),
         Default::default(),
         reporter,
         || Some("out of memory".into()),
