@@ -2,8 +2,8 @@
 
 use std::net::Ipv6Addr;
 
-/// The host and the port of `host:port`. An IPv6 address has brackets (RFC 3986, section 3.2.2): without them nobody can
-/// tell where its port begins.
+/// Splits `host:port`. An IPv6 address needs brackets (RFC 3986, section 3.2.2), because its port would be ambiguous
+/// otherwise.
 pub fn host_port(text: &str) -> Option<(&str, u16)> {
     let (host, port) = text.rsplit_once(':')?;
     let port = port.parse().ok().filter(|port| *port != 0)?;
@@ -22,7 +22,7 @@ mod tests {
     use super::host_port;
 
     #[test]
-    fn an_ipv6_address_has_brackets_and_whatever_else_is_unclear_is_none() {
+    fn ambiguous_addresses_are_refused() {
         assert_eq!(host_port("n1:7440"), Some(("n1", 7440)));
         assert_eq!(host_port("[::1]:7440"), Some(("[::1]", 7440)));
         for unclear in [

@@ -7,7 +7,6 @@ use serde_json::{Map, Value, json};
 
 use crate::admin::{CloudInit, CloudInitOptions, NicSpec};
 
-/// Why cloud-init options cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum OptionsError {
     /// The options would be ignored, or would replace the caller's own text.
@@ -32,9 +31,6 @@ pub fn is_public_key(line: &str) -> bool {
 }
 
 /// Replaces the options with the text that they describe. The NICs must have their MAC addresses.
-///
-/// # Errors
-/// See [`OptionsError`].
 pub fn generate(cloud_init: &mut CloudInit, nics: &[NicSpec]) -> Result<(), OptionsError> {
     let Some(options) = cloud_init.options.take() else {
         return Ok(());

@@ -5,19 +5,19 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serializer};
 
-/// The last that has four digits for its year, ms.
+/// The last instant with a four-digit year.
 const LAST_MS: u64 = 253_402_300_799_999;
 
 fn time(at_ms: u64) -> SystemTime {
     UNIX_EPOCH + Duration::from_millis(at_ms.min(LAST_MS))
 }
 
-/// An instant (ms since the Unix epoch) for people, `2026-11-22T14:03:52Z`.
+/// Formats milliseconds since the Unix epoch as `2026-11-22T14:03:52Z`.
 pub fn utc(at_ms: u64) -> String {
     humantime::format_rfc3339_seconds(time(at_ms)).to_string()
 }
 
-// serde hands a reference to whatever the field is.
+// serde passes every field by reference.
 #[allow(clippy::trivially_copy_pass_by_ref)]
 pub(crate) fn serialize<S: Serializer>(at_ms: &u64, to: S) -> Result<S::Ok, S::Error> {
     match *at_ms {

@@ -1,26 +1,44 @@
 //! Baton's wire protocols: the code generated from `proto/*.proto`, and helpers for connections.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | [`address`] | Parses `host:port` |
+//! | [`instant`] | Timestamps in JSON |
+//! | [`words`] | Names of enum values in JSON and tables |
+//! | `hardware` | Converts hardware enums to and from the model |
+//! | [`confirm`] | Metadata for quorum-confirmed reads |
+//! | [`pages`] | Reads paginated lists |
+//! | [`pipe`] | Byte streams over gRPC |
+//! | [`typeahead`] | Resends console input after a migration |
+//! | [`unix`] | gRPC on Unix sockets |
+//! | [`tls`] | TLS between cluster members |
+//! | [`token`] | Join, pairing and access tokens |
+//! | [`machine_file`] | A VM's description for its monitor |
+//! | [`cloud_init`] | Generates cloud-init data |
+//! | [`os_profile`] | Default hardware by operating system |
+//! | [`plans`] | Converts the planners' results to API messages |
 
 #![forbid(unsafe_code)]
 
-/// What `clusterd` says to a monitor.
+/// The API of a VM's monitor, which `clusterd` calls.
 #[allow(missing_docs, clippy::all)]
 pub mod monitor {
     tonic::include_proto!("baton.monitor.v1");
 }
 
-/// What `clusterd` asks of the storage broker.
+/// The API of the storage broker, which `clusterd` calls.
 #[allow(missing_docs, clippy::all)]
 pub mod broker {
     tonic::include_proto!("baton.broker.v1");
 }
 
-/// What nodes say to each other.
+/// The API between nodes.
 #[allow(missing_docs, clippy::all)]
 pub mod peer {
     tonic::include_proto!("baton.peer.v1");
 }
 
-/// What `clusterctl` says to a node.
+/// The administration API, which `clusterctl` and the console call.
 #[allow(missing_docs, clippy::all)]
 pub mod admin {
     tonic::include_proto!("baton.admin.v1");
@@ -57,7 +75,7 @@ mod tests {
     use crate::monitor::{MigrationProgress, MonitorStatus};
 
     #[test]
-    fn what_an_older_release_leaves_out_is_not_missed() {
+    fn missing_status_fields_get_defaults() {
         let progress: MigrationProgress = serde_json::from_str(r#"{"round": 3}"#).unwrap();
         assert_eq!((progress.round, progress.links_lost), (3, 0));
         assert!(serde_json::from_str::<MonitorStatus>("{}").is_ok());

@@ -19,23 +19,24 @@ use cluster_model::replicated::state::{
 use cluster_model::scheduling::cpu::CpuFeatures;
 use serde::{Deserialize, Serialize};
 
-/// The version that is written of most machines, and the newest that is read.
+/// The base version, for a VM that needs none of the later ones.
 pub const VERSION: u32 = 1;
 
-/// Of a machine that has snapshots: a monitor that knew nothing of them would write over what they keep.
+/// The version for a VM with snapshots: an older monitor would overwrite their data.
 pub const VERSION_WITH_SNAPSHOTS: u32 = 2;
 
-/// Of a machine whose disks are served in place of its guest: a monitor that knew nothing of that would run the guest.
+/// The version for a VM with exported disks: an older monitor would run the guest.
 pub const VERSION_OF_EXPORTS: u32 = 3;
 
-/// Of a machine on QEMU, in a VLAN, or paused: a monitor that knew nothing of that would give it other hardware, another network,
-/// or let it run.
+/// The version for a VM that uses QEMU or a VLAN, or is paused: an older monitor would give it other hardware or
+/// another network, or let it run.
 pub const VERSION_OF_PCS: u32 = 4;
 
-/// Of a VM with a recorded UUID: an older monitor would give the guest another identity.
+/// The version for a VM with a recorded UUID: an older monitor would give the guest another identity.
 pub const VERSION_WITH_UUID: u32 = 5;
 
-/// Of a VM with a serial number, a read-only disk or a disconnected NIC: an older monitor would ignore them.
+/// The version for a VM with a serial number, a read-only disk or a disconnected NIC: an older monitor would ignore
+/// them.
 pub const VERSION_WITH_DEVICE_OPTIONS: u32 = 6;
 
 /// The file's contents.
@@ -43,99 +44,91 @@ pub const VERSION_WITH_DEVICE_OPTIONS: u32 = 6;
 pub struct MachineFile {
     /// See [`VERSION`].
     pub version: u32,
-    /// The machine.
     pub vm_id: VmId,
-    /// Its number in the cluster that created it, if that is another one.
+    /// The VM's ID in the cluster that created it, if that is another cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub birth_id: Option<VmId>,
-    /// Its name.
     pub vm_name: String,
-    /// The node it runs on.
     pub node_id: NodeId,
     /// The node's uid on storage servers.
     pub node_uid: u32,
     /// The address that connections to storage servers come from.
     #[serde(default)]
     pub node_address: Option<IpAddr>,
-    /// The token it is to run under.
+    /// The fencing token that the VM will run under.
     pub token: Token,
-    /// Memory, MiB.
     pub memory_mib: u64,
-    /// Virtual processors.
     pub vcpus: u32,
-    /// What its guest is told of its processor; unknown: all that there is.
+    /// The CPU features that the guest may see; if unknown, all of the host's.
     #[serde(default, skip_serializing_if = "CpuFeatures::is_unknown")]
     pub cpu: CpuFeatures,
-    /// What it boots.
     pub boot: Boot,
-    /// Its disks, in the guest's order.
+    /// In the guest's order.
     #[serde(default)]
     pub disks: Vec<MachineDisk>,
-    /// Its network interfaces, in the guest's order, behind the disks.
+    /// In the guest's order, after the disks.
     #[serde(default)]
     pub nics: Vec<MachineNic>,
-    /// Whether the guest can say which memory it does not use: told once every monitor that it may move to knows how.
+    /// Enables free page reporting. Set only once every monitor that the VM may migrate to supports it.
     #[serde(default, skip_serializing_if = "is_false")]
     pub free_pages: bool,
-    /// Whether the guest can give back what it does not need of its disks; from when on, as above.
+    /// Enables discard, under the same condition as `free_pages`.
     #[serde(default, skip_serializing_if = "is_false")]
     pub discards: bool,
-    /// Its disks are served to programs, and there is no guest.
+    /// Serve the disks over NBD instead of running the guest.
     #[serde(default, skip_serializing_if = "is_false")]
     pub exported: bool,
     /// The file that the self-checking guest's flushed numbers are appended to.
     #[serde(default)]
     pub witness: Option<PathBuf>,
-    /// What follows when the lease runs out.
+    /// The action when the node's lease expires.
     #[serde(default)]
     pub on_isolation: OnIsolation,
-    /// What follows when the guest resets itself.
+    /// The action when the guest reboots.
     #[serde(default)]
     pub on_reboot: OnEnd,
     /// Set on a migration's destination.
     #[serde(default)]
     pub incoming: Option<Incoming>,
-    /// What to log, as in `RUST_LOG`; the environment's variable goes first.
+    /// A log filter in the syntax of `RUST_LOG`, which overrides it.
     #[serde(default)]
     pub log: Option<String>,
-    /// How it is confined.
     #[serde(default)]
     pub confinement: Confinement,
-    /// What is wanted of it as it begins; what is done once counts as done.
+    /// The initial runtime settings. One-shot power actions in them count as already performed.
     #[serde(default)]
     pub wishes: MachineWishes,
-    /// How a machine that boots from its disk runs here.
+    /// Set for a VM that boots from disk.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub qemu: Option<MachineQemu>,
 }
 
-/// What is wanted of a machine while it runs: in its file at first, and by `TellWishes` from then on.
+/// A VM's power actions and runtime settings, delivered in its machine file and then by `TellWishes`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MachineWishes {
-    /// As the log has them.
     pub wishes: Wishes,
-    /// What is in its CD drives.
+    /// The images in the CD drives.
     pub cdroms: Vec<MachineImage>,
-    /// How long its guest agent may be silent; `None`: forever.
+    /// The longest tolerated silence of the guest agent; `None`: unlimited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub agent_timeout_s: Option<u32>,
 }
 
-/// A machine's QEMU on its node.
+/// A VM's QEMU configuration on this node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MachineQemu {
     /// The program: a path, or a name in PATH.
     pub program: PathBuf,
-    /// Whether the processor is the host's, and not emulated.
+    /// Whether to use KVM instead of emulation.
     pub kvm: bool,
-    /// The processor model; `None`: all that there is.
+    /// The CPU model; `None`: all available features.
     pub cpu: Option<String>,
-    /// What is added to that model.
+    /// Adjustments to that model.
     #[serde(default)]
     pub cpu_extras: CpuExtras,
-    /// Its firmware, where that is not the host's.
+    /// A firmware image that replaces the host's.
     pub firmware: Option<MachineImage>,
-    /// The memory that it goes on with, in place of a boot.
+    /// A snapshot's memory, from which the VM resumes instead of booting.
     pub memory: Option<MachineImage>,
     /// The guest's UUID; `None`: derived from the VM's number.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -145,39 +138,36 @@ pub struct MachineQemu {
     pub generation_id: Option<VmUuid>,
 }
 
-/// A file that a machine only reads.
+/// A file that a VM only reads.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MachineImage {
-    /// Where it is.
     pub file: MachineDisk,
-    /// The token that it is under.
+    /// The file's fencing token.
     pub token: Token,
 }
 
-/// What a monitor gives up before its guest's first instruction. What takes no privilege it gives up in any case.
+/// The monitor's sandbox settings. Measures that need no privilege always apply.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Confinement {
-    /// The user and group (one number) that it becomes; takes root. Without it the monitor stays who it is.
+    /// The user and group ID to switch to, which requires root. `None`: keep the current user.
     #[serde(default)]
     pub uid: Option<u32>,
-    /// What whoever started it has done to it already, or could not: told on in its status.
+    /// The measures that `clusterd` has already attempted. The monitor includes them in its status.
     #[serde(default)]
     pub measures: Vec<Measure>,
 }
 
-/// One measure of confinement, as it came out.
+/// The result of one sandbox measure.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Measure {
-    /// Its name: `uid`, `seccomp`, `memory-limit`, …
+    /// For example `uid`, `seccomp` or `memory-limit`.
     pub name: String,
-    /// Whether it holds.
     pub applied: bool,
-    /// What was done, or why it could not be.
+    /// The measure's effect, or the reason that it is not applied.
     pub detail: String,
 }
 
 impl Measure {
-    /// One that holds.
     pub fn applied(name: &str, detail: impl Into<String>) -> Measure {
         Measure {
             name: name.to_owned(),
@@ -186,7 +176,6 @@ impl Measure {
         }
     }
 
-    /// One that could not be taken.
     pub fn missing(name: &str, why: impl Into<String>) -> Measure {
         Measure {
             name: name.to_owned(),
@@ -216,7 +205,6 @@ impl From<Measure> for crate::admin::MeasureView {
     }
 }
 
-/// A disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MachineDisk {
     /// The volume's address: `nfs://…`, `dir:/…` or `dev:/…`.
@@ -227,26 +215,25 @@ pub struct MachineDisk {
     pub cluster_id: String,
     /// The uid that owns disk files.
     pub broker_uid: u32,
-    /// How far the volume's server enforces tokens.
+    /// `gid-token`, `time` or `none`.
     pub fence_class: String,
-    /// Bytes, as the log has it; the file must have as many.
+    /// The size in the cluster state. The file must not be smaller.
     pub size_bytes: u64,
     /// The file must not be larger either, because the log was recovered and may have missed a resize.
     #[serde(default, skip_serializing_if = "is_false")]
     pub exact_size: bool,
-    /// The certificates (PEM) that vouch for the volume's server; with them the disk is reached under TLS only.
+    /// The server's CA certificates (PEM). If set, every connection requires TLS.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub tls_ca: String,
-    /// Through whom its server is reached at first; absent: directly.
+    /// The initial relay; `None` for a direct connection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub relay: Option<MachineRelay>,
-    /// Snapshots of it that it keeps up.
+    /// The snapshots that the monitor must maintain.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub snapshots: Vec<MachineSnapshot>,
-    /// How the guest reaches it.
     #[serde(default)]
     pub bus: Bus,
-    /// Where on that bus; `None`: by its place among the disks.
+    /// The position on the bus; `None`: the disk's index.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slot: Option<u8>,
     /// The serial number that the guest sees; `None`: `disk-SLOT`.
@@ -260,20 +247,17 @@ pub struct MachineDisk {
 /// A snapshot of a disk: its file is on the disk's volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MachineSnapshot {
-    /// Number.
     pub id: SnapshotId,
-    /// What it keeps.
     pub keeps: Keeps,
-    /// Its file.
     pub path: String,
 }
 
-/// Another node's way to a storage server.
+/// Another node that relays connections to a storage server.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MachineRelay {
     /// `ip:port`.
     pub address: String,
-    /// The only certificate that it may show (PEM).
+    /// The relay's pinned certificate (PEM).
     pub certificate: String,
     /// 64 hexadecimal digits.
     pub ticket: String,
@@ -294,13 +278,12 @@ pub struct MachineNic {
     pub bridge: String,
     /// `aa:bb:cc:dd:ee:ff`.
     pub mac: String,
-    /// Whether its guest can be asked to announce itself: told once every monitor that it may move to knows how.
+    /// Enables guest announcements. Set only once every monitor that the VM may migrate to supports them.
     #[serde(default, skip_serializing_if = "is_false")]
     pub guest_announces: bool,
     /// The VLAN of the bridge that the tap is in.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vlan: Option<u16>,
-    /// What it is to the guest.
     #[serde(default)]
     pub model: NicModel,
     /// The MTU advertised to the guest; the bridge must have at least that.
@@ -309,24 +292,23 @@ pub struct MachineNic {
     /// Whether it is disconnected: the guest sees no link, and no traffic passes.
     #[serde(default, skip_serializing_if = "is_false")]
     pub link_down: bool,
-    /// Where the guest has it; `None`: by its place among the interfaces.
+    /// The position on the bus; `None`: the NIC's index.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slot: Option<u8>,
 }
 
-/// The disks and NICs of a running VM, as its monitor is told them after a change.
+/// The disks and NICs of a running VM, which its monitor receives after a change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MachineDevices {
     /// All disks, in order.
     pub disks: Vec<MachineDisk>,
-    /// All NICs.
     pub nics: Vec<MachineNic>,
-    /// Of those, the ones that the guest should release.
+    /// The devices that the guest should release.
     pub removed: Vec<Device>,
     /// The one that is being added, and the log entry that added it.
     pub attaching: Option<(Device, LogIndex)>,
-    /// Why its file or tap could not be passed to the monitor.
+    /// The error from passing that device's file or tap to the monitor.
     pub problem: Option<String>,
 }
 
@@ -366,22 +348,21 @@ fn is_false(flag: &bool) -> bool {
     !flag
 }
 
-/// What a destination waits for.
+/// The migration that a destination waits for.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Incoming {
-    /// The migration.
     pub migration_id: MigrationId,
     /// The source's number for it, if the source is in another cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source_migration_id: Option<MigrationId>,
-    /// Its ticket: 64 hexadecimal digits.
+    /// The secret that the source must present: 64 hexadecimal digits.
     pub ticket: String,
-    /// Where the memory stream is accepted; port 0 takes a free one.
+    /// The addresses for the memory stream; port 0 selects a free port.
     pub listen: Vec<SocketAddr>,
-    /// Whether the machine may run before all of its memory is there: told once every node can read of it in the log.
+    /// Whether the VM may run before all memory has arrived. Set only once every node can read post-copy log entries.
     #[serde(default, skip_serializing_if = "is_false")]
     pub post_copy: bool,
-    /// Which of its disks come along, by their number: they are blank, and it has to let their contents in.
+    /// The numbers of the blank disks that the migration fills.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub disks: Vec<usize>,
 }
@@ -398,20 +379,14 @@ impl std::fmt::Debug for Incoming {
     }
 }
 
-/// Why a text is no machine file that can be read here.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadMachineFileError {
-    /// It does not read as one.
     #[error("malformed: {0}")]
     Malformed(#[from] serde_json::Error),
-    /// Another version wrote it.
     #[error(
         "of version {found}, but this monitor supports versions up to {VERSION_WITH_DEVICE_OPTIONS}; install `clusterd` and `vmm` from the same release"
     )]
-    Version {
-        /// The version that it says.
-        found: u32,
-    },
+    Version { found: u32 },
 }
 
 impl MachineFile {
@@ -421,9 +396,6 @@ impl MachineFile {
     }
 
     /// Reads a file.
-    ///
-    /// # Errors
-    /// See [`ReadMachineFileError`].
     pub fn from_json(text: &[u8]) -> Result<MachineFile, ReadMachineFileError> {
         /// The one field that every version has.
         #[derive(Deserialize)]
@@ -437,9 +409,8 @@ impl MachineFile {
         Ok(serde_json::from_slice(text)?)
     }
 
-    /// The file, as it is written.
     pub fn to_json(&self) -> Vec<u8> {
-        // Plain data with text keys: it always has a JSON form.
+        // Serializing plain data with string keys cannot fail.
         serde_json::to_vec_pretty(self).unwrap_or_default()
     }
 }
@@ -474,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_what_is_read() {
+    fn file_survives_a_round_trip() {
         for file in [least(), full()] {
             let file = read(&file).unwrap();
             assert_eq!(MachineFile::from_json(&file.to_json()).unwrap(), file);
@@ -482,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_a_newer_clusterd_of_the_same_version_added_to_is_read_for_what_is_known_of_it() {
+    fn unknown_fields_are_ignored() {
         let mut newer = full();
         newer["driver"] = json!("kvm");
         for place in [
@@ -498,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn another_version_is_refused_by_its_number_whatever_else_the_file_says() {
+    fn unknown_version_is_refused_first() {
         for found in [0, VERSION_WITH_DEVICE_OPTIONS + 1, 77] {
             let refused = read(&json!({"version": found, "machine": "of another kind"}));
             let error = refused.unwrap_err();
@@ -509,7 +480,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_or_of_another_kind_is_refused_and_named() {
+    fn missing_or_mistyped_fields_are_refused() {
         for key in least().as_object().unwrap().keys() {
             let mut file = least();
             file.as_object_mut().unwrap().remove(key);
@@ -538,7 +509,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ticket_is_no_part_of_what_is_shown() {
+    fn debug_output_hides_the_ticket() {
         assert!(!format!("{:?}", read(&full()).unwrap()).contains("abab"));
     }
 }

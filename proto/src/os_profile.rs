@@ -9,7 +9,6 @@ use crate::admin::{Bus, Firmware, NicModel, Os, VmSpec};
 /// The default hardware for an operating system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Profile {
-    /// The firmware.
     pub firmware: Firmware,
     /// Whether the VM gets a TPM and a clock in local time.
     pub is_windows: bool,
@@ -46,7 +45,6 @@ impl Profile {
     }
 }
 
-/// Why a request for defaults cannot be served.
 #[derive(Debug, thiserror::Error)]
 pub enum DefaultsError {
     /// Profiles describe QEMU VMs.
@@ -60,9 +58,6 @@ pub enum DefaultsError {
 }
 
 /// Fills the unset fields of a specification that has `os_defaults`.
-///
-/// # Errors
-/// See [`DefaultsError`].
 pub fn apply(spec: &mut VmSpec) -> Result<(), DefaultsError> {
     fn fill<T: Default + PartialEq>(
         except: &mut BTreeSet<String>,

@@ -2,10 +2,7 @@
 
 use crate::admin::Page;
 
-/// Asks for page after page until there is none; `ask` gives one's objects and the token of the next.
-///
-/// # Errors
-/// What `ask` says.
+/// Fetches all pages. `ask` returns one page's objects and the next page's token.
 pub async fn all<T, E>(
     mut ask: impl AsyncFnMut(Option<Page>) -> Result<(Vec<T>, String), E>,
 ) -> Result<Vec<T>, E> {
@@ -16,7 +13,7 @@ pub async fn all<T, E>(
             token: token.clone(),
         };
         let (objects, next) = ask(Some(page)).await?;
-        // A page without objects, or the same again, would be asked for for ever.
+        // Stop at an empty page or a repeated token, which would loop forever.
         let on = !next.is_empty() && next != token && !objects.is_empty();
         all.extend(objects);
         if !on {

@@ -28,7 +28,7 @@ fn explain(why: &Why) -> String {
     }
 }
 
-/// How many more QEMU VMs of a size fit.
+/// Counts the additional QEMU VMs of this size that fit.
 pub fn capacity(
     state: &ClusterState,
     observed: &Observed,

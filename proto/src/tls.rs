@@ -30,14 +30,14 @@ pub use remote::{RemoteAnchors, RemoteNode};
 pub use tokio_rustls::{client::TlsStream as ClientStream, server::TlsStream as ServerStream};
 pub use verify::{Anchors, Expect, Member};
 
-/// How long a handshake may take, both sides.
+/// The time limit for a handshake, on both sides.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// HTTP/2 and nothing else is spoken inside (RFC 9113 section 3.2).
+/// Only HTTP/2 is supported (RFC 9113 section 3.2).
 const ALPN: &[u8] = b"h2";
 /// Certificates in a chain at most: leaf, issuing CA, root, and one to spare.
 pub const CHAIN_MAX: usize = 4;
 
-/// What a node shows: its certificate with those above it, and its key.
+/// A node's certificate chain and private key.
 pub struct Credentials {
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
@@ -61,29 +61,22 @@ impl Clone for Credentials {
     }
 }
 
-/// Why certificates or keys cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// The text is not PEM, or holds something else.
     #[error("the {what} is not valid PEM: {why}")]
     Pem {
         /// Certificate or key.
         what: &'static str,
-        /// What is wrong.
         why: String,
     },
-    /// They do not fit together, or the library refuses them.
+    /// The certificate and key do not match, or rustls refuses them.
     #[error("certificate and key cannot be used: {0}")]
     Unusable(#[from] rustls::Error),
-    /// The certificate names no member.
     #[error(transparent)]
     Identity(#[from] IdentityError),
 }
 
-/// Reads every certificate of a PEM text, at most [`CHAIN_MAX`].
-///
-/// # Errors
-/// When there is none, too many, or the text is something else.
+/// Parses a PEM text that has 1 to [`CHAIN_MAX`] certificates.
 pub fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let bad = |why: String| TlsError::Pem {
         what: "certificate",
@@ -100,12 +93,11 @@ pub fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, TlsError>
     }
 }
 
-/// The SHA-256 hash of a certificate's DER form: what tokens pin.
+/// Returns the SHA-256 of a certificate's DER form, which tokens pin.
 pub fn fingerprint(certificate: &CertificateDer<'_>) -> [u8; 32] {
     sha256(certificate)
 }
 
-/// SHA-256.
 pub fn sha256(bytes: &[u8]) -> [u8; 32] {
     let mut hash = [0; 32];
     hash.copy_from_slice(ring::digest::digest(&ring::digest::SHA256, bytes).as_ref());
@@ -113,13 +105,10 @@ pub fn sha256(bytes: &[u8]) -> [u8; 32] {
 }
 
 impl Credentials {
-    /// From PEM: the chain from the leaf upwards, and the leaf's key (PKCS #8).
-    ///
-    /// # Errors
-    /// See [`TlsError`].
+    /// Parses a chain, leaf first, and the leaf's key (PKCS #8).
     pub fn from_pem(chain: &str, key: &str) -> Result<Credentials, TlsError> {
         let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|_| TlsError::Pem {
-            // What a key's parser has to say may quote the key.
+            // The parser's error could quote the key.
             what: "key",
             why: "it contains no private key".into(),
         })?;
@@ -129,17 +118,14 @@ impl Credentials {
         })
     }
 
-    /// Whom the leaf names.
-    ///
-    /// # Errors
-    /// When it names nobody.
+    /// Returns the identity in the leaf certificate.
     pub fn identity(&self) -> Result<Identity, IdentityError> {
         let leaf = self.chain.first().ok_or(IdentityError::NoName)?;
         Identity::of(leaf)
     }
 }
 
-/// The host's wall clock, as everything else here reads it.
+/// The host's wall clock, including any shift by a test.
 #[derive(Debug)]
 struct Clock;
 
@@ -150,7 +136,7 @@ impl TimeProvider for Clock {
 }
 
 fn now() -> UnixTime {
-    UnixTime::since_unix_epoch(Duration::from_nanos(crate::clock::realtime_ns()))
+    UnixTime::since_unix_epoch(Duration::from_nanos(host_util::clock::realtime_ns()))
 }
 
 fn provider() -> Arc<rustls::crypto::CryptoProvider> {
@@ -159,23 +145,20 @@ fn provider() -> Arc<rustls::crypto::CryptoProvider> {
     provider
         .cipher_suites
         .retain(|suite| suite.version() == &rustls::version::TLS13);
-    // The quickest of them where the processor has AES, as every host of machines has.
+    // This suite is the fastest with AES instructions, which every virtualization host has.
     provider
         .cipher_suites
         .sort_by_key(|suite| suite.suite() != rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);
     Arc::new(provider)
 }
 
-/// How to connect to a member: it must be whom `expect` allows; `credentials` are shown when it asks.
-///
-/// # Errors
-/// When the credentials cannot be used.
+/// Creates a client configuration that accepts only servers matching `expect`, and presents `credentials` on request.
 pub fn client(
     expect: Expect,
     credentials: Option<&Credentials>,
 ) -> Result<Arc<ClientConfig>, TlsError> {
     let provider = provider();
-    let verifier = Arc::new(verify::Servers::new(expect, &provider));
+    let verifier = Arc::new(verify::ServerVerifier::new(expect, &provider));
     let config = ClientConfig::builder_with_details(provider, Arc::new(Clock))
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .dangerous()
@@ -191,26 +174,20 @@ pub fn client(
     Ok(Arc::new(config))
 }
 
-/// How to accept: members show their certificates, others (people with tokens, nodes that join) show none. What
-/// is shown must be good.
-///
-/// # Errors
-/// When the credentials cannot be used.
+/// Creates a server configuration. Members present a certificate, which must be valid. Users with access tokens and
+/// joining nodes present none.
 pub fn server(anchors: Anchors, credentials: &Credentials) -> Result<Arc<ServerConfig>, TlsError> {
     server_with_remotes(anchors, RemoteAnchors::default(), credentials)
 }
 
-/// As [`server`], and also accepts the nodes of paired clusters.
-///
-/// # Errors
-/// When the credentials cannot be used.
+/// Like [`server`], but also accepts the nodes of paired clusters.
 pub fn server_with_remotes(
     anchors: Anchors,
     remotes: RemoteAnchors,
     credentials: &Credentials,
 ) -> Result<Arc<ServerConfig>, TlsError> {
     let provider = provider();
-    let verifier = Arc::new(verify::Clients::new(anchors, remotes, &provider));
+    let verifier = Arc::new(verify::ClientVerifier::new(anchors, remotes, &provider));
     let mut config = ServerConfig::builder_with_details(provider, Arc::new(Clock))
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_client_cert_verifier(verifier)
@@ -221,10 +198,7 @@ pub fn server_with_remotes(
     Ok(Arc::new(config))
 }
 
-/// Shakes hands as the connecting side, within [`HANDSHAKE_TIMEOUT`].
-///
-/// # Errors
-/// What the network or the other side says; the other side is not who it should be.
+/// Performs the client's handshake, within [`HANDSHAKE_TIMEOUT`].
 pub async fn connect<S>(config: Arc<ClientConfig>, stream: S) -> io::Result<ClientStream<S>>
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -235,10 +209,7 @@ where
     bounded(TlsConnector::from(config).connect(name, stream)).await
 }
 
-/// Shakes hands as the accepting side, within [`HANDSHAKE_TIMEOUT`].
-///
-/// # Errors
-/// What the network or the other side says; what it shows is not good.
+/// Performs the server's handshake, within [`HANDSHAKE_TIMEOUT`].
 pub async fn accept<S>(config: Arc<ServerConfig>, stream: S) -> io::Result<ServerStream<S>>
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -257,10 +228,7 @@ async fn bounded<T>(handshake: impl Future<Output = io::Result<T>>) -> io::Resul
         })
 }
 
-/// Roots from PEM texts.
-///
-/// # Errors
-/// When one of them is not a certificate that can be a root.
+/// Parses root certificates from PEM texts.
 pub fn root_store<'p>(pems: impl IntoIterator<Item = &'p str>) -> Result<RootCertStore, TlsError> {
     let mut store = RootCertStore::empty();
     for pem in pems {

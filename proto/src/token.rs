@@ -10,9 +10,9 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// What a join token begins with.
+/// The prefix of a join token.
 const JOIN: &str = "BJ1.";
-/// What an access token begins with.
+/// The prefix of an access token.
 const ACCESS: &str = "BT1.";
 /// The prefix of a pairing token.
 const PAIRING: &str = "BP1.";
@@ -23,7 +23,6 @@ pub const SECRET_BYTES: usize = 32;
 /// Addresses in a join token at most: every voter's.
 pub const ADDRESSES_MAX: usize = 7;
 
-/// Why a line is not a token.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("this is not {what}: {why}; copy the whole token, which starts with {prefix}")]
 pub struct TokenError {
@@ -38,22 +37,22 @@ pub struct TokenError {
 pub struct Secret(String);
 
 impl Secret {
-    /// Of random bytes.
+    /// Encodes random bytes as a secret.
     pub fn new(bytes: &[u8; SECRET_BYTES]) -> Secret {
         Secret(URL_SAFE_NO_PAD.encode(bytes))
     }
 
-    /// From its text, as it came over the wire.
+    /// Wraps a received secret.
     pub fn from_text(text: &str) -> Secret {
         Secret(text.to_owned())
     }
 
-    /// Its text, to be shown to the cluster it belongs to and to nobody else.
+    /// Returns the text, which must be sent only to the cluster that issued it.
     pub fn expose(&self) -> &str {
         &self.0
     }
 
-    /// Its SHA-256 hash: what the cluster keeps. A secret has 256 bits of its own, so the hash needs no salt.
+    /// Returns the SHA-256 that the cluster stores. A secret has 256 random bits, so the hash needs no salt.
     pub fn hash(&self) -> [u8; 32] {
         crate::tls::sha256(self.0.as_bytes())
     }
@@ -65,40 +64,36 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Lets one node in, once.
+/// A single-use token that admits one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct JoinToken {
     /// The cluster's id.
     pub cluster: String,
-    /// Of its root's certificate, in hex.
+    /// The fingerprint of the cluster's root certificate, in hex.
     pub ca_sha256: String,
-    /// Where members answer, `host:port`.
+    /// The members' addresses, as `host:port`.
     pub addresses: Vec<String>,
-    /// Which token it is.
     pub id: String,
-    /// What proves it.
     pub secret: Secret,
-    /// The name of the node that it lets in.
+    /// The name of the admitted node.
     pub node: String,
-    /// Until when, ms since the Unix epoch.
+    /// Milliseconds since the Unix epoch.
     pub expires_at_ms: u64,
 }
 
-/// Shows who a person or a program is.
+/// Authenticates a user or a program.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AccessToken {
-    /// Of the cluster's root certificate, in hex.
+    /// The fingerprint of the cluster's root certificate, in hex.
     pub ca_sha256: String,
-    /// Which token it is.
     pub id: String,
-    /// What proves it.
     pub secret: Secret,
 }
 
 fn line(prefix: &str, value: &impl Serialize) -> String {
-    // Plain data with text keys: it always has a JSON form.
+    // Serializing plain data with string keys cannot fail.
     let json = serde_json::to_vec(value).unwrap_or_default();
     format!("{prefix}{}", URL_SAFE_NO_PAD.encode(json))
 }
@@ -120,7 +115,7 @@ fn parse<T: DeserializeOwned>(
     let body = line
         .strip_prefix(prefix)
         .ok_or_else(|| bad("it has the wrong prefix"))?;
-    // What the parsers say may quote the secret.
+    // The parsers' errors could quote the secret.
     let json = URL_SAFE_NO_PAD
         .decode(body)
         .map_err(|_| bad("it is truncated or damaged"))?;
@@ -147,11 +142,10 @@ pub struct PairingToken {
     pub ca_sha256: String,
     /// The addresses of its voters.
     pub addresses: Vec<String>,
-    /// Its name for the other cluster.
+    /// The issuer's name for the other cluster.
     pub name: String,
-    /// The secret.
     pub secret: Secret,
-    /// When it expires, in ms since the Unix epoch.
+    /// Milliseconds since the Unix epoch.
     pub expires_at_ms: u64,
 }
 
@@ -162,9 +156,6 @@ impl PairingToken {
     }
 
     /// Parses a line.
-    ///
-    /// # Errors
-    /// If it is not a whole pairing token.
     pub fn parse(text: &str) -> Result<PairingToken, TokenError> {
         let mut token: PairingToken = parse("a pairing token", PAIRING, text)?;
         token.addresses.truncate(ADDRESSES_MAX);
@@ -172,24 +163,18 @@ impl PairingToken {
     }
 
     /// The pinned root's fingerprint.
-    ///
-    /// # Errors
-    /// If it is malformed.
     pub fn root(&self) -> Result<[u8; 32], TokenError> {
         hash("a pairing token", PAIRING, &self.ca_sha256)
     }
 }
 
 impl JoinToken {
-    /// The line to paste.
+    /// Encodes the token as one line of text.
     pub fn line(&self) -> String {
         line(JOIN, self)
     }
 
-    /// Reads the line.
-    ///
-    /// # Errors
-    /// When it is not one.
+    /// Parses a line.
     pub fn parse(text: &str) -> Result<JoinToken, TokenError> {
         let token: JoinToken = parse("a join token", JOIN, text)?;
         token.root()?;
@@ -204,24 +189,18 @@ impl JoinToken {
     }
 
     /// The root's fingerprint.
-    ///
-    /// # Errors
-    /// When it is not one.
     pub fn root(&self) -> Result<[u8; 32], TokenError> {
         hash("a join token", JOIN, &self.ca_sha256)
     }
 }
 
 impl AccessToken {
-    /// The line to keep.
+    /// Encodes the token as one line of text.
     pub fn line(&self) -> String {
         line(ACCESS, self)
     }
 
-    /// Reads the line.
-    ///
-    /// # Errors
-    /// When it is not one.
+    /// Parses a line.
     pub fn parse(text: &str) -> Result<AccessToken, TokenError> {
         let token: AccessToken = parse("an access token", ACCESS, text)?;
         token.root()?;
@@ -229,14 +208,11 @@ impl AccessToken {
     }
 
     /// The root's fingerprint.
-    ///
-    /// # Errors
-    /// When it is not one.
     pub fn root(&self) -> Result<[u8; 32], TokenError> {
         hash("an access token", ACCESS, &self.ca_sha256)
     }
 
-    /// What goes into the `authorization` header of a call (RFC 6750): `Bearer <id>.<secret>`.
+    /// Returns the `authorization` header (RFC 6750): `Bearer <id>.<secret>`.
     pub fn bearer(&self) -> String {
         format!("Bearer {}.{}", self.id, self.secret.expose())
     }
@@ -285,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_reads_back_and_a_damaged_one_is_refused_without_quoting_it() {
+    fn parse_errors_never_quote_the_secret() {
         let line = token().line();
         assert_eq!(JoinToken::parse(&format!("  {line}\n")), Ok(token()));
         let secret = token().secret.expose().to_owned();
@@ -307,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bearer_header_reads_back_and_nothing_strange_passes() {
+    fn only_valid_bearer_headers_parse() {
         let token = AccessToken {
             ca_sha256: "ab".repeat(32),
             id: "t9".into(),

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use crate::admin::VmConsoleOutput;
 
 /// The limit on unacknowledged bytes, which is the size of the monitor's buffer.
-const UNDER_WAY_MAX: usize = 4096;
+const IN_FLIGHT_MAX: usize = 4096;
 /// The limit on buffered input. It holds a long pasted text while the guest is not reading.
 const WAITING_MAX: usize = 1 << 20;
 
@@ -14,7 +14,7 @@ const WAITING_MAX: usize = 1 << 20;
 pub struct Typeahead {
     /// Unacknowledged bytes, followed by unsent ones.
     bytes: VecDeque<u8>,
-    under_way: usize,
+    in_flight: usize,
     /// The bytes that the current monitor has acknowledged.
     taken: u64,
     /// The monitor sends no acknowledgements, so sent bytes count as delivered.
@@ -41,15 +41,15 @@ impl Typeahead {
 
     /// Returns the bytes that can be sent now, and marks them as sent.
     pub fn take_next(&mut self) -> Option<Vec<u8>> {
-        let room = UNDER_WAY_MAX - self.under_way;
+        let room = IN_FLIGHT_MAX - self.in_flight;
         let next: Vec<u8> = self
             .bytes
             .iter()
-            .skip(self.under_way)
+            .skip(self.in_flight)
             .take(room)
             .copied()
             .collect();
-        self.under_way += next.len();
+        self.in_flight += next.len();
         self.forget_uncounted();
         Some(next).filter(|next| !next.is_empty())
     }
@@ -60,9 +60,9 @@ impl Typeahead {
             Some(taken) => {
                 let more = taken.saturating_sub(self.taken);
                 let more = usize::try_from(more).unwrap_or(usize::MAX);
-                let more = more.min(self.under_way);
+                let more = more.min(self.in_flight);
                 self.bytes.drain(..more);
-                self.under_way -= more;
+                self.in_flight -= more;
                 self.taken = self.taken.max(taken);
             }
             None => self.uncounted = true,
@@ -72,8 +72,8 @@ impl Typeahead {
 
     fn forget_uncounted(&mut self) {
         if self.uncounted {
-            self.bytes.drain(..self.under_way);
-            self.under_way = 0;
+            self.bytes.drain(..self.in_flight);
+            self.in_flight = 0;
         }
     }
 
@@ -108,7 +108,7 @@ pub fn fresh<'o>(shown: &mut u64, output: &'o VmConsoleOutput) -> &'o [u8] {
 mod tests {
     use super::*;
 
-    fn says(taken: Option<u64>) -> VmConsoleOutput {
+    fn ack(taken: Option<u64>) -> VmConsoleOutput {
         VmConsoleOutput {
             taken,
             ..Default::default()
@@ -116,35 +116,35 @@ mod tests {
     }
 
     #[test]
-    fn what_the_port_had_not_taken_is_typed_again_where_the_machine_went() {
+    fn unread_input_is_resent_after_migration() {
         let mut ahead = Typeahead::default();
         let text: Vec<u8> = (0..10_000_u32).map(|number| number as u8).collect();
         assert_eq!(ahead.push(&text), 0);
         let first = ahead.take_next().expect("the beginning");
-        assert_eq!(first, text[..UNDER_WAY_MAX]);
+        assert_eq!(first, text[..IN_FLIGHT_MAX]);
         assert_eq!(ahead.take_next(), None, "the monitor keeps no more");
-        ahead.acknowledge(&says(Some(0)));
-        ahead.acknowledge(&says(Some(100)));
+        ahead.acknowledge(&ack(Some(0)));
+        ahead.acknowledge(&ack(Some(100)));
         assert_eq!(
             ahead.take_next().expect("as much again"),
-            text[UNDER_WAY_MAX..][..100]
+            text[IN_FLIGHT_MAX..][..100]
         );
         assert_eq!(ahead.reconnect(true), 0);
         assert_eq!(
             ahead.take_next().expect("all but those"),
-            text[100..][..UNDER_WAY_MAX]
+            text[100..][..IN_FLIGHT_MAX]
         );
-        // The new monitor counts from nothing.
-        ahead.acknowledge(&says(Some(1)));
+        // The new monitor counts from zero.
+        ahead.acknowledge(&ack(Some(1)));
         assert_eq!(ahead.take_next().map(|next| next.len()), Some(1));
     }
 
     #[test]
-    fn a_guest_that_booted_anew_gets_nothing_that_was_typed_for_the_old_one() {
+    fn reboot_discards_unread_input() {
         let mut ahead = Typeahead::default();
         ahead.push(b"rm -r old\n");
         ahead.take_next();
-        ahead.acknowledge(&says(Some(4)));
+        ahead.acknowledge(&ack(Some(4)));
         assert_eq!(ahead.reconnect(false), 6);
         assert!(ahead.take_next().is_none() && ahead.is_empty());
     }
@@ -152,9 +152,9 @@ mod tests {
     #[test]
     fn a_monitor_that_does_not_count_gets_everything_at_once() {
         let mut ahead = Typeahead::default();
-        ahead.push(&vec![b'x'; 3 * UNDER_WAY_MAX]);
+        ahead.push(&vec![b'x'; 3 * IN_FLIGHT_MAX]);
         assert!(ahead.take_next().is_some());
-        ahead.acknowledge(&says(None));
+        ahead.acknowledge(&ack(None));
         assert!(ahead.take_next().is_some() && ahead.take_next().is_some());
         assert_eq!(ahead.reconnect(true), 0);
         assert_eq!(ahead.take_next(), None, "none of it twice");
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_monitor_says_again_is_shown_once() {
+    fn replayed_output_is_shown_once() {
         let output = |position, data: &str, taken| VmConsoleOutput {
             data: data.into(),
             taken,
@@ -179,14 +179,14 @@ mod tests {
             fresh(&mut shown, &output(0, "login: ", Some(0))),
             b"login: "
         );
-        // A new call begins with all that is kept.
+        // A new call replays the monitor's buffer.
         assert_eq!(
             fresh(&mut shown, &output(0, "login: root", Some(0))),
             b"root"
         );
         assert_eq!(fresh(&mut shown, &output(0, "login", Some(0))), b"");
         assert_eq!(fresh(&mut shown, &output(11, "\n", Some(0))), b"\n");
-        // One that does not count says everything.
+        // All output of a monitor without counters is shown.
         assert_eq!(fresh(&mut shown, &output(0, "login: ", None)), b"login: ");
     }
 }

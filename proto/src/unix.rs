@@ -11,7 +11,6 @@ use tokio_stream::wrappers::UnixListenerStream;
 use tokio_stream::{Stream, StreamExt};
 use tonic::transport::{Channel, Endpoint, Uri};
 
-/// How long a connect to a Unix socket may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The largest HTTP/2 frame. With the default of 16 KiB, bulk data costs a system call and a wakeup for every frame.
@@ -33,20 +32,17 @@ pub fn channel(path: impl Into<PathBuf>) -> Channel {
         }))
 }
 
-/// Listens on `path` for its owner only (mode 0600), in place of a dead server's socket file.
+/// Listens on `path` with mode 0600, replacing a stale socket file.
 ///
 /// # Errors
-/// When a living server answers on `path`, or the file system refuses.
+/// Fails with `AddrInUse` if a server is still listening there.
 pub async fn listen(path: &Path) -> io::Result<UnixListenerStream> {
     accept_on(bind(path)?)
 }
 
-/// The same, without a runtime: for [`accept_on`].
-///
-/// # Errors
-/// See [`listen`].
+/// Like [`listen`], but needs no runtime. Pass the result to [`accept_on`].
 pub fn bind(path: &Path) -> io::Result<std::os::unix::net::UnixListener> {
-    // A living server has room for a connection, or is told apart by `WouldBlock`; neither waits.
+    // Only a running server accepts a connection.
     if std::os::unix::net::UnixStream::connect(path).is_ok() {
         return Err(io::Error::new(
             io::ErrorKind::AddrInUse,
@@ -63,16 +59,12 @@ pub fn bind(path: &Path) -> io::Result<std::os::unix::net::UnixListener> {
     Ok(listener)
 }
 
-/// Takes connections of a socket that [`bind`] made. Called on a tokio runtime.
-///
-/// # Errors
-/// When the runtime does not take it.
+/// Accepts connections on a socket from [`bind`]. Requires a tokio runtime.
 pub fn accept_on(listener: std::os::unix::net::UnixListener) -> io::Result<UnixListenerStream> {
     Ok(UnixListenerStream::new(UnixListener::from_std(listener)?))
 }
 
-/// The connections of those users alone, by the kernel's word; others are turned away. The socket's mode says the
-/// same, this does not rest on it.
+/// Rejects connections from other users, by their peer credentials. This does not rely on the socket's mode.
 pub fn only_from(
     connections: UnixListenerStream,
     users: Vec<u32>,

@@ -8,7 +8,7 @@ use crate::admin::{
     RuleKind, Transport, VmState, VolumeState,
 };
 
-/// Writes an enum's words, and the module by which messages carry them in JSON.
+/// Defines the names of an enum's values, and a serde module that uses them.
 macro_rules! words {
     ($($module:ident: $kind:ident { $($value:ident = $word:literal,)* })*) => {
         /// The word for value `number` of the enum with this protobuf name, such as `VmState`.
@@ -20,12 +20,12 @@ macro_rules! words {
         }
         $(
         impl $kind {
-            /// Its word.
+            /// Returns the value's name.
             pub const fn word(self) -> &'static str {
                 match self { $($kind::$value => $word,)* }
             }
 
-            /// The value of that word.
+            /// Parses a value's name.
             pub fn of_word(word: &str) -> Option<$kind> {
                 match word {
                     $($word => Some($kind::$value),)*
@@ -46,7 +46,7 @@ macro_rules! words {
 
             use super::$kind;
 
-            // serde hands a reference to whatever the field is.
+            // serde passes every field by reference.
             #[allow(clippy::trivially_copy_pass_by_ref)]
             pub(crate) fn serialize<S: Serializer>(value: &i32, to: S) -> Result<S::Ok, S::Error> {
                 to.serialize_str($kind::try_from(*value).unwrap_or_default().word())
@@ -65,12 +65,13 @@ macro_rules! words {
     )*};
 }
 
-/// Numbers above 2^53 in JSON: as text, since many readers hold numbers as floats (RFC 8259, section 6).
+/// Serializes large numbers as hexadecimal text, because many JSON readers lose precision above 2^53 (RFC 8259, section
+/// 6).
 pub(crate) mod number {
     use serde::de::Error;
     use serde::{Deserialize, Deserializer, Serializer};
 
-    // serde hands a reference to whatever the field is.
+    // serde passes every field by reference.
     #[allow(clippy::trivially_copy_pass_by_ref)]
     pub(crate) fn serialize<S: Serializer>(value: &u64, to: S) -> Result<S::Ok, S::Error> {
         to.collect_str(&format_args!("{value:x}"))

@@ -2,6 +2,10 @@
 //!
 //! A build script would recompile its package's library after every commit. This macro is called from `main.rs`, and
 //! makes only that file depend on git's state.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `commit` | Finds the commit of a checkout or archive |
 
 #![forbid(unsafe_code)]
 

@@ -14,13 +14,13 @@ use nix::time::{ClockId, clock_gettime};
 /// The variable that names the file.
 pub const VARIABLE: &str = "BATON_CLOCK";
 
-/// CLOCK_BOOTTIME, nanoseconds: goes on while the host sleeps. Lease deadlines are counted on it.
+/// Reads CLOCK_BOOTTIME, which advances while the host is suspended. Lease deadlines use this clock.
 pub fn boottime_ns() -> u64 {
     read(ClockId::CLOCK_BOOTTIME).saturating_add_signed(shifts().0)
 }
 
-/// What the kernel's own CLOCK_BOOTTIME reads when [`boottime_ns`] reads `at_ns`: what a timer is set to. A later step
-/// moves the moment and not the timer; see [`may_step`].
+/// Converts a time of [`boottime_ns`] to the kernel's unshifted clock, for setting a timer. A later step does not move
+/// the timer; see [`may_step`].
 pub fn kernel_boottime_ns(at_ns: u64) -> u64 {
     unshifted(at_ns, shifts().0)
 }
@@ -34,20 +34,17 @@ pub fn may_step() -> bool {
     file().is_some()
 }
 
-/// CLOCK_MONOTONIC, nanoseconds: durations of a migration are counted on it.
+/// Reads CLOCK_MONOTONIC, which times migrations.
 pub fn monotonic_ns() -> u64 {
     read(ClockId::CLOCK_MONOTONIC)
 }
 
-/// CLOCK_REALTIME, nanoseconds since the Unix epoch: for people, and for the guest's clock over a migration.
+/// Reads CLOCK_REALTIME, for display and for advancing the guest's clock across a migration.
 pub fn realtime_ns() -> u64 {
     read(ClockId::CLOCK_REALTIME).saturating_add_signed(shifts().1)
 }
 
-/// Writes what [`VARIABLE`]'s file says: nanoseconds to add to boot time and to wall time.
-///
-/// # Errors
-/// When the file cannot be written.
+/// Writes the offsets for boot time and wall time to a file for [`VARIABLE`].
 pub fn write_shifts(path: &Path, boottime_ns: i64, realtime_ns: i64) -> std::io::Result<()> {
     let mut bytes = [0; 16];
     bytes[..8].copy_from_slice(&boottime_ns.to_le_bytes());
@@ -60,7 +57,7 @@ pub fn write_shifts(path: &Path, boottime_ns: i64, realtime_ns: i64) -> std::io:
     file.write_all_at(&bytes, 0)
 }
 
-/// Opens [`VARIABLE`]'s file now, for a process that may not later on.
+/// Opens [`VARIABLE`]'s file, before the process is confined.
 pub fn prepare() {
     shifts();
 }
@@ -88,7 +85,7 @@ fn shifts_in(file: &File) -> (i64, i64) {
 }
 
 fn read(clock: ClockId) -> u64 {
-    // These clocks exist on every Linux; a zero makes a lease lapse, the safe side.
+    // The call does not fail, because every Linux kernel has these clocks.
     clock_gettime(clock).map_or(0, |time| {
         let seconds = u64::try_from(time.tv_sec()).unwrap_or(0);
         seconds * 1_000_000_000 + u64::try_from(time.tv_nsec()).unwrap_or(0)
@@ -100,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shifts_are_read_as_they_were_written_and_change_while_the_file_is_open() {
+    fn open_file_sees_new_shifts() {
         let path = std::env::temp_dir().join(format!("baton-clock-{}", std::process::id()));
         write_shifts(&path, 5, -7).unwrap();
         let file = File::open(&path).unwrap();
@@ -111,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_timer_is_set_to_when_the_shifted_clock_reads_that_time() {
+    fn timer_accounts_for_the_shift() {
         // The kernel's clock reads 100 and ours 130: at 150 of ours it is 120 of the kernel's.
         assert_eq!(unshifted(150, 30), 120);
         assert_eq!(unshifted(150, -30), 180);
@@ -119,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_shifted_where_nobody_asks() {
+    fn clocks_are_unshifted_by_default() {
         assert_eq!(shifts(), (0, 0));
         assert!(!may_step());
         assert_eq!(kernel_boottime_ns(5), 5);

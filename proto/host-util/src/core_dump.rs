@@ -2,10 +2,10 @@
 
 use nix::sys::resource::{Resource, setrlimit};
 
-/// Rules out that this process, and what it starts, leaves a core dump (setrlimit(2), RLIMIT_CORE). Called first.
+/// Disables core dumps for this process and its children (RLIMIT_CORE). Call this at startup.
 pub fn rule_out() {
     if let Err(error) = setrlimit(Resource::RLIMIT_CORE, 0, 0) {
-        // The log has not begun; and lowering a limit is never refused.
+        // Logging has not started yet. Lowering a limit should never fail.
         eprintln!("cannot disable core dumps: {error}");
     }
 }

@@ -1,23 +1,23 @@
 //! Failpoints: places where a test can kill, hang or fail a process. They do nothing unless armed.
 //!
-//! `BATON_FAILPOINTS="source.after_quiet=kill,run.before=hang"`; actions are `kill` (SIGKILL to the process
-//! itself), `hang` (for ever), `hold` (until it is no longer armed so) and `error`. `BATON_FAILPOINTS=@/path/file` reads the same from a file each
-//! time a failpoint is reached, so that a test arms and disarms them while the process runs (in place: the file stays open). A node's
-//! daemon and its monitors inherit one value; each looks for its own names.
+//! Example: `BATON_FAILPOINTS="source.after_quiet=kill,run.before=hang"`. The actions are `kill` (SIGKILL), `hang`
+//! (forever), `hold` (until disarmed) and `error`. `BATON_FAILPOINTS=@/path/file` rereads a file at every failpoint, so
+//! that a test can change them while the process runs. A node's daemon and monitors inherit the same value.
 
 use std::collections::HashMap;
 use std::fs::File;
 use std::io::{Read, Seek};
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
-/// The variable that arms them.
+use crate::lock::MutexExt;
+
+/// The variable that arms failpoints.
 pub const VARIABLE: &str = "BATON_FAILPOINTS";
 
-/// How often a process that is held looks whether it still is.
-const HOLD_LOOK: Duration = Duration::from_millis(5);
+/// The polling interval of a held failpoint.
+const HOLD_POLL: Duration = Duration::from_millis(5);
 
-/// What an armed failpoint does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Action {
     Kill,
@@ -42,14 +42,15 @@ fn action(name: &str) -> Option<Action> {
     }
 }
 
-/// Opens the file that arms them now, for a process that may not later on. It has to be there, and to be written in place.
+/// Opens the failpoint file, before the process is confined. The file must exist, and must be rewritten in place
+/// because it stays open.
 pub fn prepare() {
     action("");
 }
 
 fn read(path: &str) -> std::io::Result<String> {
     static FILE: Mutex<Option<File>> = Mutex::new(None);
-    let mut file = FILE.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut file = FILE.locked();
     let file = match &mut *file {
         Some(file) => file,
         none => none.insert(File::open(path)?),
@@ -83,10 +84,7 @@ fn parse(text: &str) -> HashMap<String, Action> {
     armed
 }
 
-/// Passes the failpoint `name`.
-///
-/// # Errors
-/// When it is armed with `error`.
+/// Performs the action of the failpoint `name`, if it is armed.
 pub async fn reach(name: &'static str) -> Result<(), Tripped> {
     match action(name) {
         None => Ok(()),
@@ -98,7 +96,7 @@ pub async fn reach(name: &'static str) -> Result<(), Tripped> {
         Some(Action::Hold) => {
             tracing::warn!(name, "failpoint holds");
             while action(name) == Some(Action::Hold) {
-                tokio::time::sleep(HOLD_LOOK).await;
+                tokio::time::sleep(HOLD_POLL).await;
             }
             tracing::warn!(name, "failpoint lets go");
             Ok(())
@@ -107,7 +105,7 @@ pub async fn reach(name: &'static str) -> Result<(), Tripped> {
             tracing::warn!(name, "failpoint kills this process");
             let _ =
                 nix::sys::signal::kill(nix::unistd::Pid::this(), nix::sys::signal::Signal::SIGKILL);
-            // The first process of a PID namespace does not hear its own SIGKILL.
+            // The first process of a PID namespace ignores its own SIGKILL.
             std::process::abort()
         }
     }
@@ -118,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_are_read_and_nonsense_is_left_out() {
+    fn invalid_entries_are_ignored() {
         let armed = parse("a=kill,b=hang,,c=error,d=explode,e\nf=kill,g=hold");
         assert_eq!(armed.len(), 5);
         assert_eq!(armed["a"], Action::Kill);

@@ -1,10 +1,10 @@
 //! Test helpers for all crates: skipping a test, and scaling it to the CI tier.
 
-/// How much is tried: unset what a landing tries, `long` everything.
+/// Selects the CI tier: unset or `landing` before a merge, `long` for everything.
 pub const TIER: &str = "BATON_TIER";
 
-/// Says that a test needs what is not there. `cargo xtask test` counts these lines, and with `--all` each is a
-/// failure: a test that is left out must not look like one that passed.
+/// Reports a test that lacks a prerequisite. `cargo xtask test` counts these lines, and with `--all` treats them as
+/// failures, so that a skipped test does not appear to pass.
 #[macro_export]
 macro_rules! skip {
     ($test:expr, $($why:tt)+) => {
@@ -12,7 +12,7 @@ macro_rules! skip {
     };
 }
 
-/// So much in a landing, so much in the long tier (`.ci/long`, `BATON_TIER=long`).
+/// Returns `landing` in pre-merge CI, and `long` in the long tier (`.ci/long`, `BATON_TIER=long`).
 pub fn by_tier<T>(landing: T, long: T) -> T {
     chosen(std::env::var(TIER).ok().as_deref(), landing, long)
 }
@@ -21,7 +21,7 @@ fn chosen<T>(tier: Option<&str>, landing: T, long: T) -> T {
     match tier {
         Some("long") => long,
         None | Some("" | "landing") => landing,
-        // Less than somebody asked for must not pass for what they asked for.
+        // A misspelled tier must not silently run fewer tests.
         Some(other) => panic!("{TIER}={other}: there are `landing` and `long`"),
     }
 }
@@ -31,7 +31,7 @@ mod tests {
     use super::chosen;
 
     #[test]
-    fn the_long_tier_has_to_be_asked_for_by_its_name() {
+    fn unknown_tier_is_refused() {
         assert_eq!(chosen(None, 400, 2_000), 400);
         assert_eq!(chosen(Some("landing"), 400, 2_000), 400);
         assert_eq!(chosen(Some("long"), 400, 2_000), 2_000);

@@ -81,18 +81,13 @@ fn failover(state: &ClusterState, report: &FailoverReport) -> FailoverView {
 /// A simulation names something that does not exist.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UnknownTarget {
-    /// A node.
     #[error("there is no node {0}; try: clusterctl node list")]
     Node(String),
-    /// A fault domain.
     #[error("no node has the label fault-domain={0}; try: clusterctl node list")]
     Domain(String),
 }
 
-/// What the loss of some nodes would do.
-///
-/// # Errors
-/// See [`UnknownTarget`].
+/// Simulates the loss of some nodes.
 pub fn ha_simulation(
     state: &ClusterState,
     observed: &Observed,

@@ -8,16 +8,14 @@ use webpki::KeyUsage;
 
 use super::{CHAIN_MAX, Identity};
 
-/// For which side of a connection a certificate is shown.
+/// The side of a connection that presents a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Usage {
-    /// The accepting side's.
     Server,
-    /// The connecting side's.
     Client,
 }
 
-pub(super) fn wrong(why: impl Into<String>) -> Error {
+pub(super) fn invalid_certificate(why: impl Into<String>) -> Error {
     let why: String = why.into();
     let cause: Arc<dyn std::error::Error + Send + Sync> =
         Arc::from(Box::<dyn std::error::Error + Send + Sync>::from(why));
@@ -26,15 +24,16 @@ pub(super) fn wrong(why: impl Into<String>) -> Error {
 
 pub(super) fn check(
     leaf: &CertificateDer<'_>,
-    above: &[CertificateDer<'_>],
+    intermediates: &[CertificateDer<'_>],
     roots: &RootCertStore,
     usage: Usage,
     now: UnixTime,
 ) -> Result<Identity, Error> {
-    if above.len() >= CHAIN_MAX {
-        return Err(wrong("its chain is too long"));
+    if intermediates.len() >= CHAIN_MAX {
+        return Err(invalid_certificate("its chain is too long"));
     }
-    let parsed = webpki::EndEntityCert::try_from(leaf).map_err(|error| wrong(error.to_string()))?;
+    let parsed = webpki::EndEntityCert::try_from(leaf)
+        .map_err(|error| invalid_certificate(error.to_string()))?;
     let usage = match usage {
         Usage::Server => KeyUsage::server_auth(),
         Usage::Client => KeyUsage::client_auth(),
@@ -43,7 +42,7 @@ pub(super) fn check(
         .verify_for_usage(
             webpki::ALL_VERIFICATION_ALGS,
             &roots.roots,
-            above,
+            intermediates,
             now,
             usage,
             None,
@@ -59,7 +58,7 @@ pub(super) fn check(
             webpki::Error::UnknownIssuer => {
                 Error::InvalidCertificate(CertificateError::UnknownIssuer)
             }
-            other => wrong(other.to_string()),
+            other => invalid_certificate(other.to_string()),
         })?;
-    Identity::of(leaf).map_err(|error| wrong(error.to_string()))
+    Identity::of(leaf).map_err(|error| invalid_certificate(error.to_string()))
 }

@@ -15,22 +15,17 @@ const URI_BYTES_MAX: usize = 256;
 pub struct Identity {
     /// The cluster's id.
     pub cluster: String,
-    /// The node's number there.
     pub node: NodeId,
-    /// What it was when the certificate was made. What it may do now the log says.
+    /// The role when the certificate was issued. The cluster state determines the node's current rights.
     pub role: NodeRole,
 }
 
-/// Why a certificate names no member.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum IdentityError {
-    /// It has no such URI.
     #[error("the certificate does not identify a cluster member")]
     NoName,
-    /// It cannot be read.
     #[error("the certificate cannot be read: {0}")]
     Unreadable(String),
-    /// The URI is another thing.
     #[error("`{0}` does not name a node as baton://<cluster>/node/<number>/<role>")]
     BadUri(String),
 }
@@ -43,10 +38,7 @@ impl fmt::Display for Identity {
 }
 
 impl Identity {
-    /// Reads the URI.
-    ///
-    /// # Errors
-    /// When it is anything but the very form of [`Identity`]'s `Display`.
+    /// Parses a URI in exactly the form of [`Identity`]'s `Display`.
     pub fn parse(uri: &str) -> Result<Identity, IdentityError> {
         let bad = || IdentityError::BadUri(uri.chars().take(URI_BYTES_MAX).collect());
         if uri.len() > URI_BYTES_MAX {
@@ -61,15 +53,12 @@ impl Identity {
             node: NodeId(number.parse().map_err(|_| bad())?),
             role,
         };
-        // Whatever has another spelling (a sign, leading zeroes, a fifth part) is another name.
+        // Refuse other spellings, such as a sign, leading zeroes or a fifth part.
         let exact = kind == "node" && !cluster.is_empty() && identity.to_string() == uri;
         if exact { Ok(identity) } else { Err(bad()) }
     }
 
-    /// Whom a certificate names. It is not checked here.
-    ///
-    /// # Errors
-    /// When it names nobody, or more than one.
+    /// Reads the identity from a certificate with exactly one URI. Does not verify the certificate.
     pub fn of(certificate: &CertificateDer<'_>) -> Result<Identity, IdentityError> {
         let parsed = webpki::EndEntityCert::try_from(certificate)
             .map_err(|error| IdentityError::Unreadable(error.to_string()))?;
@@ -86,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_reads_back_as_it_was_written_and_no_other_spelling_is_taken() {
+    fn only_the_canonical_uri_is_accepted() {
         for role in [NodeRole::Voter, NodeRole::Learner, NodeRole::Witness] {
             let identity = Identity {
                 cluster: "0b5a7e5c".into(),

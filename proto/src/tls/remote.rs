@@ -3,13 +3,14 @@
 //! A node is accepted if its certificate chains to its cluster's root, or if its key is one that its cluster has listed. Nodes keep
 //! their keys when the root is replaced, so the clusters can still connect afterwards, and learn the new root.
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, RwLock};
 
 use cluster_model::remote::Peer;
+use host_util::lock::RwLockExt;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::{Error, RootCertStore};
 
-use super::chain::{Usage, check, wrong};
+use super::chain::{Usage, check, invalid_certificate};
 use super::{Identity, root_store, sha256};
 
 /// The DER encoding of a P-256 public key, up to the point itself (RFC 5480).
@@ -34,7 +35,7 @@ struct Anchor {
 /// A node of a paired cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RemoteNode {
-    /// Its cluster's ID.
+    /// The cluster's ID.
     pub cluster: String,
     /// The hash of its public key.
     pub key: [u8; 32],
@@ -43,7 +44,7 @@ pub struct RemoteNode {
 impl RemoteAnchors {
     /// Replaces the list. A root that cannot be parsed is ignored.
     pub fn set<'p>(&self, peers: impl IntoIterator<Item = &'p Peer>) {
-        let mut anchors = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut anchors = self.0.write_locked();
         let before = std::mem::take(&mut *anchors);
         for Peer {
             identity,
@@ -77,25 +78,27 @@ impl RemoteAnchors {
     pub fn node(
         &self,
         leaf: &CertificateDer<'_>,
-        above: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         usage: Usage,
         now: UnixTime,
     ) -> Result<RemoteNode, Error> {
         let cluster = Identity::of(leaf)
-            .map_err(|it| wrong(it.to_string()))?
+            .map_err(|it| invalid_certificate(it.to_string()))?
             .cluster;
-        let anchors = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let anchors = self.0.read_locked();
         let anchor = anchors.iter().find(|anchor| anchor.cluster == cluster);
-        let anchor = anchor.ok_or_else(|| wrong("its cluster is not paired with this one"))?;
-        let parsed = webpki::EndEntityCert::try_from(leaf).map_err(|it| wrong(it.to_string()))?;
+        let anchor =
+            anchor.ok_or_else(|| invalid_certificate("its cluster is not paired with this one"))?;
+        let parsed = webpki::EndEntityCert::try_from(leaf)
+            .map_err(|it| invalid_certificate(it.to_string()))?;
         let info = parsed.subject_public_key_info();
         let point = info.as_ref().strip_prefix(&P256_HEADER[..]);
-        let key = sha256(point.ok_or_else(|| wrong("its key is not a P-256 key"))?);
+        let key = sha256(point.ok_or_else(|| invalid_certificate("its key is not a P-256 key"))?);
         if anchor.revoked.contains(&key) {
-            return Err(wrong("its node was removed from its cluster"));
+            return Err(invalid_certificate("its node was removed from its cluster"));
         }
         if !anchor.keys.contains(&key) {
-            check(leaf, above, &anchor.roots, usage, now)?;
+            check(leaf, intermediates, &anchor.roots, usage, now)?;
         }
         Ok(RemoteNode { cluster, key })
     }

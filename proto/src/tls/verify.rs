@@ -13,16 +13,16 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme};
 
-use super::chain::{Usage, check, wrong};
+use super::chain::{Usage, check, invalid_certificate};
 use super::remote::RemoteAnchors;
 use super::{Identity, fingerprint};
 
-/// Whose certificates lead to a node: this cluster's roots, and those of clusters that it trusts.
+/// The trusted roots: this cluster's, and those of the clusters that it trusts.
 #[derive(Clone)]
 pub struct Anchors {
     /// This cluster's id.
     pub cluster: String,
-    /// Its roots: one, or two while they are changed.
+    /// One root, or two during a rotation.
     pub roots: Arc<RootCertStore>,
     /// Other clusters that are trusted.
     pub foreign: Vec<(Name, Arc<RootCertStore>)>,
@@ -38,7 +38,7 @@ impl fmt::Debug for Anchors {
     }
 }
 
-/// Who showed a certificate.
+/// An authenticated node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Member {
     /// A node of this cluster.
@@ -47,14 +47,14 @@ pub enum Member {
     Foreign(Name, Identity),
 }
 
-/// Whether a node of this cluster is the one that is meant.
-type Meant = dyn Fn(&Identity) -> bool + Send + Sync;
+/// Selects the acceptable nodes of this cluster.
+type NodeFilter = dyn Fn(&Identity) -> bool + Send + Sync;
 
-/// Whom a connecting side wants to find.
+/// The server that a client expects.
 #[derive(Clone)]
 pub enum Expect {
-    /// A node of this cluster that the function says yes to.
-    Node(Anchors, Arc<Meant>),
+    /// A node of this cluster that the predicate accepts.
+    Node(Anchors, Arc<NodeFilter>),
     /// Any node of the cluster whose root has this SHA-256 fingerprint, as a token pins it.
     Root([u8; 32]),
     /// Any node of the paired cluster with this ID.
@@ -62,22 +62,19 @@ pub enum Expect {
 }
 
 impl Anchors {
-    /// Whom a chain names, if it is good now.
-    ///
-    /// # Errors
-    /// Why it is not.
+    /// Verifies a chain at time `now`, and returns its node.
     pub fn member(
         &self,
         leaf: &CertificateDer<'_>,
-        above: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         usage: Usage,
         now: UnixTime,
     ) -> Result<Member, Error> {
-        let ours = check(leaf, above, &self.roots, usage, now).and_then(|identity| {
+        let ours = check(leaf, intermediates, &self.roots, usage, now).and_then(|identity| {
             if identity.cluster == self.cluster {
                 Ok(Member::Ours(identity))
             } else {
-                Err(wrong("it names a node of another cluster"))
+                Err(invalid_certificate("it names a node of another cluster"))
             }
         });
         let why = match ours {
@@ -85,7 +82,7 @@ impl Anchors {
             Err(why) => why,
         };
         for (name, roots) in &self.foreign {
-            if let Ok(identity) = check(leaf, above, roots, usage, now)
+            if let Ok(identity) = check(leaf, intermediates, roots, usage, now)
                 && identity.cluster != self.cluster
             {
                 return Ok(Member::Foreign(name.clone(), identity));
@@ -99,65 +96,71 @@ impl Expect {
     fn check(
         &self,
         leaf: &CertificateDer<'_>,
-        above: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<(), Error> {
         match self {
-            Expect::Node(anchors, meant) => {
-                match anchors.member(leaf, above, Usage::Server, now)? {
-                    Member::Ours(identity) if meant(&identity) => Ok(()),
-                    Member::Ours(identity) => Err(wrong(format!(
+            Expect::Node(anchors, accepts) => {
+                match anchors.member(leaf, intermediates, Usage::Server, now)? {
+                    Member::Ours(identity) if accepts(&identity) => Ok(()),
+                    Member::Ours(identity) => Err(invalid_certificate(format!(
                         "{} answered instead of the expected node",
                         identity.node
                     ))),
-                    Member::Foreign(name, _) => {
-                        Err(wrong(format!("a node of the cluster {name} answered")))
-                    }
+                    Member::Foreign(name, _) => Err(invalid_certificate(format!(
+                        "a node of the cluster {name} answered"
+                    ))),
                 }
             }
             Expect::Remote(remotes, cluster) => {
-                match remotes.node(leaf, above, Usage::Server, now)?.cluster == *cluster {
+                match remotes
+                    .node(leaf, intermediates, Usage::Server, now)?
+                    .cluster
+                    == *cluster
+                {
                     true => Ok(()),
-                    false => Err(wrong("a node of another cluster answered")),
+                    false => Err(invalid_certificate("a node of another cluster answered")),
                 }
             }
             Expect::Root(pinned) => {
-                let root = above
+                let root = intermediates
                     .iter()
                     .find(|certificate| fingerprint(certificate) == *pinned)
                     .ok_or_else(|| {
-                        wrong("its certificate does not chain to the root that the token pins")
+                        invalid_certificate(
+                            "its certificate does not chain to the root that the token pins",
+                        )
                     })?;
                 let mut roots = RootCertStore::empty();
                 roots.add(root.clone().into_owned())?;
-                check(leaf, above, &roots, Usage::Server, now).map(drop)
+                check(leaf, intermediates, &roots, Usage::Server, now).map(drop)
             }
         }
     }
 }
 
-/// The connecting side's check of whom it found.
-pub(super) struct Servers {
+/// The client's verifier of server certificates.
+pub(super) struct ServerVerifier {
     expect: Expect,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl Servers {
-    pub(super) fn new(expect: Expect, provider: &CryptoProvider) -> Servers {
-        Servers {
+impl ServerVerifier {
+    pub(super) fn new(expect: Expect, provider: &CryptoProvider) -> ServerVerifier {
+        ServerVerifier {
             expect,
             algorithms: provider.signature_verification_algorithms,
         }
     }
 }
 
-impl fmt::Debug for Servers {
+impl fmt::Debug for ServerVerifier {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Servers")
+        f.write_str("ServerVerifier")
     }
 }
 
-impl ServerCertVerifier for Servers {
+impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -193,20 +196,20 @@ impl ServerCertVerifier for Servers {
     }
 }
 
-/// The accepting side's check of who comes.
-pub(super) struct Clients {
+/// The server's verifier of client certificates.
+pub(super) struct ClientVerifier {
     anchors: Anchors,
     remotes: RemoteAnchors,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl Clients {
+impl ClientVerifier {
     pub(super) fn new(
         anchors: Anchors,
         remotes: RemoteAnchors,
         provider: &CryptoProvider,
-    ) -> Clients {
-        Clients {
+    ) -> ClientVerifier {
+        ClientVerifier {
             anchors,
             remotes,
             algorithms: provider.signature_verification_algorithms,
@@ -214,15 +217,15 @@ impl Clients {
     }
 }
 
-impl fmt::Debug for Clients {
+impl fmt::Debug for ClientVerifier {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Clients")
+        f.write_str("ClientVerifier")
     }
 }
 
-impl ClientCertVerifier for Clients {
+impl ClientCertVerifier for ClientVerifier {
     fn client_auth_mandatory(&self) -> bool {
-        // Who shows nothing is nobody, and may do what nobody may.
+        // A client without a certificate has only the rights of an anonymous caller.
         false
     }
 

@@ -17,9 +17,6 @@ pub struct DecodeError {
 }
 
 /// Reads a file of at most `bytes_max` bytes.
-///
-/// # Errors
-/// As [`read_from`].
 pub fn read(path: &Path, bytes_max: u64) -> io::Result<String> {
     read_from(File::open(path)?, bytes_max)
 }

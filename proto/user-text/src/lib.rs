@@ -1,5 +1,14 @@
 //! Reads text that users write, and escapes text that they read. Every program uses this crate, so all accept the same
 //! spellings; `docs/reference/input.md` lists them.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | [`escape`] | Makes control characters visible |
+//! | `file` | Reads text files in UTF-8 or UTF-16 |
+//! | [`mac`] | Parses MAC addresses |
+//! | [`name`] | Suggests valid names |
+//! | [`quantity`] | Parses sizes and durations |
+//! | [`volume`] | Converts NFS locations to volume URLs |
 
 #![forbid(unsafe_code)]
 

@@ -17,7 +17,7 @@ const TIME_UNITS: [(&[&str], u64); 7] = [
     (&["y", "year", "years"], 365 * 86_400_000),
 ];
 
-/// Why text is not a size or a duration. The first field is the offending text.
+/// An invalid size or duration. The first field is the offending text.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum QuantityError {
     /// Not a number with an optional unit.
@@ -29,7 +29,7 @@ pub enum QuantityError {
     /// Too large for 64 bits.
     #[error("`{0}` is more than 16 EiB")]
     TooLarge(String),
-    /// So small that the unit is probably a mistake.
+    /// A size so small that the unit is probably a mistake.
     #[error("`{0}` is less than 1 MiB; use a value such as 512MiB or 4GiB")]
     BelowMib(String),
     /// Not a sequence of numbers with decreasing units, or too long for 64 bits.
