@@ -2,6 +2,7 @@
 //!
 //! | Module | Purpose |
 //! |---|---|
+//! | `unary` | Shared code for the generated unary RPCs |
 //! | [`address`] | Parses `host:port` |
 //! | [`instant`] | Timestamps in JSON |
 //! | [`words`] | Names of enum values in JSON and tables |

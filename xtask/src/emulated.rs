@@ -74,17 +74,17 @@ fn part(name: &str) -> anyhow::Result<Vec<Trial>> {
         LEFT => left()?,
         "sample" if left()?.is_empty() => Vec::new(),
         "sample" => vec![
-            all("machine", 1),
+            all("monitor::machine", 1),
             some("monitor", &["working_guest_moves"], 2),
         ],
         "kvm" => COSTS.map(|(suite, cost)| all(suite, cost)).into(),
         // The quickest look at whether a monitor runs on that kernel.
         "machine" => vec![
-            all("machine", 2),
-            all("channels", 1),
-            all("confinement", 1),
-            all("storage", 1),
-            some("taps", &["vlan"], 1),
+            all("monitor::machine", 2),
+            all("monitor::channels", 1),
+            all("monitor::confinement", 1),
+            all("monitor::storage", 1),
+            some("monitor::taps", &["vlan"], 1),
         ],
         "lifecycle" => vec![
             some("cluster::lifecycle", &["back_and_forth"], 9),
@@ -151,15 +151,15 @@ fn part(name: &str) -> anyhow::Result<Vec<Trial>> {
 
 /// Minutes of suites that need KVM, each as a whole; of others it is guessed by their tests.
 const COSTS: [(&str, u32); 5] = [
-    ("guest", 5),
-    ("linux", 10),
+    ("monitor::guest", 5),
+    ("monitor::linux", 10),
     ("cluster::linux_guest", 7),
-    ("machine", 1),
+    ("monitor::machine", 1),
     ("cluster::network", 13),
 ];
 
 /// Suites that boot Linux.
-const BOOT_LINUX: [&str; 3] = ["linux", "cluster::linux_guest", "cluster::network"];
+const BOOT_LINUX: [&str; 3] = ["monitor::linux", "cluster::linux_guest", "cluster::network"];
 
 /// Where it is written down what could not run for want of KVM.
 fn left_path() -> PathBuf {
@@ -446,14 +446,14 @@ mod tests {
     fn what_is_left_is_run_suite_by_suite_and_nothing_else_of_it() {
         let test = |suite: &str, name: &str| (suite.to_owned(), name.to_owned());
         let tests = [
-            test("vmm::guest", "it_checks"),
+            test("vmm::monitor", "guest::it_checks"),
             test("tests::cluster", "network::it_lives"),
-            test("vmm::guest", "it_finds"),
+            test("vmm::monitor", "guest::it_finds"),
         ];
         let trials = by_suite(tests.into());
         assert_eq!(trials.len(), 2);
-        assert_eq!((&*trials[1].suite, trials[1].cost), ("guest", 5));
-        assert_eq!(trials[1].only, ["it_checks", "it_finds"]);
+        assert_eq!((&*trials[1].suite, trials[1].cost), ("monitor::guest", 5));
+        assert_eq!(trials[1].only, ["guest::it_checks", "guest::it_finds"]);
         assert_eq!(trials[0].only, ["network::it_lives"]);
         assert!(BOOT_LINUX.contains(&&*trials[0].suite));
         assert!(by_suite(BTreeSet::new()).is_empty());
