@@ -6,7 +6,6 @@ use std::process::Command;
 use clap::{Args, ValueEnum};
 
 use crate::build::{self, Profile};
-use crate::git;
 
 /// Flags of `cargo xtask bench`.
 #[derive(Args)]
@@ -112,25 +111,6 @@ pub fn pure_program(program: &str, args: &[String]) -> anyhow::Result<()> {
     run_beside(&programs, program, args)
 }
 
-/// Seeds that a landing tries: other ones for each commit, since the same ones find what they find once.
-pub fn sim(args: &[String]) -> anyhow::Result<()> {
-    let mut args = args.to_vec();
-    for at in 1..args.len() {
-        if args[at - 1] == "--first" && args[at] == "commit" {
-            args[at] = first_seed(git::head().as_deref()).to_string();
-            eprintln!("the first seed is this commit's: {}", args[at]);
-        }
-    }
-    pure_program("sim", &args)
-}
-
-/// The first six digits of a commit's name, far apart for any two commits; 1 where there is none.
-fn first_seed(commit: Option<&str>) -> u64 {
-    commit
-        .and_then(|commit| u64::from_str_radix(commit.get(..6)?, 16).ok())
-        .map_or(1, |digits| digits * 10_000 + 1)
-}
-
 /// What the crashes of the Raft store take.
 #[derive(clap::Args)]
 pub struct CrashArgs {
@@ -169,17 +149,4 @@ fn run_beside(programs: &Path, program: &str, args: &[String]) -> anyhow::Result
             .args(args)
             .env("BATON_PROGRAMS", programs),
     )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::first_seed;
-
-    #[test]
-    fn each_commit_has_seeds_of_its_own() {
-        assert_eq!(first_seed(Some("00000a89ab")), 100_001);
-        assert_eq!(first_seed(Some("00000b89ab")), 110_001);
-        assert_eq!(first_seed(Some("not")), 1);
-        assert_eq!(first_seed(None), 1);
-    }
 }

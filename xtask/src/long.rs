@@ -75,8 +75,8 @@ const SUITES: &[Suite] = &[
     Suite {
         name: "oracle",
         tries: "the planners against a brute-force search, in 100,000 small clusters",
-        chores: &["test --all --run-ignored only -E test(agree_with_brute_force)"],
-        figures: " run: ",
+        chores: &["oracle"],
+        figures: "ok. 1 passed",
     },
     Suite {
         name: "seeds-1",

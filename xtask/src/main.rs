@@ -14,6 +14,7 @@ mod long;
 mod package;
 mod rdma;
 mod retries;
+mod sim;
 mod slowness;
 mod test;
 mod times;
@@ -73,10 +74,15 @@ enum Chore {
     /// Simulate clusters from seeds: `--seeds 10000`, `--seed 7` replays one, `--mutants` breaks things on purpose;
     /// `--first commit` begins at a seed that is this commit's own.
     Sim {
+        /// Run all integration tests of the simulation. With further arguments, also run the simulation.
+        #[arg(long)]
+        tests: bool,
         /// Given to the simulation.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<String>,
     },
+    /// Compare the scheduler with a brute-force search in 100,000 small clusters.
+    Oracle,
     /// Check the protocol of ownership and cutover in every order of its steps: `--mutants`, `--deep`, `--json`.
     Model {
         /// Given to the model checker.
@@ -160,7 +166,8 @@ fn main() -> anyhow::Result<ExitCode> {
         Chore::Api(args) => api::run(&args),
         Chore::Web { task } => web::run(&task),
         Chore::Bench(args) => bench::run(&args),
-        Chore::Sim { args } => bench::sim(&args),
+        Chore::Sim { tests, args } => sim::run(tests, args),
+        Chore::Oracle => sim::oracle(),
         Chore::Model { args } => bench::pure_program("protocol-model", &args),
         Chore::Chaos { dev, args } => bench::chaos(dev, &args),
         Chore::Lifecycle { release, args } => bench::lifecycle(release, &args),

@@ -1,13 +1,14 @@
 //! Reads JSON request bodies within limits, and compresses large responses.
 
 use std::io::Write;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use axum::body::{Body, BodyDataStream, Bytes};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use futures::{Stream, StreamExt, stream};
+use host_util::lock::MutexExt;
 use serde_json::Value;
 
 use crate::error::ApiError;
@@ -77,7 +78,7 @@ impl Unread {
     fn stream(&self) -> impl Stream<Item = Result<Bytes, axum::Error>> + use<> {
         let shared = self.0.clone();
         stream::poll_fn(move |context| {
-            let mut body = shared.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut body = shared.locked();
             body.poll_next_unpin(context)
         })
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 /// The longest that one request may take.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Why an HTTP client cannot be built.
+/// An error from building an HTTP client.
 #[derive(Debug, thiserror::Error)]
 pub enum HttpClientError {
     /// The CA file is unreadable or holds no certificate.
@@ -52,9 +52,7 @@ pub fn build(ca_file: Option<&Path>) -> Result<reqwest::Client, HttpClientError>
     Ok(builder.build()?)
 }
 
-/// An error with its causes. A request error alone says only that the request failed.
+/// Formats an error with its causes. A request error alone reports only that the request failed.
 pub fn describe(error: &dyn std::error::Error) -> String {
-    let causes = std::iter::successors(Some(error), |error| error.source());
-    let texts: Vec<String> = causes.map(ToString::to_string).collect();
-    texts.join(": ")
+    host_util::error_chain::format(error)
 }

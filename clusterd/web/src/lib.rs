@@ -2,17 +2,35 @@
 //!
 //! ```text
 //!  server ──► headers ──► assets            the console's files
-//!                    ├──► session           sign-in by token, link or OIDC; the cookie stands for an access token
+//!                    ├──► sign_in           sign-in by token, link or OIDC; the cookie stands for an access token
 //!                    └──► rest ──► grpc ──► the node's gRPC services, in this process
 //! ```
 //! This crate decides nothing about the cluster. Every REST request becomes a gRPC call with the caller's token, so both
 //! APIs share their handlers, authorization and audit.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `backend` | The interface to the node |
+//! | `error` | Error responses |
+//! | `headers` | Security headers, cookies and origin checks |
+//! | `body` | Request and response bodies |
+//! | [`http_client`] | The client for outgoing requests |
+//! | `grpc` | In-process gRPC calls |
+//! | `spool` | Temporary files for uploads |
+//! | `session` | Stored sessions, sign-in links and the OIDC client |
+//! | `state` | The state that handlers share |
+//! | `caller` | Identifies the caller of a request |
+//! | `assets` | The console's files |
+//! | `rest` | The REST API and its OpenAPI document |
+//! | `sign_in` | The routes for signing in and out |
+//! | `server` | Connections and routing |
 
 #![forbid(unsafe_code)]
 
 mod assets;
 mod backend;
 mod body;
+mod caller;
 mod error;
 mod grpc;
 mod headers;
@@ -20,6 +38,9 @@ pub mod http_client;
 mod rest;
 mod server;
 mod session;
+mod sign_in;
+mod spool;
+mod state;
 
 pub use backend::{Backend, Origin};
 pub use rest::openapi;

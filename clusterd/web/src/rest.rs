@@ -14,7 +14,7 @@ mod sockets;
 mod table;
 #[cfg(test)]
 mod tests;
-pub mod upload;
+mod upload;
 
 use std::sync::{Arc, LazyLock};
 
@@ -28,9 +28,9 @@ use prost::Message;
 use self::endpoint::{ENDPOINTS, Endpoint};
 use self::route::Reply;
 use crate::body;
+use crate::caller::Caller;
 use crate::error::ApiError;
-use crate::server::Shared;
-use crate::session::Caller;
+use crate::state::Shared;
 
 pub use response::typed as typed_response;
 

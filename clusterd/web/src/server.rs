@@ -24,13 +24,14 @@ use tower::ServiceExt;
 use crate::backend::{Backend, Origin};
 use crate::body::Unread;
 use crate::error::{ApiError, quoted};
-use crate::rest::upload::Spool;
 use crate::session::Sessions;
 use crate::session::links::SignInLinks;
 use crate::session::oidc::{Oidc, OidcConfig, OidcConfigError};
-use crate::{assets, headers, rest, session};
+use crate::spool::Spool;
+use crate::state::{Peer, Shared};
+use crate::{assets, headers, rest, sign_in};
 
-/// How long an HTTP/1.1 connection may be idle, or take to send a request's headers.
+/// The time that an HTTP/1.1 connection may be idle, or take to send a request's headers.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// The interval of HTTP/2 pings, and the time allowed for each reply.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
@@ -50,10 +51,10 @@ pub struct Options {
     pub stop: CancellationToken,
 }
 
-/// Why the server does not start.
+/// An error from starting the server.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// Its directory is unusable.
+    /// The server's directory is unusable.
     #[error("cannot use {} for web sessions: {source}", path.display())]
     Directory {
         /// The directory.
@@ -74,20 +75,6 @@ pub enum Protocol {
     /// HTTP/2.
     Http2,
 }
-
-/// What all requests share.
-pub struct Shared {
-    pub backend: Arc<dyn Backend>,
-    pub sessions: Sessions,
-    pub links: SignInLinks,
-    pub oidc: Option<Oidc>,
-    pub spool: Spool,
-    pub stop: CancellationToken,
-}
-
-/// The client's address, which every request carries as an extension.
-#[derive(Clone, Copy, Debug)]
-pub struct Peer(pub SocketAddr);
 
 /// The HTTPS server. Clones share their state.
 #[derive(Clone)]
@@ -121,7 +108,7 @@ impl Server {
             .route("/readyz", get(readiness))
             .route("/ca.crt", get(roots))
             .merge(rest::router())
-            .merge(session::router())
+            .merge(sign_in::router())
             .method_not_allowed_fallback(wrong_method)
             .route_layer(middleware::from_fn(measure))
             .fallback(file)

@@ -2,12 +2,13 @@
 
 use std::io;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use cluster_model::Token;
+use host_util::lock::MutexExt;
 use storage_disk::disk::{
     Disk, DiskError, DiskState, DiskStatistics, DiskStatus, DrainError, Drained, RekeyError,
 };
@@ -189,13 +190,13 @@ impl Disk for MemoryDisk {
 
     async fn read(&self, offset: u64, length: u32) -> Result<Bytes, DiskError> {
         let range = MemoryDisk::range(offset, u64::from(length))?;
-        let data = self.data.lock().unwrap_or_else(PoisonError::into_inner);
+        let data = self.data.locked();
         Ok(Bytes::copy_from_slice(&data[range]))
     }
 
     async fn write(&self, offset: u64, data: Bytes) -> Result<(), DiskError> {
         let range = MemoryDisk::range(offset, data.len() as u64)?;
-        self.data.lock().unwrap_or_else(PoisonError::into_inner)[range].copy_from_slice(&data);
+        self.data.locked()[range].copy_from_slice(&data);
         Ok(())
     }
 

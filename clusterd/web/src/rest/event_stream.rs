@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::convert::Infallible;
-use std::sync::{LazyLock, Mutex, PoisonError};
+use std::sync::{LazyLock, Mutex};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -11,13 +11,14 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use cluster_model::Call;
 use futures::{FutureExt, StreamExt, stream};
+use host_util::lock::MutexExt;
 use tonic::Streaming;
 
 use super::endpoint::Endpoint;
 use super::json::{self, Mask};
 use super::response::decode;
+use crate::caller::Caller;
 use crate::error::ApiError;
-use crate::session::Caller;
 
 /// A comment is sent after this much silence, so that proxies keep the connection and a dead client is noticed.
 const KEEPALIVE: Duration = Duration::from_secs(15);
@@ -80,7 +81,7 @@ fn render_once(endpoint: &Endpoint, reply: Bytes) -> Result<Bytes, ApiError> {
     if endpoint.call != Call::Events {
         return render(endpoint, reply);
     }
-    let mut rendered = RENDERED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut rendered = RENDERED.locked();
     if let Some(event) = rendered.get(&*reply) {
         return Ok(event.clone());
     }

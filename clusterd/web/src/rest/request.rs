@@ -13,7 +13,7 @@ use super::json::{self, Mask};
 use super::route::Reply;
 use crate::error::{ApiError, quoted};
 
-/// How long `wait` blocks by default.
+/// The default timeout of `wait`.
 pub const WAIT_S: u32 = 30;
 /// The longest that `wait` blocks.
 pub const WAIT_S_MAX: u32 = 300;

@@ -2,7 +2,7 @@
 
 use axum::http::Method;
 
-/// How a call's replies become the response.
+/// The conversion of a call's replies to the response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reply {
     /// The first reply.

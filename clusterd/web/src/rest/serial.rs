@@ -16,7 +16,7 @@ use crate::grpc::Client;
 
 /// The pause between attempts to find the VM.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// How long a migration or failover may interrupt the console.
+/// The longest interruption of the console by a migration or failover.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The state that outlives one call.

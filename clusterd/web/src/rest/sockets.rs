@@ -17,9 +17,9 @@ use tonic::Streaming;
 
 use super::endpoint::Endpoint;
 use super::serial;
+use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::grpc::Client;
-use crate::session::Caller;
 
 /// The largest message from a browser: pasted text.
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
@@ -27,7 +27,7 @@ const MESSAGE_BYTES_MAX: usize = 1 << 20;
 const QUEUE: usize = 16;
 /// The longest reason in a close frame (RFC 6455, section 5.5).
 const REASON_BYTES_MAX: usize = 123;
-/// How long a client has to take the close frame.
+/// The time allowed for a client to accept the close frame.
 const CLOSE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// An open call to a VM's screen or serial console.
@@ -117,7 +117,7 @@ async fn screen(mut stream: Stream, socket: &mut Socket) -> Result<(), ApiError>
     let Socket { sink, frames } = socket;
     let to_vm = async {
         while let Some(data) = receive(frames).await {
-            // If the call has ended, its output says why.
+            // If the call has ended, its output has the reason.
             let _ = stream.input.send(input_message("", data.into())).await;
         }
     };

@@ -53,11 +53,11 @@ fn every_call_has_a_route_or_a_reason() {
     let ids: BTreeSet<&str> = ENDPOINTS.iter().map(|endpoint| endpoint.route.id).collect();
     assert_eq!(ids.len(), ENDPOINTS.len());
     // The router panics on conflicting routes.
-    let _ = super::router().merge(crate::session::router());
+    let _ = super::router().merge(crate::sign_in::router());
 }
 
 #[test]
-fn no_get_changes_the_cluster_and_every_request_field_can_be_read() {
+fn gets_are_safe_and_request_fields_are_readable() {
     fn check(message: &MessageDescriptor) {
         for field in message.fields() {
             match field.kind() {
@@ -95,7 +95,7 @@ fn the_committed_openapi_document_is_current() {
 }
 
 #[test]
-fn responses_have_the_json_of_clusterctl_and_a_spec_can_be_sent_back() {
+fn json_matches_clusterctl_and_round_trips() {
     let spec: VmSpec = serde_json::from_value(json!({
         "vcpus": 2, "memory_mib": 1024, "priority": 0, "hot_guest": "post-copy",
         "boot": {"disk": {"os": "windows-11", "firmware": "uefi-secure"}},

@@ -2,7 +2,6 @@
 //!
 //! Raw and ISO data goes straight to the volume. A qcow2 file needs random access, so it is stored on this node first.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,13 +15,14 @@ use futures::StreamExt;
 use prost::Message;
 use proto::admin::{ImageKind, ImagePart, ImageProgress};
 use tokio::io::AsyncWriteExt;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::endpoint::Endpoint;
 use super::request::Parsed;
+use crate::caller::Caller;
 use crate::error::ApiError;
-use crate::session::Caller;
+use crate::spool::Spool;
 use crate::{grpc, headers};
 
 /// The unit in which zeroes are skipped. `ImagePut` requires whole blocks.
@@ -31,44 +31,8 @@ const BLOCK_BYTES: usize = 64 << 10;
 const CHUNK_BYTES: usize = 1 << 20;
 /// Parts that wait for the volume.
 const QUEUE: usize = 4;
-/// How long a client may send nothing.
+/// The longest pause in an upload.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The space that a stored upload leaves for the Raft log on the same file system.
-const RESERVE_BYTES: u64 = 2 << 30;
-
-/// Temporary storage for uploads.
-pub struct Spool {
-    directory: PathBuf,
-    /// One upload at a time, so that the free space that was measured is still there.
-    slot: Semaphore,
-}
-
-impl Spool {
-    /// Removes what an earlier run left in `directory`.
-    pub fn new(directory: PathBuf) -> Spool {
-        let _ = std::fs::remove_dir_all(&directory);
-        Spool {
-            directory,
-            slot: Semaphore::new(1),
-        }
-    }
-
-    fn create(&self, length: u64) -> Result<tempfile::NamedTempFile, ApiError> {
-        std::fs::create_dir_all(&self.directory).map_err(ApiError::internal)?;
-        let space = nix::sys::statvfs::statvfs(&self.directory).map_err(ApiError::internal)?;
-        let free = space
-            .blocks_available()
-            .saturating_mul(space.fragment_size());
-        if length.saturating_add(RESERVE_BYTES) > free {
-            return Err(ApiError::new(
-                StatusCode::PAYLOAD_TOO_LARGE,
-                "E-LARGE",
-                "this node's data directory has too little space to convert the file; upload a raw image, or use: clusterctl image import",
-            ));
-        }
-        tempfile::NamedTempFile::new_in(&self.directory).map_err(ApiError::internal)
-    }
-}
 
 /// A request body, read in chunks.
 struct Source {
@@ -304,7 +268,7 @@ async fn send_chunk(parts: &mpsc::Sender<ImagePart>, offset: u64, chunk: &[u8]) 
     send(parts, part).await;
 }
 
-/// Queues a part. If the call has ended, this waits to be dropped, because the call's own result says why.
+/// Queues a part. If the call has ended, this waits to be dropped, because the call's own result has the reason.
 async fn send(parts: &mpsc::Sender<ImagePart>, part: ImagePart) {
     if parts.send(part).await.is_err() {
         std::future::pending::<()>().await;

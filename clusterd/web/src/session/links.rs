@@ -1,9 +1,10 @@
 //! The codes of one-time sign-in links. They exist only in the memory of the node that issued them.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
-/// How long a link is valid.
+use host_util::lock::MutexExt;
+
 const LIFETIME_MS: u64 = 2 * 60 * 1_000;
 /// Unused links on one node. A new one replaces the oldest.
 const LINKS_MAX: usize = 256;
@@ -11,7 +12,7 @@ const LINKS_MAX: usize = 256;
 /// The access that a link gives.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Grant {
-    /// That of the token in this `authorization` header.
+    /// The access of the token in this `authorization` header.
     Token(String),
     /// The admin role for this user of the node's Unix socket.
     LocalUser(String),
@@ -36,7 +37,7 @@ impl std::fmt::Debug for SignInLinks {
 impl SignInLinks {
     /// Registers a random `code`, and returns when it expires.
     pub fn add(&self, code: &str, grant: Grant, now_ms: u64) -> u64 {
-        let mut links = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut links = self.0.locked();
         links.retain(|link| link.expires_at_ms > now_ms);
         if links.len() >= LINKS_MAX {
             links.pop_front();
@@ -53,7 +54,7 @@ impl SignInLinks {
     /// Uses a code up.
     pub(crate) fn redeem(&self, code: &str, now_ms: u64) -> Option<Grant> {
         let hash = proto::tls::sha256(code.as_bytes());
-        let mut links = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut links = self.0.locked();
         let position = links.iter().position(|link| link.code_hash == hash)?;
         let link = links.remove(position)?;
         (link.expires_at_ms > now_ms).then_some(link.grant)

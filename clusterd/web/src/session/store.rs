@@ -7,10 +7,11 @@ use std::collections::HashMap;
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use host_util::lock::MutexExt;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
@@ -80,11 +81,11 @@ impl Sessions {
     }
 
     pub fn throttle(&self) -> MutexGuard<'_, Throttle> {
-        self.throttle.lock().unwrap_or_else(PoisonError::into_inner)
+        self.throttle.locked()
     }
 
     fn entries(&self) -> MutexGuard<'_, HashMap<String, Entry>> {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+        self.entries.locked()
     }
 
     /// The session with this cookie value.
@@ -205,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_survives_a_restart_until_it_ends_and_its_file_holds_no_secret() {
+    fn sessions_persist_without_secrets() {
         let directory = tempfile::tempdir().unwrap();
         let open = || Sessions::open(directory.path().into()).unwrap();
         let cookie = open()

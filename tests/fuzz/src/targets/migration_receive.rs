@@ -5,11 +5,12 @@
 
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use host_util::lock::MutexExt;
 use migration_core::fuzzing::seal;
 use migration_core::{
     Acceptor, BoxStream, Credentials, ReceiveOptions, ReceiveStage, Ticket, receive,
@@ -88,7 +89,7 @@ impl Acceptor for Connections {
     async fn accept(
         &self,
     ) -> io::Result<std::pin::Pin<Box<dyn Future<Output = io::Result<BoxStream>> + Send>>> {
-        let next = self.0.lock().unwrap_or_else(PoisonError::into_inner).pop();
+        let next = self.0.locked().pop();
         let Some(bytes) = next else {
             return std::future::pending().await;
         };

@@ -13,16 +13,16 @@ use crate::http_client::HttpClientError;
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct OidcConfig {
-    pub(super) issuer: String,
-    pub(super) client_id: String,
+    pub(crate) issuer: String,
+    pub(crate) client_id: String,
     /// Unset for a public client.
-    pub(super) client_secret_file: Option<PathBuf>,
-    pub(super) ca_file: Option<PathBuf>,
+    pub(crate) client_secret_file: Option<PathBuf>,
+    pub(crate) ca_file: Option<PathBuf>,
     /// The provider's name on the sign-in page.
-    pub(super) label: Option<String>,
+    pub(crate) label: Option<String>,
     /// Requested in addition to `openid`.
     #[serde(default = "default_scopes")]
-    pub(super) scopes: Vec<String>,
+    pub(crate) scopes: Vec<String>,
     user_claim: Option<String>,
     #[serde(default = "default_groups_claim")]
     groups_claim: String,
@@ -42,13 +42,13 @@ fn default_groups_claim() -> String {
     "groups".into()
 }
 
-/// Why the `[oidc]` table cannot be used.
+/// An error in the `[oidc]` table.
 #[derive(Debug, thiserror::Error)]
 pub enum OidcConfigError {
     /// The issuer is not an HTTPS URL.
     #[error("issuer must be an https:// URL")]
     Issuer,
-    /// Nobody could sign in.
+    /// No user could sign in.
     #[error("set at least one of admin-groups, operator-groups and viewer-groups")]
     NoGroups,
     /// The client secret is unreadable.
@@ -81,7 +81,7 @@ impl OidcConfig {
     }
 
     /// Reads the secret. It is read for each sign-in, so replacing it needs no restart.
-    pub(super) fn client_secret(&self) -> Result<Option<String>, OidcConfigError> {
+    pub(crate) fn client_secret(&self) -> Result<Option<String>, OidcConfigError> {
         let read =
             |path: &PathBuf| match user_text::file::read(path, user_text::file::CONFIG_BYTES_MAX) {
                 Ok(text) => Ok(text.trim().to_owned()),
@@ -102,7 +102,7 @@ impl OidcConfig {
     }
 
     /// The groups claim: a key, or a dotted path such as `realm_access.roles`.
-    pub(super) fn groups_in<'c>(&self, claims: &'c Value) -> Option<&'c Value> {
+    pub(crate) fn groups_in<'c>(&self, claims: &'c Value) -> Option<&'c Value> {
         let nested = || {
             self.groups_claim
                 .split('.')
@@ -112,7 +112,7 @@ impl OidcConfig {
     }
 
     /// The highest role of the user's groups.
-    pub(super) fn role(&self, claims: &Value) -> Option<Role> {
+    pub(crate) fn role(&self, claims: &Value) -> Option<Role> {
         let claim = self.groups_in(claims)?;
         // Some providers send a single group as a string.
         let own = claim
@@ -127,7 +127,7 @@ impl OidcConfig {
     }
 
     /// The user's login name.
-    pub(super) fn user<'c>(&self, claims: &'c Value) -> Option<&'c str> {
+    pub(crate) fn user<'c>(&self, claims: &'c Value) -> Option<&'c str> {
         let text = |key: &str| claims.get(key)?.as_str();
         match &self.user_claim {
             Some(key) => text(key),
@@ -137,7 +137,7 @@ impl OidcConfig {
 }
 
 /// Whether secrets may be sent to this URL. Plain HTTP is allowed only within this host.
-pub(super) fn is_secure(url: &Url) -> bool {
+pub(crate) fn is_secure(url: &Url) -> bool {
     let is_loopback = match url.host() {
         Some(Host::Domain(name)) => name == "localhost",
         Some(Host::Ipv4(address)) => address.is_loopback(),

@@ -18,7 +18,7 @@ use serde_json::Value;
 use super::config::{OidcConfig, OidcConfigError, is_secure};
 use crate::http_client::{self, describe};
 
-/// How long the provider's metadata and keys, or the failure to fetch them, are reused. Anyone can start a sign-in.
+/// The cache lifetime of the provider's metadata and keys, or of the failure to fetch them. Anyone can start a sign-in.
 const DISCOVERY_LIFETIME: Duration = Duration::from_secs(10);
 /// The largest response from the provider.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
@@ -50,7 +50,7 @@ pub struct Attempt {
 
 /// A configured provider.
 pub struct Oidc {
-    pub(super) config: OidcConfig,
+    pub(crate) config: OidcConfig,
     http: reqwest::Client,
     discovered: tokio::sync::Mutex<Option<(Instant, Result<CoreProviderMetadata, ProviderError>)>>,
 }
@@ -69,7 +69,7 @@ impl Oidc {
     }
 
     /// Starts a sign-in. Returns the provider's page, and the values for [`Oidc::finish`].
-    pub(super) async fn begin(&self, redirect: String) -> Result<(Url, Attempt), ProviderError> {
+    pub(crate) async fn begin(&self, redirect: String) -> Result<(Url, Attempt), ProviderError> {
         let (challenge, verifier) = PkceCodeChallenge::new_random_sha256();
         let scopes = self.config.scopes.iter().filter(|scope| *scope != "openid");
         let (url, state, nonce) = self
@@ -92,7 +92,7 @@ impl Oidc {
     }
 
     /// Redeems the authorization code, verifies the ID token, and returns the user's claims.
-    pub(super) async fn finish(
+    pub(crate) async fn finish(
         &self,
         redirect: String,
         code: String,

@@ -7,11 +7,12 @@ use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use fuzz::target::Target;
+use host_util::lock::MutexExt;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::build::made_folder;
@@ -144,8 +145,7 @@ impl Watch {
         std::thread::spawn(move || {
             while let Some(running) = weak.upgrade() {
                 let late = running
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner)
+                    .locked()
                     .clone()
                     .filter(|(since, _)| since.elapsed().as_secs() > INPUT_SECONDS_MAX.into());
                 if let Some((_, input)) = late {
@@ -161,12 +161,11 @@ impl Watch {
     }
 
     fn begins(&self, input: &[u8]) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) =
-            Some((Instant::now(), input.to_vec()));
+        *self.0.locked() = Some((Instant::now(), input.to_vec()));
     }
 
     fn ended(&self) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.0.locked() = None;
     }
 }
 

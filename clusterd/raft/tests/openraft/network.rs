@@ -1,8 +1,9 @@
 //! openraft's network as a heap of calls: the history decides which arrives, when, how often, and whose answer does.
 
 use std::future::Future;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
+use host_util::lock::MutexExt;
 use openraft::EmptyNode;
 use openraft::alias::{SnapshotOf, VoteOf};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
@@ -49,7 +50,7 @@ pub struct Network(Arc<Mutex<Vec<Call>>>);
 impl Network {
     /// Looks at the calls.
     pub fn with<T>(&self, look: impl FnOnce(&mut Vec<Call>) -> T) -> T {
-        look(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        look(&mut self.0.locked())
     }
 
     /// The network as `node` sees it.

@@ -1,8 +1,7 @@
-//! Histories from seeds: a few hundred that hold, and mutants that do not.
+//! Seeded runs satisfy the invariants, and mutants violate them.
 
 use sim::{Mutant, World};
 
-/// Seeds of a usual test run; `cargo xtask sim --seeds 100000` runs more.
 const SEEDS: u64 = 300;
 
 fn first_violation(seeds: u64, mutant: Option<Mutant>) -> Option<(u64, String)> {
@@ -14,12 +13,18 @@ fn first_violation(seeds: u64, mutant: Option<Mutant>) -> Option<(u64, String)> 
 }
 
 #[test]
-fn hundreds_of_histories_violate_nothing() {
+fn invariants_hold_for_a_sample() {
+    assert_eq!(first_violation(5, None), None);
+}
+
+#[test]
+#[ignore = "slow unless optimized; run `cargo xtask sim --tests`"]
+fn invariants_hold_for_300_seeds() {
     assert_eq!(first_violation(SEEDS, None), None);
 }
 
 #[test]
-fn a_seed_is_a_history() {
+fn seed_determines_the_history() {
     let timeline = |seed| {
         let mut world = World::new(seed, None, true);
         world.run();
@@ -32,7 +37,8 @@ fn a_seed_is_a_history() {
 }
 
 #[test]
-fn much_happens_in_them() {
+#[ignore = "slow unless optimized; run `cargo xtask sim --tests`"]
+fn histories_cover_all_features() {
     let mut cutovers = 0;
     let (mut losses, mut promises_kept) = (0, 0);
     let mut flushes = 0;
@@ -64,7 +70,8 @@ fn much_happens_in_them() {
 }
 
 #[test]
-fn drills_violate_nothing_without_the_faults_that_they_are_there_for() {
+#[ignore = "slow unless optimized; run `cargo xtask sim --tests`"]
+fn drills_pass_without_mutants() {
     for drill in Mutant::ALL.into_iter().filter_map(Mutant::drill) {
         for seed in 1..=20 {
             let mut world = World::drilled(seed, drill, None, false);
@@ -74,9 +81,10 @@ fn drills_violate_nothing_without_the_faults_that_they_are_there_for() {
     }
 }
 
-/// The ones that show soon; `cargo xtask sim --mutants` proves all of them.
+/// Covers the mutants that fail quickly. `cargo xtask sim --mutants` checks all of them.
 #[test]
-fn faults_put_in_on_purpose_are_caught() {
+#[ignore = "slow unless optimized; run `cargo xtask sim --tests`"]
+fn mutants_are_caught() {
     for mutant in [
         Mutant::LostTooEarly,
         Mutant::LeaseWithoutQuorum,
@@ -124,7 +132,7 @@ fn faults_put_in_on_purpose_are_caught() {
 }
 
 #[test]
-fn a_stalled_revert_writes_without_a_lease_only_if_the_broker_ignores_its_deadline() {
+fn broker_deadline_stops_a_stalled_revert() {
     let run = |seed, mutant| {
         let mut world = World::drilled(seed, sim::Drill::StalledRevert, mutant, false);
         world.run_caught();

@@ -2,6 +2,7 @@
 //! for the whole process.
 
 use fuzz::target::{MemoryBound, Target};
+use host_util::lock::MutexExt;
 
 /// Reserves as much as its input's first byte says, in MiB, and then finds that there is nothing.
 fn believes_a_length(input: &[u8]) {
@@ -13,6 +14,7 @@ fn believes_a_length(input: &[u8]) {
 
 #[test]
 fn an_input_that_makes_a_target_reserve_more_than_its_bound_is_a_find() {
+    let _guard = crate::EXCLUSIVE.locked();
     let target = Target {
         name: "believer",
         run: believes_a_length,

@@ -1,12 +1,16 @@
 //! Starts and ends sessions.
 
+mod oidc;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use axum::Router;
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use axum::routing::{get, post};
 use cluster_model::access::Role;
 use proto::admin::{
     Change, Done, SessionGetRequest, SessionView, TokenCreateReply, TokenCreateRequest,
@@ -14,12 +18,13 @@ use proto::admin::{
 };
 use serde::Deserialize;
 
-use super::links::Grant;
-use super::store::Record;
-use super::{COOKIE, client, peer};
 use crate::backend::Origin;
+use crate::caller::{client, peer};
 use crate::error::ApiError;
-use crate::server::Shared;
+use crate::session::links::Grant;
+use crate::session::oidc::Oidc;
+use crate::session::{COOKIE, Record};
+use crate::state::Shared;
 use crate::{body, headers, rest};
 
 /// The longest session.
@@ -40,6 +45,15 @@ pub struct SignedIn {
     view: SessionView,
     /// The `Set-Cookie` header.
     pub cookie: String,
+}
+
+/// The routes for signing in and out.
+pub fn router() -> Router<Arc<Shared>> {
+    Router::new()
+        .route("/v1/session", post(create).delete(delete))
+        .route("/v1/session/methods", get(methods))
+        .route("/v1/session/oidc", get(oidc::start))
+        .route(oidc::CALLBACK_PATH, get(oidc::callback))
 }
 
 pub async fn create(
@@ -100,7 +114,7 @@ pub async fn delete(
 }
 
 pub async fn methods(State(shared): State<Arc<Shared>>) -> impl IntoResponse {
-    let label = shared.oidc.as_ref().map(super::oidc::Oidc::label);
+    let label = shared.oidc.as_ref().map(Oidc::label);
     axum::Json(serde_json::json!({ "oidc": label }))
 }
 

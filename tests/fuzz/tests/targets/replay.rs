@@ -4,12 +4,14 @@ use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use fuzz::targets::TARGETS;
+use host_util::lock::MutexExt;
 
 /// Panics of any thread: a task's does not end the thread that waits for it.
 static PANICS: AtomicUsize = AtomicUsize::new(0);
 
 #[test]
 fn every_corpus_input_is_taken_without_a_panic() {
+    let _guard = crate::EXCLUSIVE.locked();
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         PANICS.fetch_add(1, Ordering::SeqCst);

@@ -3,9 +3,10 @@
 use std::fmt::Debug;
 use std::io;
 use std::ops::RangeBounds;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use futures::{Stream, StreamExt};
+use host_util::lock::MutexExt;
 use openraft::EntryPayload;
 use openraft::alias::{EntryOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf, VoteOf};
 use openraft::storage::{
@@ -40,7 +41,7 @@ pub struct Disk(Arc<Mutex<Contents>>);
 
 impl Disk {
     pub fn open(&self) -> MutexGuard<'_, Contents> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.locked()
     }
 }
 
@@ -119,7 +120,7 @@ pub struct Machine {
 impl Machine {
     /// Every command that was applied in this life, in order.
     pub fn applied(&self) -> Vec<u64> {
-        let applied = self.applied.lock().unwrap_or_else(PoisonError::into_inner);
+        let applied = self.applied.locked();
         applied.clone()
     }
 }
@@ -151,11 +152,7 @@ impl RaftStateMachine<Types> for Machine {
             self.last = Some(entry.log_id);
             match entry.payload {
                 EntryPayload::Blank => {}
-                EntryPayload::Normal(command) => self
-                    .applied
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .push(command),
+                EntryPayload::Normal(command) => self.applied.locked().push(command),
                 EntryPayload::Membership(membership) => {
                     self.membership =
                         StoredMembershipOf::<Types>::new(Some(entry.log_id), membership);

@@ -1,4 +1,4 @@
-//! Moves between two clusters: histories that hold, and mutants that do not.
+//! Moves between two clusters satisfy the invariants, and mutants violate them.
 
 use sim::two_logs::{History, Mutant};
 
@@ -9,7 +9,15 @@ fn seeds() -> u64 {
 }
 
 #[test]
-fn a_vm_has_one_owner_in_every_history_of_two_clusters() {
+fn vm_has_one_owner_in_a_sample() {
+    for seed in 1..=12 {
+        History::run(seed, None).unwrap();
+    }
+}
+
+#[test]
+#[ignore = "slow unless optimized; run `cargo xtask sim --tests`"]
+fn vm_always_has_one_owner() {
     let commits = (1..=seeds()).map(|seed| History::run(seed, None).unwrap().commits);
     let commits: u32 = commits.sum();
     println!("{commits} moves in {} histories", seeds());
@@ -17,7 +25,8 @@ fn a_vm_has_one_owner_in_every_history_of_two_clusters() {
 }
 
 #[test]
-fn every_mutant_of_two_clusters_is_caught() {
+#[ignore = "slow unless optimized; run `cargo xtask sim --tests`"]
+fn mutants_are_caught() {
     for mutant in Mutant::ALL {
         let violation = (1..=600).find_map(|seed| History::run(seed, Some(mutant)).err());
         println!(

@@ -1,0 +1,25 @@
+//! The state that request handlers share.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use tokio_util::sync::CancellationToken;
+
+use crate::backend::Backend;
+use crate::session::Sessions;
+use crate::session::links::SignInLinks;
+use crate::session::oidc::Oidc;
+use crate::spool::Spool;
+
+pub struct Shared {
+    pub backend: Arc<dyn Backend>,
+    pub sessions: Sessions,
+    pub links: SignInLinks,
+    pub oidc: Option<Oidc>,
+    pub spool: Spool,
+    pub stop: CancellationToken,
+}
+
+/// The client's address, which every request carries as an extension.
+#[derive(Clone, Copy, Debug)]
+pub struct Peer(pub SocketAddr);

@@ -1,0 +1,5 @@
+//! Tests of the simulation. Small samples run by default; `cargo xtask sim --tests` runs all tests, optimized.
+
+mod histories;
+mod matrix;
+mod two_logs;
