@@ -1,6 +1,6 @@
-//! A node's `clusterd`: its log, lease and agent, and while it leads the lease table and the planners.
+//! Simulates a node's `clusterd`: its Raft log, lease and agent, and on the leader the lease table and planners.
 //!
-//! The decisions are the real ones (`cluster_model`); this file carries them out in the simulated world.
+//! `cluster_model` makes the decisions, as in production. This module executes them in the simulated world.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,30 +20,30 @@ use crate::world::{
     Beat, ConfirmFor, Daemon, Event, MS, Message, Place, S, VolumeWatch, World, node_id,
 };
 
-/// A daemon looks at everything this often.
+/// The interval of a daemon's periodic work.
 const TICK: u64 = 100 * MS;
 
-/// Whoever heard a leader this lately gives nobody else a vote, and begins no election: openraft's leader lease, as the
-/// product sets it...
+/// openraft's leader lease, as configured in production. A node that heard from a leader this recently neither votes
+/// for another node nor starts an election.
 const LEADER_LEASE: u64 = 750 * MS;
-/// ...and what it waits beyond that, or after an election that nobody won.
+/// The additional wait after the leader lease, or after an election without a winner.
 const ELECTION: std::ops::Range<u64> = 300 * MS..750 * MS;
-/// It waits so much longer when somebody had a longer log: that one is to be first.
+/// The extra election delay of a node that has seen a longer log, so that the other node campaigns first.
 const BEHIND: u64 = 1_500 * MS;
 
-/// A monitor of an earlier life that does not answer for this long is ended.
+/// The time after which a restarted daemon ends a monitor that does not respond.
 const FOUND_PATIENCE: u64 = 10 * S;
-/// One look in this many hears how every monitor stands, changed or not.
+/// On one tick in this many, all monitors report their status even if it is unchanged.
 const HEARD_ANYWAY: u32 = 10;
 
-/// How far a commit point may fall back at a restart, entries.
+/// The number of entries by which the commit index may regress at a restart.
 const COMMITS_FORGOTTEN: usize = 12;
 
-/// What the mutant's disk loses.
+/// The number of entries that `Mutant::LogForgotten` loses.
 const ENTRIES_FORGOTTEN: usize = 6;
 
 impl World {
-    /// A daemon starts: everything but its log is new.
+    /// Starts a daemon. Only its log and snapshot survive from the previous run.
     pub fn start_daemon(&mut self, node: usize) {
         let host = &self.hosts[node];
         if !host.up || host.daemon.is_some() || !self.recovery.may_start(node) {
@@ -55,7 +55,7 @@ impl World {
         let forgets = self.mutant == Some(Mutant::LogForgotten);
         let host = &mut self.hosts[node];
         host.raft.restart();
-        // The commit point is not synced: a node may find an older one, and apply the rest anew.
+        // The commit index is not synced, so a node may find an older one and reapply later entries.
         if self.rng.random_bool(0.5) {
             let back = self.rng.random_range(0..=COMMITS_FORGOTTEN);
             let raft = &mut self.hosts[node].raft;
@@ -128,12 +128,11 @@ impl World {
         self.after(node, wait)
     }
 
-    /// The daemon, if there is one.
     pub fn daemon(&mut self, node: usize) -> Option<&mut Daemon> {
         self.hosts[node].daemon.as_mut()
     }
 
-    /// A daemon's regular look.
+    /// Performs a daemon's periodic work.
     pub fn tick(&mut self, node: usize) {
         let Some(daemon) = self.hosts[node].daemon.as_ref() else {
             return;
@@ -179,8 +178,8 @@ impl World {
         self.at(next, Event::Tick { node, life });
     }
 
-    /// Whether it hears a leader, or leads and was confirmed a moment ago: it then gives nobody else its vote, so that
-    /// a node that does not hear the leader deposes nobody.
+    /// Whether the node recently heard from a leader, or leads and was recently confirmed. Such a node refuses votes,
+    /// so that an isolated node cannot depose the leader.
     pub fn has_a_leader(&self, node: usize) -> bool {
         let (clock, host) = (self.clock(node), &self.hosts[node]);
         let heard = host.daemon.as_ref().and_then(|daemon| daemon.heard_at);
@@ -188,7 +187,7 @@ impl World {
             && heard.is_some_and(|heard| clock.saturating_sub(heard) < LEADER_LEASE)
     }
 
-    /// The log may have asked for votes, or won: what its vote was before says so.
+    /// Records a campaign or an election win, by comparing the node's vote with `before`.
     fn campaigned(&mut self, node: usize, before: Vote) {
         let Raft { vote, role, .. } = &self.hosts[node].raft;
         let (now, leads) = (*vote, *role == Role::Leader);
@@ -201,7 +200,6 @@ impl World {
         }
     }
 
-    /// Sends what the log says.
     pub fn raft_out(&mut self, node: usize, out: Vec<(usize, RaftMessage)>) {
         for (peer, message) in out {
             let (from, to) = (Place::Daemon(node), Place::Daemon(peer));
@@ -219,7 +217,7 @@ impl World {
     /// A message for the daemon.
     pub fn daemon_hears(&mut self, node: usize, from: Place, message: Message) {
         match message {
-            // A replica that hangs takes no snapshot either, and its log keeps what it has.
+            // A hung replica installs no snapshot, and keeps its log.
             Message::Install { .. } if self.hosts[node].hangs_until > self.now => {}
             Message::Install { message, at, state } => {
                 if let Some(daemon) = self.daemon(node) {
@@ -259,7 +257,7 @@ impl World {
                 self.raft_out(node, out);
                 self.apply(node);
                 self.confirmed(node);
-                // Followers hear of a commit at once.
+                // Notify the followers of a commit immediately.
                 if self.hosts[node].raft.commit > commit {
                     let out = self.hosts[node].raft.beat();
                     self.raft_out(node, out);
@@ -364,7 +362,7 @@ impl World {
         self.look(node);
     }
 
-    /// The leader writes a command down, and tells whoever asked what came of it.
+    /// Appends a command to the leader's log. The proposer gets its reply when the entry is applied.
     pub fn leader_propose(&mut self, node: usize, from: Place, rpc: u64, envelope: Arc<Envelope>) {
         let raft = &mut self.hosts[node].raft;
         let asked_in = raft.vote;
@@ -389,7 +387,7 @@ impl World {
 
     fn leader_confirm(&mut self, node: usize, asked: ConfirmFor) {
         let number = self.number();
-        // A mutant takes its own word for it.
+        // The mutant answers without asking a quorum.
         if matches!(asked, ConfirmFor::Read { .. }) && self.mutant == Some(Mutant::ConfirmIsLocal) {
             let raft = &self.hosts[node].raft;
             if raft.role == Role::Leader {
@@ -450,14 +448,13 @@ impl World {
         }
     }
 
-    /// Applies what is committed.
     pub fn apply(&mut self, node: usize) {
         self.learn_commits(node);
         let (commit, vote, leads) = {
             let raft = &self.hosts[node].raft;
             (raft.commit, raft.vote, raft.role == Role::Leader)
         };
-        // A replica that hangs takes in entries and acknowledges them, and gets no further.
+        // A hung replica accepts and acknowledges entries, but does not apply them.
         if self.hosts[node].hangs_until > self.now {
             return;
         }
@@ -503,7 +500,7 @@ impl World {
         invariants::replica_stands(self, node);
     }
 
-    /// A message that this replica is behind of: it is taken in again a little later.
+    /// Redelivers a message shortly, because the replica cannot handle it yet.
     pub fn later(&mut self, node: usize, message: Message) {
         let here = Place::Daemon(node);
         let event = Event::Arrive {
@@ -514,8 +511,8 @@ impl World {
         self.at(self.now + 10 * MS, event);
     }
 
-    /// A daemon that starts looks for the monitors of earlier lives: each describes itself, or is ended when it does not
-    /// for ten seconds. Nothing is decided before.
+    /// Reconnects a starting daemon to existing monitors. The agent decides nothing until each has reported or timed
+    /// out.
     fn find_monitors(&mut self, node: usize, life: u64) {
         let clock = self.clock(node);
         let now = self.now;
@@ -525,7 +522,7 @@ impl World {
             if monitor.paused_until > now {
                 silent.insert(*nonce);
             }
-            // What a silent one says when it goes on is heard then.
+            // A suspended monitor reports when it resumes.
             sight.insert(*nonce, (monitor.said, monitor.view(clock)));
         }
         for nonce in &silent {
@@ -541,7 +538,7 @@ impl World {
         }
     }
 
-    /// A monitor of an earlier life has not answered for long: it is ended.
+    /// Ends a monitor that has not responded since the daemon started.
     pub fn not_found(&mut self, node: usize, nonce: u64) {
         let finding = self
             .daemon(node)
@@ -554,7 +551,7 @@ impl World {
         }
     }
 
-    /// The agent looks, and begins what follows.
+    /// Runs the agent, and starts the flows that it decides on.
     pub fn look(&mut self, node: usize) {
         let clock = self.clock(node);
         let incarnation = self.hosts[node].incarnation;

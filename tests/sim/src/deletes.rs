@@ -1,7 +1,7 @@
-//! A machine is deleted by somebody who has it stopped first, and another is made in its place.
+//! Simulates an administrator who stops and deletes a VM, then creates another with the same name and files.
 //!
-//! The record goes first; the log then has what is left of the machine, and a node that reaches the volume removes it, again
-//! and again until the log says that it is gone. Several may try.
+//! The VM's record is deleted first, and the log then lists its leftover files. Nodes that reach the volume retry the
+//! removal until the log records it. Several nodes may try concurrently.
 
 use std::sync::Arc;
 
@@ -16,25 +16,25 @@ use crate::setup;
 use crate::storage::{Answer, Call, File, named, server};
 use crate::world::{Event, MS, Message, Place, S, World, node_id};
 
-/// How often somebody tries to delete a machine.
+/// The maximum number of attempts to delete a VM.
 const TRIES: u32 = 30;
 
-/// A removal that waits for an answer.
+/// A file removal that awaits a reply.
 #[derive(Clone, Debug)]
 pub struct Removal {
     left: Leftover,
-    /// It looks which file has the name; else the file is on its way out.
+    /// True during the lookup, and false during the removal itself.
     looks: bool,
 }
 
-/// A machine's disks, and the files of its snapshots.
+/// Returns a VM's disks and snapshot files.
 fn all_files(vm: &Vm) -> impl Iterator<Item = &Disk> {
     let snapshots = vm.snapshots.iter().flat_map(|known| &known.files);
     vm.disks.iter().chain(snapshots)
 }
 
 impl World {
-    /// Somebody wants a machine gone, and has tried so often: it is stopped, and deleted when it has stopped.
+    /// Makes one attempt to delete a VM, stopping it first.
     pub fn delete_machine(&mut self, vm: VmId, tries: u32) {
         let Some(known) = self.truth.state.vms.get(&vm).cloned() else {
             return;
@@ -52,7 +52,7 @@ impl World {
             });
         }
         let stopped = known.desired == Desired::Stopped && known.ownership.owner.is_none();
-        // Whoever looks at an older state asks for what the log refuses.
+        // A client with stale state sends requests that the log rejects.
         if stopped || self.rng.random_ratio(1, 8) {
             self.ask_to_delete(vm);
         }
@@ -61,7 +61,7 @@ impl World {
         self.at(next, Event::Delete { vm, tries });
     }
 
-    /// Asks some node, seldom two of them, to delete a machine.
+    /// Asks one random node, or sometimes two, to delete a VM.
     pub fn ask_to_delete(&mut self, vm: VmId) {
         let request = RequestId(format!("admin/delete/{}", self.number()));
         let asked = 1 + usize::from(self.rng.random_ratio(1, 4));
@@ -90,7 +90,7 @@ impl World {
         }
     }
 
-    /// Removes what deleted machines left, as this node sees it: the leader first, others now and then.
+    /// Starts removing the files of deleted VMs. The leader tries most often, and other nodes occasionally.
     pub fn remove_leftovers(&mut self, node: usize) {
         let leader = self.hosts[node].raft.leader.map(node_id);
         let Some(daemon) = self.hosts[node].daemon.as_ref() else {
@@ -117,7 +117,7 @@ impl World {
         }
     }
 
-    /// A step of a removal was answered; says whether it was one.
+    /// Handles a reply to a removal step. Returns false if `rpc` belongs to no removal.
     pub fn removal_answered(&mut self, node: usize, rpc: u64, answer: &Answer) -> bool {
         let removal = self
             .daemon(node)
@@ -132,8 +132,8 @@ impl World {
         true
     }
 
-    /// A node has looked which file has the name, and asks the log whether it is still to be removed: a confirmed read finds
-    /// what is committed now, or later.
+    /// Removes a file after its lookup, if the log still lists it. The committed state stands in for a linearizable
+    /// read.
     fn remove_file(&mut self, node: usize, left: Leftover, made: u64) {
         let blind = self.mutant == Some(Mutant::RemovesByName);
         if self.hosts[node].raft.leader.is_none()
@@ -154,7 +154,7 @@ impl World {
             let looks = false;
             daemon.removing.insert(rpc, Removal { left, looks });
         }
-        // A connection that broke has the call sent again, and the first may have arrived.
+        // A call is resent after a broken connection, although the first copy may have arrived.
         if self.rng.random_ratio(1, 4) {
             let call = call.clone();
             let message = Message::Call { rpc, call };
@@ -164,7 +164,7 @@ impl World {
         self.send(from, to, Message::Call { rpc, call });
     }
 
-    /// A file was removed, or there is none: the log is told, whoever's the name is by now.
+    /// Reports to the log that a file is gone, even if its name has since been reused.
     fn file_gone(&mut self, node: usize, left: Leftover) {
         let Some(leader) = self.hosts[node].raft.leader else {
             return;
@@ -185,7 +185,7 @@ impl World {
         self.send(from, to, Message::Propose { rpc, envelope });
     }
 
-    /// A machine was deleted: somebody makes another in its place, under its name and with its files.
+    /// Schedules the creation of a VM with the name and file names of a deleted one.
     pub fn was_deleted(&mut self, vm: &Vm) {
         self.counts.deletes += 1;
         let soon = self.now + self.rng.random_range(100 * MS..6 * S);
@@ -207,7 +207,7 @@ impl World {
         self.at(soon, Event::Create { name, disks });
     }
 
-    /// Somebody makes a machine, when nothing of the last one is in its place.
+    /// Creates a VM once its predecessor's files are gone.
     pub fn create_machine(&mut self, event: Event) {
         let Event::Create { name, disks } = &event else {
             return;
@@ -235,7 +235,7 @@ impl World {
         }
     }
 
-    /// Somebody removes the files that are no machine's, after a look whether one is a disk that a machine misses.
+    /// Removes orphaned files as an administrator would, after checking that none is a VM's missing disk.
     pub fn clear_away_strays(&mut self) {
         self.find_disks_that_moved();
         let mut strays: Vec<File> = Vec::new();
@@ -264,8 +264,8 @@ impl World {
         }
     }
 
-    /// Whether a machine has made a disk of that name, or one comes along there: whatever token a late claim has put the
-    /// file under, it is no stray.
+    /// Whether a VM or a storage migration uses this file name. Such a file is no orphan, whichever token a late claim
+    /// has set on it.
     fn is_in_use(&self, file: File) -> bool {
         let state = &self.truth.state;
         let made = state.vms.values().flat_map(all_files);
@@ -274,7 +274,7 @@ impl World {
         made.chain(coming).any(|disk| self.is_of(disk, file))
     }
 
-    /// Whether a file under that token belongs to a machine of the log.
+    /// Whether a file with this token belongs to a VM in the log.
     pub fn is_a_machines(&self, file: File, token: cluster_model::Token) -> bool {
         let vms = self.truth.state.vms.values();
         let mut disks = vms.flat_map(all_files);

@@ -1,5 +1,5 @@
-//! Histories that are led to one interleaving, for the faults put in on purpose whose harm chance alone takes thousands of
-//! seeds to come to. Nothing else breaks in them; without its fault each violates nothing.
+//! Directed scenarios that force one rare interleaving, for mutants that random runs catch only after thousands of
+//! seeds. A drill has no other faults, and must pass without its mutant.
 
 use std::collections::BTreeSet;
 
@@ -11,54 +11,55 @@ use crate::mutants::Mutant;
 use crate::storage::{Call, File};
 use crate::world::{Event, MS, Message, Place, S, World};
 
-/// Longer than a node is waited for, and than its machines take to run elsewhere.
+/// Long enough for the node to be declared lost and for its VMs to restart elsewhere.
 const STOPPED: u64 = 13 * S;
-/// Grants are late by less than a lease, and by more than what a leader waits beyond it.
+/// Shorter than a lease, but longer than the leader's margin after it.
 const GRANT_LATE: u64 = 3_500 * MS;
-/// Then the node's heartbeats reach nobody until then.
+/// The period in which the victim's heartbeats are lost.
 const UNHEARD: std::ops::Range<u64> = 20 * S..35 * S;
-/// How late the storage hears of a claim.
+/// The delay of a claim on its way to the storage server.
 const CLAIM_LATE: u64 = 20 * S;
-/// A write is sent so long before that, at most, and arrives behind it: time for the machine to go on under its next token.
+/// A write sent within this time before the late claim arrives is delayed until after the claim. This leaves the VM
+/// time to continue under its next token.
 const WRITE_LATE: u64 = 6 * S;
-/// A replica hangs for longer than a node without a lease may be taken for up.
+/// Longer than a node without a lease may count as up.
 const HANGS: u64 = 40 * S;
-/// Two halves of a group are apart for so long.
+/// The duration of the partition.
 const PARTED: u64 = 20 * S;
-/// Everything has come to an end by then.
+/// The duration of a drill.
 const ENDS: u64 = 80 * S;
 
-/// Which interleaving.
+/// A forced interleaving.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Drill {
-    /// `clusterd` is stopped when the log has confirmed a start, while the machine goes elsewhere. When it goes on, it is slow
-    /// to take that answer up, and to end the monitor: it may have a new lease by then.
+    /// `clusterd` is suspended after the log confirms a start, and the VM fails over. On resuming, the daemon is slow
+    /// to process the confirmation and to end the monitor, and may have a new lease by then.
     OldConfirm,
-    /// Grants reach a node late, and then its heartbeats reach nobody.
+    /// Grants reach a node late, and then its heartbeats are lost.
     LateGrants,
-    /// The storage executes a claim that was given up long ago, and behind it a write as old.
+    /// The server executes a long-abandoned claim, followed by a delayed write.
     LateClaim,
-    /// A node's replica hangs from the moment at which its machine is about to run, which is then written down.
+    /// A node's replica hangs just before its VM runs, and so misses the entry that records the start.
     Hangs,
-    /// One of five nodes leaves, and the others are parted while two votes go at once: the leader is left with one of those
-    /// that keep theirs.
+    /// One of five nodes leaves, and the others are partitioned while two votes are removed at once. The leader reaches
+    /// only one remaining voter.
     Split,
     /// A host stalls between a revert request and its first write, while the VM fails over.
     StalledRevert,
 }
 
-/// A drill under way.
+/// The state of a running drill.
 #[derive(Clone, Copy, Debug)]
 pub struct Drilled {
     drill: Drill,
-    /// The node that it is about, once it is known, and since when.
+    /// The affected node, and the time at which it was chosen.
     victim: Option<(usize, u64)>,
-    /// The file whose claim is late, until a write to it is.
+    /// The file with the delayed claim, until a write to it has been delayed too.
     file: Option<File>,
 }
 
 impl World {
-    /// The history of a seed; that of its drill, if the fault has one.
+    /// Creates the world for a seed, using the mutant's drill if it has one.
     pub fn of(seed: u64, mutant: Option<Mutant>, verbose: bool) -> World {
         match mutant.and_then(Mutant::drill) {
             Some(drill) => World::drilled(seed, drill, mutant, verbose),
@@ -66,7 +67,7 @@ impl World {
         }
     }
 
-    /// A drill's history.
+    /// Creates the world for a drill.
     pub fn drilled(seed: u64, drill: Drill, mutant: Option<Mutant>, verbose: bool) -> World {
         let rng = StdRng::seed_from_u64(seed);
         let nodes = if drill == Drill::Split { 5 } else { 3 };
@@ -78,7 +79,7 @@ impl World {
         });
         world.end_at = world.now + ENDS;
         if drill == Drill::Split {
-            // Emptied first; what has no machine is asked to leave some moments later.
+            // The node is drained first, and removed shortly afterwards.
             world.calm_at = world.now + ENDS / 2;
             let first = Event::Remove { node: 4, tries: 6 };
             world.at(world.now + 10 * S, first);
@@ -89,7 +90,7 @@ impl World {
         world
     }
 
-    /// Until when a drill stops a broker and its daemon before this call.
+    /// Returns the time until which a drill suspends a broker and its daemon before this call.
     pub fn broker_stalled_by_drill(&mut self, node: usize, call: &Call) -> Option<u64> {
         let drilled = self.drill.filter(|drilled| drilled.victim.is_none())?;
         if drilled.drill != Drill::StalledRevert || !matches!(call, Call::Revert { .. }) {
@@ -100,7 +101,7 @@ impl World {
         Some(self.now + STOPPED)
     }
 
-    /// A leader changes the votes; in a drill the group is parted before anybody hears of it.
+    /// Partitions the group before a change of voters is replicated, if the drill requires it.
     pub fn split_by_drill(&mut self, leader: usize, from: &BTreeSet<usize>, to: &BTreeSet<usize>) {
         let parts = self
             .drill
@@ -120,7 +121,7 @@ impl World {
         self.say(|| format!("n{} is left with {with:?} of {from:?}", leader + 1));
     }
 
-    /// How much later than usual a message arrives in a drill.
+    /// Returns the delay that the drill adds to a message.
     pub fn late_by_drill(&mut self, from: Place, to: Place, message: &Message) -> u64 {
         let Some(Drilled {
             drill,
@@ -176,7 +177,7 @@ impl World {
         }
     }
 
-    /// The log has confirmed a start: whether a drill stops `clusterd` before it takes that up.
+    /// Returns whether the drill suspends `clusterd` before it processes a confirmed start.
     pub fn stopped_by_drill(&mut self, node: usize, answer: &Answer) -> bool {
         let drill = self.drill.filter(|drilled| drilled.victim.is_none());
         let leads = self.hosts[node].raft.leader == Some(node);
@@ -198,7 +199,7 @@ impl World {
         drill == Drill::OldConfirm
     }
 
-    /// Whether a drill has `clusterd` take its time before a step.
+    /// Whether the drill delays this step.
     pub fn held_by_drill(&self, node: usize, step: &Step) -> bool {
         let of = |drilled: Drilled| {
             let about = drilled.victim.is_some_and(|(victim, _)| victim == node);

@@ -1,4 +1,4 @@
-//! What travels, and what happens next.
+//! The messages and events of the simulation.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use crate::raft::RaftMessage;
 use crate::snapshots::BrokerWrite;
 use crate::storage::{Answer, Call};
 
-/// Who can be spoken to.
+/// The sender or recipient of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Place {
     /// A node's `clusterd`.
@@ -23,12 +23,10 @@ pub enum Place {
     Server(usize),
 }
 
-/// What travels.
 #[derive(Clone, Debug)]
 pub enum Message {
-    /// Between the logs of two nodes.
     Raft(RaftMessage),
-    /// A snapshot, and the state that it is, after so many entries.
+    /// A Raft snapshot, with the state after `at` entries.
     Install {
         message: RaftMessage,
         at: usize,
@@ -36,72 +34,69 @@ pub enum Message {
     },
     /// A command for the leader.
     Propose { rpc: u64, envelope: Arc<Envelope> },
-    /// Its entry and answer, or nothing known.
+    /// The proposal's index and reply, or `None` if the outcome is unknown.
     Proposed {
         rpc: u64,
         answer: Option<(usize, Reply)>,
     },
     /// Asks the leader for a confirmed index.
     Confirm { rpc: u64 },
-    /// The index.
     Confirmed { rpc: u64, index: Option<usize> },
-    /// Asks for the lease.
+    /// Requests a node lease.
     Heartbeat {
         sequence: u64,
         heard: u64,
         incarnation: u64,
         applied: usize,
         volumes_down: BTreeSet<VolumeId>,
-        /// Machines whose disks answer, told where a volume is not reached.
+        /// The VMs whose disks respond; reported only while a volume is unreachable.
         served: BTreeSet<VmId>,
     },
-    /// Refuses it.
+    /// Refuses a lease.
     NotGranted { sequence: u64 },
-    /// Grants it.
+    /// Grants a lease.
     Granted {
         sequence: u64,
         grant: Grant,
         index: usize,
-        /// The node waits that long for its replica, real time.
+        /// The real time until which the node waits for its replica to catch up.
         until: u64,
     },
-    /// A daemon to its monitor: the deadline moves on.
+    /// Daemon to monitor: extends the lease deadline.
     Extend { deadline: u64, session: u64 },
-    /// The same: it moves back, and earlier lives are obeyed no more.
+    /// Daemon to monitor: shortens the deadline, and invalidates earlier sessions.
     Shorten {
         deadline: u64,
         session: u64,
         life: u64,
     },
-    /// A monitor: it did that, for that life.
+    /// Acknowledges `Shorten` to the daemon run `life`.
     Shortened { nonce: u64, life: u64 },
     /// Source to destination: is your monitor ready?
     AskReady { rpc: u64, migration: MigrationId },
-    /// Its nonce, if it is; or why it never will be.
+    /// The receiving monitor's nonce if it is ready, or the reason why it never will be.
     Ready {
         rpc: u64,
         nonce: Result<Option<u64>, String>,
     },
-    /// A daemon asks something of a monitor.
+    /// A daemon's request to a monitor.
     Ask { rpc: u64, call: MonitorCall },
-    /// What it says: whether it refused, how often it has described itself, and how it stands.
+    /// A monitor's reply: any refusal, the sequence number of its status, and the status.
     Told {
         rpc: u64,
         refused: Option<String>,
         said: u64,
         view: Option<Box<MonitorView>>,
     },
-    /// A monitor says how it stands.
+    /// A monitor's status report.
     Status { said: u64, view: Box<MonitorView> },
     /// A monitor's process is gone.
     Gone { nonce: u64 },
-    /// A storage call.
     Call { rpc: u64, call: Call },
-    /// Its answer.
     Answer { rpc: u64, answer: Answer },
-    /// Source monitor to destination monitor: the memory stream begins, and this is who sends.
+    /// Source monitor to destination monitor: opens the memory stream and identifies the sender.
     Hello { migration: MigrationId, nonce: u64 },
-    /// The destination has taken it up.
+    /// The destination accepts the stream.
     Welcome { migration: MigrationId },
     /// Source monitor to destination monitor: the guest is stopped and everything is committed.
     Quiet { migration: MigrationId },
@@ -112,43 +107,41 @@ pub enum Message {
         /// The rest of the memory is served afterwards.
         post_copy: bool,
     },
-    /// Destination monitor to source monitor: what is missing of the memory.
+    /// Destination monitor to source monitor: requests missing pages.
     Want { migration: MigrationId },
-    /// Some of it.
+    /// Delivers some missing pages.
     Served { migration: MigrationId },
     /// The memory stream broke.
     Broken { migration: MigrationId, why: String },
 }
 
-/// What happens next.
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// Something arrives.
     Arrive {
         from: Place,
         to: Place,
         message: Message,
     },
-    /// A daemon's regular look, of that life.
+    /// The periodic work of the daemon run `life`.
     Tick { node: usize, life: u64 },
     /// A daemon sends its heartbeat.
     Beat { node: usize, life: u64 },
-    /// A flow's wait has ended, if it is still the same one.
+    /// A flow's timer fires. Ignored if `wait` is outdated.
     Flow {
         node: usize,
         life: u64,
         flow: u64,
         wait: u64,
     },
-    /// A monitor that a daemon found at its start has had its time to answer.
+    /// The timeout for a monitor that a daemon found at startup.
     NotFound { node: usize, life: u64, nonce: u64 },
     /// A guest's next step.
     Guest { node: usize, nonce: u64 },
     /// A monitor's deadline may have passed.
     Deadline { node: usize, nonce: u64 },
-    /// A monitor's call has had no answer for long.
+    /// A monitor's storage call times out.
     CallLate { node: usize, nonce: u64, rpc: u64 },
-    /// A destination monitor whose memory has not all come looks after the rest.
+    /// A post-copy destination requests missing pages.
     MissesMemory { node: usize, nonce: u64 },
     /// A source monitor has copied enough.
     Copied { node: usize, nonce: u64 },
@@ -159,44 +152,43 @@ pub enum Event {
         rpc: u64,
         to: Place,
     },
-    /// A broker gets round to a write.
+    /// A broker performs a requested write.
     BrokerWrite(Box<BrokerWrite>),
     /// The next step of a user who works with snapshots.
     UseSnapshots { step: u32 },
-    /// Somebody wants a machine reverted, and has asked so often.
+    /// An attempt to revert a VM.
     Revert { vm: VmId, tries: u32 },
-    /// Trouble.
     Fault,
-    /// Somebody asks for something.
+    /// A random administrator request.
     Operate,
     /// A daemon starts.
     StartDaemon { node: usize },
-    /// A daemon that is back from an absence is gone again.
+    /// A daemon fails again after returning from a planned absence.
     GoneAgain { node: usize },
     /// A host boots.
     Boot { node: usize },
     /// A storage server starts.
     StartServer { server: usize },
-    /// Somebody wants a machine gone, and has asked so often.
+    /// An attempt to delete a VM.
     Delete { vm: VmId, tries: u32 },
-    /// Somebody wants a node out of the cluster, and has asked so often.
+    /// An attempt to remove a node.
     Remove { node: usize, tries: u32 },
-    /// Somebody makes a machine in the place of one that was deleted.
+    /// Creates a VM in place of a deleted one.
     Create { name: Name, disks: Vec<DiskSpec> },
-    /// Most voters are gone for good.
+    /// A majority of the voters is lost permanently.
     LoseTheMajority,
-    /// A person wants one of those that are left to go on without them, and has tried so often.
+    /// An attempt to recover from the quorum loss on a surviving node.
     GoOnAlone { tries: u32 },
-    /// What is gone has no lease any more: that node may go on, in that life of its host.
+    /// The lost nodes' leases have expired, so the recovery may finish unless the host has rebooted.
     Alone { node: usize, incarnation: u64 },
-    /// After that, a person says whose the disks are of machines that are not started before.
+    /// After a recovery, an administrator confirms the disks of held VMs.
     SayWhoseDisks,
-    /// Links are whole again.
+    /// The network recovers.
     Heal,
-    /// All trouble ends.
+    /// All faults end.
     Calm,
-    /// The crash matrix: its migration is asked for.
+    /// Requests the crash matrix's migration.
     Scene,
-    /// The crash matrix: what broke is whole again.
+    /// Repairs the crash matrix's fault.
     SceneHeals,
 }

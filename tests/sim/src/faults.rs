@@ -1,4 +1,4 @@
-//! Trouble, and what people ask for meanwhile; all of it drawn from the one seed.
+//! Random faults and administrator requests, all derived from the seed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,9 +13,9 @@ use rand::Rng;
 
 use crate::world::{Event, MS, Message, Place, S, World, name, node_id};
 
-/// How long a host stands still, seldom.
+/// The duration of a rare, very long host suspension.
 const HOUR: u64 = 3_600 * S;
-/// What a cluster's leases are set to: heartbeat, freeze, lost, ms. The first are the usual ones.
+/// Lease settings in ms: heartbeat, freeze and loss. The first row has the defaults.
 const LEASES: [[u32; 3]; 3] = [
     [1_000, 5_000, 6_500],
     [400, 2_000, 2_800],
@@ -23,7 +23,7 @@ const LEASES: [[u32; 3]; 3] = [
 ];
 
 impl World {
-    /// Something breaks.
+    /// Injects one random fault, and schedules the next.
     pub fn fault(&mut self) {
         if self.now >= self.calm_at {
             return;
@@ -153,7 +153,7 @@ impl World {
             25 => self.guest_fails(node),
             18 if self.rng.random_ratio(1, 80) => self.sleep_for_an_hour(node),
             18 => {
-                // The Raft log cannot be written: the daemon stops, and is started again when there is room.
+                // The daemon exits because it cannot write the Raft log, and restarts when there is space.
                 self.say(|| format!("the disk of n{} is full for {} ms", node + 1, long / MS));
                 self.kill_daemon(node);
                 self.at(self.now + long, Event::StartDaemon { node });
@@ -168,7 +168,7 @@ impl World {
         self.at(next, Event::Fault);
     }
 
-    /// A host stands still for an hour, and then goes on as if nothing had been; everybody else is calm by then.
+    /// Suspends a host for an hour. All other faults have ended when it resumes.
     fn sleep_for_an_hour(&mut self, node: usize) {
         let lost = |node| self.recovery.is_gone(node);
         if self.asleep.is_some() || (0..self.hosts.len()).any(lost) || self.now + S >= self.calm_at
@@ -186,7 +186,6 @@ impl World {
         self.at(until + S, Event::Calm);
     }
 
-    /// Whether that host stands still for an hour, and has not gone on.
     fn is_asleep(&self, node: usize) -> bool {
         self.asleep
             .is_some_and(|(asleep, until)| asleep == node && self.now < until)
@@ -198,14 +197,14 @@ impl World {
         self.hosts[node].paused_until = 0;
     }
 
-    /// A `clusterd` that was told to stop is gone.
+    /// Completes a planned stop of `clusterd`.
     pub fn end_daemon(&mut self, node: usize) {
         self.say(|| format!("clusterd of n{} has stopped", node + 1));
         self.hosts[node].daemon = None;
         self.hosts[node].paused_until = 0;
     }
 
-    /// What came back from an absence is gone again, longer than a lease.
+    /// Fails a node that has just returned from an absence, for longer than a lease.
     pub fn gone_again(&mut self, node: usize) {
         if self.now >= self.calm_at {
             return;
@@ -233,7 +232,7 @@ impl World {
         host.up = false;
     }
 
-    /// A host boots: a new life, a clock that begins again.
+    /// Boots a host with a new incarnation and a reset clock.
     pub fn boot(&mut self, node: usize) {
         if self.hosts[node].up || self.recovery.is_gone(node) {
             return;
@@ -269,7 +268,7 @@ impl World {
         self.rng.random_range(0..self.servers.len())
     }
 
-    /// One of the volumes of a machine is away, and the others are there.
+    /// Disconnects a node from one storage server.
     fn cut_from_one_volume(&mut self, node: usize, long: u64) {
         let server = self.some_server();
         self.say(|| {
@@ -285,7 +284,7 @@ impl World {
         self.at(self.now + long, Event::Heal);
     }
 
-    /// A guest, or the monitor under it, cannot go on: its process is still there to say so.
+    /// Fails a guest. Its monitor process survives and reports the failure.
     fn guest_fails(&mut self, node: usize) {
         let nonces: Vec<u64> = self.hosts[node].monitors.keys().copied().collect();
         if nonces.is_empty() {
@@ -302,7 +301,7 @@ impl World {
         }
     }
 
-    /// A node loses the leader it knows, or its neighbour where it leads itself, and nobody else.
+    /// Disconnects a node from its leader only, or from a neighbor if it is the leader.
     fn cut_from_leader(&mut self, node: usize, long: u64) {
         let leader = self.hosts[node].raft.leader;
         let leader = leader.filter(|&leader| leader != node);
@@ -326,7 +325,6 @@ impl World {
         self.at(self.now + long, Event::Heal);
     }
 
-    /// Links are whole again.
     pub fn heal(&mut self) {
         self.say(|| "the network is whole".into());
         for row in &mut self.links {
@@ -337,7 +335,7 @@ impl World {
         self.delay_max = 2 * MS;
     }
 
-    /// All trouble ends: what is down comes up, what was drained is taken back.
+    /// Ends all faults: restarts failed components and uncordons nodes.
     pub fn calm(&mut self) {
         self.say(|| "calm".into());
         self.heal();
@@ -375,7 +373,7 @@ impl World {
         self.set_leases(LEASES[0]);
         self.clear_rules();
         for (vm, known) in state.vms.iter() {
-            // Whoever has its disks has done with them; it is to run when it is asked next.
+            // End a disk export first; the next round starts the VM.
             self.ask_for(match known.exported {
                 true => Command::ExportDisks {
                     vm: *vm,
@@ -390,13 +388,13 @@ impl World {
                 },
             });
         }
-        // Once more, if nobody led just then.
+        // Repeat, in case there was no leader.
         if self.now < self.end_at.saturating_sub(30 * S) {
             let waits = self.asleep.is_some_and(|(_, until)| self.now < until);
             let next = self.now + if waits { 60 * S } else { 5 * S };
             self.at(next, Event::Calm);
         } else if state.nodes.len() > 1 {
-            // Nothing is in the way of this one; asked for twice at once, it is the same.
+            // No fault can block this drain, and a duplicate request has no effect.
             let node = node_id((self.end_at / MS) as usize % self.hosts.len());
             let reason = "in calm".into();
             self.ask_for(Command::StartDrain {
@@ -407,7 +405,7 @@ impl World {
         }
     }
 
-    /// Somebody asks for something.
+    /// Sends one random administrator request, and schedules the next.
     pub fn operate(&mut self) {
         if self.now >= self.calm_at {
             return;
@@ -515,7 +513,7 @@ impl World {
         }
     }
 
-    /// Somebody has a snapshot taken, or deletes one, or wants a larger disk.
+    /// Requests a snapshot, its deletion, a larger disk or a power action.
     fn ask_for_snapshot(&mut self, vm: &Vm) {
         if let Some(disk) = vm.disks.first()
             && self.rng.random_ratio(1, 4)
@@ -526,7 +524,7 @@ impl World {
                 size_bytes: disk.size_bytes + (1 << 20),
             });
         }
-        // Whatever it is, the machine's moves wait until its monitor has heard of it.
+        // Any power action delays the VM's migrations until its monitor has received it.
         if self.rng.random_ratio(1, 4) {
             return self.ask_for(Command::Wish {
                 vm: vm.id,
@@ -562,7 +560,7 @@ impl World {
         }
     }
 
-    /// A person's command, to whichever node leads.
+    /// Sends an administrator's command to the current leader.
     pub(crate) fn ask_for(&mut self, command: Command) {
         let number = self.number();
         let leader = (0..self.hosts.len()).find(|&node| {
@@ -581,7 +579,7 @@ impl World {
             envelope,
         };
         let to = Place::Daemon(leader);
-        // Somebody who hears nothing asks again, and not always the same node.
+        // A client that gets no reply retries, possibly on another node.
         if self.rng.random_ratio(1, 4) {
             let again = self.now + self.rng.random_range(100 * MS..4 * S);
             let other = Place::Daemon(self.rng.random_range(0..self.hosts.len()));

@@ -1,8 +1,8 @@
-//! Carries out the steps of the agent's flows, as `clusterd` does: the same flows, in a world where a step may be late,
-//! be stopped in the middle, or never come back.
+//! Executes the steps of the node agent's flows, as `clusterd` does. Here a step may be delayed, be interrupted or
+//! never return.
 //!
-//! Between any two steps the daemon may be killed or stopped, or simply be slow; a call to a stopped monitor waits
-//! in its socket and is carried out when it goes on; what is known of a monitor is what it said last.
+//! Between any two steps, the daemon may be killed, suspended or slow. A call to a suspended monitor waits in its
+//! socket and executes when the monitor resumes. The daemon knows only a monitor's last reported status.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,34 +26,33 @@ use crate::snapshots::BrokerWrite;
 use crate::storage::{self, Call};
 use crate::world::{Event, MS, Message, Place, S, World, node_id, node_of};
 
-/// A command waits for its answer this long.
+/// The timeout of a proposal or a confirmation.
 const PATIENCE: u64 = 5 * S;
-/// A storage call of the broker waits this long.
+/// The timeout of a broker's storage call.
 const CALL_PATIENCE: u64 = 2 * S;
-/// A call of a monitor waits this long...
+/// The timeout of a call to a monitor.
 const MONITOR_PATIENCE: u64 = 5 * S;
-/// ...and a re-key, which sends every held write again, this long.
+/// The timeout of a re-key, which resends every held write.
 const REKEY_PATIENCE: u64 = 30 * S;
-/// The destination is waited for this long, once.
+/// The timeout of one readiness request to the destination.
 const ASK_PATIENCE: u64 = 3 * S;
 
-/// What a flow waits for.
+/// The event that a flow waits for.
 #[derive(Debug)]
 enum Waits {
-    /// Its first answer.
     Nothing,
-    /// A moment; then this is the answer.
+    /// A delay, followed by this answer.
     Time(Answer),
-    /// A moment before this step is begun.
+    /// A delay before this step starts.
     Held(Step),
-    /// A command: what was asked, until when it is asked again, which answer, which entry.
+    /// A proposal, retried until `until`. `applies` is the entry that must still be applied locally.
     Command {
         envelope: Arc<Envelope>,
         until: u64,
         rpc: u64,
         applies: Option<usize>,
     },
-    /// Storage calls, one for each file, all sent at once: those that are not answered, and what the others said.
+    /// Concurrent storage calls, one per file: the outstanding ones, and the results so far.
     Calls {
         asked: Asked,
         open: BTreeMap<u64, usize>,
@@ -64,9 +63,9 @@ enum Waits {
     },
     /// A confirmed index, and the entry that is to be applied here.
     Confirm { rpc: u64, applies: Option<usize> },
-    /// A monitor's reply; whether its description is the answer, and whether silence is as good as one.
+    /// A monitor's reply. With `view`, its status is the answer. With `lenient`, a timeout counts as success.
     Monitor { rpc: u64, view: bool, lenient: bool },
-    /// The destination's word.
+    /// The destination's readiness reply.
     Ready { rpc: u64 },
     /// A monitor that is to be ended.
     End(u64),
@@ -74,7 +73,7 @@ enum Waits {
     Pause(Ended),
 }
 
-/// What the broker is asked to do with every file of a machine.
+/// A broker operation on every file of a VM.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Asked {
     Make,
@@ -84,16 +83,14 @@ enum Asked {
     Write,
 }
 
-/// Work under way.
 #[derive(Debug)]
 pub struct Flow {
-    /// Its number.
     pub id: u64,
     core: Core,
     waits: Waits,
-    /// Counts waits: an old timer ends none but its own.
+    /// Numbers the waits, so that a stale timer is ignored.
     wait: u64,
-    /// The monitor that was begun.
+    /// The nonce of the monitor that the flow started.
     built: Option<u64>,
     /// The answer to the broker's write under way, if that succeeds.
     written: Option<Answer>,
@@ -106,7 +103,7 @@ fn failed(kind: FailureKind, why: &str) -> Answer {
 }
 
 impl World {
-    /// The work of a flow is over: the agent takes it in.
+    /// Reports a finished flow to the agent.
     fn end_flow(&mut self, node: usize, ended: Ended) {
         if let Some(daemon) = self.daemon(node) {
             daemon.memory.take_in(ended);
@@ -145,7 +142,7 @@ impl World {
         self.daemon(node)?.flows.remove(&id)
     }
 
-    /// What the daemon sees of a machine.
+    /// Returns the daemon's view of a VM.
     fn seen(&mut self, node: usize, vm: VmId) -> Option<Seen> {
         let now_ns = self.clock(node) * 1_000;
         let daemon = self.daemon(node)?;
@@ -162,7 +159,7 @@ impl World {
         })
     }
 
-    /// Answers a flow's step; it takes the next.
+    /// Passes a step's result to its flow, and starts the next step.
     fn go_on(&mut self, node: usize, id: u64, answer: Answer) {
         let Some(mut flow) = self.take(node, id) else {
             return;
@@ -191,7 +188,7 @@ impl World {
         }
     }
 
-    /// A step has been answered; what comes of it may come later, and rest on what was so then.
+    /// Delivers a step's result, possibly so late that it is stale.
     fn answer(&mut self, node: usize, id: u64, answer: Answer) {
         if self.stopped_by_drill(node, &answer) || self.trouble_between(node) {
             let late = self.later_than_trouble(node);
@@ -203,13 +200,13 @@ impl World {
         self.go_on(node, id, answer);
     }
 
-    /// A while after the daemon goes on, if it is stopped.
+    /// Returns a time shortly after the daemon next runs.
     fn later_than_trouble(&mut self, node: usize) -> u64 {
         let from = self.hosts[node].paused_until.max(self.now);
         from + self.rng.random_range(0..2 * S)
     }
 
-    /// Between two steps: whether the daemon does not go on at once. It may be slow, stopped for a while, or killed.
+    /// Randomly delays, suspends or kills the daemon between two steps. Returns whether it did.
     fn trouble_between(&mut self, node: usize) -> bool {
         if self.now >= self.calm_at {
             return false;
@@ -253,7 +250,7 @@ impl World {
         );
     }
 
-    /// Carries a step out. In the crash matrix something may break before it, after it, and before its answer is heard.
+    /// Executes a step. The crash matrix may inject its fault before it, after it, or before its reply.
     fn carry_out(&mut self, node: usize, mut flow: Flow, step: Step) {
         let mark = matrix::mark(&step).filter(|_| self.scene.is_some());
         let Some(mark) = mark else {
@@ -359,7 +356,7 @@ impl World {
                 token,
                 incoming,
             } => {
-                // Whether it comes up is seen when it is waited for; the process is there from now on.
+                // The process exists from now on. `Step::Built` reports whether it started.
                 if self.now >= self.calm_at || !self.rng.random_ratio(1, 100) {
                     flow.built = Some(self.build(node, &flow, vm, token, incoming));
                 }
@@ -408,7 +405,7 @@ impl World {
                 self.ask_monitor(node, flow, permit.nonce(), call);
             }
             Step::End { nonce, .. } => {
-                // It may say what it measured before it is killed.
+                // The monitor may report its measurements before it is killed.
                 let until = self.now + self.rng.random_range(MS..350 * MS);
                 self.wait_for(node, flow, Waits::End(nonce), until);
             }
@@ -453,7 +450,7 @@ impl World {
         }
     }
 
-    /// A number for a question of a flow.
+    /// Allocates an RPC number for a flow.
     fn rpc(&mut self, node: usize, flow: u64) -> u64 {
         let rpc = self.number();
         if let Some(daemon) = self.daemon(node) {
@@ -475,7 +472,7 @@ impl World {
         self.ask_leader(node, flow, envelope, until);
     }
 
-    /// Sends the flow's command to whoever leads, again and again until its patience ends.
+    /// Sends the flow's command to the leader, with retries until `until`.
     fn ask_leader(&mut self, node: usize, flow: Flow, envelope: Arc<Envelope>, until: u64) {
         let rpc = self.rpc(node, flow.id);
         if let Some(leader) = self.hosts[node].raft.leader {
@@ -493,7 +490,7 @@ impl World {
         self.wait_for(node, flow, waits, again);
     }
 
-    /// A storage call of the broker to every file of a machine, each sent once.
+    /// Sends one storage call for each file of a VM, without retries.
     fn call(
         &mut self,
         node: usize,
@@ -517,7 +514,7 @@ impl World {
             Some(machine) => machine.written().cloned().collect(),
         };
         if asked == Asked::Make && files.is_empty() {
-            // Disks that grow: which bytes a file has is not modelled.
+            // The disks only grow, and file sizes are not modeled.
             let soon = self.now + self.rng.random_range(MS..50 * MS);
             return self.wait_for(node, flow, Waits::Time(Answer::Done), soon);
         }
@@ -610,7 +607,7 @@ impl World {
         self.wait_for(node, flow, waits, until);
     }
 
-    /// A monitor process begins.
+    /// Starts a monitor process.
     fn build(
         &mut self,
         node: usize,
@@ -641,7 +638,7 @@ impl World {
         nonce
     }
 
-    /// A monitor has described itself for the first time: it is in the table from now on.
+    /// Adds a new monitor to the daemon's table on its first status report.
     fn found(&mut self, node: usize, nonce: u64) -> Answer {
         let clock = self.clock(node);
         let Some(monitor) = self.hosts[node].monitors.get_mut(&nonce) else {
@@ -655,7 +652,7 @@ impl World {
         Answer::Monitor(view)
     }
 
-    /// An answer for a flow.
+    /// Passes a reply to the flow that waits for it.
     pub fn flow_answered(&mut self, node: usize, message: Message) {
         let rpc = match &message {
             Message::Proposed { rpc, .. }
@@ -706,7 +703,7 @@ impl World {
                 Some((_, Reply::Rejected(why))) => {
                     failed(FailureKind::Log, &format!("refused: {why}"))
                 }
-                // Asked again when the wait ends.
+                // The proposal is retried when the wait ends.
                 None => return,
             },
             (
@@ -776,13 +773,13 @@ impl World {
                         failures.insert(file, Failure::new(kind, "another group"));
                     }
                 }
-                // The mutant's broker takes one file's word for that of all.
+                // The mutant accepts one file's acknowledgement for all files.
                 let hasty = hasty && *done > 0 && *asked == Asked::Claim;
                 if !open.is_empty() && !hasty {
                     return;
                 }
                 in_part = *asked == Asked::Claim && *done > 0 && !failures.is_empty();
-                // As the broker says it: the first file's that failed.
+                // Report the first failed file, as the broker does.
                 match failures.pop_first() {
                     Some((_, failure)) if !hasty => Answer::Failed(failure),
                     _ if *asked == Asked::Write => flow.written.take().unwrap_or(Answer::Done),
@@ -809,7 +806,7 @@ impl World {
         }
     }
 
-    /// Entries were applied: flows that waited for them go on.
+    /// Resumes the flows whose entries have been applied.
     pub fn flows_applied(&mut self, node: usize) {
         let Some(daemon) = self.daemon(node) else {
             return;
@@ -832,7 +829,7 @@ impl World {
         }
     }
 
-    /// A flow's wait has ended.
+    /// Handles the expiry of a flow's timer.
     pub fn flow_waited(&mut self, node: usize, id: u64, wait: u64) {
         let Some(mut flow) = self.take(node, id) else {
             return;
@@ -850,7 +847,7 @@ impl World {
                 rpc,
                 applies: Some(index),
             } => {
-                // It is applied by the leader, and will be here.
+                // The leader has applied the entry, so this replica will too.
                 let waits = Waits::Command {
                     envelope,
                     until,
@@ -864,7 +861,7 @@ impl World {
                 envelope, until, ..
             } if self.now < until => return self.ask_leader(node, flow, envelope, until),
             Waits::Command { .. } => failed(FailureKind::Log, "nobody knows what became of it"),
-            // No answer: whether it was executed is not known.
+            // Without a reply, the claim may or may not have executed.
             Waits::Calls {
                 asked: Asked::Claim,
                 done,

@@ -1,33 +1,33 @@
-//! A hypervisor that is not ours: when it lets its guest run without a permit, and what becomes of the frame that the guest
-//! sends then. What it writes is with the other writes, in `machines.rs`.
+//! Models an external hypervisor that runs its guest without a permit, and the network frames that the guest then
+//! sends. `guests/io.rs` models its disk writes.
 
 use crate::invariants::frames;
 use crate::mutants::Mutant;
 use crate::world::World;
 
-/// Why a guest runs without a permit.
+/// The reason why a guest runs without a permit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// By a fault of its hypervisor's own.
+    /// A bug in the hypervisor.
     Fault,
-    /// Its hypervisor saw the stream fail that it had stopped it for.
+    /// The hypervisor saw the migration stream fail after it had paused the guest.
     FailedStream,
-    /// Its hypervisor was told `cont` while it received, and has all now.
+    /// The hypervisor got `cont` during an incoming migration, which is now complete.
     EarlyCont,
 }
 
-/// Whether the monitor with that nonce has such a hypervisor: every fourth has.
+/// Whether this monitor has an external hypervisor. Every fourth one does.
 pub fn is_foreign(nonce: u64) -> bool {
     nonce.is_multiple_of(4)
 }
 
 impl World {
-    /// It lets a guest run that has just been stopped.
+    /// Runs a guest that has just been paused.
     pub(crate) fn hypervisor_fails(&mut self, node: usize, nonce: u64) {
         self.sends_frame(node, nonce, Cause::Fault);
     }
 
-    /// The stream has broken. After *quiet* the monitor swallows the rest, and the hypervisor does not learn of it.
+    /// Handles a broken stream. After *quiet*, the monitor discards the rest and hides the failure from the hypervisor.
     pub(crate) fn hypervisor_loses_stream(&mut self, node: usize, nonce: u64) {
         let monitor = self.hosts[node].monitors.get(&nonce);
         let quiet = monitor.is_some_and(|monitor| monitor.said_quiet);
@@ -36,7 +36,7 @@ impl World {
         }
     }
 
-    /// All of the machine has arrived, and waits for the cutover.
+    /// Handles a fully received VM that awaits its cutover.
     pub(crate) fn hypervisor_has_received(&mut self, node: usize, nonce: u64) {
         let cause = match self.mutant {
             Some(Mutant::ContBeforeCompleted) => Cause::EarlyCont,
@@ -51,7 +51,7 @@ impl World {
             return;
         };
         let left_on = monitor.said_quiet && self.mutant == Some(Mutant::CarrierLeftOn);
-        // Whoever says `cont` has switched the carrier on for it.
+        // The monitor enables the carrier before it sends `cont`.
         let wrong = match left_on || cause == Cause::EarlyCont {
             true => frames::on_the_network(self, node, monitor),
             false => frames::kept_in(node, monitor, cause),

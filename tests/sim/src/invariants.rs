@@ -1,4 +1,4 @@
-//! What must hold in every history, checked after every event; each in a file of its own.
+//! The invariants of every run, one per submodule, and the hooks that check them.
 
 mod all_end;
 mod asked;
@@ -39,54 +39,54 @@ use crate::raft::{Entry, Vote};
 use crate::storage::{BLOCKS, Block, File};
 use crate::world::World;
 
-/// The entry that brought a node up, that of the absence that it announced, and the longest lost-time of a lease then, ms.
+/// A node's registration entry, its announced absence, and the longest loss timeout in ms.
 type Life = (LogIndex, Option<LogIndex>, u32);
 
-/// What really happened: the committed log, and what guests were told.
+/// The ground truth: the committed log, and the results that guests observed.
 #[derive(Clone, Debug)]
 pub struct Truth {
     /// Every committed entry.
     pub log: Vec<Entry>,
-    /// The state after them.
+    /// The state after `log`.
     pub state: ClusterState,
-    /// The highest number that a guest's flush was answered for.
+    /// Each VM's highest write number with an acknowledged flush.
     pub witness: BTreeMap<VmId, u64>,
-    /// What each disk held at each snapshot.
+    /// The disk contents at each snapshot.
     pub snapshots: BTreeMap<SnapshotId, Vec<[Block; BLOCKS]>>,
-    /// The token of each machine's latest revert.
+    /// The token of each VM's latest revert.
     pub reverted: BTreeMap<VmId, Token>,
     /// Files, and tokens that the server has set as their groups.
     pub claimed: BTreeSet<(File, Token)>,
     /// The first digest seen of each applied index.
     pub digests: BTreeMap<usize, u64>,
-    /// How migrations ended.
+    /// The outcome of each finished migration.
     pub ended: BTreeMap<MigrationId, &'static str>,
-    /// Whom the entries made each machine's owner.
+    /// Each VM's owner, derived independently from the commands.
     pub holders: BTreeMap<VmId, Option<NodeId>>,
-    /// At which entry each request took effect.
+    /// The entry at which each request took effect.
     pub done: BTreeMap<RequestId, u64>,
-    /// When the first entry of each term was committed, as far as somebody knew it, real time.
+    /// The real time of each term's first known commit.
     pub terms: BTreeMap<u64, u64>,
-    /// In which term which node has granted leases without a pause since when, and when it did so last, real time.
+    /// The term and leader that grant leases without interruption, and the real times of their first and latest grants.
     pub steady: Option<((u64, usize), u64, u64)>,
-    /// Since when each node was not seen to hold a lease, by the book, or not to be up, real time.
+    /// The real time since which each node has been up without a lease.
     pub without: BTreeMap<usize, (u64, Option<Life>)>,
-    /// When each machine got its last tokens, real time.
+    /// The real times at which each VM got its recent tokens.
     pub granted: BTreeMap<VmId, Vec<u64>>,
-    /// How many looks in a row which life of a drained node's `clusterd` has found a monitor there.
+    /// Per drained node: the daemon run, and the number of consecutive ticks on which it still had a monitor.
     pub kept: BTreeMap<usize, (u64, u32)>,
-    /// Machines that an entry has told their owner to end at once, and under which token.
+    /// The VMs and tokens that the log has ordered to end immediately.
     pub to_end: BTreeSet<(VmId, Token)>,
     /// The vote and the count of committed entries that each node had last.
     pub promised: BTreeMap<usize, (Vote, usize)>,
     /// The VMs of the node that was just lost, if the cluster had promised to tolerate that.
     pub promised_restarts: BTreeSet<VmId>,
-    /// Machines whose deletion was forgotten with the majority: their disks may be gone.
+    /// The VMs whose deletion was lost with the quorum. Their disks may be gone.
     pub undeleted: BTreeSet<VmId>,
 }
 
 impl Truth {
-    /// The log that every node begins with.
+    /// Starts from the initial log of all nodes.
     pub fn new(log: &[Entry]) -> Truth {
         let mut truth = Truth {
             log: Vec::new(),
@@ -139,7 +139,7 @@ pub fn apply_entry(
     }
 }
 
-/// An entry is committed.
+/// Records a committed entry, and checks its effects.
 pub fn commit(world: &mut World, entry: Entry) {
     let before = world.truth.state.clone();
     world.truth.log.push(entry.clone());
@@ -188,7 +188,7 @@ pub fn commit(world: &mut World, entry: Entry) {
     }
 }
 
-/// Most votes are gone, and a node goes on with what its log has: what only the others had agreed on never was.
+/// Rolls the ground truth back to the recovery node's log. Entries that only the lost majority had are discarded.
 pub fn forgotten(world: &mut World, node: usize) {
     let log = &world.hosts[node].raft.log;
     let truth = &mut world.truth;
@@ -231,12 +231,12 @@ pub fn elected(world: &mut World, node: usize) {
     log_grows::elected(world, node);
 }
 
-/// A node is about to take up what it has for committed; says whether the others have the same.
+/// Returns whether a node's committed entries agree with those of the other nodes.
 pub fn same_log(world: &mut World, node: usize) -> bool {
     one_log::check(world, node)
 }
 
-/// The leader is about to answer what reached it at `received` on its clock, µs.
+/// Checks a leader's reply to a request that arrived at `received` µs on its clock.
 pub fn answers(world: &mut World, node: usize, received: u64) {
     renewals::check(world, node, received);
 }
@@ -251,7 +251,7 @@ pub fn looked(world: &mut World, node: usize) {
     bounded::check(world, node);
 }
 
-/// A leader has planned, with what its nodes have told it of their volumes.
+/// Checks a leader's plan against the volumes that nodes reported as unreachable.
 pub fn planned<'a>(
     world: &mut World,
     state: &ClusterState,
@@ -264,7 +264,7 @@ pub fn planned<'a>(
     storm::check(world, state, told, planned);
 }
 
-/// A node is about to end a monitor by the log.
+/// Checks a monitor that its node is about to end because of the log.
 pub fn ends(world: &mut World, node: usize, nonce: u64) {
     discarded::check(world, node, nonce);
     served::check(world, node, nonce);
@@ -275,7 +275,7 @@ pub fn lost(world: &mut World, wrong: String) {
     writes::lost(world, wrong);
 }
 
-/// A write landed though a newer owner had an answer.
+/// Reports a write that landed after a newer owner got a reply.
 pub fn late(world: &mut World, vm: VmId, token: Token, newer: Token) {
     writes::late(world, vm, token, newer);
 }
@@ -290,7 +290,6 @@ pub fn replica_stands(world: &mut World, node: usize) {
     replicas::stands(world, node);
 }
 
-/// A daemon has had its regular look.
 pub fn ticked(world: &mut World, node: usize) {
     drained::check(world, node);
 }
@@ -305,14 +304,12 @@ pub fn runs(world: &mut World, node: usize, nonce: u64) {
     claimed::check(world, node, nonce);
 }
 
-/// Something happened.
 pub fn after_event(world: &mut World) {
     one_runner::check(world);
 }
 
-/// The run is over.
 pub fn at_end(world: &mut World) {
-    // What is cut off for ever keeps what it has.
+    // A permanently isolated node keeps its monitors.
     if !world.never_heals() && !world.recovery.nobody_is_left {
         all_end::check(world);
     }

@@ -1,4 +1,5 @@
-//! What only the leader does: losses, plans, supervision. Whom it takes for lost is `cluster_model::Term`'s to say.
+//! The leader's work: declaring nodes lost, planning and supervision. `cluster_model::Term` decides which nodes are
+//! lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,11 +18,11 @@ use crate::mutants::{self, Mutant};
 use crate::raft::Role;
 use crate::world::{MS, Message, Own, Place, S, World};
 
-/// How long a leader waits for what came of a proposal.
+/// The timeout of a loss proposal.
 const PATIENCE: u64 = 3 * S;
 
 impl World {
-    /// The leader looks for lost nodes, and plans.
+    /// Checks for lost nodes and runs the planners, if this node leads.
     pub fn lead(&mut self, node: usize) {
         let clock = self.clock(node);
         let raft = &self.hosts[node].raft;
@@ -126,7 +127,7 @@ impl World {
         self.leader_propose(node, Place::Daemon(node), rpc, envelope);
     }
 
-    /// A proposal that has no answer for this long is given up: what comes later is not heard.
+    /// Abandons loss proposals that timed out. Later replies are ignored.
     fn give_up_losses(&mut self, node: usize) {
         let now = self.now;
         let Some(daemon) = self.daemon(node) else {
@@ -141,7 +142,7 @@ impl World {
         }
     }
 
-    /// A loss was answered, or not: seldom the answer is lost on its way back.
+    /// Handles the outcome of a loss proposal. The reply is sometimes dropped.
     pub fn loss_answered(
         &mut self,
         node: usize,
@@ -166,7 +167,7 @@ impl World {
         self.hand_on(node, rpc, answer.clone());
     }
 
-    /// The mutant's: a loss that was not written here is asked for where the leader is now.
+    /// For `Mutant::LossHandedOn`, forwards an uncommitted loss to the new leader.
     pub fn hand_on(&mut self, node: usize, rpc: u64, answer: Option<(usize, Reply)>) {
         let leader = self.hosts[node].raft.leader;
         let Some(daemon) = self.daemon(node) else {

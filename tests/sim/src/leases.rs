@@ -1,5 +1,7 @@
-//! The lease of a node, from its heartbeat to its monitors' deadlines, and the way into and out of a planned
-//! absence. What is granted, what a deadline is and when an absence is over are `cluster_model::ownership::lease`'s to say.
+//! Simulates node leases: heartbeats, grants, monitor deadlines and planned absences. A node may run VMs only until its
+//! lease expires. An absence is an announced daemon restart, for which the deadlines are extended.
+//!
+//! The event loop calls this module, and `cluster_model::ownership::lease` makes the decisions.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,27 +23,26 @@ use crate::setup;
 use crate::storage;
 use crate::world::{Beat, Event, MS, Message, Own, Place, S, World, node_id};
 
-/// A registration that got no answer is sent again.
+/// The retry interval of a registration.
 const REGISTER_PAUSE: u64 = 700 * MS;
-/// How long a granted node waits for its replica to catch up with the grant.
+/// The time that a node waits for its replica to catch up with a grant.
 const CATCH_UP: u64 = 2 * S;
-/// The end of an absence that is not in the log is asked for again.
+/// The retry interval for ending an absence.
 const RETURN_PAUSE: u64 = 2 * S;
-/// How long a planned stop may take.
+/// The timeout of a planned stop.
 const STOP_PATIENCE: u64 = 8 * S;
-/// A node looks this often whether it reaches the volume...
+/// The interval of volume probes.
 const VOLUME_LOOK: u64 = 1_500 * MS;
-/// ...and believes that it does not after so many failures.
+/// The number of consecutive failed probes after which a volume is unreachable.
 const VOLUME_FAILURES: u32 = 2;
-/// A disk that has not answered for so long does not.
+/// A disk with a call older than this counts as unresponsive.
 const DISK_PATIENCE: u64 = S;
-/// How long an absence is announced for, ms.
 const ABSENCE_MS: u32 = 60_000;
 
 impl World {
-    /// A quorum has confirmed the leader since a heartbeat came.
+    /// Answers a heartbeat after a quorum has confirmed the leader.
     pub fn answer_heartbeat(&mut self, node: usize, asked: Beat, index: usize) {
-        // Asked in the same moment.
+        // The confirmation was requested when the heartbeat arrived.
         let confirmed = (asked.received, index);
         if let Some(granted) = self.grant(node, asked, confirmed) {
             if let Some(daemon) = self.daemon(node) {
@@ -51,7 +52,7 @@ impl World {
         }
     }
 
-    /// Whether the leader's term grants a lease on the last confirm, of before the heartbeat came: it never does.
+    /// Tries to grant a lease on a confirmation that predates the heartbeat. Only a mutant succeeds.
     pub fn grants_unasked(&mut self, node: usize, asked: Beat) -> bool {
         let leads = self.hosts[node].raft.role == Role::Leader;
         let confirmed = self.daemon(node).and_then(|daemon| daemon.confirmed);
@@ -64,7 +65,7 @@ impl World {
         true
     }
 
-    /// What the term says to a heartbeat, after a confirm that was asked for then and showed so much committed.
+    /// Decides on a heartbeat, given the request time and commit index of a confirmation.
     fn grant(
         &mut self,
         node: usize,
@@ -111,7 +112,7 @@ impl World {
         self.send(Place::Daemon(node), Place::Daemon(asked.node), message);
     }
 
-    /// A node's heartbeat to whoever leads, as far as it knows.
+    /// Sends a heartbeat to the last known leader.
     pub fn heartbeat(&mut self, node: usize) {
         let sent_ns = self.clock(node) * 1_000;
         let reaches: Vec<bool> = (0..self.servers.len())
@@ -172,7 +173,7 @@ impl World {
         self.at(next, Event::Beat { node, life });
     }
 
-    /// Tells its broker and its monitors through whom they reach the storage, as the log has it.
+    /// Updates the storage paths of the broker and monitors from the log.
     fn take_ways(&mut self, node: usize) {
         let Some(state) = self.daemon(node).map(|daemon| daemon.state.clone()) else {
             return;
@@ -190,7 +191,7 @@ impl World {
         }
     }
 
-    /// A grant came; it is used once this replica has applied what it needs.
+    /// Uses a grant once the replica has applied `index`.
     pub fn granted(&mut self, node: usize, sequence: u64, grant: Grant, index: usize, until: u64) {
         let now = self.now;
         let Some(daemon) = self.daemon(node) else {
@@ -215,7 +216,7 @@ impl World {
         let Some(deadline_ns) = daemon.lease.granted(sequence, grant) else {
             return;
         };
-        // The book of this node's leases, by its own clock: kept apart from what the code makes of it.
+        // Track the lease on the node's clock for the invariants, independently of the production code.
         if let Some(sent) = daemon.sent.get(&sequence).copied() {
             let until = sent + u64::from(grant.lease_ms) * MS;
             daemon.booked_until = daemon.booked_until.max(until);
@@ -224,7 +225,7 @@ impl World {
         self.come_back(node);
     }
 
-    /// Tells the monitors of the machines that are this node's, as far as it knows.
+    /// Extends the deadlines of the monitors whose VMs this node believes it owns.
     fn extend_monitors(&mut self, node: usize, deadline: u64) {
         let me = node_id(node);
         let Some(daemon) = self.daemon(node) else {
@@ -242,11 +243,11 @@ impl World {
         }
     }
 
-    /// On the way back from an absence: moves back what was not yet, and says when nothing is left.
+    /// Returns from an absence: shortens the monitors' deadlines, and proposes the end once all have acknowledged.
     fn come_back(&mut self, node: usize) {
         let now_ns = self.clock(node) * 1_000;
         let (now, at_ms, number) = (self.now, self.wall_ms(node), self.number());
-        // Those that it knows: one that did not describe itself when this life began is ended.
+        // Only known monitors count. One that did not respond at startup has been ended.
         let known = self.daemon(node).map(|daemon| &daemon.sight);
         let nonces: Vec<u64> = known.map_or(Vec::new(), |sight| sight.keys().copied().collect());
         let leader = self.hosts[node].raft.leader;
@@ -294,20 +295,20 @@ impl World {
         }
     }
 
-    /// A monitor has moved its deadline back.
+    /// Handles a monitor's acknowledgement of a shortened deadline.
     pub fn shortened(&mut self, node: usize, nonce: u64, asked_by: u64) {
         let Some(daemon) = self.daemon(node) else {
             return;
         };
-        // The connection of a life that has ended is gone.
+        // A reply to an earlier daemon run is lost with its connection.
         if daemon.life == asked_by && daemon.leaving.is_none() {
             daemon.lease.shortened(nonce);
             self.come_back(node);
         }
     }
 
-    /// What a monitor does about its deadline when it is told; it obeys no life of `clusterd` before the one that
-    /// last moved it back. Says whether the message was such a one.
+    /// Applies a deadline change in a monitor, unless its session predates the last one that shortened the deadline.
+    /// Returns false for other messages.
     pub fn deadline_told(&mut self, node: usize, nonce: u64, message: &Message) -> bool {
         let (deadline, session, answers) = match *message {
             Message::Extend { deadline, session } => (deadline, session, None),
@@ -339,7 +340,7 @@ impl World {
         true
     }
 
-    /// Registers this life, and again when the log counts it as lost.
+    /// Registers the daemon at startup, and again after it was declared lost.
     pub fn register(&mut self, node: usize) {
         let (now, incarnation) = (self.now, self.hosts[node].incarnation);
         let at_ms = self.wall_ms(node);
@@ -352,7 +353,7 @@ impl World {
         let facts = setup::facts();
         let me = node_id(node);
         let due = registration_due(&daemon.state, me, incarnation, registered, &facts);
-        // A life registers when it knows what runs on its host.
+        // A daemon registers only after it has found its monitors.
         let Some(replaces) = due.filter(|_| daemon.finding.is_empty()) else {
             return;
         };
@@ -384,7 +385,7 @@ impl World {
         }
     }
 
-    /// Something that this daemon proposed for itself was answered. Says whether it was such a one.
+    /// Handles the reply to one of the daemon's own proposals. Returns false for any other reply.
     pub fn own_answered(&mut self, node: usize, rpc: u64, answer: &Option<(usize, Reply)>) -> bool {
         let Some(own) = self.daemon(node).and_then(|daemon| daemon.own.remove(&rpc)) else {
             self.hand_on(node, rpc, answer.clone());
@@ -403,7 +404,6 @@ impl World {
         true
     }
 
-    /// A registration was answered.
     fn registered(&mut self, node: usize, answer: Option<(usize, Reply)>) {
         let Some((index, Reply::Done { index: at, outcome })) = answer else {
             return;
@@ -412,7 +412,7 @@ impl World {
             return;
         };
         if daemon.applied >= index {
-            // The entry that had the effect: a repeated one is answered as it was the first time.
+            // Use the entry that took effect, because a repeated request gets its original reply.
             daemon.session_since.get_or_insert(at);
             return;
         }
@@ -424,7 +424,7 @@ impl World {
         self.later(node, Message::Proposed { rpc, answer });
     }
 
-    /// `clusterd` is told to stop: it does nothing more of itself, and announces that it will be away.
+    /// Starts a planned stop: cancels the daemon's work and announces an absence.
     pub fn stop_as_planned(&mut self, node: usize) {
         let (now, at_ms, rpc) = (self.now, self.wall_ms(node), self.number());
         let incarnation = Incarnation(self.hosts[node].incarnation);
@@ -477,7 +477,7 @@ impl World {
         }
     }
 
-    /// A stop that takes too long goes on without the announcement.
+    /// Stops without the announcement if it takes too long.
     pub fn leave_in_time(&mut self, node: usize) {
         let now = self.now;
         let late = self
@@ -488,7 +488,7 @@ impl World {
         }
     }
 
-    /// Ends the process and starts another one a little later; it may be gone again soon after.
+    /// Ends the daemon and schedules its restart, which another failure may follow.
     fn leave(&mut self, node: usize) {
         self.end_daemon(node);
         let away = self.rng.random_range(200 * MS..9 * S);
@@ -500,7 +500,7 @@ impl World {
     }
 }
 
-/// What is known in that term, made anew when the term is.
+/// Returns the leader's lease table, and resets it if the term has changed.
 pub fn term_of(
     known: &mut Option<Term>,
     number: u64,

@@ -1,6 +1,6 @@
-//! Deterministic simulation of a cluster: the real decisions of `cluster-model`, carried out in a world of
-//! nodes that crash and stand still, links that break one way or both, clocks that drift and jump, and a
-//! storage server with the semantics that were measured on real ones.
+//! Deterministic cluster simulation. The production decisions of `cluster-model` run against node crashes and
+//! suspensions, one-way and two-way partitions, drifting and jumping clocks, and storage servers that behave as real
+//! ones were measured to.
 //!
 //! ```text
 //!  seed ─► World ─ queue of events in virtual time ─┬─ daemon.rs   log, lease, agent, controllers

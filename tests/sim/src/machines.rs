@@ -1,5 +1,5 @@
-//! What monitors and their guests do: write, flush, check, freeze, and move. A monitor's phases are those of the
-//! product's table (`cluster_model::node::phase`).
+//! Simulates monitors: run permits, lease deadlines and requests from the daemon. Their phases are those of production
+//! (`cluster_model::node::phase`).
 
 use cluster_model::node::phase::{self, Phase};
 use cluster_model::ownership::lease_deadline::permit::Offered;
@@ -12,29 +12,29 @@ use crate::mutants::Mutant;
 use crate::storage::{Answer, BLOCKS, Call, File};
 use crate::world::{Event, MS, Message, Place, S, World};
 
-/// A call that has no answer for this long will have none.
+/// The timeout of a guest's storage call.
 const CALL_PATIENCE: u64 = 2 * S;
-/// Writes between two flushes: few, and sometimes more than there are blocks, so that one goes over another that is not
-/// flushed.
+/// Returns the number of writes between flushes. It sometimes exceeds the number of blocks, so that unflushed data is
+/// overwritten.
 fn writes(guest: &Guest) -> usize {
     match guest.written / 16 % 4 {
         0 => BLOCKS + 3,
         _ => 3,
     }
 }
-/// A destination asks for missing memory this often...
+/// The interval of a post-copy destination's page requests.
 const MEMORY_LOOK: u64 = 100 * MS;
-/// ...has it all after so many answers, or a few times as many...
+/// Post-copy completes after a small multiple of this many replies.
 const SERVES_MIN: u64 = 3;
-/// ...and stands still when it has had none for this long.
+/// A post-copy guest pauses after this long without a reply.
 const MEMORY_PATIENCE: u64 = S;
-/// A source looks so often for the destination's first answer...
+/// The number of times that a source checks for the destination's first reply.
 const WELCOME_LOOKS: u32 = 20;
-/// ...after these pauses.
+/// The interval of those checks.
 const WELCOME_PAUSE: u64 = 500 * MS;
 
 impl World {
-    /// A permit came: the guest runs by it, or it is said why not.
+    /// Validates a permit and runs the guest, or returns the reason for the refusal.
     fn permitted(&mut self, node: usize, nonce: u64, offered: &Offered) -> Result<(), String> {
         let now_ns = self.clock(node) * 1_000;
         let Some(monitor) = self.hosts[node].monitors.get_mut(&nonce) else {
@@ -50,7 +50,6 @@ impl World {
         Ok(())
     }
 
-    /// A permit was used: the guest runs.
     fn run_guest(&mut self, node: usize, nonce: u64) {
         self.counts.runs += 1;
         let Some(monitor) = self.hosts[node].monitors.get_mut(&nonce) else {
@@ -76,7 +75,7 @@ impl World {
         }
     }
 
-    /// The guest's steps go on.
+    /// Schedules the guest's next step, unless one is pending.
     fn wake_guest(&mut self, node: usize, nonce: u64) {
         let at = self.now + self.rng.random_range(MS..5 * MS);
         if let Some(monitor) = self.hosts[node].monitors.get_mut(&nonce)
@@ -86,7 +85,7 @@ impl World {
         }
     }
 
-    /// The timer of a deadline; like every timer it comes a little late.
+    /// Arms the deadline timer, which fires slightly late like a real one.
     pub fn arm(&mut self, node: usize, nonce: u64, deadline: u64) {
         let due = deadline.saturating_sub(self.clock(node));
         let late = match self.rng.random_ratio(1, 30) {
@@ -97,7 +96,7 @@ impl World {
         self.at(at, Event::Deadline { node, nonce });
     }
 
-    /// A monitor says how it stands; its daemon hears of it, usually soon.
+    /// Sends a monitor's status to its daemon, sometimes with a long delay.
     pub fn publish(&mut self, node: usize, nonce: u64) {
         let clock = self.clock(node);
         let late = match self.rng.random_ratio(1, 25) {
@@ -117,7 +116,7 @@ impl World {
         self.at(self.now + late, event);
     }
 
-    /// A daemon hears how one of its monitors stands: an older word than it has counts for nothing.
+    /// Stores a monitor's status in its daemon, unless it is outdated.
     pub fn described(&mut self, node: usize, said: u64, view: MonitorView) {
         if let Some(daemon) = self.daemon(node)
             && let Some(known) = daemon.sight.get_mut(&view.nonce)
@@ -127,7 +126,6 @@ impl World {
         }
     }
 
-    /// A monitor process ends.
     pub fn end_monitor(&mut self, node: usize, nonce: u64, why: &str) {
         if let Some(monitor) = self.hosts[node].monitors.remove(&nonce) {
             let vm = monitor.vm;
@@ -154,7 +152,7 @@ impl World {
         }
     }
 
-    /// The deadline may have passed: the guest freezes.
+    /// Freezes the guest if its deadline has passed.
     pub fn deadline(&mut self, node: usize, nonce: u64) {
         let clock = self.clock(node);
         if self.mutant == Some(Mutant::NoFreeze) {
@@ -168,8 +166,7 @@ impl World {
             self.counts.without_lease += u64::from(lapsed);
             return;
         }
-        // One that stops, for a cutover or for good, has its vCPUs out of the guest already; its drain ends with its
-        // lease too.
+        // A stopping guest's vCPUs are already paused, but its disk drain also ends with the lease.
         if monitor.fuse.is_due(clock * 1_000) {
             monitor.step(phase::Event::LeaseLapsed);
             let vm = monitor.vm;
@@ -179,7 +176,7 @@ impl World {
         }
     }
 
-    /// What a daemon asks of a monitor.
+    /// Handles a daemon's request in a monitor.
     fn asked(&mut self, node: usize, nonce: u64, rpc: u64, call: MonitorCall) {
         let goes_on = self.mutant == Some(Mutant::QuietWhileRunning);
         let thaws = self.mutant == Some(Mutant::QuietSourceThaws);
@@ -192,7 +189,7 @@ impl World {
         let refused = match call {
             MonitorCall::Describe => None,
             MonitorCall::Run(offered) => {
-                // A monitor has a lock of its own before this door: the mutant leaves it out too.
+                // The monitor has its own check against resuming after *quiet*. The mutant disables that too.
                 if thaws && monitor.phase == (Phase::Quiet { rekeyed: false }) {
                     monitor.phase = Phase::Frozen;
                 }
@@ -226,7 +223,7 @@ impl World {
                     if monitor.again.is_empty() {
                         monitor.step(phase::Event::Rekeyed);
                     } else {
-                        // Answered when everything is sent again.
+                        // The reply follows when all writes have been resent.
                         monitor.rekeying = Some(rpc);
                         return self.wake_guest(node, nonce);
                     }
@@ -313,7 +310,7 @@ impl World {
         self.reply(node, nonce, rpc, refused);
     }
 
-    /// A monitor's reply, with how it stands by then.
+    /// Replies to the daemon, with the monitor's current status.
     fn reply(&mut self, node: usize, nonce: u64, rpc: u64, refused: Option<String>) {
         let clock = self.clock(node);
         let Some(monitor) = self.hosts[node].monitors.get_mut(&nonce) else {
@@ -329,7 +326,7 @@ impl World {
         self.send(Place::Monitor(node, nonce), Place::Daemon(node), message);
     }
 
-    /// The cutover was given up before *quiet*: the guest goes on by the permit that it had, if its lease still runs.
+    /// Abandons a cutover before *quiet*. The guest resumes under its previous permit if the lease is still valid.
     fn give_up_cutover(&mut self, node: usize, nonce: u64) {
         let now_ns = self.clock(node) * 1_000;
         if let Some(monitor) = self.hosts[node].monitors.get_mut(&nonce)
@@ -348,7 +345,7 @@ impl World {
         }
     }
 
-    /// The guest's next step, and its disk's.
+    /// Performs one step of the guest and its disk.
     pub fn guest_step(&mut self, node: usize, nonce: u64) {
         let (clock, now) = (self.clock(node), self.now);
         let next = self.now + self.rng.random_range(15 * MS..60 * MS);
@@ -359,7 +356,7 @@ impl World {
             return;
         };
         let witness = witnesses.get(&monitor.vm).copied().unwrap_or(0);
-        // A vCPU looks at the deadline before it enters the guest.
+        // A vCPU checks the deadline before it enters the guest.
         let open = monitor.phase == Phase::Running && !monitor.stop_asked;
         let ahead = clock < monitor.deadline() || monitor.runs_until_fenced;
         monitor.in_guest = open && (ahead || enters_late || self.mutant == Some(Mutant::NoFreeze));
@@ -399,7 +396,7 @@ impl World {
             monitor.guest.steps += 1;
         }
         if monitor.in_doubt {
-            // Its disk waits for a re-key.
+            // The disk waits for a re-key.
         } else if idle && !monitor.again.is_empty() {
             let number = match self.mutant {
                 Some(Mutant::ResentInDisorder) => monitor.again.pop().unwrap_or(0),
@@ -452,7 +449,7 @@ impl World {
         } else if executes
             && monitor.again.is_empty()
             && monitor.calls.len() < 2
-            // A guest writes nothing over what is not answered.
+            // A guest never overwrites a block that has an outstanding write.
             && monitor.calls.values().all(|(_, what, _)| {
                 let next = monitor.guest.written + 1;
                 matches!(what, Pending::Write(number) if (next - number) as usize != BLOCKS)
@@ -482,8 +479,8 @@ impl World {
         self.at(next, Event::Guest { node, nonce });
     }
 
-    /// A hypervisor that is not ours lets its guest run for a moment, on nobody's word, where it was stopped. What the guest writes then
-    /// waits at its monitor for a permit. Every fourth one does so, each time.
+    /// Lets an external hypervisor briefly run a paused guest without a permit. The monitor holds the guest's write
+    /// until the next permit.
     fn runs_by_itself(&mut self, node: usize, nonce: u64) {
         self.hypervisor_fails(node, nonce);
         let Some(monitor) = self.hosts[node].monitors.get_mut(&nonce) else {
@@ -516,7 +513,7 @@ impl World {
         self.send(here, there, Message::Call { rpc, call });
     }
 
-    /// A call has had no answer for long: what became of a write is not known.
+    /// Handles the timeout of a storage call. The outcome of a write is then unknown.
     pub fn call_late(&mut self, node: usize, nonce: u64, rpc: u64) {
         let Some(monitor) = self.hosts[node].monitors.get_mut(&nonce) else {
             return;
@@ -528,7 +525,7 @@ impl World {
             return;
         }
         match what {
-            // Asked again; nothing depends on it.
+            // These calls are safe to repeat.
             Pending::Read(..) | Pending::Commit(..) => {
                 monitor.calls.remove(&rpc);
             }
@@ -539,7 +536,7 @@ impl World {
         }
     }
 
-    /// A disk wants a fresh token.
+    /// Stops the guest until its disks get a new token.
     fn refuse(&mut self, node: usize, nonce: u64, why: &str) {
         let goes_on = self.mutant == Some(Mutant::QuietWhileRunning);
         let Some(monitor) = self.hosts[node].monitors.get_mut(&nonce) else {
@@ -575,7 +572,7 @@ impl World {
         self.publish(node, nonce);
     }
 
-    /// A machine runs whose memory has not all come: the rest is asked for, and without an answer the guest stands still.
+    /// Requests missing pages during post-copy, and pauses the guest if the source is silent.
     pub fn misses_memory(&mut self, node: usize, nonce: u64) {
         let now = self.now;
         let Some(monitor) = self.hosts[node].monitors.get_mut(&nonce) else {
@@ -603,7 +600,7 @@ impl World {
         self.at(now + MEMORY_LOOK, Event::MissesMemory { node, nonce });
     }
 
-    /// Some of the missing memory has come.
+    /// Receives some of the missing pages.
     fn memory_served(&mut self, node: usize, nonce: u64, migration: MigrationId) {
         let now = self.now;
         let Some(part) = self.receiving(node, nonce, migration) else {
@@ -625,7 +622,6 @@ impl World {
         }
     }
 
-    /// A message for a monitor.
     pub fn monitor_hears(&mut self, node: usize, nonce: u64, message: Message) {
         let now = self.now;
         match message {
@@ -710,7 +706,7 @@ impl World {
         }
     }
 
-    /// The mutant's: a permit that nobody made.
+    /// Forges a permit for `Mutant::RunWithoutCutover`.
     fn run_without_cutover(&mut self, node: usize, nonce: u64) {
         let lease = self.daemon(node);
         let lease = lease.map(|daemon| (daemon.lease.deadline_ns(), daemon.session()));
@@ -724,7 +720,7 @@ impl World {
                 nonce,
                 session,
             };
-            // Where the lease has ended it does not run even so.
+            // Even this permit fails after the lease has expired.
             let _ = self.permitted(node, nonce, &offered);
         }
     }
@@ -779,7 +775,7 @@ impl World {
                 left.retain(|number, _| monitor.file_of(*number) != file);
                 let all = left.is_empty();
                 monitor.guest.uncommitted = left;
-                // The guest hears of its flush when every file has answered.
+                // The flush completes when every file has replied.
                 if all {
                     self.flushed(vm, token, before.min(upto));
                 }
@@ -805,7 +801,7 @@ impl World {
         *known = (*known).max(number);
     }
 
-    /// The source's monitor begins to send to the destination's.
+    /// Opens the migration stream to the destination's monitor.
     fn begin_sending(
         &mut self,
         node: usize,
@@ -828,7 +824,7 @@ impl World {
         self.at(self.now + takes, Event::Copied { node, nonce });
     }
 
-    /// Enough is copied: the guest stops for the cutover, or the stream has broken meanwhile.
+    /// Ends pre-copy: pauses the guest for the cutover, unless the stream has failed.
     pub fn copied(&mut self, node: usize, nonce: u64) {
         self.point(node, true, Stage::Copied, When::Before);
         let Some(monitor) = self.hosts[node].monitors.get_mut(&nonce) else {
@@ -844,7 +840,7 @@ impl World {
         if part.failed.is_some() {
             return;
         }
-        // What has become of the other side since it answered is not known here.
+        // The destination may have failed since its reply.
         let whole = part.welcomed;
         if !whole && part.looks < WELCOME_LOOKS {
             part.looks += 1;
@@ -865,8 +861,7 @@ impl World {
         self.point(node, true, Stage::Stopping, When::Before);
     }
 
-    /// The disks that go along are as the guest left them, and on stable storage: what was written last is copied now, or
-    /// the machine does not go.
+    /// Copies the last writes of a storage migration to stable storage. An error fails the migration.
     fn bring_disks(&mut self, node: usize, nonce: u64) -> Result<(), String> {
         let Some(monitor) = self.hosts[node].monitors.get(&nonce) else {
             return Ok(());
@@ -904,7 +899,7 @@ impl World {
         Ok(())
     }
 
-    /// Every answer is in and committed: quiet, and then the last of the memory.
+    /// Sends *quiet* and the final memory, after all writes are committed.
     fn quiet(&mut self, node: usize, nonce: u64) {
         let forced = self.mutant == Some(Mutant::QuietWhileRunning);
         self.point(node, true, Stage::Quiet, When::Before);
@@ -937,7 +932,7 @@ impl World {
         self.say(|| format!("n{}: {vm} is quiet", node + 1));
         let here = Place::Monitor(node, nonce);
         self.send(here, peer, Message::Quiet { migration });
-        // In every third migration; in those of the crash matrix it has a row of its own.
+        // Every third migration uses post-copy, except in the crash matrix.
         let post_copy = self.scene.is_none() && migration.0 % 3 == 0;
         let last = Message::Final {
             migration,

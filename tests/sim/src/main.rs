@@ -1,4 +1,4 @@
-//! `sim`: thousands of histories from seeds, or one of them with its timeline.
+//! `sim`: runs many seeds, or replays one with its timeline.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
@@ -95,7 +95,7 @@ fn replay(seed: u64, args: &Args) -> ExitCode {
     replayed(seed, &world, played)
 }
 
-/// Prints a history and what came of it.
+/// Prints a run's timeline and result.
 fn replayed(seed: u64, world: &World, came: Result<String, String>) -> ExitCode {
     let mut out = std::io::stdout().lock();
     for (at, line) in &world.timeline {
@@ -117,7 +117,7 @@ fn replayed(seed: u64, world: &World, came: Result<String, String>) -> ExitCode 
     }
 }
 
-/// Runs seeds on all threads until one violates something; gives the first such seed.
+/// Runs seeds on all threads until one violates an invariant, and returns the lowest failing seed.
 fn search(
     first: u64,
     count: u64,
@@ -135,7 +135,7 @@ fn search(
                     if seed >= first + count {
                         return;
                     }
-                    // Every tenth history is one of a lost majority.
+                    // Every tenth run loses its quorum permanently.
                     let seed = match mutant {
                         None if seed.is_multiple_of(10) && seed < MAJORITIES_FROM => {
                             seed + MAJORITIES_FROM
@@ -280,7 +280,7 @@ fn seeds(args: &Args, threads: usize) -> ExitCode {
     }
 }
 
-/// What came of a cell of the crash matrix.
+/// The results of one cell of the crash matrix.
 #[derive(Default)]
 struct Seen {
     outcomes: BTreeSet<Outcome>,
@@ -288,7 +288,7 @@ struct Seen {
     wrong: Option<String>,
 }
 
-/// Plays every cell of the crash matrix, says what came of each, and fails on what may not.
+/// Runs and prints every cell of the crash matrix, and fails on a forbidden outcome.
 fn crash_matrix(histories: u64, threads: usize) -> ExitCode {
     let begun = Instant::now();
     let cells: Vec<(Cell, &str)> = Cell::all().collect();

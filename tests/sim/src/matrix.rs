@@ -1,8 +1,7 @@
-//! The crash matrix: one migration, one fault at one point of it, and what comes of it.
+//! The crash matrix: the allowed outcomes of one fault at one point of one migration.
 //!
-//! Rows are the steps of a migration, each before it is begun, when it has been sent, and when it has had its effect
-//! and its answer is not taken in yet; columns are faults. A cell says what may come of it, and every invariant holds
-//! besides. There is no other trouble: what a cell says is what that fault does at that point.
+//! Rows are migration steps: before they start, after they are sent, and after they take effect but before their reply.
+//! Columns are faults. No other fault is injected, and all invariants are checked as well.
 
 use std::fmt;
 
@@ -13,22 +12,22 @@ use cluster_model::{Command, MigrationCause, MigrationOptions, MigrationState, T
 use crate::mutants::Mutant;
 use crate::world::{Event, MS, S, World, node_of};
 
-/// When the migration is asked for, at the earliest.
+/// The earliest start of the migration.
 const BEGINS: u64 = 7 * S;
-/// What breaks is whole again after this long, if ever: longer than a lease, and than the time until a loss.
+/// The duration of a transient fault, which exceeds both the lease and the loss timeout.
 const HEALS: u64 = 9 * S;
 /// A storage server takes this long to start again.
 const SERVER_STARTS: u64 = 2 * S;
-/// A guest that stopped for its cutover runs again after so long at most, where it is not started anew: what it may be
-/// down, two seconds, and what it takes to write an abort down and to claim the disk again.
+/// The longest pause of a guest that is not restarted: two seconds of allowed downtime, plus the time to commit an
+/// abort and reclaim the disk.
 const DOUBT_MAX: u64 = 3 * S;
-/// A new leader is elected meanwhile.
+/// The extra allowance for a leader election.
 const ELECTION: u64 = 1_500 * MS;
-/// Histories whose leader is on the wrong node are left out: they are tried so far apart, and no more than so many.
+/// The seed increment for replacing a run whose leader is on the wrong node.
 const HISTORIES_APART: u64 = 1_000_003;
-/// See above.
+/// The maximum number of seeds tried for one cell.
 const HISTORIES_MAX: u32 = 50;
-/// Everything has come to an end by then: a lease that runs out, a loss, the migration's own time of 20 s.
+/// Long enough for a lease expiry, a node loss and the migration's 20 s timeout.
 const ENDS: u64 = 60 * S;
 
 /// A step of a migration.
@@ -38,13 +37,13 @@ pub enum Stage {
     Build,
     /// The source asks whether it is ready.
     AskReady,
-    /// The source's monitor is told to send.
+    /// The source's monitor starts sending.
     Send,
-    /// Enough is copied: the source's guest is to stop.
+    /// Pre-copy is finished, and the guest is about to pause.
     Copied,
     /// The source's guest has stopped, its disk is drained.
     Stopping,
-    /// The source says *quiet*, and sends the rest.
+    /// The source sends *quiet* and the remaining state.
     Quiet,
     /// The destination claims the disk.
     Claim,
@@ -52,7 +51,7 @@ pub enum Stage {
     Complete,
     /// The destination proposes the cutover; its effect is the entry at the leader.
     Cutover,
-    /// The destination's guest is let run.
+    /// The guest resumes on the destination.
     Run,
     /// The destination reports that it runs.
     Activated,
@@ -60,18 +59,15 @@ pub enum Stage {
     End,
 }
 
-/// How far a step is.
+/// The progress of a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum When {
-    /// It is about to be done.
     Before,
-    /// It was sent.
     Sent,
-    /// It had its effect, and whoever asked has not heard.
+    /// The step has taken effect, but its reply has not arrived.
     Done,
 }
 
-/// What breaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// The source loses power.
@@ -80,11 +76,11 @@ pub enum Fault {
     DestinationDies,
     /// The leader, a third node, loses power.
     LeaderDies,
-    /// Source and destination do not hear each other.
+    /// The link between source and destination fails.
     LinkCut,
-    /// Source and leader do not hear each other.
+    /// The link between source and leader fails.
     SourceWithoutQuorum,
-    /// Destination and leader do not hear each other.
+    /// The link between destination and leader fails.
     DestinationWithoutQuorum,
     /// The storage servers crash, and start again after two seconds.
     ServerRestarts,
@@ -112,21 +108,21 @@ impl Fault {
     ];
 }
 
-/// What became of the machine.
+/// The outcome for the VM.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Outcome {
-    /// The migration was aborted, and the machine runs on at its source.
+    /// The migration was aborted, and the VM continues on the source.
     Stayed,
-    /// It was cut over, and the machine runs on at its destination.
+    /// The cutover committed, and the VM continues on the destination.
     Moved,
-    /// The machine was started anew.
+    /// The VM was restarted.
     Restarted,
-    /// It was cut over, and waits at its destination for a storage server that never comes back.
+    /// The cutover committed, and the VM waits for storage that stays unreachable.
     Waits,
 }
 
 impl Outcome {
-    /// Its letter in the table.
+    /// Returns the letter that [`MATRIX`] uses.
     pub fn letter(self) -> char {
         match self {
             Outcome::Stayed => 's',
@@ -137,27 +133,24 @@ impl Outcome {
     }
 }
 
-/// One run.
+/// One fault at one point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cell {
-    /// Which step.
     pub stage: Stage,
-    /// How far it is.
     pub when: When,
-    /// What breaks.
     pub fault: Fault,
-    /// Whether it is whole again some time.
+    /// Whether the fault is transient.
     pub heals: bool,
 }
 
-/// What is known of a run's scene.
+/// The state of one cell's run.
 #[derive(Clone, Debug)]
 pub struct Scene {
     cell: Cell,
     parts: Option<Parts>,
-    /// When the fault came.
+    /// The time of the fault.
     sprung_at: Option<u64>,
-    /// Since when the guest stands still after *quiet*, and the longest time that it did.
+    /// The start of the current pause after *quiet*.
     quiet_at: Option<u64>,
     doubt_us: u64,
 }
@@ -168,21 +161,20 @@ struct Parts {
     source: usize,
     destination: usize,
     leader: usize,
-    /// The token under which it was started.
+    /// The token under which the VM was started.
     image: Token,
 }
 
-/// What a run gave.
+/// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Played {
-    /// What became of the machine.
     pub outcome: Outcome,
-    /// From *quiet* until a guest ran again, µs; 0 where it never said so.
+    /// The time from *quiet* until a guest ran again, or 0 without *quiet*.
     pub doubt_us: u64,
 }
 
-/// A row of the table: the step, how far it is, and for each fault what may come of it: `s` stayed, `m` moved, `r`
-/// restarted, `w` waits. Where it matters whether the fault heals, what may come of one that never does stands first.
+/// A step, its progress, and the allowed outcomes per fault: `s` stayed, `m` moved, `r` restarted, `w` waits. A slash
+/// separates the outcomes of a permanent fault from those of a transient one.
 type Row = (Stage, When, [&'static str; 10]);
 
 /// The matrix.
@@ -221,7 +213,7 @@ pub const MATRIX: &[Row] = &[
 ];
 
 impl Cell {
-    /// Every cell, with what may come of it.
+    /// Returns every cell with its allowed outcomes.
     pub fn all() -> impl Iterator<Item = (Cell, &'static str)> {
         MATRIX.iter().flat_map(|(stage, when, outcomes)| {
             let columns = Fault::ALL.into_iter().zip(outcomes);
@@ -243,17 +235,16 @@ impl Cell {
         })
     }
 
-    /// Plays it in the first history from that seed on whose leader is neither source nor destination.
+    /// Runs the cell with the first seed whose leader is neither source nor destination.
     ///
     /// # Errors
-    /// An invariant that does not hold, a point that was not reached, a machine that does not run or stood still for too
-    /// long.
+    /// An invariant is violated, the point is not reached, or the VM does not run or was paused for too long.
     pub fn play(self, seed: u64, mutant: Option<Mutant>) -> Result<Played, String> {
         let judged = self.history(seed, mutant, false).judge();
         judged.map_err(|why| format!("{self} of seed {seed}: {why}"))
     }
 
-    /// That history, for whoever wants to see what happened.
+    /// Runs the cell like [`Cell::play`], and returns the world for inspection.
     pub fn history(self, seed: u64, mutant: Option<Mutant>, verbose: bool) -> World {
         let mut seed = seed;
         let mut left = HISTORIES_MAX;
@@ -293,16 +284,16 @@ impl fmt::Display for Cell {
     }
 }
 
-/// A step of a flow that is one of a migration's.
+/// A flow step's position in the matrix.
 #[derive(Clone, Copy, Debug)]
 pub struct Mark {
     stage: Stage,
     at_source: bool,
-    /// It asks for the effect of that step.
+    /// Whether the flow step waits for the stage's effect.
     effect: bool,
 }
 
-/// Which step of a migration a step of a flow is, if it is one.
+/// Maps a flow step to its migration stage, if it has one.
 pub fn mark(step: &Step) -> Option<Mark> {
     let (stage, at_source) = match step {
         Step::Build {
@@ -330,7 +321,7 @@ pub fn mark(step: &Step) -> Option<Mark> {
 }
 
 impl World {
-    /// The migration is asked for, once the machine runs on a node that does not lead.
+    /// Requests the migration once the VM runs on a follower.
     pub fn begin_scene(&mut self) {
         let leads = |node: &usize| self.hosts[*node].raft.leader == Some(*node);
         let leader = (0..self.hosts.len()).find(leads);
@@ -353,7 +344,7 @@ impl World {
             return self.at(self.now + 500 * MS, Event::Scene);
         }
         if leader == source {
-            // Another history: the end is now.
+            // End this run, so that the next seed is tried.
             self.end_at = self.now;
             return;
         }
@@ -381,17 +372,17 @@ impl World {
         });
     }
 
-    /// A flow's step is that far.
+    /// Records the progress of a flow step.
     pub fn marked(&mut self, node: usize, mark: Mark, when: When) {
         let when = if mark.effect { When::Done } else { when };
-        // That the log has it is a proposal's effect, not that its answer comes back.
+        // A proposal takes effect at its commit, not at its reply.
         let proposes = matches!(mark.stage, Stage::Cutover | Stage::Activated);
         if !(proposes && when == When::Done) {
             self.point(node, mark.at_source, mark.stage, when);
         }
     }
 
-    /// The scene has come to that point on a node: the fault comes, if this is its.
+    /// Injects the cell's fault if the migration has reached the cell's point.
     pub fn point(&mut self, node: usize, at_source: bool, stage: Stage, when: When) {
         let Some(scene) = &mut self.scene else { return };
         let Some(parts) = scene.parts else { return };
@@ -454,7 +445,7 @@ impl World {
         }
     }
 
-    /// What broke is whole again.
+    /// Repairs the fault.
     pub fn heal_scene(&mut self) {
         self.heal();
         for node in 0..self.hosts.len() {
@@ -463,7 +454,7 @@ impl World {
         }
     }
 
-    /// An entry is committed, and whoever proposed it has not heard.
+    /// Records a commit whose proposer has no reply yet.
     pub fn committed(&mut self, command: &Command) {
         let Some(parts) = self.scene.as_ref().and_then(|scene| scene.parts) else {
             return;
@@ -478,7 +469,7 @@ impl World {
         self.point(parts.destination, false, stage, When::Done);
     }
 
-    /// A guest runs: the time in doubt is over.
+    /// Ends the measured pause when a guest runs.
     pub fn scene_runs(&mut self) {
         let now = self.now;
         if let Some(scene) = &mut self.scene
@@ -488,15 +479,12 @@ impl World {
         }
     }
 
-    /// Whether the world is the scene of a fault that never heals: what is cut off for ever is not looked at.
+    /// Whether this run has a permanent fault, which exempts it from the final liveness checks.
     pub fn never_heals(&self) -> bool {
         self.scene.as_ref().is_some_and(|scene| !scene.cell.heals)
     }
 
-    /// What the scene came to.
-    ///
-    /// # Errors
-    /// See [`Cell::play`].
+    /// Determines the outcome of a cell's run. [`Cell::play`] lists the errors.
     pub fn judge(&self) -> Result<Played, String> {
         if let Some(violation) = &self.violation {
             return Err(violation.clone());

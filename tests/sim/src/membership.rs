@@ -1,5 +1,5 @@
-//! Who is in the Raft group: nodes that are let in, learn, get a vote, lose it, and are taken out; and the snapshots by
-//! which those learn that are far behind. Which change is due is `cluster_model::cluster::membership`'s to say.
+//! Simulates Raft membership changes, and the snapshots that lagging replicas install.
+//! `cluster_model::cluster::membership` decides which change is due.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,31 +12,30 @@ use crate::mutants::Mutant;
 use crate::raft::{Config, Role};
 use crate::world::{Event, MS, S, World, node_id, node_of};
 
-/// A replica takes a snapshot after so many entries: where states are compared, too.
+/// The snapshot interval in entries. Replicas are compared at the same indexes.
 pub const SNAPSHOT_EVERY: usize = 32;
-/// Entries of a snapshot that are kept for those who are a little behind.
+/// The number of entries kept after a snapshot, for slightly lagging followers.
 pub const ENTRIES_KEPT: usize = 8;
-/// A follower this many entries behind answers in time.
+/// The largest lag, in entries, of a follower that counts as current.
 const LAG_MAX: usize = 30;
-/// A node whose last heartbeat is older does not answer.
+/// A node whose last heartbeat is older counts as unresponsive.
 const REPORT_AGE_MAX: u64 = 5 * S;
-/// How often somebody tries to take a node out.
+/// The maximum number of attempts to remove a node.
 const TRIES: u32 = 15;
-/// A leader that leaves gives the others so long to choose another.
+/// The time that a resigning leader allows for electing another.
 const HAND_OVER: u64 = 5 * S;
-/// Nodes that stay.
 const NODES_MIN: usize = 2;
 
-/// The group that the first members make: an odd number of them votes, the others learn.
+/// Returns the initial group: an odd number of voters, and possibly a learner.
 pub fn group(members: usize) -> Config {
     let voters = members - (members + 1) % 2;
     Config::of((0..voters).collect(), (0..members).collect())
 }
 
-/// A state as it comes back from a disk or over the network.
+/// Serializes and deserializes a state, as a snapshot does.
 pub fn read_back(state: &ClusterState, mutant: Option<Mutant>) -> ClusterState {
     let json = serde_json::to_vec(state).unwrap_or_default();
-    // One that does not read back differs from every other replica: an invariant says so.
+    // An unreadable state differs from all other replicas, which an invariant reports.
     let mut state: ClusterState = serde_json::from_slice(&json).unwrap_or_default();
     if mutant == Some(Mutant::SnapshotForgets) {
         let machines = state.vms.values_mut();
@@ -46,7 +45,7 @@ pub fn read_back(state: &ClusterState, mutant: Option<Mutant>) -> ClusterState {
 }
 
 impl World {
-    /// A snapshot that came takes the place of the state, if the log took it in and it reaches further. Says whether.
+    /// Installs a received snapshot if the log accepted it and it is newer than the state. Returns whether it did.
     pub fn install(&mut self, node: usize) -> bool {
         let mutant = self.mutant;
         let in_log = self.hosts[node].raft.snapshot.len();
@@ -61,7 +60,7 @@ impl World {
         let restored = std::sync::Arc::new(read_back(&state, mutant));
         daemon.state = restored.clone();
         daemon.applied = at;
-        // What waits here for an entry of it hears nothing, and asks again.
+        // Proposers that wait for an entry in the snapshot get no reply, and retry.
         daemon.waiting.retain(|index, _| *index > at);
         self.hosts[node].snapshot = Some((at, restored.clone()));
         self.counts.installs += 1;
@@ -141,14 +140,14 @@ impl World {
             Some(MemberChange::LetIn(id)) => {
                 all.insert(node_of(id));
             }
-            // Its vote first; what has none is taken out.
+            // Demote a voter before removing it.
             Some(MemberChange::TakeOut(id)) => {
                 if !voters.remove(&node_of(id)) {
                     all.remove(&node_of(id));
                 }
             }
             Some(MemberChange::Readdress(_)) => return None,
-            // Slower than the product's, which asks its successor to ask for votes at once.
+            // Slower than production, where the successor is asked to campaign immediately.
             Some(MemberChange::HandOver(_)) => {
                 self.hosts[node].raft.resign();
                 let due = self.after(node, HAND_OVER);
@@ -169,7 +168,7 @@ impl World {
         Some(Config::of(voters, all))
     }
 
-    /// What the leader has the log say of the votes.
+    /// Returns the command that records the current voters, if one is due.
     pub fn votes_to_record(&self, node: usize) -> Option<Command> {
         let raft = &self.hosts[node].raft;
         let config = raft.config();
@@ -185,7 +184,7 @@ impl World {
             .flatten()
     }
 
-    /// Somebody wants a node out of the cluster, and has tried so often: it is emptied, or is gone already.
+    /// Makes one attempt to drain or remove a node.
     pub fn remove_node(&mut self, node: usize, tries: u32) {
         let nodes = &self.truth.state.nodes;
         let id = node_id(node);
@@ -197,7 +196,7 @@ impl World {
             return;
         }
         if tries == 0 && self.rng.random_ratio(1, 3) {
-            // Dead for good, as far as its administrator knows.
+            // The administrator believes that the host has failed permanently.
             self.power_off(node);
         }
         if tries.is_multiple_of(6) {

@@ -1,4 +1,4 @@
-//! A monitor process and the guest in it: numbered writes, flushes, and a check of what is read.
+//! The state of a monitor and its guest, which writes numbered blocks, flushes them and verifies its reads.
 
 use std::collections::BTreeMap;
 
@@ -14,38 +14,36 @@ use cluster_model::{
 
 use crate::storage::{BLOCKS, Block, File};
 
-/// The guest's memory: what moves with a migration.
+/// The guest's memory, which a migration transfers.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Guest {
     /// Whether it has read its disk since it booted.
     pub booted: bool,
-    /// The last number it wrote.
+    /// The number of the last write.
     pub written: u64,
-    /// What it expects in each block.
+    /// The expected content of each block.
     pub expects: [u64; BLOCKS],
-    /// Numbers that are answered and not committed, with the verifier they were answered under.
+    /// Acknowledged but uncommitted writes, with the server's write verifier.
     pub uncommitted: BTreeMap<u64, u64>,
-    /// How often it has run a step: a copy that fell back in time shows.
+    /// The number of executed steps, which reveals an outdated copy.
     pub steps: u64,
 }
 
-/// A call of the monitor that is not answered.
+/// An outstanding storage call.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Pending {
     /// A write of that number.
     Write(u64),
-    /// The check of a file, and what was flushed when it was asked for.
+    /// A read of a file, with the last write that was flushed when it was sent.
     Read(usize, u64),
     /// A commit of a file, up to that number.
     Commit(usize, u64),
 }
 
-/// Its part in a migration.
+/// A monitor's role in a migration.
 #[derive(Clone, Debug)]
 pub struct Part {
-    /// Which.
     pub id: MigrationId,
-    /// On which side.
     pub side: Side,
     /// The node of the other side.
     pub peer: usize,
@@ -53,20 +51,19 @@ pub struct Part {
     pub peer_nonce: Option<u64>,
     /// Source: the destination has answered.
     pub welcomed: bool,
-    /// Source: how often it has looked for that answer.
+    /// Source: the number of checks for that reply.
     pub looks: u32,
     /// Destination: *quiet* arrived.
     pub quiet_received: bool,
-    /// It failed, and why.
+    /// The reason for a failure.
     pub failed: Option<String>,
     /// Destination: how much of the memory is there.
     pub memory: Arrival,
-    /// Destination: how often the source has served some of it, and when it did last, real time.
+    /// Destination: the number of page replies, and the real time of the last.
     pub served: (u64, u64),
 }
 
 impl Part {
-    /// One that has just begun.
     pub fn new(id: MigrationId, side: Side, peer: usize, peer_nonce: Option<u64>) -> Part {
         Part {
             id,
@@ -83,105 +80,94 @@ impl Part {
     }
 }
 
-/// What a daemon asks of a monitor. It waits in the monitor's socket: a stopped process carries it out when it goes
-/// on, whoever has given up waiting meanwhile.
+/// A daemon's request to a monitor. A suspended monitor executes it on resuming, even if the caller has timed out.
 #[derive(Clone, Debug)]
 pub enum MonitorCall {
-    /// A permit.
     Run(Offered),
-    /// Take up that token, for these files.
+    /// Switch these files to the token.
     Rekey(Token, Vec<File>),
     /// Move the disks in place, into these files, which are under that token.
     CopyDisks(MigrationId, Vec<File>, Token),
     /// Stop the guest.
     Stop {
-        /// Its token.
         token: Token,
-        /// Leave behind what is not on the disk.
+        /// Discard unwritten data.
         forced: bool,
     },
-    /// Keep up these snapshots under that token.
+    /// Maintain these snapshots under the token.
     KeepSnapshots(Token, Vec<SnapshotId>),
-    /// Carry out the wishes of that entry under that token.
+    /// Execute the power actions of this entry under the token.
     TellWishes(Token, LogIndex),
-    /// Send the machine to that monitor of that node.
+    /// Migrate the VM to a monitor on `peer`.
     Send {
-        /// Which migration.
         migration: MigrationId,
-        /// Which node.
         peer: usize,
-        /// Which monitor there.
         peer_nonce: u64,
     },
-    /// End the sending.
     CancelSend(MigrationId),
-    /// Say how it stands.
+    /// Report the status.
     Describe,
 }
 
-/// A monitor. Its phases, its permits and its lease are the product's.
+/// A simulated monitor. Its phases, permits and lease deadline use the production code.
 #[derive(Debug)]
 pub struct Monitor {
-    /// Its machine.
     pub vm: VmId,
-    /// Drawn when it started.
+    /// Identifies this process.
     pub nonce: u64,
-    /// Its files, as they were found when it was built; the guest's blocks lie striped over them.
+    /// The files opened at startup. The guest's blocks are striped across them.
     pub files: Vec<File>,
     /// The files of a move in place, and their token.
     pub copies: Option<(Vec<File>, Token)>,
-    /// It goes on without a lease, until the storage refuses it.
+    /// Whether the guest runs without a lease until the storage rejects it.
     pub runs_until_fenced: bool,
-    /// What a guest that boots has read of its files so far.
+    /// The files that a booting guest has read so far.
     pub read: BTreeMap<usize, [Block; BLOCKS]>,
     /// The token that its disks are under.
     pub token: Token,
-    /// The highest token it was told.
+    /// The highest token received.
     pub highest: Token,
-    /// How it stands.
     pub phase: Phase,
-    /// A vCPU is in the guest: it was let in while the deadline was ahead, and nothing has got it out since.
+    /// Whether a vCPU entered the guest before the deadline and has not left it.
     pub in_guest: bool,
-    /// Until when the guest may run, and by whose word.
+    /// The time until which the guest may run, and the session that set it.
     pub fuse: LeaseDeadline,
-    /// Given back when the guest was stopped for its cutover.
+    /// The permit that was suspended for the cutover.
     pub cutover_permit: Option<RunPermit>,
-    /// Source: it said *quiet* and was not let run since.
+    /// Source: sent *quiet* and has not resumed since.
     pub said_quiet: bool,
-    /// Its part in a migration.
     pub part: Option<Part>,
-    /// Its guest.
     pub guest: Guest,
-    /// Calls under way: number, when sent (real time), which, under which token.
+    /// Outstanding calls by RPC number: real send time, operation and token.
     pub calls: BTreeMap<u64, (u64, Pending, Token)>,
     /// Writes to send again after a re-key, in order.
     pub again: Vec<u64>,
-    /// What its guest wrote when its hypervisor let it run by itself: its disk has not heard of it.
+    /// A write that the guest made without a permit, and that the gate holds back.
     pub kept_out: Option<u64>,
-    /// A re-key sends them under its new token; this call waits for it.
+    /// The re-key request that waits for the resent writes.
     pub rekeying: Option<u64>,
-    /// A write of its present token has no answer and no hope of one.
+    /// Whether a write under the current token has timed out.
     pub in_doubt: bool,
-    /// The snapshots that it keeps up.
+    /// The snapshots that the monitor maintains.
     pub snapshots: Vec<SnapshotId>,
-    /// The last entry whose wishes it has carried out.
+    /// The last entry whose power actions were executed.
     pub wishes: LogIndex,
-    /// It was asked to stop its guest.
+    /// Whether the daemon requested a stop.
     pub stop_asked: bool,
-    /// It was stopped with writes under way.
+    /// Whether the guest stopped with outstanding writes.
     pub undrained: bool,
-    /// Until when the process is stopped (SIGSTOP), real time.
+    /// The real time until which the process is suspended (SIGSTOP).
     pub paused_until: u64,
-    /// A timer chain is running for its guest.
+    /// Whether a guest step is scheduled.
     pub ticking: bool,
-    /// How often it has described itself.
+    /// The sequence number of the last status report.
     pub said: u64,
-    /// The mutant's: it was stopping for a cutover when it was let run again.
+    /// For `Mutant::QuietWhileRunning`: the guest resumed while stopping for a cutover.
     pub goes_on_to_quiet: bool,
 }
 
 impl Monitor {
-    /// A new one that waits for its permit.
+    /// Creates a monitor that waits for its permit.
     pub fn new(vm: VmId, nonce: u64, token: Token, phase: Phase, files: Vec<File>) -> Monitor {
         Monitor {
             vm,
@@ -215,7 +201,7 @@ impl Monitor {
         }
     }
 
-    /// The process is stopped (SIGSTOP): its vCPUs leave the guest, and find the deadline when they are to go in again.
+    /// Suspends the process (SIGSTOP). Its vCPUs leave the guest, and check the deadline before they reenter.
     pub fn pause(&mut self, until: u64) {
         self.paused_until = self.paused_until.max(until);
         self.in_guest = false;
@@ -226,12 +212,12 @@ impl Monitor {
         self.in_guest && self.paused_until <= now
     }
 
-    /// Until when the guest may run, on the host's clock that never stops, µs.
+    /// Returns the lease deadline in µs on the host's boot clock.
     pub fn deadline(&self) -> u64 {
         self.fuse.deadline_ns() / 1_000
     }
 
-    /// Takes a permit that came for a good one, or says why it is none.
+    /// Validates an offered permit.
     pub fn accept(&mut self, offered: &Offered, now_ns: u64) -> Result<RunPermit, PermitRefused> {
         let expected = Expected {
             vm: self.vm,
@@ -243,7 +229,7 @@ impl Monitor {
         RunPermit::new(offered, &expected, now_ns)
     }
 
-    /// Takes a step of the table; whether it is one.
+    /// Applies a phase transition. Returns false if the current phase forbids it.
     pub fn step(&mut self, event: phase::Event) -> bool {
         use phase::Event;
         let Ok(next) = self.phase.after(event) else {
@@ -273,7 +259,6 @@ impl Monitor {
             .any(|(_, what, _)| matches!(what, Pending::Write(_)))
     }
 
-    /// As it describes itself.
     pub fn view(&self, host_now: u64) -> MonitorView {
         MonitorView {
             vm: self.vm,
@@ -306,19 +291,19 @@ impl Monitor {
         }
     }
 
-    /// Which of its files holds the block of that number.
+    /// Returns the index of the file that receives this write.
     pub fn file_of(&self, number: u64) -> usize {
         number as usize % BLOCKS % self.files.len().max(1)
     }
 
-    /// The places of the blocks that lie in a file.
+    /// Returns the indexes of the blocks in a file.
     fn places(&self, file: usize) -> impl Iterator<Item = usize> + use<> {
         (file..BLOCKS).step_by(self.files.len().max(1))
     }
 
-    /// What the guest makes of one of its files: the first thing that is wrong, if any.
+    /// Verifies a file's contents as the guest, and describes the first error.
     pub fn check(&mut self, file: usize, blocks: &[Block; BLOCKS], witness: u64) -> Option<String> {
-        // Everything up to the witness must be there, but for what was overwritten later.
+        // Every flushed write must be present, unless it was overwritten.
         for at in self.places(file) {
             let due = (0..=witness).rev().find(|n| *n as usize % BLOCKS == at);
             if due.is_some_and(|due| blocks[at].0 < due) {
@@ -356,7 +341,7 @@ impl Monitor {
         None
     }
 
-    /// Every file is read: the guest knows what it wrote last.
+    /// Recovers the guest's last write number after all files are read.
     fn boot(&mut self) {
         let held = |at: usize| {
             self.read
@@ -367,8 +352,8 @@ impl Monitor {
         let highest = blocks.into_iter().max().unwrap_or(0);
         self.guest.booted = true;
         self.guest.written = highest;
-        // What was under way when the last guest died may have left holes below the highest number:
-        // they are filled before anything new is written, as a journal is replayed.
+        // The previous guest's outstanding writes may have left holes below the highest number. Fill them first, as in
+        // a journal replay.
         let first = (highest + 1).saturating_sub(BLOCKS as u64).max(1);
         for number in first..=highest {
             let at = number as usize % BLOCKS;
@@ -382,14 +367,14 @@ impl Monitor {
 }
 
 impl Monitor {
-    /// Its disk goes on under a token that is claimed and confirmed: what was not answered or not committed is sent again.
+    /// Switches to a claimed and confirmed token, and queues the unacknowledged and uncommitted writes again.
     pub fn take_up(&mut self, token: Token) {
         self.token = token;
         self.in_doubt = false;
         self.again_everything();
     }
 
-    /// Everything that is not known to be on the disk is to be written again, in order.
+    /// Queues every write that is not known to be durable, in order.
     pub fn again_everything(&mut self) {
         let mut again: Vec<u64> = self.guest.uncommitted.keys().copied().collect();
         again.append(&mut self.again);

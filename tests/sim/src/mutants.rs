@@ -1,31 +1,31 @@
-//! Faults put in on purpose: each shows that an invariant can fail, and how soon.
+//! Deliberate bugs, which show that each invariant can fail and how quickly it does.
 
 use cluster_model::safeguards::{Safeguard, Safeguards};
 
 use crate::drills::Drill;
 
-/// What is broken.
+/// A disabled safety rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Mutant {
-    /// A claim is taken for a right to run: the log is not asked again.
+    /// A guest runs after its claim without confirming the token.
     NoConfirm,
-    /// A permit lasts as long as the lease of the moment, which may have been granted after the machine went elsewhere.
+    /// A permit uses the current lease, which may have been granted after the VM failed over.
     PermitOutlivesLease,
     /// The broker reverts and merges without a deadline.
     BrokerOutlivesLease,
     /// A leader that was deposed answers reads.
     ConfirmIsLocal,
-    /// A leader grants leases on a quorum's word of before.
+    /// A leader grants leases on an outdated quorum confirmation.
     LeaseWithoutQuorum,
-    /// A lease counts from the newest heartbeat when its grant comes, however old the one that it answers.
+    /// A lease counts from the newest heartbeat instead of the one that the grant answers.
     LeaseFromReceipt,
     /// The leader declares nodes lost before they can have frozen.
     LostTooEarly,
-    /// A leader that leads no more hands the losses it saw to its successor.
+    /// A deposed leader forwards its loss proposals to its successor.
     LossHandedOn,
-    /// Guests run on when their lease has run out.
+    /// Guests keep running after their lease expires.
     NoFreeze,
-    /// A vCPU does not look at the deadline before it enters the guest: one that a stopped process left runs on.
+    /// A vCPU enters the guest without checking the deadline, so a resumed process runs past it.
     EntersPastDeadline,
     /// The destination runs when it is complete, without the cutover.
     RunWithoutCutover,
@@ -33,29 +33,29 @@ pub enum Mutant {
     CutoverBeforeClaim,
     /// A quiet source thaws as a frozen one does.
     QuietSourceThaws,
-    /// The source says quiet with writes unanswered.
+    /// The source sends *quiet* with outstanding writes.
     QuietWithWritesOut,
-    /// The source says quiet before what was written last has reached the disks that go along.
+    /// The source sends *quiet* before a storage migration has copied the last writes.
     CopyMissesWrites,
-    /// A source that was let run again while it stopped for its cutover says quiet all the same.
+    /// A source that resumed while stopping for the cutover still sends *quiet*.
     QuietWhileRunning,
-    /// What a guest writes that its hypervisor lets run by itself reaches the storage.
+    /// Writes of a guest that runs without a permit reach the storage.
     EffectsUngated,
     /// A stream that breaks after *quiet* is not swallowed: the source's hypervisor sees it fail, and resumes its guest.
     NoSwallow,
     /// The taps of a guest that was stopped keep their carrier.
     CarrierLeftOn,
-    /// The destination is let go (gates, carrier, `cont`) before its hypervisor says *completed*.
+    /// The destination is released (gates, carrier, `cont`) before its hypervisor reports *completed*.
     ContBeforeCompleted,
-    /// A takeover does not wait for what is under way in the server.
+    /// A takeover does not wait for writes that the server has accepted.
     NoSettle,
-    /// A takeover does not have the server write down what it holds.
+    /// A takeover does not commit the server's cached writes.
     NoCommitOnTakeover,
     /// A guest runs before its disk is claimed.
     RunBeforeClaim,
     /// A claim without an answer is sent again under the same token.
     TokenSentAgain,
-    /// The server does not look at tokens.
+    /// The server ignores tokens.
     OldTokensWrite,
     /// A flush is answered when the writes are, before the COMMIT.
     FlushBeforeCommit,
@@ -63,64 +63,63 @@ pub enum Mutant {
     VerifierIgnored,
     /// An abort that comes late undoes a cutover.
     LateAbort,
-    /// A cutover does not compare the token, nor mind an abort.
+    /// A cutover ignores the token and any abort.
     NoCompareAndSet,
-    /// A monitor whose machine moved away is not ended.
+    /// A monitor is not ended after its VM has left.
     VoidMonitorsStay,
-    /// A source is ended at its cutover though memory is left with it.
+    /// A post-copy source is ended at the cutover.
     SourceEndsAtCutover,
     /// A re-key never settles.
     RekeyWithoutSettle,
-    /// A machine that stopped because it was told to is taken for one that shut itself down.
+    /// A requested stop is mistaken for a guest shutdown.
     StopTakenForShutDown,
-    /// A drain is over though a machine is left.
+    /// A drain ends while a VM remains.
     DrainedTooEarly,
-    /// The failover does not say why it starts a machine.
+    /// A failover records no reason for a start.
     NoReason,
     /// A replica looks at its own clock when it applies an entry.
     ApplyReadsClock,
-    /// A snapshot leaves the leases' owners behind.
+    /// A snapshot omits the VMs' owners.
     SnapshotForgets,
     /// A node that restarts has lost what it acknowledged last, and its vote.
     LogForgotten,
     /// A cutover leaves the leases with the source.
     LeasesStay,
-    /// An abort is written down and changes nothing.
+    /// A committed abort has no effect.
     AbortsIgnored,
-    /// A follower takes its leader's word for what is committed, also when that is less than it knew.
+    /// A follower adopts the leader's commit index even if it is lower than its own.
     CommitFallsBack,
-    /// Answers to requests are not kept: one that is sent again takes effect again.
+    /// Replies are not cached, so a repeated request takes effect again.
     RequestsForgotten,
-    /// A frozen machine's monitor is ended instead of let run again.
+    /// A frozen VM's monitor is ended instead of thawed.
     FrozenEnded,
-    /// A node that registers again ends its absence, whatever its monitors were told.
+    /// A registration ends a node's absence, regardless of its monitors' deadlines.
     AbsenceForgotten,
     /// A leader grants leases to a node that cannot use them, as long as its heartbeats arrive.
     BehindIsGranted,
-    /// The leader plans without what its nodes say of their volumes.
+    /// The leader ignores reports of unreachable volumes.
     VolumesUnheard,
     /// The broker takes one file's acknowledgement for that of all.
     OneFileClaims,
-    /// A machine that somebody owns may be deleted.
+    /// A VM can be deleted while it has an owner.
     OwnedDeleted,
-    /// The broker removes what has a deleted machine's file names, whosever it is by now.
+    /// The broker removes a deleted VM's files by name, even if the names were reused.
     RemovesByName,
-    /// One set of voters takes the place of another at once.
+    /// Voters change without joint consensus.
     VotersAtOnce,
-    /// A node tries again at once what has failed.
+    /// A node retries failures without a pause.
     NoPause,
-    /// What is written again after a re-key is written in another order.
+    /// Writes are resent out of order after a re-key.
     ResentInDisorder,
-    /// A node that goes on without the majority does not wait for the leases of those that are out of reach.
+    /// A recovery from quorum loss does not wait for the unreachable nodes' leases.
     RecoversAtOnce,
-    /// It gives out tokens that they may have given.
+    /// A recovery reuses tokens that the lost majority may have issued.
     RecoveryReusesTokens,
-    /// It starts its machines on whatever has the names of their disks by now.
+    /// A recovery starts VMs on any files that have their disks' names.
     RecoveryTakesAnyDisk,
 }
 
 impl Mutant {
-    /// Every one of them.
     pub const ALL: [Mutant; 55] = [
         Mutant::NoConfirm,
         Mutant::PermitOutlivesLease,
@@ -181,7 +180,7 @@ impl Mutant {
 }
 
 impl Mutant {
-    /// The history that shows it, where chance takes thousands of seeds to come to one.
+    /// Returns the directed scenario for a mutant that random runs rarely catch.
     pub fn drill(self) -> Option<Drill> {
         match self {
             Mutant::PermitOutlivesLease => Some(Drill::OldConfirm),
@@ -194,7 +193,7 @@ impl Mutant {
         }
     }
 
-    /// Whether it shows only where most votes are lost for good.
+    /// Whether the mutant matters only after a permanent quorum loss.
     pub fn is_of_recovery(self) -> bool {
         matches!(
             self,
@@ -202,8 +201,7 @@ impl Mutant {
         )
     }
 
-    /// The invariants that it breaks: it counts as caught by one of these alone. What else it breaks on the way is not
-    /// what it is there for.
+    /// Returns the invariants that must catch this mutant. Other violations do not count.
     pub fn harm(self) -> &'static [&'static str] {
         const TWO: [&str; 2] = ["one running copy", "only the owner runs"];
         const OLD_WRITES: [&str; 2] = ["late landing", "a flushed write is never lost"];
@@ -269,7 +267,7 @@ impl Mutant {
     }
 }
 
-/// The safeguards under a mutant: all, or all but the one that it leaves out of the product's own code.
+/// Returns the production safeguards, without the one that the mutant disables.
 pub fn safeguards(mutant: Option<Mutant>) -> Safeguards {
     use Safeguard as Guard;
     let without = match mutant {

@@ -1,23 +1,22 @@
-//! What happens next: a heap of when, over events that stay where they were put.
+//! The event queue. The heap holds only indexes, so that large events are not moved.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 use crate::event::Event;
 
-/// The queue of events.
 #[derive(Default)]
 pub struct Queue {
-    /// When, its number (two at one time happen as they were put in), and which of `events`.
+    /// The time, a sequence number that keeps simultaneous events in order, and an index into `events`.
     heap: BinaryHeap<Reverse<(u64, u64, usize)>>,
-    /// What waits, each where it stays; `free` are the empty places.
+    /// Pending events. `free` lists the empty slots.
     events: Vec<Option<Event>>,
     free: Vec<usize>,
     sequence: u64,
 }
 
 impl Queue {
-    /// Puts something in, to happen at that time, µs.
+    /// Schedules an event at `at` µs.
     pub fn push(&mut self, at: u64, event: Event) {
         self.sequence += 1;
         let place = match self.free.pop() {
@@ -33,7 +32,7 @@ impl Queue {
         self.heap.push(Reverse((at, self.sequence, place)));
     }
 
-    /// Takes out what happens next, and when.
+    /// Removes the next event, and returns it with its time.
     pub fn pop(&mut self) -> Option<(u64, Event)> {
         let Reverse((at, _, place)) = self.heap.pop()?;
         self.free.push(place);

@@ -1,51 +1,49 @@
 //! A model of the replicated log: Raft's election and replication as a pure state machine for one node.
 //!
-//! What a node says here it has synced: an entry that is not acknowledged may be lost with its node, one
-//! that is cannot. The store under the real log is tested on its own, and openraft is what runs in production:
-//! `tests/openraft` has both go through the same histories and compares them, the pre-vote among it. What needs a clock,
-//! the leader's lease and when an election is due, is `daemon.rs`'s. Snapshots and changes of the group are the model's
-//! alone: a change of voters goes through both sets, and counts from the entry on that says it, committed or not.
+//! A node syncs before it sends, so an acknowledged entry is never lost. Production uses openraft, whose store is
+//! tested separately. `clusterd/raft/tests/openraft` compares both on the same histories, including pre-votes but not
+//! snapshots or membership changes. `daemon.rs` implements the leader lease and election timers.
+//!
+//! Voters change through joint consensus. A configuration applies as soon as it is appended, even before its commit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use cluster_model::Envelope;
 
-/// Who leads, or led: openraft's leader id. A term can have several, of which a later one outdoes the earlier.
+/// openraft's leader ID. A term can have several leaders, and a higher ID supersedes a lower one.
 pub type LeaderId = (u64, usize);
 
-/// What a node has promised: it follows nobody below. openraft's `Vote`, in its order.
+/// A promise to follow no lower leader, ordered like openraft's `Vote`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Vote {
-    /// The term.
     pub term: u64,
-    /// Who asked for it.
+    /// The candidate.
     pub node: usize,
     /// Whether a quorum granted it.
     pub committed: bool,
 }
 
 impl Vote {
-    /// Whose entries it stands for.
     pub fn leader(self) -> LeaderId {
         (self.term, self.node)
     }
 }
 
-/// Where a log ends: the leader of its last entry and the count of entries. `(0, 0)` leads nothing.
+/// The leader of a log's last entry, and the log's length. An empty log has the leader `(0, 0)`.
 pub type LogEnd = (LeaderId, usize);
 
-/// Who is in the group.
+/// The group's membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Config {
-    /// The voters: one set, or two while one takes the place of the other. What is decided, a majority of each decides.
+    /// One set of voters, or two during joint consensus. A decision needs a majority of each.
     pub voters: Vec<BTreeSet<usize>>,
-    /// Everybody who is sent the log.
+    /// All voters and learners.
     pub members: BTreeSet<usize>,
 }
 
 impl Config {
-    /// One set of voters, and others that only learn.
+    /// Creates a configuration with one set of voters.
     pub fn of(voters: BTreeSet<usize>, members: BTreeSet<usize>) -> Config {
         Config {
             voters: vec![voters],
@@ -64,34 +62,33 @@ impl Config {
         self.voters.iter().any(|set| set.contains(&node))
     }
 
-    /// Whether one set takes the place of another.
+    /// Whether a change of voters is in progress.
     pub fn is_joint(&self) -> bool {
         self.voters.len() > 1
     }
 }
 
-/// An entry: who wrote it, and a command, or who is in the group from here on, or nothing (a new leader's first).
+/// A log entry: a command, a membership change, or a new leader's blank entry.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Entry<C = Arc<Envelope>> {
     /// The leader that wrote it.
     pub leader: LeaderId,
-    /// What it asks.
     pub command: Option<C>,
-    /// Who is in the group from this entry on, committed or not.
+    /// The membership from this entry on, committed or not.
     pub config: Option<Arc<Config>>,
 }
 
-/// What nodes say to each other about the log.
+/// A Raft RPC or its reply.
 #[expect(missing_docs, reason = "each variant's sentence names its fields")]
 #[derive(Clone, Debug, PartialEq)]
 pub enum RaftMessage<C = Arc<Envelope>> {
-    /// Asks for a vote; or, as a `probe`, whether it would be given.
+    /// Requests a vote, or a pre-vote if `probe` is set.
     Vote {
         vote: Vote,
         last: LogEnd,
         probe: bool,
     },
-    /// Answers it, with what was asked for, the vote that now holds, and where the log ends.
+    /// Replies with the requested vote, the current vote and the end of the log.
     Voted {
         asked: Vote,
         vote: Vote,
@@ -107,14 +104,14 @@ pub enum RaftMessage<C = Arc<Envelope>> {
         commit: usize,
         round: u64,
     },
-    /// Everything up to a snapshot, for a node that lacks what the leader has put into it. What stands for the entries is
-    /// their effect, which travels beside this message; that they are here too is for the invariants.
+    /// A snapshot for a node that lacks purged entries. The state is sent separately; the entries are included for the
+    /// invariants.
     Snapshot {
         vote: Vote,
         entries: Arc<Vec<Entry<C>>>,
         round: u64,
     },
-    /// What came of it: whose entries, the vote that now holds, and the round it answers.
+    /// Replies to `Append` or `Snapshot` with the leader's vote, the current vote and the round.
     Appended {
         asked: Vote,
         vote: Vote,
@@ -123,39 +120,33 @@ pub enum RaftMessage<C = Arc<Envelope>> {
     },
 }
 
-/// What a follower makes of entries.
+/// A follower's response to entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Appended {
     /// The log agrees up to here.
     Agrees(usize),
-    /// It has not the entry that these follow: at most this many agree.
+    /// The preceding entry is missing. At most this many entries match.
     Conflicts(usize),
-    /// It has promised more to somebody else.
+    /// The follower has a higher vote.
     HigherVote,
 }
 
-/// How a node stands in its term.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Role {
-    /// Follows whoever leads, if it knows.
     Follower,
-    /// Asks for votes.
     Candidate(BTreeSet<usize>),
-    /// Leads.
     Leader,
 }
 
-/// One node's part. Indices of nodes begin at 0; `log[i]` is the entry of index `i + 1`.
+/// One node's Raft state. Node indexes start at 0, and `log[i]` is the entry with index `i + 1`.
 #[derive(Clone, Debug)]
 pub struct Raft<C = Arc<Envelope>> {
-    /// This node.
     pub me: usize,
-    /// Who is in the group before the first entry that says so, and by which entry who is since: what is cut off the log's
-    /// end is taken back here too.
+    /// The initial membership and each change, by log index. Truncated together with the log.
     configs: Vec<(usize, Arc<Config>)>,
-    /// What has gone into its last snapshot.
+    /// The entries in the last snapshot.
     pub snapshot: Arc<Vec<Entry<C>>>,
-    /// Entries that it has no more, and cannot send: not all of the snapshot's, for those who are only a little behind.
+    /// The number of discarded entries. Some of the snapshot's entries are kept for slightly lagging followers.
     purged: usize,
     /// Durable.
     pub vote: Vote,
@@ -163,18 +154,17 @@ pub struct Raft<C = Arc<Envelope>> {
     pub log: Vec<Entry<C>>,
     /// Entries known to be committed.
     pub commit: usize,
-    /// How it stands.
     pub role: Role,
-    /// Who leads, as far as it knows.
+    /// The last known leader.
     pub leader: Option<usize>,
-    /// The vote that it would ask for, and who would give it: openraft's pre-vote.
+    /// The pending pre-vote, and the nodes that granted it.
     probing: Option<(Vote, BTreeSet<usize>)>,
-    /// The end of the longest log that refused it a vote since it probed last.
+    /// The longest log among the nodes that refused a vote since the last pre-vote.
     longest: LogEnd,
     matched: BTreeMap<usize, usize>,
     next: BTreeMap<usize, usize>,
     round: u64,
-    /// Confirms that wait: the round that counts for them, who answered it, their number, the index to wait for.
+    /// Pending leadership confirmations: round, responding nodes, request number and read index.
     confirms: Vec<(u64, BTreeSet<usize>, u64, usize)>,
 }
 
@@ -187,7 +177,7 @@ impl<C: Clone> Raft<C> {
         Raft::with(me, Config::of(all.clone(), all), log)
     }
 
-    /// The same in a group that is made so.
+    /// Like [`Raft::new`], with the given membership.
     pub fn with(me: usize, group: Config, log: Vec<Entry<C>>) -> Raft<C> {
         Raft {
             me,
@@ -212,7 +202,7 @@ impl<C: Clone> Raft<C> {
         }
     }
 
-    /// After a crash: what was durable is there, the rest is forgotten.
+    /// Discards volatile state, as a crash does.
     pub fn restart(&mut self) {
         self.role = Role::Follower;
         self.leader = None;
@@ -223,7 +213,7 @@ impl<C: Clone> Raft<C> {
         self.confirms.clear();
     }
 
-    /// Loses its last entries, and the promises it made since: what no disk must do.
+    /// Loses the last entries and later votes, which a correct disk never does.
     pub fn forget(&mut self, entries: usize) {
         self.truncate(
             self.log
@@ -241,8 +231,7 @@ impl<C: Clone> Raft<C> {
         };
     }
 
-    /// Most votes are gone for good: the files of a node that is stopped are made to say that it is the only voter, and
-    /// `command` behind that.
+    /// Recovers from quorum loss: makes this stopped node the only voter, and appends `command`.
     pub fn go_on_alone(&mut self, command: C) {
         let term = self.vote.term.max(self.last().0.0) + 1;
         let only = BTreeSet::from([self.me]);
@@ -262,7 +251,6 @@ impl<C: Clone> Raft<C> {
         self.restart();
     }
 
-    /// Where its log ends.
     pub fn last(&self) -> LogEnd {
         self.end(self.log.len())
     }
@@ -274,7 +262,7 @@ impl<C: Clone> Raft<C> {
         (leader, count)
     }
 
-    /// Who is in the group, as its log says.
+    /// Returns the latest membership in the log.
     pub fn config(&self) -> &Arc<Config> {
         let (_, config) = self
             .configs
@@ -283,14 +271,14 @@ impl<C: Clone> Raft<C> {
         config
     }
 
-    /// Whether what the log says of the group is committed.
+    /// Whether the latest membership is committed.
     pub fn config_stands(&self) -> bool {
         self.configs
             .last()
             .is_some_and(|(index, _)| *index <= self.commit)
     }
 
-    /// How far each node has acknowledged the leader's log.
+    /// Returns the number of entries that `peer` has acknowledged.
     pub fn matched(&self, peer: usize) -> usize {
         match peer == self.me {
             true => self.log.len(),
@@ -325,12 +313,12 @@ impl<C: Clone> Raft<C> {
         }
     }
 
-    /// How many entries it has no more.
+    /// Returns the number of discarded entries.
     pub fn purged(&self) -> usize {
         self.purged
     }
 
-    /// Takes up a vote, unless it promised more; its own, which it has already, changes nothing.
+    /// Adopts a vote unless the current one is higher. The node's own current vote changes nothing.
     fn accept(&mut self, vote: Vote) -> bool {
         if vote < self.vote {
             return false;
@@ -345,8 +333,8 @@ impl<C: Clone> Raft<C> {
         true
     }
 
-    /// Whether it may ask for votes: who has one by its log, or had one by the last change that is committed. The others
-    /// may need what only a voter that is about to leave has.
+    /// Whether the node is a voter in its latest or its last committed membership. A departing voter may have entries
+    /// that the others need.
     fn may_campaign(&self) -> bool {
         let committed = |(index, _): &&(usize, Arc<Config>)| *index <= self.commit;
         let last = self.configs.iter().rev().find(committed);
@@ -355,13 +343,13 @@ impl<C: Clone> Raft<C> {
             && (votes(self.config()) || last.is_some_and(|(_, config)| votes(config)))
     }
 
-    /// Whether somebody with a longer log refused it since it probed last: it then leaves that one more time.
+    /// Whether a node with a longer log has refused a vote since the last pre-vote.
     pub fn is_behind(&self) -> bool {
         self.longest > self.last()
     }
 
-    /// No leader was heard for the election time: asks who would vote for it, and changes nothing until a majority would.
-    /// Else a node that cannot win drives up the terms of those that can.
+    /// Starts a pre-vote after an election timeout. The term stays unchanged until a majority agrees, so that a node
+    /// that cannot win does not raise the others' terms.
     pub fn probe(&mut self) -> Out<C> {
         if !self.may_campaign() {
             return Vec::new();
@@ -387,14 +375,14 @@ impl<C: Clone> Raft<C> {
         voters.map(ask).collect()
     }
 
-    /// Leads no more, and leaves it to the others who does.
+    /// Steps down without choosing a successor.
     pub fn resign(&mut self) {
         self.role = Role::Follower;
         self.leader = None;
         self.confirms.clear();
     }
 
-    /// Asks for votes, in a term of its own.
+    /// Starts an election in a new term.
     pub fn campaign(&mut self) -> Out<C> {
         if !self.may_campaign() {
             return Vec::new();
@@ -413,12 +401,12 @@ impl<C: Clone> Raft<C> {
         self.ask_for_votes(self.vote, false)
     }
 
-    /// The leader's regular message to everybody.
+    /// Returns the leader's heartbeats for all peers.
     pub fn beat(&mut self) -> Out<C> {
         if self.role != Role::Leader {
             return Vec::new();
         }
-        // A single voter needs nobody.
+        // A single voter commits alone.
         self.advance();
         self.round += 1;
         self.others()
@@ -444,7 +432,7 @@ impl<C: Clone> Raft<C> {
         }
     }
 
-    /// The leader writes an entry; gives its index.
+    /// Appends an entry on the leader, and returns its index.
     pub fn propose(&mut self, command: Option<C>) -> Option<usize> {
         if self.role != Role::Leader {
             return None;
@@ -458,8 +446,8 @@ impl<C: Clone> Raft<C> {
         Some(self.log.len())
     }
 
-    /// The leader changes who is in the group, if the last change stands and it knows what is committed. Sets of voters
-    /// follow each other through both; `at_once` is the mutant's way.
+    /// Changes the membership, once the previous change and an entry of this leader are committed. `at_once` skips
+    /// joint consensus, for a mutant.
     pub fn change(&mut self, wanted: &Config, at_once: bool) -> bool {
         if !self.knows() || !self.config_stands() {
             return false;
@@ -481,12 +469,12 @@ impl<C: Clone> Raft<C> {
         true
     }
 
-    /// Leads, and has committed an entry of its own: before that a leader does not know what is committed.
+    /// Whether this node leads and has committed an entry of its own. Only then does it know the commit index.
     pub fn knows(&self) -> bool {
         self.role == Role::Leader && self.end(self.commit).0 == self.vote.leader()
     }
 
-    /// The leader asks the quorum whether it still leads, for whoever holds `number`.
+    /// Asks a quorum to confirm the leadership for request `number`.
     pub fn confirm(&mut self, number: u64) -> Option<Out<C>> {
         if !self.knows() {
             return None;
@@ -497,7 +485,7 @@ impl<C: Clone> Raft<C> {
         Some(out)
     }
 
-    /// Confirms that a quorum has answered: number and index.
+    /// Takes the confirmed requests, each with its read index.
     pub fn confirmed(&mut self) -> Vec<(u64, usize)> {
         let config = self.config().clone();
         let mut done = Vec::new();
@@ -511,7 +499,7 @@ impl<C: Clone> Raft<C> {
         done
     }
 
-    /// The answer to who asks for a vote, or whether it would be given; a node that trusts its leader says no, whoever asks.
+    /// Builds the reply to a vote or pre-vote request.
     pub fn voted(&self, asked: Vote, probe: bool, yes: bool) -> RaftMessage<C> {
         RaftMessage::Voted {
             asked,
@@ -522,7 +510,7 @@ impl<C: Clone> Raft<C> {
         }
     }
 
-    /// Takes in a message; gives the answers.
+    /// Handles a message, and returns the messages to send.
     pub fn take_in(&mut self, from: usize, message: RaftMessage<C>) -> Out<C> {
         match message {
             RaftMessage::Vote { vote, last, probe } => {
@@ -545,7 +533,7 @@ impl<C: Clone> Raft<C> {
                 let votes = match (&mut self.role, &mut self.probing) {
                     (_, Some((wanted, votes))) if probe && *wanted == asked => votes,
                     (Role::Candidate(votes), _) if !probe && self.vote == asked => votes,
-                    // An answer to an earlier campaign says nothing any more.
+                    // Ignore replies to an earlier campaign.
                     _ => return Vec::new(),
                 };
                 if yes {
@@ -620,7 +608,7 @@ impl<C: Clone> Raft<C> {
         }
     }
 
-    /// Takes the place of what it had by a snapshot that reaches further; what it has behind it stays if it is of that log.
+    /// Installs a newer snapshot. Later entries are kept if they continue the same log.
     fn install(&mut self, entries: &Arc<Vec<Entry<C>>>) {
         let count = entries.len();
         if count <= self.commit {
@@ -651,11 +639,11 @@ impl<C: Clone> Raft<C> {
             return Appended::Conflicts(self.log.len());
         }
         if self.end(next) != previous {
-            // Another leader's, and so is what follows it.
+            // This entry and all later ones are from another leader.
             self.truncate(next - 1);
             return Appended::Conflicts(next - 1);
         }
-        // What lies behind may be an older leader's: only what came now is known to agree.
+        // Later entries may be from an older leader. Only the received ones are known to match.
         let agreed = next + entries.len();
         for (at, entry) in (next..).zip(entries) {
             if self
@@ -728,7 +716,7 @@ impl<C: Clone> Raft<C> {
         if agreed > self.commit && self.end(agreed).0 == self.vote.leader() {
             self.commit = agreed;
         }
-        // A leader that has no vote any more leads until the others have that.
+        // A demoted leader leads until its demotion is committed.
         if !config.votes(self.me) && self.config_stands() {
             self.role = Role::Follower;
             self.leader = None;
@@ -741,9 +729,8 @@ impl<C: Clone> Raft<C> {
 mod tests {
     use super::*;
 
-    /// How many rounds it takes until somebody leads. A removal goes through two sets of voters and needs nodes 0 and 3: the
-    /// one has the longest log and asks last, the other has the shortest and asks first (seed 2,597 of a model without the
-    /// pre-vote).
+    /// Counts the rounds until a leader is elected during a joint configuration that needs nodes 0 and 3. Node 0 has
+    /// the longest log and campaigns last; node 3 has the shortest and campaigns first.
     fn rounds_until_a_leader(ask: fn(&mut Raft<u64>) -> Out<u64>) -> Option<usize> {
         let old = Config::of(BTreeSet::from([0, 2, 3]), (0..4).collect());
         let joint = Config {
@@ -772,7 +759,7 @@ mod tests {
                 let mut under_way: Vec<_> =
                     out.into_iter().map(|(to, said)| (asks, to, said)).collect();
                 while let Some((from, to, message)) = under_way.pop() {
-                    // One member only learns, and is down.
+                    // One member is a learner, and is down.
                     let Some(node) = nodes.get_mut(&to) else {
                         continue;
                     };
@@ -785,7 +772,7 @@ mod tests {
     }
 
     #[test]
-    fn who_cannot_win_does_not_keep_others_from_leading() {
+    fn pre_vote_prevents_election_livelock() {
         assert_eq!(rounds_until_a_leader(Raft::probe), Some(0));
         assert_eq!(rounds_until_a_leader(Raft::campaign), None);
     }

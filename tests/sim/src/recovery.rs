@@ -1,5 +1,5 @@
-//! Most voters are gone for good, and one of those that are left goes on without them: what a person does with
-//! `clusterd recover-from-quorum-loss`. Whether it may, and how long it waits, is `cluster_model::cluster::recovery`'s to say.
+//! Simulates a permanent quorum loss, and an administrator who runs `clusterd recover-from-quorum-loss` on a survivor.
+//! `cluster_model::cluster::recovery` decides whether that is allowed and how long it waits.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,32 +13,32 @@ use crate::mutants::Mutant;
 use crate::storage::same_disk;
 use crate::world::{Event, MS, Place, S, World, node_id};
 
-/// Whoever does not answer for so many tries is taken for gone too.
+/// After this many attempts, unresponsive nodes count as lost too.
 const TRIES: u32 = 8;
-/// Between two of them.
+/// The interval between attempts.
 const BETWEEN: u64 = 3 * S;
-/// A run goes on for so long after a node was asked to go on alone: the leases have to end first...
+/// The time that a run continues after an attempt, so that the old leases can expire.
 const TAKES: u64 = 170 * S;
-/// ...and for so long after its majority was lost: the host may lose power meanwhile, and more than once.
+/// The longest run after the quorum loss. The recovering host may lose power repeatedly.
 const TAKES_MAX: u64 = 900 * S;
 
-/// The majority that is lost, and what is done about it.
+/// The state of a quorum loss and its recovery.
 #[derive(Debug, Default)]
 pub struct Recovery {
-    /// When it was lost, real time.
+    /// The real time of the loss.
     at: u64,
-    /// Who is gone, and whether storage still hears it.
+    /// The lost nodes, and whether each still reaches the storage.
     gone: BTreeMap<usize, bool>,
-    /// Whose log is written into: its `clusterd` must not be started.
+    /// The node whose log is being rewritten. Its daemon must not start.
     held: Option<usize>,
-    /// What the others said when it asked first.
+    /// The survivors' replies to the first query.
     said: BTreeMap<NodeId, Survivor>,
-    /// No node is left that may go on.
+    /// Whether no node is eligible for the recovery.
     pub nobody_is_left: bool,
 }
 
 impl Recovery {
-    /// Whether that host is gone for good.
+    /// Whether the host is permanently lost.
     pub fn is_gone(&self, node: usize) -> bool {
         self.gone.contains_key(&node)
     }
@@ -48,7 +48,7 @@ impl Recovery {
         !self.is_gone(node) && self.held != Some(node)
     }
 
-    /// Whether nothing passes between a place and `other`, for good; hosts come first, `hosts` of them.
+    /// Whether two endpoints are permanently disconnected. Indexes below `hosts` are hosts, and the rest are servers.
     pub fn parts(&self, place: usize, other: usize, hosts: usize) -> bool {
         let deaf = |host: usize, to: usize| {
             let hears_storage = self.gone.get(&host);
@@ -59,7 +59,7 @@ impl Recovery {
 }
 
 impl World {
-    /// Most voters are gone: without power, or only out of everybody's reach, while their guests run on.
+    /// Permanently fails most voters. Each loses power, or is isolated while its guests keep running.
     pub fn lose_the_majority(&mut self) {
         if self.asleep.is_some() || self.now >= self.calm_at {
             return;
@@ -96,7 +96,7 @@ impl World {
         self.recovery.gone.insert(node, hears_storage);
     }
 
-    /// All that a node's log says, agreed on or not.
+    /// Applies a node's whole log, including uncommitted entries.
     fn all_in_the_log(&self, node: usize) -> ClusterState {
         let mut state = ClusterState::default();
         for (at, entry) in self.hosts[node].raft.log.iter().enumerate() {
@@ -105,7 +105,7 @@ impl World {
         state
     }
 
-    /// What the others say that are left: those that this node's log has.
+    /// Queries the reachable nodes that this node's log lists.
     fn survivors(&self, node: usize) -> BTreeMap<NodeId, Survivor> {
         let (me, hosts) = (Place::Daemon(node), self.hosts.iter().enumerate());
         let known = self.all_in_the_log(node).nodes;
@@ -120,7 +120,7 @@ impl World {
         };
         let said = hosts.filter(answers).map(|(peer, host)| {
             let raft = &host.raft;
-            // Only what a quorum has confirmed says that somebody leads.
+            // Report only a leader that a quorum has confirmed.
             let survivor = Survivor {
                 end: Some(end_of(raft.last())),
                 leader: raft
@@ -151,19 +151,19 @@ impl World {
         Ok(state)
     }
 
-    /// A person looks who is left, stops `clusterd` where most is known, and asks whether that node may go on.
+    /// Stops the daemon on the survivor with the newest log, and starts the recovery there if it is allowed.
     pub fn go_on_alone(&mut self, tries: u32) {
         let ends = (self.now + TAKES).min(self.recovery.at + TAKES_MAX);
         self.end_at = self.end_at.max(ends);
         let left = (0..self.hosts.len()).filter(|&node| !self.recovery.is_gone(node));
         let left: Vec<usize> = left.collect();
         let up = left.iter().copied().filter(|&node| self.hosts[node].up);
-        // Who was taken out knows it, and has no say.
+        // A node that knows of its own removal is not eligible.
         let up = up.filter(|&node| self.all_in_the_log(node).nodes.contains_key(&node_id(node)));
         let best = up.max_by_key(|&node| end_of(self.hosts[node].raft.last()));
         let again = Event::GoOnAlone { tries: tries + 1 };
         let Some(node) = best else {
-            // Only those are left that had been taken out before: the rest is a backup's.
+            // Only removed nodes remain, so the cluster would need a backup.
             self.recovery.nobody_is_left = tries >= TRIES;
             return self.at(self.now + BETWEEN, again);
         };
@@ -189,7 +189,7 @@ impl World {
             Err(why) => {
                 self.say(|| format!("n{} may not go on alone: {why}", node + 1));
                 if matches!(why, RecoveryRefusal::KnowsMore(..)) {
-                    // As it is told: one that was taken out is switched off, and named too.
+                    // As the error advises, power off removed nodes and declare them lost too.
                     let is_out = |peer: &usize| {
                         let state = self.all_in_the_log(*peer);
                         !state.nodes.contains_key(&node_id(*peer))
@@ -213,7 +213,7 @@ impl World {
         }
     }
 
-    /// The leases have ended. If nobody has come back meanwhile, the node is the only voter from now on.
+    /// Makes the node the only voter after the old leases have expired, unless a lost node has returned.
     pub fn alone(&mut self, node: usize, incarnation: u64) {
         self.recovery.held = None;
         let host = &self.hosts[node];
@@ -230,7 +230,7 @@ impl World {
             self.start_daemon(node);
             return self.at(self.now + BETWEEN, Event::GoOnAlone { tries: 0 });
         }
-        // Whoever was let in without its knowledge begins anew, as a stranger to it.
+        // Nodes whose join is missing from this log are no longer members.
         let known = self.all_in_the_log(node).nodes;
         let strangers = (0..self.hosts.len()).filter(|&peer| !known.contains_key(&node_id(peer)));
         for peer in strangers.collect::<Vec<_>>() {
@@ -265,8 +265,8 @@ impl World {
         self.at(self.now + BETWEEN, Event::SayWhoseDisks);
     }
 
-    /// A person looks at the machines that are not started, since their disks may be others' by now. Whoever remembers that a
-    /// machine had been deleted deletes it again; the others are let have their disks.
+    /// Resolves the VMs that are held because their disks may have been reused. The administrator repeats lost
+    /// deletions, and accepts the disks of the other VMs.
     pub fn say_whose_disks(&mut self) {
         self.find_disks_that_moved();
         let asks = |vm: &&Vm| vm.unheard.is_some() && vm.held.is_some();
@@ -288,8 +288,7 @@ impl World {
         }
     }
 
-    /// A disk that has moved since the log from which the cluster was recovered lies under another name. Whoever looks finds it,
-    /// and gives it the one that is in the log.
+    /// Finds disks that were migrated after the recovered log ends, and restores the names that the log has.
     pub fn find_disks_that_moved(&mut self) {
         let state = self.truth.state.clone();
         let disks = state.vms.values().flat_map(|vm| &vm.disks);
@@ -302,7 +301,7 @@ impl World {
             let files =
                 servers.flat_map(|(at, server)| server.disks.iter().map(move |it| (at, it)));
             let moved = files.filter(|(_, (name, _))| same_disk(**name, file.name));
-            // What never was a machine's has been written by no guest.
+            // Prefer the file that a guest used last over an abandoned copy.
             let found = moved.max_by_key(|(_, (_, found))| found.answered);
             let Some((server, name)) = found.map(|(server, (name, _))| (server, *name)) else {
                 continue;

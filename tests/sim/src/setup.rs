@@ -1,4 +1,4 @@
-//! The log with which every simulated cluster begins: its nodes, a volume or two, some machines.
+//! Builds the initial log of a simulated cluster: its nodes, one or two volumes, and some VMs.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,10 +14,8 @@ use crate::raft::Entry;
 use crate::storage;
 use crate::world::name;
 
-/// Memory of a node, MiB.
 pub const NODE_MEMORY_MIB: u64 = 4_096;
 
-/// What a node says of itself.
 pub fn facts() -> NodeFacts {
     NodeFacts {
         cpus: 8,
@@ -62,7 +60,7 @@ pub fn log(nodes: usize, disks: &[Vec<DiskSpec>], until_fenced: Option<usize>) -
     commands.push(Command::SetSettings {
         settings: Settings {
             migration_timeout_s: 20,
-            // A run is a bad hour in a minute: nothing is put aside for good.
+            // A run packs an hour of faults into a minute, so these limits must never hold a VM or node.
             crashes_max: 255,
             losses_max: 255,
             ..Settings::default()
@@ -93,7 +91,7 @@ pub fn log(nodes: usize, disks: &[Vec<DiskSpec>], until_fenced: Option<usize>) -
         .collect()
 }
 
-/// Lets a node in: its token, then itself by it.
+/// Returns the commands that create a join token and join a node with it.
 fn join(number: usize) -> [Command; 2] {
     let node = name(&format!("n{number}"));
     let hash = Sha256([number as u8; 32]);
@@ -115,7 +113,7 @@ fn join(number: usize) -> [Command; 2] {
     ]
 }
 
-/// The disks of each machine. In every other world each has one, on the one volume; else one or several, on two.
+/// Chooses each VM's disks: one on a single volume in half of the runs, and otherwise up to three on two volumes.
 pub fn disks(rng: &mut StdRng, machines: usize) -> Vec<Vec<DiskSpec>> {
     let several = rng.random_bool(0.5);
     let mut files = 0;
@@ -142,13 +140,12 @@ pub fn disks(rng: &mut StdRng, machines: usize) -> Vec<Vec<DiskSpec>> {
         .collect()
 }
 
-/// How many servers these disks need.
+/// Returns the number of servers that the disks need.
 pub fn servers(disks: &[Vec<DiskSpec>]) -> usize {
     let of = |disk: &DiskSpec| storage::server(&disk.volume) + 1;
     disks.iter().flatten().map(of).max().unwrap_or(1)
 }
 
-/// Makes a machine.
 pub fn create(called: &str, disks: Vec<DiskSpec>, on_isolation: OnIsolation) -> Command {
     Command::CreateVm {
         name: name(called),

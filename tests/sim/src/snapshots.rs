@@ -6,14 +6,14 @@ use rand::Rng;
 use crate::storage::Call;
 use crate::world::{Event, MS, Message, Place, S, World, name};
 
-/// How often a user checks whether the VM has stopped, so that it can revert.
+/// The number of times that a user checks whether the VM has stopped for its revert.
 const TRIES: u32 = 8;
 
 /// A write that a daemon has requested from its broker.
 #[derive(Clone, Debug)]
 pub struct BrokerWrite {
     pub node: usize,
-    /// The life of the host: the broker outlives the daemon, but not a reboot.
+    /// The host's incarnation. The broker outlives the daemon, but not a reboot.
     pub incarnation: u64,
     pub vm: VmId,
     pub deadline_ns: u64,
@@ -69,7 +69,7 @@ impl World {
             forced: false,
             on: None,
         };
-        // Such a guest may go on writing after the log has taken the VM for stopped.
+        // Such a guest may keep writing after the log records the VM as stopped.
         let may_outlive_lease = known.spec.on_isolation == OnIsolation::RunUntilFenced;
         if may_outlive_lease && tries == 0 {
             return;

@@ -1,8 +1,8 @@
-//! The storage servers, one for each volume: they check the token when they process a call, land writes later, and forget
-//! what was not committed when they crash. What was measured on real servers, and nothing kinder.
+//! Models one NFS server per volume, as real servers were measured to behave. A server checks the fencing token when it
+//! processes a call, applies (*lands*) a write later, and loses uncommitted data in a crash.
 //!
-//! A machine has one file or several, on one server or on both; each has a token of its own, and moves from token to token
-//! by itself. The guest's blocks lie striped over its files.
+//! A VM's blocks are striped across its files, which may be on different servers. Each file has its own token, stored
+//! as its group, and is claimed separately.
 
 use std::collections::BTreeMap;
 
@@ -10,11 +10,11 @@ use cluster_model::{Name, Token, VmId};
 
 use crate::world::name;
 
-/// Blocks of a machine; a guest writes them round and round.
+/// The number of blocks per VM. A guest writes them cyclically.
 pub const BLOCKS: usize = 8;
-/// Names that files are given at first are smaller.
+/// The upper bound of initial file names.
 const NAMES_MAX: u64 = 1_000;
-/// And names of disks that have moved; those of snapshots' files are above.
+/// The lowest name of a snapshot file. Migrated disks have lower names.
 const SNAPSHOTS_FROM: u64 = 1_000_000_000_000;
 /// The volumes, by server.
 const VOLUMES: [&str; 2] = ["shared", "second"];
@@ -22,14 +22,12 @@ const VOLUMES: [&str; 2] = ["shared", "second"];
 /// A block's content: the guest's number for it and the token it was written under.
 pub type Block = (u64, Token);
 
-/// A disk file, as a handle: the file that was made there at that time, and no later one of its name.
+/// A file handle. It does not match a later file with the same name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct File {
-    /// On which server.
     pub server: usize,
-    /// Its name there.
     pub name: u64,
-    /// Which of those that had the name; 0 where none was there.
+    /// The file's creation number, or 0 if no file had the name.
     pub made: u64,
 }
 
@@ -49,7 +47,7 @@ pub fn path(name: u64) -> String {
     format!("{name}.raw")
 }
 
-/// The name of a file: with the migration that it came by, if it did, and the snapshot that it is of.
+/// Converts a path to a numeric name that encodes the disk, its migration and its snapshot.
 pub fn named(path: &str) -> u64 {
     if let Some((disk, snapshot)) = path.trim_end_matches(".snap").rsplit_once(".s") {
         let number = snapshot.split('-').next().and_then(|it| it.parse().ok());
@@ -86,24 +84,24 @@ pub enum Call {
     Read { file: File, token: Token },
     /// A guest's COMMIT.
     Commit { file: File, token: Token },
-    /// The broker makes a file under a token; the machine's own that is there is kept, one that is older than the machine
-    /// is somebody else's.
+    /// The broker creates a file under a token. An existing file is kept if it is the VM's, and refused if it predates
+    /// the VM.
     Make {
         file: File,
         token: Token,
         since: Token,
     },
-    /// The broker removes the file that it has looked at, unless its token shows that it is somebody else's.
+    /// The broker removes a file that it has looked up, unless the token shows another owner.
     Remove {
         file: File,
         token: Token,
         since: Token,
-        /// The mutant's takes what has the name.
+        /// For `Mutant::RemovesByName`: remove any file with this name.
         blind: bool,
     },
     /// The broker's claim: SETATTR of the group.
     Claim { file: File, token: Token },
-    /// The broker looks at the group and commits the whole file.
+    /// The broker verifies the group and commits the whole file.
     VerifyAndCommit { file: File, token: Token },
     /// The broker puts a snapshot's blocks back and commits them.
     Revert {
@@ -113,12 +111,11 @@ pub enum Call {
     },
     /// The broker merges blocks into a snapshot's file, under whichever token that is.
     Merge { file: File },
-    /// The broker looks whether the server answers for a file.
+    /// The broker looks up a file by name.
     Look { file: File },
 }
 
 impl Call {
-    /// The file that it is about.
     pub fn file(&self) -> File {
         match self {
             Call::Write { file, .. }
@@ -135,56 +132,51 @@ impl Call {
     }
 }
 
-/// An answer.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Answer {
     /// Done; the server's write verifier.
     Done { verifier: u64 },
-    /// The content.
     Content { blocks: [Block; BLOCKS] },
     /// The file that has the name, and the token that it is under.
     Found { made: u64, token: Token },
     /// The token is not the file's group, or the file is gone.
     Refused,
-    /// The server would say no whatever the token.
+    /// A refusal that does not depend on the token.
     Denied,
 }
 
 /// A disk file.
 #[derive(Clone, Debug, Default)]
 pub struct Disk {
-    /// Which of those that had its name.
+    /// Distinguishes files that had the same name.
     pub made: u64,
-    /// Its group.
+    /// The fencing token in the file's group.
     pub token: Token,
-    /// What a read shows.
+    /// The contents that a read returns.
     pub blocks: [Block; BLOCKS],
-    /// What survives a crash of the server.
+    /// The contents that survive a server crash.
     pub stable: [Block; BLOCKS],
     /// The newest token under which a write, read or commit was answered.
     pub answered: Token,
 }
 
-/// A server.
 #[derive(Clone, Debug, Default)]
 pub struct Server {
     /// By name.
     pub disks: BTreeMap<u64, Disk>,
-    /// Whether it runs.
     pub up: bool,
     /// Changes with each start.
     pub verifier: u64,
-    /// Whether it looks at tokens at all (a mutant does not).
+    /// Whether the server checks tokens. False only for a mutant.
     pub checks: bool,
-    /// Files made so far.
+    /// The number of files created.
     pub made: u64,
-    /// Until then it has no room for a WRITE.
+    /// The time until which WRITEs find no space.
     pub full_until: u64,
-    /// Until then it refuses every claim for good.
+    /// The time until which claims are denied.
     pub denies_until: u64,
 }
 
-/// What processing a call gives.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Processed {
     /// Answer at once.
@@ -196,14 +188,13 @@ pub enum Processed {
 }
 
 impl Server {
-    /// The file that a handle is of.
     fn disk(&mut self, file: File) -> Option<&mut Disk> {
         self.disks
             .get_mut(&file.name)
             .filter(|disk| disk.made == file.made)
     }
 
-    /// The file that it is, if its group is that token.
+    /// Returns the file if `token` may access it.
     fn allowed(&mut self, file: File, token: Token) -> Option<&mut Disk> {
         let checks = self.checks;
         self.disk(file)
@@ -307,7 +298,8 @@ impl Server {
         Processed::Now(answer)
     }
 
-    /// A checked write lands; says whether a newer owner had an answer before. One whose file is gone lands nowhere.
+    /// Applies a checked write, unless its file is gone. Fails with the newer token if that token's owner already got a
+    /// reply.
     pub fn land(&mut self, file: File, token: Token, sequence: u64) -> Result<Answer, Token> {
         let verifier = self.verifier;
         let Some(disk) = self.disk(file) else {
@@ -322,14 +314,14 @@ impl Server {
         Ok(Answer::Done { verifier })
     }
 
-    /// What a file holds, for whoever may read it.
+    /// Reads a file for a storage migration.
     pub fn copied(&mut self, file: File, token: Token) -> Option<[Block; BLOCKS]> {
         let up = self.up;
         let disk = self.allowed(file, token).filter(|_| up);
         disk.map(|disk| disk.blocks)
     }
 
-    /// Fills a file that comes along and flushes it; whether that was done.
+    /// Overwrites and flushes a file. Returns whether that succeeded.
     pub fn copy(&mut self, file: File, token: Token, blocks: [Block; BLOCKS]) -> bool {
         let up = self.up;
         let Some(disk) = self.allowed(file, token).filter(|_| up) else {
@@ -340,7 +332,7 @@ impl Server {
         true
     }
 
-    /// Loses its memory; checked writes that have not landed die with it (the world forgets them).
+    /// Loses uncommitted data. The event loop drops the checked writes that have not landed.
     pub fn crash(&mut self) {
         self.up = false;
         for disk in self.disks.values_mut() {
@@ -348,7 +340,6 @@ impl Server {
         }
     }
 
-    /// Starts again.
     pub fn start(&mut self) {
         self.up = true;
         self.verifier += 1;

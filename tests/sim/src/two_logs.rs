@@ -285,7 +285,7 @@ impl History {
         match self.backup.take() {
             Some((side, log)) if self.random.random_ratio(1, 2) => {
                 (self.logs[side], self.guests[side], self.is_restored) = (log, None, true);
-                // Its requests may still arrive, but nobody waits for their responses.
+                // The cluster's requests may still arrive, but their responses are dropped.
                 self.network
                     .retain(|it| !matches!(it, Message::Response { to, .. } if *to == side));
                 self.recover(side);

@@ -1,4 +1,5 @@
-//! The simulated world: virtual time, hosts with their own clocks, links, and the queue of what happens next.
+//! The simulated world: virtual time, hosts with their own clocks, and the event loop. *Real time* is the simulation's
+//! global time, as opposed to a host's clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,143 +27,138 @@ use crate::recovery::Recovery;
 use crate::setup;
 use crate::storage::{self, Answer, Call, Disk, File, Processed, Server};
 
-/// Microseconds.
+/// One millisecond, in microseconds.
 pub const MS: u64 = 1_000;
-/// Microseconds.
+/// One second, in microseconds.
 pub const S: u64 = 1_000_000;
-/// In the histories of these seeds most voters are lost for good.
+/// Seeds from this one on lose most voters permanently.
 pub const MAJORITIES_FROM: u64 = 1_000_000_000_000;
 /// Lines of the timeline that are kept.
 const TIMELINE_MAX: usize = 20_000;
 
-/// A host.
 #[derive(Debug)]
 pub struct Host {
     /// Whether it has power.
     pub up: bool,
-    /// When it booted, real time.
+    /// The real time of the last boot.
     pub booted_at: u64,
-    /// How much faster its clock runs, millionths.
+    /// The clock's drift in parts per million.
     pub drift: i64,
-    /// How wrong its wall clock is, ms.
+    /// The wall clock's offset.
     pub wall_off_ms: i64,
-    /// The life of the host.
+    /// The number of boots.
     pub incarnation: u64,
-    /// Its log, on its disk.
+    /// The durable Raft log.
     pub raft: Raft,
-    /// Its last snapshot, on its disk, and after how many entries it was taken.
+    /// The last durable snapshot, with its index.
     pub snapshot: Option<(usize, Arc<ClusterState>)>,
-    /// Its `clusterd`.
     pub daemon: Option<Daemon>,
-    /// Until when `clusterd` is stopped (SIGSTOP).
+    /// The time until which `clusterd` is suspended (SIGSTOP).
     pub paused_until: u64,
-    /// Until when its replica hangs: entries come in, and nothing is applied.
+    /// The time until which the replica receives entries without applying them.
     pub hangs_until: u64,
-    /// Its monitors.
     pub monitors: BTreeMap<u64, Monitor>,
-    /// Through whom it and they reach each storage server, as its `clusterd` told them last; `None`: directly.
+    /// The relay node for each storage server, or `None` for a direct path.
     pub ways: [Option<usize>; 2],
 }
 
-/// One life of a `clusterd`.
+/// One run of `clusterd`.
 #[derive(Debug)]
 pub struct Daemon {
-    /// Which.
+    /// Identifies this run.
     pub life: u64,
     /// The state as applied here.
     pub state: Arc<ClusterState>,
     /// Entries applied.
     pub applied: usize,
-    /// A snapshot that came and has not taken the state's place yet.
+    /// A received snapshot that is not installed yet.
     pub installing: Option<(usize, Arc<ClusterState>)>,
     /// Leader: when each node's last heartbeat came, on its clock.
     pub reported: BTreeMap<NodeId, u64>,
     /// The agent's memory.
     pub memory: Memory,
-    /// Its lease.
     pub lease: HeldLease,
-    /// When each heartbeat was sent, on its own clock: for the book.
+    /// The send time of each heartbeat on the host's clock, for the invariants.
     pub sent: BTreeMap<u64, u64>,
-    /// Until when its leases run, by the book: on its own clock, µs.
+    /// The independently computed lease expiry, in µs on the host's clock.
     pub booked_until: u64,
-    /// The entry by which this life registered.
+    /// The entry that registered this run.
     pub session_since: Option<LogIndex>,
-    /// A registration is under way, or paused until then.
+    /// The earliest time of the next registration attempt.
     pub registering: u64,
-    /// Its monitors as they last described themselves, and how often they had by then.
+    /// Each monitor's last status, with its sequence number.
     pub sight: BTreeMap<u64, (u64, MonitorView)>,
     /// Monitors that it found at its start and that have not answered yet.
     pub finding: BTreeSet<u64>,
-    /// Work under way.
+    /// Running flows by ID.
     pub flows: BTreeMap<u64, Flow>,
-    /// Which flow waits for which answer.
+    /// The flow that waits for each RPC.
     pub rpcs: BTreeMap<u64, u64>,
-    /// Leader: who waits for which entry, and the vote it led under.
+    /// Leader: the proposers that wait for each entry, and the vote at the time of the proposal.
     pub waiting: BTreeMap<usize, Vec<(Place, u64, Vote)>>,
-    /// What it proposed for itself, by the number of the proposal.
+    /// The daemon's own proposals, by RPC number.
     pub own: BTreeMap<u64, Own>,
-    /// It was told to stop, and ends then at the latest.
+    /// The deadline of a planned stop.
     pub leaving: Option<u64>,
-    /// The end of its absence is on its way into the log until then.
+    /// The earliest time of the next proposal to end the absence.
     pub returning: u64,
-    /// The mutant's: losses that are handed on, by the number of their proposal.
+    /// For `Mutant::LossHandedOn`: forwarded losses by RPC number.
     pub handed_on: BTreeMap<u64, Arc<Envelope>>,
-    /// Leader: what each confirm round is for.
+    /// Leader: the purpose of each pending confirmation.
     pub confirms: BTreeMap<u64, ConfirmFor>,
-    /// Leader: when it asked for the last confirm that it has, on its clock, and what was committed then.
+    /// Leader: the local request time and commit index of the last confirmation.
     pub confirmed: Option<(u64, usize)>,
-    /// Leader: what it knows of leases in its term.
+    /// Leader: the lease table of this term.
     pub term: Option<Term>,
     /// Leader: volumes that nodes do not reach.
     pub volumes_down: BTreeMap<NodeId, BTreeSet<VolumeId>>,
-    /// Leader: machines there whose disks answer all the same.
+    /// Leader: the VMs on those nodes whose disks still respond.
     pub served: BTreeMap<NodeId, BTreeSet<VmId>>,
-    /// Files of deleted machines that it removes, by the number of the call.
+    /// File removals in progress, by RPC number.
     pub removing: BTreeMap<u64, Removal>,
-    /// Its own watch of each volume.
+    /// The probe state of each volume.
     pub volume_watch: [VolumeWatch; 2],
-    /// When an election is due, real time.
+    /// The real time of the next election.
     pub election_at: u64,
-    /// When it last heard its leader, or leads and last asked something that its quorum answered, on its own clock.
+    /// The local time of the last message from the leader, or on the leader, of the last request that a quorum
+    /// confirmed.
     pub heard_at: Option<u64>,
-    /// When the controllers planned last.
+    /// The time of the next planning round.
     pub planned_at: u64,
     /// The memory of its planners.
     pub scheduler: cluster_model::scheduling::controller::Scheduler,
     /// The memory of its rule repair and load balancing.
     pub optimizer: cluster_model::scheduling::controller::Optimizer,
-    /// What it has seen of open migrations.
+    /// Tracks open migrations.
     pub supervisor: cluster_model::migration::supervisor::Supervisor,
-    /// The ways to volumes that it has heard are cut.
+    /// Tracks failed storage paths.
     pub paths: cluster_model::storage::paths::Paths,
-    /// Who goes through whom, and since when.
+    /// Tracks redirected storage I/O.
     pub redirects: cluster_model::storage::paths::redirects::Redirects,
 }
 
-/// How a node finds out that it does not reach the volume: now and then, and not at the first failure.
+/// A periodic volume probe that tolerates a single failure.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct VolumeWatch {
-    /// When it looks next, real time.
+    /// The real time of the next probe.
     pub next: u64,
-    /// Looks that failed in a row.
+    /// The number of consecutive failures.
     pub failures: u32,
 }
 
 impl Daemon {
-    /// Which life it is, for monitors: the entry by which it registered.
+    /// Returns the session number for monitors, which is the index of the registration entry.
     pub fn session(&self) -> u64 {
         self.session_since.map_or(0, |since| since.0)
     }
 }
 
-/// What a daemon proposes for itself.
+/// A proposal that a daemon makes outside a flow.
 #[derive(Clone, Debug)]
 pub enum Own {
-    /// That it is there.
     Registration,
-    /// That it will be away.
     Absence,
-    /// Leader: that a node is lost, seen in that term; given up then.
+    /// Leader: a node loss detected in `term`. The proposal times out at `until`.
     Loss {
         loss: Box<Loss>,
         term: u64,
@@ -170,10 +166,10 @@ pub enum Own {
     },
 }
 
-/// Who waits for a confirm round.
+/// A request that waits for a leadership confirmation.
 #[derive(Clone, Debug)]
 pub enum ConfirmFor {
-    /// A flow somewhere: asked then.
+    /// A flow's linearizable read.
     Read { to: Place, rpc: u64, received: u64 },
     /// A node's heartbeat.
     Lease(Beat),
@@ -182,22 +178,19 @@ pub enum ConfirmFor {
 /// A heartbeat as its leader received it.
 #[derive(Clone, Copy, Debug)]
 pub struct Beat {
-    /// Whose.
     pub node: usize,
-    /// Its number.
     pub sequence: u64,
-    /// The newest of them whose reply had come.
+    /// The sequence number of the newest answered heartbeat.
     pub heard: u64,
-    /// The life of the host.
     pub incarnation: u64,
-    /// What it had applied.
+    /// The sender's applied index.
     pub applied: usize,
-    /// When it came, on the leader's clock.
+    /// The arrival time on the leader's clock.
     pub received: u64,
 }
 
 impl ConfirmFor {
-    /// When it was asked for, on the leader's clock.
+    /// Returns the arrival time on the leader's clock.
     pub fn received(&self) -> u64 {
         match self {
             ConfirmFor::Read { received, .. } => *received,
@@ -206,14 +199,11 @@ impl ConfirmFor {
     }
 }
 
-/// What the run counted.
+/// The statistics of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Counts {
-    /// Events.
     pub events: u64,
-    /// Faults.
     pub faults: u64,
-    /// Cutovers.
     pub cutovers: u64,
     /// Monitors that switched to the copies of their disks.
     pub switches: u64,
@@ -223,100 +213,95 @@ pub struct Counts {
     pub losses: u64,
     /// Restarts that the failure tolerance had promised.
     pub promises_kept: u64,
-    /// Guests that were let run.
+    /// Run permits that were used.
     pub runs: u64,
-    /// Flushes that guests were told of.
+    /// Flushes acknowledged to guests.
     pub flushes: u64,
     /// Claims of several files that some acknowledged and others did not.
     pub claims_in_part: u64,
-    /// Disks that went along with a machine.
+    /// Disks copied by storage migrations.
     pub copies: u64,
-    /// Times that a monitor was told which snapshots to keep up.
+    /// Changes to a monitor's set of snapshots.
     pub snapshots: u64,
     /// Reverts that began to write.
     pub reverts: u64,
     /// Steps of snapshot merges.
     pub merges: u64,
-    /// Machines that were deleted.
     pub deletes: u64,
-    /// Machines that were made in the place of a deleted one.
+    /// VMs created in place of a deleted one.
     pub creates: u64,
-    /// Guests that went on without a lease, as their machines may.
+    /// Guests with `run-until-fenced` that outlived their lease.
     pub without_lease: u64,
     /// Guests and monitors that failed.
     pub failed_monitors: u64,
-    /// Nodes that were taken out of the cluster.
+    /// Nodes removed from the cluster.
     pub removals: u64,
-    /// Nodes that were let into the group.
+    /// Nodes added to the Raft group.
     pub let_in: u64,
     /// Changes of the set of voters.
     pub voter_changes: u64,
-    /// Snapshots that took the place of a replica's state.
+    /// Raft snapshots installed.
     pub installs: u64,
     /// Daemons that began with a snapshot and the rest of the log.
     pub from_snapshot: u64,
     /// Files that were removed.
     pub files_removed: u64,
-    /// Nodes that took another way to a volume.
+    /// Changes of a storage path.
     pub ways_changed: u64,
-    /// Nodes that went on alone.
+    /// Recoveries from quorum loss.
     pub recoveries: u64,
-    /// Machines whose last memory came after their cutover.
+    /// Completed post-copy migrations.
     pub post_copies: u64,
 }
 
-/// The world.
 pub struct World {
     /// Real time, µs.
     pub now: u64,
     queue: Queue,
-    /// The one source of chance.
+    /// The only source of randomness.
     pub rng: StdRng,
-    /// The hosts.
     pub hosts: Vec<Host>,
     /// The storage servers, one or two.
     pub servers: Vec<Server>,
     /// `links[a][b]`: whether what `a` sends reaches `b`; the last ones are the servers.
     pub links: Vec<Vec<bool>>,
-    /// Messages lost, in a thousand.
+    /// The message loss rate.
     pub loss_permille: u32,
-    /// The longest usual delay.
+    /// The maximum network delay, apart from rare outliers.
     pub delay_max: u64,
-    /// A place that everything reaches late, and by how much.
+    /// An endpoint whose incoming messages are delayed, and the delay.
     pub congested: Option<(usize, u64)>,
-    /// What is broken on purpose.
     pub mutant: Option<Mutant>,
-    /// What really happened.
     pub truth: Truth,
-    /// Figures.
     pub counts: Counts,
-    /// What happened, for people.
+    /// A readable log of the run.
     pub timeline: Vec<(u64, String)>,
     /// Whether to keep the timeline.
     pub verbose: bool,
-    /// The first thing that must not be.
+    /// The first violated invariant.
     pub violation: Option<String>,
-    /// Trouble goes on until then.
+    /// The time at which faults end.
     pub calm_at: u64,
-    /// A host that stands still for an hour, and until when.
+    /// The host that is suspended for an hour, and the time at which it resumes.
     pub asleep: Option<(usize, u64)>,
-    /// The run ends then.
+    /// The time at which the run ends.
     pub end_at: u64,
-    /// Somebody sets the lease times again and again: elsewhere they rest, so that what takes long has the time.
+    /// Whether the lease settings change repeatedly. Other runs keep them fixed, so that slow effects have time to
+    /// appear.
     pub sets_leases: bool,
     /// Whether an administrator changes the placement rules, and the leader repairs and balances.
     pub has_rules: bool,
-    /// A majority that was lost for good.
+    /// The state of a permanent quorum loss.
     pub recovery: Recovery,
-    /// The one fault of the crash matrix, where there is no other.
+    /// The crash matrix cell, which replaces random faults.
     pub scene: Option<Scene>,
-    /// The one interleaving that it is led to, where nothing else breaks.
+    /// The directed scenario, which replaces random faults.
     pub drill: Option<Drilled>,
     number: u64,
 }
 
 impl World {
-    /// A cluster of `hosts` nodes with some machines, as it comes up.
+    /// Creates a random cluster, and schedules its faults and requests.
     pub fn new(seed: u64, mutant: Option<Mutant>, verbose: bool) -> World {
         let mut rng = StdRng::seed_from_u64(seed);
         let members = match rng.random_range(0..8) {
@@ -324,7 +309,7 @@ impl World {
             2 => 4,
             _ => 3,
         };
-        // Seldom one more is in the log from the start and comes later.
+        // Sometimes one more node is in the log from the start, but boots later.
         let count = members + usize::from(rng.random_ratio(1, 4));
         let machines = rng.random_range(2..=4);
         let mut world = World::with(rng, [members, count], machines, mutant, verbose);
@@ -346,7 +331,7 @@ impl World {
         world
     }
 
-    /// A cluster of three in which nothing breaks, and nobody asks for anything.
+    /// Creates a cluster of three nodes without faults or requests.
     pub fn bare(seed: u64, machines: usize, mutant: Option<Mutant>, verbose: bool) -> World {
         World::with(
             StdRng::seed_from_u64(seed),
@@ -357,7 +342,7 @@ impl World {
         )
     }
 
-    /// Of `count` hosts the first `members` are in the group from the start.
+    /// Creates `count` hosts, of which the first `members` form the initial Raft group.
     pub(crate) fn with(
         mut rng: StdRng,
         [members, count]: [usize; 2],
@@ -368,7 +353,7 @@ impl World {
         let group = group(members);
         let disks = setup::disks(&mut rng, machines);
         let servers = setup::servers(&disks);
-        // In every fourth world one machine may run on until the storage refuses it.
+        // In a quarter of the runs, one VM has `run-until-fenced`.
         let until_fenced = rng.random_ratio(1, 4).then_some(0);
         let log = setup::log(count, &disks, until_fenced);
         let server = Server {
@@ -432,7 +417,7 @@ impl World {
         world
     }
 
-    /// Runs to the end, or to the first thing that must not be.
+    /// Runs to the end, or to the first violation.
     pub fn run(&mut self) {
         while let Some((at, event)) = self.queue.pop() {
             if at > self.end_at || self.violation.is_some() {
@@ -461,26 +446,25 @@ impl World {
         }
     }
 
-    /// Puts something into the queue.
+    /// Schedules an event.
     pub fn at(&mut self, at: u64, event: Event) {
         self.queue.push(at.max(self.now), event);
     }
 
-    /// A number that nobody has.
+    /// Returns a unique number.
     pub fn number(&mut self) -> u64 {
         self.number += 1;
         self.number
     }
 
-    /// A line for people.
+    /// Adds a line to the timeline.
     pub fn say(&mut self, line: impl FnOnce() -> String) {
         if self.verbose && self.timeline.len() < TIMELINE_MAX {
             self.timeline.push((self.now, line()));
         }
     }
 
-    /// Something that must not be. A fault put in on purpose is found by the harm that it names, and by nothing else that it
-    /// breaks on the way.
+    /// Records a violation. With a mutant, only the invariants that it names count.
     pub fn violate(&mut self, invariant: &str, what: String) {
         let counts = |mutant: Mutant| mutant.harm().contains(&invariant);
         if self.violation.is_none() && self.mutant.is_none_or(counts) {
@@ -489,7 +473,7 @@ impl World {
         }
     }
 
-    /// A host's clock that never stops, µs since it booted.
+    /// Returns a host's boot clock in µs.
     pub fn clock(&self, node: usize) -> u64 {
         let host = &self.hosts[node];
         let real = self.now.saturating_sub(host.booted_at) as i64;
@@ -501,7 +485,7 @@ impl World {
         (1_700_000_000_000 + self.now / MS).saturating_add_signed(self.hosts[node].wall_off_ms)
     }
 
-    /// When, in real time, that much of a host's clock has passed.
+    /// Returns the real time at which `us` will have passed on a host's clock.
     pub fn after(&self, node: usize, us: u64) -> u64 {
         self.now + (us as i64 * 1_000_000 / (1_000_000 + self.hosts[node].drift)) as u64 + 1
     }
@@ -513,13 +497,13 @@ impl World {
         }
     }
 
-    /// Whether what one sends reaches the other now.
+    /// Whether the direct link works in this direction.
     pub fn reaches(&self, from: Place, to: Place) -> bool {
         let (from, to) = (self.index(from), self.index(to));
         from == to || self.links[from][to] && !self.recovery.parts(from, to, self.hosts.len())
     }
 
-    /// The same on the way that is taken: to a storage server perhaps through another node.
+    /// Whether the current path works, including any storage relay.
     fn passes(&self, from: Place, to: Place) -> bool {
         let relay = match (from, to) {
             (Place::Server(server), Place::Daemon(node) | Place::Monitor(node, _))
@@ -535,7 +519,7 @@ impl World {
         self.hosts[relay].up && self.reaches(from, through) && self.reaches(through, to)
     }
 
-    /// Sends a message: it may be late, or lost; what goes to the server may wait in a buffer.
+    /// Sends a message, which may be delayed, lost or duplicated.
     pub fn send(&mut self, from: Place, to: Place, message: Message) {
         let local = self.index(from) == self.index(to);
         let delay = if local {
@@ -555,14 +539,14 @@ impl World {
             Message::Call { .. } | Message::Hello { .. } | Message::Welcome { .. }
         );
         if !local && (!self.passes(from, to) || self.rng.random_ratio(self.loss_permille, 1_000)) {
-            // TCP holds it and sends again, also for a process that has died since.
+            // TCP retransmits, even for a process that has since died.
             if stream && self.rng.random_ratio(2, 3) {
                 let late = self.now + self.rng.random_range(200 * MS..25 * S);
                 self.at(late, Event::Arrive { from, to, message });
             }
             return;
         }
-        // A network that loses messages also makes callers ask twice; streams and storage calls are not doubled.
+        // Losses make callers retry, which duplicates RPCs. Streams and storage calls are not duplicated.
         let call = matches!(
             message,
             Message::Raft(_)
@@ -619,7 +603,7 @@ impl World {
                 let monitor = self.hosts[node].monitors.get(&nonce);
                 let until = monitor.map_or(0, |monitor| monitor.paused_until);
                 if until > self.now {
-                    // The timer's thread is one of several that go on: its vCPUs may be quicker.
+                    // When the process resumes, its vCPUs may run before the timer's thread.
                     let late = until + self.rng.random_range(0..80 * MS);
                     return self.at(late, event);
                 }
@@ -676,7 +660,7 @@ impl World {
         }
     }
 
-    /// Whether that life of a daemon is there to do something now; what a stopped process missed comes later.
+    /// Whether this daemon run can handle an event now. A suspended daemon's event is rescheduled.
     fn lives(&mut self, node: usize, life: u64, event: &Event) -> bool {
         let host = &self.hosts[node];
         if host
@@ -794,7 +778,7 @@ impl World {
                 self.send(here, from, Message::Answer { rpc, answer });
             }
             Processed::Lands => {
-                // Seldom long, and never as long as the settle time: that is what certification measures.
+                // The delay is rarely long, and always below the settle time, which certification measures.
                 let long = self.rng.random_ratio(1, 20);
                 let takes = self
                     .rng
@@ -832,13 +816,12 @@ impl World {
         }
     }
 
-    /// On which server a volume is.
     pub fn server(&self, volume: VolumeId) -> usize {
         let known = self.truth.state.volumes.get(&volume);
         known.map_or(0, |known| storage::server(&known.name))
     }
 
-    /// The file of a disk, as whoever looks it up finds it now.
+    /// Looks up the current file of a disk.
     pub fn file(&self, disk: &cluster_model::Disk) -> File {
         let (server, name) = (self.server(disk.volume), storage::named(&disk.path));
         let known = self.servers[server].disks.get(&name);
@@ -846,12 +829,11 @@ impl World {
         File { server, name, made }
     }
 
-    /// The files of a machine.
     pub fn files(&self, vm: &Vm) -> Vec<File> {
         vm.disks.iter().map(|disk| self.file(disk)).collect()
     }
 
-    /// The name of a node, for people.
+    /// Returns a node's display name.
     pub fn label(&self, node: usize) -> String {
         format!("n{}", node + 1)
     }
@@ -867,7 +849,7 @@ impl World {
         })
     }
 
-    /// The committed log as far as somebody knows it.
+    /// Adds a node's newly committed entries to the ground truth.
     pub fn learn_commits(&mut self, node: usize) {
         if !invariants::same_log(self, node) {
             return;
@@ -882,17 +864,17 @@ impl World {
     }
 }
 
-/// A name that is one.
+/// Parses a name that is known to be valid.
 pub fn name(text: &str) -> Name {
     Name::new(text).unwrap_or_else(|_| unreachable!("{text} is a name"))
 }
 
-/// The number of a node in the log: that of the entry by which it joined, each behind its token's.
+/// Returns a node's ID: the index of its join entry, which follows the entry of its join token.
 pub fn node_id(node: usize) -> NodeId {
     NodeId(2 * node as u64 + 1)
 }
 
-/// Which node has that number.
+/// The inverse of [`node_id`].
 pub fn node_of(id: NodeId) -> usize {
     (id.0 as usize - 1) / 2
 }

@@ -1,5 +1,5 @@
-//! Once trouble has ended, every machine that should run runs, every migration and every drain has ended, and no node keeps
-//! the process of a machine that is not its own.
+//! After the faults end, every VM that should run does, all migrations and drains finish, and no node keeps a monitor
+//! of a VM that it does not own.
 
 use cluster_model::{Desired, Duty};
 
@@ -25,7 +25,7 @@ pub fn check(world: &mut World) {
         return world.violate("every deletion ends", format!("{left:?}"));
     }
     let void = world.hosts.iter().enumerate().find_map(|(node, host)| {
-        // One that left the cluster hears of nothing any more.
+        // A removed node no longer receives the log.
         let is_member = state.nodes.contains_key(&node_id(node));
         let monitors = host.monitors.values().filter(|_| is_member);
         let owner = |vm| state.vms.get(&vm).and_then(|known| known.ownership.owner);

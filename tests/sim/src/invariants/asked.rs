@@ -1,4 +1,4 @@
-//! Whether a machine should run is what was asked last: the simulated guests never shut themselves down.
+//! A VM's desired state is the one last requested. Simulated guests never shut themselves down.
 
 use cluster_model::{ClusterState, Command};
 
@@ -15,7 +15,7 @@ pub fn check(world: &mut World, before: &ClusterState, command: &Command) {
     let state = &world.truth.state;
     let changed = state.vms.values().find(|vm| {
         let known = before.vms.get(&vm.id);
-        // What disks are served for ends with who serves them.
+        // A disk export ends with the monitor that serves it.
         known.is_some_and(|known| known.desired != vm.desired && !known.exported)
     });
     if let Some(vm) = changed {

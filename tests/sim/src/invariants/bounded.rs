@@ -5,19 +5,18 @@ use cluster_model::Liveness;
 
 use crate::world::{MS, S, World, node_id};
 
-/// A leader that grants nothing, not even to itself, for this long has no quorum: the time of all begins anew.
+/// A leader that grants no lease for this long, even to itself, has no quorum. All timers then restart.
 const PAUSE_MAX: u64 = 2 * S;
-/// A lease that is not used and the lost-time take twice the longest lost-time at most; and once more where a node shows in
-/// between that it can use one, and has no more than shown it when the next fault befalls it. This comes on top: clocks that run
-/// slow, a heartbeat, and what a loss takes into the log when its first answer is lost.
+/// The margin for slow clocks, one heartbeat, and a retried loss proposal. It is added to three loss timeouts: one for
+/// an unused lease, one for the loss, and one for a node that recovers briefly before its next fault.
 const REST: u64 = 7 * S;
-/// An absence that was announced counts on top, on the leader's clock.
+/// The extra allowance for an announced absence, on the leader's clock.
 const ABSENCE: u64 = 85 * S;
 
-/// The leader grants a lease, to whomever.
+/// Records that the leader granted a lease.
 pub fn granted(world: &mut World, node: usize) {
     let now = world.now;
-    // A node that leads again in a newer term begins anew, as its table of leases does.
+    // A new term restarts the period, as it resets the leader's lease table.
     let term = (world.hosts[node].raft.vote.term, node);
     let steady = world
         .truth
@@ -27,7 +26,7 @@ pub fn granted(world: &mut World, node: usize) {
     world.truth.steady = Some((term, since, now));
 }
 
-/// Looks at every node, after the leader did.
+/// Checks every node after the leader's search for lost nodes.
 pub fn check(world: &mut World, leader: usize) {
     let now = world.now;
     for node in 0..world.hosts.len() {
@@ -40,14 +39,13 @@ pub fn check(world: &mut World, leader: usize) {
         let bound = usual + if absent { ABSENCE } else { 0 };
         let holds = world.hosts[node].daemon.as_ref();
         let holds = holds.is_some_and(|daemon| clock < daemon.booked_until);
-        // A leader that is reached late by seconds hears of everything as much later.
+        // A congested leader learns everything seconds late.
         let late = world.congested.is_some_and(|(place, _)| place == leader);
         if holds || !up || late {
             world.truth.without.remove(&node);
             continue;
         }
-        // The time of a node begins anew with each registration that brings it up, when an absence is over, and when
-        // leases become longer or the longer ones have ended.
+        // A node's timer restarts when it registers, when its absence changes, and when the longest lease changes.
         let life = known.map(|known| {
             let absence = known.absence.map(|absence| absence.since);
             (known.up_since, absence, longest_ms)

@@ -1,11 +1,11 @@
-//! Nobody runs under a token that one of its files was never claimed for, and no machine is cut over to one.
+//! A VM runs or is cut over only under a token for which all its files were claimed.
 
 use cluster_model::{Command, Reply};
 
 use crate::storage::File;
 use crate::world::World;
 
-/// Checks a monitor that was just let run.
+/// Checks a monitor that has just used a permit.
 pub fn check(world: &mut World, node: usize, nonce: u64) {
     let Some(monitor) = world.hosts[node].monitors.get(&nonce) else {
         return;
@@ -21,7 +21,7 @@ pub fn check(world: &mut World, node: usize, nonce: u64) {
     }
 }
 
-/// Checks the entry that was just committed: what the log says a machine runs under was on each of its files.
+/// Checks that the token of a committed `Activated` entry was set on each of the VM's files.
 pub fn activated(world: &mut World, command: &Command, reply: Option<&Reply>) {
     let (Command::Activated { vm, token, .. }, Some(Reply::Done { .. })) = (command, reply) else {
         return;

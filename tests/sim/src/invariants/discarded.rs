@@ -1,11 +1,12 @@
-//! A monitor that the log lets run is not ended: only what the log has given elsewhere, has told to leave, or stopped, is.
+//! A monitor is ended only if the log has moved, evicted or stopped its VM.
 
 use cluster_model::node::phase::Phase;
 use cluster_model::{ClusterState, Desired, Liveness, Vm};
 
 use crate::world::{World, node_id};
 
-/// Takes down whom the log tells to end a guest at once: also when it has thought better of it, before it is done.
+/// Records the guests that the log orders to end immediately. The order counts even if it is withdrawn before it
+/// executes.
 pub fn note(world: &mut World) {
     let truth = &mut world.truth;
     let at_once = truth.state.vms.values().filter(|vm| {
@@ -18,7 +19,7 @@ pub fn note(world: &mut World) {
         .extend(at_once.map(|vm| (vm.id, vm.ownership.token)));
 }
 
-/// Whether who has memory of a machine that runs elsewhere has died, or is taken for dead.
+/// Whether a post-copy source has died or was declared lost.
 fn memory_lost(state: &ClusterState, vm: &Vm) -> bool {
     vm.remainder.as_ref().is_some_and(|left| {
         let node = state.nodes.get(&left.with);
@@ -26,7 +27,7 @@ fn memory_lost(state: &ClusterState, vm: &Vm) -> bool {
     })
 }
 
-/// Checks a monitor that its node is about to end, as it believes, by the log.
+/// Checks a monitor that its node is about to end because of the log.
 pub fn check(world: &mut World, node: usize, nonce: u64) {
     let Some(monitor) = world.hosts[node].monitors.get(&nonce) else {
         return;

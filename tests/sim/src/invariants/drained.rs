@@ -1,13 +1,13 @@
-//! A drained node has no process of a machine: what is left when the log says *drained* ends soon.
+//! A node's remaining monitors end soon after the log marks it as drained.
 
 use cluster_model::Duty;
 
 use crate::world::{World, node_id};
 
-/// Looks of its `clusterd`, ten in a second of its own time, until the last one has ended.
+/// The limit in daemon ticks, of which there are ten per second.
 const LOOKS_MAX: u32 = 150;
 
-/// Counts how long the present life of a node's `clusterd` has known that it is drained, and has monitors.
+/// Counts the ticks for which the current daemon has known that it is drained and still has monitors.
 pub fn check(world: &mut World, node: usize) {
     let host = &world.hosts[node];
     let Some(daemon) = &host.daemon else {

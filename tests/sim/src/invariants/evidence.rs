@@ -1,5 +1,5 @@
-//! No machine is taken from a node while something there may still run it: every monitor's own deadline has passed, and
-//! so has the node's lease, by a book that is kept apart from what the code makes of grants.
+//! A node is declared lost only when none of its VMs can run: every monitor's deadline and the node's lease have
+//! expired. The lease is tracked independently of the production code.
 
 use cluster_model::node::phase::Phase;
 use cluster_model::{ClusterState, Command, Liveness, Reply};

@@ -7,7 +7,7 @@ use crate::world::World;
 
 /// Checks the entry that was just committed.
 pub fn check(world: &mut World, before: &ClusterState, command: &Command, reply: Option<&Reply>) {
-    // A repeated request is answered as it was the first time, and does nothing.
+    // A repeated request gets its original reply and has no effect.
     let now = world.truth.log.len() as u64;
     let done = matches!(reply, Some(Reply::Done { index, .. }) if index.0 == now);
     let state = &world.truth.state;

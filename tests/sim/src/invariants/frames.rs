@@ -1,11 +1,11 @@
-//! Whatever a hypervisor lets run, the network hears a machine's owner alone, and not after *quiet*: the successor would know
-//! nothing of what was said. And it takes a fault of the hypervisor's own for that to depend on the carrier.
+//! Only a VM's owner sends network frames, and none after *quiet*, because the destination would not know about them.
+//! This may depend on the tap's carrier only if the hypervisor is faulty.
 
 use crate::hypervisor::Cause;
 use crate::monitor::Monitor;
 use crate::world::{World, node_id};
 
-/// What is wrong with a frame of that guest that has got out.
+/// Returns the violation, if any, for a frame that reached the network.
 pub fn on_the_network(
     world: &World,
     node: usize,
@@ -23,7 +23,7 @@ pub fn on_the_network(
     Some(("only the owner sends", what))
 }
 
-/// What is wrong with one that found no carrier.
+/// Returns the violation, if any, for a frame that the missing carrier blocked.
 pub fn kept_in(node: usize, monitor: &Monitor, cause: Cause) -> Option<(&'static str, String)> {
     (cause != Cause::Fault).then(|| {
         let (vm, node) = (monitor.vm, node + 1);

@@ -1,14 +1,14 @@
-//! A lease's holder is whom the entries made its machine's owner, under the owner's token: kept here by a book of its own,
-//! which knows the commands and nothing of how the state is written.
+//! A storage lease belongs to its VM's owner, under the owner's token. The expected owner is derived from the commands,
+//! independently of `apply`.
 
 use cluster_model::{ClusterState, Command, NodeId, OwnershipCause, Reply, VmId};
 
 use crate::invariants::Truth;
 use crate::world::World;
 
-/// Enters what was just committed into the book, and compares every lease with it.
+/// Updates the expected owners for a committed entry, and compares every lease with them.
 pub fn check(world: &mut World, before: &ClusterState, command: &Command, reply: Option<&Reply>) {
-    // A repeated request is answered as it was the first time, and does nothing.
+    // A repeated request gets its original reply and has no effect.
     let now = world.truth.log.len() as u64;
     if matches!(reply, Some(Reply::Done { index, .. }) if index.0 == now) {
         enter(world, before, command);
@@ -53,7 +53,7 @@ fn enter(world: &mut World, before: &ClusterState, command: &Command) {
             }
         }
         Command::Recover { .. } => book.values_mut().for_each(|holder| *holder = None),
-        // A host that comes back from a reboot has no machines; one that only says so again keeps them.
+        // A rebooted host loses its VMs. A repeated registration keeps them.
         Command::RegisterNode { node, .. } => {
             let rebooted: Vec<VmId> = held_by(book, *node)
                 .filter(|vm| {

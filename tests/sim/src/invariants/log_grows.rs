@@ -1,10 +1,10 @@
-//! What a node has promised, committed or written down never falls back, also not across its restarts; and whoever leads
-//! has every entry that was committed before.
+//! A node's vote and committed entries never regress, even across restarts. A leader has every entry committed before
+//! its election.
 
 use crate::raft::Vote;
 use crate::world::World;
 
-/// Compares a node's log with what was seen of it before, whichever life of its daemon that was.
+/// Compares a node's log with its last observed state.
 pub fn check(world: &mut World, node: usize) {
     let raft = &world.hosts[node].raft;
     let now = (raft.vote, raft.commit);
@@ -20,8 +20,7 @@ pub fn check(world: &mut World, node: usize) {
     world.truth.promised.insert(node, now);
 }
 
-/// Checks a node that was just elected. One that is elected late, below what others have led since, need not have their
-/// entries: it can commit nothing.
+/// Checks a new leader. One that a later leader has already superseded may lack entries, because it cannot commit.
 pub fn elected(world: &mut World, node: usize) {
     let raft = &world.hosts[node].raft;
     let Some(last) = world.truth.log.last() else {

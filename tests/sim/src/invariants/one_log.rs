@@ -2,10 +2,10 @@
 
 use crate::world::World;
 
-/// Entries, from the last one back, in which a node is compared with the others.
+/// The number of most recent entries that are compared.
 const COMPARED: usize = 4;
 
-/// Compares what a node has for committed with what others had.
+/// Compares a node's committed entries with the ground truth.
 pub fn check(world: &mut World, node: usize) -> bool {
     let raft = &world.hosts[node].raft;
     let known = raft.commit.min(world.truth.log.len());

@@ -1,10 +1,8 @@
-//! At most one copy of a machine executes, and only where the committed log has it; but for machines of which somebody
-//! has said that they may run until the storage refuses them.
+//! At most one copy of a VM executes, and only on its committed owner. VMs with `run-until-fenced` are exempt.
 
 use crate::monitor::Monitor;
 use crate::world::{World, node_id};
 
-/// Checks every machine.
 pub fn check(world: &mut World) {
     let mut executing = world.executing();
     let wrong = executing.find_map(|(node, monitor)| judge(world, node, monitor));
@@ -14,14 +12,14 @@ pub fn check(world: &mut World) {
     }
 }
 
-/// What is wrong with a guest that executes there.
+/// Returns the violation, if any, for a guest that executes on `node`.
 fn judge(world: &World, node: usize, monitor: &Monitor) -> Option<(&'static str, String)> {
     let vm = monitor.vm;
     let said_quiet = monitor.said_quiet.then(|| {
         let what = format!("{vm} executes on n{} and said quiet", node + 1);
         ("quiet binds", what)
     });
-    // It may run on beside its successor, and then cannot write: of that the storage's invariants speak.
+    // Such a guest may run beside its successor. The storage invariants check that it cannot write.
     if monitor.runs_until_fenced {
         return said_quiet;
     }

@@ -1,4 +1,4 @@
-//! Whatever changes by itself leaves a record of it; and where a planner decided, the record says by what rule.
+//! Every automatic change produces an event, and a planner's decision names its rule.
 
 use std::collections::BTreeSet;
 
@@ -41,7 +41,8 @@ pub fn check(world: &mut World, before: &ClusterState, envelope: &Envelope) {
     }
 }
 
-/// What of it an administrator would ask about: where machines are and may be, how nodes stand, how moves end.
+/// Returns the objects with changes that matter to an administrator: VM ownership and holds, node states and migration
+/// stages.
 fn changed(before: &ClusterState, state: &ClusterState) -> BTreeSet<Object> {
     let mut changed = BTreeSet::new();
     for node in state.nodes.values() {
@@ -70,7 +71,7 @@ fn changed(before: &ClusterState, state: &ClusterState) -> BTreeSet<Object> {
     changed
 }
 
-/// A migration that was just aborted, or a machine that was just put aside, without a reason.
+/// Finds a migration that was aborted, or a VM that is held, without a reason.
 fn unexplained(before: &ClusterState, state: &ClusterState) -> Option<String> {
     let empty = |reason: &str| reason.trim().is_empty();
     for migration in state.migrations.values() {

@@ -1,11 +1,11 @@
-//! A file goes with its machine: none that a machine of the log has is removed.
+//! No file of an existing VM is removed.
 
 use cluster_model::Token;
 
 use crate::storage::File;
 use crate::world::World;
 
-/// Checks a file that was just removed; its group was that token.
+/// Checks a file that was removed while it had `token`.
 pub fn check(world: &mut World, file: File, token: Token) {
     if world.is_a_machines(file, token) {
         let what = format!("{file:?} under {token} was removed, and is a machine's");

@@ -1,8 +1,8 @@
-//! Whoever renews a lease, or answers a read, led after it was asked: nobody had committed anything in a later term before.
+//! A node grants a lease or answers a read only if no later term had committed when the request arrived.
 
 use crate::world::{MS, World};
 
-/// Checks an answer of the node that is about to be given, to what reached it at `received` on its clock, µs.
+/// Checks a reply to a request that arrived at `received` µs on the node's clock.
 pub fn check(world: &mut World, node: usize, received: u64) {
     let host = &world.hosts[node];
     let ago = world.clock(node).saturating_sub(received);

@@ -1,5 +1,5 @@
-//! Replicas that applied the same log are equal, and a snapshot with the rest of the log is the same state; and no replica
-//! is without what it needs of the log.
+//! Replicas that applied the same log are equal, also when restored from a snapshot. No replica discards entries that
+//! it needs.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -14,7 +14,7 @@ const EVERY: usize = 32;
 
 fn digest(state: &ClusterState) -> u64 {
     let mut hasher = DefaultHasher::new();
-    // A state always has a JSON; an error would differ from every digest.
+    // Serialization cannot fail; an error would produce a different digest.
     serde_json::to_string(state).ok().hash(&mut hasher);
     hasher.finish()
 }
@@ -32,8 +32,7 @@ pub fn check(world: &mut World, node: usize, index: usize, state: &ClusterState)
     }
 }
 
-/// Checks what a node has of the log, when it has applied what it can: what it gave up is in its snapshot, the snapshot is
-/// applied, and what is applied is committed.
+/// Checks the order of a replica's indexes: purged ≤ snapshot ≤ applied ≤ committed.
 pub fn stands(world: &mut World, node: usize) {
     let host = &world.hosts[node];
     let Some(daemon) = &host.daemon else {

@@ -1,11 +1,11 @@
-//! A source that still has memory of a machine that runs elsewhere is not ended before that has come.
+//! A post-copy source is not ended before the destination has all memory.
 
 use cluster_model::node::phase::Phase;
 use cluster_model::{Arrival, Side};
 
 use crate::world::World;
 
-/// Checks a monitor that its node is about to end, as it believes, by the log.
+/// Checks a monitor that its node is about to end because of the log.
 pub fn check(world: &mut World, node: usize, nonce: u64) {
     let Some(monitor) = world.hosts[node].monitors.get(&nonce) else {
         return;
@@ -17,7 +17,7 @@ pub fn check(world: &mut World, node: usize, nonce: u64) {
     else {
         return;
     };
-    // One that has failed serves nothing any more.
+    // A failed monitor no longer serves pages.
     if monitor.phase == Phase::Failed {
         return;
     }

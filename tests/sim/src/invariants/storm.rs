@@ -1,8 +1,8 @@
-//! No storm: while nodes do not reach a volume, nothing that needs it is started on them, however many machines stand still
-//! and whoever else is lost; and whatever does not work is not tried without pauses.
+//! No restart storms: a VM never starts on a node that cannot reach its volumes, and failed attempts are retried with
+//! pauses.
 //!
-//! How many nodes miss the volume does not count: whoever reaches it starts what has room there, if it is the last one. That
-//! most of them miss it does not say that the volume is gone, and the storage itself decides who writes.
+//! Any node that reaches the volume may start the VM, even if it is the only one. Failures on most nodes do not prove
+//! that the volume is down, and fencing decides which node writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,9 +10,9 @@ use cluster_model::{ClusterState, Command, NodeId, VolumeId};
 
 use crate::world::{S, World};
 
-/// No machine gets more tokens than this, of which each try to start it or to go on takes one...
+/// The maximum number of tokens per VM within the window. Each start or re-key takes one.
 const TOKENS_MAX: usize = 40;
-/// ...in this time. A leader plans every 400 ms; tries of a node are ever further apart.
+/// The window. A leader plans every 400 ms, and a node's retries back off.
 const WHILE: u64 = 10 * S;
 
 /// Counts the tokens that the entry that was just committed gave out.
@@ -42,7 +42,7 @@ pub fn granted(world: &mut World, before: &ClusterState) {
     }
 }
 
-/// Checks what a leader is about to do, with what its nodes have told it of their volumes.
+/// Checks a leader's plan against the volumes that nodes reported as unreachable.
 pub fn check<'a>(
     world: &mut World,
     state: &ClusterState,
