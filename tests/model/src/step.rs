@@ -52,7 +52,7 @@ pub enum Step {
     LeaseGranted(Node),
     /// The leader proposes `NodeLost`.
     LossProposed(Node),
-    /// That proposal will never commit, and the leader knows.
+    /// The leader learns that its loss proposal will never commit.
     LossDropped(Node),
     /// `NodeLost` is applied.
     LossApplied(Node),

@@ -17,7 +17,7 @@ use crate::monitor::MonitorCall;
 use crate::mutants::{self, Mutant};
 use crate::raft::{Raft, RaftMessage, Role, Vote};
 use crate::world::{
-    Beat, ConfirmFor, Daemon, Event, MS, Message, Place, S, VolumeWatch, World, node_id,
+    Beat, ConfirmFor, Daemon, Endpoint, Event, MS, Message, S, VolumeWatch, World, node_id,
 };
 
 /// The interval of a daemon's periodic work.
@@ -32,9 +32,9 @@ const ELECTION: std::ops::Range<u64> = 300 * MS..750 * MS;
 const BEHIND: u64 = 1_500 * MS;
 
 /// The time after which a restarted daemon ends a monitor that does not respond.
-const FOUND_PATIENCE: u64 = 10 * S;
+const FOUND_TIMEOUT: u64 = 10 * S;
 /// On one tick in this many, all monitors report their status even if it is unchanged.
-const HEARD_ANYWAY: u32 = 10;
+const STATUS_REFRESH_TICKS: u32 = 10;
 
 /// The number of entries by which the commit index may regress at a restart.
 const COMMITS_FORGOTTEN: usize = 12;
@@ -113,7 +113,7 @@ impl World {
             paths: Paths::default(),
             redirects: Default::default(),
         });
-        self.say(|| format!("clusterd of n{} starts", node + 1));
+        self.trace(|| format!("clusterd of n{} starts", node + 1));
         invariants::log_changed(self, node);
         self.find_monitors(node, life);
         self.apply(node);
@@ -161,7 +161,7 @@ impl World {
         self.lead(node);
         self.change_group(node);
         self.register(node);
-        if self.rng.random_ratio(1, HEARD_ANYWAY) {
+        if self.rng.random_ratio(1, STATUS_REFRESH_TICKS) {
             let now = self.now;
             let monitors = self.hosts[node].monitors.values();
             let awake = monitors.filter(|monitor| monitor.paused_until <= now);
@@ -192,17 +192,17 @@ impl World {
         let Raft { vote, role, .. } = &self.hosts[node].raft;
         let (now, leads) = (*vote, *role == Role::Leader);
         if now.node == node && now.leader() > before.leader() {
-            self.say(|| format!("n{} asks to lead in term {}", node + 1, now.term));
+            self.trace(|| format!("n{} asks to lead in term {}", node + 1, now.term));
         }
         if leads && now > before {
-            self.say(|| format!("n{} leads in term {}", node + 1, now.term));
+            self.trace(|| format!("n{} leads in term {}", node + 1, now.term));
             invariants::elected(self, node);
         }
     }
 
     pub fn raft_out(&mut self, node: usize, out: Vec<(usize, RaftMessage)>) {
         for (peer, message) in out {
-            let (from, to) = (Place::Daemon(node), Place::Daemon(peer));
+            let (from, to) = (Endpoint::Daemon(node), Endpoint::Daemon(peer));
             let snapshot = self.hosts[node].snapshot.clone();
             let message = match (message, snapshot) {
                 (message @ RaftMessage::Snapshot { .. }, Some((at, state))) => {
@@ -215,7 +215,7 @@ impl World {
     }
 
     /// A message for the daemon.
-    pub fn daemon_hears(&mut self, node: usize, from: Place, message: Message) {
+    pub fn daemon_receives(&mut self, node: usize, from: Endpoint, message: Message) {
         match message {
             // A hung replica installs no snapshot, and keeps its log.
             Message::Install { .. } if self.hosts[node].hangs_until > self.now => {}
@@ -223,10 +223,10 @@ impl World {
                 if let Some(daemon) = self.daemon(node) {
                     daemon.installing = Some((at, state));
                 }
-                return self.daemon_hears(node, from, Message::Raft(message));
+                return self.daemon_receives(node, from, Message::Raft(message));
             }
             Message::Raft(message) => {
-                let Place::Daemon(peer) = from else { return };
+                let Endpoint::Daemon(peer) = from else { return };
                 let leaders = match &message {
                     RaftMessage::Append { commit, .. } => Some(*commit),
                     RaftMessage::Snapshot { entries, .. } => Some(entries.len()),
@@ -277,7 +277,7 @@ impl World {
                 volumes_down,
                 served,
             } => {
-                let Place::Daemon(peer) = from else { return };
+                let Endpoint::Daemon(peer) = from else { return };
                 let received = self.clock(node);
                 if let Some(daemon) = self.daemon(node) {
                     daemon.volumes_down.insert(node_id(peer), volumes_down);
@@ -316,7 +316,9 @@ impl World {
                         part.id == migration && part.side == cluster_model::Side::Destination
                     })
                 };
-                let Place::Daemon(source) = from else { return };
+                let Endpoint::Daemon(source) = from else {
+                    return;
+                };
                 let Some(daemon) = self.daemon(node) else {
                     return;
                 };
@@ -328,12 +330,12 @@ impl World {
                     let ready = sight.find(receives).filter(|_| now);
                     ready.map(|monitor| monitor.nonce)
                 });
-                self.send(Place::Daemon(node), from, Message::Ready { rpc, nonce });
+                self.send(Endpoint::Daemon(node), from, Message::Ready { rpc, nonce });
             }
             Message::Proposed { .. }
             | Message::Confirmed { .. }
             | Message::Ready { .. }
-            | Message::Told { .. }
+            | Message::MonitorReply { .. }
             | Message::Answer { .. } => self.flow_answered(node, message),
             Message::Status { said, view } => {
                 if let Some(daemon) = self.daemon(node) {
@@ -363,12 +365,18 @@ impl World {
     }
 
     /// Appends a command to the leader's log. The proposer gets its reply when the entry is applied.
-    pub fn leader_propose(&mut self, node: usize, from: Place, rpc: u64, envelope: Arc<Envelope>) {
+    pub fn leader_propose(
+        &mut self,
+        node: usize,
+        from: Endpoint,
+        rpc: u64,
+        envelope: Arc<Envelope>,
+    ) {
         let raft = &mut self.hosts[node].raft;
         let asked_in = raft.vote;
         let Some(index) = raft.propose(Some(envelope)) else {
             self.send(
-                Place::Daemon(node),
+                Endpoint::Daemon(node),
                 from,
                 Message::Proposed { rpc, answer: None },
             );
@@ -414,7 +422,7 @@ impl World {
             None => {
                 if let ConfirmFor::Read { to, rpc, .. } = asked {
                     let message = Message::Confirmed { rpc, index: None };
-                    self.send(Place::Daemon(node), to, message);
+                    self.send(Endpoint::Daemon(node), to, message);
                 }
             }
         }
@@ -442,7 +450,11 @@ impl World {
             ConfirmFor::Read { to, rpc, received } => {
                 invariants::answers(self, node, received);
                 let index = Some(index);
-                self.send(Place::Daemon(node), to, Message::Confirmed { rpc, index });
+                self.send(
+                    Endpoint::Daemon(node),
+                    to,
+                    Message::Confirmed { rpc, index },
+                );
             }
             ConfirmFor::Lease(asked) => self.answer_heartbeat(node, asked, index),
         }
@@ -490,7 +502,7 @@ impl World {
                     .then(|| reply.clone().map(|reply| (index, reply)))
                     .flatten();
                 let message = Message::Proposed { rpc, answer };
-                self.send(Place::Daemon(node), to, message);
+                self.send(Endpoint::Daemon(node), to, message);
             }
             invariants::applied(self, node, index, &digest_of);
         }
@@ -502,7 +514,7 @@ impl World {
 
     /// Redelivers a message shortly, because the replica cannot handle it yet.
     pub fn later(&mut self, node: usize, message: Message) {
-        let here = Place::Daemon(node);
+        let here = Endpoint::Daemon(node);
         let event = Event::Arrive {
             from: here,
             to: here,
@@ -526,11 +538,11 @@ impl World {
             sight.insert(*nonce, (monitor.said, monitor.view(clock)));
         }
         for nonce in &silent {
-            let (here, there) = (Place::Daemon(node), Place::Monitor(node, *nonce));
+            let (here, there) = (Endpoint::Daemon(node), Endpoint::Monitor(node, *nonce));
             let call = MonitorCall::Describe;
             self.send(here, there, Message::Ask { rpc: 1, call });
             let nonce = *nonce;
-            self.at(now + FOUND_PATIENCE, Event::NotFound { node, life, nonce });
+            self.at(now + FOUND_TIMEOUT, Event::NotFound { node, life, nonce });
         }
         if let Some(daemon) = self.daemon(node) {
             daemon.sight = sight;

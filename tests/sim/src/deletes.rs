@@ -14,7 +14,7 @@ use rand::Rng;
 use crate::mutants::Mutant;
 use crate::setup;
 use crate::storage::{Answer, Call, File, named, server};
-use crate::world::{Event, MS, Message, Place, S, World, node_id};
+use crate::world::{Endpoint, Event, MS, Message, S, World, node_id};
 
 /// The maximum number of attempts to delete a VM.
 const TRIES: u32 = 30;
@@ -35,7 +35,7 @@ fn all_files(vm: &Vm) -> impl Iterator<Item = &Disk> {
 
 impl World {
     /// Makes one attempt to delete a VM, stopping it first.
-    pub fn delete_machine(&mut self, vm: VmId, tries: u32) {
+    pub fn delete_vm(&mut self, vm: VmId, tries: u32) {
         let Some(known) = self.truth.state.vms.get(&vm).cloned() else {
             return;
         };
@@ -85,7 +85,7 @@ impl World {
                     keep_disks: false,
                 },
             });
-            let (from, to) = (Place::Daemon(node), Place::Daemon(leader));
+            let (from, to) = (Endpoint::Daemon(node), Endpoint::Daemon(leader));
             self.send(from, to, Message::Propose { rpc, envelope });
         }
     }
@@ -106,7 +106,7 @@ impl World {
             let (server, name) = (self.server(left.volume), named(&left.path));
             let made = 0;
             let file = File { server, name, made };
-            let (from, to) = (Place::Daemon(node), Place::Server(server));
+            let (from, to) = (Endpoint::Daemon(node), Endpoint::Server(server));
             let (rpc, call) = (self.number(), Call::Look { file });
             if let Some(daemon) = self.daemon(node) {
                 let looks = true;
@@ -148,7 +148,7 @@ impl World {
             since: left.since,
             blind,
         };
-        let (from, to) = (Place::Daemon(node), Place::Server(server));
+        let (from, to) = (Endpoint::Daemon(node), Endpoint::Server(server));
         let rpc = self.number();
         if let Some(daemon) = self.daemon(node) {
             let looks = false;
@@ -181,7 +181,7 @@ impl World {
                 token: left.token,
             },
         });
-        let (from, to) = (Place::Daemon(node), Place::Daemon(leader));
+        let (from, to) = (Endpoint::Daemon(node), Endpoint::Daemon(leader));
         self.send(from, to, Message::Propose { rpc, envelope });
     }
 
@@ -208,7 +208,7 @@ impl World {
     }
 
     /// Creates a VM once its predecessor's files are gone.
-    pub fn create_machine(&mut self, event: Event) {
+    pub fn create_vm(&mut self, event: Event) {
         let Event::Create { name, disks } = &event else {
             return;
         };
@@ -254,7 +254,7 @@ impl World {
                         )
                     })
                     .filter(|(file, token)| {
-                        !self.is_a_machines(*file, *token) && !self.is_in_use(*file)
+                        !self.belongs_to_vm(*file, *token) && !self.is_in_use(*file)
                     })
                     .map(|(file, _)| file),
             );
@@ -275,7 +275,7 @@ impl World {
     }
 
     /// Whether a file with this token belongs to a VM in the log.
-    pub fn is_a_machines(&self, file: File, token: cluster_model::Token) -> bool {
+    pub fn belongs_to_vm(&self, file: File, token: cluster_model::Token) -> bool {
         let vms = self.truth.state.vms.values();
         let mut disks = vms.flat_map(all_files);
         disks.any(|disk| token >= disk.since && self.is_of(disk, file))

@@ -9,7 +9,7 @@ use rand::rngs::StdRng;
 
 use crate::mutants::Mutant;
 use crate::storage::{Call, File};
-use crate::world::{Event, MS, Message, Place, S, World};
+use crate::world::{Endpoint, Event, MS, Message, S, World};
 
 /// Long enough for the node to be declared lost and for its VMs to restart elsewhere.
 const STOPPED: u64 = 13 * S;
@@ -50,7 +50,7 @@ pub enum Drill {
 
 /// The state of a running drill.
 #[derive(Clone, Copy, Debug)]
-pub struct Drilled {
+pub struct DrillState {
     drill: Drill,
     /// The affected node, and the time at which it was chosen.
     victim: Option<(usize, u64)>,
@@ -72,7 +72,7 @@ impl World {
         let rng = StdRng::seed_from_u64(seed);
         let nodes = if drill == Drill::Split { 5 } else { 3 };
         let mut world = World::with(rng, [nodes, nodes], 1, mutant, verbose);
-        world.drill = Some(Drilled {
+        world.drill = Some(DrillState {
             drill,
             victim: None,
             file: None,
@@ -118,12 +118,12 @@ impl World {
         }
         self.is_about(leader, None);
         self.at(self.now + PARTED, Event::Heal);
-        self.say(|| format!("n{} is left with {with:?} of {from:?}", leader + 1));
+        self.trace(|| format!("n{} is left with {with:?} of {from:?}", leader + 1));
     }
 
     /// Returns the delay that the drill adds to a message.
-    pub fn late_by_drill(&mut self, from: Place, to: Place, message: &Message) -> u64 {
-        let Some(Drilled {
+    pub fn late_by_drill(&mut self, from: Endpoint, to: Endpoint, message: &Message) -> u64 {
+        let Some(DrillState {
             drill,
             victim,
             file,
@@ -132,15 +132,18 @@ impl World {
             return 0;
         };
         let now = self.now;
-        let is = |place: Place| match (place, victim) {
-            (Place::Daemon(node) | Place::Monitor(node, _), Some((victim, _))) => node == victim,
+        let is = |place: Endpoint| match (place, victim) {
+            (Endpoint::Daemon(node) | Endpoint::Monitor(node, _), Some((victim, _))) => {
+                node == victim
+            }
             _ => false,
         };
         match (drill, message) {
             (Drill::LateGrants, Message::Granted { .. }) => {
                 let runs = self.executing().next().map(|(node, _)| node);
                 if victim.is_none()
-                    && let Some(node) = runs.filter(|&node| to == Place::Daemon(node) && from != to)
+                    && let Some(node) =
+                        runs.filter(|&node| to == Endpoint::Daemon(node) && from != to)
                 {
                     self.is_about(node, None);
                     return GRANT_LATE;
@@ -153,7 +156,7 @@ impl World {
                 ENDS
             }
             (Drill::LateClaim, Message::Call { call, .. }) => match (call, from, victim) {
-                (Call::Claim { file, .. }, Place::Daemon(node), None) => {
+                (Call::Claim { file, .. }, Endpoint::Daemon(node), None) => {
                     self.is_about(node, Some(*file));
                     CLAIM_LATE
                 }
@@ -181,7 +184,7 @@ impl World {
     pub fn stopped_by_drill(&mut self, node: usize, answer: &Answer) -> bool {
         let drill = self.drill.filter(|drilled| drilled.victim.is_none());
         let leads = self.hosts[node].raft.leader == Some(node);
-        let Some(Drilled { drill, .. }) = drill else {
+        let Some(DrillState { drill, .. }) = drill else {
             return false;
         };
         if !matches!(answer, Answer::Confirmed(_)) || leads {
@@ -195,13 +198,13 @@ impl World {
             }
         }
         self.is_about(node, None);
-        self.say(|| format!("n{}: {drill:?}", node + 1));
+        self.trace(|| format!("n{}: {drill:?}", node + 1));
         drill == Drill::OldConfirm
     }
 
     /// Whether the drill delays this step.
     pub fn held_by_drill(&self, node: usize, step: &Step) -> bool {
-        let of = |drilled: Drilled| {
+        let of = |drilled: DrillState| {
             let about = drilled.victim.is_some_and(|(victim, _)| victim == node);
             about && drilled.drill == Drill::OldConfirm
         };

@@ -11,7 +11,7 @@ use cluster_model::{
 };
 use rand::Rng;
 
-use crate::world::{Event, MS, Message, Place, S, World, name, node_id};
+use crate::world::{Endpoint, Event, MS, Message, S, World, name, node_id};
 
 /// The duration of a rare, very long host suspension.
 const HOUR: u64 = 3_600 * S;
@@ -49,12 +49,12 @@ impl World {
                 }
             }
             3 => {
-                self.say(|| format!("clusterd of n{} is stopped for {} ms", node + 1, long / MS));
+                self.trace(|| format!("clusterd of n{} is stopped for {} ms", node + 1, long / MS));
                 self.hosts[node].paused_until = self.now + long;
             }
             4 => {
                 let until = self.now + long;
-                self.say(|| {
+                self.trace(|| {
                     format!(
                         "the monitors of n{} are stopped for {} ms",
                         node + 1,
@@ -66,7 +66,7 @@ impl World {
                 }
             }
             5 => {
-                self.say(|| format!("n{} stands still for {} ms", node + 1, long / MS));
+                self.trace(|| format!("n{} stands still for {} ms", node + 1, long / MS));
                 let until = self.now + long;
                 self.hosts[node].paused_until = until;
                 for monitor in self.hosts[node].monitors.values_mut() {
@@ -90,14 +90,14 @@ impl World {
             ),
             11 => {
                 let server = self.some_server();
-                self.say(|| format!("storage server {server} crashes"));
+                self.trace(|| format!("storage server {server} crashes"));
                 self.servers[server].crash();
                 self.at(self.now + long / 2, Event::StartServer { server });
             }
             12 | 13 => {
                 let loss = self.rng.random_range(0..300);
                 let delay = self.rng.random_range(MS..400 * MS);
-                self.say(|| {
+                self.trace(|| {
                     format!(
                         "the network loses {loss} of 1000 and takes up to {} ms",
                         delay / MS
@@ -108,7 +108,7 @@ impl World {
                 self.at(self.now + long, Event::Heal);
             }
             16 => {
-                self.say(|| format!("no node hears another for {} ms", long / MS));
+                self.trace(|| format!("no node hears another for {} ms", long / MS));
                 for from in 0..self.hosts.len() {
                     for to in 0..self.hosts.len() {
                         self.links[from][to] = from == to;
@@ -118,7 +118,7 @@ impl World {
             }
             14 | 15 => {
                 let late = self.rng.random_range(500 * MS..7 * S);
-                self.say(|| format!("n{} is reached {} ms late", node + 1, late / MS));
+                self.trace(|| format!("n{} is reached {} ms late", node + 1, late / MS));
                 self.congested = Some((node, late));
                 self.at(self.now + long, Event::Heal);
             }
@@ -126,7 +126,7 @@ impl World {
             21 | 22 => self.stop_as_planned(node),
             24 => {
                 let server = self.some_server();
-                self.say(|| {
+                self.trace(|| {
                     format!(
                         "storage server {server} refuses every claim for {} ms",
                         long / MS
@@ -136,7 +136,7 @@ impl World {
             }
             23 => {
                 let until = self.now + 2 * long;
-                self.say(|| {
+                self.trace(|| {
                     format!(
                         "the replica of n{} hangs for {} ms",
                         node + 1,
@@ -147,20 +147,20 @@ impl World {
             }
             17 => {
                 let server = self.some_server();
-                self.say(|| format!("storage server {server} is full for {} ms", long / MS));
+                self.trace(|| format!("storage server {server} is full for {} ms", long / MS));
                 self.servers[server].full_until = self.now + long;
             }
             25 => self.guest_fails(node),
             18 if self.rng.random_ratio(1, 80) => self.sleep_for_an_hour(node),
             18 => {
                 // The daemon exits because it cannot write the Raft log, and restarts when there is space.
-                self.say(|| format!("the disk of n{} is full for {} ms", node + 1, long / MS));
+                self.trace(|| format!("the disk of n{} is full for {} ms", node + 1, long / MS));
                 self.kill_daemon(node);
                 self.at(self.now + long, Event::StartDaemon { node });
             }
             _ => {
                 let off = self.rng.random_range(-7_200_000..7_200_000);
-                self.say(|| format!("the wall clock of n{} jumps to {off} ms off", node + 1));
+                self.trace(|| format!("the wall clock of n{} jumps to {off} ms off", node + 1));
                 self.hosts[node].wall_off_ms = off;
             }
         }
@@ -175,7 +175,7 @@ impl World {
         {
             return;
         }
-        self.say(|| format!("n{} stands still for an hour", node + 1));
+        self.trace(|| format!("n{} stands still for an hour", node + 1));
         let until = self.now + HOUR;
         self.asleep = Some((node, until));
         self.end_at += HOUR;
@@ -192,14 +192,14 @@ impl World {
     }
 
     pub(crate) fn kill_daemon(&mut self, node: usize) {
-        self.say(|| format!("clusterd of n{} is killed", node + 1));
+        self.trace(|| format!("clusterd of n{} is killed", node + 1));
         self.hosts[node].daemon = None;
         self.hosts[node].paused_until = 0;
     }
 
     /// Completes a planned stop of `clusterd`.
     pub fn end_daemon(&mut self, node: usize) {
-        self.say(|| format!("clusterd of n{} has stopped", node + 1));
+        self.trace(|| format!("clusterd of n{} has stopped", node + 1));
         self.hosts[node].daemon = None;
         self.hosts[node].paused_until = 0;
     }
@@ -214,14 +214,14 @@ impl World {
             0 => self.cut("from the other nodes", node, true, true, false, long),
             1 => self.kill_daemon(node),
             _ => {
-                self.say(|| format!("clusterd of n{} is stopped for {} ms", node + 1, long / MS));
+                self.trace(|| format!("clusterd of n{} is stopped for {} ms", node + 1, long / MS));
                 self.hosts[node].paused_until = self.now + long;
             }
         }
     }
 
     pub(crate) fn power_off(&mut self, node: usize) {
-        self.say(|| format!("n{} loses power", node + 1));
+        self.trace(|| format!("n{} loses power", node + 1));
         let nonces: Vec<u64> = self.hosts[node].monitors.keys().copied().collect();
         for nonce in nonces {
             self.end_monitor(node, nonce, "power loss");
@@ -242,13 +242,13 @@ impl World {
         host.up = true;
         host.booted_at = now;
         host.incarnation += 1;
-        self.say(|| format!("n{} boots", node + 1));
+        self.trace(|| format!("n{} boots", node + 1));
         self.start_daemon(node);
     }
 
     fn cut(&mut self, how: &str, node: usize, out: bool, into: bool, storage: bool, long: u64) {
         let line = format!("n{} is cut off {how} for {} ms", node + 1, long / MS);
-        self.say(|| line);
+        self.trace(|| line);
         for other in 0..self.hosts.len() {
             if other != node {
                 self.links[node][other] &= !out;
@@ -271,7 +271,7 @@ impl World {
     /// Disconnects a node from one storage server.
     fn cut_from_one_volume(&mut self, node: usize, long: u64) {
         let server = self.some_server();
-        self.say(|| {
+        self.trace(|| {
             let millis = long / MS;
             format!(
                 "n{} is cut off from storage server {server} for {millis} ms",
@@ -296,7 +296,7 @@ impl World {
         {
             monitor.rekeying = None;
             self.counts.failed_monitors += 1;
-            self.say(|| format!("n{}: a guest fails", node + 1));
+            self.trace(|| format!("n{}: a guest fails", node + 1));
             self.publish(node, nonce);
         }
     }
@@ -311,7 +311,7 @@ impl World {
             1 => (false, true),
             _ => (true, true),
         };
-        self.say(|| {
+        self.trace(|| {
             let (from, to) = (node + 1, peer + 1);
             let how = match (there, back) {
                 (true, true) => format!("n{from} and n{to} do not hear each other"),
@@ -326,7 +326,7 @@ impl World {
     }
 
     pub fn heal(&mut self) {
-        self.say(|| "the network is whole".into());
+        self.trace(|| "the network is whole".into());
         for row in &mut self.links {
             row.fill(true);
         }
@@ -337,7 +337,7 @@ impl World {
 
     /// Ends all faults: restarts failed components and uncordons nodes.
     pub fn calm(&mut self) {
-        self.say(|| "calm".into());
+        self.trace(|| "calm".into());
         self.heal();
         for server in &mut self.servers {
             if !server.up {
@@ -434,7 +434,7 @@ impl World {
         }
         let node = node_id(self.rng.random_range(0..self.hosts.len()));
         match self.rng.random_range(0..27) / 2 {
-            13 => self.delete_machine(vm, 0),
+            13 => self.delete_vm(vm, 0),
             10 => self.ask_for(Command::SetDesired {
                 vm,
                 desired: Desired::Stopped,
@@ -578,11 +578,11 @@ impl World {
             rpc: number,
             envelope,
         };
-        let to = Place::Daemon(leader);
+        let to = Endpoint::Daemon(leader);
         // A client that gets no reply retries, possibly on another node.
         if self.rng.random_ratio(1, 4) {
             let again = self.now + self.rng.random_range(100 * MS..4 * S);
-            let other = Place::Daemon(self.rng.random_range(0..self.hosts.len()));
+            let other = Endpoint::Daemon(self.rng.random_range(0..self.hosts.len()));
             let message = message.clone();
             let (from, to) = (to, other);
             self.at(again, Event::Arrive { from, to, message });

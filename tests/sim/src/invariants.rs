@@ -1,26 +1,26 @@
 //! The invariants of every run, one per submodule, and the hooks that check them.
 
-mod all_end;
-mod asked;
-mod bounded;
 mod claimed;
-mod discarded;
+mod desired_state;
 mod drained;
 mod evidence;
+mod failure_tolerance;
 mod fit;
 pub mod frames;
 mod leases;
+mod liveness;
 mod log_grows;
+mod loss_deadline;
+mod monitor_exit;
 mod one_end;
 mod one_log;
 mod one_runner;
-mod promised;
+mod post_copy;
 mod reasons;
 mod removed;
 mod renewals;
 mod replicas;
 mod requests;
-mod served;
 mod snapshots;
 mod storm;
 mod tokens;
@@ -40,11 +40,11 @@ use crate::storage::{BLOCKS, Block, File};
 use crate::world::World;
 
 /// A node's registration entry, its announced absence, and the longest loss timeout in ms.
-type Life = (LogIndex, Option<LogIndex>, u32);
+type NodeEpoch = (LogIndex, Option<LogIndex>, u32);
 
 /// The ground truth: the committed log, and the results that guests observed.
 #[derive(Clone, Debug)]
-pub struct Truth {
+pub struct GroundTruth {
     /// Every committed entry.
     pub log: Vec<Entry>,
     /// The state after `log`.
@@ -70,7 +70,7 @@ pub struct Truth {
     /// The term and leader that grant leases without interruption, and the real times of their first and latest grants.
     pub steady: Option<((u64, usize), u64, u64)>,
     /// The real time since which each node has been up without a lease.
-    pub without: BTreeMap<usize, (u64, Option<Life>)>,
+    pub without: BTreeMap<usize, (u64, Option<NodeEpoch>)>,
     /// The real times at which each VM got its recent tokens.
     pub granted: BTreeMap<VmId, Vec<u64>>,
     /// Per drained node: the daemon run, and the number of consecutive ticks on which it still had a monitor.
@@ -85,10 +85,10 @@ pub struct Truth {
     pub undeleted: BTreeSet<VmId>,
 }
 
-impl Truth {
+impl GroundTruth {
     /// Starts from the initial log of all nodes.
-    pub fn new(log: &[Entry]) -> Truth {
-        let mut truth = Truth {
+    pub fn new(log: &[Entry]) -> GroundTruth {
+        let mut truth = GroundTruth {
             log: Vec::new(),
             state: ClusterState::default(),
             witness: BTreeMap::new(),
@@ -154,18 +154,18 @@ pub fn commit(world: &mut World, entry: Entry) {
             Reply::Done { outcome, .. } => format!("{outcome:?}"),
             Reply::Rejected(why) => format!("refused: {why}"),
         };
-        world.say(|| format!("entry {index}: {:?}: {said}", envelope.command));
+        world.trace(|| format!("entry {index}: {:?}: {said}", envelope.command));
     }
     world.remember_snapshots();
-    discarded::note(world);
+    monitor_exit::note(world);
     tokens::check(world, &before);
     storm::granted(world, &before);
     leases::check(world, &before, &envelope.command, reply.as_ref());
     one_end::check(world, &before);
     fit::check(world, &before, &envelope.command, reply.as_ref());
-    promised::committed(world, &before, &envelope.command);
+    failure_tolerance::committed(world, &before, &envelope.command);
     reasons::check(world, &before, &envelope);
-    asked::check(world, &before, &envelope.command);
+    desired_state::check(world, &before, &envelope.command);
     requests::check(world, &envelope, reply.as_ref());
     evidence::check(world, &before, &envelope.command, reply.as_ref());
     claimed::cut_over(world, &envelope.command, reply.as_ref());
@@ -200,7 +200,7 @@ pub fn forgotten(world: &mut World, node: usize) {
     if kept == truth.log.len() {
         return;
     }
-    let before = Truth::new(&truth.log[..kept]);
+    let before = GroundTruth::new(&truth.log[..kept]);
     let deleted = |vm: &&VmId| !truth.state.vms.contains_key(vm);
     let undeleted: Vec<VmId> = before.state.vms.keys().filter(deleted).copied().collect();
     truth.undeleted.extend(undeleted);
@@ -243,12 +243,12 @@ pub fn answers(world: &mut World, node: usize, received: u64) {
 
 /// The leader grants a lease.
 pub fn grants(world: &mut World, node: usize) {
-    bounded::granted(world, node);
+    loss_deadline::granted(world, node);
 }
 
 /// The leader has looked for lost nodes.
 pub fn looked(world: &mut World, node: usize) {
-    bounded::check(world, node);
+    loss_deadline::check(world, node);
 }
 
 /// Checks a leader's plan against the volumes that nodes reported as unreachable.
@@ -259,15 +259,15 @@ pub fn planned<'a>(
     planned: impl Iterator<Item = &'a Command> + Clone,
 ) {
     for command in planned.clone() {
-        promised::planned(world, state, told, command);
+        failure_tolerance::planned(world, state, told, command);
     }
     storm::check(world, state, told, planned);
 }
 
 /// Checks a monitor that its node is about to end because of the log.
 pub fn ends(world: &mut World, node: usize, nonce: u64) {
-    discarded::check(world, node, nonce);
-    served::check(world, node, nonce);
+    monitor_exit::check(world, node, nonce);
+    post_copy::check(world, node, nonce);
 }
 
 /// A guest found its disk wrong.
@@ -310,8 +310,8 @@ pub fn after_event(world: &mut World) {
 
 pub fn at_end(world: &mut World) {
     // A permanently isolated node keeps its monitors.
-    if !world.never_heals() && !world.recovery.nobody_is_left {
-        all_end::check(world);
+    if !world.never_heals() && !world.recovery.has_no_survivor {
+        liveness::check(world);
     }
     replicas::at_end(world);
 }

@@ -16,10 +16,10 @@ use crate::invariants;
 use crate::leases::term_of;
 use crate::mutants::{self, Mutant};
 use crate::raft::Role;
-use crate::world::{MS, Message, Own, Place, S, World};
+use crate::world::{Endpoint, MS, Message, OwnProposal, S, World};
 
 /// The timeout of a loss proposal.
-const PATIENCE: u64 = 3 * S;
+const TIMEOUT: u64 = 3 * S;
 
 impl World {
     /// Checks for lost nodes and runs the planners, if this node leads.
@@ -102,7 +102,7 @@ impl World {
                 asked: None,
                 command,
             });
-            self.leader_propose(node, Place::Daemon(node), number, envelope);
+            self.leader_propose(node, Endpoint::Daemon(node), number, envelope);
         }
     }
 
@@ -116,15 +116,17 @@ impl World {
             command: loss.command.clone(),
         });
         let hands_on = self.mutant == Some(Mutant::LossHandedOn);
-        let until = self.now + PATIENCE;
+        let until = self.now + TIMEOUT;
         if let Some(daemon) = self.daemon(node) {
             if hands_on {
                 daemon.handed_on.insert(rpc, envelope.clone());
             }
             let loss = Box::new(loss);
-            daemon.own.insert(rpc, Own::Loss { loss, term, until });
+            daemon
+                .own
+                .insert(rpc, OwnProposal::Loss { loss, term, until });
         }
-        self.leader_propose(node, Place::Daemon(node), rpc, envelope);
+        self.leader_propose(node, Endpoint::Daemon(node), rpc, envelope);
     }
 
     /// Abandons loss proposals that timed out. Later replies are ignored.
@@ -134,7 +136,7 @@ impl World {
             return;
         };
         let late = daemon.own.iter().filter_map(|(rpc, own)| match own {
-            Own::Loss { until, .. } if *until < now => Some(*rpc),
+            OwnProposal::Loss { until, .. } if *until < now => Some(*rpc),
             _ => None,
         });
         for rpc in late.collect::<Vec<u64>>() {
@@ -179,7 +181,7 @@ impl World {
         match leader {
             _ if answer.is_some() => {}
             Some(leader) if leader != node => {
-                let (from, to) = (Place::Daemon(node), Place::Daemon(leader));
+                let (from, to) = (Endpoint::Daemon(node), Endpoint::Daemon(leader));
                 self.send(from, to, Message::Propose { rpc, envelope });
             }
             _ => {

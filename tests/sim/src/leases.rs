@@ -21,7 +21,7 @@ use crate::mutants;
 use crate::raft::Role;
 use crate::setup;
 use crate::storage;
-use crate::world::{Beat, Event, MS, Message, Own, Place, S, World, node_id};
+use crate::world::{Beat, Endpoint, Event, MS, Message, OwnProposal, S, World, node_id};
 
 /// The retry interval of a registration.
 const REGISTER_PAUSE: u64 = 700 * MS;
@@ -30,13 +30,13 @@ const CATCH_UP: u64 = 2 * S;
 /// The retry interval for ending an absence.
 const RETURN_PAUSE: u64 = 2 * S;
 /// The timeout of a planned stop.
-const STOP_PATIENCE: u64 = 8 * S;
+const STOP_TIMEOUT: u64 = 8 * S;
 /// The interval of volume probes.
-const VOLUME_LOOK: u64 = 1_500 * MS;
+const VOLUME_PROBE_INTERVAL: u64 = 1_500 * MS;
 /// The number of consecutive failed probes after which a volume is unreachable.
 const VOLUME_FAILURES: u32 = 2;
 /// A disk with a call older than this counts as unresponsive.
-const DISK_PATIENCE: u64 = S;
+const DISK_TIMEOUT: u64 = S;
 const ABSENCE_MS: u32 = 60_000;
 
 impl World {
@@ -109,7 +109,11 @@ impl World {
             }
             None => Message::NotGranted { sequence },
         };
-        self.send(Place::Daemon(node), Place::Daemon(asked.node), message);
+        self.send(
+            Endpoint::Daemon(node),
+            Endpoint::Daemon(asked.node),
+            message,
+        );
     }
 
     /// Sends a heartbeat to the last known leader.
@@ -117,16 +121,16 @@ impl World {
         let sent_ns = self.clock(node) * 1_000;
         let reaches: Vec<bool> = (0..self.servers.len())
             .map(|server| {
-                let there = Place::Server(server);
-                self.reaches(Place::Daemon(node), there) && self.servers[server].up
+                let there = Endpoint::Server(server);
+                self.reaches(Endpoint::Daemon(node), there) && self.servers[server].up
             })
             .collect();
         let now = self.now;
-        self.take_ways(node);
+        self.update_paths(node);
         let monitors = self.hosts[node].monitors.values();
         let answers = |monitor: &&Monitor| {
             let mut calls = monitor.calls.values();
-            monitor.phase == Phase::Running && calls.all(|(sent, ..)| sent + DISK_PATIENCE > now)
+            monitor.phase == Phase::Running && calls.all(|(sent, ..)| sent + DISK_TIMEOUT > now)
         };
         let mut served: BTreeSet<VmId> =
             monitors.filter(answers).map(|monitor| monitor.vm).collect();
@@ -141,7 +145,7 @@ impl World {
         for (server, reaches) in reaches.into_iter().enumerate() {
             let watch = &mut daemon.volume_watch[server];
             if now >= watch.next {
-                watch.next = now + VOLUME_LOOK;
+                watch.next = now + VOLUME_PROBE_INTERVAL;
                 watch.failures = if reaches { 0 } else { watch.failures + 1 };
             }
             if watch.failures >= VOLUME_FAILURES {
@@ -167,14 +171,14 @@ impl World {
                 volumes_down,
                 served,
             };
-            self.send(Place::Daemon(node), Place::Daemon(leader), message);
+            self.send(Endpoint::Daemon(node), Endpoint::Daemon(leader), message);
         }
         let next = self.after(node, interval);
         self.at(next, Event::Beat { node, life });
     }
 
     /// Updates the storage paths of the broker and monitors from the log.
-    fn take_ways(&mut self, node: usize) {
+    fn update_paths(&mut self, node: usize) {
         let Some(state) = self.daemon(node).map(|daemon| daemon.state.clone()) else {
             return;
         };
@@ -183,10 +187,10 @@ impl World {
             let way = volume.and_then(|volume| volume.redirected.get(&node_id(node)));
             let relay = way
                 .and_then(|way| (0..self.hosts.len()).find(|other| node_id(*other) == way.through));
-            if self.hosts[node].ways[server] != relay {
-                self.hosts[node].ways[server] = relay;
-                self.counts.ways_changed += 1;
-                self.say(|| format!("n{}: server {server} through {relay:?}", node + 1));
+            if self.hosts[node].relays[server] != relay {
+                self.hosts[node].relays[server] = relay;
+                self.counts.path_changes += 1;
+                self.trace(|| format!("n{}: server {server} through {relay:?}", node + 1));
             }
         }
     }
@@ -238,7 +242,7 @@ impl World {
             .map(|monitor| monitor.nonce)
             .collect();
         for nonce in own {
-            let (from, to) = (Place::Daemon(node), Place::Monitor(node, nonce));
+            let (from, to) = (Endpoint::Daemon(node), Endpoint::Monitor(node, nonce));
             self.send(from, to, Message::Extend { deadline, session });
         }
     }
@@ -280,7 +284,7 @@ impl World {
                 rpc: number,
                 envelope,
             };
-            self.send(Place::Daemon(node), Place::Daemon(leader), message);
+            self.send(Endpoint::Daemon(node), Endpoint::Daemon(leader), message);
         }
         if let Some(deadline) = deadline {
             for nonce in due {
@@ -289,7 +293,7 @@ impl World {
                     session: session.0,
                     life,
                 };
-                let (from, to) = (Place::Daemon(node), Place::Monitor(node, nonce));
+                let (from, to) = (Endpoint::Daemon(node), Endpoint::Monitor(node, nonce));
                 self.send(from, to, message);
             }
         }
@@ -309,7 +313,7 @@ impl World {
 
     /// Applies a deadline change in a monitor, unless its session predates the last one that shortened the deadline.
     /// Returns false for other messages.
-    pub fn deadline_told(&mut self, node: usize, nonce: u64, message: &Message) -> bool {
+    pub fn update_deadline(&mut self, node: usize, nonce: u64, message: &Message) -> bool {
         let (deadline, session, answers) = match *message {
             Message::Extend { deadline, session } => (deadline, session, None),
             Message::Shorten {
@@ -325,8 +329,10 @@ impl World {
         };
         let (deadline_ns, outlasts) = (deadline * 1_000, monitor.runs_until_fenced);
         let moved = match answers {
-            Some(_) => monitor.fuse.shorten(deadline_ns, session, now_ns),
-            None => monitor.fuse.extend(deadline_ns, session, now_ns, outlasts),
+            Some(_) => monitor.lease_deadline.shorten(deadline_ns, session, now_ns),
+            None => monitor
+                .lease_deadline
+                .extend(deadline_ns, session, now_ns, outlasts),
         };
         if moved.is_err() {
             return true;
@@ -334,7 +340,7 @@ impl World {
         let deadline = monitor.deadline();
         self.arm(node, nonce, deadline);
         if let Some(life) = answers {
-            let (from, to) = (Place::Monitor(node, nonce), Place::Daemon(node));
+            let (from, to) = (Endpoint::Monitor(node, nonce), Endpoint::Daemon(node));
             self.send(from, to, Message::Shortened { nonce, life });
         }
         true
@@ -375,13 +381,13 @@ impl World {
             },
         };
         let rpc = number;
-        daemon.own.insert(rpc, Own::Registration);
+        daemon.own.insert(rpc, OwnProposal::Registration);
         if let Some(leader) = self.hosts[node].raft.leader {
             let message = Message::Propose {
                 rpc,
                 envelope: Arc::new(envelope),
             };
-            self.send(Place::Daemon(node), Place::Daemon(leader), message);
+            self.send(Endpoint::Daemon(node), Endpoint::Daemon(leader), message);
         }
     }
 
@@ -392,14 +398,16 @@ impl World {
             return false;
         };
         match own {
-            Own::Registration => self.registered(node, answer.clone()),
-            Own::Absence => {
+            OwnProposal::Registration => self.registered(node, answer.clone()),
+            OwnProposal::Absence => {
                 if matches!(answer, Some((_, Reply::Done { .. }))) {
                     self.absence_committed(node);
                 }
                 self.leave(node);
             }
-            Own::Loss { loss, term, .. } => self.loss_answered(node, rpc, &loss, term, answer),
+            OwnProposal::Loss { loss, term, .. } => {
+                self.loss_answered(node, rpc, &loss, term, answer)
+            }
         }
         true
     }
@@ -418,7 +426,7 @@ impl World {
         }
         let rpc = self.number();
         if let Some(daemon) = self.daemon(node) {
-            daemon.own.insert(rpc, Own::Registration);
+            daemon.own.insert(rpc, OwnProposal::Registration);
         }
         let answer = Some((index, Reply::Done { index: at, outcome }));
         self.later(node, Message::Proposed { rpc, answer });
@@ -438,11 +446,11 @@ impl World {
         if daemon.leaving.is_some() {
             return;
         }
-        daemon.leaving = Some(now + STOP_PATIENCE);
+        daemon.leaving = Some(now + STOP_TIMEOUT);
         daemon.flows.clear();
         daemon.rpcs.clear();
         daemon.own.clear();
-        daemon.own.insert(rpc, Own::Absence);
+        daemon.own.insert(rpc, OwnProposal::Absence);
         let envelope = Arc::new(Envelope {
             request: RequestId(format!("n{}/{rpc}", node + 1)),
             actor: format!("node/n{}", node + 1),
@@ -454,12 +462,12 @@ impl World {
                 duration_ms: ABSENCE_MS,
             },
         });
-        self.say(|| format!("clusterd of n{} is told to stop", node + 1));
-        let from = Place::Daemon(node);
+        self.trace(|| format!("clusterd of n{} is told to stop", node + 1));
+        let from = Endpoint::Daemon(node);
         match leader {
             Some(leader) => self.send(
                 from,
-                Place::Daemon(leader),
+                Endpoint::Daemon(leader),
                 Message::Propose { rpc, envelope },
             ),
             None => self.leave(node),
@@ -472,7 +480,7 @@ impl World {
             return;
         };
         if let Some(deadline_ns) = daemon.lease.absence_committed(now_ns, ABSENCE_MS) {
-            self.say(|| format!("n{} announced its absence", node + 1));
+            self.trace(|| format!("n{} announced its absence", node + 1));
             self.extend_monitors(node, deadline_ns / 1_000);
         }
     }

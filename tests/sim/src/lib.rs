@@ -5,12 +5,12 @@
 //! ```text
 //!  seed ─► World ─ queue of events in virtual time ─┬─ daemon.rs   log, lease, agent, controllers
 //!            │                                      ├─ flows.rs    acts as steps with waits
-//!            │                                      ├─ machines.rs monitors, guests, migrations
+//!            │                                      ├─ guests.rs   monitors, guests, migrations
 //!            │                                      ├─ storage.rs  the NFS server
-//!            │                                      └─ faults.rs   trouble and operators
+//!            │                                      └─ faults.rs   faults and administrators
 //!            └─ invariants/   checked after every event
 //! ```
-//! The same seed gives the same history. The log is a model of Raft (`raft.rs`), synced before it speaks.
+//! The same seed gives the same history. The log is a model of Raft (`raft.rs`) that syncs before it sends.
 
 #![forbid(unsafe_code)]
 
@@ -20,11 +20,11 @@ mod drills;
 mod event;
 mod faults;
 mod flows;
+mod guests;
 mod hypervisor;
 mod invariants;
 mod leader;
 mod leases;
-mod machines;
 pub mod matrix;
 mod membership;
 mod monitor;

@@ -176,7 +176,7 @@ struct Sums {
     deletes: AtomicU64,
     creates: AtomicU64,
     files_removed: AtomicU64,
-    ways_changed: AtomicU64,
+    path_changes: AtomicU64,
     failed_monitors: AtomicU64,
     removals: AtomicU64,
     let_in: AtomicU64,
@@ -206,7 +206,7 @@ fn seeds(args: &Args, threads: usize) -> ExitCode {
         add(&sums.deletes, world.counts.deletes);
         add(&sums.creates, world.counts.creates);
         add(&sums.files_removed, world.counts.files_removed);
-        add(&sums.ways_changed, world.counts.ways_changed);
+        add(&sums.path_changes, world.counts.path_changes);
         add(&sums.failed_monitors, world.counts.failed_monitors);
         add(&sums.removals, world.counts.removals);
         add(&sums.let_in, world.counts.let_in);
@@ -242,7 +242,7 @@ fn seeds(args: &Args, threads: usize) -> ExitCode {
         get(&sums.deletes),
         get(&sums.creates),
         get(&sums.files_removed),
-        get(&sums.ways_changed),
+        get(&sums.path_changes),
         get(&sums.failed_monitors),
         get(&sums.removals),
         get(&sums.let_in),

@@ -147,7 +147,7 @@ pub struct Cell {
 #[derive(Clone, Debug)]
 pub struct Scene {
     cell: Cell,
-    parts: Option<Parts>,
+    parts: Option<Participants>,
     /// The time of the fault.
     sprung_at: Option<u64>,
     /// The start of the current pause after *quiet*.
@@ -156,7 +156,7 @@ pub struct Scene {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Parts {
+struct Participants {
     vm: VmId,
     source: usize,
     destination: usize,
@@ -167,7 +167,7 @@ struct Parts {
 
 /// The result of a run.
 #[derive(Clone, Debug)]
-pub struct Played {
+pub struct CellResult {
     pub outcome: Outcome,
     /// The time from *quiet* until a guest ran again, or 0 without *quiet*.
     pub doubt_us: u64,
@@ -239,7 +239,7 @@ impl Cell {
     ///
     /// # Errors
     /// An invariant is violated, the point is not reached, or the VM does not run or was paused for too long.
-    pub fn play(self, seed: u64, mutant: Option<Mutant>) -> Result<Played, String> {
+    pub fn play(self, seed: u64, mutant: Option<Mutant>) -> Result<CellResult, String> {
         let judged = self.history(seed, mutant, false).judge();
         judged.map_err(|why| format!("{self} of seed {seed}: {why}"))
     }
@@ -354,7 +354,7 @@ impl World {
             return;
         };
         if let Some(scene) = &mut self.scene {
-            scene.parts = Some(Parts {
+            scene.parts = Some(Participants {
                 vm,
                 source,
                 destination,
@@ -403,15 +403,15 @@ impl World {
         }
         scene.sprung_at = Some(self.now);
         self.end_at = self.now + ENDS;
-        self.say(|| format!("{stage:?} {when:?}: {fault:?}"));
+        self.trace(|| format!("{stage:?} {when:?}: {fault:?}"));
         self.spring(fault, parts);
         if heals {
             self.at(self.now + HEALS, Event::SceneHeals);
         }
     }
 
-    fn spring(&mut self, fault: Fault, parts: Parts) {
-        let Parts {
+    fn spring(&mut self, fault: Fault, parts: Participants) {
+        let Participants {
             source,
             destination,
             leader,
@@ -485,7 +485,7 @@ impl World {
     }
 
     /// Determines the outcome of a cell's run. [`Cell::play`] lists the errors.
-    pub fn judge(&self) -> Result<Played, String> {
+    pub fn judge(&self) -> Result<CellResult, String> {
         if let Some(violation) = &self.violation {
             return Err(violation.clone());
         }
@@ -511,7 +511,7 @@ impl World {
                 .filter(|monitor| matches!(monitor.phase, Phase::Refused { .. }))
                 .count();
             return match waits {
-                1 => Ok(Played {
+                1 => Ok(CellResult {
                     outcome: Outcome::Waits,
                     doubt_us: scene.doubt_us,
                 }),
@@ -537,7 +537,7 @@ impl World {
             let ms = scene.doubt_us / MS;
             return Err(format!("in doubt for {ms} ms: {outcome:?}"));
         }
-        Ok(Played {
+        Ok(CellResult {
             outcome,
             doubt_us: scene.doubt_us,
         })

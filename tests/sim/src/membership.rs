@@ -64,7 +64,7 @@ impl World {
         daemon.waiting.retain(|index, _| *index > at);
         self.hosts[node].snapshot = Some((at, restored.clone()));
         self.counts.installs += 1;
-        self.say(|| format!("n{} takes a snapshot of {at} entries", node + 1));
+        self.trace(|| format!("n{} takes a snapshot of {at} entries", node + 1));
         invariants::applied(self, node, at, &restored);
         true
     }
@@ -74,7 +74,7 @@ impl World {
         let clock = self.clock(node);
         let at_once = self.mutant == Some(Mutant::VotersAtOnce);
         let raft = &self.hosts[node].raft;
-        if raft.role != Role::Leader || !raft.knows() || !raft.config_stands() {
+        if raft.role != Role::Leader || !raft.knows() || !raft.is_config_committed() {
             return;
         }
         let config = raft.config().clone();
@@ -91,7 +91,7 @@ impl World {
         if self.hosts[node].raft.change(&wanted, at_once) {
             self.counts.voter_changes += u64::from(wanted.voters != config.voters);
             self.counts.let_in += u64::from(wanted.members.len() > config.members.len());
-            self.say(|| format!("n{} wants the group {wanted:?}", node + 1));
+            self.trace(|| format!("n{} wants the group {wanted:?}", node + 1));
             if let (Some(from), Some(to)) = (config.voters.last(), wanted.voters.last()) {
                 self.split_by_drill(node, from, to);
             }
@@ -179,7 +179,7 @@ impl World {
             following: BTreeSet::new(),
         };
         let daemon = self.hosts[node].daemon.as_ref()?;
-        raft.config_stands()
+        raft.is_config_committed()
             .then(|| record(&daemon.state, &view))
             .flatten()
     }

@@ -42,7 +42,7 @@ pub enum Pending {
 
 /// A monitor's role in a migration.
 #[derive(Clone, Debug)]
-pub struct Part {
+pub struct MigrationRole {
     pub id: MigrationId,
     pub side: Side,
     /// The node of the other side.
@@ -63,9 +63,9 @@ pub struct Part {
     pub served: (u64, u64),
 }
 
-impl Part {
-    pub fn new(id: MigrationId, side: Side, peer: usize, peer_nonce: Option<u64>) -> Part {
-        Part {
+impl MigrationRole {
+    pub fn new(id: MigrationId, side: Side, peer: usize, peer_nonce: Option<u64>) -> MigrationRole {
+        MigrationRole {
             id,
             side,
             peer,
@@ -131,12 +131,12 @@ pub struct Monitor {
     /// Whether a vCPU entered the guest before the deadline and has not left it.
     pub in_guest: bool,
     /// The time until which the guest may run, and the session that set it.
-    pub fuse: LeaseDeadline,
+    pub lease_deadline: LeaseDeadline,
     /// The permit that was suspended for the cutover.
     pub cutover_permit: Option<RunPermit>,
     /// Source: sent *quiet* and has not resumed since.
     pub said_quiet: bool,
-    pub part: Option<Part>,
+    pub part: Option<MigrationRole>,
     pub guest: Guest,
     /// Outstanding calls by RPC number: real send time, operation and token.
     pub calls: BTreeMap<u64, (u64, Pending, Token)>,
@@ -180,7 +180,7 @@ impl Monitor {
             highest: token,
             phase,
             in_guest: false,
-            fuse: LeaseDeadline::default(),
+            lease_deadline: LeaseDeadline::default(),
             cutover_permit: None,
             said_quiet: false,
             part: None,
@@ -214,7 +214,7 @@ impl Monitor {
 
     /// Returns the lease deadline in µs on the host's boot clock.
     pub fn deadline(&self) -> u64 {
-        self.fuse.deadline_ns() / 1_000
+        self.lease_deadline.deadline_ns() / 1_000
     }
 
     /// Validates an offered permit.
@@ -238,14 +238,14 @@ impl Monitor {
         self.phase = next;
         self.in_guest &= next == Phase::Running;
         match event {
-            Event::StopForCutover => self.cutover_permit = self.fuse.stop(),
-            Event::SaidQuiet => self.fuse.rest(),
+            Event::StopForCutover => self.cutover_permit = self.lease_deadline.stop(),
+            Event::SaidQuiet => self.lease_deadline.rest(),
             Event::LeaseLapsed
             | Event::MemoryCutOff
             | Event::DiskRefused
             | Event::ShutDown
             | Event::Failed => {
-                self.fuse.close();
+                self.lease_deadline.close();
             }
             Event::Permitted | Event::Rekeyed | Event::GaveUp | Event::Arrived => {}
         }
@@ -368,14 +368,14 @@ impl Monitor {
 
 impl Monitor {
     /// Switches to a claimed and confirmed token, and queues the unacknowledged and uncommitted writes again.
-    pub fn take_up(&mut self, token: Token) {
+    pub fn switch_token(&mut self, token: Token) {
         self.token = token;
         self.in_doubt = false;
-        self.again_everything();
+        self.requeue_writes();
     }
 
     /// Queues every write that is not known to be durable, in order.
-    pub fn again_everything(&mut self) {
+    pub fn requeue_writes(&mut self) {
         let mut again: Vec<u64> = self.guest.uncommitted.keys().copied().collect();
         again.append(&mut self.again);
         for (_, what, _) in std::mem::take(&mut self.calls).into_values() {

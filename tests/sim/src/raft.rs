@@ -6,130 +6,14 @@
 //!
 //! Voters change through joint consensus. A configuration applies as soon as it is appended, even before its commit.
 
+mod types;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use cluster_model::Envelope;
 
-/// openraft's leader ID. A term can have several leaders, and a higher ID supersedes a lower one.
-pub type LeaderId = (u64, usize);
-
-/// A promise to follow no lower leader, ordered like openraft's `Vote`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Vote {
-    pub term: u64,
-    /// The candidate.
-    pub node: usize,
-    /// Whether a quorum granted it.
-    pub committed: bool,
-}
-
-impl Vote {
-    pub fn leader(self) -> LeaderId {
-        (self.term, self.node)
-    }
-}
-
-/// The leader of a log's last entry, and the log's length. An empty log has the leader `(0, 0)`.
-pub type LogEnd = (LeaderId, usize);
-
-/// The group's membership.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Config {
-    /// One set of voters, or two during joint consensus. A decision needs a majority of each.
-    pub voters: Vec<BTreeSet<usize>>,
-    /// All voters and learners.
-    pub members: BTreeSet<usize>,
-}
-
-impl Config {
-    /// Creates a configuration with one set of voters.
-    pub fn of(voters: BTreeSet<usize>, members: BTreeSet<usize>) -> Config {
-        Config {
-            voters: vec![voters],
-            members,
-        }
-    }
-
-    /// Whether these are a majority of every set.
-    fn majority(&self, who: &BTreeSet<usize>) -> bool {
-        let most = |set: &BTreeSet<usize>| set.intersection(who).count() * 2 > set.len();
-        !self.voters.is_empty() && self.voters.iter().all(most)
-    }
-
-    /// Whether that node has a vote.
-    pub fn votes(&self, node: usize) -> bool {
-        self.voters.iter().any(|set| set.contains(&node))
-    }
-
-    /// Whether a change of voters is in progress.
-    pub fn is_joint(&self) -> bool {
-        self.voters.len() > 1
-    }
-}
-
-/// A log entry: a command, a membership change, or a new leader's blank entry.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Entry<C = Arc<Envelope>> {
-    /// The leader that wrote it.
-    pub leader: LeaderId,
-    pub command: Option<C>,
-    /// The membership from this entry on, committed or not.
-    pub config: Option<Arc<Config>>,
-}
-
-/// A Raft RPC or its reply.
-#[expect(missing_docs, reason = "each variant's sentence names its fields")]
-#[derive(Clone, Debug, PartialEq)]
-pub enum RaftMessage<C = Arc<Envelope>> {
-    /// Requests a vote, or a pre-vote if `probe` is set.
-    Vote {
-        vote: Vote,
-        last: LogEnd,
-        probe: bool,
-    },
-    /// Replies with the requested vote, the current vote and the end of the log.
-    Voted {
-        asked: Vote,
-        vote: Vote,
-        last: LogEnd,
-        probe: bool,
-        yes: bool,
-    },
-    /// Entries after `previous`, and how many are committed.
-    Append {
-        vote: Vote,
-        previous: LogEnd,
-        entries: Vec<Entry<C>>,
-        commit: usize,
-        round: u64,
-    },
-    /// A snapshot for a node that lacks purged entries. The state is sent separately; the entries are included for the
-    /// invariants.
-    Snapshot {
-        vote: Vote,
-        entries: Arc<Vec<Entry<C>>>,
-        round: u64,
-    },
-    /// Replies to `Append` or `Snapshot` with the leader's vote, the current vote and the round.
-    Appended {
-        asked: Vote,
-        vote: Vote,
-        outcome: Appended,
-        round: u64,
-    },
-}
-
-/// A follower's response to entries.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Appended {
-    /// The log agrees up to here.
-    Agrees(usize),
-    /// The preceding entry is missing. At most this many entries match.
-    Conflicts(usize),
-    /// The follower has a higher vote.
-    HigherVote,
-}
+pub use self::types::{Appended, Config, Entry, LeaderId, LogEnd, RaftMessage, Vote};
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Role {
@@ -232,7 +116,7 @@ impl<C: Clone> Raft<C> {
     }
 
     /// Recovers from quorum loss: makes this stopped node the only voter, and appends `command`.
-    pub fn go_on_alone(&mut self, command: C) {
+    pub fn recover_alone(&mut self, command: C) {
         let term = self.vote.term.max(self.last().0.0) + 1;
         let only = BTreeSet::from([self.me]);
         let entry = |command, config| Entry {
@@ -272,7 +156,7 @@ impl<C: Clone> Raft<C> {
     }
 
     /// Whether the latest membership is committed.
-    pub fn config_stands(&self) -> bool {
+    pub fn is_config_committed(&self) -> bool {
         self.configs
             .last()
             .is_some_and(|(index, _)| *index <= self.commit)
@@ -449,7 +333,7 @@ impl<C: Clone> Raft<C> {
     /// Changes the membership, once the previous change and an entry of this leader are committed. `at_once` skips
     /// joint consensus, for a mutant.
     pub fn change(&mut self, wanted: &Config, at_once: bool) -> bool {
-        if !self.knows() || !self.config_stands() {
+        if !self.knows() || !self.is_config_committed() {
             return false;
         }
         let now = self.config().clone();
@@ -717,7 +601,7 @@ impl<C: Clone> Raft<C> {
             self.commit = agreed;
         }
         // A demoted leader leads until its demotion is committed.
-        if !config.votes(self.me) && self.config_stands() {
+        if !config.votes(self.me) && self.is_config_committed() {
             self.role = Role::Follower;
             self.leader = None;
             self.confirms.clear();
@@ -726,54 +610,4 @@ impl<C: Clone> Raft<C> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Counts the rounds until a leader is elected during a joint configuration that needs nodes 0 and 3. Node 0 has
-    /// the longest log and campaigns last; node 3 has the shortest and campaigns first.
-    fn rounds_until_a_leader(ask: fn(&mut Raft<u64>) -> Out<u64>) -> Option<usize> {
-        let old = Config::of(BTreeSet::from([0, 2, 3]), (0..4).collect());
-        let joint = Config {
-            voters: vec![BTreeSet::from([0, 2, 3]), BTreeSet::from([0, 3])],
-            members: (0..4).collect(),
-        };
-        let entry = |config| Entry {
-            leader: (1, 0),
-            command: None,
-            config,
-        };
-        let log = [entry(None), entry(Some(Arc::new(joint))), entry(None)];
-        let mut nodes: BTreeMap<usize, Raft<u64>> = [(0, 3), (2, 2), (3, 1)]
-            .map(|(node, has)| {
-                let mut raft = Raft::with(node, old.clone(), log[..1].to_vec());
-                log[1..has]
-                    .iter()
-                    .cloned()
-                    .for_each(|entry| raft.push(entry));
-                (node, raft)
-            })
-            .into();
-        (0..100).find(|_| {
-            for asks in [3, 2, 0] {
-                let out = ask(nodes.get_mut(&asks).expect("it is there"));
-                let mut under_way: Vec<_> =
-                    out.into_iter().map(|(to, said)| (asks, to, said)).collect();
-                while let Some((from, to, message)) = under_way.pop() {
-                    // One member is a learner, and is down.
-                    let Some(node) = nodes.get_mut(&to) else {
-                        continue;
-                    };
-                    let out = node.take_in(from, message);
-                    under_way.extend(out.into_iter().map(|(next, said)| (to, next, said)));
-                }
-            }
-            nodes.values().any(|node| node.role == Role::Leader)
-        })
-    }
-
-    #[test]
-    fn pre_vote_prevents_election_livelock() {
-        assert_eq!(rounds_until_a_leader(Raft::probe), Some(0));
-        assert_eq!(rounds_until_a_leader(Raft::campaign), None);
-    }
-}
+mod tests;

@@ -11,7 +11,7 @@ use rand::Rng;
 use crate::invariants;
 use crate::mutants::Mutant;
 use crate::storage::same_disk;
-use crate::world::{Event, MS, Place, S, World, node_id};
+use crate::world::{Endpoint, Event, MS, S, World, node_id};
 
 /// After this many attempts, unresponsive nodes count as lost too.
 const TRIES: u32 = 8;
@@ -34,7 +34,7 @@ pub struct Recovery {
     /// The survivors' replies to the first query.
     said: BTreeMap<NodeId, Survivor>,
     /// Whether no node is eligible for the recovery.
-    pub nobody_is_left: bool,
+    pub has_no_survivor: bool,
 }
 
 impl Recovery {
@@ -79,12 +79,12 @@ impl World {
         while left.len() < count {
             left.insert(order[self.rng.random_range(0..order.len())]);
         }
-        self.say(|| format!("only {left:?} of the voters {voters:?} are left"));
+        self.trace(|| format!("only {left:?} of the voters {voters:?} are left"));
         for &node in voters.difference(&left) {
             self.lose_for_good(node);
         }
         self.recovery.at = self.now;
-        self.at(self.now + BETWEEN, Event::GoOnAlone { tries: 0 });
+        self.at(self.now + BETWEEN, Event::StartRecovery { tries: 0 });
     }
 
     fn lose_for_good(&mut self, node: usize) {
@@ -107,10 +107,10 @@ impl World {
 
     /// Queries the reachable nodes that this node's log lists.
     fn survivors(&self, node: usize) -> BTreeMap<NodeId, Survivor> {
-        let (me, hosts) = (Place::Daemon(node), self.hosts.iter().enumerate());
+        let (me, hosts) = (Endpoint::Daemon(node), self.hosts.iter().enumerate());
         let known = self.all_in_the_log(node).nodes;
         let answers = |(peer, host): &(usize, &crate::world::Host)| {
-            let there = Place::Daemon(*peer);
+            let there = Endpoint::Daemon(*peer);
             *peer != node
                 && known.contains_key(&node_id(*peer))
                 && host.daemon.is_some()
@@ -152,7 +152,7 @@ impl World {
     }
 
     /// Stops the daemon on the survivor with the newest log, and starts the recovery there if it is allowed.
-    pub fn go_on_alone(&mut self, tries: u32) {
+    pub fn recover_alone(&mut self, tries: u32) {
         let ends = (self.now + TAKES).min(self.recovery.at + TAKES_MAX);
         self.end_at = self.end_at.max(ends);
         let left = (0..self.hosts.len()).filter(|&node| !self.recovery.is_gone(node));
@@ -161,10 +161,10 @@ impl World {
         // A node that knows of its own removal is not eligible.
         let up = up.filter(|&node| self.all_in_the_log(node).nodes.contains_key(&node_id(node)));
         let best = up.max_by_key(|&node| end_of(self.hosts[node].raft.last()));
-        let again = Event::GoOnAlone { tries: tries + 1 };
+        let again = Event::StartRecovery { tries: tries + 1 };
         let Some(node) = best else {
             // Only removed nodes remain, so the cluster would need a backup.
-            self.recovery.nobody_is_left = tries >= TRIES;
+            self.recovery.has_no_survivor = tries >= TRIES;
             return self.at(self.now + BETWEEN, again);
         };
         self.kill_daemon(node);
@@ -179,15 +179,15 @@ impl World {
                 };
                 let incarnation = self.hosts[node].incarnation;
                 let then = self.after(node, wait);
-                self.say(|| format!("n{} is to go on alone, in {} ms", node + 1, wait / MS));
-                self.at(then, Event::Alone { node, incarnation });
+                self.trace(|| format!("n{} is to go on alone, in {} ms", node + 1, wait / MS));
+                self.at(then, Event::FinishRecovery { node, incarnation });
             }
             Err(why @ (RecoveryRefusal::Majority(_) | RecoveryRefusal::Led(..))) => {
-                self.say(|| format!("n{} need not go on alone: {why}", node + 1));
+                self.trace(|| format!("n{} need not go on alone: {why}", node + 1));
                 self.start_daemon(node);
             }
             Err(why) => {
-                self.say(|| format!("n{} may not go on alone: {why}", node + 1));
+                self.trace(|| format!("n{} may not go on alone: {why}", node + 1));
                 if matches!(why, RecoveryRefusal::KnowsMore(..)) {
                     // As the error advises, power off removed nodes and declare them lost too.
                     let is_out = |peer: &usize| {
@@ -220,7 +220,7 @@ impl World {
         let answers = recovery::asked_again(&self.recovery.said, self.survivors(node));
         let may = self.may_go_on(node, &answers);
         if !host.up || host.incarnation != incarnation || may.is_err() {
-            self.say(|| {
+            self.trace(|| {
                 format!(
                     "n{} may not go on alone any more: {:?}",
                     node + 1,
@@ -228,7 +228,7 @@ impl World {
                 )
             });
             self.start_daemon(node);
-            return self.at(self.now + BETWEEN, Event::GoOnAlone { tries: 0 });
+            return self.at(self.now + BETWEEN, Event::StartRecovery { tries: 0 });
         }
         // Nodes whose join is missing from this log are no longer members.
         let known = self.all_in_the_log(node).nodes;
@@ -257,17 +257,17 @@ impl World {
             },
         };
         invariants::forgotten(self, node);
-        self.hosts[node].raft.go_on_alone(Arc::new(envelope));
+        self.hosts[node].raft.recover_alone(Arc::new(envelope));
         self.counts.recoveries += 1;
-        self.say(|| format!("n{} goes on alone", node + 1));
+        self.trace(|| format!("n{} goes on alone", node + 1));
         self.start_daemon(node);
         self.at(self.now + S, Event::Calm);
-        self.at(self.now + BETWEEN, Event::SayWhoseDisks);
+        self.at(self.now + BETWEEN, Event::ConfirmDisks);
     }
 
     /// Resolves the VMs that are held because their disks may have been reused. The administrator repeats lost
     /// deletions, and accepts the disks of the other VMs.
-    pub fn say_whose_disks(&mut self) {
+    pub fn confirm_disks(&mut self) {
         self.find_disks_that_moved();
         let asks = |vm: &&Vm| vm.unheard.is_some() && vm.held.is_some();
         let asked = self.truth.state.vms.values().filter(asks);
@@ -284,7 +284,7 @@ impl World {
             }
         }
         if self.now + BETWEEN < self.end_at {
-            self.at(self.now + BETWEEN, Event::SayWhoseDisks);
+            self.at(self.now + BETWEEN, Event::ConfirmDisks);
         }
     }
 
@@ -307,7 +307,7 @@ impl World {
                 continue;
             };
             if let Some(found) = self.servers[server].disks.remove(&name) {
-                self.say(|| format!("{} is found under another name", disk.path));
+                self.trace(|| format!("{} is found under another name", disk.path));
                 self.servers[file.server].disks.insert(file.name, found);
             }
         }

@@ -4,7 +4,7 @@ use cluster_model::{Command, Desired, Keeps, OnIsolation, SnapshotChange, Token,
 use rand::Rng;
 
 use crate::storage::Call;
-use crate::world::{Event, MS, Message, Place, S, World, name};
+use crate::world::{Endpoint, Event, MS, Message, S, World, name};
 
 /// The number of times that a user checks whether the VM has stopped for its revert.
 const TRIES: u32 = 8;
@@ -35,7 +35,7 @@ impl World {
         let change = match (step % 4, newest) {
             (3, _) => {
                 self.at(self.now + 10 * S, next);
-                return self.revert_machine(vm, 0);
+                return self.revert_vm(vm, 0);
             }
             (2, Some(snapshot)) => SnapshotChange::Delete { snapshot },
             _ => SnapshotChange::Take {
@@ -48,7 +48,7 @@ impl World {
     }
 
     /// A user stops a VM, reverts it to one of its snapshots and starts it again.
-    pub fn revert_machine(&mut self, vm: VmId, tries: u32) {
+    pub fn revert_vm(&mut self, vm: VmId, tries: u32) {
         let Some(known) = self
             .truth
             .state
@@ -133,8 +133,11 @@ impl World {
             Call::Revert { token, .. } => self.forget_flushes(vm, token),
             _ => self.counts.merges += 1,
         }
-        let (call, to) = (write.call.clone(), Place::Server(write.call.file().server));
-        self.send(Place::Daemon(node), to, Message::Call { rpc, call });
+        let (call, to) = (
+            write.call.clone(),
+            Endpoint::Server(write.call.file().server),
+        );
+        self.send(Endpoint::Daemon(node), to, Message::Call { rpc, call });
     }
 
     /// A revert discards on purpose what was flushed under earlier tokens.

@@ -135,10 +135,17 @@ impl Call {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Answer {
     /// Done; the server's write verifier.
-    Done { verifier: u64 },
-    Content { blocks: [Block; BLOCKS] },
+    Done {
+        verifier: u64,
+    },
+    Content {
+        blocks: [Block; BLOCKS],
+    },
     /// The file that has the name, and the token that it is under.
-    Found { made: u64, token: Token },
+    Found {
+        made: u64,
+        token: Token,
+    },
     /// The token is not the file's group, or the file is gone.
     Refused,
     /// A refusal that does not depend on the token.

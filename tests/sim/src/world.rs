@@ -1,31 +1,28 @@
 //! The simulated world: virtual time, hosts with their own clocks, and the event loop. *Real time* is the simulation's
 //! global time, as opposed to a host's clock.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+mod host;
+mod network;
 
-use cluster_model::node::agent::Memory;
-use cluster_model::{
-    ClusterState, Envelope, HeldLease, LogIndex, Loss, MonitorView, Name, NodeId, Term, Vm, VmId,
-    VolumeId,
-};
+use std::collections::BTreeMap;
+
+use cluster_model::{Name, NodeId, Vm, VolumeId};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use crate::deletes::Removal;
-use crate::drills::Drilled;
-pub use crate::event::{Event, Message, Place};
-use crate::flows::Flow;
-use crate::invariants::{self, Truth};
+pub use self::host::{Beat, ConfirmFor, Daemon, Host, OwnProposal, VolumeWatch};
+use crate::drills::DrillState;
+pub use crate::event::{Endpoint, Event, Message};
+use crate::invariants::{self, GroundTruth};
 use crate::matrix::Scene;
 use crate::membership::group;
 use crate::monitor::Monitor;
 use crate::mutants::Mutant;
 use crate::queue::Queue;
-use crate::raft::{Config, Entry, Raft, Vote};
+use crate::raft::{Config, Entry, Raft};
 use crate::recovery::Recovery;
 use crate::setup;
-use crate::storage::{self, Answer, Call, Disk, File, Processed, Server};
+use crate::storage::{self, Disk, File, Server};
 
 /// One millisecond, in microseconds.
 pub const MS: u64 = 1_000;
@@ -35,169 +32,6 @@ pub const S: u64 = 1_000_000;
 pub const MAJORITIES_FROM: u64 = 1_000_000_000_000;
 /// Lines of the timeline that are kept.
 const TIMELINE_MAX: usize = 20_000;
-
-#[derive(Debug)]
-pub struct Host {
-    /// Whether it has power.
-    pub up: bool,
-    /// The real time of the last boot.
-    pub booted_at: u64,
-    /// The clock's drift in parts per million.
-    pub drift: i64,
-    /// The wall clock's offset.
-    pub wall_off_ms: i64,
-    /// The number of boots.
-    pub incarnation: u64,
-    /// The durable Raft log.
-    pub raft: Raft,
-    /// The last durable snapshot, with its index.
-    pub snapshot: Option<(usize, Arc<ClusterState>)>,
-    pub daemon: Option<Daemon>,
-    /// The time until which `clusterd` is suspended (SIGSTOP).
-    pub paused_until: u64,
-    /// The time until which the replica receives entries without applying them.
-    pub hangs_until: u64,
-    pub monitors: BTreeMap<u64, Monitor>,
-    /// The relay node for each storage server, or `None` for a direct path.
-    pub ways: [Option<usize>; 2],
-}
-
-/// One run of `clusterd`.
-#[derive(Debug)]
-pub struct Daemon {
-    /// Identifies this run.
-    pub life: u64,
-    /// The state as applied here.
-    pub state: Arc<ClusterState>,
-    /// Entries applied.
-    pub applied: usize,
-    /// A received snapshot that is not installed yet.
-    pub installing: Option<(usize, Arc<ClusterState>)>,
-    /// Leader: when each node's last heartbeat came, on its clock.
-    pub reported: BTreeMap<NodeId, u64>,
-    /// The agent's memory.
-    pub memory: Memory,
-    pub lease: HeldLease,
-    /// The send time of each heartbeat on the host's clock, for the invariants.
-    pub sent: BTreeMap<u64, u64>,
-    /// The independently computed lease expiry, in µs on the host's clock.
-    pub booked_until: u64,
-    /// The entry that registered this run.
-    pub session_since: Option<LogIndex>,
-    /// The earliest time of the next registration attempt.
-    pub registering: u64,
-    /// Each monitor's last status, with its sequence number.
-    pub sight: BTreeMap<u64, (u64, MonitorView)>,
-    /// Monitors that it found at its start and that have not answered yet.
-    pub finding: BTreeSet<u64>,
-    /// Running flows by ID.
-    pub flows: BTreeMap<u64, Flow>,
-    /// The flow that waits for each RPC.
-    pub rpcs: BTreeMap<u64, u64>,
-    /// Leader: the proposers that wait for each entry, and the vote at the time of the proposal.
-    pub waiting: BTreeMap<usize, Vec<(Place, u64, Vote)>>,
-    /// The daemon's own proposals, by RPC number.
-    pub own: BTreeMap<u64, Own>,
-    /// The deadline of a planned stop.
-    pub leaving: Option<u64>,
-    /// The earliest time of the next proposal to end the absence.
-    pub returning: u64,
-    /// For `Mutant::LossHandedOn`: forwarded losses by RPC number.
-    pub handed_on: BTreeMap<u64, Arc<Envelope>>,
-    /// Leader: the purpose of each pending confirmation.
-    pub confirms: BTreeMap<u64, ConfirmFor>,
-    /// Leader: the local request time and commit index of the last confirmation.
-    pub confirmed: Option<(u64, usize)>,
-    /// Leader: the lease table of this term.
-    pub term: Option<Term>,
-    /// Leader: volumes that nodes do not reach.
-    pub volumes_down: BTreeMap<NodeId, BTreeSet<VolumeId>>,
-    /// Leader: the VMs on those nodes whose disks still respond.
-    pub served: BTreeMap<NodeId, BTreeSet<VmId>>,
-    /// File removals in progress, by RPC number.
-    pub removing: BTreeMap<u64, Removal>,
-    /// The probe state of each volume.
-    pub volume_watch: [VolumeWatch; 2],
-    /// The real time of the next election.
-    pub election_at: u64,
-    /// The local time of the last message from the leader, or on the leader, of the last request that a quorum
-    /// confirmed.
-    pub heard_at: Option<u64>,
-    /// The time of the next planning round.
-    pub planned_at: u64,
-    /// The memory of its planners.
-    pub scheduler: cluster_model::scheduling::controller::Scheduler,
-    /// The memory of its rule repair and load balancing.
-    pub optimizer: cluster_model::scheduling::controller::Optimizer,
-    /// Tracks open migrations.
-    pub supervisor: cluster_model::migration::supervisor::Supervisor,
-    /// Tracks failed storage paths.
-    pub paths: cluster_model::storage::paths::Paths,
-    /// Tracks redirected storage I/O.
-    pub redirects: cluster_model::storage::paths::redirects::Redirects,
-}
-
-/// A periodic volume probe that tolerates a single failure.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct VolumeWatch {
-    /// The real time of the next probe.
-    pub next: u64,
-    /// The number of consecutive failures.
-    pub failures: u32,
-}
-
-impl Daemon {
-    /// Returns the session number for monitors, which is the index of the registration entry.
-    pub fn session(&self) -> u64 {
-        self.session_since.map_or(0, |since| since.0)
-    }
-}
-
-/// A proposal that a daemon makes outside a flow.
-#[derive(Clone, Debug)]
-pub enum Own {
-    Registration,
-    Absence,
-    /// Leader: a node loss detected in `term`. The proposal times out at `until`.
-    Loss {
-        loss: Box<Loss>,
-        term: u64,
-        until: u64,
-    },
-}
-
-/// A request that waits for a leadership confirmation.
-#[derive(Clone, Debug)]
-pub enum ConfirmFor {
-    /// A flow's linearizable read.
-    Read { to: Place, rpc: u64, received: u64 },
-    /// A node's heartbeat.
-    Lease(Beat),
-}
-
-/// A heartbeat as its leader received it.
-#[derive(Clone, Copy, Debug)]
-pub struct Beat {
-    pub node: usize,
-    pub sequence: u64,
-    /// The sequence number of the newest answered heartbeat.
-    pub heard: u64,
-    pub incarnation: u64,
-    /// The sender's applied index.
-    pub applied: usize,
-    /// The arrival time on the leader's clock.
-    pub received: u64,
-}
-
-impl ConfirmFor {
-    /// Returns the arrival time on the leader's clock.
-    pub fn received(&self) -> u64 {
-        match self {
-            ConfirmFor::Read { received, .. } => *received,
-            ConfirmFor::Lease(beat) => beat.received,
-        }
-    }
-}
 
 /// The statistics of a run.
 #[derive(Clone, Debug, Default)]
@@ -247,7 +81,7 @@ pub struct Counts {
     /// Files that were removed.
     pub files_removed: u64,
     /// Changes of a storage path.
-    pub ways_changed: u64,
+    pub path_changes: u64,
     /// Recoveries from quorum loss.
     pub recoveries: u64,
     /// Completed post-copy migrations.
@@ -272,7 +106,7 @@ pub struct World {
     /// An endpoint whose incoming messages are delayed, and the delay.
     pub congested: Option<(usize, u64)>,
     pub mutant: Option<Mutant>,
-    pub truth: Truth,
+    pub truth: GroundTruth,
     pub counts: Counts,
     /// A readable log of the run.
     pub timeline: Vec<(u64, String)>,
@@ -296,7 +130,7 @@ pub struct World {
     /// The crash matrix cell, which replaces random faults.
     pub scene: Option<Scene>,
     /// The directed scenario, which replaces random faults.
-    pub drill: Option<Drilled>,
+    pub drill: Option<DrillState>,
     number: u64,
 }
 
@@ -371,7 +205,7 @@ impl World {
             delay_max: 2 * MS,
             congested: None,
             mutant,
-            truth: Truth::new(&log),
+            truth: GroundTruth::new(&log),
             counts: Counts::default(),
             timeline: Vec::new(),
             verbose,
@@ -410,7 +244,7 @@ impl World {
                 paused_until: 0,
                 hangs_until: 0,
                 monitors: BTreeMap::new(),
-                ways: [None; 2],
+                relays: [None; 2],
             });
             world.at(world.now, Event::StartDaemon { node });
         }
@@ -458,7 +292,7 @@ impl World {
     }
 
     /// Adds a line to the timeline.
-    pub fn say(&mut self, line: impl FnOnce() -> String) {
+    pub fn trace(&mut self, line: impl FnOnce() -> String) {
         if self.verbose && self.timeline.len() < TIMELINE_MAX {
             self.timeline.push((self.now, line()));
         }
@@ -469,7 +303,7 @@ impl World {
         let counts = |mutant: Mutant| mutant.harm().contains(&invariant);
         if self.violation.is_none() && self.mutant.is_none_or(counts) {
             self.violation = Some(format!("{invariant}: {what}"));
-            self.say(|| format!("VIOLATION of {invariant}"));
+            self.trace(|| format!("VIOLATION of {invariant}"));
         }
     }
 
@@ -488,82 +322,6 @@ impl World {
     /// Returns the real time at which `us` will have passed on a host's clock.
     pub fn after(&self, node: usize, us: u64) -> u64 {
         self.now + (us as i64 * 1_000_000 / (1_000_000 + self.hosts[node].drift)) as u64 + 1
-    }
-
-    fn index(&self, place: Place) -> usize {
-        match place {
-            Place::Daemon(node) | Place::Monitor(node, _) => node,
-            Place::Server(server) => self.hosts.len() + server,
-        }
-    }
-
-    /// Whether the direct link works in this direction.
-    pub fn reaches(&self, from: Place, to: Place) -> bool {
-        let (from, to) = (self.index(from), self.index(to));
-        from == to || self.links[from][to] && !self.recovery.parts(from, to, self.hosts.len())
-    }
-
-    /// Whether the current path works, including any storage relay.
-    fn passes(&self, from: Place, to: Place) -> bool {
-        let relay = match (from, to) {
-            (Place::Server(server), Place::Daemon(node) | Place::Monitor(node, _))
-            | (Place::Daemon(node) | Place::Monitor(node, _), Place::Server(server)) => {
-                self.hosts[node].ways[server]
-            }
-            _ => None,
-        };
-        let Some(relay) = relay else {
-            return self.reaches(from, to);
-        };
-        let through = Place::Daemon(relay);
-        self.hosts[relay].up && self.reaches(from, through) && self.reaches(through, to)
-    }
-
-    /// Sends a message, which may be delayed, lost or duplicated.
-    pub fn send(&mut self, from: Place, to: Place, message: Message) {
-        let local = self.index(from) == self.index(to);
-        let delay = if local {
-            self.rng.random_range(10..200)
-        } else if self.rng.random_ratio(1, 50) {
-            self.rng.random_range(0..self.delay_max * 20)
-        } else {
-            self.rng.random_range(100..self.delay_max.max(200))
-        };
-        let delay = match self.congested {
-            Some((place, late)) if !local && self.index(to) == place => delay + late,
-            _ => delay,
-        };
-        let delay = delay + self.late_by_drill(from, to, &message);
-        let stream = matches!(
-            message,
-            Message::Call { .. } | Message::Hello { .. } | Message::Welcome { .. }
-        );
-        if !local && (!self.passes(from, to) || self.rng.random_ratio(self.loss_permille, 1_000)) {
-            // TCP retransmits, even for a process that has since died.
-            if stream && self.rng.random_ratio(2, 3) {
-                let late = self.now + self.rng.random_range(200 * MS..25 * S);
-                self.at(late, Event::Arrive { from, to, message });
-            }
-            return;
-        }
-        // Losses make callers retry, which duplicates RPCs. Streams and storage calls are not duplicated.
-        let call = matches!(
-            message,
-            Message::Raft(_)
-                | Message::Propose { .. }
-                | Message::Proposed { .. }
-                | Message::Confirm { .. }
-                | Message::Confirmed { .. }
-                | Message::Heartbeat { .. }
-                | Message::Granted { .. }
-                | Message::NotGranted { .. }
-        );
-        if !local && call && self.rng.random_ratio(self.loss_permille / 2, 1_000) {
-            let again = self.now + delay + self.rng.random_range(0..6 * S);
-            let message = message.clone();
-            self.at(again, Event::Arrive { from, to, message });
-        }
-        self.at(self.now + delay, Event::Arrive { from, to, message });
     }
 
     fn happen(&mut self, event: Event) {
@@ -632,11 +390,11 @@ impl World {
                 rpc,
                 to,
             } => self.land(&call, verifier, rpc, to),
-            Event::Delete { vm, tries } => self.delete_machine(vm, tries),
+            Event::Delete { vm, tries } => self.delete_vm(vm, tries),
             Event::Remove { node, tries } => self.remove_node(node, tries),
-            event @ Event::Create { .. } => self.create_machine(event),
+            event @ Event::Create { .. } => self.create_vm(event),
             Event::BrokerWrite(write) => self.broker_writes(*write),
-            Event::Revert { vm, tries } => self.revert_machine(vm, tries),
+            Event::Revert { vm, tries } => self.revert_vm(vm, tries),
             Event::UseSnapshots { step } => self.use_snapshots(step),
             Event::Fault => self.fault(),
             Event::Operate => self.operate(),
@@ -646,13 +404,13 @@ impl World {
             Event::StartServer { server } => {
                 if !self.servers[server].up {
                     self.servers[server].start();
-                    self.say(|| format!("storage server {server} starts"));
+                    self.trace(|| format!("storage server {server} starts"));
                 }
             }
             Event::LoseTheMajority => self.lose_the_majority(),
-            Event::GoOnAlone { tries } => self.go_on_alone(tries),
-            Event::Alone { node, incarnation } => self.alone(node, incarnation),
-            Event::SayWhoseDisks => self.say_whose_disks(),
+            Event::StartRecovery { tries } => self.recover_alone(tries),
+            Event::FinishRecovery { node, incarnation } => self.alone(node, incarnation),
+            Event::ConfirmDisks => self.confirm_disks(),
             Event::Heal => self.heal(),
             Event::Calm => self.calm(),
             Event::Scene => self.begin_scene(),
@@ -688,132 +446,6 @@ impl World {
             return false;
         }
         true
-    }
-
-    fn arrive(&mut self, from: Place, to: Place, message: Message) {
-        if !self.passes(from, to) {
-            if matches!(message, Message::Call { .. }) && self.rng.random_ratio(2, 3) {
-                let late = self.now + self.rng.random_range(200 * MS..25 * S);
-                self.at(late, Event::Arrive { from, to, message });
-            }
-            return;
-        }
-        match to {
-            Place::Server(server) => self.serve(server, from, message),
-            Place::Daemon(node) => {
-                let host = &self.hosts[node];
-                let Some(life) = host.daemon.as_ref().map(|daemon| daemon.life) else {
-                    return;
-                };
-                let event = Event::Arrive { from, to, message };
-                if self.lives(node, life, &event)
-                    && let Event::Arrive { message, .. } = event
-                {
-                    self.daemon_hears(node, from, message);
-                }
-            }
-            Place::Monitor(node, nonce) => {
-                let event = Event::Arrive { from, to, message };
-                if self.monitor_lives(node, nonce, &event)
-                    && let Event::Arrive { message, .. } = event
-                    && !self.deadline_told(node, nonce, &message)
-                {
-                    self.monitor_hears(node, nonce, message);
-                }
-            }
-        }
-    }
-
-    fn serve(&mut self, server: usize, from: Place, message: Message) {
-        let Message::Call { rpc, call } = message else {
-            return;
-        };
-        let here = Place::Server(server);
-        let known = &self.servers[server];
-        let (denies, full) = (self.now < known.denies_until, self.now < known.full_until);
-        if !known.up {
-            // The client sends again until the server is back, or gives up.
-            if self.rng.random_ratio(1, 2) {
-                let late = self.now + self.rng.random_range(100 * MS..6 * S);
-                let (to, message) = (here, Message::Call { rpc, call });
-                self.at(late, Event::Arrive { from, to, message });
-            }
-            return;
-        }
-        if denies && matches!(call, Call::Claim { .. } | Call::Make { .. }) {
-            let answer = Answer::Denied;
-            return self.send(here, from, Message::Answer { rpc, answer });
-        }
-        if full && matches!(call, Call::Write { .. }) {
-            // The client holds the WRITE and tries it again.
-            let late = self.now + self.rng.random_range(200 * MS..S);
-            let (to, message) = (here, Message::Call { rpc, call });
-            self.at(late, Event::Arrive { from, to, message });
-            return;
-        }
-        let processed = self.servers[server].process(&call);
-        if let (Call::Claim { file, token }, Processed::Now(Answer::Done { .. })) =
-            (&call, &processed)
-        {
-            self.truth.claimed.insert((*file, *token));
-        }
-        // A snapshot's file is created under the token that its monitor already has.
-        if let (Call::Make { file, token, .. }, Processed::Now(Answer::Done { .. })) =
-            (&call, &processed)
-            && storage::is_snapshot(file.name)
-            && let Some(made) = self.servers[server].disks.get(&file.name).map(|it| it.made)
-        {
-            self.truth.claimed.insert((File { made, ..*file }, *token));
-        }
-        match processed {
-            Processed::Now(answer) => {
-                self.send(here, from, Message::Answer { rpc, answer });
-            }
-            Processed::Removed(token) => {
-                self.counts.files_removed += 1;
-                self.say(|| format!("{:?} under {token} is removed", call.file()));
-                invariants::removed(self, call.file(), token);
-                let verifier = self.servers[server].verifier;
-                let answer = Answer::Done { verifier };
-                self.send(here, from, Message::Answer { rpc, answer });
-            }
-            Processed::Lands => {
-                // The delay is rarely long, and always below the settle time, which certification measures.
-                let long = self.rng.random_ratio(1, 20);
-                let takes = self
-                    .rng
-                    .random_range(20..if long { 900 * MS } else { 3 * MS });
-                let verifier = self.servers[server].verifier;
-                let land = Event::Land {
-                    call,
-                    verifier,
-                    rpc,
-                    to: from,
-                };
-                self.at(self.now + takes, land);
-            }
-        }
-    }
-
-    fn land(&mut self, call: &Call, verifier: u64, rpc: u64, to: Place) {
-        let Call::Write {
-            vm,
-            file,
-            token,
-            sequence,
-        } = *call
-        else {
-            return;
-        };
-        let server = &mut self.servers[file.server];
-        if !server.up || server.verifier != verifier {
-            return;
-        }
-        let from = Place::Server(file.server);
-        match server.land(file, token, sequence) {
-            Ok(answer) => self.send(from, to, Message::Answer { rpc, answer }),
-            Err(newer) => invariants::late(self, vm, token, newer),
-        }
     }
 
     pub fn server(&self, volume: VolumeId) -> usize {

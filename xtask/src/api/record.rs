@@ -116,7 +116,8 @@ fn public_paths(
     Ok(found.collect())
 }
 
-/// rustdoc only says where a dependency defines an item. If that module is private, a parent usually exports its contents.
+/// rustdoc reports only where a dependency defines an item. If that module is private, a parent usually exports its
+/// contents.
 fn likely_paths(definition: &Definition) -> Vec<String> {
     let mut modules = Vec::from_iter(definition.path.iter().map(String::as_str));
     modules[0] = match modules[0] {

@@ -27,7 +27,7 @@ pub struct Generics {
     pub lifetimes: Vec<String>,
     /// The declarations of the type and constant parameters.
     pub parameters: Vec<String>,
-    /// Their names.
+    /// The parameters' names.
     pub names: Vec<String>,
     pub predicates: Vec<String>,
 }

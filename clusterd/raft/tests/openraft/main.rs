@@ -1,36 +1,36 @@
-//! The simulation's model of Raft beside openraft, through the same histories.
+//! Compares the simulation's Raft model with openraft on the same histories.
 //!
-//! openraft runs, on a network whose every call waits for the history to deliver it, and with its timers off: elections,
-//! heartbeats, writes, reads and restarts come from the seed too. Whatever a node hears, its model hears; after each step
-//! their answers, votes and logs are compared, and who leads. What a leader sends must be in its model's log. What
-//! openraft confirms for a read its model has confirmed, at the same index, and a read there misses nothing that anybody
-//! had applied when it was asked for.
+//! openraft runs without timers, on a network that delivers only on request. The seed chooses deliveries, elections,
+//! heartbeats, writes, reads and restarts. Each node's model receives the same messages, and their replies, votes, logs
+//! and leadership are compared after every step.
+//!
+//! A leader may send only entries in its model's log. A read that openraft confirms must be confirmed by the model at
+//! the same index, and must include everything that any node had applied before the request.
 
+mod compare;
 mod network;
+mod reads;
 mod store;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use network::{Answer, Call, Network, Request};
-use openraft::raft::AppendEntriesResponse;
-use openraft::{Config, EmptyNode, EntryPayload, LinearizerOption, Membership, ReadPolicy};
+use openraft::{Config, EmptyNode, EntryPayload, Membership};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use sim::raft::{Appended, Entry, LogEnd, Raft, RaftMessage, Role, Vote};
-use store::{Disk, LogId, Machine, Types};
+use sim::raft::{Entry, LogEnd, Raft, RaftMessage, Role, Vote};
 use tokio::sync::oneshot;
-use tokio::sync::oneshot::error::TryRecvError;
 
-/// Histories compared in a landing, and in the long tier (`BATON_TIER=long`).
+use crate::network::{Answer, Call, Network, Request};
+use crate::store::{Disk, LogId, Machine, Types};
+
+/// The number of histories in CI, and in the long tier (`BATON_TIER=long`).
 const HISTORIES: [u64; 2] = [600, 2_000];
-/// Steps of each before its end.
+/// The number of random steps per history.
 const STEPS: usize = 120;
-/// Everything that can run has run after this, as time stands still meanwhile.
+/// The clock is paused, so sleeping this long lets all ready tasks run.
 const MOMENT: Duration = Duration::from_millis(5);
-/// Longer than any history.
-const READ_PATIENCE: Duration = Duration::from_secs(1 << 20);
 /// Longer than any lease.
 const LEASE_OVER: Duration = Duration::from_secs(2);
 /// Rounds in which a history without faults must agree.
@@ -41,13 +41,13 @@ struct Node {
     machine: Machine,
     raft: openraft::Raft<Types, Machine>,
     model: Raft<u64>,
-    /// The model as it was when it last led: what was under way to others then is still sent.
+    /// The model's last state as leader. Requests that were queued then are still sent.
     led: Option<Raft<u64>>,
-    /// The model's round: what this node sends belongs to it, and so do the answers.
+    /// The model's round, which applies to this node's requests and their replies.
     round: u64,
-    /// Reads that were asked of it and have no answer.
+    /// Pending reads.
     reads: Vec<Read>,
-    /// What its model has confirmed: the read's number, and how many entries it has to see.
+    /// The reads that the model has confirmed, with the number of entries that each must see.
     confirmed: BTreeMap<u64, usize>,
 }
 
@@ -62,18 +62,18 @@ impl Node {
     }
 }
 
-/// A read that was asked of a node.
+/// A pending linearizable read.
 struct Read {
     number: u64,
     /// The model asks its quorum too. It refuses where openraft lets the reader wait for the leader's first entry.
     modelled: bool,
-    /// How many commands the node that had applied most had applied.
+    /// The most commands that any node had applied at the time of the request.
     applied: usize,
-    /// How many entries openraft says that the reader must see; nothing when it refuses.
+    /// The number of entries that openraft requires the reader to see, or `None` if it refuses.
     answer: oneshot::Receiver<Option<usize>>,
 }
 
-/// What happened in all histories.
+/// Event counts across all histories.
 #[derive(Debug, Default)]
 struct Seen(BTreeMap<&'static str, u64>);
 
@@ -246,81 +246,6 @@ impl<'a> History<'a> {
         self.settle().await;
     }
 
-    /// Asks a node, whatever it takes itself for, to confirm that it leads.
-    fn read(&mut self, at: usize) {
-        self.reads += 1;
-        let number = self.reads;
-        let applied = self.nodes.iter().map(|node| node.machine.applied().len());
-        let applied = applied.max().unwrap_or(0);
-        let node = &mut self.nodes[at];
-        let asked = node.model.confirm(number);
-        let modelled = asked.is_some();
-        node.sends(&asked.unwrap_or_default());
-        let (tell, answer) = oneshot::channel();
-        let raft = node.raft.clone();
-        tokio::spawn(async move {
-            // Only an answer or the loss of the lead ends the wait.
-            let option =
-                LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(READ_PATIENCE);
-            let confirmed = raft.get_read_log_id(option).await.ok();
-            // Nobody listens once the history has ended.
-            let _ = tell.send(confirmed.map(|(read, _)| read.index() as usize + 1));
-        });
-        node.reads.push(Read {
-            number,
-            modelled,
-            applied,
-            answer,
-        });
-    }
-
-    /// What became of the reads that a node was asked. openraft confirms nothing that its model has not confirmed; the
-    /// model may be ahead, for it counts an answer by when its call left, openraft by when the call was made up.
-    fn answer_reads(&mut self, at: usize) {
-        let seed = self.seed;
-        let node = &mut self.nodes[at];
-        node.confirmed.extend(node.model.confirmed());
-        for mut read in std::mem::take(&mut node.reads) {
-            let number = read.number;
-            let modelled = node.confirmed.get(&number).copied();
-            let answer = match read.answer.try_recv() {
-                Ok(answer) => answer,
-                Err(TryRecvError::Closed) => None,
-                Err(TryRecvError::Empty) => {
-                    node.reads.push(read);
-                    continue;
-                }
-            };
-            match (answer, modelled) {
-                (Some(entries), Some(model)) => {
-                    assert_eq!(
-                        model, entries,
-                        "seed {seed}: read {number} of n{at}, the model and openraft"
-                    );
-                    self.seen.note("reads confirmed");
-                }
-                (Some(_), None) => {
-                    assert!(
-                        !read.modelled,
-                        "seed {seed}: openraft confirms read {number} of n{at}, the model does not"
-                    );
-                    self.seen.note("reads that wait for a first entry");
-                }
-                (None, Some(_)) => self.seen.note("reads confirmed by the model alone"),
-                (None, None) => self.seen.note("reads refused"),
-            }
-            for entries in [answer, modelled].into_iter().flatten() {
-                let log = node.model.log.iter().take(entries);
-                let commands = log.filter(|entry| entry.command.is_some()).count();
-                assert!(
-                    commands >= read.applied,
-                    "seed {seed}: read {number} of n{at} sees {commands} commands, {} were applied when it was asked",
-                    read.applied
-                );
-            }
-        }
-    }
-
     async fn elect(&mut self, node: usize, probe: bool) {
         self.nodes[node]
             .raft
@@ -337,7 +262,7 @@ impl<'a> History<'a> {
         }
     }
 
-    /// Every node that takes itself for a leader writes; one that has not heard its quorum for long refuses.
+    /// Writes on every node that believes it leads. A leader without recent quorum contact refuses.
     async fn write(&mut self) {
         for at in 0..self.nodes.len() {
             let node = &mut self.nodes[at];
@@ -367,7 +292,8 @@ impl<'a> History<'a> {
         self.seen.note("restarts");
     }
 
-    /// Gives a call to whom it is for, and to its model; perhaps the answer to who asked. `twice`: it arrives again later.
+    /// Delivers a call to its target and to the target's model. `answered` also delivers the reply, and `twice` queues
+    /// a duplicate.
     async fn deliver(&mut self, at: usize, twice: bool, answered: bool) {
         let call = self.network.with(|calls| {
             let call = calls.swap_remove(at);
@@ -406,7 +332,7 @@ impl<'a> History<'a> {
                 (Answer::Append(answer), said)
             }
         };
-        // Who asked may have given up by now; then its model hears nothing either.
+        // If the caller has given up, its model gets no reply either.
         if answered
             && let Some(asker) = call.answer
             && asker.send(answer).is_ok()
@@ -419,241 +345,7 @@ impl<'a> History<'a> {
         }
     }
 
-    fn voted(
-        &mut self,
-        from: usize,
-        to: usize,
-        request: &openraft::raft::VoteRequest<Types>,
-        probe: bool,
-        answer: &openraft::raft::VoteResponse<Types>,
-    ) -> RaftMessage<u64> {
-        let before = self.nodes[to].model.clone();
-        let message = RaftMessage::Vote {
-            vote: model_vote(&request.vote),
-            last: model_end(request.last_log_id),
-            probe,
-        };
-        let model = &mut self.nodes[to].model;
-        let [(_, said)] = &model.take_in(from, message)[..] else {
-            panic!("one answer");
-        };
-        let RaftMessage::Voted {
-            asked,
-            vote,
-            last,
-            yes,
-            ..
-        } = said.clone()
-        else {
-            panic!("an answer to a vote");
-        };
-        if yes && !answer.vote_granted {
-            // The one thing that only openraft does: while it trusts a leader it elects no other.
-            assert!(
-                before.vote.committed || before.role == Role::Leader,
-                "seed {}: n{to} refuses n{from} without a lease: {request} {answer}",
-                self.seed
-            );
-            self.nodes[to].model = before;
-            self.seen.note("votes refused for the lease");
-            return self.nodes[to].model.voted(asked, probe, false);
-        }
-        assert_eq!(
-            (yes, last),
-            (answer.vote_granted, model_end(answer.last_log_id)),
-            "seed {}: {answer}",
-            self.seed
-        );
-        self.same_vote(to, vote, &answer.vote);
-        self.seen.note(match (probe, yes) {
-            (false, true) => "votes granted",
-            (false, false) => "votes refused",
-            (true, true) => "pre-votes granted",
-            (true, false) => "pre-votes refused",
-        });
-        said.clone()
-    }
-
-    fn appended(
-        &mut self,
-        from: usize,
-        to: usize,
-        round: u64,
-        request: &openraft::raft::AppendEntriesRequest<Types>,
-        answer: &AppendEntriesResponse<Types>,
-    ) -> RaftMessage<u64> {
-        let message = RaftMessage::Append {
-            vote: model_vote(&request.vote),
-            previous: model_end(request.prev_log_id),
-            entries: request.entries.iter().map(model_entry).collect(),
-            commit: model_end(request.leader_commit).1,
-            round,
-        };
-        let model = &mut self.nodes[to].model;
-        let [(_, said)] = &model.take_in(from, message)[..] else {
-            panic!("one answer");
-        };
-        let RaftMessage::Appended { vote, outcome, .. } = said else {
-            panic!("an answer to entries");
-        };
-        match (outcome, answer) {
-            (Appended::Agrees(_), AppendEntriesResponse::Success) => self.seen.note("appends"),
-            (Appended::Conflicts(_), AppendEntriesResponse::Conflict) => {
-                self.seen.note("conflicts");
-            }
-            (Appended::HigherVote, AppendEntriesResponse::HigherVote(real)) => {
-                self.same_vote(to, *vote, real);
-                self.seen.note("appends of old leaders");
-            }
-            _ => panic!(
-                "seed {}: n{to} says {answer}, its model {outcome:?} to {request}",
-                self.seed
-            ),
-        }
-        said.clone()
-    }
-
-    /// A restarted leader's own vote is no longer committed in its memory; on its disk and in the model it is.
-    fn same_vote(&self, at: usize, model: Vote, real: &store::Vote) {
-        let mut real = model_vote(real);
-        if real.leader() == model.leader() && real.node == at {
-            real.committed = model.committed;
-        }
-        assert_eq!(model, real, "seed {}: the vote of n{at}", self.seed);
-    }
-
-    /// Lets everything run that can, tells the models what their nodes began, and compares.
-    async fn settle(&mut self) {
-        tokio::time::sleep(MOMENT).await;
-        let rounds: Vec<u64> = self.nodes.iter().map(|node| node.round).collect();
-        let sent: Vec<(usize, usize, Request)> = self.network.with(|calls| {
-            calls
-                .iter_mut()
-                .filter(|call| !call.seen)
-                .map(|call| {
-                    call.seen = true;
-                    call.round = rounds[call.from];
-                    (call.from, call.to, call.request.clone())
-                })
-                .collect()
-        });
-        // Nodes whose pre-vote this is: one is begun in a step at most, and asks everybody.
-        let probes: BTreeSet<usize> = sent
-            .iter()
-            .filter(|(.., request)| matches!(request, Request::PreVote(_)))
-            .map(|(from, ..)| *from)
-            .collect();
-        for node in probes {
-            self.nodes[node].model.probe();
-        }
-        for (from, to, request) in sent {
-            self.sent(from, to, &request);
-        }
-        for at in 0..self.nodes.len() {
-            self.compare(at);
-            self.answer_reads(at);
-            let node = &mut self.nodes[at];
-            if node.model.role == Role::Leader {
-                node.led = Some(node.model.clone());
-            }
-        }
-    }
-
-    fn sent(&mut self, from: usize, to: usize, request: &Request) {
-        let seed = self.seed;
-        match request {
-            Request::Vote(request) => {
-                let model = &mut self.nodes[from].model;
-                let vote = model_vote(&request.vote);
-                if vote > model.vote {
-                    let _ = model.campaign();
-                }
-                assert_eq!(
-                    (vote, model_end(request.last_log_id)),
-                    (model.vote, model.last()),
-                    "seed {seed}: n{from} asks n{to} for its vote"
-                );
-            }
-            Request::PreVote(request) => {
-                let model = &self.nodes[from].model;
-                let vote = model_vote(&request.vote);
-                assert_eq!(
-                    (vote.term, vote.node, model_end(request.last_log_id)),
-                    (model.vote.term + 1, from, model.last()),
-                    "seed {seed}: n{from} asks n{to} whether it would vote for it"
-                );
-            }
-            Request::Append(request) => {
-                let (_, next) = model_end(request.prev_log_id);
-                let entries: Vec<_> = request.entries.iter().map(model_entry).collect();
-                let vote = model_vote(&request.vote);
-                let model = &self.nodes[from].model;
-                if model.role != Role::Leader {
-                    self.seen
-                        .note("sends of leaders that were deposed meanwhile");
-                }
-                let led = [Some(model), self.nodes[from].led.as_ref()];
-                let leader = led
-                    .into_iter()
-                    .flatten()
-                    .find(|model| model.role == Role::Leader && model.vote == vote);
-                let Some(leader) = leader else {
-                    panic!("seed {seed}: n{from} sends n{to} entries and does not lead: {request}");
-                };
-                assert_eq!(
-                    leader.log.get(next..next + entries.len()),
-                    Some(&entries[..]),
-                    "seed {seed}: n{from} sends {request}"
-                );
-                let commit = model_end(request.leader_commit).1;
-                assert!(
-                    commit <= leader.commit,
-                    "seed {seed}: n{from} says that {commit} are committed; {} are",
-                    leader.commit
-                );
-            }
-        }
-    }
-
-    fn compare(&mut self, at: usize) {
-        let seed = self.seed;
-        let node = &self.nodes[at];
-        let contents = node.disk.open();
-        let log: Vec<_> = contents.log.iter().map(model_entry).collect();
-        assert_eq!(node.model.log, log, "seed {seed}: the log of n{at}");
-        let vote = contents.vote.expect("a vote");
-        drop(contents);
-        self.same_vote(at, node.model.vote, &vote);
-        let leads = node.raft.is_leader();
-        assert_eq!(
-            node.model.role == Role::Leader,
-            leads,
-            "seed {seed}: whether n{at} leads"
-        );
-        let committed = &node.model.log[..node.model.commit];
-        let known = committed.len().min(self.committed.len());
-        assert_eq!(
-            committed[..known],
-            self.committed[..known],
-            "seed {seed}: what n{at} takes for committed"
-        );
-        if committed.len() > known {
-            self.committed = committed.to_vec();
-        }
-        // What openraft applies is what the models know to be committed.
-        let applied = node.machine.applied();
-        let commands: Vec<u64> = self
-            .committed
-            .iter()
-            .filter_map(|entry| entry.command)
-            .collect();
-        assert!(
-            commands.starts_with(&applied),
-            "seed {seed}: n{at} applied {applied:?}, committed are {commands:?}"
-        );
-    }
-
-    /// Faults are over: in the end all have the same log, committed and applied.
+    /// Runs without faults until all nodes have committed and applied the same log.
     async fn calm(&mut self) {
         for _ in 0..CALM_ROUNDS {
             while self.network.with(|calls| !calls.is_empty()) {
@@ -668,7 +360,7 @@ impl<'a> History<'a> {
             match leader {
                 Some(leader) if self.agreed(leader) => return,
                 Some(_) => {
-                    // Replication that gave up for a while tries again.
+                    // Wait out the replication backoff.
                     tokio::time::sleep(Duration::from_millis(300)).await;
                     self.settle().await;
                     self.heartbeat().await;
@@ -704,34 +396,6 @@ impl<'a> History<'a> {
         panic!("seed {}: no agreement:\n{}", self.seed, stand.join("\n"));
     }
 
-    /// With everybody there and everything heard, a leader's read is confirmed.
-    async fn last_read(&mut self) {
-        let leads = |node: &Node| node.model.role == Role::Leader;
-        let last = (0..self.nodes.len())
-            .filter(|&at| leads(&self.nodes[at]))
-            .max_by_key(|&at| self.nodes[at].model.vote);
-        let at = last.expect("a leader");
-        let before = self.seen.count("reads confirmed");
-        self.read(at);
-        self.settle().await;
-        for _ in 0..CALM_ROUNDS {
-            while self.network.with(|calls| !calls.is_empty()) {
-                self.deliver(0, false, true).await;
-                self.settle().await;
-            }
-            if self.nodes[at].reads.is_empty() {
-                break;
-            }
-            self.heartbeat().await;
-            self.settle().await;
-        }
-        assert!(
-            self.seen.count("reads confirmed") > before,
-            "seed {}: n{at} leads and cannot say so",
-            self.seed
-        );
-    }
-
     fn agreed(&self, leader: &Node) -> bool {
         let commands: Vec<u64> = leader
             .model
@@ -743,14 +407,14 @@ impl<'a> History<'a> {
             && self.nodes.iter().all(|node| {
                 node.model.log == leader.model.log
                     && node.machine.applied() == commands
-                    // One that asked for votes in a later term deposes the leader when it next hears of it.
+                    // A candidate of a later term would still depose the leader.
                     && node.model.vote <= leader.model.vote
             })
     }
 }
 
 #[test]
-fn the_model_of_raft_does_as_openraft_does_in_many_histories() {
+fn raft_model_matches_openraft() {
     let mut seen = Seen::default();
     let [landing, long] = HISTORIES;
     let long_tier = std::env::var_os("BATON_TIER").is_some_and(|tier| tier == "long");
@@ -777,7 +441,7 @@ fn the_model_of_raft_does_as_openraft_does_in_many_histories() {
         });
     }
     println!("{seen:?}");
-    // None of what may differ was left out: so many times at least in the landing's histories.
+    // Require a minimum coverage of every case in which the two could differ.
     for (what, least) in [
         ("appends of old leaders", 200),
         ("votes refused", 200),
@@ -793,7 +457,7 @@ fn the_model_of_raft_does_as_openraft_does_in_many_histories() {
         let count = seen.count(what);
         assert!(count >= least, "{what}: {seen:?}");
     }
-    // Each history ends with a read that is confirmed; leaders that do not know themselves deposed asked as well.
+    // Each history ends with a confirmed read, and deposed leaders attempt reads too.
     let confirmed = seen.count("reads confirmed");
     assert!(confirmed > 2 * seen.count("histories"), "{seen:?}");
     assert!(seen.count("reads refused") > confirmed / 4, "{seen:?}");

@@ -1,4 +1,4 @@
-//! openraft's network as a heap of calls: the history decides which arrives, when, how often, and whose answer does.
+//! A network for openraft in which the test decides when and how often each call and reply arrives.
 
 use std::future::Future;
 use std::sync::{Arc, Mutex};
@@ -15,40 +15,36 @@ use tokio::sync::oneshot;
 
 use crate::store::Types;
 
-/// What is asked.
 #[derive(Clone)]
 pub enum Request {
     Vote(VoteRequest<Types>),
-    /// Whether it would be given.
     PreVote(VoteRequest<Types>),
     Append(AppendEntriesRequest<Types>),
 }
 
-/// What is answered.
 pub enum Answer {
     Vote(VoteResponse<Types>),
     Append(AppendEntriesResponse<Types>),
 }
 
-/// A call under way.
+/// A call in flight.
 pub struct Call {
     pub from: usize,
     pub to: usize,
     pub request: Request,
-    /// Gone in a call's second copy.
+    /// `None` in a duplicate.
     pub answer: Option<oneshot::Sender<Answer>>,
-    /// The history has seen that it was sent.
+    /// Whether the test has checked this call against the sender's model.
     pub seen: bool,
     /// The model's round in which it was sent.
     pub round: u64,
 }
 
-/// Every call under way.
+/// All calls in flight.
 #[derive(Clone, Default)]
 pub struct Network(Arc<Mutex<Vec<Call>>>);
 
 impl Network {
-    /// Looks at the calls.
     pub fn with<T>(&self, look: impl FnOnce(&mut Vec<Call>) -> T) -> T {
         look(&mut self.0.locked())
     }
@@ -62,7 +58,6 @@ impl Network {
     }
 }
 
-/// Makes one node's clients.
 pub struct Factory {
     network: Network,
     node: usize,
@@ -80,7 +75,6 @@ impl RaftNetworkFactory<Types> for Factory {
     }
 }
 
-/// Speaks from one node to another.
 pub struct Client {
     network: Network,
     from: usize,

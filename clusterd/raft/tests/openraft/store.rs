@@ -1,4 +1,4 @@
-//! openraft's storage in memory: what is written is durable at once, and outlives the node.
+//! In-memory storage for openraft. Writes are durable immediately and survive a node's restart.
 
 use std::fmt::Debug;
 use std::io;
@@ -35,7 +35,7 @@ pub struct Contents {
     pub log: Vec<Entry>,
 }
 
-/// Shared by the node's lives and whoever looks at it.
+/// Shared between the test and all runs of a node.
 #[derive(Clone, Default)]
 pub struct Disk(Arc<Mutex<Contents>>);
 
@@ -109,7 +109,7 @@ impl RaftLogStorage<Types> for Disk {
     }
 }
 
-/// Applies nothing but notes it.
+/// A state machine that only records its commands.
 #[derive(Clone, Default)]
 pub struct Machine {
     last: Option<LogId>,
@@ -118,7 +118,7 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Every command that was applied in this life, in order.
+    /// Returns the commands applied since the node started, in order.
     pub fn applied(&self) -> Vec<u64> {
         let applied = self.applied.locked();
         applied.clone()

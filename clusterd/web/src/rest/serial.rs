@@ -17,7 +17,7 @@ use crate::grpc::Client;
 /// The pause between attempts to find the VM.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The longest interruption of the console by a migration or failover.
-const PATIENCE: Duration = Duration::from_secs(60);
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The state that outlives one call.
 #[derive(Default)]
@@ -84,7 +84,7 @@ async fn reconnect(
     name: &str,
     id: u64,
 ) -> Result<(Stream, VmView), ApiError> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + RECONNECT_TIMEOUT;
     let is_final = |error: &ApiError| {
         matches!(
             error.status,

@@ -29,7 +29,7 @@ pub const TARGET: Target = Target {
 /// Commands that wait, with the ids from 2 on.
 const COMMANDS: usize = 8;
 /// Never used up: the stream ends behind the input.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn run(input: &[u8]) {
     as_greeting(input);
@@ -64,7 +64,7 @@ fn as_answers(input: &[u8]) {
 
 fn start(socket: UnixStream) -> (Result<Qmp, QmpError>, Receiver<QmpMessage>) {
     let (tell, told) = channel();
-    let started = Qmp::start(socket, PATIENCE, move |said| drop(tell.send(said)));
+    let started = Qmp::start(socket, TIMEOUT, move |said| drop(tell.send(said)));
     (started, told)
 }
 

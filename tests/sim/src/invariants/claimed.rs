@@ -30,7 +30,7 @@ pub fn activated(world: &mut World, command: &Command, reply: Option<&Reply>) {
         return;
     };
     if vm.ownership.token != *token {
-        return; // said again, of a machine that has gone on, perhaps to other files
+        return; // A duplicate: the VM has a newer token, and perhaps other files.
     }
     let is_claimed = |file: &File| world.truth.claimed.contains(&(*file, *token));
     if let Some(file) = world.files(vm).into_iter().find(|file| !is_claimed(file)) {
@@ -59,7 +59,7 @@ pub fn cut_over(world: &mut World, command: &Command, reply: Option<&Reply>) {
         return;
     };
     if vm.ownership.token != *claimed {
-        return; // said again, of a machine that has gone on, perhaps to other files
+        return; // A duplicate: the VM has a newer token, and perhaps other files.
     }
     let is_claimed = |file: &File| world.truth.claimed.contains(&(*file, *claimed));
     let files = world.files(vm);

@@ -5,7 +5,7 @@ use cluster_model::Duty;
 use crate::world::{World, node_id};
 
 /// The limit in daemon ticks, of which there are ten per second.
-const LOOKS_MAX: u32 = 150;
+const TICKS_MAX: u32 = 150;
 
 /// Counts the ticks for which the current daemon has known that it is drained and still has monitors.
 pub fn check(world: &mut World, node: usize) {
@@ -19,7 +19,7 @@ pub fn check(world: &mut World, node: usize) {
     let (of, looks) = world.truth.kept.entry(node).or_default();
     *looks = if keeps && *of == life { *looks + 1 } else { 0 };
     *of = life;
-    if *looks > LOOKS_MAX {
+    if *looks > TICKS_MAX {
         let monitors = world.hosts[node].monitors.values();
         let left: Vec<_> = monitors
             .map(|monitor| (monitor.vm, monitor.phase))

@@ -3,7 +3,7 @@
 
 use cluster_model::{ClusterState, Command, NodeId, OwnershipCause, Reply, VmId};
 
-use crate::invariants::Truth;
+use crate::invariants::GroundTruth;
 use crate::world::World;
 
 /// Updates the expected owners for a committed entry, and compares every lease with them.
@@ -30,7 +30,7 @@ pub fn check(world: &mut World, before: &ClusterState, command: &Command, reply:
 
 fn enter(world: &mut World, before: &ClusterState, command: &Command) {
     let now = world.truth.log.len() as u64;
-    let Truth {
+    let GroundTruth {
         holders: book,
         state,
         ..

@@ -13,7 +13,7 @@ use crate::world::{S, World};
 /// The maximum number of tokens per VM within the window. Each start or re-key takes one.
 const TOKENS_MAX: usize = 40;
 /// The window. A leader plans every 400 ms, and a node's retries back off.
-const WHILE: u64 = 10 * S;
+const WINDOW: u64 = 10 * S;
 
 /// Counts the tokens that the entry that was just committed gave out.
 pub fn granted(world: &mut World, before: &ClusterState) {
@@ -26,14 +26,14 @@ pub fn granted(world: &mut World, before: &ClusterState) {
             continue;
         }
         let times = truth.granted.entry(vm.id).or_default();
-        times.retain(|at| at + WHILE > now);
+        times.retain(|at| at + WINDOW > now);
         times.push(now);
         if times.len() > TOKENS_MAX {
             wrong = Some(format!(
                 "{} got {} tokens in {} s",
                 vm.name,
                 times.len(),
-                WHILE / S
+                WINDOW / S
             ));
         }
     }

@@ -9,7 +9,7 @@ use crate::world::{MS, S, World, node_id};
 const PAUSE_MAX: u64 = 2 * S;
 /// The margin for slow clocks, one heartbeat, and a retried loss proposal. It is added to three loss timeouts: one for
 /// an unused lease, one for the loss, and one for a node that recovers briefly before its next fault.
-const REST: u64 = 7 * S;
+const MARGIN: u64 = 7 * S;
 /// The extra allowance for an announced absence, on the leader's clock.
 const ABSENCE: u64 = 85 * S;
 
@@ -35,7 +35,7 @@ pub fn check(world: &mut World, leader: usize) {
         let up = known.is_some_and(|known| known.liveness == Liveness::Up);
         let longest_ms = world.truth.state.lost_ms_longest;
         let absent = known.is_some_and(|known| known.absence.is_some());
-        let usual = REST + 3 * u64::from(longest_ms) * MS;
+        let usual = MARGIN + 3 * u64::from(longest_ms) * MS;
         let bound = usual + if absent { ABSENCE } else { 0 };
         let holds = world.hosts[node].daemon.as_ref();
         let holds = holds.is_some_and(|daemon| clock < daemon.booked_until);
