@@ -1,4 +1,4 @@
-//! A cluster to begin with, made by commands as a real one is, and everything that is decided about a state.
+//! Builds a small cluster from log commands, and runs all planners on a state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,12 +14,12 @@ use cluster_model::{
     scheduling::failover,
 };
 
-/// A name that is known to be one.
+/// Parses a name that is known to be valid.
 pub fn name(text: &str) -> Name {
     Name::new(text).expect("a name of this file")
 }
 
-/// A machine with a disk and a network interface.
+/// Returns a VM specification with one network interface.
 pub fn spec(disk: &str) -> VmSpec {
     VmSpec {
         vcpus: 1,
@@ -53,7 +53,7 @@ pub fn spec(disk: &str) -> VmSpec {
     }
 }
 
-/// The commands of a small cluster: three nodes, a volume, a machine that runs and is being moved, one that waits.
+/// Returns the commands for three nodes, a volume, a running VM with a queued migration, and a pending VM.
 pub fn history() -> Vec<Command> {
     let mut commands = vec![Command::InitCluster {
         id: "c".into(),
@@ -97,7 +97,7 @@ pub fn history() -> Vec<Command> {
     });
     commands.push(create("a", "a"));
     commands.push(create("web-1", "web"));
-    // Machines are numbered by their entries.
+    // A VM's ID is the index of its entry.
     let first = VmId(commands.len() as u64 - 1);
     let why = Why::default();
     commands.extend([
@@ -123,7 +123,7 @@ pub fn history() -> Vec<Command> {
     commands
 }
 
-/// Lets a node in: its token, then itself by it.
+/// Returns the commands that create a join token and join a node with it.
 fn join(text: &str) -> [Command; 2] {
     let hash = Sha256([text.as_bytes()[1]; 32]);
     [
@@ -182,7 +182,7 @@ pub fn state() -> ClusterState {
     state
 }
 
-/// Makes every decision there is about a state.
+/// Runs every planner and lease decision on a state.
 pub fn decide_everything(state: &ClusterState) {
     let load = |node: &NodeId| {
         let load = NodeLoad {

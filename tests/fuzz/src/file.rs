@@ -1,4 +1,4 @@
-//! A file without a disk, for code that wants a path: an anonymous one, named through `/proc/self/fd`.
+//! In-memory files for code that needs a path, named through `/proc/self/fd`.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -8,16 +8,13 @@ use std::path::PathBuf;
 use nix::sys::memfd::{MFdFlags, memfd_create};
 
 /// A file that holds these bytes.
-///
-/// # Errors
-/// When the host gives none.
 pub fn holding(content: &[u8]) -> io::Result<File> {
     let mut file = File::from(memfd_create(c"fuzz", MFdFlags::MFD_CLOEXEC)?);
     file.write_all(content)?;
     Ok(file)
 }
 
-/// Its path, as long as it is open.
+/// Returns a path that is valid while the file is open.
 pub fn path(file: &File) -> PathBuf {
     format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }

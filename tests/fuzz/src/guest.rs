@@ -1,13 +1,13 @@
-//! What a guest does to its devices, read off an input: registers, ports and memory, in any order.
+//! Interprets an input as a guest's accesses to registers, ports and memory.
 
-use crate::bench::Bench;
+use crate::devices::DeviceBench;
 use crate::input::{Input, field};
 
-/// Steps of one input at most.
+/// The maximum number of steps per input.
 const STEPS_MAX: usize = 256;
 
-/// Lets the guest do what the input says.
-pub async fn act(bench: &Bench, mut input: Input<'_>) {
+/// Performs the accesses that the input encodes.
+pub async fn act(bench: &DeviceBench, mut input: Input<'_>) {
     for _ in 0..STEPS_MAX {
         if input.is_empty() {
             break;

@@ -1,11 +1,10 @@
-//! Choices out of bytes: what a fuzzer mutates, read as numbers; zeroes when nothing is left.
+//! Reads a fuzzer's input as little-endian numbers. An exhausted input yields zeroes.
 
-/// What is left of an input.
+/// The unread part of an input.
 #[derive(Clone, Copy, Debug)]
 pub struct Input<'a>(pub &'a [u8]);
 
 impl<'a> Input<'a> {
-    /// Whether nothing is left.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -24,27 +23,23 @@ impl<'a> Input<'a> {
         array
     }
 
-    /// The next byte.
     pub fn u8(&mut self) -> u8 {
         u8::from_le_bytes(self.array())
     }
 
-    /// The next two, little-endian like all of them.
     pub fn u16(&mut self) -> u16 {
         u16::from_le_bytes(self.array())
     }
 
-    /// The next four.
     pub fn u32(&mut self) -> u32 {
         u32::from_le_bytes(self.array())
     }
 
-    /// The next eight.
     pub fn u64(&mut self) -> u64 {
         u64::from_le_bytes(self.array())
     }
 
-    /// Bytes behind their length in two bytes.
+    /// Reads bytes with a two-byte length prefix.
     pub fn field(&mut self) -> &'a [u8] {
         let length = self.u16();
         self.bytes(usize::from(length))

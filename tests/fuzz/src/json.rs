@@ -1,10 +1,10 @@
-//! JSON that is right but for a few values: what is behind a parser is not reached by texts that do not parse.
+//! Mutates values in valid JSON, because invalid text never reaches the code behind the parser.
 
 use serde_json::Value;
 
 use crate::input::Input;
 
-/// Numbers at the edges of their types, and usual ones.
+/// Boundary values and typical ones.
 const NUMBERS: [u64; 16] = [
     0,
     1,
@@ -24,7 +24,7 @@ const NUMBERS: [u64; 16] = [
     u64::MAX,
 ];
 
-/// Changes up to seven values as the input says: which, and to what.
+/// Replaces up to seven values, as the input specifies.
 pub fn disturb(value: &mut Value, input: &mut Input<'_>) {
     for _ in 0..input.u8() % 8 {
         let count = leaves(value);
@@ -52,7 +52,7 @@ fn other(leaf: &Value, input: &mut Input<'_>) -> Value {
     }
 }
 
-/// Every number, text, truth value and list; lists count beside what they hold.
+/// Counts the scalars and arrays, including the arrays' contents.
 fn leaves(value: &Value) -> usize {
     match value {
         Value::Array(items) => 1 + items.iter().map(leaves).sum::<usize>(),

@@ -1,16 +1,17 @@
-//! Fuzzing: what comes from outside is decoded without a panic and within a bound on memory, whatever it is.
+//! Fuzz targets. Any external input must be decoded without a panic and within a memory limit.
 //!
-//! ```text
-//!  targets/…     what takes an input, one module for each thing that is decoded, with seeds and a bound
-//!  bins/…        a libFuzzer program for each, in a workspace of its own; built with coverage counters
-//!  corpus/…      the inputs that reach something no other does, and every one that found something
-//!  bin/fuzz      builds the programs, runs them for a while, says what they reached
-//! ```
-//! `cargo test -p fuzz` runs every input of the corpus through its target, without counters and without libFuzzer.
+//! | Path | Contents |
+//! |---|---|
+//! | `src/targets` | One module per decoder, with its seeds and limit |
+//! | `bins` | A libFuzzer program per target, in a separate workspace with coverage instrumentation |
+//! | `corpus` | Inputs with unique coverage, and every input that found a bug |
+//! | `src/bin/fuzz` | Builds and runs the programs |
+//!
+//! `cargo test -p fuzz` replays the corpus without libFuzzer.
 
-pub mod alone;
-pub mod bench;
+pub mod backend;
 pub mod cluster;
+pub mod devices;
 pub mod file;
 pub mod guest;
 pub mod input;

@@ -1,7 +1,6 @@
-//! How much memory an input makes the code hold: an allocator that counts, and a bound that is compared.
+//! Measures peak memory use with a counting allocator.
 //!
-//! Counted are the bytes asked for, not those touched: a buffer reserved for a length that somebody wrote into a
-//! message counts in full, before a byte of it has arrived.
+//! Requested bytes count even if they are never touched, so a buffer reserved for an untrusted length counts in full.
 
 #![allow(unsafe_code)]
 
@@ -44,7 +43,7 @@ unsafe impl GlobalAlloc for Counting {
     }
 
     unsafe fn realloc(&self, place: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        // While it moves, both places are held.
+        // Both allocations exist during the copy.
         note(size);
         LIVE.fetch_sub(layout.size(), Ordering::Relaxed);
         // SAFETY: the caller got `place` from this allocator with this layout, and so from `System`, and
@@ -53,9 +52,9 @@ unsafe impl GlobalAlloc for Counting {
     }
 }
 
-/// Does `work` and answers how many bytes more than before were held at once while it went on, by all threads.
+/// Runs `work`, and returns the peak number of additional bytes allocated by all threads.
 ///
-/// Two measurements at a time would each count the other's.
+/// Concurrent measurements would count each other's allocations.
 pub fn peak_of(work: impl FnOnce()) -> usize {
     let before = LIVE.load(Ordering::Relaxed);
     PEAK.store(before, Ordering::Relaxed);

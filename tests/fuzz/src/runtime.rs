@@ -1,4 +1,4 @@
-//! The small runtimes that inputs run in: a lasting one for what waits for nothing, a new one for what starts tasks.
+//! Single-threaded runtimes: a shared one for simple inputs, and a new one for each input that spawns tasks.
 
 use std::future::Future;
 
@@ -15,7 +15,7 @@ fn build() -> Runtime {
         .expect("a runtime without threads needs nothing but two descriptors")
 }
 
-/// Runs a future to its end. What it starts would go on with the next one: see [`block_on_alone`].
+/// Runs a future on the shared runtime. Its tasks would survive into the next input; see [`block_on_alone`].
 pub fn block_on<T>(work: impl Future<Output = T>) -> T {
     RUNTIME.with(|runtime| runtime.block_on(work))
 }

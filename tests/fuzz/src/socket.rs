@@ -8,10 +8,7 @@ use std::os::fd::OwnedFd;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
 
-/// The two ends, within a runtime: the code's, and the input's.
-///
-/// # Errors
-/// When the process has no descriptors left.
+/// Returns the end for the code under test and the end for the input. Needs a runtime.
 pub fn pair() -> io::Result<(TcpStream, UnixStream)> {
     let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
     ours.set_nonblocking(true)?;
@@ -21,9 +18,6 @@ pub fn pair() -> io::Result<(TcpStream, UnixStream)> {
 }
 
 /// The next record of one fragment (RFC 5531, section 11), as our side writes them.
-///
-/// # Errors
-/// At the stream's end.
 pub async fn read_record(stream: &mut UnixStream) -> io::Result<Vec<u8>> {
     let header = stream.read_u32().await?;
     assert!(header >> 31 == 1, "a record of ours in several fragments");
@@ -32,10 +26,7 @@ pub async fn read_record(stream: &mut UnixStream) -> io::Result<Vec<u8>> {
     Ok(record)
 }
 
-/// Writes a record in as many fragments.
-///
-/// # Errors
-/// When nobody reads any more.
+/// Writes a record, split into `fragments` parts.
 pub async fn write_record(
     stream: &mut UnixStream,
     record: &[u8],

@@ -1,4 +1,4 @@
-//! A migration's source that breaks rules: frames of any kind with numbers of the input's, and the memory they go to.
+//! A misbehaving migration source that builds frames from an input, and the memory that receives them.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -9,9 +9,9 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::input::{Input, field};
 
-/// Channels of the migration, unless there is one.
+/// The number of channels in a multichannel migration.
 pub(crate) const CHANNELS: u16 = 2;
-/// The guest's memory: neither of whole chunks.
+/// The guest's memory. Neither region is a multiple of the chunk size.
 pub(crate) const REGIONS: [Region; 2] = [
     Region {
         guest_address: 0,
@@ -22,7 +22,7 @@ pub(crate) const REGIONS: [Region; 2] = [
         pages: 513,
     },
 ];
-/// Frames of one input at most: what is beyond is more of the same.
+/// The maximum number of frames per input. More would add no coverage.
 pub(crate) const FRAMES_MAX: usize = 64;
 
 // The kinds, by their numbers on the wire.
@@ -35,7 +35,7 @@ pub(crate) const DEVICE_STATE: u8 = 7;
 pub(crate) const FINAL: u8 = 8;
 pub(crate) const HEARTBEAT: u8 = 9;
 
-/// Memory that remembers which pages were written, and is touched nowhere else.
+/// Memory that records the written pages, and panics on an access out of range.
 #[derive(Default)]
 pub(crate) struct Memory {
     written: Mutex<BTreeSet<(usize, u64)>>,
@@ -95,7 +95,7 @@ impl MachineSink for Memory {
     }
 }
 
-/// What a source knows of a channel.
+/// The source's counters for one channel.
 #[derive(Clone, Copy, Debug, Default)]
 struct Sent {
     round: u32,
@@ -124,8 +124,7 @@ pub(crate) struct Source {
 }
 
 impl Source {
-    /// The next frame's kind and payload: of one that a source could send on that channel, with numbers of the
-    /// input's; or anything at all.
+    /// Returns the next frame's kind and payload: a well-formed frame with values from the input, or arbitrary bytes.
     pub(crate) fn frame(
         &mut self,
         channel: usize,
@@ -161,7 +160,7 @@ impl Source {
         (kind, payload)
     }
 
-    /// Pages of one content, as many as named and 256 at most, or up to a few bytes more or less.
+    /// Builds a payload of up to 256 identical pages, whose length may be slightly wrong.
     fn pages(&mut self, channel: usize, input: &mut Input<'_>) -> Vec<u8> {
         const PAGES_MAX: u64 = 256;
         let runs = runs(input);
@@ -175,7 +174,7 @@ impl Source {
         payload
     }
 
-    /// *Final* with the numbers that are right, or one that is not.
+    /// Builds a *Final* payload, with errors that the input selects.
     fn last(&self, channel: usize, input: &mut Input<'_>) -> Vec<u8> {
         let (off_by, channels) = (input.u8(), usize::from(input.u8()));
         let wrong = |bit: u8| off_by >> bit & 1;
@@ -198,7 +197,7 @@ impl Source {
     }
 }
 
-/// The guest's memory as *Setup* names it, larger by so many pages.
+/// Builds a *Setup* payload whose regions are `off_by` pages too large.
 pub(crate) fn setup(off_by: u8) -> Vec<u8> {
     let mut payload = (PAGE_SIZE as u32).to_le_bytes().to_vec();
     payload.extend((REGIONS.len() as u32).to_le_bytes());
@@ -212,7 +211,7 @@ pub(crate) fn setup(off_by: u8) -> Vec<u8> {
 /// Region, count, first page.
 type Run = (u32, u32, u64);
 
-/// Three bytes and four for each.
+/// Reads page runs of seven input bytes each.
 fn runs(input: &mut Input<'_>) -> Vec<Run> {
     (0..input.u8() % 16)
         .map(|_| {
@@ -244,8 +243,8 @@ fn encode(runs: &[Run]) -> Vec<u8> {
     payload
 }
 
-/// The input by which a source of one channel sends a whole machine.
-pub(crate) fn whole_machine() -> Vec<u8> {
+/// Returns an input that migrates a complete VM over one channel.
+pub(crate) fn complete_migration() -> Vec<u8> {
     let pages = [&[PAGES, 1, 0, 2, 0][..], &7u32.to_le_bytes(), &[0]].concat();
     let zero = [&[ZERO, 1, 1, 1, 0][..], &512u32.to_le_bytes()].concat();
     let zero_again = [&[ZERO, 1, 0, 9, 0][..], &0u32.to_le_bytes()].concat();

@@ -1,23 +1,21 @@
-//! One thing that is fuzzed: what it does with an input, what it begins with, what it may cost.
+//! The definition of a fuzz target.
 
 use crate::memory::peak_of;
 
-/// A function that takes any bytes, and what is known of it.
+/// A function that accepts arbitrary bytes, with its seeds and limits.
 #[derive(Clone, Copy, Debug)]
 pub struct Target {
-    /// Its name: of its module, its program and its corpus.
+    /// The name of the module, the program and the corpus.
     pub name: &'static str,
-    /// Takes an input. It returns, whatever the input is; a panic is a find.
+    /// Processes an input. Any panic is a bug.
     pub run: fn(&[u8]),
-    /// Real values in the form that the target takes, to begin with.
+    /// Returns realistic initial inputs.
     pub seeds: fn() -> Vec<Vec<u8>>,
-    /// The longest input tried, bytes.
     pub input_bytes_max: usize,
-    /// What it may hold in memory at once.
     pub memory: MemoryBound,
 }
 
-/// How much memory an input may make the code hold at once: so much for any, and so much for each of its bytes.
+/// A limit on peak memory that grows linearly with the input's length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryBound {
     /// Bytes for any input.
@@ -37,7 +35,7 @@ impl Target {
     /// Runs one input and compares what it cost with the bound.
     ///
     /// # Panics
-    /// When the input is a find.
+    /// If the target panics or exceeds its memory limit.
     pub fn check(&self, input: &[u8]) {
         let bound = self.memory.of(input.len());
         let peak = peak_of(|| (self.run)(input));

@@ -22,7 +22,6 @@ pub mod vm_definition;
 pub mod vm_file;
 pub mod vm_spec;
 
-/// All of them.
 pub const TARGETS: &[Target] = &[
     boot_image::TARGET,
     device_state::TARGET,

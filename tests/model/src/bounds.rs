@@ -1,9 +1,8 @@
-//! How much may happen in one history, so that the histories can be counted out.
+//! Limits on one history, which keep the state space small enough to enumerate.
 
 /// The bounds of one check. Everything within them happens in every order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bounds {
-    /// What the check is about.
     pub name: &'static str,
     /// Migrations from the source to the destination, one after the other.
     pub migrations: u8,
@@ -16,14 +15,14 @@ pub struct Bounds {
     pub faults: u8,
     /// WRITEs in the network or in the server at one time, of all nodes together.
     pub writes: u8,
-    /// Whether a node is declared lost only when its lease has run out. Without it a host that stood still,
-    /// or a guest that runs until it is fenced, goes on beside its successor: the disk must be safe all the same.
+    /// Whether a node is declared lost only after its lease has expired. Otherwise a stalled host, or a guest with
+    /// `run-until-fenced`, runs beside its successor, and the disk must still be safe.
     pub leases_hold: bool,
-    /// Whether the hypervisor is not ours, and may let a guest that should stand still run at any moment, as often as it likes.
+    /// Whether the hypervisor may resume a paused guest at any time, any number of times.
     pub runs_by_itself: bool,
 }
 
-/// WRITEs that a state has room for.
+/// The maximum number of WRITEs in flight.
 pub const WRITES_MAX: usize = 2;
 
 const fn leases_hold(
@@ -69,8 +68,8 @@ const fn runs_by_itself(migrations: u8, rekeys: u8, renewals: u8, faults: u8) ->
 /// Small enough for every run of the tests.
 pub const SMALL: [Bounds; 2] = [leases_hold("small", 1, 1, 1, 1), leases_fail(1, 1, 0, 1)];
 
-/// What a run without flags counts out.
-pub const USUAL: [Bounds; 7] = [
+/// The bounds of a run without flags.
+pub const DEFAULT: [Bounds; 7] = [
     leases_hold("migrations", 2, 2, 2, 0),
     leases_hold("takeovers", 0, 1, 0, 2),
     leases_hold("migration with one fault", 1, 2, 1, 1),
@@ -80,7 +79,7 @@ pub const USUAL: [Bounds; 7] = [
     runs_by_itself(1, 1, 0, 1),
 ];
 
-/// What `--deep` counts out.
+/// The bounds of `--deep`.
 pub const DEEP: [Bounds; 5] = [
     leases_hold("migrations", 2, 3, 2, 0),
     leases_hold("takeovers", 0, 2, 0, 2),

@@ -1,4 +1,4 @@
-//! Runs checks and says what came out.
+//! Runs the checker and collects its results.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -16,9 +16,7 @@ use crate::step::Step;
 /// A history that breaks a property, step by step.
 #[derive(Clone, Debug)]
 pub struct Counterexample {
-    /// The property.
     pub property: &'static str,
-    /// What happened.
     pub steps: Vec<Step>,
 }
 
@@ -40,24 +38,21 @@ impl fmt::Display for Counterexample {
     }
 }
 
-/// What a check within bounds found.
+/// The result of a bounded check.
 #[derive(Clone, Debug)]
 pub struct Outcome {
-    /// The bounds.
     pub bounds: Bounds,
-    /// Different states.
+    /// The number of distinct states.
     pub states: usize,
-    /// Steps taken to find them.
+    /// The number of transitions explored.
     pub steps: usize,
-    /// Steps of the longest history without a detour.
+    /// The depth of the breadth-first search.
     pub depth: usize,
-    /// How long it took.
     pub seconds: f64,
-    /// What broke.
     pub broken: Vec<Counterexample>,
-    /// What had to be reached and was not.
+    /// The coverage goals that were not reached.
     pub unreached: Vec<&'static str>,
-    /// How many were reached.
+    /// The number of coverage goals that were reached.
     pub reached: usize,
 }
 
@@ -68,9 +63,9 @@ impl Outcome {
     }
 }
 
-/// Counts out every history within bounds.
+/// Checks every history of the correct protocol within `bounds`.
 pub fn exhaust(bounds: Bounds, threads: usize) -> Outcome {
-    count_out(
+    explore(
         Protocol {
             bounds,
             mutant: None,
@@ -79,8 +74,8 @@ pub fn exhaust(bounds: Bounds, threads: usize) -> Outcome {
     )
 }
 
-/// Counts out every history of a protocol.
-pub fn count_out(protocol: Protocol, threads: usize) -> Outcome {
+/// Checks every history of a protocol, which may be a mutant.
+pub fn explore(protocol: Protocol, threads: usize) -> Outcome {
     let begun = Instant::now();
     let checker = protocol
         .checker()
@@ -114,10 +109,10 @@ pub fn count_out(protocol: Protocol, threads: usize) -> Outcome {
     }
 }
 
-/// The shortest history in which the rule that a mutant leaves out does its harm.
+/// Finds the shortest history in which a mutant violates its property.
 ///
-/// The checker looks at many states at a time and keeps the last history that it found among them, so it is
-/// asked again for a shorter one until there is none.
+/// The checker processes states in batches and keeps the last counterexample of a batch, so the search repeats with a
+/// lower depth limit until it finds none.
 pub fn hunt(mutant: Mutant) -> Option<Counterexample> {
     let mut best = hunt_shorter(mutant, None)?;
     while let Some(shorter) = hunt_shorter(mutant, Some(best.steps.len())) {
@@ -136,7 +131,7 @@ fn hunt_shorter(mutant: Mutant, than: Option<usize>) -> Option<Counterexample> {
         .checker()
         .finish_when(HasDiscoveries::AllOf(BTreeSet::from([harm])));
     if let Some(steps) = than {
-        // The first state has depth 1, and those at the maximum are not looked at.
+        // The first state has depth 1, and states at the maximum depth are not checked.
         builder = builder.target_max_depth(steps + 1);
     }
     let path = builder.spawn_bfs().join().discovery(harm)?;

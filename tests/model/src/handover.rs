@@ -85,7 +85,7 @@ enum Import {
     Prepared(Token),
     Owned(Token),
     Discarded,
-    /// Its files are kept, and an operator decides.
+    /// The import's files are kept, and an operator decides.
     Held,
 }
 

@@ -1,24 +1,22 @@
-//! One node: its host, its lease, its monitor and what its `clusterd` is about.
+//! The state of one node: its host, lease, monitor and current claim.
 
 use crate::log::Token;
 
-/// The nodes, by the part that they have in the migration.
+/// The nodes, by their role in the migration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Node {
-    /// Runs the machine at first.
+    /// Runs the VM initially.
     Source,
-    /// Receives it.
     Destination,
     /// Has no part in the migration, and may take over.
     Third,
 }
 
 impl Node {
-    /// All of them.
     pub const ALL: [Node; 3] = [Node::Source, Node::Destination, Node::Third];
 }
 
-/// The machine's copy on one node: what its monitor does.
+/// The state of a node's copy of the VM.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Guest {
     /// There is no monitor.
@@ -27,58 +25,54 @@ pub enum Guest {
     Receiving,
     /// The guest executes.
     Running,
-    /// The lease ran out: it may thaw under the token that it has.
+    /// The lease expired. The guest may thaw under its current token.
     Frozen,
     /// Refused by the server, or between two tokens: it runs again only under a newer one.
     Held,
-    /// Source: it said *quiet*.
+    /// The source has sent *quiet*: its guest is paused and its writes are committed.
     Quiet,
 }
 
-/// What the hypervisor does with a guest that has no permit.
+/// The hypervisor's treatment of a guest without a permit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Hypervisor {
-    /// It keeps it still.
+    /// Keeps the guest paused.
     Obeys,
-    /// It lets it run, by a fault of its own.
+    /// Runs the guest because of its own bug.
     Faulty,
-    /// It was told `cont` while it received: it will let it run when all has arrived.
+    /// Got `cont` while receiving, and will run the guest once it has arrived.
     Armed,
-    /// It lets it run, as it is known to after what its monitor did.
+    /// Runs the guest as a known consequence of the monitor's actions.
     Provoked,
 }
 
-/// How far the claim of one token has come.
+/// The progress of one token's claim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Flow {
-    /// Nothing is under way.
     Idle,
     /// SETATTR was sent and not answered.
     Claiming,
     /// Every file acknowledged.
     Claimed,
-    /// What the server had let in before the claim has landed.
+    /// The writes that the server accepted before the claim have landed.
     Settled,
-    /// The log, read after the acknowledgement, says that the token is current.
+    /// A log read after the acknowledgement showed that the token is current.
     Confirmed,
 }
 
-/// One node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Host {
     /// Whether the host is alive.
     pub up: bool,
     /// Whether its node lease is valid, as the node itself counts.
     pub lease: bool,
-    /// The copy of the machine.
     pub guest: Guest,
-    /// Whether that executes although its monitor has not let it.
+    /// Whether the guest executes without a permit.
     pub hypervisor: Hypervisor,
-    /// The token that the monitor stands under; 0 without one.
+    /// The monitor's token, or 0 without a monitor.
     pub token: Token,
     /// The grant that began the monitor's image of memory; 0 without one.
     pub image: Token,
-    /// What is under way.
     pub flow: Flow,
     /// The token that the flow claims; 0 without a flow.
     pub claim: Token,
@@ -86,12 +80,12 @@ pub struct Host {
     pub settle: bool,
     /// Tokens up to this one may have been claimed by this node: none of them is ever claimed again.
     pub begun: Token,
-    /// The machine's token when its monitor died here: the one that a `Release` gives up; 0 without a death.
+    /// The VM's token when its monitor died here, which a `Release` gives up; otherwise 0.
     pub died_under: Token,
 }
 
 impl Host {
-    /// A node without the machine.
+    /// A node without the VM.
     pub const IDLE: Host = Host {
         up: true,
         lease: true,
@@ -106,7 +100,7 @@ impl Host {
         died_under: 0,
     };
 
-    /// Forgets what was under way. Whatever was sent stays under way in the network.
+    /// Abandons the flow. Its requests remain in the network.
     pub fn forget_flow(&mut self) {
         self.flow = Flow::Idle;
         self.claim = 0;

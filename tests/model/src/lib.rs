@@ -1,4 +1,4 @@
-//! The protocol that passes a machine and its disk from node to node, checked in every order of its steps.
+//! An exhaustively checked model of the protocol that transfers a VM and its disk between nodes.
 //!
 //! ```text
 //!             log.rs            one record: owner, token, migration; entries that commit late or never
@@ -8,27 +8,25 @@
 //!           storage.rs          the file's group; SETATTRs and WRITEs under way
 //! ```
 //!
-//! [`protocol`] says what may happen next, [`properties`] what must hold whatever happens, [`bounds`] how much
-//! happens, and [`mutants`] what breaks when a rule is left out. The checker is breadth first and exhaustive:
-//! a result is a fact about all histories within its bounds, and about no longer ones.
+//! [`protocol`] defines the transitions, [`properties`] the invariants and [`bounds`] the limits. [`mutants`] disables
+//! one rule at a time. The search is breadth-first, and its result covers all histories within the bounds, but no
+//! longer ones.
 //!
-//! **What is modelled.** One machine with one file. Migrations from the source to the destination, with re-keys
-//! and renewed tokens at any moment, abort or cutover. Loss of a node, and takeover by any node that is up, the
-//! old owner included. At every step a host, a monitor or a `clusterd` may die, a lease may run out. SETATTRs may
-//! be executed late, more than once, or never; their answers may be lost. WRITEs may be checked and may land at
-//! any later time. Messages between the two sides need no channel of their own: all that they carry (*quiet*)
-//! is true for ever once it is said, and whoever hears it late is whoever acts late.
+//! **Scope.** One VM has one file. It migrates from the source to the destination, with re-keys and renewed tokens at
+//! any time, and ends in an abort or a cutover. After a node loss, any live node may take over, including the old
+//! owner. At every step a host, monitor or `clusterd` may die, or a lease may expire. SETATTRs may execute late,
+//! repeatedly or never, and their replies may be lost. WRITEs may be checked and land at any later time. The migration
+//! stream needs no channel: *quiet* stays true once sent, so receiving it late is the same as acting late.
 //!
-//! **A hypervisor that is not ours** ([`Bounds::runs_by_itself`]) lets guests run without a permit. What must hold then
-//! is said of their effects: of WRITEs and of frames.
+//! **An external hypervisor** ([`Bounds::runs_by_itself`]) may run guests without a permit. The properties then
+//! constrain their effects: WRITEs and network frames.
 //!
-//! **What time is.** Only its consequences: a lease is valid or not, and the leader proposes a loss only when it is
-//! not; a settle step comes after the landing of what the server had let in. [`Bounds::leases_hold`] takes the
-//! first away: then two copies may execute, and the disk must still be safe.
+//! **Time** appears only through its consequences. The leader proposes a loss only if the lease has expired, and
+//! settling ends only after the accepted writes have landed. Clearing [`Bounds::leases_hold`] drops the first
+//! assumption: two copies may then execute, and the disk must still be safe.
 //!
-//! **What is not.** The contents of memory, several files of one machine, COMMIT and write verifiers, restarts of the
-//! storage server, planned stops, import and export, queued migrations, and whether anything ever
-//! happens: nothing here says that a protocol makes progress, except that what should be reached is.
+//! **Not modeled:** memory contents, several files per VM, COMMIT and write verifiers, server restarts, planned stops,
+//! import and export, and queued migrations. Liveness is not checked, apart from the reachability of listed states.
 
 #![forbid(unsafe_code)]
 
@@ -44,7 +42,7 @@ pub mod state;
 pub mod step;
 pub mod storage;
 
-pub use bounds::{Bounds, DEEP, SMALL, USUAL};
-pub use check::{Counterexample, Outcome, count_out, exhaust, hunt};
+pub use bounds::{Bounds, DEEP, DEFAULT, SMALL};
+pub use check::{Counterexample, Outcome, exhaust, explore, hunt};
 pub use mutants::Mutant;
 pub use protocol::Protocol;

@@ -1,12 +1,10 @@
-//! The replicated log, as the sum of what was applied: who owns the machine, and how its migration stands.
+//! The applied state of the Raft log: the VM's owner and its migration.
 //!
-//! Proposals may be lost, stay pending, commit late, or be refused when they commit. Most commands compare
-//! and set: what they compare is true only while their reason to be proposed stands or stood. Such a command is
-//! modelled as an entry that may commit at any step at which its comparison holds, or never. That is every delay
-//! (it commits later), every loss (it never does) and every refusal (its comparison failed), and more: an
-//! entry may also commit that nobody would have proposed. Two proposals carry what the log cannot compare, and
-//! are kept as pending ones from when they are sent: the cutover (*every file has acknowledged*) and the loss of
-//! a node (*its lease has run out*).
+//! Proposals may be lost, delayed or rejected. Most commands are compare-and-set operations, and are modeled as entries
+//! that may commit at any step at which their comparison holds, or never. This covers every delay, loss and rejection,
+//! and even entries that no node would propose. Two proposals depend on facts that the log cannot check, and are
+//! tracked from when they are sent: the cutover (every file has acknowledged the claim) and a node loss (its lease has
+//! expired).
 //!
 //! A pending cutover under a token that is no longer reserved can never apply, since tokens are not reserved
 //! twice; it is forgotten at once, and so `expects` need not be kept.
@@ -16,14 +14,13 @@ use crate::host::Node;
 /// A token; 0 is none.
 pub type Token = u8;
 
-/// How the migration stands.
+/// The state of the migration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Phase {
-    /// There was none.
     None,
     /// `StartMigration` is applied.
     Active,
-    /// `Cutover` is applied: `reserved` became the machine's token.
+    /// `Cutover` is applied, and `reserved` is now the VM's token.
     CutOver,
     /// `AbortMigration` is applied, or a party was lost.
     Aborted,
@@ -32,30 +29,28 @@ pub enum Phase {
 /// The latest migration, from the source to the destination.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Migration {
-    /// How it stands.
     pub phase: Phase,
     /// The token reserved for the destination.
     pub reserved: Token,
-    /// The source's promise, in the words of the protocol *quiet*: what is sent counts as said.
+    /// Whether the source has sent *quiet*, its promise to stay paused. It binds even if it is not received.
     pub quiet: bool,
-    /// A `Rekey` was applied since the abort: what a quiet source waits for.
+    /// Whether a `Rekey` was applied since the abort, which a quiet source waits for.
     pub rekeyed: bool,
     /// A `Cutover` under `reserved` was proposed.
     pub cutover_pending: bool,
-    /// Its cutover took effect. Kept beside the phase so that a broken log can show both.
+    /// Whether the cutover took effect. Separate from the phase, so that a mutant can show both outcomes.
     pub cutover_applied: bool,
-    /// Its abort took effect.
+    /// Whether the abort took effect.
     pub abort_applied: bool,
 }
 
-/// What the log says.
+/// The replicated state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Log {
-    /// The owner.
     pub owner: Option<Node>,
     /// The owner's token.
     pub token: Token,
-    /// The grant that began the present image of the machine's memory; a re-key keeps it.
+    /// The token under which the VM's current memory image began. A re-key keeps it.
     pub image: Token,
     /// The last token taken from the counter.
     pub token_last: Token,
@@ -76,7 +71,7 @@ pub struct Log {
 }
 
 impl Log {
-    /// The source owns the machine under token 1.
+    /// Creates a log in which the source owns the VM under token 1.
     pub fn new() -> Log {
         Log {
             owner: Some(Node::Source),
@@ -126,7 +121,7 @@ impl Log {
         self.migration.abort_applied = true;
     }
 
-    /// Takes the machine from a node that is lost or began anew, and ends what it had a part in.
+    /// Takes the VM from a lost or rebooted node, and aborts the node's migration.
     pub fn take_from(&mut self, node: Node) {
         if self.owner == Some(node) {
             let token = self.take_token();

@@ -1,9 +1,9 @@
-//! `protocol-model`: counts out every history within bounds, or shows what each rule is for.
+//! `protocol-model`: checks every history within bounds, or finds a counterexample for each disabled rule.
 
 use std::process::ExitCode;
 
 use clap::Parser;
-use protocol_model::{Bounds, Counterexample, DEEP, Mutant, Outcome, USUAL, exhaust, hunt};
+use protocol_model::{Bounds, Counterexample, DEEP, DEFAULT, Mutant, Outcome, exhaust, hunt};
 use serde_json::{Value, json};
 
 /// Checks the cutover and the storage fence in every order of their steps.
@@ -26,7 +26,7 @@ fn main() -> ExitCode {
     let holds = match args.mutants {
         Some(Some(mutant)) => history(mutant, args.json),
         Some(None) => mutants(args.json),
-        None => bounds(if args.deep { &DEEP } else { &USUAL }, args.json),
+        None => bounds(if args.deep { &DEEP } else { &DEFAULT }, args.json),
     };
     if holds {
         ExitCode::SUCCESS
@@ -165,7 +165,7 @@ fn mutants(json: bool) -> bool {
     caught == hunted.len()
 }
 
-/// A line for each mutant, and one that sums up.
+/// Formats one line per mutant, and a summary.
 fn table(hunted: &[(Mutant, Option<Counterexample>)]) -> String {
     let mut out = format!("{:<30} {:>5}  what breaks\n", "mutant", "steps");
     for (mutant, found) in hunted {

@@ -1,5 +1,4 @@
-//! Protocols broken on purpose, one rule each: every rule is shown to be needed by the history that breaks
-//! without it.
+//! Protocols with one rule disabled. A counterexample for each shows that the rule is necessary.
 
 use crate::bounds::Bounds;
 use crate::properties;
@@ -8,11 +7,11 @@ use crate::properties;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, clap::ValueEnum)]
 #[value(rename_all = "verbatim")]
 pub enum Mutant {
-    /// A takeover does not wait for what the server has let in.
+    /// A takeover does not wait for writes that the server has accepted.
     NoSettle,
     /// A re-key with an unanswered WRITE does not wait for it either.
     RekeyWithoutSettle,
-    /// The source says *quiet* with WRITEs unanswered.
+    /// The source sends *quiet* with outstanding WRITEs.
     NoDrain,
     /// The destination claims and proposes without waiting for *quiet*.
     CutoverBeforeQuiet,
@@ -25,27 +24,27 @@ pub enum Mutant {
     RunWithoutConfirm,
     /// A claim without an answer is sent again under the same token.
     SameTokenSentAgain,
-    /// A `clusterd` that restarts claims a token that its earlier life may have claimed.
+    /// A restarted `clusterd` claims a token that its previous run may have claimed.
     RestartForgetsClaims,
     /// The file's group names the node and not the grant.
     TokenPerNode,
-    /// A takeover runs as soon as the log says so, before its claim.
+    /// A takeover runs as soon as its entry is applied, before its claim.
     ActivateBeforeFencing,
-    /// A quiet source that reads in the log that the machine is its own runs on, without an abort.
+    /// A quiet source resumes without an abort, after reading that it still owns the VM.
     InDoubtResolvedByReadOnly,
-    /// A quiet source gives up waiting and runs on.
+    /// A quiet source resumes after a timeout.
     ResumeAfterFinalWithoutAbort,
-    /// A source whose monitor is gone starts the machine anew while its migration is open.
+    /// A source whose monitor died restarts the VM while its migration is open.
     StartWhileMigrating,
-    /// A quiet source whose lease ran out and came back thaws like any other machine.
+    /// A quiet source thaws like any other VM when its expired lease is renewed.
     QuietSourceThaws,
     /// A re-key of the source leaves the destination the token that was reserved before.
     RekeyLeavesReserved,
-    /// An abort that commits after the cutover gives the machine back to the source.
+    /// An abort that commits after the cutover returns the VM to the source.
     LateAbortApplies,
     /// A cutover that commits after the abort applies.
     LateCutoverApplies,
-    /// An image that waited on the source through a cutover goes on when the machine comes back to that node.
+    /// A stale memory image on the source resumes when the VM returns to that node.
     VoidImageRuns,
     /// Nodes are declared lost while their leases are valid.
     LostBeforeFrozen,
@@ -53,7 +52,7 @@ pub enum Mutant {
     NoFreeze,
     /// A node is granted a lease while its loss is under way to the log.
     LeaseWhileCondemned,
-    /// A node uses a lease before it has applied what the log said when it was granted.
+    /// A node uses a lease before it has applied the entries that preceded the grant.
     LeaseBeforeCaughtUp,
     /// A run permit takes the lease of the moment at which it is used, and not the lease under which the log was
     /// read for it.
@@ -62,23 +61,23 @@ pub enum Mutant {
     NoSwallow,
     /// The taps of a guest that was stopped keep their carrier.
     CarrierLeftOn,
-    /// The destination is let go (gates, carrier, `cont`) before its hypervisor says *completed*.
+    /// The destination is released (gates, carrier, `cont`) before its hypervisor reports *completed*.
     ContBeforeCompleted,
     /// The disks of a guest that was stopped take its writes.
     DisksLeftOpen,
     /// A quiet source thaws after the applied abort under the token that it had, without a re-key.
     ///
-    /// Not caught, and listed apart: the destination never ran, so the worst that its claim can do is to have the
-    /// server refuse the source, which then re-keys like any refused machine. The re-key after an abort spares
-    /// the guest that refusal; the disk does not depend on it.
+    /// This violates nothing. The destination never ran, so its claim can at worst make the server reject the source,
+    /// which then re-keys. The re-key after an abort spares the guest that rejection, but disk safety does not depend
+    /// on it.
     ThawAfterAbortWithoutRekey,
 }
 
 impl Mutant {
-    /// Rules whose absence the other rules make up for.
+    /// The mutants that other rules compensate for.
     pub const SPARE: [Mutant; 1] = [Mutant::ThawAfterAbortWithoutRekey];
 
-    /// Every one of the others: each breaks something.
+    /// The mutants that violate a property.
     pub const ALL: [Mutant; 28] = [
         Mutant::NoSettle,
         Mutant::RekeyWithoutSettle,
@@ -110,8 +109,8 @@ impl Mutant {
         Mutant::DisksLeftOpen,
     ];
 
-    /// The property that its history breaks: the harm itself where there is one, not the rule's own shadow. For a
-    /// spare rule the one that it would be expected to break.
+    /// Returns the property that the mutant must violate, preferring actual damage to a restatement of the rule. For a
+    /// spare mutant, returns the property that would be at risk.
     pub fn harm(self) -> &'static str {
         match self {
             Mutant::NoSettle
@@ -141,12 +140,12 @@ impl Mutant {
             Mutant::RekeyLeavesReserved => properties::TOKENS_GROW,
             Mutant::VoidImageRuns => properties::OWNER_RUNS,
             Mutant::CarrierLeftOn | Mutant::ContBeforeCompleted => properties::OWNER_SENDS,
-            // Nothing gets out by it alone, but every broken link then leaves all to the gates.
+            // No effect escapes, but after every broken link only the gates prevent it.
             Mutant::NoSwallow => properties::GATES_ARE_SECOND,
         }
     }
 
-    /// Bounds within which it is found soon.
+    /// Returns bounds within which the mutant is caught quickly.
     pub fn bounds(self) -> Bounds {
         let (migrations, rekeys, renewals, faults) = match self {
             Mutant::NoSettle

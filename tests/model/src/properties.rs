@@ -1,4 +1,4 @@
-//! What must always hold, and what must be reached for that to mean something.
+//! The invariants, and the states that must be reachable so that they do not hold vacuously.
 
 use stateright::Property;
 
@@ -8,9 +8,9 @@ use crate::log::Phase;
 use crate::protocol::Protocol;
 use crate::state::State;
 
-/// At most one copy of the machine executes.
+/// At most one copy of the VM executes.
 pub const ONE_RUNS: &str = "at most one copy runs";
-/// Whoever executes is the owner in the log, in the machine's present image.
+/// Only the owner in the log executes, with the VM's current memory image.
 pub const OWNER_RUNS: &str = "only the owner runs, in the machine's present image";
 /// No WRITE lands after a guest began to run under a newer token: two never write.
 pub const NO_LATE_LANDING: &str = "no write lands after a newer token ran";
@@ -18,13 +18,13 @@ pub const NO_LATE_LANDING: &str = "no write lands after a newer token ran";
 pub const ONE_END: &str = "a migration is cut over or aborted, never both";
 /// Every owner's token is above all earlier ones', so none is granted twice.
 pub const TOKENS_GROW: &str = "tokens only grow and are never reused";
-/// What is reserved for a destination stays above what the source may take meanwhile.
+/// The destination's reserved token stays above any token that the source takes meanwhile.
 pub const RESERVED_ABOVE: &str = "a reserved token is above the owner's";
 /// No SETATTR of a token under which a guest runs is still under way.
 pub const CLAIM_IS_OVER: &str = "nobody runs under a token whose claim may still be executed";
-/// Whatever executes, the network hears the owner alone, in the machine's present image.
+/// Only frames from the owner's current memory image reach the network.
 pub const OWNER_SENDS: &str = "only the owner's frames reach the network";
-/// The gates are the second line: it takes a fault of the hypervisor's own for anything to depend on them.
+/// The gates are a second line of defense, needed only if the hypervisor is faulty.
 pub const GATES_ARE_SECOND: &str = "only a faulty hypervisor's effects meet a closed gate";
 
 type Condition = fn(&Protocol, &State) -> bool;
@@ -196,7 +196,7 @@ const SOMETIMES: [Reached; 15] = [
     },
 ];
 
-/// The properties of a protocol: with a rule left out, those alone that must hold.
+/// Returns a protocol's properties. A mutant has no reachability goals.
 pub fn of(protocol: &Protocol) -> Vec<Property<Protocol>> {
     let always = ALWAYS
         .iter()

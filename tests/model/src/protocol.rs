@@ -1,4 +1,4 @@
-//! The protocol as a model: from each state, what may happen, and what comes of it.
+//! The protocol's transitions: the steps that each state enables, and their effects.
 
 mod grants;
 mod hypervisor;
@@ -20,9 +20,7 @@ use crate::storage::Group;
 /// The protocol within bounds, whole or with one rule left out.
 #[derive(Clone, Copy, Debug)]
 pub struct Protocol {
-    /// How much may happen.
     pub bounds: Bounds,
-    /// What is broken.
     pub mutant: Option<Mutant>,
 }
 
@@ -63,7 +61,7 @@ impl Model for Protocol {
         match step {
             Step::MigrationStarts => migration::starts(self, state),
             Step::TokenRenewed => migration::token_renewed(self, state),
-            Step::SaysQuiet => migration::says_quiet(state),
+            Step::QuietSent => migration::quiet_sent(state),
             Step::CutoverProposed => migration::cutover_proposed(state),
             Step::CutoverApplied => migration::cutover_applied(state),
             Step::AbortApplied => migration::abort_applied(self, state),

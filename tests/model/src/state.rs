@@ -1,4 +1,4 @@
-//! One state of the whole: the log, the three nodes and the storage server.
+//! The global state: the log, three nodes and the storage server.
 
 use crate::host::{Guest, Host, Hypervisor, Node};
 use crate::log::{Log, Phase, Token};
@@ -7,26 +7,24 @@ use crate::storage::{Group, Storage};
 /// Everything that a step may depend on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct State {
-    /// What was applied.
     pub log: Log,
     /// The nodes, by [`Node`].
     pub hosts: [Host; 3],
-    /// The server.
     pub storage: Storage,
     /// The newest token that a guest began to run under.
     pub newest_run: Token,
     /// A WRITE landed after a guest had begun to run under a newer token.
     pub landed_late: bool,
-    /// A frame reached the network from a copy that is not the machine.
+    /// Whether a frame from a stale copy reached the network.
     pub stray_frame: bool,
-    /// Nothing but its closed gates kept an effect of a guest in, and its hypervisor was without fault.
+    /// Whether only a gate blocked a guest's effect, although its hypervisor was not faulty.
     pub gates_alone: bool,
     /// Faults so far.
     pub faults: u8,
 }
 
 impl State {
-    /// The machine runs on the source under token 1, which the file bears.
+    /// Creates a state in which the source runs the VM and has claimed its file under token 1.
     pub fn new(group: Group) -> State {
         let mut hosts = [Host::IDLE; 3];
         hosts[Node::Source as usize] = Host {
@@ -48,12 +46,10 @@ impl State {
         }
     }
 
-    /// One node.
     pub fn host(&self, node: Node) -> &Host {
         &self.hosts[node as usize]
     }
 
-    /// One node, to be changed.
     pub fn host_mut(&mut self, node: Node) -> &mut Host {
         &mut self.hosts[node as usize]
     }
@@ -71,7 +67,7 @@ impl State {
         )
     }
 
-    /// How many copies execute under a permit.
+    /// Counts the copies that execute under a permit.
     pub fn running(&self) -> usize {
         Node::ALL
             .into_iter()
@@ -79,7 +75,7 @@ impl State {
             .count()
     }
 
-    /// Whether the machine is `node`'s, with the image that its monitor holds.
+    /// Whether `node` owns the VM, and its monitor has the current memory image.
     pub fn is_live(&self, node: Node) -> bool {
         let host = self.host(node);
         let ours = self.log.owner == Some(node);
@@ -95,7 +91,7 @@ impl State {
         }
     }
 
-    /// Whether the monitor on `node` may never run again, as whoever has applied everything knows.
+    /// Whether the log forbids the monitor on `node` ever to run again.
     pub fn is_void(&self, node: Node) -> bool {
         let receives = self.host(node).guest == Guest::Receiving && self.log.migrating();
         self.host(node).guest != Guest::None && !receives && !self.is_live(node)
@@ -109,7 +105,7 @@ impl State {
             .any(|write| write.node == node && write.token == token)
     }
 
-    /// Whether `node` has a part in the machine: a fault of any other changes nothing.
+    /// Whether `node` is involved with the VM. Faults on other nodes change nothing.
     pub fn has_part(&self, node: Node) -> bool {
         let host = self.host(node);
         host.guest != Guest::None || host.claim != 0 || self.log.owner == Some(node)

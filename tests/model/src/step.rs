@@ -1,24 +1,24 @@
-//! Everything that can happen next.
+//! The model's transitions, and their descriptions in counterexamples.
 
 use std::fmt;
 
 use crate::host::Node;
 use crate::storage::{Group, Write};
 
-/// One step. A history is a list of them, and reads as one.
+/// One transition of a history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Step {
     /// `StartMigration` is applied: t' is reserved and the destination's monitor receives.
     MigrationStarts,
     /// `RenewMigrationToken` is applied.
     TokenRenewed,
-    /// The source stops its guest, has every reply and COMMIT, and says *quiet*.
-    SaysQuiet,
+    /// The source pauses its guest, commits all writes and sends *quiet*.
+    QuietSent,
     /// The destination proposes the cutover under the token that it claimed.
     CutoverProposed,
     /// `Cutover` is applied.
     CutoverApplied,
-    /// `AbortMigration` is applied, whoever proposed it.
+    /// `AbortMigration` is applied.
     AbortApplied,
     /// The destination learns of the cutover.
     CutoverLearnt,
@@ -26,11 +26,11 @@ pub enum Step {
     QuietSourceRuns,
     /// `Rekey` is applied for the owner.
     Rekeyed,
-    /// `StartVm` is applied: this node owns the machine.
+    /// `StartVm` is applied, and this node owns the VM.
     Granted(Node),
     /// A SETATTR of the token that this node must claim is sent; whatever it claimed before is given up.
     ClaimSent(Node),
-    /// It is sent once more; only a broken protocol does that.
+    /// The claim is resent, which only a mutant does.
     ClaimSentAgain(Node),
     /// The server executes a SETATTR.
     ClaimExecuted(Group),
@@ -38,13 +38,13 @@ pub enum Step {
     ClaimAnswered(Node),
     /// The claim gets no answer: its token is burnt.
     ClaimGivenUp(Node),
-    /// The settle time is over: what the server had let in has landed.
+    /// The settle time is over, and the accepted writes have landed.
     Settled(Node),
-    /// A linearizable read says that the claimed token is current.
+    /// A linearizable read shows that the claimed token is current.
     Confirmed(Node),
     /// The guest runs under the claimed token.
     Runs(Node),
-    /// The lease is back and the log, read again, says that the token has not moved: the guest thaws.
+    /// The guest thaws, because its lease is renewed and its token is unchanged.
     Thaws(Node),
     /// The lease runs out: the guest freezes.
     LeaseRunsOut(Node),
@@ -58,13 +58,13 @@ pub enum Step {
     LossApplied(Node),
     /// The host dies.
     Crashes(Node),
-    /// The host is back and registers its new life.
+    /// The host boots and registers a new incarnation.
     Boots(Node),
     /// `clusterd` dies and starts again; the monitor runs on.
     ClusterdRestarts(Node),
     /// The monitor dies; its `clusterd` lives.
     MonitorDies(Node),
-    /// `Release` is applied: the owner gives up a machine whose monitor is gone.
+    /// `Release` is applied: the owner gives up a VM whose monitor died.
     Released(Node),
     /// The guest writes.
     WriteSent(Node),
@@ -76,13 +76,13 @@ pub enum Step {
     FrameSent(Node),
     /// The hypervisor lets a guest run that has no permit.
     RunsByItself(Node),
-    /// Its monitor has noticed, and stops it.
+    /// The monitor notices, and pauses the guest again.
     StoppedAgain(Node),
     /// The link to the destination breaks after *quiet*.
     StreamBreaks,
     /// The destination's guest is let go while it arrives; only a broken protocol does that.
     ContSentEarly,
-    /// The destination's hypervisor, which was told so, has all of the machine and starts it.
+    /// The destination's hypervisor has received the VM, and executes the early `cont`.
     StartsOnArrival,
 }
 
@@ -107,7 +107,7 @@ impl fmt::Display for Step {
         match self {
             Step::MigrationStarts => write!(f, "log: StartMigration S to D"),
             Step::TokenRenewed => write!(f, "log: RenewMigrationToken"),
-            Step::SaysQuiet => write!(f, "S says quiet"),
+            Step::QuietSent => write!(f, "S says quiet"),
             Step::CutoverProposed => write!(f, "D proposes the cutover"),
             Step::CutoverApplied => write!(f, "log: Cutover"),
             Step::AbortApplied => write!(f, "log: AbortMigration"),

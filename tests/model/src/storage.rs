@@ -1,8 +1,8 @@
-//! The NFS server with the machine's one file, and what is under way to it.
+//! Models the NFS server with the VM's file, and the requests in flight.
 //!
 //! ```text
 //!  WRITE    sent ──► checked against the file's group ──► landed        (or refused at the check)
-//!  SETATTR  sent ──► executed, and again, until it is answered; for ever if nobody waits for the answer
+//!  SETATTR  sent ──► executed, and again, until it is answered; indefinitely if it is abandoned
 //! ```
 //!
 //! Between check and landing the server holds a WRITE that no later SETATTR stops: the residue that the
@@ -21,27 +21,22 @@ pub type Group = u8;
 pub struct Groups(u32);
 
 impl Groups {
-    /// Adds one.
     pub fn insert(&mut self, group: Group) {
         self.0 |= 1 << group;
     }
 
-    /// Takes one out.
     pub fn remove(&mut self, group: Group) {
         self.0 &= !(1 << group);
     }
 
-    /// Whether it is in the set.
     pub fn contains(self, group: Group) -> bool {
         self.0 & (1 << group) != 0
     }
 
-    /// All of both.
     pub fn union(self, other: Groups) -> Groups {
         Groups(self.0 | other.0)
     }
 
-    /// One after the other.
     pub fn iter(self) -> impl Iterator<Item = Group> {
         (0..32).filter(move |&group| self.contains(group))
     }
@@ -50,7 +45,6 @@ impl Groups {
 /// A WRITE that has not landed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Write {
-    /// Whose.
     pub node: Node,
     /// The token that its guest ran under.
     pub token: Token,
@@ -60,18 +54,18 @@ pub struct Write {
     pub checked: bool,
 }
 
-/// The server and the network before it.
+/// The server and its pending requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Storage {
     /// The file's group.
     pub group: Group,
     /// SETATTRs whose answer is awaited.
     pub awaited: Groups,
-    /// Those of them that were executed at least once.
+    /// The awaited SETATTRs that have executed at least once.
     pub executed: Groups,
-    /// SETATTRs whose answer nobody awaits: they may be executed at any time, any number of times.
+    /// Abandoned SETATTRs, which may execute at any time and any number of times.
     pub stray: Groups,
-    /// In order, the empty places last.
+    /// Sorted, with empty slots last.
     writes: [Option<Write>; WRITES_MAX],
 }
 
@@ -92,7 +86,7 @@ impl Storage {
         self.writes.iter().flatten().copied()
     }
 
-    /// A WRITE is sent. The caller has looked whether there is room.
+    /// Adds a WRITE. The caller must ensure that a slot is free.
     pub fn send(&mut self, write: Write) {
         debug_assert!(self.writes[WRITES_MAX - 1].is_none());
         self.writes[WRITES_MAX - 1] = Some(write);
@@ -117,7 +111,7 @@ impl Storage {
             .any(|write| write.checked && write.group != group)
     }
 
-    /// Nobody waits for this SETATTR's answer any more.
+    /// Abandons a SETATTR, which may still execute.
     pub fn stop_waiting(&mut self, group: Group) {
         if self.awaited.contains(group) {
             self.awaited.remove(group);
@@ -141,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn the_order_in_which_writes_are_sent_makes_no_other_state() {
+    fn write_order_does_not_change_the_state() {
         let (first, second) = (write(Node::Source, true), write(Node::Third, false));
         let (mut one, mut other) = (Storage::new(1), Storage::new(1));
         one.send(first);
@@ -154,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_setattr_that_nobody_waits_for_stays_under_way() {
+    fn abandoned_setattr_stays_in_flight() {
         let mut storage = Storage::new(1);
         storage.awaited.insert(2);
         storage.executed.insert(2);
@@ -165,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_past_its_check_under_another_group_is_residue() {
+    fn residue_is_a_checked_write_of_another_group() {
         let mut storage = Storage::new(2);
         storage.send(write(Node::Source, false));
         assert!(!storage.holds_residue(2));

@@ -1,4 +1,4 @@
-//! Kernels and initramfs that a machine boots: ELF with a PVH note or without, bzImage, or neither.
+//! Kernel and initramfs images: ELF with or without a PVH note, bzImage, and invalid files.
 
 use vmm::builtin::boot::BootError;
 use vmm::builtin::boot::linux::{ImageFile, LinuxImage, load};
@@ -8,20 +8,19 @@ use crate::file;
 use crate::input::{Input, field};
 use crate::target::{MemoryBound, Target};
 
-/// The target.
 pub const TARGET: Target = Target {
     name: "boot_image",
     run,
     seeds,
     input_bytes_max: 8192,
-    // The bitmap of the guest's pages; contents go into the guest's memory, which is not of the heap.
+    // The page bitmap. The contents go to guest memory, which is not on the heap.
     memory: MemoryBound {
         base: 1 << 20,
         each: 16,
     },
 };
 
-/// Memory of the machine, MiB: a bzImage goes to 16 MiB.
+/// Enough for a bzImage, which loads at 16 MiB.
 const MEMORY_MIB: u64 = 24;
 
 fn run(data: &[u8]) {
@@ -30,7 +29,7 @@ fn run(data: &[u8]) {
     }
 }
 
-/// Loads what the input says; `None` when the host gives no memory.
+/// Loads the input as a kernel. Returns `None` if memory cannot be allocated.
 fn boot(data: &[u8]) -> Option<Result<Start, BootError>> {
     let mut input = Input(data);
     let (flags, initrd_bytes) = (input.u8(), u64::from(input.u16()));
@@ -128,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_seeds_are_kernels_of_each_kind_and_one_that_is_none() {
+    fn seeds_cover_each_kernel_format() {
         let loaded: Vec<bool> = seeds()
             .iter()
             .map(|seed| boot(seed).unwrap().is_ok())

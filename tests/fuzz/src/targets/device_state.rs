@@ -1,4 +1,4 @@
-//! A saved machine, as it arrives behind its memory: read, and put into devices that then go on working.
+//! Migrated device state, which is parsed and restored into devices that then run.
 //!
 //! ```text
 //!  first byte   0       the whole document
@@ -7,19 +7,18 @@
 
 use vmm::builtin::state::{DeviceState, Hex, MachineState, STATE_VERSION};
 
-use crate::bench::{Bench, MEMORY_MIB};
+use crate::devices::{DeviceBench, MEMORY_MIB};
 use crate::guest::{act, driver, register, request};
 use crate::input::{Input, field};
 use crate::runtime::block_on_alone;
 use crate::target::{MemoryBound, Target};
 
-/// The target.
 pub const TARGET: Target = Target {
     name: "device_state",
     run,
     seeds,
     input_bytes_max: 8192,
-    // As for `guest_io`: the devices go on with whatever queues the state gives them.
+    // The limit of `guest_io`, because the devices process the restored queues.
     memory: MemoryBound {
         base: 300 << 20,
         each: 64,
@@ -44,7 +43,9 @@ async fn document(text: &[u8]) {
     };
     let again = MachineState::from_bytes(&state.to_bytes());
     assert_eq!(again.ok().as_ref(), Some(&state), "another machine");
-    let Some(bench) = Bench::new() else { return };
+    let Some(bench) = DeviceBench::new() else {
+        return;
+    };
     for (device, saved) in bench.devices.iter().zip(&state.devices) {
         let _ = device.restore(saved.version, &saved.state.0);
     }
@@ -52,7 +53,9 @@ async fn document(text: &[u8]) {
 }
 
 async fn one(place: usize, mut input: Input<'_>) {
-    let Some(bench) = Bench::new() else { return };
+    let Some(bench) = DeviceBench::new() else {
+        return;
+    };
     let device = &bench.devices[place % bench.devices.len()];
     if device.restore(device.version(), input.field()).is_err() {
         return;
@@ -69,7 +72,7 @@ async fn one(place: usize, mut input: Input<'_>) {
 /// The devices as they are saved while a driver has set the disk up.
 fn saved() -> Vec<DeviceState> {
     block_on_alone(async {
-        let Some(bench) = Bench::new() else {
+        let Some(bench) = DeviceBench::new() else {
             return Vec::new();
         };
         act(&bench, Input(&driver())).await;
@@ -109,11 +112,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_seeds_are_states_that_their_devices_take_back() {
+    fn seeds_are_restorable() {
         let saved = saved();
         assert_eq!(saved.len(), 4);
         block_on_alone(async {
-            let bench = Bench::new().unwrap();
+            let bench = DeviceBench::new().unwrap();
             for (device, state) in bench.devices.iter().zip(&saved) {
                 assert_eq!(device.kind(), state.kind);
                 assert_eq!(device.restore(state.version, &state.state.0), Ok(()));

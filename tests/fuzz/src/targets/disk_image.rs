@@ -1,4 +1,4 @@
-//! Raw images that disks are made of: size and kind are looked at, then every block.
+//! Raw disk images: the checks of size and format, and the reading of every block.
 
 use storage_disk::fuzzing::read_image;
 
@@ -7,7 +7,6 @@ use crate::input::Input;
 use crate::runtime::block_on;
 use crate::target::{MemoryBound, Target};
 
-/// The target.
 pub const TARGET: Target = Target {
     name: "disk_image",
     run,

@@ -1,12 +1,11 @@
-//! What a guest does to its devices: registers, rings and ports with any values at any time.
+//! A guest's arbitrary accesses to device registers, rings and ports.
 
-use crate::bench::Bench;
+use crate::devices::DeviceBench;
 use crate::guest::{act, driver, port, request};
 use crate::input::Input;
 use crate::runtime::block_on_alone;
 use crate::target::{MemoryBound, Target};
 
-/// The target.
 pub const TARGET: Target = Target {
     name: "guest_io",
     run,
@@ -21,7 +20,7 @@ pub const TARGET: Target = Target {
 
 fn run(data: &[u8]) {
     block_on_alone(async {
-        if let Some(bench) = Bench::new() {
+        if let Some(bench) = DeviceBench::new() {
             bench.devices.iter().for_each(|device| device.resume());
             act(&bench, Input(data)).await;
         }

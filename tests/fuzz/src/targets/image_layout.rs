@@ -11,7 +11,6 @@ use crate::file;
 use crate::input::Input;
 use crate::target::{MemoryBound, Target};
 
-/// The target.
 pub const TARGET: Target = Target {
     name: "image_layout",
     run,

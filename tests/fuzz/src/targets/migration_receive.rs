@@ -1,7 +1,7 @@
-//! The whole receiving side of a migration, its door and its driver too, with connections that were written down.
+//! The complete migration receiver, including its handshake, fed by prerecorded connections.
 //!
-//! The first byte says how many connections and how they introduce themselves; the rest is what they send. Each ends
-//! with the source's word that it gives up, so that nothing waits for more; only who shows no ticket waits.
+//! The first byte selects the number of connections and their handshake, and the rest encodes their frames. Each
+//! connection ends with an abort, so only an invalid ticket causes a wait.
 
 use std::io;
 use std::pin::Pin;
@@ -21,10 +21,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::input::Input;
 use crate::runtime::block_on_alone;
-use crate::source::{CHANNELS, FRAMES_MAX, Memory, Source, whole_machine};
+use crate::source::{CHANNELS, FRAMES_MAX, Memory, Source, complete_migration};
 use crate::target::{MemoryBound, Target};
 
-/// The target.
 pub const TARGET: Target = Target {
     name: "migration_receive",
     run,
@@ -45,10 +44,10 @@ const CREDENTIALS: Credentials = Credentials {
     ticket: Ticket([5; 32]),
 };
 
-/// How long the engine waits for what never comes: short, since nothing here takes time.
+/// The receiver's timeouts, which can be short because all input is available immediately.
 const NEVER: Duration = Duration::from_millis(50);
 
-/// Gives its bytes, then ends; takes whatever is written.
+/// A stream that yields fixed bytes and discards writes.
 struct Written {
     bytes: io::Cursor<Vec<u8>>,
 }
@@ -127,7 +126,7 @@ fn run(data: &[u8]) {
     });
 }
 
-/// What each connection sends, the last connection first.
+/// Returns each connection's bytes, the last connection first.
 fn connections(input: &mut Input<'_>) -> Vec<Vec<u8>> {
     let manner = input.u8();
     let channels = if manner & 1 == 0 { 1 } else { CHANNELS };
@@ -156,7 +155,7 @@ fn connections(input: &mut Input<'_>) -> Vec<Vec<u8>> {
         .collect()
 }
 
-/// A connection's first frame; of some manners wrong in one number.
+/// Builds a connection's first frame. Some values of `manner` corrupt one field.
 fn hello(channel: u16, channels: u16, manner: u8) -> Vec<u8> {
     let wrong = |at: u8| u16::from(manner == at);
     let mut payload = vec![if channel == 0 { 1 } else { 2 }, 0];
@@ -175,7 +174,7 @@ fn hello(channel: u16, channels: u16, manner: u8) -> Vec<u8> {
 }
 
 fn seeds() -> Vec<Vec<u8>> {
-    let machine = |manner: u8| [&[manner], &whole_machine()[..]].concat();
+    let machine = |manner: u8| [&[manner], &complete_migration()[..]].concat();
     let without_its_end = machine(0)[..40].to_vec();
     vec![machine(0), machine(1), machine(0xf4), without_its_end]
 }
@@ -185,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_seed_is_a_whole_machine() {
+    fn first_seed_completes_a_migration() {
         let connections = connections(&mut Input(&seeds()[0]));
         let received = block_on_alone(receive(
             Arc::new(Connections(Mutex::new(connections))),

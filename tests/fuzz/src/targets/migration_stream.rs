@@ -1,4 +1,4 @@
-//! What a migration's source sends: the destination may refuse it, and writes nothing outside the guest's memory.
+//! Migration frames. The destination may reject them, but never writes outside the guest's memory.
 //!
 //! ```text
 //!  first byte   0       a connection's first frame
@@ -14,11 +14,11 @@ use migration_core::fuzzing::{Receiver, introduce, seal};
 use crate::input::{Input, field};
 use crate::runtime::block_on;
 use crate::source::{
-    CHANNELS, FINAL, FRAMES_MAX, HEARTBEAT, Memory, ROUND_END, SETUP, Source, setup, whole_machine,
+    CHANNELS, FINAL, FRAMES_MAX, HEARTBEAT, Memory, ROUND_END, SETUP, Source, complete_migration,
+    setup,
 };
 use crate::target::{MemoryBound, Target};
 
-/// The target.
 pub const TARGET: Target = Target {
     name: "migration_stream",
     run,
@@ -72,7 +72,7 @@ fn seeds() -> Vec<Vec<u8>> {
     hello.extend([5; 32]);
     let stream = [seal(SETUP, 0, &setup(0)), seal(HEARTBEAT, 1, &[])].concat();
     let of_two = [0x80 | ROUND_END, 0, 1, FINAL, 0, CHANNELS as u8];
-    let machine = whole_machine();
+    let machine = complete_migration();
     vec![
         [&[2], &machine[..]].concat(),
         [&[2], &machine[..machine.len() - 3], &of_two].concat(),

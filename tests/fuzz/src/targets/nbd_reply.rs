@@ -1,4 +1,4 @@
-//! What servers answer to the NBD client: its calls end with what was asked for, or with an error.
+//! Server replies to the NBD client. Each call must return the requested data or an error.
 //!
 //! ```text
 //!  first byte   0       a server's stream as it is, from its greeting on
@@ -15,13 +15,12 @@ use crate::input::{Input, field};
 use crate::runtime::block_on_alone;
 use crate::target::{MemoryBound, Target};
 
-/// The target.
 pub const TARGET: Target = Target {
     name: "nbd_reply",
     run,
     seeds,
     input_bytes_max: 4096,
-    // A reply's room is 1 MiB at first, whatever length it says.
+    // A reply's initial buffer is limited to 1 MiB, regardless of its declared length.
     memory: MemoryBound {
         base: 4 << 20,
         each: 64,
@@ -34,11 +33,11 @@ const SIZE: u64 = 1 << 20;
 /// The largest read, and the range that is asked for extents.
 const READ_BYTES: u32 = 1024;
 
-/// Of the client's side: flags; three options, the second and third with a name; then requests of 28 bytes.
-const SAID_BYTES: usize = 4 + 16 + (16 + 28) + (16 + 9);
+/// The length of the client's handshake: flags and three options, two of them with a name.
+const HANDSHAKE_BYTES: usize = 4 + 16 + (16 + 28) + (16 + 9);
 
 struct Answer<'a> {
-    /// Which chunk, and whether it is the last one.
+    /// The chunk type.
     kind: u16,
     is_last: bool,
     bytes: &'a [u8],
@@ -89,10 +88,10 @@ fn run(data: &[u8]) {
     });
 }
 
-/// Says what a server says up to the first request, then answers in the answers' order, and closes.
+/// Performs the handshake, sends the replies in order, and closes.
 async fn serve(mut server: DuplexStream, mut answers: VecDeque<Answer<'_>>) {
     if server.write_all(&greeting()).await.is_err()
-        || server.read_exact(&mut [0; SAID_BYTES]).await.is_err()
+        || server.read_exact(&mut [0; HANDSHAKE_BYTES]).await.is_err()
     {
         return;
     }
@@ -129,7 +128,7 @@ async fn serve(mut server: DuplexStream, mut answers: VecDeque<Answer<'_>>) {
     }
 }
 
-/// Makes a call and holds its result against what was asked for.
+/// Makes a call and checks its result against the request.
 async fn call(disk: &NbdDisk, number: u8) {
     match number % 5 {
         0 => {

@@ -1,4 +1,4 @@
-//! What clients send to the NBD server: it answers, refuses or closes, whatever they send.
+//! Client requests to the NBD server, which must reply, refuse or disconnect.
 //!
 //! ```text
 //!  first byte   0       a connection's stream as it is
@@ -11,12 +11,11 @@ use std::sync::Arc;
 use nbd::Export;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 
-use crate::bench::MemoryDisk;
+use crate::devices::MemoryDisk;
 use crate::input::{Input, field};
 use crate::runtime::block_on_alone;
 use crate::target::{MemoryBound, Target};
 
-/// The target.
 pub const TARGET: Target = Target {
     name: "nbd_request",
     run,
@@ -76,7 +75,7 @@ fn run(data: &[u8]) {
             };
             tokio::join!(write, read);
         };
-        // It ends by itself, well or with an error.
+        // The server must return, with or without an error.
         let _ = tokio::join!(nbd::serve(server, &exports), talk);
     });
 }
@@ -86,7 +85,7 @@ fn option(number: u32, data: &[u8]) -> Vec<u8> {
     [OPTION, &number.to_be_bytes(), &length.to_be_bytes(), data].concat()
 }
 
-/// All that a client says before its first request.
+/// Returns a client's complete handshake.
 fn opened() -> Vec<u8> {
     [
         &GREETING[..],

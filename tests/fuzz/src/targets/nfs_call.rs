@@ -1,4 +1,4 @@
-//! What clients send to the embedded NFS server: it answers, refuses or closes, whatever they send.
+//! Client calls to the embedded NFS server, which must reply, refuse or disconnect.
 //!
 //! ```text
 //!  first byte   0       a connection's stream as it is
@@ -16,7 +16,6 @@ use crate::runtime::block_on_alone;
 use crate::socket::{pair, read_record, write_record};
 use crate::target::{MemoryBound, Target};
 
-/// The target.
 pub const TARGET: Target = Target {
     name: "nfs_call",
     run,
@@ -122,7 +121,7 @@ async fn converse(mut client: UnixStream, mut input: Input<'_>) -> Option<()> {
     None
 }
 
-/// Whether a READ or WRITE would be right, by what the server says of the file; anything else is none of the fence's.
+/// Whether the file's attributes permit a READ or WRITE. The fence does not apply to other procedures.
 async fn allowed(
     client: &mut UnixStream,
     handle: &[u8],
@@ -145,7 +144,7 @@ async fn allowed(
     }
     let (mode, owner, group) = (word(2)?, word(4)?, word(5)?);
     let (uid, gid) = match identity(caller) {
-        // Root is nobody, and so is its group.
+        // Root is squashed to `nobody`.
         (0, 0) => (65_534, 65_534),
         other => other,
     };
@@ -159,7 +158,7 @@ async fn allowed(
     Some(mode >> class & wanted != 0)
 }
 
-/// Who makes a call: root, the broker, the holder of a token, the holder of another.
+/// Returns the UID and GID of root, the broker, the token's holder or another token's holder.
 fn identity(caller: u8) -> (u32, u32) {
     match caller {
         0 => (0, 0),
@@ -206,7 +205,7 @@ fn words(words: &[u32]) -> Vec<u8> {
     words.iter().flat_map(|word| word.to_be_bytes()).collect()
 }
 
-/// The broker's, or the holder's.
+/// Caller selectors for the seeds.
 const BROKER: u8 = 1 << 3;
 const HOLDER: u8 = 2 << 3;
 

@@ -1,4 +1,4 @@
-//! What storage servers answer to the NFS client, the portmapper and MOUNT among them.
+//! Server replies to the NFS client, including those of the portmapper and MOUNT.
 //!
 //! ```text
 //!  first byte   0, 1    the portmapper's, MOUNT's answer: one stream
@@ -21,7 +21,6 @@ use crate::runtime::block_on_alone;
 use crate::socket::{pair, read_record, write_record};
 use crate::target::{MemoryBound, Target};
 
-/// The target.
 pub const TARGET: Target = Target {
     name: "nfs_reply",
     run,
@@ -52,7 +51,7 @@ fn run(data: &[u8]) {
     }
 }
 
-/// One call to a service, answered by its xid and whatever stands in the input.
+/// Answers one call with its XID followed by the input.
 fn service(input: Input<'_>, portmapper: bool) {
     block_on_alone(async {
         let Ok((stream, mut server)) = pair() else {
@@ -88,7 +87,7 @@ async fn xid(server: &mut UnixStream) -> Option<[u8; 4]> {
     call.first_chunk().copied()
 }
 
-/// How one call is answered.
+/// The reply to one call.
 struct Answer<'a> {
     shape: u8,
     bytes: &'a [u8],

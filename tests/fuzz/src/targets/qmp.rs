@@ -1,6 +1,6 @@
-//! What QEMU says on its monitor: whoever waits gets an answer or hears of the end, and the end is told once, last.
+//! QEMU's QMP output. Every pending command gets a reply or an error, and the disconnect is reported once, last.
 //!
-//! The input is said twice: in the place of the greeting, and after a good one, to commands that wait.
+//! The input is sent twice: as the greeting, and as the replies to pending commands after a valid greeting.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::Shutdown;
@@ -13,7 +13,6 @@ use vmm::qemu_process::qmp::{Qmp, QmpError, QmpMessage};
 
 use crate::target::{MemoryBound, Target};
 
-/// The target.
 pub const TARGET: Target = Target {
     name: "qmp",
     run,
@@ -28,7 +27,7 @@ pub const TARGET: Target = Target {
 
 /// Commands that wait, with the ids from 2 on.
 const COMMANDS: usize = 8;
-/// Never used up: the stream ends behind the input.
+/// Never reached, because the stream closes after the input.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn run(input: &[u8]) {
@@ -38,7 +37,7 @@ fn run(input: &[u8]) {
 
 fn as_greeting(input: &[u8]) {
     let (near, far) = UnixStream::pair().expect("sockets");
-    say_last(&far, input);
+    send_and_close(&far, input);
     let (started, told) = start(near);
     assert!(!matches!(started, Err(QmpError::Silent { .. })));
     ends_once(&told);
@@ -53,7 +52,7 @@ fn as_answers(input: &[u8]) {
     let qmp = started.expect("a good greeting is taken");
     let give = || qmp.give("stop", Value::Null);
     let given = [(); COMMANDS].map(|()| give().expect("room for a command"));
-    say_last(&far, input);
+    send_and_close(&far, input);
     ends_once(&told);
     for given in given {
         let answer = given.answer(Duration::ZERO);
@@ -74,8 +73,8 @@ fn greet(mut far: &UnixStream) -> std::io::Result<()> {
     far.write_all(b"{\"return\": {}, \"id\": 1}\r\n")
 }
 
-/// Says as much as the socket holds, which is more than any input that is tried.
-fn say_last(mut far: &UnixStream, input: &[u8]) {
+/// Sends the input and closes. The socket's buffer is larger than any input.
+fn send_and_close(mut far: &UnixStream, input: &[u8]) {
     far.set_nonblocking(true).expect("a socket");
     let _ = far.write_all(input);
     far.shutdown(Shutdown::Write).expect("a socket");

@@ -1,7 +1,7 @@
-//! Requests as the ports take them: protobuf, then the parsing at each door, then for the admin API the work itself.
+//! gRPC requests: protobuf decoding, validation, and for the admin API the handlers too.
 //!
-//! An input is a sequence of requests: which one, and its bytes. The admin API stands on a cluster in memory,
-//! whose log is one vector; brokers and monitors there are none.
+//! An input is a sequence of method numbers and messages. The admin API uses an in-memory cluster without brokers or
+//! monitors.
 
 use std::sync::Arc;
 
@@ -14,13 +14,12 @@ use prost::Message;
 use proto::admin::admin_server::Admin;
 use proto::{admin, broker, monitor, peer};
 
-use crate::alone::{Alone, local};
+use crate::backend::{MemoryBackend, local};
 use crate::cluster;
 use crate::input::{Input, field};
 use crate::runtime::block_on;
 use crate::target::{MemoryBound, Target};
 
-/// The target.
 pub const TARGET: Target = Target {
     name: "rpc",
     run,
@@ -43,7 +42,7 @@ macro_rules! admin_requests {
                 $($number => if let Ok(request) = admin::$request::decode(bytes) {
                     let _ = Admin::$method(service, local(request)).await;
                 })*
-                _ => other_doors(method, bytes),
+                _ => parse_internal_request(method, bytes),
             }
         }
     };
@@ -95,8 +94,8 @@ admin_requests! {
     61 trust_remove TrustRemoveRequest,
 }
 
-/// What brokers, monitors and peers are asked, as far as it is parsed before anything is done.
-fn other_doors(method: u8, bytes: &[u8]) {
+/// Parses requests to brokers, monitors and peers without executing them.
+fn parse_internal_request(method: u8, bytes: &[u8]) {
     match method {
         30 => {
             drop(broker::ClaimRequest::decode(bytes).map(|request| {
@@ -154,7 +153,7 @@ fn other_doors(method: u8, bytes: &[u8]) {
 
 fn run(data: &[u8]) {
     let mut input = Input(data);
-    let service = Alone::api(cluster::state());
+    let service = MemoryBackend::api(cluster::state());
     for _ in 0..REQUESTS_MAX {
         if input.is_empty() {
             break;

@@ -14,14 +14,13 @@ use std::sync::OnceLock;
 use cluster_model::{ClusterState, Envelope, LogIndex};
 use serde_json::{Value, json};
 
-use crate::alone::look_at_everything;
+use crate::backend::render_views;
 use crate::cluster;
 use crate::input::Input;
 use crate::json::disturb;
 use crate::runtime::block_on;
 use crate::target::{MemoryBound, Target};
 
-/// The target.
 pub const TARGET: Target = Target {
     name: "snapshot",
     run,
@@ -40,7 +39,7 @@ fn run(data: &[u8]) {
         Some((0, text)) => {
             if let Ok(state) = serde_json::from_slice::<ClusterState>(text) {
                 cluster::decide_everything(&state);
-                block_on(look_at_everything(&state));
+                block_on(render_views(&state));
                 same_after_a_snapshot(&state);
             }
         }
@@ -50,7 +49,7 @@ fn run(data: &[u8]) {
             disturb(&mut state, &mut Input(changes));
             if let Ok(state) = serde_json::from_value::<ClusterState>(state) {
                 cluster::decide_everything(&state);
-                block_on(look_at_everything(&state));
+                block_on(render_views(&state));
                 same_after_a_snapshot(&state);
             }
         }
@@ -88,7 +87,7 @@ fn commands(mut input: Input<'_>) {
             cluster::decide_everything(&state);
         }
     }
-    block_on(look_at_everything(&state));
+    block_on(render_views(&state));
     same_after_a_snapshot(&state);
 }
 
@@ -102,7 +101,7 @@ fn entries(text: &[u8]) {
         state.apply(LogIndex(state.applied.0 + 1), &envelope);
     }
     cluster::decide_everything(&state);
-    block_on(look_at_everything(&state));
+    block_on(render_views(&state));
     same_after_a_snapshot(&state);
 }
 

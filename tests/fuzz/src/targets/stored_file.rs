@@ -14,7 +14,6 @@ use storage_disk::volume::Identity;
 use crate::input::Input;
 use crate::target::{MemoryBound, Target};
 
-/// The target.
 pub const TARGET: Target = Target {
     name: "stored_file",
     run,
@@ -65,7 +64,7 @@ fn journal(content: &[u8]) {
     }
 }
 
-/// The head, then for each record a byte that says whether it is sealed, and its contents.
+/// Builds a journal. Each record's first input byte selects whether its checksum is valid.
 fn records(mut input: Input<'_>) -> Vec<u8> {
     let mut file = seal([b"BATONNFS\x01\0\0\0".as_slice(), &[7; 44]].concat());
     while !input.is_empty() {
@@ -81,7 +80,7 @@ fn records(mut input: Input<'_>) -> Vec<u8> {
     file
 }
 
-/// FNV-1a, 64 bits, behind what it covers.
+/// Appends the 64-bit FNV-1a checksum.
 fn seal(mut content: Vec<u8>) -> Vec<u8> {
     let sum = content
         .iter()

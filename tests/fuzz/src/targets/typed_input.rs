@@ -8,7 +8,6 @@ use clusterctl::fuzzing::{is_user_data, ssh_keys, text};
 
 use crate::target::{MemoryBound, Target};
 
-/// The target.
 pub const TARGET: Target = Target {
     name: "typed_input",
     run,

@@ -4,7 +4,6 @@ use clusterctl::fuzzing::vm_definition;
 
 use crate::target::{MemoryBound, Target};
 
-/// The target.
 pub const TARGET: Target = Target {
     name: "vm_definition",
     run,

@@ -4,7 +4,6 @@ use clusterctl::fuzzing::{text, vm_file};
 
 use crate::target::{MemoryBound, Target};
 
-/// The target.
 pub const TARGET: Target = Target {
     name: "vm_file",
     run,

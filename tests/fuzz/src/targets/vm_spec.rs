@@ -1,6 +1,6 @@
-//! What people and `clusterd` write down: machine specs, machine files, node configurations, addresses, names.
+//! VM specifications, machine files, node configurations, addresses and names.
 //!
-//! The first byte says which; the rest is the text, or (from 16 on) what is changed in a right one.
+//! The first byte selects the parser, and the rest is the text. From 16 on, the rest encodes mutations of a valid text.
 
 use std::os::fd::AsRawFd;
 
@@ -17,7 +17,6 @@ use crate::input::Input;
 use crate::json::disturb;
 use crate::target::{MemoryBound, Target};
 
-/// The target.
 pub const TARGET: Target = Target {
     name: "vm_spec",
     run,
@@ -55,7 +54,7 @@ fn run(data: &[u8]) {
     }
 }
 
-/// A right text with some values changed.
+/// Parses a valid text with some values changed.
 fn changed(kind: u8, changes: &[u8]) {
     let right = seeds().into_iter().find(|seed| seed[0] == kind % 4);
     let value = right.and_then(|seed| serde_json::from_slice(&seed[1..]).ok());
@@ -65,7 +64,7 @@ fn changed(kind: u8, changes: &[u8]) {
     }
 }
 
-/// A spec that the log takes.
+/// Creates a VM from a specification, and runs the planners.
 fn machine(text: &[u8]) {
     let Ok(spec) = serde_json::from_slice::<VmSpec>(text) else {
         return;
@@ -101,7 +100,7 @@ fn settings(text: &[u8]) {
     }
 }
 
-/// Texts that are parsed on their own; what is understood is written back so that it is understood the same.
+/// Checks that parsed values survive formatting and parsing again.
 fn words(text: &str) {
     if let Ok(url) = text.parse::<VolumeUrl>() {
         assert_eq!(url.to_string().parse(), Ok(url), "another volume");

@@ -1,10 +1,9 @@
-//! The bound on memory is one: a target that believes a length fails. A test of its own, since memory is counted
-//! for the whole process.
+//! Checks that the memory limit catches a target that trusts a length field.
 
 use fuzz::target::{MemoryBound, Target};
 use host_util::lock::MutexExt;
 
-/// Reserves as much as its input's first byte says, in MiB, and then finds that there is nothing.
+/// Reserves as many MiB as the first input byte specifies.
 fn believes_a_length(input: &[u8]) {
     let mib = usize::from(input.first().copied().unwrap_or(0));
     let mut buffer: Vec<u8> = Vec::with_capacity(mib << 20);
@@ -13,7 +12,7 @@ fn believes_a_length(input: &[u8]) {
 }
 
 #[test]
-fn an_input_that_makes_a_target_reserve_more_than_its_bound_is_a_find() {
+fn exceeding_the_memory_limit_fails() {
     let _guard = crate::EXCLUSIVE.locked();
     let target = Target {
         name: "believer",

@@ -1,4 +1,4 @@
-//! Every input that is kept goes through its target again. One test, since memory is counted for the whole process.
+//! Replays every seed and corpus input.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use fuzz::targets::TARGETS;
 use host_util::lock::MutexExt;
 
-/// Panics of any thread: a task's does not end the thread that waits for it.
+/// Counts panics on all threads, because a task's panic does not reach the test's thread.
 static PANICS: AtomicUsize = AtomicUsize::new(0);
 
 #[test]
-fn every_corpus_input_is_taken_without_a_panic() {
+fn corpus_replays_without_a_panic() {
     let _guard = crate::EXCLUSIVE.locked();
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {

@@ -23,7 +23,7 @@ fn failures(model: Handover) -> (Vec<String>, usize) {
 }
 
 #[test]
-fn the_vm_has_one_owner_and_all_its_writes_in_every_history() {
+fn vm_has_one_owner_and_all_its_writes() {
     for shared in [true, false] {
         let without = None;
         let (failures, states) = failures(Handover { shared, without });

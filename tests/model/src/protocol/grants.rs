@@ -1,8 +1,9 @@
-//! Claim, confirm, run: how a node comes to run the machine under a token, and how tokens are granted.
+//! Models how the log grants a fencing token, and how a node claims the file and confirms the token before it runs the
+//! VM.
 //!
 //! ```text
 //!  granted ──► claim sent ──► answered ──► settled ──► confirmed ──► runs
-//!                   └───────► no answer: burnt; only a fresh token goes on
+//!                   └───────► no answer: the token is burnt, and a new one is needed
 //! ```
 
 use super::{Protocol, migration};
@@ -13,7 +14,7 @@ use crate::state::State;
 use crate::step::Step;
 use crate::storage::Group;
 
-/// What may happen.
+/// Adds the enabled steps.
 pub fn offer(protocol: &Protocol, state: &State, steps: &mut Vec<Step>) {
     let log = &state.log;
     if log.owner.is_some() && log.rekeys < protocol.bounds.rekeys {
@@ -103,7 +104,7 @@ fn claimable(protocol: &Protocol, state: &State, node: Node) -> Option<(Token, b
     }
     let unanswered = state.unanswered(node);
     if !live(protocol, state, node) {
-        // *Quiet* binds the node, not its monitor alone: while the migration is open a cutover may follow.
+        // *Quiet* binds the node even after its monitor dies, because a cutover may still follow.
         let bound = log.migrating() && !protocol.without(Mutant::StartWhileMigrating);
         return (!bound).then_some((log.token, true));
     }
@@ -112,7 +113,7 @@ fn claimable(protocol: &Protocol, state: &State, node: Node) -> Option<(Token, b
         Guest::Running | Guest::Frozen | Guest::Held | Guest::Receiving => {
             (log.token > host.token).then_some((log.token, unanswered))
         }
-        // It has nothing outstanding, and the destination never ran.
+        // No settling is needed: the source has no outstanding writes, and the destination never ran.
         Guest::Quiet => {
             let aborted = log.migration.phase == Phase::Aborted && log.migration.rekeyed;
             (aborted || protocol.without(Mutant::VoidImageRuns)).then_some((log.token, false))
@@ -140,13 +141,13 @@ pub fn rekeyed(protocol: &Protocol, state: &mut State) {
     state.log.migration.rekeyed |= state.log.migration.phase == Phase::Aborted;
 }
 
-/// `StartVm` of a machine without an owner.
+/// Applies `StartVm` to a VM without an owner.
 pub fn granted(state: &mut State, node: Node) {
     let token = state.log.take_token();
     state.log.grant(Some(node), token, token);
 }
 
-/// The claim of a token that this node never claimed; the guest stops, and a void one ends.
+/// Sends the first claim of a token. The guest pauses, or ends if its memory image is stale.
 pub fn claim_sent(protocol: &Protocol, state: &mut State, node: Node) {
     let Some((token, settle)) = claimable(protocol, state, node) else {
         return;
@@ -185,7 +186,7 @@ pub fn claim_executed(state: &mut State, group: Group) {
     }
 }
 
-/// The acknowledgement: that SETATTR is executed no more.
+/// Receives a claim's acknowledgement, after which its SETATTR cannot execute again.
 pub fn claim_answered(protocol: &Protocol, state: &mut State, node: Node) {
     let group = protocol.group(node, state.host(node).claim);
     state.storage.awaited.remove(group);
@@ -193,7 +194,7 @@ pub fn claim_answered(protocol: &Protocol, state: &mut State, node: Node) {
     state.host_mut(node).flow = Flow::Claimed;
 }
 
-/// Nobody waits for the answer, and nobody claims that token again.
+/// Abandons a claim. Its token is never claimed again.
 pub fn claim_given_up(protocol: &Protocol, state: &mut State, node: Node) {
     if state.host(node).flow == Flow::Claiming {
         let group = protocol.group(node, state.host(node).claim);

@@ -1,4 +1,4 @@
-//! A hypervisor that is not ours, and the two lines that keep its guest from having effects without a permit.
+//! Models an external hypervisor, and the two defenses that keep its guest from having effects without a permit.
 //!
 //! ```text
 //!  first    it is given no reason to run: its stream never fails after *quiet*, `cont` comes with a permit alone
@@ -11,16 +11,16 @@ use crate::mutants::Mutant;
 use crate::state::State;
 use crate::step::Step;
 
-/// What stands between a guest and the world.
+/// A barrier for a guest's effects.
 #[derive(Clone, Copy, Debug)]
 pub enum Gate {
-    /// For its writes.
+    /// Holds disk writes.
     Disks,
-    /// For its frames.
+    /// Blocks network frames.
     Carrier,
 }
 
-/// What may happen.
+/// Adds the enabled steps.
 pub fn offer(protocol: &Protocol, state: &State, steps: &mut Vec<Step>) {
     if !protocol.bounds.runs_by_itself {
         return;
@@ -46,14 +46,14 @@ pub fn offer(protocol: &Protocol, state: &State, steps: &mut Vec<Step>) {
     }
 }
 
-/// An effect of the guest on `node` comes to its gate: whether it gets out.
+/// Returns whether an effect of the guest on `node` passes its gate.
 pub fn passes(protocol: &Protocol, state: &mut State, node: Node, gate: Gate) -> bool {
     let host = state.host(node);
     let provoked = host.hypervisor == Hypervisor::Provoked;
     let open = match host.guest {
         Guest::None => false,
         Guest::Running => true,
-        // Whoever says `cont` has opened the gates for it.
+        // The monitor opens the gates before it sends `cont`.
         Guest::Receiving => provoked,
         Guest::Frozen | Guest::Held | Guest::Quiet => protocol.without(match gate {
             Gate::Disks => Mutant::DisksLeftOpen,
@@ -64,14 +64,14 @@ pub fn passes(protocol: &Protocol, state: &mut State, node: Node, gate: Gate) ->
     open
 }
 
-/// A frame bears no token, and nobody behind the tap refuses it.
+/// Sends a frame. Frames carry no token, so nothing beyond the tap can reject one.
 pub fn frame_sent(protocol: &Protocol, state: &mut State, node: Node) {
     if passes(protocol, state, node, Gate::Carrier) {
         state.stray_frame |= !state.is_live(node);
     }
 }
 
-/// The source's monitor reads on into nothing, so that its hypervisor does not learn of it.
+/// Breaks the stream. The source's monitor discards the rest, which hides the failure from its hypervisor.
 pub fn stream_breaks(protocol: &Protocol, state: &mut State) {
     if protocol.without(Mutant::NoSwallow) {
         state.host_mut(Node::Source).hypervisor = Hypervisor::Provoked;
@@ -83,7 +83,7 @@ pub fn cont_sent_early(state: &mut State) {
     state.host_mut(Node::Destination).hypervisor = Hypervisor::Armed;
 }
 
-/// It does what it has remembered, whatever the log says by now.
+/// Executes the remembered `cont`, regardless of the log.
 pub fn starts_on_arrival(state: &mut State) {
     state.host_mut(Node::Destination).hypervisor = Hypervisor::Provoked;
 }

@@ -1,4 +1,4 @@
-//! The guest's WRITEs, and what the server makes of them.
+//! Models the guest's WRITEs and the server's fencing check.
 
 use super::Protocol;
 use super::hypervisor::{self, Gate};
@@ -7,7 +7,7 @@ use crate::state::State;
 use crate::step::Step;
 use crate::storage::Write;
 
-/// What may happen.
+/// Adds the enabled steps.
 pub fn offer(protocol: &Protocol, state: &State, steps: &mut Vec<Step>) {
     let under_way = state.storage.writes().count();
     for node in Node::ALL {
@@ -26,7 +26,7 @@ pub fn offer(protocol: &Protocol, state: &State, steps: &mut Vec<Step>) {
     }
 }
 
-/// A WRITE leaves under the guest's token. One that is held leaves after the next permit, like one that is written then.
+/// Sends a WRITE under the guest's token. A held WRITE is equivalent to one issued after the next permit.
 pub fn sent(protocol: &Protocol, state: &mut State, node: Node) {
     if !hypervisor::passes(protocol, state, node, Gate::Disks) {
         return;
@@ -40,7 +40,7 @@ pub fn sent(protocol: &Protocol, state: &mut State, node: Node) {
     });
 }
 
-/// The server looks at the file's group once, now. A guest that is refused stops and asks the log.
+/// Checks a WRITE against the file's group, once. A rejected guest pauses until it has a newer token.
 pub fn checked(state: &mut State, write: Write) {
     state.storage.take(write);
     if write.group == state.storage.group {

@@ -8,7 +8,7 @@ use crate::mutants::Mutant;
 use crate::state::State;
 use crate::step::Step;
 
-/// What may happen.
+/// Adds the enabled steps.
 pub fn offer(protocol: &Protocol, state: &State, steps: &mut Vec<Step>) {
     let log = &state.log;
     for node in Node::ALL {
@@ -47,7 +47,7 @@ pub fn offer(protocol: &Protocol, state: &State, steps: &mut Vec<Step>) {
     }
 }
 
-/// The leader has waited long enough. To do so in spite of a valid lease is a fault.
+/// Proposes a node's loss. Doing so despite a valid lease counts as a fault.
 pub fn loss_proposed(state: &mut State, node: Node) {
     state.faults += u8::from(state.host(node).lease);
     state.log.condemned[node as usize] = true;
@@ -68,7 +68,7 @@ pub fn runs_out(protocol: &Protocol, state: &mut State, node: Node) {
     }
 }
 
-/// The node uses a lease only once it has applied what the log said at the grant: what is void ends.
+/// Grants a lease. The node first catches up with the log, and ends a stale monitor.
 pub fn granted(protocol: &Protocol, state: &mut State, node: Node) {
     if state.is_void(node) && !protocol.without(Mutant::LeaseBeforeCaughtUp) {
         state.host_mut(node).end_guest();
@@ -85,7 +85,7 @@ pub fn loss_applied(state: &mut State, node: Node) {
     state.log.migration.cutover_pending &= state.log.migrating();
 }
 
-/// The host dies with its monitor; what it sent stays under way.
+/// Kills a host and its monitor. Its requests remain in the network.
 pub fn crashes(protocol: &Protocol, state: &mut State, node: Node) {
     state.faults += 1;
     grants::claim_given_up(protocol, state, node);
@@ -96,7 +96,7 @@ pub fn crashes(protocol: &Protocol, state: &mut State, node: Node) {
     };
 }
 
-/// A new life of the host: the machines of the last one are taken from it when it registers.
+/// Boots a new incarnation, whose registration releases the VMs of the previous one.
 pub fn boots(state: &mut State, node: Node) {
     if !state.log.lost[node as usize] {
         state.log.take_from(node);
@@ -110,7 +110,7 @@ pub fn boots(state: &mut State, node: Node) {
     };
 }
 
-/// A process dies; its node stays, and knows. A flow that was for this monitor ends with it.
+/// Kills a monitor and ends its flow. The node stays up.
 pub fn monitor_dies(protocol: &Protocol, state: &mut State, node: Node) {
     state.faults += 1;
     grants::claim_given_up(protocol, state, node);
@@ -121,14 +121,14 @@ pub fn monitor_dies(protocol: &Protocol, state: &mut State, node: Node) {
     host.died_under = token;
 }
 
-/// `Release`: the machine has no owner, and whoever starts it settles.
+/// Applies `Release`. The next owner must settle.
 pub fn released(state: &mut State, node: Node) {
     state.host_mut(node).died_under = 0;
     state.log.take_from(node);
     state.log.migration.cutover_pending &= state.log.migrating();
 }
 
-/// `clusterd` forgets its flows; any token granted so far may have been claimed by its earlier life.
+/// Restarts `clusterd`, which forgets its flows and must assume that it claimed every token granted so far.
 pub fn clusterd_restarts(protocol: &Protocol, state: &mut State, node: Node) {
     state.faults += 1;
     grants::claim_given_up(protocol, state, node);

@@ -10,7 +10,7 @@ use crate::mutants::Mutant;
 use crate::state::State;
 use crate::step::Step;
 
-/// What may happen.
+/// Adds the enabled steps.
 pub fn offer(protocol: &Protocol, state: &State, steps: &mut Vec<Step>) {
     let log = &state.log;
     let migration = &log.migration;
@@ -24,7 +24,7 @@ pub fn offer(protocol: &Protocol, state: &State, steps: &mut Vec<Step>) {
     }
     let drained = !state.unanswered(Node::Source) || protocol.without(Mutant::NoDrain);
     if log.migrating() && source.guest == Guest::Running && drained {
-        steps.push(Step::SaysQuiet);
+        steps.push(Step::QuietSent);
     }
     let claimed = destination.flow == Flow::Claimed
         || (destination.flow == Flow::Claiming
@@ -77,7 +77,7 @@ fn may_start(protocol: &Protocol, state: &State) -> bool {
         && matches!(destination.guest, Guest::None | Guest::Receiving)
 }
 
-/// `StartMigration`: the token that the destination will own the machine under is taken now.
+/// Applies `StartMigration`, which reserves the destination's token.
 pub fn starts(protocol: &Protocol, state: &mut State) {
     let reserved = reserve(protocol, state);
     state.log.migrations += 1;
@@ -109,8 +109,8 @@ pub fn token_renewed(protocol: &Protocol, state: &mut State) {
     state.log.migration.cutover_pending = false;
 }
 
-/// *Quiet*: every reply is in. From here on only the log lets the source run.
-pub fn says_quiet(state: &mut State) {
+/// Sends *quiet* after all writes are acknowledged. Only the log can now let the source resume.
+pub fn quiet_sent(state: &mut State) {
     state.host_mut(Node::Source).guest = Guest::Quiet;
     state.log.migration.quiet = true;
 }

@@ -1,4 +1,4 @@
-//! What `protocol-model` prints.
+//! Tests the output of `protocol-model`.
 
 use std::process::{Command, Output};
 
@@ -16,7 +16,7 @@ fn text(bytes: &[u8]) -> String {
 }
 
 #[test]
-fn a_mutant_that_does_not_exist_is_answered_with_those_that_do() {
+fn unknown_mutant_lists_the_valid_ones() {
     let output = protocol_model(&["--mutants", "NoSuch"]);
     assert_eq!(output.status.code(), Some(2));
     let said = text(&output.stderr);
@@ -27,7 +27,7 @@ fn a_mutant_that_does_not_exist_is_answered_with_those_that_do() {
 }
 
 #[test]
-fn a_mutants_history_ends_with_what_it_breaks() {
+fn counterexample_names_its_property() {
     let output = protocol_model(&["--mutants", "nosettle"]);
     assert!(output.status.success());
     let said = text(&output.stdout);
@@ -36,13 +36,12 @@ fn a_mutants_history_ends_with_what_it_breaks() {
     assert!(last[1].contains("broken: no write lands after"), "{said}");
 }
 
-/// No rule needs a longer history than this to be missed.
+/// The longest expected counterexample.
 const STEPS_MAX: u64 = 30;
 
-/// One hunt for all of them, which takes a while: every rule of the protocol is needed, without it a history breaks
-/// what it is there for.
+/// Checks the mutants and the output together, because the search is slow.
 #[test]
-fn every_rule_is_missed_when_it_is_left_out_and_table_and_figures_say_so() {
+fn all_mutants_are_caught_and_reported() {
     let output = protocol_model(&["--mutants", "--json"]);
     assert!(output.status.success());
     let table = text(&output.stderr);

@@ -1,11 +1,11 @@
-//! The protocol, counted out within small bounds; `protocol-model` counts out larger ones.
+//! Checks the protocol within small bounds. `protocol-model` checks larger ones.
 
 use protocol_model::{Bounds, Outcome, SMALL, exhaust};
 
-/// Two, so that the counting shares a machine with other tests.
+/// Leaves CPUs for other tests.
 const THREADS: usize = 2;
 
-fn counted_out(bounds: Bounds) -> Outcome {
+fn assert_holds(bounds: Bounds) -> Outcome {
     let outcome = exhaust(bounds, THREADS);
     for broken in &outcome.broken {
         println!("{broken}");
@@ -16,8 +16,8 @@ fn counted_out(bounds: Bounds) -> Outcome {
 }
 
 #[test]
-fn within_small_bounds_everything_holds_and_all_that_matters_is_reached() {
-    let outcome = counted_out(SMALL[0]);
+fn properties_hold_within_small_bounds() {
+    let outcome = assert_holds(SMALL[0]);
     assert!(outcome.states > 100_000, "{} states", outcome.states);
     assert_eq!(outcome.reached, 11);
 }
@@ -26,11 +26,11 @@ fn within_small_bounds_everything_holds_and_all_that_matters_is_reached() {
 fn the_disk_is_safe_when_leases_do_not_hold() {
     let bounds = SMALL[1];
     assert!(!bounds.leases_hold);
-    counted_out(bounds);
+    assert_holds(bounds);
 }
 
 #[test]
-fn two_counts_of_the_same_bounds_find_the_same_states() {
+fn state_count_is_independent_of_threads() {
     let few = Bounds {
         renewals: 0,
         writes: 1,

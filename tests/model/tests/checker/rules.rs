@@ -1,6 +1,6 @@
-//! What is known of single rules; that each is needed is what `command_line.rs` sees `protocol-model` find.
+//! Tests individual rules. `command_line.rs` checks that each is necessary.
 
-use protocol_model::{Mutant, Protocol, SMALL, count_out, hunt};
+use protocol_model::{Mutant, Protocol, SMALL, explore, hunt};
 
 #[test]
 fn every_mutant_is_listed_once() {
@@ -10,19 +10,19 @@ fn every_mutant_is_listed_once() {
 }
 
 #[test]
-fn the_rekey_after_an_abort_is_not_what_keeps_the_disk_safe() {
+fn disk_is_safe_without_rekey_after_abort() {
     for rule in Mutant::SPARE {
         let protocol = Protocol {
             bounds: SMALL[0],
             mutant: Some(rule),
         };
-        let outcome = count_out(protocol, 2);
+        let outcome = explore(protocol, 2);
         assert!(outcome.broken.is_empty(), "{rule:?}: {:?}", outcome.broken);
     }
 }
 
-/// The gap that the storage server leaves and the settle time closes: it had let the dead owner's WRITE in
-/// before the new owner's SETATTR, and wrote it down after the new owner had begun to run.
+/// The settle time closes this gap: the server accepts the old owner's WRITE before the new owner's SETATTR, and
+/// applies it after the new owner has started.
 #[test]
 fn without_settle_a_write_lands_late() {
     let found = hunt(Mutant::NoSettle).expect("a history");

@@ -1,7 +1,7 @@
-//! Fuzzing without libFuzzer: the inputs that are kept, changed at random, through the targets of this very program.
+//! Fuzzes in this process without libFuzzer, by mutating the corpus at random.
 //!
-//! Nothing tells it what an input reached, so that it finds only what lies near the corpus. In turn it needs no build of
-//! its own: it is what every landing can afford, and the coverage-guided search is for the long tier.
+//! Without coverage feedback, this finds only bugs close to the corpus. It needs no separate build, so it runs in CI.
+//! Coverage-guided fuzzing runs in the long tier.
 
 use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -15,18 +15,18 @@ use fuzz::target::Target;
 use host_util::lock::MutexExt;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::build::made_folder;
+use crate::build::output_dir;
 use crate::corpus;
 use crate::run::{INPUT_SECONDS_MAX, Outcome};
 
-/// Changes of one input at most.
+/// The maximum number of mutations per input.
 const CHANGES_MAX: u64 = 4;
-/// Bytes that one change puts in or takes out at most.
+/// The most bytes that one mutation inserts or deletes.
 const PIECE_BYTES_MAX: u64 = 16;
-/// Numbers at whose edges code goes wrong.
+/// Boundary values and delimiters.
 const BYTES: [u8; 8] = [0x00, 0x01, 0x7f, 0x80, 0xff, 0x20, b'"', b'9'];
 
-/// Panics of any thread: a task's does not end the thread that waits for it.
+/// Counts panics on all threads, because a task's panic does not reach the fuzzing thread.
 static PANICS: AtomicUsize = AtomicUsize::new(0);
 
 /// Counts panics from now on, besides reporting them.
@@ -38,9 +38,9 @@ pub fn count_panics() {
     }));
 }
 
-/// Fuzzes a target for so many seconds; ends at its first find.
+/// Fuzzes a target for `seconds`, or until its first crash.
 pub fn fuzz(target: &Target, seconds: u64, seed: u64) -> anyhow::Result<Outcome> {
-    let crashes = made_folder().join("crashes").join(target.name);
+    let crashes = output_dir().join("crashes").join(target.name);
     corpus::clear(&crashes)?;
     let mut inputs = (target.seeds)();
     let kept = corpus::kept(target);
@@ -80,7 +80,7 @@ pub fn fuzz(target: &Target, seconds: u64, seed: u64) -> anyhow::Result<Outcome>
     Ok(outcome)
 }
 
-/// One of the inputs, changed in a few places.
+/// Returns a mutated copy of a random input.
 fn changed(inputs: &[Vec<u8>], bytes_max: usize, random: &mut Random) -> Vec<u8> {
     let mut input = inputs[random.below(inputs.len())].clone();
     for _ in 0..=random.next() % CHANGES_MAX {
@@ -97,12 +97,12 @@ fn changed(inputs: &[Vec<u8>], bytes_max: usize, random: &mut Random) -> Vec<u8>
                 input.splice(at..at, piece);
             }
             5 => {
-                // The same once more: lengths and counts that no longer agree.
+                // Duplicate a piece, which makes lengths and counts inconsistent.
                 let piece = input[at..end].to_vec();
                 input.splice(at..at, piece);
             }
             _ => {
-                // The end of another one.
+                // Splice in the tail of another input.
                 let other = &inputs[random.below(inputs.len())];
                 let from = random.below(other.len() + 1);
                 input.truncate(at);
@@ -132,7 +132,7 @@ impl Random {
     }
 }
 
-/// The input that runs, and since when.
+/// The current input and its start time.
 type Running = Arc<Mutex<Option<(Instant, Vec<u8>)>>>;
 
 /// Ends the program when an input runs for too long: a thread that hangs cannot be ended.
@@ -176,7 +176,7 @@ mod tests {
 
     fn target(run: fn(&[u8])) -> Target {
         Target {
-            // Whose kept inputs it begins with.
+            // Selects the initial corpus.
             name: "vm_spec",
             run,
             seeds: || vec![vec![7; 9]],
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn inputs_differ_from_each_other_and_keep_to_the_bound() {
+    fn mutations_are_diverse_and_bounded() {
         let inputs = [vec![1; 60], vec![2; 3]];
         let mut random = Random(9);
         let made: Vec<Vec<u8>> = (0..1_000)

@@ -1,7 +1,7 @@
 //! Building the programs with coverage counters, on a stable compiler.
 //!
-//! These are the flags by which LLVM counts edges and shows libFuzzer what is compared with what. The address
-//! sanitizer would need a nightly compiler; what it would find here can be in the modules with `unsafe` only.
+//! The flags make LLVM count edges and report comparisons to libFuzzer. AddressSanitizer would need a nightly compiler,
+//! and could find bugs only in the modules with `unsafe`.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -23,35 +23,33 @@ const RUSTFLAGS: [&str; 7] = [
 /// Named, so that build scripts and macros, which run on this host, are built without counters.
 const TRIPLE: &str = "x86_64-unknown-linux-gnu";
 
-/// The programs, built.
+/// The built libFuzzer executables.
 #[derive(Debug)]
 pub struct Programs {
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 impl Programs {
-    /// A target's.
     pub fn of(&self, target: &Target) -> PathBuf {
-        self.folder.join(target.name)
+        self.directory.join(target.name)
     }
 }
 
-/// The folder of this crate.
-pub fn crate_folder() -> &'static Path {
+pub fn crate_dir() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// Where everything that is made goes: `target/fuzz` of the repository.
-pub fn made_folder() -> PathBuf {
-    crate_folder().join("../../target/fuzz")
+/// Returns the output directory, `target/fuzz`.
+pub fn output_dir() -> PathBuf {
+    crate_dir().join("../../target/fuzz")
 }
 
 /// Builds the targets' programs.
 pub fn programs(targets: &[&Target]) -> anyhow::Result<Programs> {
-    let made = made_folder();
+    let made = output_dir();
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     cargo
-        .current_dir(crate_folder().join("bins"))
+        .current_dir(crate_dir().join("bins"))
         .args(["build", "--release", "--locked", "--target", TRIPLE])
         .arg("--target-dir")
         .arg(&made)
@@ -66,6 +64,6 @@ pub fn programs(targets: &[&Target]) -> anyhow::Result<Programs> {
         "the fuzz programs do not build; libFuzzer needs a C++ compiler (Debian: g++)"
     );
     Ok(Programs {
-        folder: made.join(TRIPLE).join("release"),
+        directory: made.join(TRIPLE).join("release"),
     })
 }

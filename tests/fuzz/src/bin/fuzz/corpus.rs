@@ -1,4 +1,4 @@
-//! The repository's corpus: what a run begins with, and what of its finds is kept.
+//! Maintains the corpus in the repository.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -10,39 +10,40 @@ use fuzz::target::Target;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::build::{Programs, crate_folder, made_folder};
+use crate::build::{Programs, crate_dir, output_dir};
 use crate::select;
 
-/// Files of this beginning found something once; they are kept whatever they reach.
+/// The prefix of regression inputs, which are kept regardless of their coverage.
 const FOUND: &str = "found-";
 
 /// The longest word of a dictionary; libFuzzer takes 64 bytes.
 const WORD_BYTES_MAX: usize = 32;
 
-/// The inputs that are kept.
+/// Returns the directory of the committed corpus.
 pub fn kept(target: &Target) -> PathBuf {
-    crate_folder().join("corpus").join(target.name)
+    crate_dir().join("corpus").join(target.name)
 }
 
-/// Where a run puts what it finds.
+/// Returns the directory for a run's new inputs.
 pub fn fresh(target: &Target) -> PathBuf {
-    made_folder().join("corpus").join(target.name)
+    output_dir().join("corpus").join(target.name)
 }
 
-/// Makes an empty folder.
-pub fn clear(folder: &Path) -> anyhow::Result<()> {
-    if folder.exists() {
-        fs::remove_dir_all(folder).with_context(|| format!("clearing {}", folder.display()))?;
+/// Creates an empty directory, replacing any existing one.
+pub fn clear(directory: &Path) -> anyhow::Result<()> {
+    if directory.exists() {
+        fs::remove_dir_all(directory)
+            .with_context(|| format!("clearing {}", directory.display()))?;
     }
-    fs::create_dir_all(folder).with_context(|| format!("making {}", folder.display()))
+    fs::create_dir_all(directory).with_context(|| format!("making {}", directory.display()))
 }
 
-/// Begins a run: an empty folder with the target's seeds.
+/// Resets the run's directory to the target's seeds.
 pub fn begin(target: &Target) -> anyhow::Result<()> {
-    let folder = fresh(target);
-    clear(&folder)?;
+    let directory = fresh(target);
+    clear(&directory)?;
     for (number, seed) in (target.seeds)().iter().enumerate() {
-        fs::write(folder.join(format!("seed-{number:02}")), seed)?;
+        fs::write(directory.join(format!("seed-{number:02}")), seed)?;
     }
     Ok(())
 }
@@ -62,9 +63,9 @@ pub fn dictionary(target: &Target) -> anyhow::Result<Option<PathBuf>> {
     if words.is_empty() {
         return Ok(None);
     }
-    let folder = made_folder().join("words");
-    fs::create_dir_all(&folder)?;
-    let path = folder.join(target.name);
+    let directory = output_dir().join("words");
+    fs::create_dir_all(&directory)?;
+    let path = directory.join(target.name);
     fs::write(&path, lines)?;
     Ok(Some(path))
 }
@@ -74,18 +75,18 @@ fn is_plain(word: &str) -> bool {
     (1..=WORD_BYTES_MAX).contains(&word.len()) && word.bytes().all(plain)
 }
 
-/// Puts a small set that reaches nearly all that was reached in the place of the kept one.
+/// Replaces the committed corpus with a small set that has nearly all of the coverage.
 pub fn merge(target: &Target, programs: &Programs) -> anyhow::Result<()> {
     let (kept, fresh) = (kept(target), fresh(target));
-    let merged = made_folder().join("merged").join(target.name);
+    let merged = output_dir().join("merged").join(target.name);
     clear(&merged)?;
     let control = merged.with_extension("control");
     if control.exists() {
         fs::remove_file(&control)?;
     }
     let status = Command::new(programs.of(target))
-        // With "set cover" all that an input reaches is written down; edges only, since how often one was
-        // taken is found again within seconds.
+        // A set-cover merge records each input's full coverage. Hit counts are omitted, because fuzzing rediscovers
+        // them within seconds.
         .args(["-set_cover_merge=1", "-use_counters=0"])
         .arg(format!("-merge_control_file={}", control.display()))
         .arg(format!("-max_len={}", target.input_bytes_max))

@@ -1,4 +1,4 @@
-//! `fuzz`: builds the libFuzzer programs, runs each for a while, and says what they reached and found.
+//! `fuzz`: builds and runs the libFuzzer programs, and reports coverage and crashes.
 
 #![forbid(unsafe_code)]
 
@@ -29,7 +29,7 @@ struct Args {
     /// Without coverage and without a build of its own: the kept inputs, changed at random
     #[arg(long, conflicts_with_all = ["merge", "replay"])]
     blind: bool,
-    /// What draws the changes of `--blind`; another one each time if none is given
+    /// Set the random seed of `--blind`; by default it differs for each run
     #[arg(long, value_name = "N", requires = "blind")]
     seed: Option<u64>,
     /// Only this target; may be repeated
@@ -75,7 +75,7 @@ fn main() -> anyhow::Result<ExitCode> {
     })
 }
 
-/// With libFuzzer's programs.
+/// Fuzzes with libFuzzer.
 fn guided(targets: &[&Target], args: &Args) -> anyhow::Result<Vec<Outcome>> {
     let programs = build::programs(targets)?;
     let mut results = Vec::new();
@@ -90,7 +90,7 @@ fn guided(targets: &[&Target], args: &Args) -> anyhow::Result<Vec<Outcome>> {
     Ok(results)
 }
 
-/// With nothing but this program.
+/// Fuzzes in this process, without coverage.
 fn blindly(targets: &[&Target], args: &Args) -> anyhow::Result<Vec<Outcome>> {
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?;
     let seed = args.seed.unwrap_or(since.as_nanos() as u64);

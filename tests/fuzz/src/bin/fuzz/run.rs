@@ -1,4 +1,4 @@
-//! One target for a while: libFuzzer's program started, its figures read off what it says.
+//! Runs one libFuzzer program and parses its statistics.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,38 +8,34 @@ use anyhow::Context;
 use fuzz::target::Target;
 use serde::Serialize;
 
-use crate::build::{Programs, made_folder};
+use crate::build::{Programs, output_dir};
 use crate::corpus;
 
-/// An input may take so long, seconds: all of them together take microseconds.
+/// The timeout of one input, which normally takes microseconds.
 pub const INPUT_SECONDS_MAX: u32 = 20;
 
-/// The process may hold so much, MiB; each target's own bound is lower and counted exactly.
+/// The process's memory limit. Each target has a lower, exactly counted limit.
 const PROCESS_MIB_MAX: u32 = 2048;
 
-/// What became of a target.
+/// The result of fuzzing a target.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Outcome {
-    /// Its name.
     pub target: String,
-    /// Inputs run.
     pub executions: u64,
-    /// In a second.
     pub executions_per_s: u64,
     /// Edges reached.
     pub edges: u64,
-    /// Edges with how often, and comparisons with how close.
+    /// libFuzzer's features: edge hit counts and comparison distances.
     pub features: u64,
-    /// Inputs that each reach something of their own.
+    /// The number of inputs with unique coverage.
     pub corpus: u64,
-    /// Inputs that are finds.
+    /// The failing inputs.
     pub crashes: Vec<PathBuf>,
 }
 
-/// Fuzzes a target for so many seconds.
 pub fn fuzz(target: &Target, programs: &Programs, seconds: u64) -> anyhow::Result<Outcome> {
     corpus::begin(target)?;
-    let crashes = made_folder().join("crashes").join(target.name);
+    let crashes = output_dir().join("crashes").join(target.name);
     corpus::clear(&crashes)?;
     let kept = corpus::kept(target);
     fs::create_dir_all(&kept)?;
@@ -62,7 +58,7 @@ pub fn fuzz(target: &Target, programs: &Programs, seconds: u64) -> anyhow::Resul
     outcome.target = target.name.into();
     outcome.crashes = files(&crashes)?;
     if !output.status.success() && outcome.crashes.is_empty() {
-        // It could not even begin; what it said is all there is.
+        // The program failed to start, so its output is the only evidence.
         anyhow::bail!("{}: {}\n{said}", target.name, output.status);
     }
     if !outcome.crashes.is_empty() {
@@ -73,9 +69,9 @@ pub fn fuzz(target: &Target, programs: &Programs, seconds: u64) -> anyhow::Resul
     Ok(outcome)
 }
 
-fn files(folder: &Path) -> anyhow::Result<Vec<PathBuf>> {
+fn files(directory: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let mut files = Vec::new();
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(directory)? {
         files.push(entry?.path());
     }
     files.sort();
@@ -121,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_figures_are_those_that_libfuzzer_said_last() {
+    fn statistics_come_from_the_final_report() {
         let said = "#2\tINITED cov: 10 ft: 11 corp: 1/1b exec/s: 0 rss: 30Mb\n\
             #82222\tREDUCE cov: 957 ft: 1785 corp: 187/3033b lim: 277 exec/s: 8222 rss: 32Mb L: 56/197\n\
             #82602\tDONE   cov: 958 ft: 1786 corp: 188/3033b lim: 277 exec/s: 7509 rss: 32Mb\n\
@@ -140,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_that_died_has_the_figures_of_its_last_line() {
+    fn crashed_run_uses_its_last_status_line() {
         let outcome =
             read("#512\tNEW    cov: 12 ft: 13 corp: 4/9b lim: 4 exec/s: 0 rss: 30Mb\npanicked\n");
         assert_eq!(

@@ -1,7 +1,7 @@
-//! Which inputs are kept: few and small ones that together reach as much as they can.
+//! Selects a few small inputs with the highest combined coverage.
 //!
-//! libFuzzer's merge keeps every input that reaches anything of its own, which is thousands of files; a repository
-//! wants a bound. What it measured of each input stands in its control file:
+//! libFuzzer's merge keeps every input with unique coverage, which is thousands of files and too many for a repository.
+//! Its control file has each input's coverage:
 //!
 //! ```text
 //!  3               how many files, and how many of them are kept already
@@ -16,13 +16,13 @@
 use std::collections::HashSet;
 use std::path::PathBuf;
 
-/// Files of one target at most.
+/// The maximum number of files per target.
 pub const FILES_MAX: usize = 190;
 
-/// Their bytes together at most.
+/// The maximum total size per target.
 pub const BYTES_MAX: usize = 240 << 10;
 
-/// Added to a file's size when it is weighed against what it reaches: a file costs something by being one.
+/// A fixed overhead per file, added when its size is weighed against its coverage.
 const FILE_COST_BYTES: usize = 64;
 
 /// One input as it was measured.
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_reaches_most_for_its_size_is_kept_and_what_reaches_nothing_more_is_not() {
+    fn selection_maximizes_coverage_per_byte() {
         let control = "4\n1\nlarge\nsmall\nsame\nother\n\
             STARTED 0 5000\nFT 0 1 2 3\nCOV 0 9\nSTARTED 1 10\nFT 1 1 2 3\n\
             STARTED 2 20\nFT 2 2 3\nSTARTED 3 30\nFT 3 4\n";

@@ -1,10 +1,9 @@
-//! What is said at the end: a line for each target, one that sums up, and how each find is run again.
+//! Formats the results: one line per target, a summary, and commands that replay the crashes.
 
 use serde_json::{Value, json};
 
 use crate::run::Outcome;
 
-/// As a table.
 pub fn text(outcomes: &[Outcome]) -> String {
     let heads = [
         "executions",
@@ -45,7 +44,6 @@ fn line(target: &str, figures: &[String]) -> String {
     format!("{target:<18}{columns}\n")
 }
 
-/// As one object.
 pub fn json(outcomes: &[Outcome]) -> Value {
     let replays: Vec<String> = outcomes
         .iter()
@@ -81,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_find_is_counted_and_comes_with_the_line_that_replays_it() {
+    fn crash_is_reported_with_a_replay_command() {
         let outcome = Outcome {
             target: "rpc".into(),
             executions: 7,

@@ -1,4 +1,4 @@
-//! A node for the admin API that has a log of its own and nothing else: no peers, no broker, no monitors.
+//! An admin API backend with an in-memory state, and no peers, broker or monitors.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -25,14 +25,13 @@ use proto::admin::{
 use tokio::sync::{mpsc, watch};
 use tonic::Request;
 
-/// The node.
 #[derive(Debug)]
-pub struct Alone {
+pub struct MemoryBackend {
     state: watch::Sender<Arc<ClusterState>>,
 }
 
 #[async_trait]
-impl Backend for Alone {
+impl Backend for MemoryBackend {
     fn name(&self) -> String {
         "n1".into()
     }
@@ -165,15 +164,15 @@ impl Backend for Alone {
     }
 }
 
-impl Alone {
+impl MemoryBackend {
     /// The admin API of a cluster in that state.
     pub fn api(state: ClusterState) -> AdminService {
         let (state, _) = watch::channel(Arc::new(state));
-        AdminService::new(Arc::new(Alone { state }))
+        AdminService::new(Arc::new(MemoryBackend { state }))
     }
 }
 
-/// A request of whoever sits on the node.
+/// Wraps a request as if root had sent it on the node's Unix socket.
 pub fn local<T>(request: T) -> Request<T> {
     let mut request = Request::new(request);
     request.extensions_mut().insert(Caller {
@@ -183,9 +182,9 @@ pub fn local<T>(request: T) -> Request<T> {
     request
 }
 
-/// Shows all of a state as people see it.
-pub async fn look_at_everything(state: &ClusterState) {
-    let service = Alone::api(state.clone());
+/// Renders a state through the API's list and explanation calls.
+pub async fn render_views(state: &ClusterState) {
+    let service = MemoryBackend::api(state.clone());
     let _ = Admin::node_list(&service, local(NodeListRequest::default())).await;
     let _ = Admin::vm_list(&service, local(VmListRequest::default())).await;
     let _ = Admin::volume_list(&service, local(VolumeListRequest::default())).await;

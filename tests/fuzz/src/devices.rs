@@ -1,4 +1,4 @@
-//! A machine's devices without KVM: a serial port, a keyboard controller, the self-check port, a disk in memory.
+//! A VM's devices without KVM: a serial port, a keyboard controller, the self-check port and an in-memory disk.
 
 use std::io;
 use std::sync::atomic::AtomicU64;
@@ -26,20 +26,16 @@ use vmm::builtin::layout::{virtio_irq, virtio_mmio_address};
 use vmm::console::Console;
 use vmm_sys_util::eventfd::EventFd;
 
-/// Memory of the machine, MiB.
 pub const MEMORY_MIB: u64 = 8;
-/// The size of its disk.
 pub const DISK_BYTES: u64 = 1 << 18;
-/// Where the self-checking guest would keep its report.
+/// The address of the self-checking guest's report.
 const REPORT_ADDRESS: u64 = 0x3000;
-/// How often the devices' tasks get the chance to do what they can.
+/// The number of yields to the device tasks per turn.
 const TURNS: usize = 8;
 
-/// The devices.
-pub struct Bench {
-    /// The guest's memory.
+pub struct DeviceBench {
     pub memory: GuestMemory,
-    /// Those with a state.
+    /// The devices that have migratable state.
     pub devices: Vec<Arc<dyn Migratable>>,
     ports: Bus,
     mmio: Bus,
@@ -64,9 +60,9 @@ impl NotifyRegistry for NoNotifications {
     }
 }
 
-impl Bench {
-    /// The devices of a machine, quiesced, within a runtime; `None` when the host gives no memory.
-    pub fn new() -> Option<Bench> {
+impl DeviceBench {
+    /// Creates quiesced devices in the current runtime. Returns `None` if memory cannot be allocated.
+    pub fn new() -> Option<DeviceBench> {
         let memory =
             vmm::builtin::memory::allocate(MEMORY_MIB, vmm::builtin::memory::Backing::Own).ok()?;
         let (sender, events) = mpsc::channel(4);
@@ -97,7 +93,7 @@ impl Bench {
         ports.insert(0x510, 16, report.clone()).ok()?;
         mmio.insert(virtio_mmio_address(0), 0x1000, block.clone())
             .ok()?;
-        Some(Bench {
+        Some(DeviceBench {
             memory,
             devices: vec![serial, keyboard, report, block],
             ports,
@@ -108,25 +104,25 @@ impl Bench {
         })
     }
 
-    /// The guest writes to the disk's registers.
+    /// Writes a disk register as the guest.
     pub fn write_register(&self, offset: u64, data: &[u8]) {
         self.mmio
             .write(virtio_mmio_address(0) + offset, data, &self.exit());
     }
 
-    /// The guest reads one.
+    /// Reads a disk register as the guest.
     pub fn read_register(&self, offset: u64, data: &mut [u8]) {
         self.mmio
             .read(virtio_mmio_address(0) + offset, data, &self.exit());
     }
 
-    /// The guest writes to a port. What would make it wait does not.
+    /// Writes an I/O port as the guest, without blocking.
     pub fn write_port(&self, port: u16, data: &[u8]) {
         self.wake.wake_all();
         self.ports.write(u64::from(port), data, &self.exit());
     }
 
-    /// The guest reads from one.
+    /// Reads an I/O port as the guest.
     pub fn read_port(&self, port: u16, data: &mut [u8]) {
         self.ports.read(u64::from(port), data, &self.exit());
     }
@@ -135,7 +131,7 @@ impl Bench {
         ExitContext::new(0, &self.wake, &self.seen)
     }
 
-    /// The guest writes to its own memory, as far as it has some there.
+    /// Writes guest memory, ignoring addresses out of range.
     pub fn write_memory(&self, address: u64, data: &[u8]) {
         use vm_memory::Bytes as _;
         let _ = self.memory.write_slice(data, GuestAddress(address));
@@ -149,8 +145,7 @@ impl Bench {
     }
 }
 
-/// A disk that answers at once, and refuses what a monitor must never ask.
-/// A disk in memory, which answers at once.
+/// An in-memory disk that responds immediately and rejects requests out of range.
 #[derive(Debug)]
 pub struct MemoryDisk {
     data: Mutex<Vec<u8>>,
