@@ -68,12 +68,12 @@ pub fn run(args: &AcceptanceArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Follows the guide as a person would, copying from the output of earlier commands.
+/// Follows the guide as a user would, copying from the output of earlier commands.
 struct Reader<'a> {
     site: &'a Site,
     /// The shell functions that checks call.
     checks: String,
-    /// What each code block has printed so far.
+    /// The output of each code block so far.
     outputs: Vec<String>,
 }
 

@@ -1,4 +1,4 @@
-//! Builds a program that measures or tries, and runs it.
+//! Builds and runs the benchmarks and standalone test programs.
 
 use std::path::Path;
 use std::process::Command;
@@ -10,51 +10,49 @@ use crate::build::{self, Profile};
 /// Flags of `cargo xtask bench`.
 #[derive(Args)]
 pub struct BenchArgs {
-    /// What to measure.
+    /// The benchmark to run.
     name: Bench,
-    /// Given to the program; `--json` prints one JSON object on stdout.
+    /// Arguments for the benchmark; `--json` prints one JSON object on stdout.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     args: Vec<String>,
 }
 
-/// What can be measured.
 #[derive(Clone, Copy, ValueEnum)]
 enum Bench {
-    /// Live migration of a 1 GiB machine between two nodes: throughput and blackout.
+    /// Throughput and downtime of a 1 GiB VM's live migration.
     Migrate,
-    /// Commit latency of three durable nodes beside one fdatasync; needs no KVM.
+    /// Commit latency of three durable nodes, compared with one fdatasync; needs no KVM.
     Raft,
-    /// From the kill of a node to its machines running elsewhere.
+    /// Time from a node's failure until its VMs run elsewhere.
     Failover,
-    /// What a TCP peer of a Linux guest sees of a migration (needs root).
+    /// A migration as seen by a Linux guest's TCP peer (needs root).
     Network,
-    /// What a flood of strangers' connections costs commits and heartbeats.
+    /// Commit and heartbeat latency under a flood of unauthenticated connections.
     Flood,
-    /// What TLS costs the memory stream, over loopback; needs no KVM.
+    /// TLS overhead of the migration stream over loopback; needs no KVM.
     Tls,
-    /// What packing gives the memory stream, on quick and slow links; needs no KVM.
+    /// Compression of the migration stream on fast and slow links; needs no KVM.
     Pack,
-    /// What TLS costs the NFS data path, and another node on the way: beside plain TCP.
+    /// Overhead of TLS and of a relay node on NFS I/O, compared with plain TCP.
     NfsTls,
-    /// The disk library beside libnfs on the same server, and copies of disks beside `cp` and `nfs-cp`; needs no KVM.
+    /// Disk I/O compared with libnfs, and disk copies compared with `cp` and `nfs-cp`; needs no KVM.
     Storage,
-    /// What NBD costs a disk, beside the disk alone and beside `qemu-nbd`; needs no KVM.
+    /// NBD overhead, compared with direct access and `qemu-nbd`; needs no KVM.
     Nbd,
-    /// Machines on QEMU beside plain QEMU: start, blackout, stream, freeze, disk (the last needs root).
+    /// QEMU VMs compared with plain QEMU: start, downtime, stream, freeze, disk (the last needs root).
     Guest,
-    /// Backup and restore beside `qemu-img convert`, their memory use, and the cost of snapshots for writes.
+    /// Backup and restore compared with `qemu-img convert`, their memory use, and the cost of snapshots for writes.
     Backup,
-    /// Image imports beside `qemu-img convert`, and their memory use; needs root, nfs-ganesha and qemu-block-extra.
+    /// Image imports compared with `qemu-img convert`, and their memory use; needs root, nfs-ganesha and qemu-block-extra.
     Import,
-    /// Moves between clusters beside moves inside one, and the recovery from a partition.
+    /// Moves between clusters compared with moves inside one, and the recovery from a partition.
     Remote,
-    /// The scheduler's plans beside those of other planners, and its speed at 1,000 nodes.
+    /// The scheduler's plans compared with those of other planners, and its speed at 1,000 nodes.
     Plan,
     /// The web console with 10,000 VMs, and commits with 200 event streams; needs Node.js and Chromium.
     Api,
 }
 
-/// Runs one.
 pub fn run(args: &BenchArgs) -> anyhow::Result<()> {
     let program = match args.name {
         Bench::Migrate => "bench-migrate",
@@ -66,32 +64,32 @@ pub fn run(args: &BenchArgs) -> anyhow::Result<()> {
         Bench::Remote => "bench-remote",
         Bench::Api => crate::web::npm().map(|_| "bench-api")?,
         Bench::Flood => "bench-flood",
-        Bench::Raft => return without_machines("bench-raft", &args.args),
-        Bench::Tls => return without_machines("bench-tls", &args.args),
-        Bench::Pack => return without_machines("bench-pack", &args.args),
+        Bench::Raft => return standalone("bench-raft", &args.args),
+        Bench::Tls => return standalone("bench-tls", &args.args),
+        Bench::Pack => return standalone("bench-pack", &args.args),
         Bench::Plan => "bench-plan",
-        Bench::Nbd => return without_machines("bench-nbd", &args.args),
+        Bench::Nbd => return standalone("bench-nbd", &args.args),
         Bench::NfsTls => "bench-nfs-tls",
         Bench::Storage => "bench-storage",
     };
-    with_machines(Profile::Release, program, &args.args)
+    with_cluster(Profile::Release, program, &args.args)
 }
 
-/// Runs a program that starts no other: nothing else to build.
-fn without_machines(program: &str, args: &[String]) -> anyhow::Result<()> {
+/// Runs a benchmark that needs no other program.
+fn standalone(program: &str, args: &[String]) -> anyhow::Result<()> {
     let programs = build::programs(Profile::Release, &[program])?;
     run_beside(&programs, program, args)
 }
 
 /// Runs the soak program.
 pub fn soak(args: &[String]) -> anyhow::Result<()> {
-    with_machines(Profile::Release, "soak", args)
+    with_cluster(Profile::Release, "soak", args)
 }
 
 /// Runs the chaos program.
 pub fn chaos(dev: bool, args: &[String]) -> anyhow::Result<()> {
     let profile = if dev { Profile::Dev } else { Profile::Release };
-    with_machines(profile, "chaos", args)
+    with_cluster(profile, "chaos", args)
 }
 
 /// Runs the lifecycle test.
@@ -105,16 +103,16 @@ pub fn lifecycle(release: bool, args: &[String]) -> anyhow::Result<()> {
     run_beside(&programs, "lifecycle", args)
 }
 
-/// Runs a program that needs no machine: with its assertions, and optimised where its package says so.
+/// Runs a development build of a program that needs no cluster.
 pub fn pure_program(program: &str, args: &[String]) -> anyhow::Result<()> {
     let programs = build::programs(Profile::Dev, &[program])?;
     run_beside(&programs, program, args)
 }
 
-/// What the crashes of the Raft store take.
+/// Flags of `cargo xtask crash`.
 #[derive(clap::Args)]
 pub struct CrashArgs {
-    /// Operations of the disk at which power fails or an error comes.
+    /// The number of disk operations at which a power loss or error is injected.
     #[arg(long, default_value_t = 12_000, value_parser = clap::value_parser!(u64).range(1..))]
     points: u64,
     /// The first history's seed.
@@ -122,7 +120,7 @@ pub struct CrashArgs {
     seed: u64,
 }
 
-/// Runs the crashes of the Raft store, the faults put in on purpose, and the damage at rest.
+/// Runs the Raft store's crash, mutant and corruption tests.
 pub fn crash(args: &CrashArgs) -> anyhow::Result<()> {
     build::run(
         build::cargo()
@@ -133,8 +131,8 @@ pub fn crash(args: &CrashArgs) -> anyhow::Result<()> {
     )
 }
 
-/// Builds one of the programs that start all others, and those, and runs it.
-fn with_machines(profile: Profile, program: &str, args: &[String]) -> anyhow::Result<()> {
+/// Builds Baton and a program that starts a cluster, and runs that program.
+fn with_cluster(profile: Profile, program: &str, args: &[String]) -> anyhow::Result<()> {
     if let Err(why) = build::kvm() {
         eprintln!("{why}\nUntil then guests run in user mode.");
     }

@@ -1,4 +1,4 @@
-//! Building Baton's programs and running one of them.
+//! Builds Baton's programs and runs commands.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -11,13 +11,12 @@ pub const PROGRAMS: [&str; 4] = ["clusterd", "vmm", "storage-broker", "clusterct
 
 /// The root of the workspace.
 pub fn root() -> &'static Path {
-    // xtask lies directly below it.
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .parent()
         .unwrap_or(Path::new("."))
 }
 
-/// Where cargo puts what it builds: absolute, since neither cargo nor what it runs is started where this program was.
+/// Returns Cargo's target directory. The path is absolute, because child processes run in other directories.
 pub fn target_dir() -> PathBuf {
     let here = std::env::current_dir().unwrap_or_else(|_| root().into());
     target_below(std::env::var_os(TARGET_DIR), &here)
@@ -25,7 +24,7 @@ pub fn target_dir() -> PathBuf {
 
 const TARGET_DIR: &str = "CARGO_TARGET_DIR";
 
-/// As cargo reads it: a relative folder is below the one in which cargo was started.
+/// Resolves a relative target directory against the working directory, as Cargo does.
 fn target_below(named: Option<OsString>, here: &Path) -> PathBuf {
     match named.filter(|named| !named.is_empty()) {
         Some(named) => here.join(named),
@@ -33,11 +32,11 @@ fn target_below(named: Option<OsString>, here: &Path) -> PathBuf {
     }
 }
 
-/// The cargo that runs this program. What the outer cargo said of this package is kept from the inner one: build scripts
-/// of dependencies (ring's) look at it, and everything above them would be built again at each change of hands.
+/// Returns a Cargo command without this package's variables. Build scripts such as ring's watch them, so they would
+/// cause a rebuild whenever Cargo is run from elsewhere.
 pub fn cargo() -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    // The root is not where the outer cargo was started, and it must not build into another folder than that one.
+    // The working directory changes, but the target directory must not.
     command.current_dir(root()).env(TARGET_DIR, target_dir());
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();
@@ -66,10 +65,10 @@ pub fn run(command: &mut Command) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Has guests run as programs of their monitors: `host_util::guests`.
+/// Runs test guests in user mode, without KVM; see `host_util::guests`.
 pub const USER_MODE: &str = "BATON_USER_MODE";
 
-/// Whether KVM is there for this user, or what to do about it.
+/// Checks that this user can open /dev/kvm. The error explains the fix.
 pub fn kvm() -> anyhow::Result<()> {
     use std::io::ErrorKind;
     match std::fs::OpenOptions::new()
@@ -79,26 +78,25 @@ pub fn kvm() -> anyhow::Result<()> {
     {
         Ok(_) => Ok(()),
         Err(error) if error.kind() == ErrorKind::PermissionDenied => bail!(
-            "/dev/kvm is there but not for you: add yourself to its group (sudo usermod -aG kvm $USER, then log in again)"
+            "permission denied for /dev/kvm: add yourself to its group (sudo usermod -aG kvm $USER, then log in again)"
         ),
         Err(error) => bail!(
-            "/dev/kvm cannot be opened ({error}): switch on virtualisation in the firmware and load kvm_intel or kvm_amd; \
-             in a virtual machine ask for nested virtualisation"
+            "/dev/kvm cannot be opened ({error}): enable virtualization in the firmware and load kvm_intel or kvm_amd; \
+             in a VM, enable nested virtualization"
         ),
     }
 }
 
-/// What all builds have in common. Whatever is built, the features of what it depends on are those of the whole
-/// workspace *with its tests*, so that nothing is built a second time with fewer of them: cargo takes the tests' own
-/// dependencies into account as soon as an example, of which there are none, is among what is asked for.
+/// Selects the features of the whole workspace, including its tests, so that no dependency is built twice. There are no
+/// examples, but requesting them makes Cargo include dev-dependencies in the feature resolution.
 pub const SAME_FEATURES: [&str; 2] = ["--workspace", "--examples"];
 
-/// How a program is built.
+/// A Cargo profile.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Profile {
-    /// As for the tests: with its assertions, a little optimised.
+    /// The tests' build, with assertions and little optimization.
     Dev,
-    /// As it is installed.
+    /// The build that is packaged.
     Release,
 }
 
@@ -111,7 +109,7 @@ impl Profile {
     }
 }
 
-/// Builds some programs, and what they need alone; says where they lie.
+/// Builds the named programs, and returns their directory.
 pub fn programs(profile: Profile, names: &[&str]) -> anyhow::Result<PathBuf> {
     let mut command = cargo();
     command.arg("build").args(SAME_FEATURES);
@@ -128,14 +126,14 @@ pub fn programs(profile: Profile, names: &[&str]) -> anyhow::Result<PathBuf> {
     Ok(profile.folder())
 }
 
-/// Programs that only the long tier runs are built when they are asked for by name, with this feature.
+/// The feature that enables benchmarks and soak tests.
 pub const LONG: &str = "tests/long";
 
 fn is_long(program: &str) -> bool {
     program == "soak" || program.starts_with("bench-")
 }
 
-/// The programs of an installed Baton and one that starts them, built.
+/// Builds Baton's programs and `starter`.
 pub fn installed_and(profile: Profile, starter: &str) -> anyhow::Result<PathBuf> {
     let names: Vec<&str> = PROGRAMS.into_iter().chain([starter]).collect();
     programs(profile, &names)
@@ -143,12 +141,12 @@ pub fn installed_and(profile: Profile, starter: &str) -> anyhow::Result<PathBuf>
 
 /// Builds the programs for the tests, and the tests with them.
 pub fn programs_and_tests() -> anyhow::Result<PathBuf> {
-    // Not `--all-targets`, with which cargo makes tests of programs that have none.
+    // `--all-targets` would also build test harnesses for programs that have no tests.
     run(cargo().args(["build", "--workspace", "--lib", "--bins", "--tests"]))?;
     Ok(Profile::Dev.folder())
 }
 
-/// Builds one suite with features that the others do not have; says where its program is, since there is another of that name.
+/// Builds a test binary with extra features. Returns its path, because the default build has one of the same name.
 pub fn test_with(suite: &str, features: &str) -> anyhow::Result<PathBuf> {
     let built = cargo()
         .arg("build")
@@ -159,21 +157,21 @@ pub fn test_with(suite: &str, features: &str) -> anyhow::Result<PathBuf> {
         .output()
         .context("cannot start cargo")?;
     ensure!(built.status.success(), "{suite} cannot be built");
-    let told = String::from_utf8_lossy(&built.stdout);
-    let mut messages = told
+    let value = String::from_utf8_lossy(&built.stdout);
+    let mut messages = value
         .lines()
         .filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok())
         .filter(|message| message["target"]["name"] == suite);
     let program = messages.find_map(|message| Some(message["executable"].as_str()?.into()));
-    program.with_context(|| format!("cargo named no program of {suite}"))
+    program.with_context(|| format!("cargo reported no executable for {suite}"))
 }
 
-/// Checks what is depended on, its licences, where it comes from, and both lock files.
+/// Checks the dependencies' bans, licenses and sources, and both lock files.
 pub fn dependencies() -> anyhow::Result<()> {
     run(cargo()
         .args(["deny", "--log-level", "error", "check"])
         .args(["bans", "licenses", "sources"]))?;
-    // The fuzz programs are a workspace of their own; its lock file follows the other by hand.
+    // The fuzz programs are a separate workspace, whose lock file is updated manually.
     let bins = root().join("tests/fuzz/bins/Cargo.toml");
     run(cargo()
         .args([
@@ -205,22 +203,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_relative_target_folder_is_below_the_one_where_cargo_was_started() {
+    fn relative_target_dir_uses_the_working_dir() {
         let here = Path::new("/home/somebody");
         let of = |named: &str| target_below(Some(named.into()), here);
         assert_eq!(of("made"), Path::new("/home/somebody/made"));
         assert_eq!(of("/made"), Path::new("/made"));
-        // As if it were not set.
+        // An empty value counts as unset.
         assert_eq!(of(""), root().join("target"));
         assert_eq!(target_below(None, here), root().join("target"));
     }
 
     #[test]
-    fn the_inner_cargo_builds_into_the_folder_that_is_looked_into() {
-        let told = cargo();
-        let told = told.get_envs().find(|(name, _)| *name == TARGET_DIR);
-        let told = told.and_then(|(_, value)| value).expect("it is told");
-        assert!(Path::new(told).is_absolute());
-        assert_eq!(told, target_dir());
+    fn nested_cargo_uses_the_same_target_dir() {
+        let value = cargo();
+        let value = value.get_envs().find(|(name, _)| *name == TARGET_DIR);
+        let value = value
+            .and_then(|(_, value)| value)
+            .expect("the variable is set");
+        assert!(Path::new(value).is_absolute());
+        assert_eq!(value, target_dir());
     }
 }

@@ -1,8 +1,7 @@
-//! Checks what ARCHITECTURE.md says of the sources themselves: which files name generated types or openraft's, make run
-//! permits, make or accept connections, and that a test which cannot run says so in the one way that is counted.
+//! Checks the source rules of ARCHITECTURE.md: which files may use generated or openraft types, create run permits, use
+//! `unsafe`, and open or accept connections. Also checks that tests report skips with `host_util::skip!`.
 //!
-//! Who may is named here, place by place. A file that does it and is not named is an error, and so is a place where it is
-//! no longer done.
+//! Each rule has an allowlist. An unlisted use is an error, and so is an unused entry.
 
 use std::fs;
 use std::path::Path;
@@ -11,7 +10,7 @@ use anyhow::{Context, bail, ensure};
 
 use crate::build;
 
-/// Where the product's own sources lie; `cli` is an edge as a whole.
+/// The checked source directories. `cli` is exempt, because all of it is a boundary.
 const DAEMONS: [&str; 11] = [
     "cluster-model/src",
     "migration-core/src",
@@ -29,7 +28,7 @@ const DAEMONS: [&str; 11] = [
 /// Modules of `proto` that are generated.
 const GENERATED: [&str; 4] = ["admin", "broker", "monitor", "peer"];
 
-/// The edges: here messages become the model's types and the other way round.
+/// The boundary modules, which convert between messages and the model's types.
 const EDGES: &[&str] = &[
     "clusterd/src/admin/",
     "clusterd/src/agent/handover.rs", // asks the destination, has our monitor send
@@ -77,24 +76,24 @@ const EDGES: &[&str] = &[
     "storage-broker/src/snapshots.rs", // the same, as it was
 ];
 
-/// Files within that name generated types all the same.
+/// Other modules that may use generated types.
 const GENERATED_INSIDE: &[&str] = &[
-    // Work with a monitor's figures as it sent them: types of our own would have the same fields.
+    // These use a monitor's measurements unchanged; separate types would have the same fields.
     "clusterd/src/member/measurements.rs",
     "clusterd/src/agent/summary.rs",
     "clusterd/src/lease/report.rs",
-    // Judge what the broker and a monitor found out, field by field.
+    // These evaluate the findings of the broker and monitors, field by field.
     "clusterd/src/check.rs",
     "clusterd/src/check/bridges.rs",
     "clusterd/src/check/confinement.rs",
 ];
 
-/// What is done in a few places alone.
+/// An operation that only listed files may perform.
 struct Confined {
-    /// What a file does that has one of the marks in it.
+    /// Describes a file that contains one of the marks.
     does: &'static str,
     marks: &'static [&'static str],
-    /// Files, and folders with a `/` at their end.
+    /// Files, and directories with a trailing `/`.
     places: &'static [&'static str],
 }
 
@@ -172,7 +171,7 @@ const CONFINED: [Confined; 5] = [
     },
 ];
 
-/// Checks all of it.
+/// Checks all rules.
 pub fn run() -> anyhow::Result<()> {
     let mut sources = Vec::new();
     for folder in DAEMONS.into_iter().chain(["proto/src"]) {
@@ -210,7 +209,7 @@ pub fn run() -> anyhow::Result<()> {
     bail!("{}", wrong.join("\n"))
 }
 
-/// Who does what only `known` may, and what is known to and does not.
+/// Reports unlisted uses and unused list entries.
 fn compare(found: &[&str], known: &[&str], does: &str) -> Vec<String> {
     let new = found
         .iter()
@@ -225,9 +224,9 @@ fn compare(found: &[&str], known: &[&str], does: &str) -> Vec<String> {
     new.chain(gone).collect()
 }
 
-/// Says which tests print that they were skipped without the macro, which alone is sure to be counted.
+/// Reports tests that print a skip message without the macro, whose format the test runner counts.
 fn skips() -> anyhow::Result<Vec<String>> {
-    // In two parts, so that this file does not say it.
+    // Split, so that this file does not match.
     let printed = concat!("\"SKIP", "PED");
     let mut sources = Vec::new();
     for folder in DAEMONS.into_iter().chain([
@@ -251,7 +250,7 @@ fn skips() -> anyhow::Result<Vec<String>> {
         .collect())
 }
 
-/// The sources below a folder of the repository without their tests and comments, by their paths.
+/// Collects the paths and production code of the sources in a directory.
 pub fn read(folder: &Path, sources: &mut Vec<(String, String)>) -> anyhow::Result<()> {
     let mut all = Vec::new();
     read_all(folder, &mut all)?;
@@ -280,8 +279,7 @@ fn read_all(folder: &Path, sources: &mut Vec<(String, String)>) -> anyhow::Resul
     Ok(())
 }
 
-/// A source without its comments, and without the module of tests at its end. Test modules in files of their own are
-/// declared anywhere.
+/// Strips comments and the trailing inline test module. Declarations of test files may appear anywhere.
 fn product(text: &str) -> String {
     let is_inline = |rest: &str| {
         let head = rest.split(['{', ';']).next().unwrap_or_default();
@@ -298,7 +296,7 @@ fn product(text: &str) -> String {
     lines.collect::<Vec<_>>().join("\n")
 }
 
-/// Whether `proto::admin` or another generated module stands in it, also as one of several in braces.
+/// Whether the text names a generated module such as `proto::admin`, also inside an import group.
 fn names_generated(text: &str) -> bool {
     let is_generated = |path: &str| {
         let first = path.trim().split("::").next().unwrap_or_default();
@@ -323,7 +321,7 @@ fn names_generated(text: &str) -> bool {
     })
 }
 
-/// The parts of a group of imports, what is in their own braces left with them.
+/// Splits an import group at its top-level commas.
 fn in_braces(group: &str) -> Vec<&str> {
     let (mut depth, mut from, mut parts) = (0, 0, Vec::new());
     for (at, c) in group.char_indices() {
@@ -349,7 +347,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_generated_module_is_seen_however_it_is_named() {
+    fn generated_modules_are_found_in_any_import() {
         assert!(names_generated("use proto::admin::VmView;"));
         assert!(names_generated("use proto::{clock, peer::{A, B}, tls};"));
         assert!(names_generated("let x: proto::monitor::Phase;"));
@@ -363,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn what_tests_and_comments_say_does_not_count() {
+    fn tests_and_comments_are_ignored() {
         let text = "//! proto::admin\nfn a() {}\n    // proto::peer\n#[cfg(test)]\nmod tests {\n use proto::admin;\n}\n";
         assert_eq!(product(text), "fn a() {}");
         let text = "#[cfg(test)]\nmod tests;\nuse proto::admin;\n#[cfg(test)]\nmod more {\n}\n";

@@ -1,11 +1,10 @@
-//! Trials on KVM where there is no /dev/kvm: in emulated machines with AMD-V, on the KVM of Debian's kernel.
+//! Runs KVM tests without /dev/kvm, in emulated AMD-V hosts with Debian's kernel.
 //!
-//! ```text
-//!  cargo xtask test --kvm-elsewhere ──► target/left-for-kvm.json ──► cargo xtask emulated left
-//!                                                   one emulated machine for each processor here ──► its share of the tests
-//! ```
-//! An emulated machine has a time of its own (`.ci/emulated`): a second there is as much work as it is elsewhere, takes ten to
-//! thirty here, and nobody's lease lapses for that. So the suites run as they are.
+//! `cargo xtask test --kvm-elsewhere` lists the skipped tests in `target/left-for-kvm.json`, and `cargo xtask emulated
+//! left` distributes them over one emulated host per CPU.
+//!
+//! An emulated host counts time in instructions (see `.ci/emulated`). One of its seconds takes 10 to 30 real ones, but
+//! no lease expires because of that, so the tests run unchanged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -21,9 +20,9 @@ use crate::{build, guest};
 /// Flags of `cargo xtask emulated`.
 #[derive(Args)]
 pub struct EmulatedArgs {
-    /// Which trials: `left`, which the last `cargo xtask test --kvm-elsewhere` could not run (the default); `sample`, a short
-    /// run if that left any; `kvm`, all suites that need KVM; `machine`
-    /// (minutes), `lifecycle`, `isolation`, `field`, `attack`.
+    /// The tests to run: `left` (default), which the last `cargo xtask test --kvm-elsewhere` skipped; `sample`, a short
+    /// run if it skipped any; `kvm`, all suites that need KVM; `machine` (minutes), `lifecycle`, `isolation`, `field`
+    /// or `attack`.
     part: Option<String>,
 }
 
@@ -32,9 +31,9 @@ pub struct EmulatedArgs {
 pub struct Trial {
     /// A test binary, or one of its modules as `binary::module`.
     suite: String,
-    /// Which of its tests, each by a part of its name; none for all that it has.
+    /// Substrings of the test names to run. Empty selects all tests.
     only: Vec<String>,
-    /// Minutes that they took in one emulated machine, to share them out.
+    /// The measured duration in minutes, for load balancing.
     cost: u32,
 }
 
@@ -64,11 +63,10 @@ pub fn some(suite: &str, only: &[&str], cost: u32) -> Trial {
     }
 }
 
-/// What another run left for here.
+/// The part with the tests that an earlier run skipped.
 const LEFT: &str = "left";
 
-/// Trials that run together. Of a suite that also has tests without guests only those with guests are here: the others
-/// need no machine of this kind.
+/// Returns the tests of a part. Tests without guests are omitted, because they need no emulated host.
 fn part(name: &str) -> anyhow::Result<Vec<Trial>> {
     Ok(match name {
         LEFT => left()?,
@@ -78,7 +76,7 @@ fn part(name: &str) -> anyhow::Result<Vec<Trial>> {
             some("monitor", &["working_guest_moves"], 2),
         ],
         "kvm" => COSTS.map(|(suite, cost)| all(suite, cost)).into(),
-        // The quickest look at whether a monitor runs on that kernel.
+        // The quickest check that a monitor runs on this kernel.
         "machine" => vec![
             all("monitor::machine", 2),
             all("monitor::channels", 1),
@@ -149,7 +147,7 @@ fn part(name: &str) -> anyhow::Result<Vec<Trial>> {
     })
 }
 
-/// Minutes of suites that need KVM, each as a whole; of others it is guessed by their tests.
+/// The durations in minutes of the suites that need KVM. Others are estimated from their number of tests.
 const COSTS: [(&str, u32); 5] = [
     ("monitor::guest", 5),
     ("monitor::linux", 10),
@@ -161,19 +159,19 @@ const COSTS: [(&str, u32); 5] = [
 /// Suites that boot Linux.
 const BOOT_LINUX: [&str; 3] = ["monitor::linux", "cluster::linux_guest", "cluster::network"];
 
-/// Where it is written down what could not run for want of KVM.
+/// The file that lists the tests skipped for lack of KVM.
 fn left_path() -> PathBuf {
     build::target_dir().join("left-for-kvm.json")
 }
 
-/// Writes down which tests, of which suite each, are left for [`run`].
+/// Records the skipped tests, as suite and name, for [`run`].
 pub fn leave(tests: &BTreeSet<(String, String)>) -> anyhow::Result<()> {
     let path = left_path();
     fs::write(&path, serde_json::to_vec_pretty(tests)?)
         .with_context(|| format!("cannot write {}", path.display()))
 }
 
-/// What was left; and where anything was, also monitors as processes, whose guests have run in user mode alone.
+/// Returns the skipped tests. If there are any, adds monitor tests, whose guests have run only in user mode.
 fn left() -> anyhow::Result<Vec<Trial>> {
     let path = left_path();
     let text = fs::read(&path).with_context(|| {
@@ -226,7 +224,7 @@ fn script(programs: &Path, trials: &[(&Trial, PathBuf)]) -> String {
     ];
     for (trial, program) in trials {
         let program = program.display();
-        // Of a whole suite what is ignored is no test of its own; what is asked for by name may be of the long tier.
+        // Ignored tests run only if they are selected by name.
         let ignored = if trial.only.is_empty() {
             ""
         } else {
@@ -243,7 +241,7 @@ fn script(programs: &Path, trials: &[(&Trial, PathBuf)]) -> String {
     lines.join("\n")
 }
 
-/// Shares trials out, the dearest first, each to who has least.
+/// Assigns the tests, longest first, each to the least loaded host.
 fn shares(trials: &[Trial], machines: usize) -> Vec<Vec<&Trial>> {
     let mut sorted: Vec<&Trial> = trials.iter().collect();
     sorted.sort_by_key(|trial| std::cmp::Reverse(trial.cost));
@@ -257,18 +255,18 @@ fn shares(trials: &[Trial], machines: usize) -> Vec<Vec<&Trial>> {
     shares.into_iter().map(|(_, share)| share).collect()
 }
 
-/// What was heard of the tests in one machine.
+/// The test results of one emulated host.
 #[derive(Debug, Default, PartialEq)]
 struct Heard {
     passed: BTreeSet<String>,
     failed: BTreeSet<String>,
     skipped: Vec<String>,
-    /// The test that runs: what it says itself stands between its name and its end.
+    /// The current test. Its output appears between its name and its result.
     running: Option<String>,
 }
 
 impl Heard {
-    /// How a test ended, if the line says so.
+    /// Parses a line, and returns a summary if it ends a test.
     fn hear(&mut self, line: &str) -> Option<String> {
         if let Some(at) = line.find("SKIPPED") {
             self.skipped.push(line[at..].to_owned());
@@ -291,7 +289,7 @@ impl Heard {
         Some(format!("{end:<7} {name}"))
     }
 
-    /// Fails unless all that was wanted passed and nothing was left out.
+    /// Fails unless every selected test ran and passed.
     fn judge(&self, trials: &[&Trial]) -> anyhow::Result<()> {
         ensure!(self.failed.is_empty(), "failed: {:?}", self.failed);
         ensure!(self.skipped.is_empty(), "left out: {:?}", self.skipped);
@@ -344,7 +342,7 @@ pub fn run(args: &EmulatedArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs its share in one machine; says how many tests passed.
+/// Runs tests in one emulated host, and returns the number that passed.
 fn machine(programs: &Path, share: &[&Trial], log: &Path) -> anyhow::Result<usize> {
     let trials = share
         .iter()
@@ -358,7 +356,7 @@ fn machine(programs: &Path, share: &[&Trial], log: &Path) -> anyhow::Result<usiz
         .iter()
         .any(|trial| BOOT_LINUX.contains(&&*trial.suite))
     {
-        // Nothing can be built in there.
+        // The emulated host cannot build anything.
         command.env("BATON_LINUX_GUEST", guest::folder()?);
     }
     command
@@ -368,7 +366,7 @@ fn machine(programs: &Path, share: &[&Trial], log: &Path) -> anyhow::Result<usiz
     listen(&mut command, share, log)
 }
 
-/// Runs `.ci/emulated` with the trials' programs in it, and keeps what is said in `log`; says how many tests passed.
+/// Runs a `.ci/emulated` command, saves its output in `log`, and returns the number of passed tests.
 pub fn listen(command: &mut Command, share: &[&Trial], log: &Path) -> anyhow::Result<usize> {
     let mut child = command
         .stdin(Stdio::null())
@@ -397,13 +395,13 @@ pub fn listen(command: &mut Command, share: &[&Trial], log: &Path) -> anyhow::Re
     judged
 }
 
-/// The program that was built last of those whose names begin so.
+/// Returns the newest executable whose name has this prefix.
 fn newest_of(folder: &Path, begin: &str) -> anyhow::Result<PathBuf> {
     let mut newest = None;
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
         let name = entry.file_name();
-        // Beside each lies a list of what it was built from, with an extension.
+        // Skip the dependency files, which have an extension.
         if name.to_string_lossy().starts_with(begin) && entry.path().extension().is_none() {
             newest = newest.max(Some((entry.metadata()?.modified()?, entry.path())));
         }
@@ -417,7 +415,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_dearest_are_shared_out_first_and_none_is_lost() {
+    fn longest_tests_are_assigned_first() {
         let trials = [all("a", 1), all("b", 9), all("c", 4), all("d", 4)];
         let shared = |machines| {
             let names =
@@ -443,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_is_run_suite_by_suite_and_nothing_else_of_it() {
+    fn skipped_tests_are_grouped_by_suite() {
         let test = |suite: &str, name: &str| (suite.to_owned(), name.to_owned());
         let tests = [
             test("vmm::monitor", "guest::it_checks"),
@@ -460,7 +458,7 @@ mod tests {
     }
 
     #[test]
-    fn what_failed_was_left_out_or_did_not_run_fails_the_run() {
+    fn failed_skipped_or_missing_tests_fail_the_run() {
         let heard = |lines: &[&str]| {
             let mut heard = Heard::default();
             for line in lines {

@@ -1,4 +1,4 @@
-//! What git says of this checkout; nothing where there is no git, or none that it wants to look into.
+//! Git commands for this checkout. Queries return `None` if git is missing or refuses the repository.
 
 use std::process::{Command, Stdio};
 
@@ -9,7 +9,7 @@ pub fn head() -> Option<String> {
     ask(&["rev-parse", "HEAD"])
 }
 
-/// The same, short, as it stands in records; with a plus where files differ from it.
+/// Returns the short hash of `HEAD`, with `+` appended if tracked files are modified.
 pub fn head_in_records() -> Option<String> {
     let short = ask(&["rev-parse", "--short=9", "HEAD"])?;
     let changed = ask(&["status", "--porcelain", "--untracked-files=no"])?;
@@ -20,7 +20,7 @@ pub fn head_in_records() -> Option<String> {
     })
 }
 
-/// How many commits there are since that one; none where it is not among this one's ancestors.
+/// Counts the commits since `commit`. Returns `None` if it is not an ancestor of `HEAD`.
 pub fn commits_since(commit: &str) -> Option<u64> {
     let commit = commit.trim_end_matches('+');
     ask(&["merge-base", "--is-ancestor", commit, "HEAD"])?;
@@ -29,7 +29,7 @@ pub fn commits_since(commit: &str) -> Option<u64> {
         .ok()
 }
 
-/// Checks a commit out into a folder of its own.
+/// Checks out a commit into a new worktree.
 pub fn checkout(commit: &str, folder: &str) -> anyhow::Result<()> {
     let done = ask(&["worktree", "add", "--force", "--detach", folder, commit]);
     anyhow::ensure!(

@@ -1,4 +1,4 @@
-//! Builds the tests' guests. Here the small Linux: a kernel from Debian's source package and a one-program initramfs.
+//! Builds the test guests. This file builds the small Linux guest: Debian's kernel source and a minimal initramfs.
 
 pub mod pc;
 mod version;
@@ -13,20 +13,20 @@ use crate::build;
 
 /// Debian's package with the kernel's source.
 const SOURCE: &str = "/usr/src/linux-source-6.1.tar.xz";
-/// What the build needs, as Debian packages.
+/// The Debian packages that the build needs.
 const PACKAGES: &str = "linux-source-6.1 flex bison libelf-dev bc xz-utils cpio busybox-static";
 
-/// Where it is built if there is room: some disks take ten minutes to remove the 78,000 files of the source again.
+/// The preferred build location, because some disks take ten minutes to delete the 78,000 source files.
 const MEMORY: &str = "/dev/shm";
-/// What the source and its build take, with as much again left to others, MiB.
+/// The required free space: twice the size of the source and its build.
 const BUILD_MIB: u64 = 4_096;
 
 /// Flags of `cargo xtask guest`.
 #[derive(Args)]
 pub struct GuestArgs {
-    /// Which guest.
+    /// The guest to build.
     name: Guest,
-    /// Build it though the cache has it: into a folder of its own, which shows that the recipe still works.
+    /// Rebuild in a separate directory even if the guest is cached, to test its recipe.
     #[arg(long)]
     again: bool,
 }
@@ -36,7 +36,7 @@ pub struct GuestArgs {
 enum Guest {
     /// Linux 6.1, made small, with busybox.
     Linux,
-    /// The same with a kernel for several processors, which is several times slower on a software KVM.
+    /// The same guest with an SMP kernel, which is several times slower on a software KVM.
     LinuxSmp,
     /// For QEMU: a disk and a CD that boot by BIOS or UEFI into a Linux that checks itself.
     Pc,
@@ -44,16 +44,15 @@ enum Guest {
     Cloud,
     /// The root file system of the acceptance test's hosts (needs root and mmdebstrap).
     Host,
-    /// No guest, but made like one: Debian 12's own QEMU, unpacked beside the installed one.
+    /// Debian 12's QEMU, unpacked next to the installed version.
     #[value(name = "qemu-7.2")]
     OldQemu,
     /// Debian's kernel NFS server, as a kernel and an initramfs for QEMU.
     Knfsd,
 }
 
-/// The recipe's folder.
 const RECIPE: &str = "tests/guests/linux";
-/// What every kernel is made of, and what one for several processors adds to the first two.
+/// The files of every build. `FOR_SMP` is appended to the first two for an SMP kernel.
 const INGREDIENTS: [&str; 4] = [
     "linux-6.1-tiny.config",
     "linux-6.1-software-kvm.patch",
@@ -62,7 +61,7 @@ const INGREDIENTS: [&str; 4] = [
 ];
 const FOR_SMP: [&str; 2] = ["linux-6.1-smp.config", "linux-6.1-smp.patch"];
 
-/// Builds one and prints where it lies.
+/// Builds a guest and prints the paths of its files.
 pub fn run(args: &GuestArgs) -> anyhow::Result<()> {
     let cache = if args.again {
         let again = build::target_dir().join("guest-again");
@@ -86,7 +85,7 @@ pub fn run(args: &GuestArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Where the ordinary Linux guest lies; built unless it is there.
+/// The directory of the default Linux guest, which is built on first use.
 pub fn folder() -> anyhow::Result<PathBuf> {
     linux(&cache(), "linux", &[])
 }
@@ -96,12 +95,12 @@ pub fn cloud_folder() -> anyhow::Result<PathBuf> {
     pc::CLOUD.folder(&cache())
 }
 
-/// Where the guest for QEMU lies; built unless it is there.
+/// The directory of the QEMU guest, which is built on first use.
 pub fn pc_folder() -> anyhow::Result<PathBuf> {
     pc::WORKER.folder(&cache())
 }
 
-/// Where guests are kept between builds: `BATON_CACHE`, or `baton` in the user's cache folder.
+/// Returns `BATON_CACHE`, or `baton` in the user's cache directory.
 pub fn cache() -> PathBuf {
     if let Some(path) = std::env::var_os("BATON_CACHE") {
         return PathBuf::from(path);
@@ -146,15 +145,15 @@ fn linux(cache: &Path, kind: &str, additions: &[&str]) -> anyhow::Result<PathBuf
         Path::new(SOURCE).exists() && Path::new("/bin/busybox").exists(),
         "the Linux guest is built from Debian packages that are not installed; try: apt-get install {PACKAGES}"
     );
-    let work = match has_room(MEMORY) {
-        // One name for each user: what a build that was killed left in memory goes with the next one.
+    let work = match has_space(MEMORY) {
+        // A fixed name per user lets the next build remove the files of a killed one.
         true => Path::new(MEMORY).join(format!("baton-guest.{}", own_uid()?)),
         false => folder.with_extension("work"),
     };
     let _ = std::fs::remove_dir_all(&work);
     std::fs::create_dir_all(cache)?;
-    // Not one that somebody else has put there.
-    std::fs::create_dir(&work).with_context(|| format!("cannot make {}", work.display()))?;
+    // This fails if another user has created the directory.
+    std::fs::create_dir(&work).with_context(|| format!("cannot create {}", work.display()))?;
     let recipe = work.join("recipe");
     std::fs::create_dir(&recipe)?;
     for (file, text) in &ingredients {
@@ -162,7 +161,7 @@ fn linux(cache: &Path, kind: &str, additions: &[&str]) -> anyhow::Result<PathBuf
     }
     let script = recipe.join("build.sh");
     eprintln!(
-        "building the Linux guest in {} (some minutes, once)",
+        "building the Linux guest in {} (takes a few minutes, once)",
         work.display()
     );
     let status = Command::new("sh")
@@ -173,11 +172,13 @@ fn linux(cache: &Path, kind: &str, additions: &[&str]) -> anyhow::Result<PathBuf
         .with_context(|| format!("cannot run {}", script.display()))?;
     if !status.success() {
         let _ = std::fs::remove_dir_all(&work);
-        bail!("building the Linux guest failed ({status}); its needs: apt-get install {PACKAGES}");
+        bail!(
+            "building the Linux guest failed ({status}); install its requirements: apt-get install {PACKAGES}"
+        );
     }
     std::fs::create_dir_all(&folder)?;
     for file in ["initramfs.cpio", "vmlinux"] {
-        // Under its name when it is whole: `work` may be another file system.
+        // Copy and then rename, because `work` may be on another file system.
         let coming = folder.join(format!("{file}.new"));
         std::fs::copy(work.join(file), &coming)?;
         std::fs::rename(coming, folder.join(file))?;
@@ -192,7 +193,7 @@ fn own_uid() -> anyhow::Result<u32> {
 }
 
 /// Whether a source tree can be unpacked and built there.
-fn has_room(folder: &str) -> bool {
+fn has_space(folder: &str) -> bool {
     let mounts = std::fs::read_to_string("/proc/mounts").unwrap_or_default();
     let runs_programs = mounts
         .lines()

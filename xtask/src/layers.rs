@@ -38,17 +38,17 @@ fn allowed(architecture: &str) -> anyhow::Result<BTreeMap<String, BTreeSet<Strin
     Ok(arrows)
 }
 
-/// What a crate depends on without its row's leave, and what the row allows for nothing.
+/// Reports dependencies that a crate's row does not allow, and allowed ones that are unused.
 fn compare(name: &str, does: &BTreeSet<&str>, may: &BTreeSet<String>) -> Vec<String> {
     let forbidden = does.iter().filter(|on| !may.contains(**on));
     let idle = may.iter().filter(|on| !does.contains(on.as_str()));
     forbidden
         .map(|on| format!("{name} depends on {on}, which its row does not allow"))
-        .chain(idle.map(|on| format!("{name} does not depend on {on}: strike it off its row")))
+        .chain(idle.map(|on| format!("{name} does not depend on {on}: remove it from its row")))
         .collect()
 }
 
-/// Fails when a crate depends on others of ours than its row names.
+/// Checks the crate dependencies and the module order.
 pub fn run() -> anyhow::Result<()> {
     let architecture = std::fs::read_to_string(build::root().join("ARCHITECTURE.md"))?;
     let allowed = allowed(&architecture)?;
@@ -78,7 +78,7 @@ pub fn run() -> anyhow::Result<()> {
             wrong.push(format!("{name} has no row in ARCHITECTURE.md's table"));
             continue;
         };
-        // What is linked into a program counts; a test may start whatever it tries against.
+        // Dev-dependencies are exempt, because they are not linked into programs.
         let dependencies = package["dependencies"].as_array().into_iter().flatten();
         let does: BTreeSet<&str> = dependencies
             .filter(|dependency| dependency["kind"].as_str() != Some("dev"))
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_names_what_a_crate_depends_on_no_less_and_no_more() {
+    fn row_must_match_the_dependencies() {
         let may = BTreeSet::from(["b".to_owned(), "c".to_owned()]);
         assert!(compare("a", &BTreeSet::from(["b", "c"]), &may).is_empty());
         let wrong = compare("a", &BTreeSet::from(["b", "d"]), &may);

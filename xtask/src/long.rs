@@ -20,18 +20,16 @@ const PATIENCE: Duration = Duration::from_secs(3_600);
 /// Flags of `cargo xtask long`.
 #[derive(Args)]
 pub struct LongArgs {
-    /// Which suite; without a name all are listed with the age of their last run.
+    /// The suite to run. Without a name, lists all suites with their last successful run.
     name: Option<String>,
 }
 
-/// Something that takes long.
 struct Suite {
     name: &'static str,
-    /// What it tries.
     tries: &'static str,
-    /// Chores of this program, one after the other, as they are typed.
+    /// The xtask command lines to run in order.
     chores: &'static [&'static str],
-    /// Its figures are the last line with this in it, of each chore.
+    /// The text that identifies the result line in each task's output.
     figures: &'static str,
 }
 
@@ -44,7 +42,7 @@ const fn lifecycle(name: &'static str, chores: &'static [&'static str]) -> Suite
     }
 }
 
-/// All of them. The numbers are such that each takes less than an hour on two cores that do nothing else.
+/// Each suite is sized to take less than an hour on two idle cores.
 const SUITES: &[Suite] = &[
     Suite {
         name: "tests",
@@ -456,7 +454,7 @@ pub fn run(args: &LongArgs) -> anyhow::Result<()> {
         let all: Vec<&str> = SUITES.iter().map(|suite| suite.name).collect();
         bail!("there is no suite {name}; there are {}", all.join(", "));
     };
-    // What is tried is what was checked out at the beginning.
+    // Read the commit first, because the checkout may change during the run.
     let commit = git::head_in_records().context("git does not say which commit this is")?;
     let begun = Instant::now();
     let mut figures = Vec::new();
@@ -491,7 +489,7 @@ impl Suite {
         records().join(format!("{}.json", self.name))
     }
 
-    /// When it last passed in this target directory, if ever.
+    /// Describes the last successful run in this target directory.
     fn last_pass(&self) -> Option<String> {
         let record: Value = serde_json::from_slice(&fs::read(self.record()).ok()?).ok()?;
         let (commit, date) = (record["commit"].as_str()?, record["date"].as_str()?);
@@ -501,10 +499,10 @@ impl Suite {
         })
     }
 
-    /// Runs one of its chores, shows and keeps what it says; gives its figures.
+    /// Runs a task, shows its output, and returns its result lines.
     fn run(&self, chore: &str, patience: Duration) -> anyhow::Result<Vec<String>> {
         eprintln!("== {}: cargo xtask {chore}", self.name);
-        // Both streams into one pipe: some say their figures here, some there.
+        // Merge stdout and stderr, because results may appear on either.
         let (reader, writer) = std::io::pipe().context("cannot make a pipe")?;
         let mut command = Command::new("timeout");
         command
@@ -537,7 +535,7 @@ impl Suite {
             ),
             _ => bail!("{} failed: {status}", self.name),
         }
-        // A bench's figures are all its lines; of others the last one sums up.
+        // A benchmark records all matching lines, and other suites only the last.
         if !self.name.starts_with("bench-") {
             figures.drain(..figures.len().saturating_sub(1));
         }
@@ -578,7 +576,7 @@ mod tests {
     }
 
     #[test]
-    fn suites_have_names_of_their_own_and_chores_that_exist() {
+    fn suites_have_unique_names_and_valid_tasks() {
         use clap::CommandFactory;
         let chores = crate::Args::command();
         for (at, suite) in SUITES.iter().enumerate() {

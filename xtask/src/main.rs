@@ -1,4 +1,4 @@
-//! Baton's own chores. `cargo xtask demo` and `cargo xtask test` are the two that everybody needs.
+//! Build, test and CI tasks. Start with `cargo xtask demo` and `cargo xtask test`.
 
 mod acceptance;
 mod api;
@@ -26,28 +26,31 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 
 #[derive(Parser)]
-#[command(about = "Baton's chores", disable_help_subcommand = true)]
+#[command(
+    about = "Build, test and CI tasks for Baton",
+    disable_help_subcommand = true
+)]
 struct Args {
     #[command(subcommand)]
-    chore: Chore,
+    task: Task,
 }
 
 #[derive(Subcommand)]
-enum Chore {
-    /// Build the programs and run the demo: three nodes, real machines, a migration, a drain, a failover.
+enum Task {
+    /// Build and run the demo: three nodes, real VMs, a migration, a drain and a failover.
     Demo {
-        /// With a release build, instead of the programs that the tests use (assertions on, less optimised).
+        /// Use a release build instead of the development build.
         #[arg(long)]
         release: bool,
-        /// Given to `clusterctl demo`, for example `--json`.
+        /// Arguments for `clusterctl demo`, for example `--json`.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<String>,
     },
-    /// Run the tests. With --all also those that need root and packages; there a SKIPPED is a failure.
+    /// Run the tests. --all adds those that need root and packages, and treats a skipped test as a failure.
     Test(test::TestArgs),
     /// Build all programs and tests, as `test` does before it runs them.
     Build,
-    /// Check what is depended on: bans, licences, sources, lock files (needs cargo-deny).
+    /// Check the dependencies' bans, licenses, sources and lock files (needs cargo-deny).
     Dependencies,
     /// Build the .deb and .rpm packages and the tarball.
     Package(package::PackageArgs),
@@ -58,8 +61,8 @@ enum Chore {
     InstallFromGit,
     /// Build a guest image: `linux` for the built-in monitor, `pc` for QEMU, and others.
     Guest(guest::GuestArgs),
-    /// Check what ARCHITECTURE.md says of the sources: which crate depends on which, where prost types are named and
-    /// where connections are made, and how tests report that they were skipped.
+    /// Check the source rules of ARCHITECTURE.md: crate dependencies, module order, generated types, connections, and
+    /// how tests are skipped and retried.
     Layers,
     /// Check that the libraries keep the Rust API of the recorded releases, and list added fields and variants.
     Api(api::ApiArgs),
@@ -69,32 +72,33 @@ enum Chore {
         #[command(subcommand)]
         task: web::Task,
     },
-    /// Measure: `migrate`, `raft`, `failover`, `network`, `flood`, `tls`, `nfs-tls`, `nbd`, `guest`, `backup`, `import`, `remote`, `api`.
+    /// Run a benchmark.
     Bench(bench::BenchArgs),
-    /// Simulate clusters from seeds: `--seeds 10000`, `--seed 7` replays one, `--mutants` breaks things on purpose;
-    /// `--first commit` begins at a seed that is this commit's own.
+    /// Simulate clusters: `--seeds 10000` runs many seeds, `--seed 7` replays one, `--mutants` disables safety rules,
+    /// and `--first commit` derives the first seed from the commit.
     Sim {
         /// Run all integration tests of the simulation. With further arguments, also run the simulation.
         #[arg(long)]
         tests: bool,
-        /// Given to the simulation.
+        /// Arguments for the simulation.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<String>,
     },
     /// Compare the scheduler with a brute-force search in 100,000 small clusters.
     Oracle,
-    /// Check the protocol of ownership and cutover in every order of its steps: `--mutants`, `--deep`, `--json`.
+    /// Model-check the ownership and cutover protocol: `--mutants`, `--deep`, `--json`.
     Model {
-        /// Given to the model checker.
+        /// Arguments for the model checker.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<String>,
     },
-    /// Put faults into a real cluster in network namespaces (needs root): `--minutes 30`, `--nodes 5`, `--server ganesha`.
+    /// Inject faults into a real cluster in network namespaces (needs root): `--minutes 30`, `--nodes 5`, `--server
+    /// ganesha`.
     Chaos {
-        /// With the programs that the tests use (assertions on, less optimised) instead of a release build.
+        /// Use the development build, which has assertions, instead of a release build.
         #[arg(long)]
         dev: bool,
-        /// Given to the chaos program.
+        /// Arguments for the chaos test.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<String>,
     },
@@ -108,80 +112,78 @@ enum Chore {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<String>,
     },
-    /// Feed what takes bytes from outside with libFuzzer: `--seconds 30` for each target, `--target nfs_reply`;
-    /// `--blind` without libFuzzer and its build.
+    /// Fuzz the decoders with libFuzzer: `--seconds 30` per target, `--target nfs_reply`; `--blind` needs no libFuzzer.
     Fuzz {
-        /// Given to the runner.
+        /// Arguments for the fuzzer.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<String>,
     },
-    /// Lose power at every operation of a simulated disk under the Raft log: `--points 12000`, `--seed 1`.
+    /// Simulate a power loss at every disk operation of the Raft log: `--points 12000`, `--seed 1`.
     Crash(bench::CrashArgs),
-    /// Try what somebody outside, a stranger's cluster, a learner taken over and people with small tokens would try;
-    /// as root it listens on the wire too.
+    /// Run the security tests: unauthenticated clients, foreign clusters, a compromised learner and restricted tokens.
+    /// As root, also inspect the network traffic.
     Attack,
-    /// Try what went wrong for operators of other clusters, asked through `clusterctl`: docs/runbooks.md.
+    /// Test failure scenarios known from other cluster managers, through `clusterctl`.
     Field,
-    /// Run tests with guests in emulated machines with AMD-V, on the KVM of Debian's kernel (root, Debian; needs no /dev/kvm).
+    /// Run KVM tests in emulated AMD-V hosts with Debian's kernel (root, Debian; needs no /dev/kvm).
     Emulated(emulated::EmulatedArgs),
     /// Test a whole emulated host: `watchdog` resets, or the packages under `systemd` (root, Debian 12).
     Host(host::HostArgs),
-    /// Send machines by RDMA in an emulated machine with two devices of software (root, Debian).
+    /// Test RDMA migration between two software devices in an emulated host (root, Debian).
     Rdma,
     /// Test a rolling upgrade from the last release with running guests (needs QEMU).
     Upgrade(upgrade::ReleaseArgs),
     /// Record the compatibility fixtures of a release; see tests/releases/README.md.
     RecordRelease(upgrade::ReleaseArgs),
-    /// Migrate and fail over again and again, and let the guests check themselves.
+    /// Migrate and fail over self-checking guests repeatedly.
     Soak {
-        /// Given to the soak program, for example `--migrations 200 --failovers 20`.
+        /// Arguments for the soak test, for example `--migrations 200 --failovers 20`.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<String>,
     },
     /// Run a long suite and record its result under target/long-runs; without a name, list the suites.
     Long(long::LongArgs),
-    /// Run a step of `.ci/run` and keep what it took.
+    /// Run a step of `.ci/run` and record its time.
     Step(times::StepArgs),
-    /// Begin or end the measuring of `.ci/run`: a table of its steps beside their budgets.
+    /// Start timing `.ci/run`, or compare its steps with their budgets.
     Times {
-        /// Which.
         #[command(subcommand)]
         what: times::TimesArgs,
     },
 }
 
 fn main() -> anyhow::Result<ExitCode> {
-    match Args::parse().chore {
-        Chore::Step(args) => return times::step(&args),
-        Chore::Times { what } => return times::run(what),
-        Chore::Demo { release, args } => build::demo(release, &args),
-        Chore::Build => build::programs_and_tests().map(drop),
-        Chore::Dependencies => build::dependencies(),
-        Chore::Test(args) => test::run(&args),
-        Chore::Package(args) => package::run(&args),
-        Chore::Acceptance(args) => acceptance::run(&args),
-        Chore::InstallFromGit => package::install_from_git(),
-        Chore::Guest(args) => guest::run(&args),
-        Chore::Layers => layers::run().and_then(|()| edges::run()),
-        Chore::Api(args) => api::run(&args),
-        Chore::Web { task } => web::run(&task),
-        Chore::Bench(args) => bench::run(&args),
-        Chore::Sim { tests, args } => sim::run(tests, args),
-        Chore::Oracle => sim::oracle(),
-        Chore::Model { args } => bench::pure_program("protocol-model", &args),
-        Chore::Chaos { dev, args } => bench::chaos(dev, &args),
-        Chore::Lifecycle { release, args } => bench::lifecycle(release, &args),
-        Chore::Fuzz { args } => bench::pure_program("fuzz", &args),
-        Chore::Crash(args) => bench::crash(&args),
-        Chore::Attack => test::attack(),
-        Chore::Field => test::field(),
-        Chore::Emulated(args) => emulated::run(&args),
-        Chore::Host(args) => host::run(&args),
-        Chore::Rdma => rdma::run(),
-        Chore::Upgrade(args) => upgrade::run(&args),
-        Chore::RecordRelease(args) => upgrade::record(&args),
-        Chore::Soak { args } => bench::soak(&args),
-        Chore::Long(args) => long::run(&args),
+    match Args::parse().task {
+        Task::Step(args) => return times::step(&args),
+        Task::Times { what } => return times::run(what),
+        Task::Demo { release, args } => build::demo(release, &args),
+        Task::Build => build::programs_and_tests().map(drop),
+        Task::Dependencies => build::dependencies(),
+        Task::Test(args) => test::run(&args),
+        Task::Package(args) => package::run(&args),
+        Task::Acceptance(args) => acceptance::run(&args),
+        Task::InstallFromGit => package::install_from_git(),
+        Task::Guest(args) => guest::run(&args),
+        Task::Layers => layers::run().and_then(|()| edges::run()),
+        Task::Api(args) => api::run(&args),
+        Task::Web { task } => web::run(&task),
+        Task::Bench(args) => bench::run(&args),
+        Task::Sim { tests, args } => sim::run(tests, args),
+        Task::Oracle => sim::oracle(),
+        Task::Model { args } => bench::pure_program("protocol-model", &args),
+        Task::Chaos { dev, args } => bench::chaos(dev, &args),
+        Task::Lifecycle { release, args } => bench::lifecycle(release, &args),
+        Task::Fuzz { args } => bench::pure_program("fuzz", &args),
+        Task::Crash(args) => bench::crash(&args),
+        Task::Attack => test::attack(),
+        Task::Field => test::field(),
+        Task::Emulated(args) => emulated::run(&args),
+        Task::Host(args) => host::run(&args),
+        Task::Rdma => rdma::run(),
+        Task::Upgrade(args) => upgrade::run(&args),
+        Task::RecordRelease(args) => upgrade::record(&args),
+        Task::Soak { args } => bench::soak(&args),
+        Task::Long(args) => long::run(&args),
     }?;
     Ok(ExitCode::SUCCESS)
 }

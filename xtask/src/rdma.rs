@@ -1,10 +1,10 @@
-//! Memory by RDMA where no host has a card for it: two devices of software (`rdma_rxe`) in an emulated machine.
+//! Tests RDMA migration without RDMA hardware, between two software devices (`rdma_rxe`) in an emulated host.
 //!
 //! ```text
 //!  10.9.0.1 ─ veth0, rxe0 ─────────────── veth1, rxe1 ─ 10.9.0.2
 //! ```
-//! Both ends are of one kernel, which would hand packets between its own addresses on without a network. Rules of its routing send
-//! them out by one end and take them in at the other, so that the trials can lose some.
+//! Both ends share a kernel, which would deliver local packets without using the link. Routing rules force them through
+//! the veth pair, so that the tests can drop some.
 
 use std::process::Command;
 
@@ -12,12 +12,12 @@ use anyhow::Context;
 
 use crate::{build, emulated};
 
-/// What that kernel loads: the devices, the checksum that they look for, a filter to lose packets by.
+/// The kernel modules for the devices, their checksum, and a packet filter that injects loss.
 const MODULES: &str = "crc32_generic ib_uverbs rdma_rxe nf_tables";
 /// The verbs with their drivers, `rdma` and `ip`, `nft`.
 const PACKAGES: &str = "libibverbs1 ibverbs-providers iproute2 nftables";
 
-/// Makes the two ends; the packets are as large as RDMA's largest.
+/// Creates both devices, with an MTU that fits RDMA's largest packet.
 const DEVICES: &str = r#"
 set -e
 ip link add veth0 type veth peer name veth1
@@ -37,12 +37,11 @@ ip rule del pref 0 lookup local
 ip rule add pref 100 lookup local
 "#;
 
-/// The suites with trials, what the names of these have in them, and the feature that they are of. Those of the engine without a
-/// hypervisor, and one of a confined monitor with a guest.
+/// Test binaries and name filters: the migration engine alone, and a sandboxed monitor with a guest.
 const SUITES: [(&str, &str); 2] = [("migration", "rdma::"), ("rdma", "by_rdma")];
 const FEATURE: &str = "vmm/rdma";
 
-/// Builds the trials with the feature that they are of, and runs them.
+/// Builds the tests with the RDMA feature, and runs them.
 pub fn run() -> anyhow::Result<()> {
     let log = build::target_dir().join("rdma.log");
     let mut script = DEVICES.to_owned();
@@ -62,8 +61,8 @@ pub fn run() -> anyhow::Result<()> {
         .env("EMULATED_PACKAGES", PACKAGES);
     let trials: Vec<_> = trials.iter().collect();
     let passed = emulated::listen(&mut command, &trials, &log)?;
-    let said = std::fs::read_to_string(&log)?;
-    let figure = said.lines().find_map(|line| line.split_once("figure: "));
+    let output = std::fs::read_to_string(&log)?;
+    let figure = output.lines().find_map(|line| line.split_once("figure: "));
     let (_, figure) = figure.context("no figure was printed")?;
     println!("rdma: {passed} tests passed; {figure}");
     Ok(())

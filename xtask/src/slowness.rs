@@ -1,31 +1,31 @@
-//! How slow this machine is, so that the processor seconds of `.ci/budgets` mean the same work on each.
+//! Measures this host's speed, so that the CPU seconds in `.ci/budgets` stand for the same work everywhere.
 //!
-//! The same build takes twice as many processor seconds on some machines as on others: older processors, page tables that
-//! are changed at each system call, a neighbour in the cache.
+//! The same build can take twice the CPU time on another host, because of an older CPU, page table isolation or cache
+//! contention.
 
 use std::collections::BTreeMap;
 use std::hint::black_box;
 use std::time::Instant;
 
-/// What [`work`] takes on the machines that the budgets are of, seconds. Reckoned: 1.1 s on one where the build and the
-/// guest's kernel took 2.0 and 2.1 × their budgets.
-const USUAL_S: f64 = 0.54;
-/// A machine that seems slower than that has been disturbed, or is none to land on.
+/// The duration of [`work`] on the budgets' reference host. Derived from 1.1 s on a host where the build and the guest
+/// kernel took 2.0 and 2.1 times their budgets.
+const REFERENCE_S: f64 = 0.54;
+/// The largest factor. A slower result means a disturbed measurement or a host unfit for CI.
 const SLOWEST: f64 = 3.0;
-/// The best of so many counts.
+/// The number of measurements, of which the fastest counts.
 const TRIES: usize = 5;
 
-/// How many times longer than usual this machine takes for the same work; at least 1.
+/// Returns this host's slowdown relative to the reference host, at least 1.
 pub fn of_this_machine() -> f64 {
     let tries = (0..TRIES).map(|_| {
         let begun = Instant::now();
         black_box(work());
         begun.elapsed().as_secs_f64()
     });
-    (tries.fold(f64::INFINITY, f64::min) / USUAL_S).clamp(1.0, SLOWEST)
+    (tries.fold(f64::INFINITY, f64::min) / REFERENCE_S).clamp(1.0, SLOWEST)
 }
 
-/// What a compiler does most: short texts, trees, small allocations all over the memory.
+/// Imitates a compiler: short strings, trees and scattered small allocations.
 fn work() -> usize {
     let mut names = BTreeMap::new();
     let mut number: u64 = 1;

@@ -1,13 +1,12 @@
-//! What each step of a landing costs: measured here, added up here, and compared with what it may cost.
+//! Measures the steps of CI and compares them with their budgets.
 //!
 //! ```text
 //!  .ci/run ──► xtask times begin                    what the script's own commands took so far
 //!          ──► xtask step NAME -- command …         target/ci-times/N-NAME.json
 //!          ──► xtask times end                      a table, target/ci-times.json; a warning over 1.25 × the budget
 //! ```
-//! Processor seconds are those of the processes that a step waited for, and of theirs, as the kernel adds them up
-//! (proc(5), cutime and cstime). They hardly depend on who else uses the machine; seconds on the wall do. A
-//! process that nobody waited for, as a monitor that outlived its daemon, is in no sum.
+//! CPU time covers the processes that a step waited for, and their descendants (cutime and cstime in proc(5)). Unlike wall
+//! time, it barely depends on other load. Orphans, such as a monitor that outlives its daemon, are not counted.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -22,13 +21,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::{build, git, slowness};
 
-/// What steps may cost, in the repository.
 const BUDGETS: &str = ".ci/budgets";
 /// A step or the total gets a warning above this multiple of its budget.
 const OVER: f64 = 1.25;
-/// The kernel's unit for times of processes, on every machine that we run on (`getconf CLK_TCK`).
+/// The kernel's unit of process times on all supported hosts (`getconf CLK_TCK`).
 const TICKS_PER_S: f64 = 100.0;
-/// Holds how slow the machine is.
+/// The file that stores the host's slowdown.
 const SLOWNESS: &str = "slowness";
 /// Lines of a failed step's log that are shown.
 const SHOWN_LINES: usize = 200;
@@ -36,9 +34,9 @@ const SHOWN_LINES: usize = 200;
 /// Flags of `cargo xtask step`.
 #[derive(Args)]
 pub struct StepArgs {
-    /// Its name, as in `.ci/budgets`.
+    /// The step's name in `.ci/budgets`.
     name: String,
-    /// Run it with the least priority, and show its output only when it fails.
+    /// Run at the lowest priority, and show the output only on failure.
     #[arg(long)]
     aside: bool,
     /// The command.
@@ -46,12 +44,12 @@ pub struct StepArgs {
     command: Vec<String>,
 }
 
-/// What `cargo xtask times` does.
+/// Subcommands of `cargo xtask times`.
 #[derive(Clone, Copy, Subcommand)]
 pub enum TimesArgs {
-    /// Forget the steps of the run before; what the calling script did already is the first step.
+    /// Discard the previous run, and record the calling script's work so far as the first step.
     Begin,
-    /// Print what each step took and compare it with its budget.
+    /// Print each step's time and budget.
     End {
         /// The run failed: only print.
         #[arg(long)]
@@ -59,27 +57,27 @@ pub enum TimesArgs {
     },
 }
 
-/// One step, as it is kept.
+/// The record of one step.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct Step {
     name: String,
     wall_s: f64,
     processor_s: f64,
-    /// Beside others: its time on the wall is not part of the whole.
+    /// Whether the step ran in the background, overlapping others.
     aside: bool,
     passed: bool,
 }
 
-/// Runs a command and keeps what it took.
+/// Runs a command and records its time.
 pub fn step(args: &StepArgs) -> anyhow::Result<ExitCode> {
     let script = Process::of(std::os::unix::process::parent_id())?;
     let beside = if args.aside { ", aside" } else { "" };
     let title = format!("\n== {} ({:.0} s{beside})\n", args.name, script.age_s()?);
-    // In one piece: others begin at the same time.
+    // Use a single write, because other steps start concurrently.
     std::io::stderr().write_all(title.as_bytes())?;
-    let folder = folder();
-    fs::create_dir_all(&folder)?;
-    let log = folder.join(format!("{}.log", args.name));
+    let directory = directory();
+    fs::create_dir_all(&directory)?;
+    let log = directory.join(format!("{}.log", args.name));
     let mut command = command(args, &log)?;
     let begun = Instant::now();
     let status = command
@@ -92,15 +90,15 @@ pub fn step(args: &StepArgs) -> anyhow::Result<ExitCode> {
         aside: args.aside,
         passed: status.success(),
     };
-    step.keep(&folder)?;
+    step.keep(&directory)?;
     if step.passed {
         return Ok(ExitCode::SUCCESS);
     }
     if args.aside {
         eprintln!("\n== {} failed; the end of {}:", args.name, log.display());
-        let said = fs::read(&log)?;
-        let said = String::from_utf8_lossy(&said);
-        let lines: Vec<&str> = said.lines().collect();
+        let output = fs::read(&log)?;
+        let output = String::from_utf8_lossy(&output);
+        let lines: Vec<&str> = output.lines().collect();
         for line in &lines[lines.len().saturating_sub(SHOWN_LINES)..] {
             eprintln!("{line}");
         }
@@ -113,8 +111,8 @@ fn command(args: &StepArgs, log: &Path) -> anyhow::Result<Command> {
     let (program, rest) = args.command.split_first().context("no command")?;
     let mut command;
     if args.aside {
-        // Between sessions, of which a step aside is one, Linux shares by the session's own niceness (sched(7), "The
-        // autogroup feature"). A kernel without that goes by the process's.
+        // A background step has its own session, and Linux shares the CPU between sessions by their autogroup niceness
+        // (sched(7)). A kernel without autogroups uses the process's niceness.
         let _ = fs::write("/proc/self/autogroup", "19");
         command = Command::new("nice");
         command.args(["-n", "19"]).args(&args.command);
@@ -131,13 +129,13 @@ fn command(args: &StepArgs, log: &Path) -> anyhow::Result<Command> {
 /// Begins or ends the measuring of a script's run.
 pub fn run(args: TimesArgs) -> anyhow::Result<ExitCode> {
     let script = Process::of(std::os::unix::process::parent_id())?;
-    let folder = folder();
+    let directory = directory();
     match args {
         TimesArgs::Begin => {
-            if folder.exists() {
-                fs::remove_dir_all(&folder)?;
+            if directory.exists() {
+                fs::remove_dir_all(&directory)?;
             }
-            fs::create_dir_all(&folder)?;
+            fs::create_dir_all(&directory)?;
             let before = Step {
                 name: "packages".into(),
                 wall_s: script.age_s()?,
@@ -145,30 +143,30 @@ pub fn run(args: TimesArgs) -> anyhow::Result<ExitCode> {
                 aside: false,
                 passed: true,
             };
-            before.keep(&folder)?;
+            before.keep(&directory)?;
             // Nothing else runs yet.
             let slowness = slowness::of_this_machine();
-            fs::write(folder.join(SLOWNESS), slowness.to_string())?;
+            fs::write(directory.join(SLOWNESS), slowness.to_string())?;
             Ok(ExitCode::SUCCESS)
         }
         TimesArgs::End { failed } => {
             let run = Run {
                 commit: git::head_in_records(),
                 wall_s: script.age_s()?,
-                steps: kept(&folder)?,
+                steps: kept(&directory)?,
             };
             let file = build::target_dir().join("ci-times.json");
             fs::write(&file, serde_json::to_string_pretty(&run)?)
                 .with_context(|| format!("cannot write {}", file.display()))?;
             let budgets = fs::read_to_string(build::root().join(BUDGETS))?;
             let mut budgets = read_budgets(&budgets).with_context(|| format!("in {BUDGETS}"))?;
-            let slowness: f64 = fs::read_to_string(folder.join(SLOWNESS))?.parse()?;
+            let slowness: f64 = fs::read_to_string(directory.join(SLOWNESS))?.parse()?;
             budgets
                 .values_mut()
                 .for_each(|budget| budget.processor_s *= slowness);
-            println!("the same work takes {slowness:.2} × as long here as usual, and may");
+            println!("budgets are scaled by {slowness:.2} for this host's speed");
             println!("{}", run.table(&budgets));
-            println!("all of it: {}", file.display());
+            println!("details: {}", file.display());
             if failed {
                 return Ok(ExitCode::FAILURE);
             }
@@ -180,14 +178,13 @@ pub fn run(args: TimesArgs) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// Where steps are kept until the end.
-fn folder() -> PathBuf {
+fn directory() -> PathBuf {
     build::target_dir().join("ci-times")
 }
 
-fn kept(folder: &Path) -> anyhow::Result<Vec<Step>> {
+fn kept(directory: &Path) -> anyhow::Result<Vec<Step>> {
     let mut files = Vec::new();
-    for entry in fs::read_dir(folder).context("no run has begun")? {
+    for entry in fs::read_dir(directory).context("no run has begun")? {
         let path = entry?.path();
         if path
             .extension()
@@ -203,22 +200,22 @@ fn kept(folder: &Path) -> anyhow::Result<Vec<Step>> {
 }
 
 impl Step {
-    fn keep(&self, folder: &Path) -> anyhow::Result<()> {
-        let path = folder.join(format!("{}.json", self.name));
+    fn keep(&self, directory: &Path) -> anyhow::Result<()> {
+        let path = directory.join(format!("{}.json", self.name));
         fs::write(path, serde_json::to_string(self)?)?;
         Ok(())
     }
 }
 
-/// What a step may cost.
+/// A step's expected CPU time.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Budget {
     processor_s: f64,
-    /// What a machine does the first time only is not part of the total.
+    /// Whether the step is cached or host-dependent, and so excluded from the total.
     once: bool,
 }
 
-/// Reads lines `step seconds` and `step seconds once`; what follows a `#` is for people.
+/// Parses lines of the form `step seconds [once]`. `#` starts a comment.
 fn read_budgets(text: &str) -> anyhow::Result<BTreeMap<String, Budget>> {
     let mut budgets = BTreeMap::new();
     for line in text.lines() {
@@ -232,7 +229,7 @@ fn read_budgets(text: &str) -> anyhow::Result<BTreeMap<String, Budget>> {
         };
         let processor_s = seconds
             .parse()
-            .with_context(|| format!("`{line}`: how many seconds?"))?;
+            .with_context(|| format!("`{line}`: invalid number of seconds"))?;
         let budget = Budget { processor_s, once };
         let other = budgets.insert(name.to_owned(), budget);
         ensure!(other.is_none(), "{name} has two budgets");
@@ -249,7 +246,7 @@ struct Run {
 }
 
 impl Run {
-    /// What counts of the steps, and what they may cost together.
+    /// Returns the total CPU time and the total budget.
     fn totals(&self, budgets: &BTreeMap<String, Budget>) -> (f64, f64) {
         let counted = |name: &String| budgets.get(name).is_none_or(|budget| !budget.once);
         let steps = self.steps.iter().filter(|step| counted(&step.name));
@@ -300,12 +297,12 @@ impl Run {
     }
 }
 
-/// What the kernel says of a process (proc(5), `/proc/PID/stat`).
+/// A process's times from `/proc/PID/stat`; see proc(5).
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Process {
     /// Processor seconds of the children that it waited for, and of theirs.
     children_s: f64,
-    /// When it started, seconds after the machine's start.
+    /// The start time in seconds since boot.
     started_s: f64,
 }
 
@@ -313,7 +310,7 @@ impl Process {
     fn of(pid: u32) -> anyhow::Result<Process> {
         let path = format!("/proc/{pid}/stat");
         let stat = fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))?;
-        Process::read(&stat).with_context(|| format!("{path} says `{stat}`"))
+        Process::read(&stat).with_context(|| format!("cannot parse {path}: `{stat}`"))
     }
 
     fn read(stat: &str) -> Option<Process> {
@@ -362,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn the_total_and_each_step_get_a_warning_above_their_budgets() {
+    fn exceeded_budgets_cause_warnings() {
         let budgets = read_budgets("a 100 # why\n\nb 100\nguest 10 once\n").expect("budgets");
         let uneven = run(&[("a", 199.0), ("b", 50.0)]);
         assert!(uneven.warning(&budgets).is_none());
@@ -374,11 +371,11 @@ mod tests {
                 .warning(&budgets)
                 .is_some()
         );
-        // Whoever adds a step says what it may cost.
+        // A step without a budget gets a warning.
         let more = run(&[("a", 100.0), ("b", 100.0), ("c", 51.0)]);
         assert!(more.warning(&budgets).is_some());
         assert!(more.table(&budgets).contains("none  WARNING"));
-        // A machine's first time does not count.
+        // Steps marked `once` do not count.
         let first = run(&[("a", 100.0), ("b", 100.0), ("guest", 1_000.0)]);
         assert!(first.warning(&budgets).is_none());
     }
@@ -391,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn the_repositorys_budgets_can_be_read_and_name_what_the_script_does() {
+    fn budgets_match_the_ci_steps() {
         let text = fs::read_to_string(build::root().join(BUDGETS)).expect(BUDGETS);
         let budgets = read_budgets(&text).expect(BUDGETS);
         let script = fs::read_to_string(build::root().join(".ci/run")).expect(".ci/run");

@@ -4,7 +4,7 @@ use anyhow::{Context, bail, ensure};
 
 const FENCE: &str = "```";
 
-/// One action on one machine.
+/// One action on one host.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Step {
     /// The line number of its directive.
@@ -28,7 +28,7 @@ pub enum Action {
     PowerOn,
 }
 
-/// What the reader types at a prompt.
+/// The reader's input at a prompt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
     /// The cluster's first access token.
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn the_installation_guide_checks_for_lost_writes_after_a_power_cut() {
+    fn guide_checks_writes_after_a_power_cut() {
         let guide = super::super::read(super::super::GUIDE).unwrap();
         let mut actions = steps(&guide).unwrap().into_iter().map(|step| step.action);
         assert!(actions.any(|action| action == Action::PowerOff));

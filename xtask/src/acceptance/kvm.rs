@@ -17,7 +17,7 @@ pub struct KvmArgs {
     /// With --kvm: package the debug programs instead of a release build.
     #[arg(long, requires = "kvm", conflicts_with = "programs")]
     dev: bool,
-    /// With --kvm: use an emulated host even if this machine has hardware KVM.
+    /// With --kvm: use an emulated host even if hardware KVM is available.
     #[arg(long, requires = "kvm")]
     emulated: bool,
     /// With --kvm: run only these steps, in this order. tests/acceptance/README.md lists them.
@@ -68,7 +68,7 @@ fn driver(directory: &Path, steps: &[String]) -> Command {
     command
 }
 
-/// Whether this machine can be the host. A software KVM has /dev/kvm too, but cannot boot a stock kernel.
+/// Whether this host can run the test. A software KVM has /dev/kvm too, but cannot boot a stock kernel.
 fn has_hardware_kvm() -> bool {
     let exists = |path: &str| Path::new(path).exists();
     let is_hardware = exists("/sys/module/kvm_intel") || exists("/sys/module/kvm_amd");

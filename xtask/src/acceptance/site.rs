@@ -1,4 +1,4 @@
-//! Starts the test site and runs commands on its machines, through the script `tests/acceptance/lab`.
+//! Starts the test site and runs commands on its hosts, through the script `tests/acceptance/lab`.
 
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Write};
@@ -53,7 +53,7 @@ pub fn claim(directory: &Path) -> anyhow::Result<File> {
 }
 
 impl Site {
-    /// Boots bare machines that have the packages and `image` in their user's home directory.
+    /// Boots bare hosts that have the packages and `image` in their user's home directory.
     pub fn start(programs: Option<&Path>, image: &Path, ports: &[&str]) -> anyhow::Result<Site> {
         let directory = build::target_dir().join("acceptance");
         let lock = claim(&directory)?;

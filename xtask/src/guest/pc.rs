@@ -1,4 +1,4 @@
-//! What the tests of machines on QEMU need, put together from Debian's packages by the scripts of `tests/guests/pc`.
+//! Builds the images for QEMU tests from Debian packages, with the scripts in `tests/guests/pc`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,16 +9,15 @@ use anyhow::{Context, ensure};
 use super::version;
 use crate::build;
 
-/// The recipes' folder.
 const RECIPES: &str = "tests/guests/pc";
 
-/// How one thing is made.
+/// The instructions for building one cached artifact.
 pub struct Recipe {
-    /// How its folder in the cache begins.
+    /// The prefix of the cache directory.
     name: &'static str,
-    /// Run in an empty folder, it leaves its results in `out` there.
+    /// A script that runs in an empty directory and writes its results to `out`.
     script: &'static str,
-    /// What else of the recipes' folder goes into it.
+    /// The other recipe files that affect the result.
     ingredients: &'static [&'static str],
 }
 
@@ -65,7 +64,7 @@ pub const OLD_QEMU: Recipe = Recipe {
 };
 
 impl Recipe {
-    /// The folder with its results, made unless the cache has them from the very same recipe.
+    /// Returns the directory with the results, and builds them unless this version of the recipe is cached.
     pub fn folder(&self, cache: &Path) -> anyhow::Result<PathBuf> {
         let recipes = build::root().join(RECIPES);
         let mut texts = Vec::new();
@@ -80,12 +79,12 @@ impl Recipe {
             return Ok(folder);
         }
         let work = cache.join(format!("{name}.{}", std::process::id()));
-        fs::create_dir_all(&work).with_context(|| format!("cannot make {}", work.display()))?;
-        eprintln!("making {} (once)", folder.display());
+        fs::create_dir_all(&work).with_context(|| format!("cannot create {}", work.display()))?;
+        eprintln!("building {} (once)", folder.display());
         let made = run(&recipes.join(self.script), &work)
             .and_then(|()| Ok(fs::rename(work.join("out"), &folder)?));
         fs::remove_dir_all(&work)?;
-        // Tests that run beside each other may each have made it.
+        // A concurrent test may have built the same directory first.
         if !folder.exists() {
             made?;
         }

@@ -16,7 +16,7 @@ const NODE_PROGRAMS: [(&str, &str); 3] = [
     ("storage-broker", "Baton storage broker"),
 ];
 
-/// Where each shell looks for completions, below `/usr/share`. Debian and Fedora differ for zsh.
+/// Each shell's completion file, below `/usr/share`. Debian and Fedora differ for zsh.
 const COMPLETIONS: [(&str, &str); 4] = [
     ("bash", "bash-completion/completions/clusterctl"),
     ("fish", "fish/vendor_completions.d/clusterctl.fish"),
