@@ -31,7 +31,7 @@ const GENERATED: [&str; 4] = ["admin", "broker", "monitor", "peer"];
 /// The boundary modules, which convert between messages and the model's types.
 const EDGES: &[&str] = &[
     "clusterd/src/admin/",
-    "clusterd/src/agent/handover.rs", // asks the destination, has our monitor send
+    "clusterd/src/agent/handover.rs", // calls the destination and the local monitor
     "clusterd/src/agent/permit.rs",   // the model's permit, on its way to a monitor
     "clusterd/src/agent/report.rs",   // asks the source for its figures
     "clusterd/src/agent/view.rs",     // a monitor's status, as the model sees it
@@ -40,10 +40,10 @@ const EDGES: &[&str] = &[
     "clusterd/src/check/node.rs", // asks the other nodes and the broker
     "clusterd/src/host/broker.rs",
     "clusterd/src/host/broker/",
-    "clusterd/src/host/certify.rs", // has the broker try a fence
+    "clusterd/src/host/certify.rs", // requests fence tests
     "clusterd/src/host/monitors/",
     "clusterd/src/host/volumes.rs", // asks the broker what it reaches
-    "clusterd/src/host/relays.rs",  // what it has found out, for the broker and machine files
+    "clusterd/src/host/relays.rs",  // configures relays in the broker and machine files
     "clusterd/src/host/storage_paths.rs", // from the log to brokers, monitors and other nodes
     "clusterd/src/host_stop.rs",    // a client of its own daemon
     "clusterd/src/join.rs",
@@ -52,11 +52,11 @@ const EDGES: &[&str] = &[
     "clusterd/src/lease/removal.rs", // calls the voters
     "clusterd/src/lease/report_store.rs", // keeps the monitors' statuses
     "clusterd/src/member/handle.rs", // asks the leader for what nodes report
-    "clusterd/src/node/predecessor.rs", // asks the broker whose a volume was
+    "clusterd/src/node/predecessor.rs", // asks the broker for a volume's former cluster
     "clusterd/src/operations/snapshot_reader.rs", // turns the broker's pieces into extents
     "clusterd/src/operations/source.rs", // reads through another node
     "clusterd/src/volume_files.rs", // the client of the broker's file service
-    "clusterd/src/local_client.rs", // the way to it
+    "clusterd/src/local_client.rs", // connects to the local daemon
     "clusterd/src/peer_service.rs",
     "clusterd/raft/src/",
     "clusterd/src/recover.rs",        // a client of its own daemon
@@ -64,16 +64,16 @@ const EDGES: &[&str] = &[
     "clusterd/src/remote/",
     "clusterd/src/remote_service.rs",
     "clusterd/src/trust/exchange.rs",
-    "clusterd/src/trust/renewal.rs", // asks those that sign
+    "clusterd/src/trust/renewal.rs", // calls the signing nodes
     "monitor-core/src/control.rs",
     "monitor-core/src/control/send_request.rs",
     "monitor-core/src/monitor/status.rs",
     "storage-broker/src/daemon.rs",
     "storage-broker/src/files.rs",
     "storage-broker/src/fuzzing.rs",
-    "storage-broker/src/images.rs", // calls of the daemon's that carry a disk's content
-    "storage-broker/src/parse.rs",  // what they name
-    "storage-broker/src/snapshots.rs", // the same, as it was
+    "storage-broker/src/images.rs",    // RPCs that carry disk contents
+    "storage-broker/src/parse.rs",     // validates requests
+    "storage-broker/src/snapshots.rs", // RPCs that carry snapshot contents
 ];
 
 /// Other modules that may use generated types.
@@ -112,7 +112,7 @@ const CONFINED: [Confined; 5] = [
         ],
     },
     Confined {
-        does: "allows itself `unsafe`",
+        does: "allows `unsafe`",
         marks: &["allow(unsafe_code"],
         places: &[
             "clusterd/src/check/kvm.rs",                     // one ioctl of /dev/kvm
@@ -154,8 +154,8 @@ const CONFINED: [Confined; 5] = [
         does: "listens for connections, or accepts them",
         marks: &["Listener::bind", "Listener::from_std", "listener.accept()"],
         places: &[
-            "clusterd/src/host/networks.rs", // whether an address is one yet: nobody is accepted
-            "clusterd/src/agent/handover.rs", // looks which port is free, and lets go of it
+            "clusterd/src/host/networks.rs", // only tests whether an address can be bound
+            "clusterd/src/agent/handover.rs", // probes for a free port
             "clusterd/src/metrics.rs",       // the metrics port
             "clusterd/src/node/start.rs",    // binds the node's port
             "clusterd/src/net/tls_listener.rs", // accepts on the node's port
@@ -165,7 +165,7 @@ const CONFINED: [Confined; 5] = [
             "storage-broker/disk/src/nfs/scripted_server.rs", // for tests
             "storage-broker/nfs-server/src/lib.rs", // NFS
             "storage-broker/src/export/listener.rs", // NBD
-            "storage-broker/src/relay.rs",   // nodes on their way to storage servers
+            "storage-broker/src/relay.rs",   // redirected storage I/O
             "vmm/src/qemu_process/sockets.rs", // QEMU's multifd channels, inside its sandbox
         ],
     },
@@ -174,8 +174,8 @@ const CONFINED: [Confined; 5] = [
 /// Checks all rules.
 pub fn run() -> anyhow::Result<()> {
     let mut sources = Vec::new();
-    for folder in DAEMONS.into_iter().chain(["proto/src"]) {
-        read(Path::new(folder), &mut sources)?;
+    for directory in DAEMONS.into_iter().chain(["proto/src"]) {
+        read(Path::new(directory), &mut sources)?;
     }
     ensure!(
         sources.len() > 150,
@@ -200,7 +200,7 @@ pub fn run() -> anyhow::Result<()> {
     wrong.extend(skips()?);
     if wrong.is_empty() {
         println!(
-            "edges: generated types inside in {} files (edges apart), {} things done in their places alone",
+            "edges: {} files outside the boundary use generated types; {} allowlists match",
             GENERATED_INSIDE.len(),
             CONFINED.len()
         );
@@ -214,13 +214,15 @@ fn compare(found: &[&str], known: &[&str], does: &str) -> Vec<String> {
     let new = found
         .iter()
         .filter(|path| !known.iter().any(|place| path.starts_with(place)))
-        .map(|path| {
-            format!("{path} {does}, and is not among those that may: see xtask/src/edges.rs")
-        });
+        .map(|path| format!("{path} {does} but is not in the allowlist; see xtask/src/edges.rs"));
     let gone = known
         .iter()
         .filter(|place| !found.iter().any(|path| path.starts_with(*place)))
-        .map(|place| format!("{place} is listed in xtask/src/edges.rs as one that {does}, and is none: strike it off"));
+        .map(|place| {
+            format!(
+                "{place} is listed in xtask/src/edges.rs but no longer {does}; remove the entry"
+            )
+        });
     new.chain(gone).collect()
 }
 
@@ -229,7 +231,7 @@ fn skips() -> anyhow::Result<Vec<String>> {
     // Split, so that this file does not match.
     let printed = concat!("\"SKIP", "PED");
     let mut sources = Vec::new();
-    for folder in DAEMONS.into_iter().chain([
+    for directory in DAEMONS.into_iter().chain([
         "cli/src",
         "tests",
         "vmm/tests",
@@ -238,22 +240,20 @@ fn skips() -> anyhow::Result<Vec<String>> {
         "migration-core/tests",
         "cluster-model/tests",
     ]) {
-        read_all(Path::new(folder), &mut sources)?;
+        read_all(Path::new(directory), &mut sources)?;
     }
     let by_hand = sources
         .into_iter()
         .filter(|(_, text)| text.contains(printed));
     Ok(by_hand
-        .map(|(path, _)| {
-            format!("{path} says by itself that a test is skipped: use `host_util::skip!`")
-        })
+        .map(|(path, _)| format!("{path} prints its own skip message; use `host_util::skip!`"))
         .collect())
 }
 
 /// Collects the paths and production code of the sources in a directory.
-pub fn read(folder: &Path, sources: &mut Vec<(String, String)>) -> anyhow::Result<()> {
+pub fn read(directory: &Path, sources: &mut Vec<(String, String)>) -> anyhow::Result<()> {
     let mut all = Vec::new();
-    read_all(folder, &mut all)?;
+    read_all(directory, &mut all)?;
     sources.extend(
         all.into_iter()
             .filter(|(path, _)| !path.ends_with("/tests.rs") && !path.contains("/tests/"))
@@ -262,13 +262,13 @@ pub fn read(folder: &Path, sources: &mut Vec<(String, String)>) -> anyhow::Resul
     Ok(())
 }
 
-fn read_all(folder: &Path, sources: &mut Vec<(String, String)>) -> anyhow::Result<()> {
-    let absolute = build::root().join(folder);
+fn read_all(directory: &Path, sources: &mut Vec<(String, String)>) -> anyhow::Result<()> {
+    let absolute = build::root().join(directory);
     let entries =
         fs::read_dir(&absolute).with_context(|| format!("cannot read {}", absolute.display()))?;
     for entry in entries {
         let entry = entry?;
-        let path = folder.join(entry.file_name());
+        let path = directory.join(entry.file_name());
         if entry.file_type()?.is_dir() {
             read_all(&path, sources)?;
         } else if path.extension().is_some_and(|extension| extension == "rs") {

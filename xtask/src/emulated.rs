@@ -28,7 +28,7 @@ pub struct EmulatedArgs {
 
 /// Tests of one suite.
 #[derive(Clone, Debug)]
-pub struct Trial {
+pub struct Selection {
     /// A test binary, or one of its modules as `binary::module`.
     suite: String,
     /// Substrings of the test names to run. Empty selects all tests.
@@ -37,7 +37,7 @@ pub struct Trial {
     cost: u32,
 }
 
-impl Trial {
+impl Selection {
     fn binary(&self) -> &str {
         self.suite.split("::").next().unwrap_or_default()
     }
@@ -51,12 +51,12 @@ impl Trial {
     }
 }
 
-fn all(suite: &str, cost: u32) -> Trial {
+fn all(suite: &str, cost: u32) -> Selection {
     some(suite, &[], cost)
 }
 
-pub fn some(suite: &str, only: &[&str], cost: u32) -> Trial {
-    Trial {
+pub fn some(suite: &str, only: &[&str], cost: u32) -> Selection {
+    Selection {
         suite: suite.into(),
         only: only.iter().map(|&name| name.into()).collect(),
         cost,
@@ -67,7 +67,7 @@ pub fn some(suite: &str, only: &[&str], cost: u32) -> Trial {
 const LEFT: &str = "left";
 
 /// Returns the tests of a part. Tests without guests are omitted, because they need no emulated host.
-fn part(name: &str) -> anyhow::Result<Vec<Trial>> {
+fn part(name: &str) -> anyhow::Result<Vec<Selection>> {
     Ok(match name {
         LEFT => left()?,
         "sample" if left()?.is_empty() => Vec::new(),
@@ -142,7 +142,7 @@ fn part(name: &str) -> anyhow::Result<Vec<Trial>> {
             ),
         ],
         other => bail!(
-            "there is no part {other:?}; there are left, sample, kvm, machine, lifecycle, isolation, field, attack"
+            "unknown part {other:?}; expected one of left, sample, kvm, machine, lifecycle, isolation, field, attack"
         ),
     })
 }
@@ -172,7 +172,7 @@ pub fn leave(tests: &BTreeSet<(String, String)>) -> anyhow::Result<()> {
 }
 
 /// Returns the skipped tests. If there are any, adds monitor tests, whose guests have run only in user mode.
-fn left() -> anyhow::Result<Vec<Trial>> {
+fn left() -> anyhow::Result<Vec<Selection>> {
     let path = left_path();
     let text = fs::read(&path).with_context(|| {
         format!(
@@ -188,7 +188,7 @@ fn left() -> anyhow::Result<Vec<Trial>> {
     Ok(trials)
 }
 
-fn by_suite(tests: BTreeSet<(String, String)>) -> Vec<Trial> {
+fn by_suite(tests: BTreeSet<(String, String)>) -> Vec<Selection> {
     let mut suites: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (id, test) in tests {
         let binary = id.rsplit("::").next().unwrap_or(&id);
@@ -204,7 +204,7 @@ fn by_suite(tests: BTreeSet<(String, String)>) -> Vec<Trial> {
     };
     suites
         .into_iter()
-        .map(|(suite, only)| Trial {
+        .map(|(suite, only)| Selection {
             cost: cost(&suite, only.len()),
             suite,
             only,
@@ -212,9 +212,9 @@ fn by_suite(tests: BTreeSet<(String, String)>) -> Vec<Trial> {
         .collect()
 }
 
-/// What a machine does before the trials, and they in turn. Programs are
-/// read once first: while it waits for its disk, time goes on in steps there.
-fn script(programs: &Path, trials: &[(&Trial, PathBuf)]) -> String {
+/// Returns the script that runs the tests in an emulated host. It reads the programs into the page cache first, because
+/// emulated time jumps during disk waits.
+fn script(programs: &Path, trials: &[(&Selection, PathBuf)]) -> String {
     let mut lines = vec![
         "failed=0".to_owned(),
         format!(
@@ -242,8 +242,8 @@ fn script(programs: &Path, trials: &[(&Trial, PathBuf)]) -> String {
 }
 
 /// Assigns the tests, longest first, each to the least loaded host.
-fn shares(trials: &[Trial], machines: usize) -> Vec<Vec<&Trial>> {
-    let mut sorted: Vec<&Trial> = trials.iter().collect();
+fn shares(trials: &[Selection], machines: usize) -> Vec<Vec<&Selection>> {
+    let mut sorted: Vec<&Selection> = trials.iter().collect();
     sorted.sort_by_key(|trial| std::cmp::Reverse(trial.cost));
     let mut shares = vec![(0, Vec::new()); machines.clamp(1, trials.len().max(1))];
     for trial in sorted {
@@ -257,7 +257,7 @@ fn shares(trials: &[Trial], machines: usize) -> Vec<Vec<&Trial>> {
 
 /// The test results of one emulated host.
 #[derive(Debug, Default, PartialEq)]
-struct Heard {
+struct TestResults {
     passed: BTreeSet<String>,
     failed: BTreeSet<String>,
     skipped: Vec<String>,
@@ -265,9 +265,9 @@ struct Heard {
     running: Option<String>,
 }
 
-impl Heard {
+impl TestResults {
     /// Parses a line, and returns a summary if it ends a test.
-    fn hear(&mut self, line: &str) -> Option<String> {
+    fn parse_line(&mut self, line: &str) -> Option<String> {
         if let Some(at) = line.find("SKIPPED") {
             self.skipped.push(line[at..].to_owned());
         }
@@ -290,13 +290,13 @@ impl Heard {
     }
 
     /// Fails unless every selected test ran and passed.
-    fn judge(&self, trials: &[&Trial]) -> anyhow::Result<()> {
+    fn judge(&self, trials: &[&Selection]) -> anyhow::Result<()> {
         ensure!(self.failed.is_empty(), "failed: {:?}", self.failed);
-        ensure!(self.skipped.is_empty(), "left out: {:?}", self.skipped);
+        ensure!(self.skipped.is_empty(), "skipped: {:?}", self.skipped);
         ensure!(!self.passed.is_empty(), "no test ran");
         for part in trials.iter().flat_map(|trial| trial.filters()) {
             let ran = self.passed.iter().any(|name| name.contains(&part));
-            ensure!(ran, "no test of the name …{part}… ran");
+            ensure!(ran, "no test matching `{part}` ran");
         }
         Ok(())
     }
@@ -307,7 +307,7 @@ pub fn run(args: &EmulatedArgs) -> anyhow::Result<()> {
     let name = args.part.as_deref().unwrap_or(LEFT);
     let trials = part(name)?;
     if trials.is_empty() {
-        println!("nothing is left: every test ran on this host");
+        println!("nothing to run: every test ran on this host");
         return Ok(());
     }
     let programs = build::programs_and_tests()?;
@@ -343,7 +343,7 @@ pub fn run(args: &EmulatedArgs) -> anyhow::Result<()> {
 }
 
 /// Runs tests in one emulated host, and returns the number that passed.
-fn machine(programs: &Path, share: &[&Trial], log: &Path) -> anyhow::Result<usize> {
+fn machine(programs: &Path, share: &[&Selection], log: &Path) -> anyhow::Result<usize> {
     let trials = share
         .iter()
         .map(|&trial| {
@@ -367,27 +367,27 @@ fn machine(programs: &Path, share: &[&Trial], log: &Path) -> anyhow::Result<usiz
 }
 
 /// Runs a `.ci/emulated` command, saves its output in `log`, and returns the number of passed tests.
-pub fn listen(command: &mut Command, share: &[&Trial], log: &Path) -> anyhow::Result<usize> {
+pub fn listen(command: &mut Command, share: &[&Selection], log: &Path) -> anyhow::Result<usize> {
     let mut child = command
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .spawn()
         .context("cannot start .ci/emulated")?;
     let mut file = File::create(log).with_context(|| format!("cannot write {}", log.display()))?;
-    let mut heard = Heard::default();
-    if let Some(said) = child.stdout.take() {
-        for line in BufReader::new(said).split(b'\n') {
+    let mut results = TestResults::default();
+    if let Some(output) = child.stdout.take() {
+        for line in BufReader::new(output).split(b'\n') {
             let line = String::from_utf8_lossy(&line?).into_owned();
             writeln!(file, "{line}")?;
-            if let Some(ended) = heard.hear(&line) {
+            if let Some(ended) = results.parse_line(&line) {
                 println!("{ended}");
             }
         }
     }
     let status = child.wait()?;
-    let judged = heard.judge(share).and_then(|()| {
-        ensure!(status.success(), "the machine ended with {status}");
-        Ok(heard.passed.len())
+    let judged = results.judge(share).and_then(|()| {
+        ensure!(status.success(), "the emulated host exited with {status}");
+        Ok(results.passed.len())
     });
     if judged.is_err() {
         println!("\n{}:\n{}", log.display(), fs::read_to_string(log)?);
@@ -419,7 +419,7 @@ mod tests {
         let trials = [all("a", 1), all("b", 9), all("c", 4), all("d", 4)];
         let shared = |machines| {
             let names =
-                |share: Vec<&Trial>| share.iter().map(|one| &*one.suite).collect::<String>();
+                |share: Vec<&Selection>| share.iter().map(|one| &*one.suite).collect::<String>();
             shares(&trials, machines)
                 .into_iter()
                 .map(names)
@@ -459,15 +459,15 @@ mod tests {
 
     #[test]
     fn failed_skipped_or_missing_tests_fail_the_run() {
-        let heard = |lines: &[&str]| {
-            let mut heard = Heard::default();
+        let results = |lines: &[&str]| {
+            let mut results = TestResults::default();
             for line in lines {
-                heard.hear(line);
+                results.parse_line(line);
             }
-            heard
+            results
         };
         let trial = some("s", &["goes"], 1);
-        let judge = |lines: &[&str]| heard(lines).judge(&[&trial]).is_ok();
+        let judge = |lines: &[&str]| results(lines).judge(&[&trial]).is_ok();
         assert!(judge(&["test it::goes_on ... ok", "test other ... ok"]));
         assert!(judge(&["test it::goes_on ... its own words", "more", "ok"]));
         assert!(!judge(&[

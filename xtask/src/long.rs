@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use crate::{build, git, test};
 
 /// A suite that takes longer must be split.
-const PATIENCE: Duration = Duration::from_secs(3_600);
+const TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// Flags of `cargo xtask long`.
 #[derive(Args)]
@@ -26,18 +26,18 @@ pub struct LongArgs {
 
 struct Suite {
     name: &'static str,
-    tries: &'static str,
+    description: &'static str,
     /// The xtask command lines to run in order.
-    chores: &'static [&'static str],
+    tasks: &'static [&'static str],
     /// The text that identifies the result line in each task's output.
     figures: &'static str,
 }
 
-const fn lifecycle(name: &'static str, chores: &'static [&'static str]) -> Suite {
+const fn lifecycle(name: &'static str, tasks: &'static [&'static str]) -> Suite {
     Suite {
         name,
-        tries: "a tenth of 20,000 random steps on a real cluster, compared with a model",
-        chores,
+        description: "a tenth of 20,000 random steps on a real cluster, compared with a model",
+        tasks,
         figures: " steps passed in ",
     }
 }
@@ -46,100 +46,100 @@ const fn lifecycle(name: &'static str, chores: &'static [&'static str]) -> Suite
 const SUITES: &[Suite] = &[
     Suite {
         name: "tests",
-        tries: "every suite in full except `cutover`, `takeovers` and `remote-trips`",
-        chores: &[
+        description: "every suite in full except `cutover`, `takeovers` and `remote-trips`",
+        tasks: &[
             "test --all -E !(test(cutover_failures::)|test(has_settled)|test(round_trips_between_clusters))",
         ],
         figures: " run: ",
     },
     Suite {
         name: "field",
-        tries: "what went wrong for operators of other clusters, with what takes longer than a landing has",
-        chores: &["field"],
+        description: "failure scenarios known from other cluster managers, including the slow ones",
+        tasks: &["field"],
         figures: " run: ",
     },
     Suite {
         name: "cutover",
-        tries: "every row of the cutover's failure table and every real cell of the crash matrix",
-        chores: &["test --all -E test(cutover_failures::)"],
+        description: "every row of the cutover's failure table and every real cell of the crash matrix",
+        tasks: &["test --all -E test(cutover_failures::)"],
         figures: " run: ",
     },
     Suite {
         name: "takeovers",
-        tries: "10,000 takeovers of disks on nfs-ganesha whose old owner goes on writing",
-        chores: &["test --all -E test(has_settled)"],
+        description: "10,000 takeovers of disks on nfs-ganesha whose old owner keeps writing",
+        tasks: &["test --all -E test(has_settled)"],
         figures: " run: ",
     },
     Suite {
         name: "oracle",
-        tries: "the planners against a brute-force search, in 100,000 small clusters",
-        chores: &["oracle"],
+        description: "the planners against a brute-force search, in 100,000 small clusters",
+        tasks: &["oracle"],
         figures: "ok. 1 passed",
     },
     Suite {
         name: "seeds-1",
-        tries: "the simulation, the first quarter of 100,000 seeds",
-        chores: &["sim --first 1 --seeds 25000"],
+        description: "the simulation, the first quarter of 100,000 seeds",
+        tasks: &["sim --first 1 --seeds 25000"],
         figures: " seeds in ",
     },
     Suite {
         name: "seeds-2",
-        tries: "the second quarter",
-        chores: &["sim --first 25001 --seeds 25000"],
+        description: "the second quarter",
+        tasks: &["sim --first 25001 --seeds 25000"],
         figures: " seeds in ",
     },
     Suite {
         name: "seeds-3",
-        tries: "the third quarter",
-        chores: &["sim --first 50001 --seeds 25000"],
+        description: "the third quarter",
+        tasks: &["sim --first 50001 --seeds 25000"],
         figures: " seeds in ",
     },
     Suite {
         name: "seeds-4",
-        tries: "the last quarter",
-        chores: &["sim --first 75001 --seeds 25000"],
+        description: "the last quarter",
+        tasks: &["sim --first 75001 --seeds 25000"],
         figures: " seeds in ",
     },
     Suite {
         name: "matrix",
-        tries: "the crash matrix: every fault at every point of a migration, a hundred histories for each cell",
-        chores: &["sim --matrix 100"],
+        description: "the crash matrix: every fault at every point of a migration, a hundred histories for each cell",
+        tasks: &["sim --matrix 100"],
         figures: " cells of the crash matrix",
     },
     Suite {
         name: "mutants",
-        tries: "every fault put in on purpose, in the simulation and in the model, is caught",
-        chores: &["sim --mutants", "model --mutants"],
+        description: "every mutant of the simulation and the model is caught",
+        tasks: &["sim --mutants", "model --mutants"],
         figures: " mutants caught",
     },
     Suite {
         name: "model",
-        tries: "the protocol within larger bounds",
-        chores: &["model --deep"],
+        description: "the protocol within larger bounds",
+        tasks: &["model --deep"],
         figures: " bounds hold: ",
     },
     Suite {
         name: "crash",
-        tries: "power lost at 100,000 operations of the disk under the Raft log",
-        chores: &["crash --points 100000"],
+        description: "power lost at 100,000 operations of the disk under the Raft log",
+        tasks: &["crash --points 100000"],
         figures: " crash points in ",
     },
     Suite {
         name: "fuzzing",
-        tries: "libFuzzer with coverage, a minute for each target",
-        chores: &["fuzz --seconds 60"],
+        description: "libFuzzer with coverage, a minute for each target",
+        tasks: &["fuzz --seconds 60"],
         figures: " executions, ",
     },
     Suite {
         name: "chaos",
-        tries: "faults on five real nodes on nfs-ganesha",
-        chores: &["chaos --dev --minutes 30 --nodes 5 --server ganesha"],
+        description: "faults on five real nodes on nfs-ganesha",
+        tasks: &["chaos --dev --minutes 30 --nodes 5 --server ganesha"],
         figures: " s of chaos, ",
     },
     Suite {
         name: "chaos-embedded",
-        tries: "faults on three real nodes on the embedded server",
-        chores: &["chaos --dev --minutes 30"],
+        description: "faults on three real nodes on the embedded server",
+        tasks: &["chaos --dev --minutes 30"],
         figures: " s of chaos, ",
     },
     lifecycle(
@@ -184,104 +184,104 @@ const SUITES: &[Suite] = &[
     ),
     Suite {
         name: "backups",
-        tries: "400 consecutive backups of a VM that keeps one snapshot",
-        chores: &["lifecycle --release --backups 400"],
+        description: "400 consecutive backups of a VM that keeps one snapshot",
+        tasks: &["lifecycle --release --backups 400"],
         figures: " steps passed in ",
     },
     Suite {
         name: "soak",
-        tries: "migrations and failovers again and again",
-        chores: &["soak --migrations 200 --failovers 20"],
+        description: "repeated migrations and failovers",
+        tasks: &["soak --migrations 200 --failovers 20"],
         figures: "migrations",
     },
     Suite {
         name: "emulated",
-        tries: "the monitor on the KVM of Debian's kernel, in emulated machines with AMD-V",
-        chores: &["emulated machine"],
+        description: "the monitor on the KVM of Debian's kernel, in emulated hosts with AMD-V",
+        tasks: &["emulated machine"],
         figures: " tests passed",
     },
     Suite {
         name: "emulated-kvm",
-        tries: "the suites that need KVM, in emulated hosts",
-        chores: &["emulated kvm"],
+        description: "the suites that need KVM, in emulated hosts",
+        tasks: &["emulated kvm"],
         figures: " tests passed",
     },
     Suite {
         name: "emulated-lifecycle",
-        tries: "clusters whose machines move, and whose daemons and nodes die, in emulated machines",
-        chores: &["emulated lifecycle"],
+        description: "migrations, daemon crashes and node failures, in emulated hosts",
+        tasks: &["emulated lifecycle"],
         figures: " tests passed",
     },
     Suite {
         name: "emulated-isolation",
-        tries: "clusters that are cut, and those that balance themselves, in emulated machines",
-        chores: &["emulated isolation"],
+        description: "network partitions and load balancing, in emulated hosts",
+        tasks: &["emulated isolation"],
         figures: " tests passed",
     },
     Suite {
         name: "emulated-field",
-        tries: "what went wrong for operators of other clusters, in emulated machines",
-        chores: &["emulated field"],
+        description: "failure scenarios known from other cluster managers, in emulated hosts",
+        tasks: &["emulated field"],
         figures: " tests passed",
     },
     Suite {
         name: "emulated-attack",
-        tries: "secrets, bad input, bad volumes and figures of clusters with guests, in emulated machines",
-        chores: &["emulated attack"],
+        description: "secrets, bad input, bad volumes and metrics of clusters with guests, in emulated hosts",
+        tasks: &["emulated attack"],
         figures: " tests passed",
     },
     Suite {
         name: "watchdog",
-        tries: "emulated i6300ESB and IPMI watchdogs reset a host in time when clusterd hangs, dies or crash-loops",
-        chores: &["host watchdog"],
+        description: "emulated i6300ESB and IPMI watchdogs reset a host in time when clusterd hangs, dies or crash-loops",
+        tasks: &["host watchdog"],
         figures: "figure: ",
     },
     Suite {
         name: "systemd",
-        tries: "package installation, upgrade, reboot and removal with a QEMU guest, on an emulated host under systemd",
-        chores: &["host systemd"],
+        description: "package installation, upgrade, reboot and removal with a QEMU guest, on an emulated host under systemd",
+        tasks: &["host systemd"],
         figures: "figure: ",
     },
     Suite {
         name: "rdma",
-        tries: "machines sent by RDMA between two devices of software (Soft-RoCE), in an emulated machine",
-        chores: &["rdma"],
+        description: "RDMA migration between two software devices (Soft-RoCE), in an emulated host",
+        tasks: &["rdma"],
         figures: "rdma: ",
     },
     Suite {
         name: "guest",
-        tries: "the Linux guest's kernel is built from its recipe",
-        chores: &["guest linux --again"],
+        description: "the Linux guest's kernel is built from its recipe",
+        tasks: &["guest linux --again"],
         figures: "vmlinux",
     },
     Suite {
         name: "qemu",
-        tries: "machines on QEMU: fifty moves under load, Secure Boot and a TPM through a failover, a boot from CD, 32 disks, 256 vCPUs, a slow shutdown and freeze, throttling, a scale model of a large guest, from QEMU 7.2 to the installed one under KVM",
-        chores: &["test --all --run-ignored all -E binary_id(tests::field)&test(/^qemu::/)"],
+        description: "QEMU VMs: 50 migrations under load, Secure Boot and a TPM through a failover, a boot from CD, 32 disks, 256 vCPUs, a slow shutdown and freeze, throttling, a scale model of a large guest, from QEMU 7.2 to the installed one under KVM",
+        tasks: &["test --all --run-ignored all -E binary_id(tests::field)&test(/^qemu::/)"],
         figures: " run: ",
     },
     Suite {
         name: "qemu-cutover",
-        tries: "every row of the cutover's failure table with a QEMU guest, on each TCP transport",
-        chores: &["test --all --run-ignored only -E test(on_qemu_too)"],
+        description: "every row of the cutover's failure table with a QEMU guest, on each TCP transport",
+        tasks: &["test --all --run-ignored only -E test(on_qemu_too)"],
         figures: " run: ",
     },
     Suite {
         name: "remote-failures",
-        tries: "every row of the failure table for moves between clusters, on a shared volume and with copied disks",
-        chores: &["test --all --run-ignored only -E test(the_remote_failure_table)"],
+        description: "every row of the failure table for moves between clusters, on a shared volume and with copied disks",
+        tasks: &["test --all --run-ignored only -E test(the_remote_failure_table)"],
         figures: " run: ",
     },
     Suite {
         name: "remote-trips",
-        tries: "100 round trips between two clusters with an open TCP connection, on shared and on local storage",
-        chores: &["test --all -E test(round_trips_between_clusters)"],
+        description: "100 round trips between two clusters with an open TCP connection, on shared and on local storage",
+        tasks: &["test --all -E test(round_trips_between_clusters)"],
         figures: " run: ",
     },
     Suite {
         name: "knfsd",
-        tries: "Debian's kernel NFS server: a default export on a storage network, slow disks, size and connection limits",
-        chores: &[
+        description: "Debian's kernel NFS server: a default export on a storage network, slow disks, size and connection limits",
+        tasks: &[
             "guest knfsd",
             "test --all --run-ignored only -E test(knfsd::)",
         ],
@@ -289,14 +289,14 @@ const SUITES: &[Suite] = &[
     },
     Suite {
         name: "redfish",
-        tries: "a lost node's host is switched off by Debian's `fence_redfish` (apt-get install fence-agents)",
-        chores: &["test --all --run-ignored only -E test(by_redfish)"],
+        description: "a lost node's host is switched off by Debian's `fence_redfish` (apt-get install fence-agents)",
+        tasks: &["test --all --run-ignored only -E test(by_redfish)"],
         figures: " run: ",
     },
     Suite {
         name: "cloud-image",
-        tries: "a cloud image made from Debian's packages is imported, boots with cloud-init by BIOS and by UEFI, and moves",
-        chores: &[
+        description: "a cloud image made from Debian's packages is imported, boots with cloud-init by BIOS and by UEFI, and moves",
+        tasks: &[
             "guest cloud",
             "test --all --run-ignored only -E test(cloud_image::)",
         ],
@@ -304,26 +304,26 @@ const SUITES: &[Suite] = &[
     },
     Suite {
         name: "acceptance",
-        tries: "the installation guide, with PostgreSQL under pgbench through migration, drain, upgrade and failover",
-        chores: &["acceptance"],
+        description: "the installation guide, with PostgreSQL under pgbench through migration, drain, upgrade and failover",
+        tasks: &["acceptance"],
         figures: "figure: ",
     },
     Suite {
         name: "acceptance-kvm",
-        tries: "a Linux guest under KVM and vhost-net through migrations, a snapshot, a lease freeze, hot-plugging, a drain and a failover",
-        chores: &["acceptance --kvm"],
+        description: "a Linux guest under KVM and vhost-net through migrations, a snapshot, a lease freeze, hot-plugging, a drain and a failover",
+        tasks: &["acceptance --kvm"],
         figures: "figure: ",
     },
     Suite {
         name: "packages",
-        tries: "all package formats are built and checked; the demo runs after `cargo install --git`",
-        chores: &["package --dev --check", "install-from-git"],
+        description: "all package formats are built and checked; the demo runs after `cargo install --git`",
+        tasks: &["package --dev --check", "install-from-git"],
         figures: "figure: ",
     },
     Suite {
         name: "smp",
-        tries: "a Linux guest with two processors, whose kernel is built for it, moves between monitors",
-        chores: &[
+        description: "a Linux guest with two processors, whose kernel is built for it, moves between monitors",
+        tasks: &[
             "guest linux-smp",
             "test --all --run-ignored only -E test(with_two_processors)",
         ],
@@ -331,110 +331,110 @@ const SUITES: &[Suite] = &[
     },
     Suite {
         name: "web",
-        tries: "the console in Chromium; REST, gRPC, monitoring and Ansible with stock clients",
-        chores: &["web browser", "web api"],
+        description: "the console in Chromium; REST, gRPC, monitoring and Ansible with stock clients",
+        tasks: &["web browser", "web api"],
         figures: " passed",
     },
     Suite {
         name: "upgrade",
-        tries: "a cluster with running guests goes from the last level's programs to these, back, and up again",
-        chores: &["upgrade"],
+        description: "a cluster with running guests goes from the last level's programs to these, back, and up again",
+        tasks: &["upgrade"],
         figures: "figure: ",
     },
     Suite {
         name: "bench-migrate",
-        tries: "throughput and blackout of 200 live migrations of each kind; beside QEMU where it is installed",
-        chores: &["bench migrate --migrations 200"],
+        description: "throughput and downtime of 200 live migrations of each kind; compared with QEMU where it is installed",
+        tasks: &["bench migrate --migrations 200"],
         figures: "blackout_",
     },
     Suite {
         name: "bench-raft",
-        tries: "what a commit costs over both ways to sync a file",
-        chores: &["bench raft"],
+        description: "commit latency with both file sync methods",
+        tasks: &["bench raft"],
         figures: "16 clients",
     },
     Suite {
         name: "bench-failover",
-        tries: "from the kill of a node to its machines running elsewhere",
-        chores: &["bench failover"],
+        description: "time from a node's failure until its VMs run elsewhere",
+        tasks: &["bench failover"],
         figures: "_p50_ms",
     },
     Suite {
         name: "bench-network",
-        tries: "what a TCP peer of a Linux guest sees of a migration",
-        chores: &["bench network"],
+        description: "a migration as seen by a Linux guest's TCP peer",
+        tasks: &["bench network"],
         figures: "_ms ",
     },
     Suite {
         name: "bench-flood",
-        tries: "what strangers' connections cost commits and heartbeats",
-        chores: &["bench flood"],
+        description: "commits and heartbeats under a flood of unauthenticated connections",
+        tasks: &["bench flood"],
         figures: " × ",
     },
     Suite {
         name: "bench-tls",
-        tries: "what TLS costs the memory stream",
-        chores: &["bench tls"],
+        description: "TLS overhead of the migration stream",
+        tasks: &["bench tls"],
         figures: " × ",
     },
     Suite {
         name: "bench-pack",
-        tries: "what packing gives the memory stream, on quick and slow links",
-        chores: &["bench pack"],
+        description: "compression of the migration stream on fast and slow links",
+        tasks: &["bench pack"],
         figures: " × ",
     },
     Suite {
         name: "bench-nfs-tls",
-        tries: "what TLS costs the NFS data path, and what another node on the way does",
-        chores: &["bench nfs-tls"],
+        description: "overhead of TLS and of a relay node on NFS I/O",
+        tasks: &["bench nfs-tls"],
         figures: " × ",
     },
     Suite {
         name: "bench-storage",
-        tries: "the disk library beside libnfs, and copies of disks beside `cp` and `nfs-cp`",
-        chores: &["bench storage"],
+        description: "the disk library compared with libnfs, and copies of disks compared with `cp` and `nfs-cp`",
+        tasks: &["bench storage"],
         figures: " × ",
     },
     Suite {
         name: "bench-guest",
-        tries: "machines on QEMU beside plain QEMU: start, blackout, stream, freeze, disk (apt-get install qemu-block-extra, of QEMU's version)",
-        chores: &["bench guest"],
+        description: "QEMU VMs compared with plain QEMU: start, downtime, stream, freeze, disk (apt-get install qemu-block-extra, of QEMU's version)",
+        tasks: &["bench guest"],
         figures: " × ",
     },
     Suite {
         name: "bench-plan",
-        tries: "the scheduler and a leader at 1,000 nodes, and a drain compared with its prediction",
-        chores: &["bench plan"],
+        description: "the scheduler and a leader at 1,000 nodes, and a drain compared with its prediction",
+        tasks: &["bench plan"],
         figures: "_1000_",
     },
     Suite {
         name: "bench-backup",
-        tries: "backup and restore beside `qemu-img convert`, their memory use, and the cost of snapshots for writes",
-        chores: &["bench backup"],
+        description: "backup and restore compared with `qemu-img convert`, their memory use, and the cost of snapshots for writes",
+        tasks: &["bench backup"],
         figures: "_over_",
     },
     Suite {
         name: "bench-import",
-        tries: "image imports beside `qemu-img convert`, and their memory use (apt-get install qemu-block-extra, of QEMU's version)",
-        chores: &["bench import"],
+        description: "image imports compared with `qemu-img convert`, and their memory use (apt-get install qemu-block-extra, of QEMU's version)",
+        tasks: &["bench import"],
         figures: "_over_",
     },
     Suite {
         name: "bench-remote",
-        tries: "moves between clusters beside moves inside one",
-        chores: &["bench remote"],
+        description: "moves between clusters compared with moves inside one",
+        tasks: &["bench remote"],
         figures: "remote_",
     },
     Suite {
         name: "bench-api",
-        tries: "the web console with 10,000 VMs, and commits with 200 event streams",
-        chores: &["bench api"],
+        description: "the web console with 10,000 VMs, and commits with 200 event streams",
+        tasks: &["bench api"],
         figures: "vm_list_usable",
     },
     Suite {
         name: "bench-nbd",
-        tries: "what NBD costs a disk, beside `qemu-nbd`",
-        chores: &["bench nbd"],
+        description: "NBD overhead, compared with `qemu-nbd`",
+        tasks: &["bench nbd"],
         figures: " × ",
     },
 ];
@@ -443,7 +443,7 @@ const SUITES: &[Suite] = &[
 pub fn run(args: &LongArgs) -> anyhow::Result<()> {
     let Some(name) = &args.name else {
         for suite in SUITES {
-            println!("{:<18} {}", suite.name, suite.tries);
+            println!("{:<18} {}", suite.name, suite.description);
             if let Some(age) = suite.last_pass() {
                 println!("{:<18} {age}", "");
             }
@@ -452,18 +452,18 @@ pub fn run(args: &LongArgs) -> anyhow::Result<()> {
     };
     let Some(suite) = SUITES.iter().find(|suite| suite.name == name) else {
         let all: Vec<&str> = SUITES.iter().map(|suite| suite.name).collect();
-        bail!("there is no suite {name}; there are {}", all.join(", "));
+        bail!("unknown suite {name}; expected one of {}", all.join(", "));
     };
     // Read the commit first, because the checkout may change during the run.
-    let commit = git::head_in_records().context("git does not say which commit this is")?;
+    let commit = git::head_in_records().context("cannot determine the current git commit")?;
     let begun = Instant::now();
     let mut figures = Vec::new();
-    for chore in suite.chores {
-        figures.extend(suite.run(chore, PATIENCE.saturating_sub(begun.elapsed()))?);
+    for task in suite.tasks {
+        figures.extend(suite.run(task, TIMEOUT.saturating_sub(begun.elapsed()))?);
     }
     ensure!(
         !figures.is_empty(),
-        "{name} passed and said nothing of `{}`: what is to be recorded?",
+        "{name} passed, but printed no result line containing `{}`",
         suite.figures
     );
     let record = json!({
@@ -500,15 +500,15 @@ impl Suite {
     }
 
     /// Runs a task, shows its output, and returns its result lines.
-    fn run(&self, chore: &str, patience: Duration) -> anyhow::Result<Vec<String>> {
-        eprintln!("== {}: cargo xtask {chore}", self.name);
+    fn run(&self, task: &str, timeout: Duration) -> anyhow::Result<Vec<String>> {
+        eprintln!("== {}: cargo xtask {task}", self.name);
         // Merge stdout and stderr, because results may appear on either.
-        let (reader, writer) = std::io::pipe().context("cannot make a pipe")?;
+        let (reader, writer) = std::io::pipe().context("cannot create a pipe")?;
         let mut command = Command::new("timeout");
         command
-            .arg(patience.as_secs().max(1).to_string())
+            .arg(timeout.as_secs().max(1).to_string())
             .arg(std::env::current_exe()?)
-            .args(chore.split(' '))
+            .args(task.split(' '))
             .current_dir(build::root())
             .env("BATON_TIER", "long")
             .stdin(Stdio::null())
@@ -530,7 +530,7 @@ impl Suite {
         match status.code() {
             Some(0) => {}
             Some(124) => bail!(
-                "{} takes more than an hour: part it, as `SUITES` in xtask/src/long.rs says",
+                "{} took more than an hour; split it in xtask/src/long.rs",
                 self.name
             ),
             _ => bail!("{} failed: {status}", self.name),
@@ -578,13 +578,13 @@ mod tests {
     #[test]
     fn suites_have_unique_names_and_valid_tasks() {
         use clap::CommandFactory;
-        let chores = crate::Args::command();
+        let tasks = crate::Args::command();
         for (at, suite) in SUITES.iter().enumerate() {
             assert!(SUITES[..at].iter().all(|other| other.name != suite.name));
-            for chore in suite.chores {
-                let words = std::iter::once("xtask").chain(chore.split(' '));
-                let parsed = chores.clone().try_get_matches_from(words);
-                assert!(parsed.is_ok(), "{chore}: {parsed:?}");
+            for task in suite.tasks {
+                let words = std::iter::once("xtask").chain(task.split(' '));
+                let parsed = tasks.clone().try_get_matches_from(words);
+                assert!(parsed.is_ok(), "{task}: {parsed:?}");
             }
         }
     }
