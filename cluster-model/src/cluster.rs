@@ -3,5 +3,7 @@
 pub mod alert;
 pub mod cpu_report;
 pub mod membership;
-pub mod quorum;
 pub mod recovery;
+
+// `apply` depends on this module, so a change needs a format level.
+pub use crate::replicated::rules::quorum;

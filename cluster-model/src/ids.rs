@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::replicated::text::text;
+use crate::text::text;
 
 macro_rules! number {
     ($(#[$doc:meta])* $name:ident, $prefix:literal) => {

@@ -3,23 +3,33 @@
 //! Nothing here reads a clock, a socket, a file, the environment or a random number, starts a task or
 //! panics on input. [`ClusterState::apply`] is the only writer of the replicated state.
 //!
-//! | Module | Subject |
+//! Each module imports only from earlier rows.
+//!
+//! | Module | Purpose |
 //! |---|---|
-//! | [`replicated`] | State, commands, rejections, settings and format levels |
+//! | `feature_levels` | The format level that introduced each feature |
+//! | `text` | Stored messages and their wording |
+//! | [`ids`] | Names, IDs and fencing tokens |
+//! | [`safeguards`] | Safety checks that the simulation disables one at a time |
+//! | [`replicated`] | Records, commands, and everything that `apply` calls |
+//! | [`ownership`] | Node leases, settle times and watchdogs |
 //! | [`scheduling`] | Placement, failover, drains and load balancing |
+//! | [`storage`] | Recovery from failed storage paths |
 //! | [`migration`] | Live migration control |
+//! | [`node`] | The node agent, its flows and run permits |
 //! | [`remote`] | Pairing, and moves between clusters |
-//! | [`ownership`] | Leases, run permits and fencing |
-//! | [`node`] | The node agent and its flows |
-//! | [`storage`] | Snapshots, storage migration and storage paths |
-//! | [`operations`] | Clones, backups and other multi-step workflows |
+//! | [`operations`] | Control of clones, backups and other multi-step workflows |
 //! | [`cluster`] | Raft membership, disaster recovery and alerts |
-//! | [`access`] | Certificates, tokens and authorization |
+//! | [`access`] | Authentication and authorization |
+//!
+//! The modules after `replicated` also re-export the records and rules of their subject for other crates.
 
 #![forbid(unsafe_code)]
 
 pub mod access;
 pub mod cluster;
+mod compat;
+mod feature_levels;
 pub mod ids;
 pub mod migration;
 pub mod node;
@@ -32,17 +42,18 @@ pub mod scheduling;
 pub mod storage;
 #[cfg(test)]
 mod testing;
+mod text;
 
 pub use access::{
-    AccessToken, Asked, AuditRecord, Authority, Bearer, Call, Denied, Issuing, JoinToken, JoinedAs,
-    MemberStatus, ProposalDenied, Role, Root, Sha256, TokenRefusal, Trust, TrustRefusal,
-    TrustedCluster, Who, authorise, authorise_new,
+    Bearer, Call, CallerIdentity, Denied, MemberStatus, ProposalDenied, TokenRefusal, authorise,
+    authorise_new,
 };
+pub use compat::*;
+pub use feature_levels::{LEVELS, Levels};
 pub use ids::{
     DiskId, Incarnation, LogIndex, MigrationId, Name, NameError, NodeId, OperationId, RequestId,
     SnapshotId, Token, VmId, VolumeId,
 };
-pub use migration::summary::MigrationSummary;
 pub use node::agent::{
     Act, Arrival, FlowKind, MonitorActivity, MonitorMigration, MonitorPhase, MonitorView, NodeView,
     PermitRefusal, Side, decide, permit_allowed,
@@ -50,46 +61,32 @@ pub use node::agent::{
 pub use ownership::lease::{Grant, Heartbeat, HeldLease, LeaseRefusal, Loss, LossOutcome, Term};
 pub use ownership::settle::Settle;
 pub use replicated::command::{Command, Envelope, ReleaseReason, SchedulingCommand};
+pub use replicated::cpu::{CpuFeatures, CpuModel};
 pub use replicated::event::{Alert, AlertKind, Event, Object, Severity, Why, counted};
-pub use replicated::level::{LEVELS, Levels};
-pub use replicated::limits::parse_mac;
 pub use replicated::rejection::Rejection;
 pub use replicated::reply::{Outcome, Reply};
-pub use replicated::rules::cpu::{CpuFeatures, CpuModel};
 pub use replicated::settings::{
     AdmissionPolicy, BalanceLevel, HotGuest, Settings, SettingsError, Transport,
 };
+pub use replicated::state::migration_summary::MigrationSummary;
+pub use replicated::state::parse_mac;
 pub use replicated::state::{
-    Absence, Answered, Boot, Bus, CloudInit, ClusterInfo, ClusterState, DEVICE_DISK, Desired, Disk,
-    DiskSource, DiskSpec, Drain, DrainDeadline, DrainStrategy, Duty, Failback, FenceClass,
-    Firmware, GeneralRule, Image, ImageChange, ImageKind, Keeps, Labels, Lease, Leftover, Liveness,
-    Migration, MigrationCause, MigrationOptions, MigrationState, Network, NicModel, NicSpec, Node,
-    NodeFacts, NodeRole, OnEnd, OnIsolation, Os, Ownership, OwnershipCause, Pc, PowerAction,
-    PowerRequests, Qemu, QemuFacts, QemuVersion, Readiness, Rule, RuleEffect, SchedulingPolicy,
-    Snapshot, SnapshotChange, Vm, VmChange, VmSpec, VmUuid, Volume,
+    Absence, Boot, Bus, CloudInit, ClusterInfo, ClusterState, DEVICE_DISK, Desired, Disk,
+    DiskSource, DiskSpec, Drain, DrainDeadline, DrainStrategy, Failback, FenceClass, Firmware,
+    GeneralRule, Image, ImageChange, ImageKind, Labels, Lease, Leftover, Liveness,
+    MaintenanceState, Migration, MigrationCause, MigrationOptions, MigrationState, Network,
+    NicModel, NicSpec, Node, NodeFacts, NodeRole, OnEnd, OnIsolation, Os, Ownership,
+    OwnershipCause, PowerAction, PowerRequests, Qemu, QemuConfig, QemuFacts, QemuVersion,
+    Readiness, Rule, RuleEffect, SchedulingPolicy, Snapshot, SnapshotChange, SnapshotKind,
+    StoredReply, Vm, VmChange, VmSpec, VmUuid, Volume,
 };
-pub use replicated::text::worded;
+pub use replicated::trust::{
+    AccessToken, AuditContext, AuditRecord, Authority, Issuing, JoinToken, JoinedAs, Role, Root,
+    Sha256, Trust, TrustRefusal, TrustedCluster,
+};
 pub use scheduling::fleet::{Fleet, NodeLoad, Observed};
 pub use scheduling::placement::{Choice, PlacementError, Score};
-
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::{
-    MemberStatus as Standing, MonitorActivity as Attends, PlacementError as NoPlace,
-    PowerAction as Wish, PowerRequests as Wishes, ProposalDenied as NotYours, access as trust,
-    cluster::{alert, membership, quorum as votes, recovery},
-    migration::{
-        arrival, networks, queue, summary, supervisor as supervise, support as migration_support,
-    },
-    node::{agent, flow, phase},
-    ownership::{fencing, lease, lease_deadline as fuse, permit, settle, watchdog},
-    replicated::{command, event, level, limits, rejection, reply, settings, state},
-    scheduling::{
-        admission, balance, cpu, decision, drain, failback, failover, fleet, memory, placement,
-        qemu,
-    },
-    storage::{file_names, migration as storage_move, paths, snapshots},
-};
+pub use text::worded;
 
 /// The node that makes the cluster; every later one is numbered by the entry that added it.
 pub const FIRST_NODE: NodeId = NodeId(1);

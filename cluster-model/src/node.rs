@@ -3,5 +3,8 @@
 pub mod agent;
 pub mod cpu_inventory;
 pub mod flow;
-pub mod hotplug;
+pub mod permit;
 pub mod phase;
+
+// `apply` depends on this module, so a change needs a format level.
+pub use crate::replicated::rules::hotplug;

@@ -34,4 +34,5 @@ mod search;
 mod tests;
 
 // `apply` depends on these modules, so they cannot change without a level.
-pub use crate::replicated::rules::{cpu, memory, qemu, requirements};
+pub use crate::replicated::cpu;
+pub use crate::replicated::rules::{memory, qemu, requirements};

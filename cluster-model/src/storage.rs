@@ -1,6 +1,6 @@
 //! Snapshots, storage migration, and recovery from failed storage paths.
 
-pub mod file_names;
-pub mod migration;
 pub mod paths;
-pub mod snapshots;
+
+// `apply` depends on these modules, so a change needs a format level.
+pub use crate::replicated::rules::{file_names, snapshots, storage_migration as migration};

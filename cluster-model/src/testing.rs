@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use crate::access::Sha256;
 use crate::ids::{
     Incarnation, LogIndex, MigrationId, Name, NodeId, RequestId, Token, VmId, VolumeId,
 };
@@ -12,10 +11,10 @@ use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::{Outcome, Reply};
 use crate::replicated::settings::Settings;
 use crate::replicated::state::{
-    Boot, ClusterState, Desired, DiskSource, DiskSpec, FenceClass, Firmware, MigrationCause,
-    MigrationOptions, Network, NodeFacts, NodeRole, OnEnd, OnIsolation, Pc, Qemu, QemuFacts,
-    QemuVersion, Vm, VmSpec,
+    Boot, ClusterState, Desired, DiskSpec, FenceClass, Firmware, MigrationCause, MigrationOptions,
+    Network, NodeFacts, NodeRole, Qemu, QemuConfig, QemuFacts, QemuVersion, Vm, VmSpec,
 };
+use crate::replicated::trust::Sha256;
 
 /// The minimum time between two entries of a test's log, ms.
 const STEP_MS: u64 = 10;
@@ -35,47 +34,24 @@ pub(crate) fn name(text: &str) -> Name {
 
 /// A disk on volume `shared`, in a file called after it.
 pub(crate) fn disk(label: &str) -> DiskSpec {
-    DiskSpec {
-        volume: name("shared"),
-        path: format!("{label}.raw"),
-        size_bytes: 1 << 20,
-        source: DiskSource::Blank,
-        bus: Default::default(),
-        slot: None,
-        serial: None,
-        read_only: false,
-    }
+    DiskSpec::new(name("shared"), format!("{label}.raw"), 1 << 20)
 }
 
 /// A machine of that size.
 pub(crate) fn spec(memory_mib: u64) -> VmSpec {
-    VmSpec {
-        vcpus: 1,
+    VmSpec::new(
+        1,
         memory_mib,
-        boot: Boot::SelfCheck {
+        Boot::SelfCheck {
             working_set_mib: 4,
             dirty_mib_s: 0,
         },
-        nics: Vec::new(),
-        priority: 500,
-        failover: true,
-        on_isolation: OnIsolation::Freeze,
-        on_reboot: OnEnd::Restart,
-        on_crash: OnEnd::Restart,
-        downtime_max_ms: None,
-        hot_guest: None,
-        migration_transport: None,
-        cpu_model: Default::default(),
-        witness: None,
-        tags: BTreeSet::new(),
-        uuid: None,
-        scheduling: Default::default(),
-    }
+    )
 }
 
 /// A machine on QEMU.
-pub(crate) fn pc(change: impl FnOnce(&mut Pc)) -> VmSpec {
-    let mut pc = Box::<Pc>::default();
+pub(crate) fn pc(change: impl FnOnce(&mut QemuConfig)) -> VmSpec {
+    let mut pc = Box::<QemuConfig>::default();
     change(&mut pc);
     VmSpec {
         boot: Boot::Disk(pc),
@@ -329,7 +305,7 @@ impl World {
         let mut command = World::queue_command(vm, to, MigrationCause::Asked);
         if let Command::QueueMigration { options, .. } = &mut command {
             let volume = Some(volume);
-            options.storage = Some(crate::storage::migration::StorageMove {
+            options.storage = Some(crate::replicated::state::StorageMove {
                 volume,
                 in_place: false,
             });

@@ -6,14 +6,15 @@ mod tests;
 use std::collections::BTreeSet;
 use std::fmt;
 
-use crate::access::call::Reach;
-use crate::access::{Call, Role, Sha256};
+use crate::access::Call;
+use crate::access::call::Scope;
 use crate::ids::{Name, NodeId};
 use crate::replicated::state::{ClusterState, DiskSource, DiskSpec, Vm, VmSpec};
+use crate::replicated::trust::{Role, Sha256};
 
 /// Who asks, as the edge that took the request has proved it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Who {
+pub enum CallerIdentity {
     /// Over the node's own socket, which only its service and root can open: may do everything.
     Local {
         /// The kernel's word for it.
@@ -44,24 +45,26 @@ pub struct Bearer {
     pub tags: BTreeSet<Name>,
 }
 
-impl Who {
+impl CallerIdentity {
     /// What they may do at most, if anything.
     pub fn role(&self) -> Option<Role> {
         match self {
-            Who::Local { .. } => Some(Role::Admin),
-            Who::Node(_) => Some(Role::Viewer),
-            Who::Bearer(bearer) => Some(bearer.role),
-            Who::Foreign(_) | Who::Nobody => None,
+            CallerIdentity::Local { .. } => Some(Role::Admin),
+            CallerIdentity::Node(_) => Some(Role::Viewer),
+            CallerIdentity::Bearer(bearer) => Some(bearer.role),
+            CallerIdentity::Foreign(_) | CallerIdentity::Nobody => None,
         }
     }
 
     /// The tags that they are narrowed to, if they are.
     pub fn narrowed_to(&self) -> Option<&BTreeSet<Name>> {
         match self {
-            Who::Bearer(bearer) if !bearer.tags.is_empty() => Some(&bearer.tags),
-            Who::Bearer(_) | Who::Local { .. } | Who::Node(_) | Who::Foreign(_) | Who::Nobody => {
-                None
-            }
+            CallerIdentity::Bearer(bearer) if !bearer.tags.is_empty() => Some(&bearer.tags),
+            CallerIdentity::Bearer(_)
+            | CallerIdentity::Local { .. }
+            | CallerIdentity::Node(_)
+            | CallerIdentity::Foreign(_)
+            | CallerIdentity::Nobody => None,
         }
     }
 
@@ -74,14 +77,16 @@ impl Who {
     }
 }
 
-impl fmt::Display for Who {
+impl fmt::Display for CallerIdentity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Who::Local { uid } => write!(f, "the local user {uid}"),
-            Who::Node(node) => write!(f, "{node}"),
-            Who::Bearer(bearer) => write!(f, "{} ({})", bearer.user, bearer.role.as_str()),
-            Who::Foreign(cluster) => write!(f, "the cluster `{cluster}`"),
-            Who::Nobody => f.write_str("a caller without a token"),
+            CallerIdentity::Local { uid } => write!(f, "the local user {uid}"),
+            CallerIdentity::Node(node) => write!(f, "{node}"),
+            CallerIdentity::Bearer(bearer) => {
+                write!(f, "{} ({})", bearer.user, bearer.role.as_str())
+            }
+            CallerIdentity::Foreign(cluster) => write!(f, "the cluster `{cluster}`"),
+            CallerIdentity::Nobody => f.write_str("a caller without a token"),
         }
     }
 }
@@ -138,12 +143,12 @@ pub struct Denied {
 
 /// Whether somebody may make a call, on that machine if it is about one.
 ///
-/// A list is asked for with no machine and shows what [`Who::sees`]. A machine that is to be created is none
+/// A list is asked for with no machine and shows what [`CallerIdentity::sees`]. A machine that is to be created is none
 /// yet: [`authorise_new`].
 ///
 /// # Errors
 /// Who may not do what, and what role or tag would do.
-pub fn authorise(who: &Who, call: Call, on: Option<&Vm>) -> Result<(), Denied> {
+pub fn authorise(who: &CallerIdentity, call: Call, on: Option<&Vm>) -> Result<(), Denied> {
     authorise_tagged(who, call, on.map(|vm| &vm.spec.tags))
 }
 
@@ -152,7 +157,11 @@ pub fn authorise(who: &Who, call: Call, on: Option<&Vm>) -> Result<(), Denied> {
 /// # Errors
 /// As [`authorise`]: whose token is narrowed to tags may only create machines that carry one of them, and none of a kept
 /// file, which may be anybody's.
-pub fn authorise_new(who: &Who, spec: &VmSpec, disks: &[DiskSpec]) -> Result<(), Denied> {
+pub fn authorise_new(
+    who: &CallerIdentity,
+    spec: &VmSpec,
+    disks: &[DiskSpec],
+) -> Result<(), Denied> {
     authorise_tagged(who, Call::VmCreate, Some(&spec.tags))?;
     let mut sources = disks.iter().map(|disk| &disk.source);
     match who.narrowed_to() {
@@ -166,7 +175,7 @@ pub fn authorise_new(who: &Who, spec: &VmSpec, disks: &[DiskSpec]) -> Result<(),
 }
 
 pub(crate) fn authorise_tagged(
-    who: &Who,
+    who: &CallerIdentity,
     call: Call,
     machine: Option<&BTreeSet<Name>>,
 ) -> Result<(), Denied> {
@@ -184,12 +193,12 @@ pub(crate) fn authorise_tagged(
         return Ok(());
     };
     let touches = machine.map(|machine| !machine.is_disjoint(tags));
-    match (call.reach(), touches) {
-        (Reach::Look, None | Some(true)) | (Reach::Machine, Some(true)) => Ok(()),
-        (Reach::Look, Some(false)) | (Reach::Machine, None | Some(false)) => {
+    match (call.scope(), touches) {
+        (Scope::Look, None | Some(true)) | (Scope::Machine, Some(true)) => Ok(()),
+        (Scope::Look, Some(false)) | (Scope::Machine, None | Some(false)) => {
             denied(Needs::Tags(tags.clone()))
         }
-        (Reach::Cluster, _) => denied(Needs::Unnarrowed(tags.clone())),
+        (Scope::Cluster, _) => denied(Needs::Unnarrowed(tags.clone())),
     }
 }
 
@@ -215,7 +224,7 @@ impl ClusterState {
     /// and may not remove a tag that it does not have.
     pub fn authorize_spec(
         &self,
-        who: &Who,
+        who: &CallerIdentity,
         before: Option<&VmSpec>,
         spec: &VmSpec,
         new_disks: &[DiskSpec],
@@ -252,7 +261,7 @@ impl ClusterState {
         token: &str,
         secret_hash: &Sha256,
         now_ms: u64,
-    ) -> Result<Who, TokenRefusal> {
+    ) -> Result<CallerIdentity, TokenRefusal> {
         let known = self
             .trust
             .access_tokens
@@ -262,7 +271,7 @@ impl ClusterState {
         if known.expires_at_ms <= now_ms {
             return Err(TokenRefusal::Expired);
         }
-        Ok(Who::Bearer(Bearer {
+        Ok(CallerIdentity::Bearer(Bearer {
             token: token.to_owned(),
             user: known.user.clone(),
             role: known.role,

@@ -4,11 +4,11 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::access::Role;
+use crate::replicated::trust::Role;
 
 /// How far a call reaches: what an access token that is narrowed to tags may do of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Reach {
+pub(super) enum Scope {
     /// It only looks at what every viewer may see; a narrowed token sees its own machines.
     Look,
     /// It does something to one machine.
@@ -51,9 +51,9 @@ macro_rules! calls {
             }
 
             /// How far it reaches.
-            pub(super) fn reach(self) -> Reach {
+            pub(super) fn scope(self) -> Scope {
                 match self {
-                    $(Call::$call => Reach::$reach,)*
+                    $(Call::$call => Scope::$reach,)*
                 }
             }
 
@@ -200,8 +200,8 @@ calls! {
 impl Call {
     /// Whether it does something to one machine: what a narrowed token may do is looked at where the machine
     /// is known.
-    pub fn concerns_machine(self) -> bool {
-        self.reach() == Reach::Machine
+    pub fn concerns_vm(self) -> bool {
+        self.scope() == Scope::Machine
     }
 
     /// The call of that name, alone (`VmCreate`) or at the end of a gRPC path (`/baton.admin.v1.Admin/VmCreate`).

@@ -16,7 +16,7 @@ pub(crate) mod tests;
 
 use std::collections::BTreeSet;
 
-use crate::access::authorization::{Denied, Who, authorise_tagged};
+use crate::access::authorization::{CallerIdentity, Denied, authorise_tagged};
 use crate::access::call::Call;
 use crate::ids::{LogIndex, MigrationId, Name, NodeId, VmId};
 use crate::replicated::command::remote::RemoteCommand;
@@ -148,7 +148,7 @@ impl ClusterState {
     pub fn may_propose(
         &self,
         from: NodeId,
-        credential: Option<&Who>,
+        credential: Option<&CallerIdentity>,
         envelope: &Envelope,
     ) -> Result<(), ProposalDenied> {
         let Some(node) = self.nodes.get(&from) else {
@@ -167,12 +167,14 @@ impl ClusterState {
         // Its own acts bear its own name, and are nobody's wish: they forge neither event nor audit.
         let speaks_for_itself =
             envelope.asked.is_none() && envelope.actor == format!("node/{}", node.name);
-        if speaks_for_itself && self.is_of(node, &envelope.command) {
+        if speaks_for_itself && self.concerns_node(node, &envelope.command) {
             id_of(node, envelope, format!("{}/", node.id))?;
             return small_enough(node, envelope);
         }
         let command = &envelope.command;
-        let (Some(who @ Who::Bearer(bearer)), Some(call)) = (credential, call_of(command)) else {
+        let (Some(who @ CallerIdentity::Bearer(bearer)), Some(call)) =
+            (credential, call_of(command))
+        else {
             let object = command.object(self);
             return Err(ProposalDenied::NotItsOwn {
                 node: node.name.clone(),
@@ -212,7 +214,7 @@ impl ClusterState {
     }
 
     /// Whether a command is about the node itself, a machine that it owns, or a migration that it is a side of.
-    fn is_of(&self, node: &Node, command: &Command) -> bool {
+    fn concerns_node(&self, node: &Node, command: &Command) -> bool {
         let me = node.id;
         let owns = |vm: &VmId| {
             self.vms
@@ -269,7 +271,7 @@ impl ClusterState {
                 let known = self.images.get(name);
                 change.is_carriers() && known.is_some_and(|image| image.through == me)
             }
-            Command::Operation(command) => command.is_runners(self, me),
+            Command::Operation(command) => command.is_report_from_runner(self, me),
             Command::Scheduling(command) => {
                 matches!(command, SchedulingCommand::MissingBridges { node, .. } if *node == me)
             }

@@ -9,15 +9,16 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::cluster::{cpu_report, quorum};
+use crate::cluster::cpu_report;
 use crate::ids::{NodeId, VolumeId};
 use crate::replicated::command::Command;
 use crate::replicated::event::{AlertKind, counted};
+use crate::replicated::rules::quorum;
 use crate::replicated::state::{
-    ClusterState, Desired, Duty, Key, Liveness, NicModel, Node, NodeRole, Vm, Volume,
+    ClusterState, Desired, Key, Liveness, MaintenanceState, NicModel, Node, NodeRole, Vm, Volume,
 };
-use crate::replicated::text::worded;
 use crate::scheduling::fleet::Observed;
+use crate::text::worded;
 
 /// Those that one look begins or ends.
 const AT_ONCE: usize = 32;
@@ -32,7 +33,7 @@ const BACKUPS_PATIENCE_MS: u64 = 3_600_000;
 
 /// One as people read it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Shown {
+pub struct AlertDescription {
     /// A stable name of its kind.
     pub kind: &'static str,
     /// Since when, ms since the Unix epoch; 0 where nobody wrote it down.
@@ -41,7 +42,7 @@ pub struct Shown {
     pub says: String,
 }
 
-struct Look<'s> {
+struct AlertEvaluator<'s> {
     state: &'s ClusterState,
     observed: &'s Observed,
     now_ms: u64,
@@ -50,7 +51,7 @@ struct Look<'s> {
 /// The commands that write down what has begun and what has ended. `now_ms` is the wall clock's: it decides what
 /// people are told and nothing else.
 pub fn due(state: &ClusterState, observed: &Observed, now_ms: u64) -> Vec<Command> {
-    let look = Look {
+    let look = AlertEvaluator {
         state,
         observed,
         now_ms,
@@ -60,7 +61,7 @@ pub fn due(state: &ClusterState, observed: &Observed, now_ms: u64) -> Vec<Comman
     kinds.extend(known.iter().map(|kind| (*kind).clone()));
     let changes = kinds.into_iter().filter_map(|kind| {
         let stood = known.contains(&kind);
-        let stands = look.stands(&kind, stood)?;
+        let stands = look.is_active(&kind, stood)?;
         (stands != stood).then(|| Command::SetAlert {
             says: stands.then(|| look.words(&kind)),
             kind,
@@ -75,7 +76,7 @@ pub fn of_backups(state: &ClusterState, failing_ms: u64) -> Option<Command> {
     let kind = AlertKind::BackupsFail;
     let stood = state.alerts.iter().any(|alert| alert.kind == kind);
     let stands = failing_ms >= BACKUPS_PATIENCE_MS || stood && failing_ms > 0;
-    let look = Look {
+    let look = AlertEvaluator {
         state,
         observed: &Observed::default(),
         now_ms: 0,
@@ -86,7 +87,7 @@ pub fn of_backups(state: &ClusterState, failing_ms: u64) -> Option<Command> {
     })
 }
 
-impl Look<'_> {
+impl AlertEvaluator<'_> {
     /// Everything that might be told of.
     fn candidates(&self) -> BTreeSet<AlertKind> {
         let state = self.state;
@@ -112,14 +113,17 @@ impl Look<'_> {
     }
 
     /// Whether that is so; `None`: nobody has said anything of it, and what was said before holds.
-    fn stands(&self, kind: &AlertKind, stood: bool) -> Option<bool> {
+    fn is_active(&self, kind: &AlertKind, stood: bool) -> Option<bool> {
         let state = self.state;
         match kind {
             AlertKind::VolumeSilent(id) => {
                 let Some(volume) = state.volumes.get(id) else {
                     return Some(false);
                 };
-                let heard: Vec<bool> = self.reached(volume).map(|(_, reaches)| reaches).collect();
+                let heard: Vec<bool> = self
+                    .reachability(volume)
+                    .map(|(_, reaches)| reaches)
+                    .collect();
                 (!heard.is_empty()).then(|| !heard.contains(&true))
             }
             AlertKind::PathLost(node, id) => {
@@ -130,8 +134,8 @@ impl Look<'_> {
                 let (Some(volume), true) = (state.volumes.get(id), up(node)) else {
                     return Some(false);
                 };
-                let (_, own) = self.reached(volume).find(|(one, _)| one == node)?;
-                Some(!own && self.reached(volume).any(|(_, reaches)| reaches))
+                let (_, own) = self.reachability(volume).find(|(one, _)| one == node)?;
+                Some(!own && self.reachability(volume).any(|(_, reaches)| reaches))
             }
             AlertKind::DiskFull(node) => {
                 if !state.nodes.contains_key(node) {
@@ -184,7 +188,7 @@ impl Look<'_> {
     }
 
     /// Which of the nodes that should reach a volume do, as far as they have said.
-    fn reached<'a>(&'a self, volume: &'a Volume) -> impl Iterator<Item = (NodeId, bool)> + 'a {
+    fn reachability<'a>(&'a self, volume: &'a Volume) -> impl Iterator<Item = (NodeId, bool)> + 'a {
         let should = |id: &NodeId| {
             self.state.nodes.get(id).is_some_and(|node| {
                 node.liveness == Liveness::Up
@@ -256,10 +260,10 @@ impl Look<'_> {
 }
 
 /// Everything that an operator should look at, worst first: what follows from the state, then what was written down.
-pub fn of_state(state: &ClusterState) -> Vec<Shown> {
+pub fn of_state(state: &ClusterState) -> Vec<AlertDescription> {
     let mut shown = Vec::new();
     let mut say = |kind: &'static str, says: String| {
-        shown.push(Shown {
+        shown.push(AlertDescription {
             kind,
             since_ms: 0,
             says,
@@ -290,7 +294,7 @@ pub fn of_state(state: &ClusterState) -> Vec<Shown> {
     }
     // Each drained voter may be off; more of them together may be too many.
     let drained = |node: &&crate::replicated::state::Node| {
-        node.duty == Duty::Drained
+        node.duty == MaintenanceState::Drained
             && node.liveness == Liveness::Up
             && state.voters.contains(&node.id)
     };
@@ -330,7 +334,7 @@ pub fn of_state(state: &ClusterState) -> Vec<Shown> {
         }
     }
     // Before the machines: a silent volume is why they wait.
-    let written = state.alerts.iter().map(|alert| Shown {
+    let written = state.alerts.iter().map(|alert| AlertDescription {
         kind: alert.kind.as_str(),
         since_ms: alert.since_ms,
         says: match &alert.kind {
@@ -338,7 +342,7 @@ pub fn of_state(state: &ClusterState) -> Vec<Shown> {
                 0 => alert.says.clone(),
                 count => format!("{} ({} affected)", alert.says, counted(count, "running VM")),
             },
-            AlertKind::PathLost(node, id) => match through(state, *node, *id) {
+            AlertKind::PathLost(node, id) => match gateway_name(state, *node, *id) {
                 None => alert.says.clone(),
                 Some(relay) => format!("{}; its I/O is redirected through {relay}", alert.says),
             },
@@ -386,7 +390,7 @@ fn of_hardware(state: &ClusterState) -> Vec<(&'static str, String)> {
 }
 
 /// Through whom a node reaches a volume.
-fn through(state: &ClusterState, node: NodeId, volume: VolumeId) -> Option<String> {
+fn gateway_name(state: &ClusterState, node: NodeId, volume: VolumeId) -> Option<String> {
     let way = state.volumes.get(&volume)?.redirected.get(&node)?;
     Some(state.node_label(way.through))
 }
@@ -398,3 +402,7 @@ fn waiting(state: &ClusterState, volume: VolumeId) -> usize {
     });
     wait.count()
 }
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use self::AlertDescription as Shown;

@@ -2,14 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::feature_levels::CPU_BASELINES;
 use crate::ids::NodeId;
-use crate::replicated::level::CPU_BASELINES;
 use crate::replicated::rules::cpu_features::{MODEL_BOUND, x86_64_level};
 use crate::replicated::rules::guest_cpu::{CpuHost, CpuRequest, GuestCpu};
 use crate::replicated::rules::qemu;
 use crate::replicated::settings::Settings;
 use crate::replicated::state::{
-    ClusterState, CpuBaseline, CpuExtras, CpuFlags, HardwareRevision, Node, NodeRole, Pc, QemuFacts,
+    ClusterState, CpuBaseline, CpuExtras, CpuFlags, HardwareRevision, Node, NodeRole, QemuConfig,
+    QemuFacts,
 };
 
 /// The hosts of one vendor and accelerator, and the default CPU of their VMs.
@@ -84,10 +85,10 @@ pub enum CpuChoiceError {
     Unsupported(String, String),
 }
 
-fn default_pc() -> Pc {
-    Pc {
+fn default_pc() -> QemuConfig {
+    QemuConfig {
         hardware_revision: HardwareRevision::NEWEST,
-        ..Pc::default()
+        ..QemuConfig::default()
     }
 }
 
@@ -100,7 +101,7 @@ fn members(state: &ClusterState) -> impl Iterator<Item = (&Node, CpuHost<'_>)> {
 }
 
 fn shared_cpu<'f>(
-    pc: &'f Pc,
+    pc: &'f QemuConfig,
     baseline: &'f CpuBaseline,
     hosts: &[CpuHost<'f>],
 ) -> Option<GuestCpu<'f>> {

@@ -13,32 +13,11 @@ use serde::{Deserialize, Serialize};
 use crate::ids::NodeId;
 use crate::replicated::command::Command;
 use crate::replicated::event::Why;
-use crate::replicated::level::LARGE_MEMBERSHIP;
-use crate::replicated::state::{ClusterState, Duty, Liveness, Node};
+pub use crate::replicated::rules::membership::list_has_room;
+use crate::replicated::state::{ClusterState, Liveness, MaintenanceState, Node};
 
 /// Votes at most: more make every commit slower and protect little more.
 pub const VOTERS_MAX: usize = 5;
-
-/// Bytes that the list of the group's members may take in an entry of the log, which has under 64 KiB.
-const MEMBERS_BYTES_MAX: usize = 60 * 1_024;
-/// The same at level 3, which compresses a larger list. Enough for 1,000 nodes with 80 bytes of name and address.
-const COMPRESSED_MEMBERS_BYTES_MAX: usize = 160 * 1_024;
-/// What one takes besides its name and address: numbers, punctuation, its vote in two configurations.
-const MEMBER_BYTES: usize = 80;
-
-/// Whether one more member of that name and address still fits into the list of all.
-pub fn list_has_room(state: &ClusterState, name: &str, address: &str) -> bool {
-    let taken = |name: &str, address: &str| MEMBER_BYTES + name.len() + address.len();
-    let nodes = state.nodes.values();
-    let all: usize = nodes
-        .map(|node| taken(node.name.as_str(), &node.address))
-        .sum();
-    let bytes_max = match state.level >= LARGE_MEMBERSHIP {
-        true => COMPRESSED_MEMBERS_BYTES_MAX,
-        false => MEMBERS_BYTES_MAX,
-    };
-    all + taken(name, address) <= bytes_max
-}
 
 /// What the leader sees of Raft.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -100,7 +79,7 @@ pub fn members(
             let mut left = raft.voters.clone();
             let is_replaced = left.remove(id)
                 && plan(state, raft).is_some_and(|change| !change.voters.is_subset(&raft.voters));
-            !is_replaced && most_follow(raft, &raft.voters) && most_follow(raft, &left)
+            !is_replaced && majority_follows(raft, &raft.voters) && majority_follows(raft, &left)
         }
     });
     change.or_else(successor)
@@ -109,19 +88,20 @@ pub fn members(
 /// Whether a node is on its way out, or out already.
 fn is_leaving(state: &ClusterState, node: NodeId) -> bool {
     let known = state.nodes.get(&node);
-    known.is_none_or(|node| node.duty == Duty::Leaving)
+    known.is_none_or(|node| node.duty == MaintenanceState::Leaving)
 }
 
 /// What the log is to be told of the votes, if it says something else.
 pub fn record(state: &ClusterState, raft: &RaftView) -> Option<Command> {
-    let leaves = |node: &Node| node.duty == Duty::Leaving && !raft.voters.contains(&node.id);
+    let leaves =
+        |node: &Node| node.duty == MaintenanceState::Leaving && !raft.voters.contains(&node.id);
     let due = state.voters != raft.voters || state.nodes.values().any(leaves);
     due.then(|| Command::Voters {
         voters: raft.voters.clone(),
     })
 }
 
-fn most_follow(raft: &RaftView, voters: &BTreeSet<NodeId>) -> bool {
+fn majority_follows(raft: &RaftView, voters: &BTreeSet<NodeId>) -> bool {
     let follows = |id: &&NodeId| **id == raft.leader || raft.following.contains(id);
     voters.iter().filter(follows).count() * 2 > voters.len()
 }
@@ -148,7 +128,7 @@ pub enum VoteStep {
 }
 
 /// Whether a node answers the leader, as a voter has to.
-fn is_well(state: &ClusterState, raft: &RaftView, id: NodeId) -> bool {
+fn is_healthy(state: &ClusterState, raft: &RaftView, id: NodeId) -> bool {
     let is_up = || {
         let known = state.nodes.get(&id);
         known.is_some_and(|node| node.liveness == Liveness::Up)
@@ -161,7 +141,7 @@ fn is_well(state: &ClusterState, raft: &RaftView, id: NodeId) -> bool {
 fn steps(state: &ClusterState, raft: &RaftView, voters: &BTreeSet<NodeId>) -> Vec<VoteStep> {
     let given = voters.difference(&raft.voters).copied();
     let mut taken: Vec<NodeId> = raft.voters.difference(voters).copied().collect();
-    taken.sort_by_key(|&id| is_well(state, raft, id));
+    taken.sort_by_key(|&id| is_healthy(state, raft, id));
     let taken = taken.into_iter().map(VoteStep::Take);
     given.map(VoteStep::Give).chain(taken).collect()
 }
@@ -171,11 +151,11 @@ fn steps(state: &ClusterState, raft: &RaftView, voters: &BTreeSet<NodeId>) -> Ve
 /// It is safe when most of the present voters follow (or nothing could be committed) and most of the new
 /// ones do (or nothing could be committed after it).
 pub fn plan(state: &ClusterState, raft: &RaftView) -> Option<VoterChange> {
-    let healthy = |id: &NodeId| is_well(state, raft, *id);
+    let healthy = |id: &NodeId| is_healthy(state, raft, *id);
     let eligible: BTreeSet<NodeId> = state
         .nodes
         .values()
-        .filter(|node| node.role.may_lead() && node.duty != Duty::Leaving)
+        .filter(|node| node.role.may_lead() && node.duty != MaintenanceState::Leaving)
         .map(|node| node.id)
         .collect();
     let leader_leaves = !eligible.is_empty() && is_leaving(state, raft.leader);
@@ -186,7 +166,7 @@ pub fn plan(state: &ClusterState, raft: &RaftView) -> Option<VoterChange> {
     // never one that is gone or may not vote.
     let drained = |id: &NodeId| {
         let known = state.nodes.get(id);
-        known.is_some_and(|node| node.duty == Duty::Drained)
+        known.is_some_and(|node| node.duty == MaintenanceState::Drained)
     };
     let mut ranked: Vec<(u8, NodeId)> = eligible
         .iter()

@@ -5,25 +5,14 @@
 //! committed entry that any survivor has seen (Raft, section 5.4.1). Entries that only the lost nodes had are gone,
 //! so [`crate::Command::Recover`] skips the tokens that they may have issued and restarts every VM.
 
-mod recovery_node;
-mod unknown_tokens;
-
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-pub use self::recovery_node::RecoveryNode;
-pub use self::unknown_tokens::UnknownTokens;
 use crate::ABSENT_MS_MAX;
 use crate::ids::NodeId;
 use crate::replicated::state::ClusterState;
-
-// Names in earlier releases.
-#[doc(hidden)]
-pub use self::{RecoveryNode as Heir, RecoveryRefusal as NotAlone, UnknownTokens as Unheard};
-
-/// Tokens that a recovery leaves out, for those that were given by whoever is gone: a million changes of owner.
-pub const TOKENS_LEFT_OUT: u32 = 1 << 20;
+pub use crate::replicated::state::recovery::{RecoveryNode, TOKENS_LEFT_OUT, UnknownTokens};
 
 /// Clocks may be slower than they should be by so much: what was promised for a time is waited for longer.
 const SLOW_PERCENT: u64 = 130;
@@ -118,7 +107,7 @@ pub enum RecoveryRefusal {
 ///
 /// # Errors
 /// See [`RecoveryRefusal`].
-pub fn may_go_on(
+pub fn check_recovery(
     state: &ClusterState,
     (me, end): (NodeId, LogEnd),
     voters: &[BTreeSet<NodeId>],
@@ -184,6 +173,13 @@ pub fn may_go_on(
     Ok(())
 }
 
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use self::{
+    RecoveryNode as Heir, RecoveryRefusal as NotAlone, UnknownTokens as Unheard,
+    check_recovery as may_go_on,
+};
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -208,7 +204,7 @@ mod tests {
         let state = &world.state;
         let gone = BTreeSet::from([nodes[2], nodes[3], nodes[4]]);
         let ask = |end, gone: &BTreeSet<NodeId>, answers: &[(NodeId, Survivor)]| {
-            may_go_on(
+            check_recovery(
                 state,
                 (nodes[0], end),
                 &voters,
@@ -257,7 +253,10 @@ mod tests {
         let answers = BTreeMap::from([(other, said(3, 9)), (nodes[2], said(1, 1))]);
         let gone_two = BTreeSet::from([nodes[3], nodes[4]]);
         let me = (nodes[0], end(3, 9));
-        assert_eq!(may_go_on(state, me, &both, &gone_two, &answers), Ok(()));
+        assert_eq!(
+            check_recovery(state, me, &both, &gone_two, &answers),
+            Ok(())
+        );
         let refuses = Survivor {
             end: None,
             leader: None,

@@ -3,10 +3,6 @@
 use crate::ids::{MigrationId, NodeId};
 use crate::replicated::state::{ClusterState, MigrationState};
 
-// Names in earlier releases.
-#[doc(hidden)]
-pub use self::ArrivalRefusal as NoArrival;
-
 /// Why a node permanently rejects an incoming migration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ArrivalRefusal {
@@ -72,6 +68,10 @@ impl ClusterState {
         }
     }
 }
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use self::ArrivalRefusal as NoArrival;
 
 #[cfg(test)]
 mod tests {

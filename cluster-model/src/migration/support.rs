@@ -1,7 +1,7 @@
 //! Finds the migration options that were requested and cannot be honoured, for the preflight's warnings.
 
+use crate::feature_levels::USED_TRANSPORTS;
 use crate::ids::NodeId;
-use crate::replicated::level::USED_TRANSPORTS;
 use crate::replicated::settings::{HotGuest, Transport};
 use crate::replicated::state::{ClusterState, MigrationOptions, MigrationSupport, Vm};
 

@@ -49,11 +49,11 @@ mod tests;
 mod view;
 
 pub use act::Act;
-pub use memory::{Ended, Learnt, Memory, Work};
+pub use memory::{Ended, FlowObservation, Memory, Work};
 pub use permission::{PermitRefusal, permit_allowed};
 pub use view::{
-    Arrival, FlowKind, MonitorActivity, MonitorMigration, MonitorPhase, MonitorView, NodeView,
-    Side, Sight,
+    Arrival, FlowKind, MonitorActivity, MonitorMigration, MonitorPhase, MonitorView,
+    NodeObservation, NodeView, Side,
 };
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -64,10 +64,6 @@ use self::owned::Owned;
 use crate::ids::{MigrationId, NodeId, Token, VmId};
 use crate::replicated::state::{ClusterState, Migration, MigrationState};
 use crate::safeguards::{Safeguard, Safeguards};
-
-// Names in earlier releases.
-#[doc(hidden)]
-pub use self::MonitorActivity as Attends;
 
 /// What the node should do now, machine by machine. Empty when everything is as it should be.
 pub fn decide(state: &ClusterState, view: &NodeView) -> Vec<Act> {
@@ -102,7 +98,7 @@ pub(crate) fn decide_under(
     let mut acts = Vec::new();
     for vm in concerned {
         let monitors = monitors.get(&vm).map_or(&[][..], Vec::as_slice);
-        let moves = Moves {
+        let moves = InboundMigrations {
             incoming: incoming.get(&vm).copied(),
             abandoned: abandoned.get(&vm).copied(),
         };
@@ -124,7 +120,7 @@ fn abandoned(state: &ClusterState, me: NodeId) -> BTreeMap<VmId, MigrationId> {
 
 /// A machine's migrations to this node.
 #[derive(Clone, Copy)]
-struct Moves<'s> {
+struct InboundMigrations<'s> {
     /// Under way.
     incoming: Option<&'s Migration>,
     /// See [`abandoned`].
@@ -136,10 +132,10 @@ fn decide_vm(
     view: &NodeView,
     id: VmId,
     monitors: &[&MonitorView],
-    Moves {
+    InboundMigrations {
         incoming,
         abandoned,
-    }: Moves<'_>,
+    }: InboundMigrations<'_>,
     safeguards: Safeguards,
     acts: &mut Vec<Act>,
 ) {
@@ -264,3 +260,7 @@ fn kill(monitor: &MonitorView, why: &str) -> Act {
         why: why.to_owned(),
     }
 }
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use self::{FlowObservation as Learnt, MonitorActivity as Attends, NodeObservation as Sight};

@@ -23,7 +23,7 @@ mod proofs;
 mod step;
 
 pub use step::{
-    Answer, DiskPosition, Failure, FailureKind, Next, Ready, Remark, Seen, Step, Waits,
+    Answer, DiskPosition, Failure, FailureKind, FlowContext, Next, Ready, Remark, Step, WaitReason,
 };
 
 use std::collections::VecDeque;
@@ -31,8 +31,8 @@ use std::sync::Arc;
 
 use self::program::Op;
 use crate::ids::{NodeId, Token, VmId};
-use crate::node::agent::{Act, Learnt, MonitorView, Work};
-use crate::ownership::permit::{ClaimAck, Confirm};
+use crate::node::agent::{Act, FlowObservation, MonitorView, Work};
+use crate::node::permit::{ClaimAck, Confirm};
 use crate::replicated::state::{ClusterState, Vm};
 use crate::safeguards::Safeguards;
 
@@ -62,7 +62,7 @@ pub struct Flow {
     failed: bool,
     /// A token was spent for nothing.
     burnt: bool,
-    learnt: Vec<Learnt>,
+    learnt: Vec<FlowObservation>,
 }
 
 /// What a flow has collected for its present act.
@@ -130,21 +130,21 @@ impl Flow {
     }
 
     /// Takes in what came of the last step, and says what comes next.
-    pub fn next(&mut self, answer: Answer, seen: &Seen) -> Next {
+    pub fn next(&mut self, answer: Answer, seen: &FlowContext) -> Next {
         if let Some(op) = self.asked.take() {
-            self.take_in(op, answer, seen);
+            self.handle_answer(op, answer, seen);
         }
         loop {
             while let Some(op) = self.ops.pop_front() {
                 match self.begin(op, seen) {
-                    Begun::Step(step) => return Next::Do(step),
-                    Begun::Done => {}
-                    Begun::Failed(failure) => self.fail(failure),
+                    OpStart::Step(step) => return Next::Do(step),
+                    OpStart::Done => {}
+                    OpStart::Failed(failure) => self.fail(failure),
                 }
             }
             self.conclude();
             let Some(act) = self.acts.pop_front() else {
-                return self.over();
+                return self.finish();
             };
             self.proofs = Proofs::default();
             self.ops = self.program(&act).into();
@@ -152,13 +152,13 @@ impl Flow {
         }
     }
 
-    fn machine(&self) -> Option<&Vm> {
+    fn vm_record(&self) -> Option<&Vm> {
         self.state.vms.get(&self.work.vm)
     }
 }
 
 /// How an operation began.
-enum Begun {
+enum OpStart {
     /// It needs an executor.
     Step(Step),
     /// It is done.
@@ -167,15 +167,19 @@ enum Begun {
     Failed(Failure),
 }
 
-impl Begun {
-    fn log(why: &(impl std::fmt::Display + ?Sized)) -> Begun {
-        Begun::Failed(Failure::new(FailureKind::Log, why))
+impl OpStart {
+    fn log(why: &(impl std::fmt::Display + ?Sized)) -> OpStart {
+        OpStart::Failed(Failure::new(FailureKind::Log, why))
     }
 
-    fn host(why: &str) -> Begun {
-        Begun::Failed(Failure::new(FailureKind::Host, why))
+    fn host(why: &str) -> OpStart {
+        OpStart::Failed(Failure::new(FailureKind::Host, why))
     }
 }
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use self::{FlowContext as Seen, WaitReason as Waits};
 
 #[cfg(test)]
 mod tests;

@@ -20,10 +20,6 @@
 
 use crate::node::agent::MonitorPhase;
 
-// Names in earlier releases.
-#[doc(hidden)]
-pub use self::InvalidTransition as NotNow;
-
 /// How the monitor stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Phase {
@@ -300,6 +296,10 @@ impl std::fmt::Display for Event {
         })
     }
 }
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use self::InvalidTransition as NotNow;
 
 #[cfg(test)]
 mod tests {

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::ids::{NodeId, NodeRole, OperationId, VolumeId};
 use crate::replicated::command::Command;
-use crate::replicated::state::{ClusterState, Desired, Keeps, Liveness, Node, Snapshot, Vm};
+use crate::replicated::state::{ClusterState, Desired, Liveness, Node, Snapshot, SnapshotKind, Vm};
 use crate::scheduling::fleet::Observed;
 
 /// An operation fails after this long without progress, unless it is only waiting for its turn.
@@ -57,7 +57,7 @@ impl Controller {
         wall_ms: u64,
         steady_ms: u64,
     ) -> Vec<Command> {
-        let mut look = Look {
+        let mut look = ControlPass {
             state,
             observed,
             copies: BTreeMap::new(),
@@ -122,7 +122,7 @@ fn test_vm_removal(state: &ClusterState, operation: &Operation) -> Option<Operat
 }
 
 fn is_merging(snapshot: &Snapshot) -> bool {
-    snapshot.deleted && snapshot.keeps == Keeps::Contents
+    snapshot.deleted && snapshot.keeps == SnapshotKind::Contents
 }
 
 fn stalled(operation: &Operation, waits: &str) -> OperationCommand {
@@ -166,14 +166,14 @@ fn scheduled(state: &ClusterState, wall_ms: u64) -> Vec<OperationCommand> {
     due.take(room).map(run).collect()
 }
 
-struct Look<'s> {
+struct ControlPass<'s> {
     state: &'s ClusterState,
     observed: &'s Observed,
     /// Copies by runner, including those assigned in this look.
     copies: BTreeMap<NodeId, usize>,
 }
 
-impl Look<'_> {
+impl ControlPass<'_> {
     fn next(&mut self, operation: &Operation, waited_ms: u64) -> Next {
         if let Task::Validate {
             client_timeout_s, ..

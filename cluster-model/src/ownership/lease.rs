@@ -22,7 +22,9 @@ mod term;
 mod tests;
 
 pub use held::{HeldLease, UNDER_WAY_MAX, is_renewed, registration_due};
-pub use term::{ANSWER_NS, Heartbeat, Look, Loss, LossOutcome, REASK_NS, STOOD_STILL_NS, Term};
+pub use term::{
+    ANSWER_NS, Heartbeat, LeaseReview, Loss, LossOutcome, REASK_NS, STOOD_STILL_NS, Term,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -98,3 +100,7 @@ pub enum LeaseRefusal {
         owed: u64,
     },
 }
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use self::LeaseReview as Look;

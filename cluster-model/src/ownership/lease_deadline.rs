@@ -17,10 +17,6 @@ pub mod permit;
 
 use permit::RunPermit;
 
-// Names in earlier releases.
-#[doc(hidden)]
-pub use self::{LeaseDeadline as Fuse, StaleIncarnation as EarlierLife};
-
 /// The permit's deadline passed on its way here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the permit's lease expired before the guest could run; renew the lease first")]
@@ -107,7 +103,7 @@ impl LeaseDeadline {
     pub fn admit(&mut self, permit: RunPermit, now_ns: u64) -> Result<(), GateRefused> {
         match permit.stop {
             None => {
-                self.obeys(permit.session)?;
+                self.check_session(permit.session)?;
                 if now_ns >= permit.deadline_ns {
                     return Err(TooLate.into());
                 }
@@ -137,7 +133,7 @@ impl LeaseDeadline {
         now_ns: u64,
         outlasts: bool,
     ) -> Result<(), StaleIncarnation> {
-        self.obeys(session)?;
+        self.check_session(session)?;
         self.spend_kept(now_ns);
         if !self.is_due(now_ns) || outlasts {
             self.deadline_ns = self.deadline_ns.max(deadline_ns);
@@ -155,7 +151,7 @@ impl LeaseDeadline {
         session: u64,
         now_ns: u64,
     ) -> Result<(), StaleIncarnation> {
-        self.obeys(session)?;
+        self.check_session(session)?;
         self.session = session;
         // Time that has passed was the guest's by the earlier deadline.
         self.deadline_ns = self.deadline_ns.min(deadline_ns.max(now_ns));
@@ -195,7 +191,7 @@ impl LeaseDeadline {
         }
     }
 
-    fn obeys(&self, session: u64) -> Result<(), StaleIncarnation> {
+    fn check_session(&self, session: u64) -> Result<(), StaleIncarnation> {
         if session < self.session {
             return Err(StaleIncarnation {
                 offered: session,
@@ -205,6 +201,10 @@ impl LeaseDeadline {
         Ok(())
     }
 }
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use self::{LeaseDeadline as Fuse, StaleIncarnation as EarlierLife};
 
 #[cfg(test)]
 mod tests {

@@ -10,14 +10,6 @@
 //!                              |-- counted as lost --|------- a takeover's settle time -------|
 //! ```
 
-use crate::ids::NodeId;
-use crate::replicated::level::WATCHDOGS;
-use crate::replicated::state::{ClusterState, FenceClass, Vm, Volume};
-
-// Names in earlier releases.
-#[doc(hidden)]
-pub use self::WatchdogState as Dog;
-
 /// A watchdog that was not fed resets its host after this long at most, ms.
 pub const WATCHDOG_MS_MAX: u32 = 60_000;
 /// `clusterd` has at least this long to restart before its host is reset, ms.
@@ -58,51 +50,18 @@ pub fn dog(machines: bool, safe: bool) -> WatchdogState {
     }
 }
 
-impl ClusterState {
-    /// The directory of a volume that more than one node writes to.
-    pub fn shared_directory<'a>(&self, volume: &'a Volume) -> Option<&'a str> {
-        let directory = volume.url.strip_prefix("dir:")?;
-        let reach = self.nodes.keys().filter(|node| volume.reaches(**node));
-        (reach.count() > 1).then_some(directory)
-    }
-
-    /// What keeps former owners from writing to a volume. In a shared directory that is time, if the host of every node that reaches it has a
-    /// watchdog.
-    pub fn fence_of(&self, volume: &Volume) -> FenceClass {
-        if self.level < WATCHDOGS || !volume.url.starts_with("dir:") {
-            return volume.fence;
-        }
-        let has_watchdog = |node: &NodeId| self.nodes[node].facts.watchdog;
-        let mut reach = self.nodes.keys().filter(|node| volume.reaches(**node));
-        match self.shared_directory(volume).is_some() && reach.all(has_watchdog) {
-            true => FenceClass::Time,
-            false => FenceClass::None,
-        }
-    }
-
-    /// Whether a host that is lost may be one that only its watchdog keeps from writing there: as long as any node has one, the time that it
-    /// takes is waited, whatever has become of the others since.
-    pub fn has_watchdogs(&self, volume: &Volume) -> bool {
-        let mut nodes = self.nodes.values();
-        self.shared_directory(volume).is_some() && nodes.any(|node| node.facts.watchdog)
-    }
-
-    /// The shared directories in which a machine has disks.
-    pub fn shared_directories<'a>(&'a self, vm: &'a Vm) -> impl Iterator<Item = &'a str> {
-        let volumes = vm
-            .disks
-            .iter()
-            .filter_map(|disk| self.volumes.get(&disk.volume));
-        volumes.filter_map(|volume| self.shared_directory(volume))
-    }
-}
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use self::WatchdogState as Dog;
 
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
+    use crate::ids::NodeId;
     use crate::replicated::command::Command;
+    use crate::replicated::state::{ClusterState, FenceClass};
     use crate::testing::{World, name};
 
     #[test]

@@ -3,7 +3,7 @@
 use super::Load;
 use crate::ids::VmId;
 use crate::replicated::state::{ClusterState, Vm};
-use crate::scheduling::moves::{not_live, not_now};
+use crate::scheduling::moves::{live_migration_obstacle, temporary_obstacle};
 
 /// The tag of the VMs that balancing may send to another cluster.
 pub const MOVABLE_TAG: &str = "movable";
@@ -47,7 +47,11 @@ impl Balancer {
                 if migration.is_export() && vm.ownership.owner.is_some() {
                     own.used_memory_mib = own.used_memory_mib.saturating_sub(memory_mib);
                 }
-            } else if not_now(vm).or(not_live(vm)).is_none() && !state.is_in_affinity_group(vm) {
+            } else if temporary_obstacle(vm)
+                .or(live_migration_obstacle(vm))
+                .is_none()
+                && !state.is_in_affinity_group(vm)
+            {
                 untried.extend((0..peers.len()).map(|peer| Candidate {
                     vm: vm.id,
                     peer,

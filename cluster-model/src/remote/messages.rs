@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Name, Token};
-use crate::migration::summary::MigrationSummary;
 use crate::replicated::command::remote::{Decision, Offer, Prepared, Received};
 use crate::replicated::state::FenceClass;
+use crate::replicated::state::migration_summary::MigrationSummary;
 use crate::replicated::state::remotes::{Allowance, ClusterIdentity, MoveKey};
 
 /// Everything that a peer can ask of this cluster's log.

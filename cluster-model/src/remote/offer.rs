@@ -4,7 +4,7 @@ use super::{MoveKey, Offer, OfferedVolume, Target};
 use crate::ids::{NodeId, VmId};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::settings::HotGuest;
-use crate::replicated::state::{ClusterState, Keeps, MigrationOptions, Node, Vm, VmSpec};
+use crate::replicated::state::{ClusterState, MigrationOptions, Node, SnapshotKind, Vm, VmSpec};
 
 impl ClusterState {
     /// Describes a VM as it is now.
@@ -36,7 +36,10 @@ impl ClusterState {
         let images = pcs.flat_map(|pc| pc.cdroms.iter().chain(&pc.firmware_image));
         let images =
             images.filter_map(|name| Some((name.clone(), self.images.get(name)?.content?)));
-        let snapshots = vm.snapshots.iter().filter(|it| it.keeps == Keeps::Contents);
+        let snapshots = vm
+            .snapshots
+            .iter()
+            .filter(|it| it.keeps == SnapshotKind::Contents);
         let mut node = node.clone();
         if let Some(facts) = &mut node.facts.qemu {
             facts.qemu = vm.replaced_qemu.unwrap_or(facts.qemu);
@@ -81,7 +84,11 @@ impl ClusterState {
         let schedules = schedules.iter();
         let schedules = schedules.map(|name| format!("backup schedule {name} stays behind"));
         let mut warnings: Vec<String> = rules.chain(schedules).collect();
-        if vm.snapshots.iter().any(|it| it.keeps == Keeps::Changes) {
+        if vm
+            .snapshots
+            .iter()
+            .any(|it| it.keeps == SnapshotKind::Changes)
+        {
             warnings.push("its backups stay behind, and its next backup is a full one".into());
         }
         let is_live = vm.ownership.owner.is_some();

@@ -15,9 +15,9 @@ use crate::replicated::command::Command;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::settings::AdmissionPolicy;
 use crate::replicated::state::{ClusterState, Migration, MigrationState};
-use crate::replicated::text::worded;
 use crate::scheduling::admission;
 use crate::scheduling::fleet::Observed;
+use crate::text::worded;
 
 /// How a destination refuses an abort after an administrator has let both clusters keep the VM.
 const HAS_COPY: &str = "it has the VM as";

@@ -1,6 +1,7 @@
 //! Defines the commands of the Raft log.
 
 mod object;
+pub(crate) mod operations;
 pub(crate) mod remote;
 mod scheduling;
 
@@ -10,20 +11,22 @@ use serde::{Deserialize, Serialize};
 
 use self::remote::RemoteCommand;
 pub use self::scheduling::SchedulingCommand;
-use crate::access::{Asked, Authority, Issuing, Role, Root, Sha256, TrustedCluster};
-use crate::cluster::recovery::RecoveryNode;
 use crate::ids::{
     Incarnation, LogIndex, MigrationId, Name, NodeId, RequestId, Token, VmId, VolumeId,
 };
-use crate::migration::summary::MigrationSummary;
-use crate::operations::OperationCommand;
+use crate::replicated::command::operations::OperationCommand;
 use crate::replicated::event::{AlertKind, Object, Severity, Why};
 use crate::replicated::settings::Settings;
+use crate::replicated::state::migration_summary::MigrationSummary;
+use crate::replicated::state::recovery::RecoveryNode;
 use crate::replicated::state::{
     Desired, DiskSpec, FenceClass, HotplugStep, ImageChange, MigrationCause, MigrationOptions,
     Network, NodeFacts, NodeRole, PowerAction, Rule, SnapshotChange, VmChange, VmSpec,
 };
-use crate::replicated::text::encoding;
+use crate::replicated::trust::{
+    AuditContext, Authority, Issuing, Role, Root, Sha256, TrustedCluster,
+};
+use crate::text::encoding;
 
 impl From<RemoteCommand> for Command {
     fn from(command: RemoteCommand) -> Command {
@@ -42,7 +45,7 @@ pub struct Envelope {
     pub at_ms: u64,
     /// From where, why and by which call, when a person or a program asks: then the audit keeps it.
     #[serde(default)]
-    pub asked: Option<Asked>,
+    pub asked: Option<AuditContext>,
     /// What is asked.
     pub command: Command,
 }

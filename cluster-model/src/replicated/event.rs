@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{LogIndex, MigrationId, Name, NodeId, VmId, VolumeId};
-use crate::replicated::text::text;
+use crate::text::text;
 
 /// Alerts in the state at a time; of more an operator would read none.
 pub const ALERTS_MAX: usize = 256;

@@ -13,14 +13,13 @@
 
 mod cluster;
 mod commands;
-mod range;
 mod table;
 mod vms;
 mod workflows;
 
-use self::range::HARDWARE_REVISION_5;
-pub(crate) use self::range::STORED_FACTS;
-pub use self::range::{
+use self::table::Leveled;
+use crate::feature_levels::HARDWARE_REVISION_5;
+pub use crate::feature_levels::{
     ASKS_FOR_DISKS, CPU_FEATURES, DAILY_VERBS, DEVICE_OPTIONS, DEVICES, DISCARDS, DISK_BOOTS,
     EXCLUSIVE_EXPORTS, EXPORTS, FENCING, FIRST, FREE_PAGES, GROWTH, GUEST_ANNOUNCES,
     GUEST_TIMEOUTS, HARDWARE_REVISIONS, HOT_GUESTS, HOTPLUG, IDENTITY, IMAGES, IN_PLACE_MOVES,
@@ -29,8 +28,6 @@ pub use self::range::{
     SCHEDULER, SNAPSHOT_MERGES, SNAPSHOTS, STORAGE_MOVES, TEMPORARY_SNAPSHOTS, TRANSPORTS,
     UNIQUE_FILE_NAMES, USED_TRANSPORTS, WATCHDOGS,
 };
-pub(crate) use self::range::{CPU_BASELINES, QEMU_CHANGES};
-use self::table::Leveled;
 use crate::replicated::command::Command;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::state::{ClusterState, HardwareRevision, Node};

@@ -12,8 +12,9 @@ use std::fmt;
 use std::ops::RangeInclusive;
 
 use crate::replicated::rejection::Rejection;
-use crate::replicated::state::{Boot, Bus, HardwareRevision, Labels, NicModel, Pc, VmSpec};
-use crate::replicated::text::text;
+pub use crate::replicated::state::parse_mac;
+use crate::replicated::state::{Boot, Bus, HardwareRevision, Labels, NicModel, QemuConfig, VmSpec};
+use crate::text::text;
 
 /// Memory of a machine, MiB: from what a loader needs to 1 TiB, where the monitor's tables of pages end.
 pub const MEMORY_MIB: RangeInclusive<u64> = 16..=1 << 20;
@@ -173,7 +174,7 @@ fn has_revision_2(boot: &Boot) -> bool {
 
 /// A machine's measures, wherever they were read from.
 #[derive(Clone, Debug)]
-pub struct Measures<'a, D> {
+pub struct VmDimensions<'a, D> {
     /// Memory, MiB.
     pub memory_mib: u64,
     /// Virtual processors.
@@ -221,7 +222,7 @@ pub fn check_spec(
         }
         within(&field, mtu, &MTU, "bytes")?;
     }
-    check(&Measures {
+    check(&VmDimensions {
         memory_mib: spec.memory_mib,
         vcpus: spec.vcpus,
         boot: &spec.boot,
@@ -234,7 +235,7 @@ pub fn check_spec(
 ///
 /// # Errors
 /// The first measure that is out of its limits.
-pub fn check<D>(machine: &Measures<'_, D>) -> Result<(), OutOfLimits>
+pub fn check<D>(machine: &VmDimensions<'_, D>) -> Result<(), OutOfLimits>
 where
     D: ExactSizeIterator<Item = u64> + Clone,
 {
@@ -297,7 +298,7 @@ where
     }
 }
 
-fn check_pc(pc: &Pc, disks: usize) -> Result<(), OutOfLimits> {
+fn check_pc(pc: &QemuConfig, disks: usize) -> Result<(), OutOfLimits> {
     if disks == 0 && pc.cdroms.is_empty() {
         return out("disks", text!(NoBootDevice));
     }
@@ -442,16 +443,6 @@ pub fn check_labels(labels: &Labels) -> Result<(), OutOfLimits> {
     }
 }
 
-/// The six bytes of one interface's MAC address, written with colons; nothing for a group's address.
-pub fn parse_mac(text: &str) -> Option<[u8; 6]> {
-    let mut mac = [0u8; 6];
-    let mut parts = text.split(':');
-    for byte in &mut mac {
-        let part = parts.next()?;
-        if part.len() != 2 || !part.bytes().all(|b| b.is_ascii_hexdigit()) {
-            return None;
-        }
-        *byte = u8::from_str_radix(part, 16).ok()?;
-    }
-    (parts.next().is_none() && mac[0] & 1 == 0).then_some(mac)
-}
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use self::VmDimensions as Measures;

@@ -1,13 +1,11 @@
 //! Defines the reasons for rejecting a command, and their error messages.
 
-mod display;
-
 use serde::{Deserialize, Serialize};
 
-use crate::access::TrustRefusal;
 use crate::ids::{MigrationId, Name, NodeId, RequestId, Token, VmId, VolumeId};
 use crate::replicated::settings::SettingsError;
-use crate::replicated::text::text;
+use crate::replicated::trust::TrustRefusal;
+use crate::text::text;
 
 /// Why a command was refused. The text says what to try.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, thiserror::Error)]

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 pub use self::description::{Allowed, Group, Setting};
 pub use self::table::SETTINGS;
-use crate::replicated::state::CpuBaseline;
-use crate::replicated::text::text;
+use crate::replicated::cpu_options::CpuBaseline;
+use crate::text::text;
 
 /// The shortest settle time: the wait after fencing for writes that the storage server had already accepted. Such
 /// writes were measured up to 108 ms late (and none after a wait of 50 ms), so the margin is about tenfold.

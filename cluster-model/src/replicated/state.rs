@@ -4,21 +4,26 @@
 //! from commands, and no safety decision depends on them.
 
 mod cpu_catalog;
-mod cpu_options;
 mod disks;
+pub mod fencing;
 mod hardware;
 mod hotplug;
 mod identity;
 mod images;
+mod lookup;
+pub mod migration_summary;
 mod migrations;
 mod networks;
 mod nodes;
-mod operations;
-mod pc;
+pub(crate) mod operations;
 mod power_actions;
+mod qemu_config;
+pub(crate) mod recovery;
+mod rejection_text;
 pub(crate) mod remotes;
 mod rules;
 mod scheduling;
+mod shared_directories;
 mod sharing;
 mod snapshots;
 mod vm_spec;
@@ -31,7 +36,6 @@ use serde::{Deserialize, Serialize};
 
 pub use self::cpu_catalog::CpuCatalog;
 pub(crate) use self::cpu_catalog::{CatalogModel, FeatureMask};
-pub use self::cpu_options::{CpuBaseline, CpuFlags, CpuSyntaxError};
 pub(crate) use self::disks::is_device;
 pub(crate) use self::disks::own_ending;
 pub use self::disks::{
@@ -44,12 +48,15 @@ pub use self::identity::{InvalidUuid, VmUuid};
 pub use self::images::{Image, ImageChange, ImageKind};
 pub use self::migrations::{
     Drain, DrainDeadline, Failback, Migration, MigrationCause, MigrationOptions, MigrationState,
+    StorageMove,
 };
-pub use self::networks::Network;
-pub use self::nodes::{Absence, Duty, Liveness, MigrationSupport, Node, NodeFacts};
+pub use self::networks::{Network, parse_mac};
+pub use self::nodes::{Absence, Liveness, MaintenanceState, MigrationSupport, Node, NodeFacts};
 pub use self::operations::Operations;
-pub use self::pc::{Bus, CloudInit, Firmware, NicModel, Os, Pc, Qemu, QemuFacts, QemuVersion};
-pub use self::power_actions::{PowerAction, PowerRequests, Pressed};
+pub use self::power_actions::{OneShotPowerAction, PowerAction, PowerRequests};
+pub use self::qemu_config::{
+    Bus, CloudInit, Firmware, NicModel, Os, Qemu, QemuConfig, QemuFacts, QemuVersion,
+};
 use self::remotes::Remotes;
 pub use self::rules::{GeneralRule, Labels, Rule, RuleEffect, RuleTerms};
 pub use self::scheduling::{
@@ -57,24 +64,21 @@ pub use self::scheduling::{
     Scheduling, SchedulingPolicy,
 };
 pub use self::snapshots::{
-    Keeps, MergeChange, MergeStage, Quiesce, SavedMemory, Snapshot, SnapshotChange,
+    MergeChange, MergeStage, Quiesce, SavedMemory, Snapshot, SnapshotChange, SnapshotKind,
 };
 pub use self::vm_spec::{
     Boot, Definition, Desired, Lease, NicSpec, OnEnd, OnIsolation, Ownership, OwnershipCause,
-    Remainder, Vm, VmChange, VmSpec,
+    PostCopySource, Vm, VmChange, VmSpec,
 };
 pub(crate) use self::vms::Key;
 pub use self::vms::Vms;
-use crate::Reply;
-use crate::access::Trust;
 pub use crate::ids::NodeRole;
 use crate::ids::{LogIndex, MigrationId, Name, NodeId, RequestId, Token, VmId, VolumeId};
+pub use crate::replicated::cpu_options::{CpuBaseline, CpuFlags, CpuSyntaxError};
 use crate::replicated::event::{Alert, Event};
+use crate::replicated::reply::Reply;
 use crate::replicated::settings::Settings;
-
-// Names in earlier releases.
-#[doc(hidden)]
-pub use self::{PowerAction as Wish, PowerRequests as Wishes};
+use crate::replicated::trust::Trust;
 
 /// Events kept in the state; older ones are in the nodes' own logs. Enough for `why` to reach back
 /// over some hundred moves, small enough for a snapshot.
@@ -133,7 +137,7 @@ pub struct ClusterState {
     #[serde(default)]
     pub trust: Trust,
     /// Answers by request id.
-    pub answers: BTreeMap<RequestId, Answered>,
+    pub answers: BTreeMap<RequestId, StoredReply>,
     /// Ids of what nodes asked for by themselves, in the order of their entries, for forgetting the oldest.
     pub answer_order: VecDeque<RequestId>,
     /// Those of people and their programs, which nodes at work do not push out.
@@ -155,13 +159,13 @@ pub struct ClusterState {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub networks: BTreeMap<Name, Network>,
     /// Server-side operations and backup schedules.
-    #[serde(default, skip_serializing_if = "pc::is_default")]
+    #[serde(default, skip_serializing_if = "qemu_config::is_default")]
     pub operations: Operations,
     /// Node labels, failover reports and the scheduler's other records.
-    #[serde(default, skip_serializing_if = "pc::is_default")]
+    #[serde(default, skip_serializing_if = "qemu_config::is_default")]
     pub scheduling: Scheduling,
     /// Paired clusters, shared volumes and unfinished moves between clusters.
-    #[serde(default, skip_serializing_if = "pc::is_default")]
+    #[serde(default, skip_serializing_if = "qemu_config::is_default")]
     pub remotes: Remotes,
     /// What an operator should look at, as the leader wrote it down.
     #[serde(default)]
@@ -172,7 +176,7 @@ pub struct ClusterState {
 
 /// An answer, and to what: the same id for anything else is refused.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Answered {
+pub struct StoredReply {
     /// The answer.
     pub reply: Reply,
     /// Who asked.
@@ -352,6 +356,14 @@ impl ClusterState {
     }
 }
 
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use self::{
+    MaintenanceState as Duty, OneShotPowerAction as Pressed, PostCopySource as Remainder,
+    PowerAction as Wish, PowerRequests as Wishes, QemuConfig as Pc, SnapshotKind as Keeps,
+    StoredReply as Answered,
+};
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -393,7 +405,7 @@ mod tests {
             let (id, _) = world.migrate(vm, NodeId(to));
             world.cutover(id);
             world.activate(vm);
-            let round = |bytes| crate::migration::summary::Round {
+            let round = |bytes| crate::replicated::state::migration_summary::Round {
                 bytes,
                 duration_us: bytes,
                 ..Default::default()

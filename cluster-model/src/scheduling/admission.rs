@@ -11,9 +11,9 @@ use crate::replicated::event::{Why, counted};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::settings::AdmissionPolicy;
 use crate::replicated::state::{ClusterState, Desired, Liveness};
-use crate::scheduling::failover::{self, GUARDED_VMS_MAX, Intentions};
+use crate::scheduling::failover::{self, GUARDED_VMS_MAX, PlannedHosts};
 use crate::scheduling::fleet::{Count, Fleet, Observed};
-use crate::scheduling::planner::Means;
+use crate::scheduling::planner::AllowedDisruption;
 use crate::scheduling::reserve::{COMBINATIONS_MAX, Reserve, Scenario};
 use crate::scheduling::search::{self, Failure};
 
@@ -57,8 +57,8 @@ fn examine(state: &ClusterState, observed: &Observed, with_quorum: bool) -> Asse
     let assignment = failover::assign(
         &mut fleet,
         &waiting,
-        &Intentions::new(),
-        Means::FreeCapacity,
+        &PlannedHosts::new(),
+        AllowedDisruption::FreeCapacity,
     );
     let reserve = Reserve::new(&mut fleet, &assignment.plan.placed);
     // A VM that is waiting for capacity would compete with the restarts, and could win by its priority.
@@ -191,8 +191,8 @@ fn lack_of_capacity(
     lost: &BTreeSet<NodeId>,
 ) -> String {
     let nodes = names(state, lost);
-    let outcomes =
-        run(state, observed, lost, Means::FreeCapacity, 1).map(|simulation| simulation.vms);
+    let outcomes = run(state, observed, lost, AllowedDisruption::FreeCapacity, 1)
+        .map(|simulation| simulation.vms);
     let example = outcomes
         .into_iter()
         .flatten()
@@ -250,14 +250,20 @@ pub fn simulate(
 ) -> Result<Simulation, Rejection> {
     /// Explaining a VM examines every node.
     const EXPLAINED_MAX: usize = 256;
-    run(state, observed, lost, Means::Preemption, EXPLAINED_MAX)
+    run(
+        state,
+        observed,
+        lost,
+        AllowedDisruption::Preemption,
+        EXPLAINED_MAX,
+    )
 }
 
 fn run(
     state: &ClusterState,
     observed: &Observed,
     lost: &BTreeSet<NodeId>,
-    means: Means,
+    disruption: AllowedDisruption,
     mut explanations: usize,
 ) -> Result<Simulation, Rejection> {
     let mut after = state.clone();
@@ -276,8 +282,8 @@ fn run(
     let assignment = failover::assign(
         &mut fleet,
         &failover::waiting(&after),
-        &Intentions::new(),
-        means,
+        &PlannedHosts::new(),
+        disruption,
     );
     let hosts = assignment.plan.hosts();
     let taken = lost.iter().flat_map(|node| state.owned_by(*node));
@@ -362,8 +368,8 @@ fn settled(state: &ClusterState, observed: &Observed) -> (Failures, Vec<(VmId, B
     let assignment = failover::assign(
         &mut fleet,
         &failover::waiting(state),
-        &Intentions::new(),
-        Means::FreeCapacity,
+        &PlannedHosts::new(),
+        AllowedDisruption::FreeCapacity,
     );
     let reserve = Reserve::new(&mut fleet, &assignment.plan.placed);
     let failing = reserve

@@ -84,7 +84,7 @@ impl Move {
 
 /// A machine on a node that is too full, and why it does not move.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LeftAlone {
+pub struct UnmovedVm {
     /// Which.
     pub vm: VmId,
     /// Where it is.
@@ -103,7 +103,7 @@ pub struct BalancePlan {
     /// The moves, in the order in which they pay.
     pub moves: Vec<Move>,
     /// Machines of nodes that are too full and do not move.
-    pub left_alone: Vec<LeftAlone>,
+    pub left_alone: Vec<UnmovedVm>,
     /// The same nodes after the moves.
     #[serde(default)]
     pub after: BTreeMap<NodeId, Fill>,
@@ -135,3 +135,7 @@ pub fn plan_at_most(
         moves: balancer.into_moves(),
     }
 }
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use self::UnmovedVm as LeftAlone;

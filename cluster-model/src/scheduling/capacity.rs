@@ -4,10 +4,10 @@ use std::collections::BinaryHeap;
 
 use crate::ids::{NodeId, VmId};
 use crate::replicated::state::ClusterState;
-use crate::scheduling::failover::{self, Intentions};
-use crate::scheduling::fleet::{Count, Fleet, Item, Observed, Placed};
+use crate::scheduling::failover::{self, PlannedHosts};
+use crate::scheduling::fleet::{Allocation, Count, Fleet, Observed, VmDemand};
 use crate::scheduling::memory::qemu_overhead_mib;
-use crate::scheduling::planner::Means;
+use crate::scheduling::planner::AllowedDisruption;
 use crate::scheduling::reserve::Reserve;
 use crate::scheduling::search;
 
@@ -34,10 +34,10 @@ pub fn capacity(
 ) -> Capacity {
     let footprint_mib =
         memory_mib.saturating_add(state.new_overhead_mib(qemu_overhead_mib(vcpus, memory_mib)));
-    let item = Item {
+    let item = VmDemand {
         memory_mib: footprint_mib.max(1),
         vcpus: vcpus.max(1).into(),
-        ..Item::default()
+        ..VmDemand::default()
     };
     let mut fleet = Fleet::new(state, observed, Count::Open);
     fleet.finish_moves();
@@ -45,8 +45,8 @@ pub fn capacity(
     let planned = failover::assign(
         &mut fleet,
         &waiting,
-        &Intentions::new(),
-        Means::FreeCapacity,
+        &PlannedHosts::new(),
+        AllowedDisruption::FreeCapacity,
     )
     .plan
     .placed;
@@ -71,18 +71,18 @@ pub fn capacity(
 /// Bisects over an even distribution of the VMs, and then adds single VMs wherever they still fit.
 fn within_reserve<'s>(
     fleet: &mut Fleet<'s>,
-    planned: &[Placed<'s>],
-    item: Item<'s>,
+    planned: &[Allocation<'s>],
+    item: VmDemand<'s>,
     slots: &[u64],
 ) -> u64 {
-    let numbered = |number: usize| Item {
+    let numbered = |number: usize| VmDemand {
         id: VmId(u64::MAX - number as u64),
         ..item
     };
     let mut free: BinaryHeap<(u64, usize)> = slots.iter().copied().zip(0..).collect();
     let mut spread = Vec::new();
     while let Some((slots @ 1.., host)) = free.pop().filter(|_| spread.len() < VMS_MAX) {
-        spread.push(Placed {
+        spread.push(Allocation {
             item: numbered(spread.len()),
             host,
         });

@@ -5,14 +5,14 @@
 
 use std::collections::BTreeMap;
 
+use crate::feature_levels::SCHEDULER;
 use crate::ids::Name;
 use crate::replicated::command::{Command, SchedulingCommand};
 use crate::replicated::event::{ALERTS_MAX, AlertKind};
-use crate::replicated::level::SCHEDULER;
 use crate::replicated::settings::AdmissionPolicy;
 use crate::replicated::state::{ClusterState, Liveness};
 use crate::scheduling::balance::{self, Trigger};
-use crate::scheduling::failover::{self, Intentions};
+use crate::scheduling::failover::{self, PlannedHosts};
 use crate::scheduling::fleet::Observed;
 use crate::scheduling::rules::{self, Violation};
 use crate::scheduling::{admission, drain, failback, repair};
@@ -39,7 +39,7 @@ fn from(
 /// Starts VMs, and carries out drains and failbacks.
 #[derive(Clone, Debug, Default)]
 pub struct Scheduler {
-    intentions: Intentions,
+    planned_hosts: PlannedHosts,
 }
 
 impl Scheduler {
@@ -54,15 +54,15 @@ impl Scheduler {
     pub fn look(&mut self, state: &ClusterState, observed: &Observed) -> Proposals {
         from(
             "failover",
-            failover::next(state, observed, &mut self.intentions),
+            failover::next(state, observed, &mut self.planned_hosts),
         )
         .chain(from(
             "drain",
-            drain::next_beside(state, observed, &self.intentions),
+            drain::next_beside(state, observed, &self.planned_hosts),
         ))
         .chain(from(
             "failback",
-            failback::next_beside(state, observed, &self.intentions),
+            failback::next_beside(state, observed, &self.planned_hosts),
         ))
         .chain(from("expiry", expired(state, observed)))
         .collect()

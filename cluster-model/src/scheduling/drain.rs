@@ -18,15 +18,16 @@ use crate::ids::{NodeId, VmId};
 use crate::replicated::command::{Command, SchedulingCommand};
 use crate::replicated::event::Why;
 use crate::replicated::rejection::Rejection;
-use crate::replicated::state::{ClusterState, Desired, Drain, DrainStrategy, MigrationCause, Vm};
-use crate::replicated::text::worded;
-use crate::scheduling::failover::Intentions;
-use crate::scheduling::fleet::{Count, Fleet, Item, Observed};
+use crate::replicated::state::{
+    ClusterState, Desired, Drain, DrainStrategy, MigrationCause, StorageMove, Vm,
+};
+use crate::scheduling::failover::PlannedHosts;
+use crate::scheduling::fleet::{Count, Fleet, Observed, VmDemand};
 use crate::scheduling::forecast::{Forecast, Work};
 use crate::scheduling::moves;
 use crate::scheduling::placement::explain_choice;
 use crate::scheduling::reserve::Reserve;
-use crate::storage::migration::StorageMove;
+use crate::text::worded;
 
 /// The migrations that a drain keeps open on a node with the minimum of two slots. In general it is twice the slots:
 /// enough to keep them busy, and few enough that each destination is chosen with current information.
@@ -82,7 +83,7 @@ pub enum Step {
 
 /// One machine of a plan.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PlannedMachine {
+pub struct PlannedVm {
     /// Which.
     pub vm: VmId,
     /// Its priority; higher leaves first.
@@ -99,12 +100,12 @@ pub struct DrainPlan {
     /// Which node.
     pub node: NodeId,
     /// Its machines in the order in which they leave.
-    pub machines: Vec<PlannedMachine>,
+    pub machines: Vec<PlannedVm>,
     /// How long all moves take, ms: the node's link is shared by those under way at once.
     pub predicted_ms: u64,
     /// The VMs of other nodes that migrate first, to make room.
     #[serde(default)]
-    pub making_room: Vec<PlannedMachine>,
+    pub making_room: Vec<PlannedVm>,
 }
 
 /// What draining several nodes together would do.
@@ -169,7 +170,7 @@ pub fn preview(
     let mut planned = present.clone();
     let evacuation = Evacuation::plan(&mut planned, &sources);
     let step = |present: &mut Fleet<'_>,
-                item: &Item<'_>,
+                item: &VmDemand<'_>,
                 to: NodeId,
                 rule: &str,
                 works: &mut Vec<Work>| {
@@ -197,7 +198,7 @@ pub fn preview(
         let node = present.node_id(source.host);
         let (mut machines, mut making_room, mut works) = (Vec::new(), Vec::new(), Vec::new());
         for unit in &evacuation.units[&source.host] {
-            let items: Vec<Item<'_>> = unit.iter().map(|leaver| leaver.item).collect();
+            let items: Vec<VmDemand<'_>> = unit.iter().map(|leaver| leaver.item).collect();
             present.detach(&items);
             for leaver in unit {
                 let step = match &leaver.verdict {
@@ -219,7 +220,7 @@ pub fn preview(
                         reason: reason.clone(),
                     },
                 };
-                machines.push(PlannedMachine::of(leaver.vm, step));
+                machines.push(PlannedVm::of(leaver.vm, step));
             }
         }
         let mut first = Vec::new();
@@ -234,7 +235,7 @@ pub fn preview(
                 );
                 for item in &displacement.unit {
                     let step = step(&mut present, item, to, &rule, &mut first);
-                    making_room.extend(item.vm.map(|vm| PlannedMachine::of(vm, step)));
+                    making_room.extend(item.vm.map(|vm| PlannedVm::of(vm, step)));
                 }
             }
         }
@@ -290,9 +291,9 @@ fn unprotected<'s>(
     lost.map(|at| fleet.node_id(*at)).collect()
 }
 
-impl PlannedMachine {
-    pub(crate) fn of(vm: &Vm, step: Step) -> PlannedMachine {
-        PlannedMachine {
+impl PlannedVm {
+    pub(crate) fn of(vm: &Vm, step: Step) -> PlannedVm {
+        PlannedVm {
             vm: vm.id,
             priority: vm.spec.priority,
             memory_mib: vm.spec.memory_mib,
@@ -303,14 +304,14 @@ impl PlannedMachine {
 
 /// The next steps of every drain that is under way.
 pub fn next(state: &ClusterState, observed: &Observed) -> Vec<Command> {
-    next_beside(state, observed, &Intentions::new())
+    next_beside(state, observed, &PlannedHosts::new())
 }
 
 /// [`next`], which leaves the planned starts their places.
 pub(crate) fn next_beside(
     state: &ClusterState,
     observed: &Observed,
-    starts: &Intentions,
+    starts: &PlannedHosts,
 ) -> Vec<Command> {
     let is_overdue = |drain: &&Drain| {
         // A clock that was set back must not shut guests down early.
@@ -476,3 +477,7 @@ fn migrate(mut present: Fleet<'_>, drains: &[&Drain]) -> Vec<Command> {
     }
     commands
 }
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use self::PlannedVm as PlannedMachine;

@@ -16,24 +16,24 @@ use crate::replicated::command::Command;
 use crate::replicated::rejection::Rejection;
 pub use crate::replicated::rules::failback::away;
 use crate::replicated::state::{ClusterState, DrainStrategy, Failback, MigrationCause, Vm};
-use crate::scheduling::drain::{Method, PlannedMachine, Step, ahead_max};
-use crate::scheduling::failover::Intentions;
-use crate::scheduling::fleet::{Count, Fleet, Item, Observed};
+use crate::scheduling::drain::{Method, PlannedVm, Step, ahead_max};
+use crate::scheduling::failover::PlannedHosts;
+use crate::scheduling::fleet::{Count, Fleet, Observed, VmDemand};
 use crate::scheduling::forecast::{Forecast, Work};
-use crate::scheduling::moves::{self, not_live, not_now};
+use crate::scheduling::moves::{self, live_migration_obstacle, temporary_obstacle};
 
 const RULE: &str = "failback: return to the node that it was drained from";
 
 /// The next steps of every fail-back that is under way.
 pub fn next(state: &ClusterState, observed: &Observed) -> Vec<Command> {
-    next_beside(state, observed, &Intentions::new())
+    next_beside(state, observed, &PlannedHosts::new())
 }
 
 /// [`next`], which leaves the planned starts their places.
 pub(crate) fn next_beside(
     state: &ClusterState,
     observed: &Observed,
-    starts: &Intentions,
+    starts: &PlannedHosts,
 ) -> Vec<Command> {
     if state.failbacks.is_empty() {
         return Vec::new();
@@ -107,8 +107,8 @@ fn attempt<'s>(fleet: &mut Fleet<'s>, vm: &'s Vm, failback: &Failback) -> Attemp
         return Attempt::Later("it is waiting for a node that can run it");
     }
     let mut unit = moves::unit_of(fleet, vm);
-    let vms = |unit: &[Item<'s>]| unit.iter().filter_map(|item| item.vm).collect::<Vec<_>>();
-    if let Some(reason) = vms(&unit).into_iter().find_map(not_now) {
+    let vms = |unit: &[VmDemand<'s>]| unit.iter().filter_map(|item| item.vm).collect::<Vec<_>>();
+    if let Some(reason) = vms(&unit).into_iter().find_map(temporary_obstacle) {
         return Attempt::Later(reason);
     }
     // The node may be lost meanwhile, and come back.
@@ -118,7 +118,7 @@ fn attempt<'s>(fleet: &mut Fleet<'s>, vm: &'s Vm, failback: &Failback) -> Attemp
     else {
         return Attempt::Later("its node is not up yet");
     };
-    if let Some(reason) = vms(&unit).into_iter().find_map(not_live) {
+    if let Some(reason) = vms(&unit).into_iter().find_map(live_migration_obstacle) {
         return Attempt::Stays(reason);
     }
     for item in &mut unit {
@@ -140,7 +140,7 @@ pub fn plan(
     node: NodeId,
     observed: &Observed,
     rate_bytes_s: u64,
-) -> Vec<PlannedMachine> {
+) -> Vec<PlannedVm> {
     preview(state, observed, node, &Forecast::at_rate(rate_bytes_s))
 }
 
@@ -150,7 +150,7 @@ pub fn preview(
     observed: &Observed,
     node: NodeId,
     forecast: &Forecast,
-) -> Vec<PlannedMachine> {
+) -> Vec<PlannedVm> {
     let Some(failback) = state.failbacks.get(&node) else {
         return Vec::new();
     };
@@ -183,7 +183,7 @@ pub fn preview(
                 reason: reason.into(),
             },
         };
-        planned.push(PlannedMachine::of(vm, step));
+        planned.push(PlannedVm::of(vm, step));
     }
     planned
 }

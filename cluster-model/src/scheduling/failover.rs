@@ -18,10 +18,10 @@ use crate::replicated::apply::{DETAIL_BYTES_MAX, clip};
 use crate::replicated::command::{Command, SchedulingCommand};
 use crate::replicated::event::{Event, Object, Severity, Why};
 use crate::replicated::state::{ClusterState, Desired, OwnershipCause, Vm};
-use crate::replicated::text::worded;
 use crate::scheduling::fleet::{Count, Fleet, Observed};
 use crate::scheduling::placement::{explain_choice, forbidding_rule};
-use crate::scheduling::planner::Means;
+use crate::scheduling::planner::AllowedDisruption;
+use crate::text::worded;
 
 /// The starts that one pass proposes at most. The next pass sees their result.
 pub const STARTS_MAX: usize = 256;
@@ -35,30 +35,35 @@ const DEFERRED_KIND: &str = "failover.deferred";
 const REPORT_MS_MAX: u64 = 900_000;
 
 /// The node that the last pass chose for each VM that it could not start yet.
-pub(crate) type Intentions = BTreeMap<VmId, NodeId>;
+pub(crate) type PlannedHosts = BTreeMap<VmId, NodeId>;
 
 /// The commands that start what should run, the most important VM first, and a note for each VM that has to wait,
 /// unless its last note says the same.
 pub fn plan(state: &ClusterState, observed: &Observed) -> Vec<Command> {
-    next(state, observed, &mut Intentions::new())
+    next(state, observed, &mut PlannedHosts::new())
 }
 
 /// [`plan`], which keeps to the previous pass's plan while that is valid.
 pub(crate) fn next(
     state: &ClusterState,
     observed: &Observed,
-    intentions: &mut Intentions,
+    planned_hosts: &mut PlannedHosts,
 ) -> Vec<Command> {
     let waiting = waiting(state);
     if waiting.is_empty() {
-        intentions.clear();
-        return close_reports(state, observed, intentions);
+        planned_hosts.clear();
+        return close_reports(state, observed, planned_hosts);
     }
     let mut present = Fleet::new(state, observed, Count::Open);
     let mut planned = present.clone();
-    let assignment = assign(&mut planned, &waiting, intentions, Means::Preemption);
+    let assignment = assign(
+        &mut planned,
+        &waiting,
+        planned_hosts,
+        AllowedDisruption::Preemption,
+    );
     let hosts = assignment.plan.hosts();
-    *intentions = hosts
+    *planned_hosts = hosts
         .iter()
         .map(|(vm, at)| (*vm, present.node_id(*at)))
         .collect();
@@ -128,7 +133,7 @@ pub(crate) fn next(
         );
     }
     commands.extend(notes.commands);
-    commands.extend(close_reports(state, observed, intentions));
+    commands.extend(close_reports(state, observed, planned_hosts));
     commands
 }
 
@@ -136,10 +141,10 @@ pub(crate) fn next(
 fn close_reports(
     state: &ClusterState,
     observed: &Observed,
-    intentions: &Intentions,
+    planned_hosts: &PlannedHosts,
 ) -> Vec<Command> {
     let is_underway = |vm: &VmId| {
-        intentions.contains_key(vm)
+        planned_hosts.contains_key(vm)
             || state
                 .vms
                 .get(vm)

@@ -8,7 +8,7 @@ mod occupancy;
 
 use std::collections::BTreeMap;
 
-pub(crate) use self::item::{Item, Placed};
+pub(crate) use self::item::{Allocation, VmDemand};
 use self::occupancy::Occupancy;
 use crate::ids::{Name, NodeId, VmId, VolumeId};
 use crate::replicated::state::{ClusterState, Node, Rule, Vm};
@@ -80,7 +80,7 @@ impl Host<'_> {
 /// A migration that is open, or that the plan has promised. Its VM occupies both hosts.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Transit<'s> {
-    pub(crate) item: Item<'s>,
+    pub(crate) item: VmDemand<'s>,
     pub(crate) from: usize,
     pub(crate) to: usize,
 }
@@ -165,7 +165,7 @@ impl<'s> Fleet<'s> {
     }
 
     /// Allocates an item on a host, without any check.
-    pub(crate) fn add(&mut self, item: &Item<'_>, at: usize) {
+    pub(crate) fn add(&mut self, item: &VmDemand<'_>, at: usize) {
         let host = &mut self.hosts[at];
         host.used.memory_mib += item.memory_mib;
         host.used.vcpus += item.vcpus;
@@ -175,7 +175,7 @@ impl<'s> Fleet<'s> {
     }
 
     /// Reverses [`Fleet::add`].
-    pub(crate) fn remove(&mut self, item: &Item<'_>, at: usize) {
+    pub(crate) fn remove(&mut self, item: &VmDemand<'_>, at: usize) {
         let host = &mut self.hosts[at];
         host.used.memory_mib -= item.memory_mib;
         host.used.vcpus -= item.vcpus;
@@ -259,7 +259,7 @@ impl<'s> Fleet<'s> {
     }
 
     /// Moves an item that a host owns to another host, without any check.
-    pub(crate) fn relocate(&mut self, item: &Item<'s>, from: usize, to: usize) {
+    pub(crate) fn relocate(&mut self, item: &VmDemand<'s>, from: usize, to: usize) {
         self.remove(item, from);
         self.add(item, to);
         self.hosts[from].owned.retain(|vm| vm.id != item.id);

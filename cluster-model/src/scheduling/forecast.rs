@@ -9,10 +9,10 @@ mod tests;
 use std::borrow::Cow;
 
 use crate::ids::{MigrationId, NodeId};
-use crate::migration::summary::{MigrationSummary, Round};
-use crate::replicated::state::{ClusterState, Migration, MigrationState, Vm};
+use crate::replicated::rules::storage_migration::bytes_moved;
+use crate::replicated::state::migration_summary::{MigrationSummary, Round};
+use crate::replicated::state::{ClusterState, Migration, MigrationState, StorageMove, Vm};
 use crate::scheduling::fleet::Observed;
-use crate::storage::migration::{StorageMove, bytes_moved};
 
 /// The earlier migrations that count.
 const SAMPLES_MAX: usize = 32;

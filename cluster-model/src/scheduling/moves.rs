@@ -2,17 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::feature_levels::SCHEDULER;
 use crate::ids::{NodeId, VmId};
 use crate::replicated::command::Command;
 use crate::replicated::event::Why;
-use crate::replicated::level::SCHEDULER;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::state::{
-    ClusterState, Desired, DrainStrategy, MigrationCause, MigrationOptions, MigrationState, Vm,
+    ClusterState, Desired, DrainStrategy, MigrationCause, MigrationOptions, MigrationState,
+    StorageMove, Vm,
 };
-use crate::scheduling::fleet::{Count, Fleet, Item, Observed};
+use crate::scheduling::fleet::{Count, Fleet, Observed, VmDemand};
 use crate::scheduling::placement::{Choice, PlacementError, best_node_along, explain_choice};
-use crate::storage::migration::StorageMove;
 
 /// The pause after a failed migration before the scheduler moves that VM again. It doubles with each failure.
 const RETRY_MS: u64 = 60_000;
@@ -20,7 +20,7 @@ const RETRY_MS: u64 = 60_000;
 const RETRY_DOUBLINGS_MAX: u32 = 6;
 
 /// Why a VM cannot be migrated yet, though it soon can.
-pub(crate) fn not_now(vm: &Vm) -> Option<&'static str> {
+pub(crate) fn temporary_obstacle(vm: &Vm) -> Option<&'static str> {
     if vm.desired == Desired::Stopped {
         Some("it is stopping")
     } else if !vm.ownership.activated {
@@ -35,7 +35,7 @@ pub(crate) fn not_now(vm: &Vm) -> Option<&'static str> {
 }
 
 /// Why a VM is never live-migrated without an explicit request.
-pub(crate) fn not_live(vm: &Vm) -> Option<&'static str> {
+pub(crate) fn live_migration_obstacle(vm: &Vm) -> Option<&'static str> {
     match vm.spec.scheduling.drain {
         DrainStrategy::Shutdown => Some("its drain strategy is `shutdown`"),
         DrainStrategy::Stay => Some("its drain strategy is `stay`"),
@@ -79,11 +79,11 @@ impl Mobility {
         } else if self.paused.contains(&vm.id) {
             Some("its last migration failed")
         } else {
-            not_live(vm).or(not_now(vm))
+            live_migration_obstacle(vm).or(temporary_obstacle(vm))
         }
     }
 
-    pub(crate) fn may_move(&self, fleet: &Fleet<'_>, unit: &[Item<'_>]) -> bool {
+    pub(crate) fn may_move(&self, fleet: &Fleet<'_>, unit: &[VmDemand<'_>]) -> bool {
         let mut vms = unit.iter().filter_map(|item| item.vm);
         (unit.len() == 1 || fleet.state.level >= SCHEDULER)
             && vms.all(|vm| self.obstacle(fleet, vm).is_none())
@@ -91,14 +91,14 @@ impl Mobility {
 }
 
 /// A host's VMs as migrating items, grouped by affinity.
-pub(crate) fn units_on<'s>(fleet: &Fleet<'s>, host: usize) -> Vec<Vec<Item<'s>>> {
+pub(crate) fn units_on<'s>(fleet: &Fleet<'s>, host: usize) -> Vec<Vec<VmDemand<'s>>> {
     let owned = fleet.hosts[host].owned.iter();
-    let items: Vec<Item<'s>> = owned.map(|vm| fleet.live_item(vm, false)).collect();
+    let items: Vec<VmDemand<'s>> = owned.map(|vm| fleet.live_item(vm, false)).collect();
     fleet.units(&items)
 }
 
 /// The VMs that must migrate together with one, itself first. Below level 3, groups cannot migrate.
-pub(crate) fn unit_of<'s>(fleet: &Fleet<'s>, vm: &'s Vm) -> Vec<Item<'s>> {
+pub(crate) fn unit_of<'s>(fleet: &Fleet<'s>, vm: &'s Vm) -> Vec<VmDemand<'s>> {
     let item = fleet.live_item(vm, false);
     let source = item
         .source
@@ -117,7 +117,7 @@ pub(crate) fn unit_of<'s>(fleet: &Fleet<'s>, vm: &'s Vm) -> Vec<Item<'s>> {
 /// Queues a unit's migrations and promises their capacity, if the destination can take all of them now.
 pub(crate) fn queue(
     fleet: &mut Fleet<'_>,
-    unit: &[Item<'_>],
+    unit: &[VmDemand<'_>],
     to: usize,
     cause: &MigrationCause,
     rule: &str,
@@ -178,7 +178,7 @@ pub fn group_move(
     let position = |node: NodeId| state.nodes.keys().position(|other| *other == node);
     let mut refusals = Vec::new();
     for (node, verdict) in choice.considered.clone() {
-        let objection = |at| objection_along(&mut fleet, &unit, at, |_| storage.cloned());
+        let objection = |at| objection_with_storage(&mut fleet, &unit, at, |_| storage.cloned());
         match verdict.and_then(|score| position(node).and_then(objection).map_or(Ok(score), Err)) {
             Ok(score) => {
                 (choice.node, choice.score) = (node, score);
@@ -209,18 +209,22 @@ fn all_but(state: &ClusterState, node: NodeId) -> BTreeSet<NodeId> {
 }
 
 /// Why a host cannot take a migrating unit.
-pub(crate) fn objection(fleet: &mut Fleet<'_>, unit: &[Item<'_>], to: usize) -> Option<Rejection> {
+pub(crate) fn objection(
+    fleet: &mut Fleet<'_>,
+    unit: &[VmDemand<'_>],
+    to: usize,
+) -> Option<Rejection> {
     fleet.detach(unit);
-    let objection = objection_along(fleet, unit, to, Item::storage);
+    let objection = objection_with_storage(fleet, unit, to, VmDemand::storage);
     fleet.attach(unit);
     objection
 }
 
-fn objection_along<'s>(
+fn objection_with_storage<'s>(
     fleet: &mut Fleet<'_>,
-    unit: &[Item<'s>],
+    unit: &[VmDemand<'s>],
     to: usize,
-    storage: impl Fn(&Item<'s>) -> Option<StorageMove>,
+    storage: impl Fn(&VmDemand<'s>) -> Option<StorageMove>,
 ) -> Option<Rejection> {
     let others = all_but(fleet.state, fleet.node_id(to));
     let mut added = 0;

@@ -11,19 +11,13 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{MigrationId, NodeId, VmId};
 use crate::replicated::event::{Why, counted};
 use crate::replicated::rejection::Rejection;
-pub use crate::replicated::rules::placement::{
-    applies, forbidding_rule, may_run, preflight, told_of_cpu,
-};
+pub use crate::replicated::rules::placement::{applies, forbidding_rule, may_run, preflight};
 use crate::replicated::rules::placement::{binds_affinity, check_room, check_rule};
-pub use crate::replicated::rules::requirements::{Check, compatible, on_networks, takes_machines};
+use crate::replicated::rules::requirements::check_accepts_vms;
+pub use crate::replicated::rules::requirements::{Check, compatible, on_networks};
 use crate::replicated::rules::requirements::{requirements, snapshots_can_follow};
-use crate::replicated::state::{ClusterState, Node, Vm};
-use crate::scheduling::fleet::{Fleet, Item, permille};
-use crate::storage::migration::StorageMove;
-
-// Names in earlier releases.
-#[doc(hidden)]
-pub use self::PlacementError as NoPlace;
+use crate::replicated::state::{ClusterState, Node, StorageMove, Vm};
+use crate::scheduling::fleet::{Fleet, VmDemand, permille};
 
 /// Nodes that a decision's [`Why`] names, best first, and as many of the refused: enough for a person,
 /// small enough for the log.
@@ -52,7 +46,7 @@ fn constraints_in(
     node: &Node,
     with_affinity: bool,
 ) -> Result<(), Rejection> {
-    takes_machines(node)?;
+    check_accepts_vms(node)?;
     requirements(fleet.state, vm, node, |volume| {
         fleet.volume_down(node.id, volume)
     })
@@ -68,7 +62,7 @@ fn constraints_in(
 }
 
 /// Orders the hosts that can take an item; smaller is better.
-pub(crate) fn rank(fleet: &Fleet<'_>, item: &Item<'_>, host: usize) -> impl Ord + use<> {
+pub(crate) fn rank(fleet: &Fleet<'_>, item: &VmDemand<'_>, host: usize) -> impl Ord + use<> {
     let score = Score::of(fleet, item, host);
     (
         item.wanted != Some(host),
@@ -103,7 +97,7 @@ pub struct Score {
 }
 
 impl Score {
-    fn of(fleet: &Fleet<'_>, item: &Item<'_>, at: usize) -> Score {
+    fn of(fleet: &Fleet<'_>, item: &VmDemand<'_>, at: usize) -> Score {
         let host = &fleet.hosts[at];
         let (used, node) = (host.used, host.node.id);
         let memory_permille = permille(used.memory_mib + item.memory_mib, host.memory_mib);
@@ -238,7 +232,12 @@ impl Choice {
 }
 
 /// Explains a planner's choice of `node` by comparing it with the others.
-pub(crate) fn explain_choice(fleet: &Fleet<'_>, item: &Item<'_>, node: NodeId, rule: &str) -> Why {
+pub(crate) fn explain_choice(
+    fleet: &Fleet<'_>,
+    item: &VmDemand<'_>,
+    node: NodeId,
+    rule: &str,
+) -> Why {
     let storage = item.storage();
     let best = |vm| best_node_along(fleet, vm, &BTreeSet::new(), storage.as_ref()).ok();
     match item.vm.and_then(best) {
@@ -311,3 +310,9 @@ pub fn best_node_along(
         }),
     }
 }
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use self::PlacementError as NoPlace;
+#[doc(hidden)]
+pub use crate::replicated::rules::{placement::told_of_cpu, requirements::takes_machines};

@@ -12,23 +12,23 @@ mod room;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) use self::room::Displacement;
-use self::room::RoomMaker;
+use self::room::DisplacementPlanner;
 use crate::ids::VmId;
 use crate::replicated::event::Why;
-use crate::scheduling::fleet::{Fleet, Item, Placed};
+use crate::scheduling::fleet::{Allocation, Fleet, VmDemand};
 use crate::scheduling::placement::best_node_along;
 use crate::scheduling::search::{self, Budget, Failure};
 
 /// Items that are placed all together or not at all.
 #[derive(Clone, Debug)]
-pub(crate) struct Request<'s> {
-    pub(crate) items: Vec<Item<'s>>,
-    pub(crate) means: Means,
+pub(crate) struct PlacementRequest<'s> {
+    pub(crate) items: Vec<VmDemand<'s>>,
+    pub(crate) disruption: AllowedDisruption,
 }
 
 /// How far the planner may go for a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Means {
+pub(crate) enum AllowedDisruption {
     FreeCapacity,
     Migration,
     Preemption,
@@ -36,7 +36,7 @@ pub(crate) enum Means {
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Plan<'s> {
-    pub(crate) placed: Vec<Placed<'s>>,
+    pub(crate) placed: Vec<Allocation<'s>>,
     /// What has to happen first.
     pub(crate) displacements: Vec<Displacement<'s>>,
     /// The VMs without a place, and whether that is proven.
@@ -53,8 +53,8 @@ impl Plan<'_> {
 }
 
 /// Plans the requests and leaves the result on the fleet.
-pub(crate) fn place<'s>(fleet: &mut Fleet<'s>, requests: &[Request<'s>]) -> Plan<'s> {
-    let all: Vec<Item<'s>> = requests
+pub(crate) fn place<'s>(fleet: &mut Fleet<'s>, requests: &[PlacementRequest<'s>]) -> Plan<'s> {
+    let all: Vec<VmDemand<'s>> = requests
         .iter()
         .flat_map(|request| &request.items)
         .copied()
@@ -65,8 +65,8 @@ pub(crate) fn place<'s>(fleet: &mut Fleet<'s>, requests: &[Request<'s>]) -> Plan
         return plan;
     }
     let mut budget = Budget::of_searches(4);
-    let mut room = RoomMaker::new(fleet, all.iter().map(|item| item.id).collect());
-    let mut movable: Vec<Placed<'s>> = Vec::new();
+    let mut room = DisplacementPlanner::new(fleet, all.iter().map(|item| item.id).collect());
+    let mut movable: Vec<Allocation<'s>> = Vec::new();
     for request in requests {
         let failure = match add(fleet, &mut movable, &request.items, &mut budget) {
             Ok(()) => continue,
@@ -95,8 +95,8 @@ pub(crate) fn place<'s>(fleet: &mut Fleet<'s>, requests: &[Request<'s>]) -> Plan
 /// Adds items to the placed ones, which it rearranges if necessary.
 fn add<'s>(
     fleet: &mut Fleet<'s>,
-    placed: &mut Vec<Placed<'s>>,
-    items: &[Item<'s>],
+    placed: &mut Vec<Allocation<'s>>,
+    items: &[VmDemand<'s>],
     budget: &mut Budget,
 ) -> Result<(), Failure> {
     if let Some(direct) = search::best_fit(fleet, items) {
@@ -107,7 +107,7 @@ fn add<'s>(
         return Err(Failure::NotFound);
     }
     fleet.undo(placed);
-    let all: Vec<Item<'s>> = placed
+    let all: Vec<VmDemand<'s>> = placed
         .iter()
         .map(|one| one.item)
         .chain(items.iter().copied())
@@ -135,8 +135,8 @@ pub(crate) struct Refusal {
 /// Explains an unplaced item, given the fleet as the plan left it. `unit` is the item with its affinity group.
 pub(crate) fn refusal(
     fleet: &Fleet<'_>,
-    item: &Item<'_>,
-    unit: &[Item<'_>],
+    item: &VmDemand<'_>,
+    unit: &[VmDemand<'_>],
     is_proven: bool,
 ) -> Refusal {
     const RULE: &str = "a VM starts only on a node that meets its requirements";
@@ -149,7 +149,7 @@ pub(crate) fn refusal(
     let closed: BTreeSet<_> = closed.map(|host| host.node.id).collect();
     let storage = item.storage();
     let refused =
-        |item: &Item<'_>| best_node_along(fleet, item.vm?, &closed, storage.as_ref()).err();
+        |item: &VmDemand<'_>| best_node_along(fleet, item.vm?, &closed, storage.as_ref()).err();
     let (mut reasons, why) = match refused(item) {
         Some(error) if error.considered.is_empty() && !closed.is_empty() => {
             ("no other node would remain".into(), Why::rule(RULE))

@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use crate::ids::{NodeId, VmId};
 use crate::replicated::command::Command;
 use crate::replicated::state::{ClusterState, MigrationCause, RuleEffect, Vm};
-use crate::scheduling::fleet::{Count, Fleet, Item, Observed};
+use crate::scheduling::fleet::{Count, Fleet, Observed, VmDemand};
 use crate::scheduling::moves::{self, Mobility};
-use crate::scheduling::planner::{self, Means, Request};
+use crate::scheduling::planner::{self, AllowedDisruption, PlacementRequest};
 use crate::scheduling::rules::Violation;
 
 /// The repairs that one pass tries, and the migrations for repairs that may be open at once.
@@ -60,7 +60,7 @@ pub(crate) fn next(
 }
 
 /// The sets of VMs whose migration would help, least disruptive first.
-fn options<'s>(fleet: &Fleet<'s>, violation: &Violation) -> Vec<Vec<Item<'s>>> {
+fn options<'s>(fleet: &Fleet<'s>, violation: &Violation) -> Vec<Vec<VmDemand<'s>>> {
     let mut vms: Vec<&'s Vm> = violation
         .vms
         .iter()
@@ -105,16 +105,16 @@ fn options<'s>(fleet: &Fleet<'s>, violation: &Violation) -> Vec<Vec<Item<'s>>> {
 /// The commands for one option if it has a place. They may be none while room is being made.
 fn attempt<'s>(
     present: &mut Fleet<'s>,
-    items: &[Item<'s>],
+    items: &[VmDemand<'s>],
     violation: &Violation,
 ) -> Option<Vec<Command>> {
     let mut planned = present.clone();
     planned.detach(items);
     let plan = planner::place(
         &mut planned,
-        &[Request {
+        &[PlacementRequest {
             items: items.to_vec(),
-            means: Means::Migration,
+            disruption: AllowedDisruption::Migration,
         }],
     );
     let to = plan.placed.first()?.host;

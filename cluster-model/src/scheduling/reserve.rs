@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::{VmId, VolumeId};
 use crate::replicated::state::{Desired, FenceClass, Liveness, Vm};
-use crate::scheduling::fleet::{Fleet, Item, Placed};
+use crate::scheduling::fleet::{Allocation, Fleet, VmDemand};
 use crate::scheduling::search::{self, Budget, Failure};
 
 /// Combinations of nodes that are examined. This covers N+2 for 100 nodes, N+3 for 32 and N+4 for 20.
@@ -15,7 +15,7 @@ pub(crate) const COMBINATIONS_MAX: usize = 6_200;
 
 /// What happens to a VM when its host is lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fate {
+enum FailoverOutcome {
     Restarts,
     /// Failover is off for it, or it is stopping.
     StaysOff,
@@ -43,7 +43,7 @@ pub(crate) struct Reserve<'s> {
     pub(crate) scenarios: Vec<Scenario>,
     /// Whether the scenarios cover every combination that the settings name.
     pub(crate) is_complete: bool,
-    residents: Vec<Vec<(Item<'s>, Fate)>>,
+    residents: Vec<Vec<(VmDemand<'s>, FailoverOutcome)>>,
     unfenced_volumes: BTreeSet<VolumeId>,
     order: Vec<usize>,
     budget: Budget,
@@ -51,7 +51,7 @@ pub(crate) struct Reserve<'s> {
 
 impl<'s> Reserve<'s> {
     /// Examines the failures that the admission settings name. `planned` are on the fleet, but not owned by its hosts.
-    pub(crate) fn new(fleet: &mut Fleet<'s>, planned: &[Placed<'s>]) -> Reserve<'s> {
+    pub(crate) fn new(fleet: &mut Fleet<'s>, planned: &[Allocation<'s>]) -> Reserve<'s> {
         let state = fleet.state;
         let volumes = state
             .volumes
@@ -86,24 +86,26 @@ impl<'s> Reserve<'s> {
         reserve
     }
 
-    fn resident(&self, item: Item<'s>, fleet: &Fleet<'_>) -> (Item<'s>, Fate) {
+    fn resident(&self, item: VmDemand<'s>, fleet: &Fleet<'_>) -> (VmDemand<'s>, FailoverOutcome) {
         let should_run = |vm: &Vm| {
             vm.desired == Desired::Running || fleet.state.scheduling.restarting.contains(&vm.id)
         };
         let fate = match item.vm {
-            Some(vm) if !vm.spec.failover || vm.exported || !should_run(vm) => Fate::StaysOff,
+            Some(vm) if !vm.spec.failover || vm.exported || !should_run(vm) => {
+                FailoverOutcome::StaysOff
+            }
             Some(vm)
                 if vm
                     .disks
                     .iter()
                     .any(|disk| self.unfenced_volumes.contains(&disk.volume)) =>
             {
-                Fate::Unfenced
+                FailoverOutcome::Unfenced
             }
-            _ => Fate::Restarts,
+            _ => FailoverOutcome::Restarts,
         };
         // The node's reported load is left alone, because capacity does not depend on it.
-        let item = Item {
+        let item = VmDemand {
             source: None,
             with_storage: false,
             cpu_milli: 0,
@@ -125,7 +127,7 @@ impl<'s> Reserve<'s> {
                 .filter(move |(_, (_, fate))| *fate == wanted)
                 .map(|(_, (item, _))| *item)
         };
-        let mut items: Vec<Item<'s>> = with_fate(Fate::Restarts).collect();
+        let mut items: Vec<VmDemand<'s>> = with_fate(FailoverOutcome::Restarts).collect();
         let mut aborted = fleet.transits.clone();
         aborted.retain(|transit| lost.contains(&transit.from) || lost.contains(&transit.to));
 
@@ -157,7 +159,9 @@ impl<'s> Reserve<'s> {
             .zip(accepted)
             .for_each(|(at, accepts)| fleet.hosts[*at].accepts = accepts);
 
-        let unfenced = with_fate(Fate::Unfenced).next().map(|item| item.id);
+        let unfenced = with_fate(FailoverOutcome::Unfenced)
+            .next()
+            .map(|item| item.id);
         Scenario {
             unfenced,
             ineligible,
@@ -193,7 +197,7 @@ impl<'s> Reserve<'s> {
     pub(crate) fn admit(
         &mut self,
         fleet: &mut Fleet<'s>,
-        unit: &[Item<'s>],
+        unit: &[VmDemand<'s>],
         to: usize,
     ) -> Result<(), Vec<usize>> {
         let touched: BTreeSet<usize> = unit

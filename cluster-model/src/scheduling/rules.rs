@@ -85,14 +85,14 @@ pub fn violations(state: &ClusterState) -> Vec<Violation> {
 
 /// What an anti-affinity rule lets only one of its VMs use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Place<'s> {
+enum Location<'s> {
     Node(NodeId),
     Domain(&'s str),
 }
 
-fn separated_by(state: &ClusterState, effect: RuleEffect, node: NodeId) -> Place<'_> {
+fn separated_by(state: &ClusterState, effect: RuleEffect, node: NodeId) -> Location<'_> {
     match state.scheduling.domain_of(node) {
-        Some(domain) if effect == RuleEffect::DomainAntiAffinity => Place::Domain(domain),
-        _ => Place::Node(node),
+        Some(domain) if effect == RuleEffect::DomainAntiAffinity => Location::Domain(domain),
+        _ => Location::Node(node),
     }
 }

@@ -8,7 +8,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use crate::ids::VmId;
-use crate::scheduling::fleet::{Fleet, Item, Placed};
+use crate::scheduling::fleet::{Allocation, Fleet, VmDemand};
 use crate::scheduling::placement::rank;
 
 /// The steps of one search. A step examines one host and takes some tens of nanoseconds.
@@ -47,13 +47,13 @@ pub(crate) enum Failure {
 
 /// Items that go to one host.
 struct Unit<'s> {
-    items: Vec<Item<'s>>,
+    items: Vec<VmDemand<'s>>,
     memory_mib: u64,
     vcpus: u64,
 }
 
 impl<'s> Unit<'s> {
-    fn new(items: Vec<Item<'s>>) -> Unit<'s> {
+    fn new(items: Vec<VmDemand<'s>>) -> Unit<'s> {
         Unit {
             memory_mib: items.iter().map(|item| item.memory_mib).sum(),
             vcpus: items.iter().map(|item| item.vcpus).sum(),
@@ -62,12 +62,12 @@ impl<'s> Unit<'s> {
     }
 }
 
-pub(crate) fn on<'s>(items: &[Item<'s>], host: usize) -> impl Iterator<Item = Placed<'s>> {
-    items.iter().map(move |&item| Placed { item, host })
+pub(crate) fn on<'s>(items: &[VmDemand<'s>], host: usize) -> impl Iterator<Item = Allocation<'s>> {
+    items.iter().map(move |&item| Allocation { item, host })
 }
 
 /// Whether a host could take all items if it were empty.
-pub(crate) fn is_eligible(fleet: &Fleet<'_>, items: &[Item<'_>], host: usize) -> bool {
+pub(crate) fn is_eligible(fleet: &Fleet<'_>, items: &[VmDemand<'_>], host: usize) -> bool {
     items
         .iter()
         .all(|item| fleet.allows(item, host) && fleet.supports(item, host))
@@ -81,7 +81,7 @@ pub(crate) fn emptiest_first(fleet: &Fleet<'_>) -> Vec<usize> {
 }
 
 /// The hosts that have a place for a unit's first item, best first.
-pub(crate) fn ranked_hosts(fleet: &Fleet<'_>, unit: &[Item<'_>]) -> Vec<usize> {
+pub(crate) fn ranked_hosts(fleet: &Fleet<'_>, unit: &[VmDemand<'_>]) -> Vec<usize> {
     let Some(first) = unit.first() else {
         return Vec::new();
     };
@@ -102,13 +102,16 @@ pub(crate) fn ranked_hosts(fleet: &Fleet<'_>, unit: &[Item<'_>]) -> Vec<usize> {
 }
 
 /// Adds a unit to the best host that can take it.
-fn add_to_best(fleet: &mut Fleet<'_>, unit: &[Item<'_>]) -> Option<usize> {
+fn add_to_best(fleet: &mut Fleet<'_>, unit: &[VmDemand<'_>]) -> Option<usize> {
     let mut hosts = ranked_hosts(fleet, unit).into_iter();
     hosts.find(|at| fleet.add_all_if(unit, *at, Fleet::fits))
 }
 
 /// Gives each unit in turn its best host. If one has none, the fleet is left unchanged.
-pub(crate) fn best_fit<'s>(fleet: &mut Fleet<'_>, items: &[Item<'s>]) -> Option<Vec<Placed<'s>>> {
+pub(crate) fn best_fit<'s>(
+    fleet: &mut Fleet<'_>,
+    items: &[VmDemand<'s>],
+) -> Option<Vec<Allocation<'s>>> {
     let mut placed = Vec::new();
     for unit in fleet.units(items) {
         let Some(host) = add_to_best(fleet, &unit) else {
@@ -123,9 +126,9 @@ pub(crate) fn best_fit<'s>(fleet: &mut Fleet<'_>, items: &[Item<'s>]) -> Option<
 /// Places all items, on their best hosts as far as possible. On failure, the fleet is left unchanged.
 pub(crate) fn arrange<'s>(
     fleet: &mut Fleet<'_>,
-    items: &[Item<'s>],
+    items: &[VmDemand<'s>],
     budget: &mut Budget,
-) -> Result<Vec<Placed<'s>>, Failure> {
+) -> Result<Vec<Allocation<'s>>, Failure> {
     let is_small = items.len() * fleet.hosts.len() <= RANKED_PAIRS_MAX;
     if is_small && let Some(placed) = best_fit(fleet, items) {
         return Ok(placed);
@@ -136,7 +139,7 @@ pub(crate) fn arrange<'s>(
     }
     let mut placed = Vec::new();
     for unit in packed.chunk_by(|one, other| one.host == other.host) {
-        let items: Vec<Item<'s>> = unit.iter().map(|one| one.item).collect();
+        let items: Vec<VmDemand<'s>> = unit.iter().map(|one| one.item).collect();
         for items in fleet.units(&items) {
             fleet.remove_all(&items, unit[0].host);
             let host = add_to_best(fleet, &items).unwrap_or_else(|| {
@@ -153,10 +156,10 @@ pub(crate) fn arrange<'s>(
 /// unchanged. `order` is the result of [`emptiest_first`].
 pub(crate) fn pack<'s>(
     fleet: &mut Fleet<'_>,
-    items: &[Item<'s>],
+    items: &[VmDemand<'s>],
     order: &[usize],
     budget: &mut Budget,
-) -> Result<Vec<Placed<'s>>, Failure> {
+) -> Result<Vec<Allocation<'s>>, Failure> {
     let mut units: Vec<Unit<'s>> = fleet.units(items).into_iter().map(Unit::new).collect();
     units.sort_by_key(|unit| {
         (
@@ -238,7 +241,7 @@ fn backtrack<'s>(
     fleet: &mut Fleet<'_>,
     units: &[Unit<'s>],
     steps: &mut Budget,
-) -> Result<Vec<Placed<'s>>, Failure> {
+) -> Result<Vec<Allocation<'s>>, Failure> {
     let levels = levels(fleet, units, steps)?;
     let classes = host_classes(fleet, &levels);
     // For each placed unit, its host and the hosts that remain to be tried.

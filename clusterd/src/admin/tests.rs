@@ -10,9 +10,9 @@ use async_trait::async_trait;
 use cluster_model::access::{Authority, Bearer, Role, Who};
 use cluster_model::scheduling::fleet::{NodeLoad, Observed};
 use cluster_model::{
-    Boot, ClusterState, Command, Desired, DiskSource, DiskSpec, Envelope, FIRST_NODE, FenceClass,
-    Incarnation, LogIndex, MigrationCause, Name, Node, NodeFacts, NodeId, OnEnd, OnIsolation,
-    Outcome, Reply, RequestId, VmId, VmSpec, Why,
+    Boot, ClusterState, Command, Desired, DiskSpec, Envelope, FIRST_NODE, FenceClass, Incarnation,
+    LogIndex, MigrationCause, Name, Node, NodeFacts, NodeId, Outcome, Reply, RequestId, VmId,
+    VmSpec, Why,
 };
 use proto::admin::admin_server::Admin;
 use proto::admin::{
@@ -256,37 +256,17 @@ fn cluster() -> ClusterState {
         Command::CreateVm {
             name: name("web-1"),
             spec: VmSpec {
-                vcpus: 1,
-                memory_mib: 64,
-                boot: Boot::SelfCheck {
-                    working_set_mib: 4,
-                    dirty_mib_s: 0,
-                },
-                nics: Vec::new(),
-                priority: 500,
-                failover: true,
-                on_isolation: OnIsolation::Freeze,
-                on_reboot: OnEnd::Restart,
-                on_crash: OnEnd::Restart,
-                downtime_max_ms: None,
-                hot_guest: None,
-                migration_transport: None,
-                cpu_model: Default::default(),
-                witness: None,
                 tags: BTreeSet::from([name("web")]),
-                uuid: None,
-                scheduling: Default::default(),
+                ..VmSpec::new(
+                    1,
+                    64,
+                    Boot::SelfCheck {
+                        working_set_mib: 4,
+                        dirty_mib_s: 0,
+                    },
+                )
             },
-            disks: vec![DiskSpec {
-                volume: name("shared"),
-                path: "web-1.raw".into(),
-                size_bytes: 1 << 20,
-                source: DiskSource::Blank,
-                bus: Default::default(),
-                slot: None,
-                serial: None,
-                read_only: false,
-            }],
+            disks: vec![DiskSpec::new(name("shared"), "web-1.raw".into(), 1 << 20)],
             desired: Desired::Running,
         },
     );

@@ -346,8 +346,7 @@ pub use self::HostContext as Place;
 mod tests {
     use super::*;
     use cluster_model::{
-        Command, Desired, DiskSource, DiskSpec, Envelope, FenceClass, LogIndex, MigrationId, Name,
-        RequestId,
+        Command, Desired, DiskSpec, Envelope, FenceClass, LogIndex, MigrationId, Name, RequestId,
     };
     use proto::machine_file::Measure;
     use serde_json::json;
@@ -385,16 +384,7 @@ mod tests {
             Command::CreateVm {
                 name: name("db"),
                 spec: serde_json::from_value(spec).unwrap(),
-                disks: vec![DiskSpec {
-                    volume: name("vol"),
-                    path: "0.raw".into(),
-                    size_bytes: 16_777_216,
-                    source: DiskSource::Blank,
-                    bus: Default::default(),
-                    slot: None,
-                    serial: None,
-                    read_only: false,
-                }],
+                disks: vec![DiskSpec::new(name("vol"), "0.raw".into(), 16_777_216)],
                 desired: Desired::Running,
             },
         ];

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use cluster_model::{
     Boot, ClusterState, Command, Desired, Envelope, FIRST_NODE, Grant, Incarnation, LogIndex, Name,
-    NodeFacts, NodeId, OnEnd, OnIsolation, Outcome, RequestId, VmId, VmSpec, Why,
+    NodeFacts, NodeId, Outcome, RequestId, VmId, VmSpec, Why,
 };
 use proto::peer::{HeartbeatReply, HeartbeatRequest};
 
@@ -63,28 +63,14 @@ fn cluster() -> (ClusterState, VmId) {
         },
     };
     done(&mut state, register);
-    let spec = VmSpec {
-        vcpus: 1,
-        memory_mib: 64,
-        boot: Boot::SelfCheck {
+    let spec = VmSpec::new(
+        1,
+        64,
+        Boot::SelfCheck {
             working_set_mib: 4,
             dirty_mib_s: 0,
         },
-        nics: Vec::new(),
-        priority: 500,
-        failover: true,
-        on_isolation: OnIsolation::Freeze,
-        on_reboot: OnEnd::Restart,
-        on_crash: OnEnd::Restart,
-        downtime_max_ms: None,
-        hot_guest: None,
-        migration_transport: None,
-        cpu_model: Default::default(),
-        witness: None,
-        tags: Default::default(),
-        uuid: None,
-        scheduling: Default::default(),
-    };
+    );
     let create = Command::CreateVm {
         name: name("web"),
         spec,

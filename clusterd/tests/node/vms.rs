@@ -5,8 +5,8 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use cluster_model::{
-    Command, Desired, DiskSource, DiskSpec, FenceClass, MigrationCause, MigrationId,
-    MigrationOptions, MigrationState, Name, NodeId, Outcome, RequestId, Settings, VmId, Why,
+    Command, Desired, DiskSpec, FenceClass, MigrationCause, MigrationId, MigrationOptions,
+    MigrationState, Name, NodeId, Outcome, RequestId, Settings, VmId, Why,
 };
 use proto::monitor::Phase;
 
@@ -98,16 +98,7 @@ impl Scene {
             "boot": {"self-check": {"working_set_mib": 16, "dirty_mib_s": 10}},
             "witness": self.witness(vm),
         });
-        let disk = DiskSpec {
-            volume: name("vol-a"),
-            path: format!("{vm}.raw"),
-            size_bytes: 8 << 20,
-            source: DiskSource::Blank,
-            bus: Default::default(),
-            slot: None,
-            serial: None,
-            read_only: false,
-        };
+        let disk = DiskSpec::new(name("vol-a"), format!("{vm}.raw"), 8 << 20);
         let created = self
             .propose(Command::CreateVm {
                 name: name(vm),

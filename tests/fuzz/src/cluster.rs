@@ -2,16 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use cluster_model::cluster::membership;
 use cluster_model::cluster::membership::RaftView;
+use cluster_model::migration::queue;
 use cluster_model::scheduling::fleet::{Count, Fleet};
 use cluster_model::scheduling::placement::best_node_in;
+use cluster_model::scheduling::{balance, drain, failback, failover};
 use cluster_model::{
-    Boot, ClusterState, Command, Desired, DiskSource, DiskSpec, Envelope, FIRST_NODE, FenceClass,
-    Heartbeat, HeldLease, Incarnation, LogIndex, LossOutcome, MigrationCause, MigrationOptions,
-    Name, NicSpec, NodeFacts, NodeId, NodeLoad, NodeRole, NodeView, Observed, OnEnd, OnIsolation,
-    RequestId, Sha256, Term, Token, VmId, VmSpec, Why, cluster::membership, decide,
-    migration::queue, scheduling::balance, scheduling::drain, scheduling::failback,
-    scheduling::failover,
+    Boot, ClusterState, Command, Desired, DiskSpec, Envelope, FIRST_NODE, FenceClass, Heartbeat,
+    HeldLease, Incarnation, LogIndex, LossOutcome, MigrationCause, MigrationOptions, Name, NicSpec,
+    NodeFacts, NodeId, NodeLoad, NodeRole, NodeView, Observed, RequestId, Sha256, Term, Token,
+    VmId, VmSpec, Why, decide,
 };
 
 /// Parses a name that is known to be valid.
@@ -22,34 +23,19 @@ pub fn name(text: &str) -> Name {
 /// Returns a VM specification with one network interface.
 pub fn spec(disk: &str) -> VmSpec {
     VmSpec {
-        vcpus: 1,
-        memory_mib: 64,
-        boot: Boot::SelfCheck {
-            working_set_mib: 4,
-            dirty_mib_s: 0,
-        },
         nics: vec![NicSpec {
             bridge: "lan".into(),
             mac: format!("52:54:00:00:00:{:02x}", disk.len()),
-            model: Default::default(),
-            slot: None,
-            vlan: None,
-            mtu: None,
-            link_down: false,
+            ..NicSpec::default()
         }],
-        priority: 500,
-        failover: true,
-        on_isolation: OnIsolation::Freeze,
-        on_reboot: OnEnd::Restart,
-        on_crash: OnEnd::Restart,
-        downtime_max_ms: None,
-        hot_guest: None,
-        migration_transport: None,
-        cpu_model: Default::default(),
-        witness: None,
-        tags: BTreeSet::new(),
-        uuid: None,
-        scheduling: Default::default(),
+        ..VmSpec::new(
+            1,
+            64,
+            Boot::SelfCheck {
+                working_set_mib: 4,
+                dirty_mib_s: 0,
+            },
+        )
     }
 }
 
@@ -148,16 +134,11 @@ fn create(text: &str, disk: &str) -> Command {
     Command::CreateVm {
         name: name(text),
         spec: spec(disk),
-        disks: vec![DiskSpec {
-            volume: name("shared"),
-            path: format!("{disk}.raw"),
-            size_bytes: 1 << 20,
-            source: DiskSource::Blank,
-            bus: Default::default(),
-            slot: None,
-            serial: None,
-            read_only: false,
-        }],
+        disks: vec![DiskSpec::new(
+            name("shared"),
+            format!("{disk}.raw"),
+            1 << 20,
+        )],
         desired: Desired::Running,
     }
 }

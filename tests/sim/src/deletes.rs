@@ -6,8 +6,7 @@
 use std::sync::Arc;
 
 use cluster_model::{
-    Command, Desired, Disk, DiskSource, DiskSpec, Envelope, Leftover, OnIsolation, RequestId, Vm,
-    VmId,
+    Command, Desired, Disk, DiskSpec, Envelope, Leftover, OnIsolation, RequestId, Vm, VmId,
 };
 use rand::Rng;
 
@@ -191,16 +190,11 @@ impl World {
         let soon = self.now + self.rng.random_range(100 * MS..6 * S);
         let volumes = &self.truth.state.volumes;
         let again = |disk: &Disk| {
-            Some(DiskSpec {
-                volume: volumes.get(&disk.volume)?.name.clone(),
-                path: disk.path.clone(),
-                size_bytes: disk.size_bytes,
-                source: DiskSource::Blank,
-                bus: Default::default(),
-                slot: None,
-                serial: None,
-                read_only: false,
-            })
+            Some(DiskSpec::new(
+                volumes.get(&disk.volume)?.name.clone(),
+                disk.path.clone(),
+                disk.size_bytes,
+            ))
         };
         let disks = vm.disks.iter().filter_map(again).collect();
         let name = vm.name.clone();

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use cluster_model::{
-    Boot, Command, Desired, DiskSource, DiskSpec, Envelope, FenceClass, NodeFacts, NodeRole, OnEnd,
-    OnIsolation, RequestId, Settings, Sha256, VmSpec,
+    Boot, Command, Desired, DiskSpec, Envelope, FenceClass, NodeFacts, NodeRole, OnIsolation,
+    RequestId, Settings, Sha256, VmSpec,
 };
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -119,16 +119,7 @@ pub fn disks(rng: &mut StdRng, machines: usize) -> Vec<Vec<DiskSpec>> {
     let mut files = 0;
     let mut disk = |server| {
         files += 1;
-        DiskSpec {
-            volume: storage::volume(server),
-            path: storage::path(files),
-            size_bytes: 1 << 20,
-            source: DiskSource::Blank,
-            bus: Default::default(),
-            slot: None,
-            serial: None,
-            read_only: false,
-        }
+        DiskSpec::new(storage::volume(server), storage::path(files), 1 << 20)
     };
     (0..machines)
         .map(|_| match several {
@@ -150,26 +141,15 @@ pub fn create(called: &str, disks: Vec<DiskSpec>, on_isolation: OnIsolation) -> 
     Command::CreateVm {
         name: name(called),
         spec: VmSpec {
-            vcpus: 1,
-            memory_mib: 1_024,
-            boot: Boot::SelfCheck {
-                working_set_mib: 4,
-                dirty_mib_s: 0,
-            },
-            nics: Vec::new(),
-            priority: 500,
-            failover: true,
             on_isolation,
-            on_reboot: OnEnd::Restart,
-            on_crash: OnEnd::Restart,
-            downtime_max_ms: None,
-            hot_guest: None,
-            migration_transport: None,
-            cpu_model: Default::default(),
-            witness: None,
-            tags: BTreeSet::new(),
-            uuid: None,
-            scheduling: Default::default(),
+            ..VmSpec::new(
+                1,
+                1_024,
+                Boot::SelfCheck {
+                    working_set_mib: 4,
+                    dirty_mib_s: 0,
+                },
+            )
         },
         disks,
         desired: Desired::Running,

@@ -6,8 +6,8 @@ use crate::replicated::command::Command;
 use crate::replicated::state::{DiskSource, DiskSpec};
 use crate::testing::{World, disk, hash, name, spec};
 
-fn bearer(role: Role, tags: &[&str]) -> Who {
-    Who::Bearer(Bearer {
+fn bearer(role: Role, tags: &[&str]) -> CallerIdentity {
+    CallerIdentity::Bearer(Bearer {
         token: "t".into(),
         user: name("ann"),
         role,
@@ -198,15 +198,18 @@ fn a_call_has_one_name_alone_or_at_the_end_of_its_path() {
 
 #[test]
 fn the_local_socket_may_all_a_node_looks_and_a_stranger_may_nothing() {
-    let local = Who::Local { uid: 0 };
-    let node = Who::Node(NodeId(2));
-    let foreign = Who::Foreign(name("b"));
+    let local = CallerIdentity::Local { uid: 0 };
+    let node = CallerIdentity::Node(NodeId(2));
+    let foreign = CallerIdentity::Foreign(name("b"));
     for &call in Call::ALL {
         assert!(authorise(&local, call, None).is_ok(), "{call}");
         let looks = authorise(&node, call, None).is_ok();
         assert_eq!(looks, call.role() == Role::Viewer, "{call}");
         assert!(authorise(&foreign, call, None).is_err(), "{call}");
-        assert!(authorise(&Who::Nobody, call, None).is_err(), "{call}");
+        assert!(
+            authorise(&CallerIdentity::Nobody, call, None).is_err(),
+            "{call}"
+        );
     }
 }
 
@@ -238,7 +241,7 @@ fn a_narrowed_token_touches_its_own_machines_and_only_looks_at_the_rest() {
             ]
             .contains(&call);
             let looks = VIEWER.contains(&call.as_str()) && !names_all && call != Call::RemoteList;
-            let may = |who: &Who, on| authorise(who, call, on).is_ok();
+            let may = |who: &CallerIdentity, on| authorise(who, call, on).is_ok();
             let touches = role_will_do && (of_machine || looks);
             assert_eq!(may(&mine, Some(vm)), touches, "{call} on its own");
             assert!(!may(&others, Some(vm)), "{call} on another's");
@@ -343,7 +346,7 @@ fn hashes_match_only_themselves_and_are_read_back() {
 fn a_scoped_operator_may_not_attach_a_device_or_remove_another_tag() {
     use crate::testing::{World, disk, name, spec};
     let mut world = World::new(1, 1_024);
-    let red = Who::Bearer(Bearer {
+    let red = CallerIdentity::Bearer(Bearer {
         token: "t".into(),
         user: name("red"),
         role: Role::Operator,
@@ -369,5 +372,5 @@ fn a_scoped_operator_may_not_attach_a_device_or_remove_another_tag() {
         volume.url = "dev:/dev/lun".into();
     }
     let create = |who| world.state.authorize_spec(who, None, &own, &[disk("a")]);
-    assert!(create(&red).is_err() && create(&Who::Local { uid: 0 }).is_ok());
+    assert!(create(&red).is_err() && create(&CallerIdentity::Local { uid: 0 }).is_ok());
 }

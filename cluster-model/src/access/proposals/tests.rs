@@ -8,11 +8,12 @@ use std::mem::{Discriminant, discriminant};
 use self::commands::{every_command, image_of};
 use super::*;
 use crate::SUMMARY_BYTES_MAX;
-use crate::access::{Asked, Bearer, Needs, Role};
+use crate::access::{Bearer, Needs};
 use crate::ids::{Incarnation, RequestId};
 use crate::replicated::event::{Severity, Why};
 use crate::replicated::settings::Settings;
 use crate::replicated::state::{ImageChange, NodeRole, SnapshotChange};
+use crate::replicated::trust::{AuditContext, Role};
 use crate::testing::{World, name, spec};
 
 /// Two learners with a machine each, tagged with their names, and a migration towards each.
@@ -198,8 +199,8 @@ fn rule(command: &Command) -> Rule {
     }
 }
 
-fn bearer(role: Role, tags: &[&str]) -> Who {
-    Who::Bearer(Bearer {
+fn bearer(role: Role, tags: &[&str]) -> CallerIdentity {
+    CallerIdentity::Bearer(Bearer {
         token: "t".into(),
         user: name("ann"),
         role,
@@ -212,12 +213,12 @@ impl Scene {
         &self,
         from: NodeId,
         actor: &str,
-        credential: Option<&Who>,
+        credential: Option<&CallerIdentity>,
         command: &Command,
     ) -> Result<(), ProposalDenied> {
         let envelope = Envelope {
             actor: actor.into(),
-            asked: credential.map(|_| Asked::default()),
+            asked: credential.map(|_| AuditContext::default()),
             request: RequestId(match credential {
                 Some(_) => "api/1".into(),
                 None => format!("{from}/1"),
@@ -274,7 +275,7 @@ fn a_learner_hands_on_what_is_its_own_and_nothing_else() {
         }
         let wish = Envelope {
             actor: "node/l1".into(),
-            asked: Some(Asked::default()),
+            asked: Some(AuditContext::default()),
             ..scene.world.envelope(command.clone())
         };
         assert!(scene.world.state.may_propose(me, None, &wish).is_err());
@@ -356,7 +357,7 @@ fn with_a_persons_token_a_learner_hands_on_what_that_person_may_in_their_name() 
     let (own_tag, other_tag) = (format!("of-{me}"), format!("of-{}", scene.sides[1].0));
     for command in scene.about(0) {
         for role in [Role::Viewer, Role::Operator, Role::Admin] {
-            let hands = |who: &Who| scene.hands(me, "ann", Some(who), &command).is_ok();
+            let hands = |who: &CallerIdentity| scene.hands(me, "ann", Some(who), &command).is_ok();
             let (whole, narrowed) = match rule(&command) {
                 Rule::Own | Rule::Never => (false, false),
                 Rule::OwnOrMachine(least) | Rule::Machine(least) => (role >= least, role >= least),
@@ -372,10 +373,10 @@ fn with_a_persons_token_a_learner_hands_on_what_that_person_may_in_their_name() 
         }
         // What is not proved by a token is proved by nothing.
         for who in [
-            Who::Local { uid: 0 },
-            Who::Node(NodeId(1)),
-            Who::Foreign(name("b")),
-            Who::Nobody,
+            CallerIdentity::Local { uid: 0 },
+            CallerIdentity::Node(NodeId(1)),
+            CallerIdentity::Foreign(name("b")),
+            CallerIdentity::Nobody,
         ] {
             assert!(scene.hands(me, "ann", Some(&who), &command).is_err());
         }
@@ -390,7 +391,7 @@ fn a_learner_is_told_what_would_do() {
         vm,
         keep_disks: false,
     };
-    let told = |actor: &str, who: Option<&Who>| {
+    let told = |actor: &str, who: Option<&CallerIdentity>| {
         scene.hands(me, actor, who, &command).expect_err("refused")
     };
     let text = told("node/l1", None).to_string();
@@ -461,7 +462,7 @@ fn a_persons_change_that_would_leave_no_trace_is_not_taken() {
             user: name("ann"),
         })
     );
-    envelope.asked = Some(Asked::default());
+    envelope.asked = Some(AuditContext::default());
     // Nor what would be answered in the place of something else.
     assert!(matches!(
         propose(&envelope),

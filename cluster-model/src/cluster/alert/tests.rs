@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::access::Role;
+use crate::replicated::trust::Role;
 use crate::scheduling::fleet::NodeLoad;
 use crate::scheduling::placement;
 use crate::testing::{World, hash, name};

@@ -109,7 +109,7 @@ fn every_step_of_every_change_leaves_most_voters_well() {
             ids(lost).into_iter().for_each(|node| world.lose(node));
             for node in ids(leaves) {
                 if let Some(node) = world.state.nodes.get_mut(&node) {
-                    node.duty = Duty::Leaving;
+                    node.duty = MaintenanceState::Leaving;
                 }
             }
             for votes in (2..64).step_by(4) {
@@ -130,7 +130,7 @@ fn every_step_of_every_change_leaves_most_voters_well() {
                     }
                     let well = voters
                         .iter()
-                        .filter(|&&id| is_well(&world.state, &raft, id));
+                        .filter(|&&id| is_healthy(&world.state, &raft, id));
                     assert!(well.count() * 2 > voters.len(), "{raft:?} {change:?}");
                 }
                 assert_eq!(voters, change.voters);

@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::merges::Merges;
 use super::{
-    Act, Arrival, FlowKind, MonitorPhase, MonitorView, NodeView, Side, Sight, decide_under,
+    Act, Arrival, FlowKind, MonitorPhase, MonitorView, NodeObservation, NodeView, Side,
+    decide_under,
 };
 use crate::ids::{MigrationId, Token, VmId};
 use crate::replicated::command::ReleaseReason;
@@ -43,12 +44,12 @@ pub struct Ended {
     /// Whether an act of it failed.
     pub failed: bool,
     /// What else it found out.
-    pub learnt: Vec<Learnt>,
+    pub learnt: Vec<FlowObservation>,
 }
 
 /// What a flow finds out that the log and the monitors do not show.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Learnt {
+pub enum FlowObservation {
     /// Every file of the machine acknowledged that token.
     Claimed(VmId, Token),
     /// The start under that token failed for another reason than its claim: the machine is let go of for this.
@@ -93,10 +94,10 @@ impl Memory {
     }
 
     /// Looks at the node and says what is to be begun now; remembers that it is under way.
-    pub fn look(&mut self, state: &ClusterState, sight: Sight) -> Vec<Work> {
-        self.notice(state, &sight.monitors);
+    pub fn look(&mut self, state: &ClusterState, sight: NodeObservation) -> Vec<Work> {
+        self.observe_monitors(state, &sight.monitors);
         let overdue = self.overdue(state, &sight);
-        let cut_off = self.cut_off(state, &sight);
+        let cut_off = self.track_unreachable_sources(state, &sight);
         let merges = self.merges.look(state, &sight);
         let merges = merges.into_iter().map(|act| Work {
             vm: act.vm(),
@@ -209,7 +210,7 @@ impl Memory {
 
     /// Takes in what came of some work.
     pub fn take_in(&mut self, ended: Ended) {
-        if ended.learnt.contains(&Learnt::MergeStepEnded) {
+        if ended.learnt.contains(&FlowObservation::MergeStepEnded) {
             return self.merges.ended(ended.vm, ended.failed);
         }
         for nonce in &ended.nonces {
@@ -229,19 +230,23 @@ impl Memory {
         }
         for learnt in ended.learnt {
             match learnt {
-                Learnt::Claimed(vm, token) => {
+                FlowObservation::Claimed(vm, token) => {
                     self.claimed.insert((vm, token));
                 }
-                Learnt::StartFailed(vm, token, why) => {
+                FlowObservation::StartFailed(vm, token, why) => {
                     self.start_failures.insert((vm, token), why);
                 }
-                Learnt::MergeStepEnded => {}
+                FlowObservation::MergeStepEnded => {}
             }
         }
     }
 
     /// Notes which machines do not reach the rest of their memory, and says which have not for as long as it takes to lose a node.
-    fn cut_off(&mut self, state: &ClusterState, sight: &Sight) -> BTreeSet<MigrationId> {
+    fn track_unreachable_sources(
+        &mut self,
+        state: &ClusterState,
+        sight: &NodeObservation,
+    ) -> BTreeSet<MigrationId> {
         let parts = sight
             .monitors
             .iter()
@@ -262,7 +267,7 @@ impl Memory {
     }
 
     /// Notes which sources stand still for their cutover, and says which have for too long.
-    fn overdue(&mut self, state: &ClusterState, sight: &Sight) -> BTreeSet<MigrationId> {
+    fn overdue(&mut self, state: &ClusterState, sight: &NodeObservation) -> BTreeSet<MigrationId> {
         let quiet: BTreeMap<MigrationId, u32> = sight
             .monitors
             .iter()
@@ -288,7 +293,7 @@ impl Memory {
     }
 
     /// Takes in which monitors send and which of those are gone, and forgets what the log has passed.
-    fn notice(&mut self, state: &ClusterState, monitors: &[MonitorView]) {
+    fn observe_monitors(&mut self, state: &ClusterState, monitors: &[MonitorView]) {
         for monitor in monitors {
             // One that sends may have said quiet, and everything, since it was last heard.
             if let Some(part) = &monitor.migration

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use super::act::Act;
-use super::view::Sight;
+use super::view::NodeObservation;
 use crate::ids::VmId;
 use crate::replicated::state::{ClusterState, Key, Vm};
 
@@ -17,7 +17,7 @@ const SEARCH_INTERVAL_NS: u64 = 250_000_000;
 const RETRY_PAUSE_NS: u64 = 2_000_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Turn {
+enum MergeProgress {
     Running,
     Ended { failed: bool },
     Waiting { until_ns: u64 },
@@ -26,13 +26,13 @@ enum Turn {
 /// The VMs whose snapshots this node is merging.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Merges {
-    turns: BTreeMap<VmId, Turn>,
+    turns: BTreeMap<VmId, MergeProgress>,
     next_search_ns: u64,
 }
 
 impl Merges {
     /// Returns the steps to start now.
-    pub(super) fn look(&mut self, state: &ClusterState, sight: &Sight) -> Vec<Act> {
+    pub(super) fn look(&mut self, state: &ClusterState, sight: &NodeObservation) -> Vec<Act> {
         let now_ns = sight.now_ns;
         if now_ns < self.next_search_ns || !sight.lease_valid || sight.session_since.is_none() {
             return Vec::new();
@@ -43,33 +43,36 @@ impl Merges {
             .filter_map(|vm| Some((vm.id, next_step(state, vm).filter(|_| is_mine(vm))?)))
             .collect();
         self.turns
-            .retain(|vm, turn| *turn == Turn::Running || steps.contains_key(vm));
+            .retain(|vm, turn| *turn == MergeProgress::Running || steps.contains_key(vm));
         for vm in steps.keys() {
             let turn = self.turns.entry(*vm);
-            let turn = turn.or_insert(Turn::Waiting { until_ns: 0 });
-            if let Turn::Ended { failed } = *turn {
+            let turn = turn.or_insert(MergeProgress::Waiting { until_ns: 0 });
+            if let MergeProgress::Ended { failed } = *turn {
                 let until_ns = now_ns + u64::from(failed) * RETRY_PAUSE_NS;
-                *turn = Turn::Waiting { until_ns };
+                *turn = MergeProgress::Waiting { until_ns };
             }
         }
         let mut ready: Vec<(u64, VmId)> = (self.turns.iter())
             .filter_map(|(vm, turn)| match *turn {
-                Turn::Waiting { until_ns } if until_ns <= now_ns => Some((until_ns, *vm)),
+                MergeProgress::Waiting { until_ns } if until_ns <= now_ns => Some((until_ns, *vm)),
                 _ => None,
             })
             .collect();
         ready.sort_unstable();
-        let running = self.turns.values().filter(|turn| **turn == Turn::Running);
+        let running = self
+            .turns
+            .values()
+            .filter(|turn| **turn == MergeProgress::Running);
         ready.truncate(RUNNING_MAX.saturating_sub(running.count()));
         let start = |(_, vm)| {
-            self.turns.insert(vm, Turn::Running);
+            self.turns.insert(vm, MergeProgress::Running);
             steps.remove(&vm)
         };
         ready.into_iter().filter_map(start).collect()
     }
 
     pub(super) fn ended(&mut self, vm: VmId, failed: bool) {
-        self.turns.insert(vm, Turn::Ended { failed });
+        self.turns.insert(vm, MergeProgress::Ended { failed });
         self.next_search_ns = 0;
     }
 }

@@ -5,9 +5,9 @@ mod migration;
 mod snapshots;
 
 use super::{Act, Arrival, MonitorPhase, MonitorView, NodeView, Side, kill};
+use crate::feature_levels::GUEST_TIMEOUTS;
 use crate::ids::{LogIndex, Token};
 use crate::replicated::command::ReleaseReason;
-use crate::replicated::level::GUEST_TIMEOUTS;
 use crate::replicated::state::{
     ClusterState, Desired, Liveness, MigrationState, Ownership, OwnershipCause, Vm,
 };
@@ -137,7 +137,7 @@ impl Owned<'_> {
 
     /// Why a monitor is ended without being asked: its machine is to run where its storage is reached, or to stop at
     /// once while its disks do not let it. What follows from its end is said when it is gone.
-    fn let_go_of(&self, monitor: &MonitorView, current: bool) -> Option<&'static str> {
+    fn reason_to_kill(&self, monitor: &MonitorView, current: bool) -> Option<&'static str> {
         let stands_still = match monitor.phase {
             MonitorPhase::Running => !current,
             MonitorPhase::Frozen | MonitorPhase::Refused | MonitorPhase::Quiet => true,
@@ -178,7 +178,7 @@ impl Owned<'_> {
     }
 
     /// Of a machine whose disks moved and that stayed, this node has the rest, and tells the log when that is gone with its monitor.
-    fn rest_is_gone(&self, monitor: &MonitorView) -> Option<Act> {
+    fn report_lost_post_copy_source(&self, monitor: &MonitorView) -> Option<Act> {
         let left = self.vm.remainder.as_ref()?;
         let waits = left.lost.is_none() && arrival(monitor) == Arrival::CutOff;
         let parts = self.view.monitors.iter();
@@ -199,10 +199,10 @@ impl Owned<'_> {
         let record = self.record();
         let vm = self.vm.id;
         let current = image == record.token;
-        if let Some(why) = self.let_go_of(monitor, current) {
+        if let Some(why) = self.reason_to_kill(monitor, current) {
             return vec![kill(monitor, why)];
         }
-        if let Some(told) = self.rest_is_gone(monitor) {
+        if let Some(told) = self.report_lost_post_copy_source(monitor) {
             return vec![told];
         }
         if let Some(why) = self.memory_lost(monitor) {

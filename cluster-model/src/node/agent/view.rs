@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Incarnation, LogIndex, MigrationId, NodeId, SnapshotId, Token, VmId};
-use crate::node::hotplug::MonitorDevices;
 use crate::replicated::command::ReleaseReason;
+use crate::replicated::rules::hotplug::MonitorDevices;
 use crate::replicated::state::Quiesce;
 
 /// One look at a node. Everything in it belongs to one life of its `clusterd`.
@@ -50,7 +50,7 @@ pub struct NodeView {
 
 /// What the node sees at one look, beside the log and its own memory; see [`NodeView`] for the fields.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Sight {
+pub struct NodeObservation {
     /// Which node.
     pub me: NodeId,
     /// The life of its host.

@@ -1,10 +1,10 @@
 //! Handles the executor's answers, including failures, and computes the result of a flow.
 
 use super::program::Op;
-use super::{Answer, Failure, FailureKind, Flow, Next, READY_PATIENCE_NS, Seen, program};
+use super::{Answer, Failure, FailureKind, Flow, FlowContext, Next, READY_PATIENCE_NS, program};
 use crate::ids::Token;
-use crate::node::agent::{Act, Ended, Learnt};
-use crate::ownership::permit::{ClaimAck, Confirm};
+use crate::node::agent::{Act, Ended, FlowObservation};
+use crate::node::permit::{ClaimAck, Confirm};
 use crate::replicated::command::ReleaseReason;
 use crate::replicated::state::{HotplugStep, MergeChange, Migration};
 use crate::safeguards::Safeguard;
@@ -18,12 +18,12 @@ const BURNT_PAUSE_MAX_NS: u64 = 30_000_000_000;
 
 impl Flow {
     /// A file is under that token, and none is under a newer one.
-    fn looked_at_disks(&mut self, newest: Token, apart: u32) {
+    fn check_disk_tokens(&mut self, newest: Token, apart: u32) {
         if newest > self.state.token_last {
             self.proofs.above = Some(Token(newest.0.saturating_add(apart)));
         }
         let unheard = self
-            .machine()
+            .vm_record()
             .filter(|_| matches!(self.act, Some(Act::Start { .. })));
         let unheard = unheard.filter(|vm| vm.unheard.is_some_and(|unheard| unheard.has(newest)));
         if let Some(name) = unheard.map(|vm| vm.name.clone()) {
@@ -35,7 +35,7 @@ impl Flow {
     }
 
     /// Takes in what came of an operation.
-    pub(super) fn take_in(&mut self, op: Op, answer: Answer, seen: &Seen) {
+    pub(super) fn handle_answer(&mut self, op: Op, answer: Answer, seen: &FlowContext) {
         match (op, answer) {
             (op, Answer::Failed(failure)) => self.step_failed(op, failure),
             (Op::Claim(token, _), Answer::Done) => {
@@ -47,7 +47,7 @@ impl Flow {
                 self.proofs.monitor = Some(monitor);
             }
             (Op::LookAtDisks, Answer::Newest { token, apart }) => {
-                self.looked_at_disks(token, apart)
+                self.check_disk_tokens(token, apart)
             }
             (Op::Rekey(_), Answer::Monitor(monitor)) => self.proofs.monitor = Some(monitor),
             (Op::Confirm, Answer::Confirmed(state)) => {
@@ -176,7 +176,8 @@ impl Flow {
         } = act
             && let Some(reason) = release_after(&failure)
         {
-            self.learnt.push(Learnt::StartFailed(vm, token, reason));
+            self.learnt
+                .push(FlowObservation::StartFailed(vm, token, reason));
         }
         // What follows an end takes the monitor for gone.
         if act.ends().is_some() {
@@ -185,9 +186,9 @@ impl Flow {
         self.failures.push((act, failure));
     }
 
-    pub(super) fn over(&mut self) -> Next {
+    pub(super) fn finish(&mut self) -> Next {
         if self.work.acts.iter().any(Act::is_merge) {
-            self.learnt.push(Learnt::MergeStepEnded);
+            self.learnt.push(FlowObservation::MergeStepEnded);
         }
         let doubled = PAUSE_FIRST_NS.saturating_mul(1 << self.work.failures.min(10));
         Next::Over {

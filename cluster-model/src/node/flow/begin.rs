@@ -1,10 +1,10 @@
 //! Turns each operation of a flow's program into a step for the executor.
 
 use super::program::Op;
-use super::{Begun, Flow, Remark, STOP_PATIENCE_NS, Seen, Step, Waits};
+use super::{Flow, FlowContext, OpStart, Remark, STOP_PATIENCE_NS, Step, WaitReason};
 use crate::ids::{MigrationId, SnapshotId, Token};
-use crate::node::agent::{Act, Learnt, MonitorPhase, MonitorView, Side};
-use crate::ownership::permit::Confirm;
+use crate::node::agent::{Act, FlowObservation, MonitorPhase, MonitorView, Side};
+use crate::node::permit::Confirm;
 use crate::ownership::settle::Settle;
 use crate::replicated::command::Command;
 
@@ -15,7 +15,7 @@ const READY_PAUSE_NS: u64 = 10_000_000;
 
 impl Flow {
     /// Begins an operation: it is a step, or it needs nobody.
-    pub(super) fn begin(&mut self, op: Op, seen: &Seen) -> Begun {
+    pub(super) fn begin(&mut self, op: Op, seen: &FlowContext) -> OpStart {
         let vm = self.work.vm;
         let step = match &op {
             Op::EnsureBroker => Step::EnsureBroker,
@@ -33,9 +33,9 @@ impl Flow {
             Op::Settle => match self.settle_time() {
                 Some(settle) => Step::Wait {
                     ns: settle.ms.saturating_mul(1_000_000),
-                    why: Waits::Settle(settle),
+                    why: WaitReason::Settle(settle),
                 },
-                None => return Begun::log("the VM is not in the cluster state"),
+                None => return OpStart::log("the VM is not in the cluster state"),
             },
             Op::VerifyAndCommit(token) => Step::VerifyAndCommit { vm, token: *token },
             Op::LookAtDisks => Step::LookAtDisks { vm },
@@ -46,17 +46,17 @@ impl Flow {
                     from: *from,
                     deadline_ns,
                 },
-                Err(failure) => return Begun::Failed(failure),
+                Err(failure) => return OpStart::Failed(failure),
             },
             Op::Merge(_) => match self.write_deadline(seen) {
                 Ok(deadline_ns) => Step::Merge { vm, deadline_ns },
-                Err(failure) => return Begun::Failed(failure),
+                Err(failure) => return OpStart::Failed(failure),
             },
             Op::StillMerging(snapshot) => {
                 if !self.is_still_merging(*snapshot) {
                     self.ops.clear();
                 }
-                return Begun::Done;
+                return OpStart::Done;
             }
             Op::ClaimRetired(token) => Step::ClaimRetired { vm, token: *token },
             Op::CommitRetired(token) => Step::CommitRetired { vm, token: *token },
@@ -79,10 +79,10 @@ impl Flow {
                 token: *token,
             },
             Op::SayKept(nonce, token, kept) => {
-                if let Some(say) = self.say_kept(seen.monitor(*nonce), *token, kept) {
+                if let Some(say) = self.report_kept_snapshots(seen.monitor(*nonce), *token, kept) {
                     self.ops.push_front(say);
                 }
-                return Begun::Done;
+                return OpStart::Done;
             }
             Op::KeepMore(snapshots) => {
                 let monitor = self.proofs.monitor.as_ref();
@@ -90,14 +90,14 @@ impl Flow {
                 if snapshots.iter().any(|wanted| !kept.contains(wanted)) {
                     self.ops.push_front(Op::KeepSnapshots(snapshots.clone()));
                 }
-                return Begun::Done;
+                return OpStart::Done;
             }
             Op::KeepSnapshots(snapshots) => match &self.proofs.monitor {
                 Some(monitor) => Step::KeepSnapshots {
                     nonce: monitor.nonce,
                     snapshots: snapshots.clone(),
                 },
-                None => return Begun::host("the VM has no monitor to take its snapshots"),
+                None => return OpStart::host("the VM has no monitor to take its snapshots"),
             },
             Op::Build(token, incoming) => {
                 self.proofs.building = true;
@@ -116,32 +116,32 @@ impl Flow {
                 // The mutant's: what was decided in is taken for what the log says now.
                 let (state, now) = (self.state.clone(), seen.now_ns);
                 self.proofs.confirm = Some(Confirm::read(state, now, seen.lease_deadline_ns));
-                return Begun::Done;
+                return OpStart::Done;
             }
             Op::Allowed(token) => return self.allowed(*token),
             Op::FindMonitor(nonce) => return self.find_monitor(*nonce, seen),
-            Op::ClaimOfOneThatRan => return self.claim_of_one_that_ran(),
+            Op::ClaimOfOneThatRan => return self.claim_from_paused_monitor(),
             Op::ClaimByCutover(token) => return self.claim_by_cutover(*token, seen),
             Op::Rekey(token) => match &self.proofs.monitor {
                 Some(monitor) if monitor.token == *token && self.is_after_cutover() => {
-                    return Begun::Done;
+                    return OpStart::Done;
                 }
                 Some(monitor) => Step::Rekey {
                     nonce: monitor.nonce,
                     token: *token,
                 },
                 None => {
-                    return Begun::host("the VM has no monitor to receive the new fencing token");
+                    return OpStart::host("the VM has no monitor to receive the new fencing token");
                 }
             },
             Op::Run => match self.permit(seen) {
                 Ok(permit) => Step::Run(permit),
-                Err(failure) => return Begun::Failed(failure),
+                Err(failure) => return OpStart::Failed(failure),
             },
             Op::LookAgain(nonce) => {
                 let phase = seen.monitor(*nonce).map(|monitor| monitor.phase);
                 if phase != Some(MonitorPhase::Ready) {
-                    return Begun::Done;
+                    return OpStart::Done;
                 }
                 self.ops.push_front(Op::UnlessItRuns(*nonce));
                 Step::Refresh { nonce: *nonce }
@@ -157,11 +157,11 @@ impl Flow {
                 if runs {
                     self.ops.clear();
                 }
-                return Begun::Done;
+                return OpStart::Done;
             }
             Op::End(nonce, why) => {
                 if seen.monitor(*nonce).is_none() {
-                    return Begun::Done;
+                    return OpStart::Done;
                 }
                 Step::End {
                     nonce: *nonce,
@@ -173,7 +173,7 @@ impl Flow {
                     nonce: monitor.nonce,
                     why: (*why).to_owned(),
                 },
-                None => return Begun::Done,
+                None => return OpStart::Done,
             },
             Op::Stop(token, forced) => match seen.under(*token) {
                 Some(monitor) => Step::Stop {
@@ -181,28 +181,28 @@ impl Flow {
                     token: *token,
                     forced: *forced,
                 },
-                None => return Begun::Done,
+                None => return OpStart::Done,
             },
             Op::AwaitStop(token) => return self.await_stop(*token, seen),
             Op::Refresh(token) => match seen.under(*token) {
                 Some(monitor) => Step::Refresh {
                     nonce: monitor.nonce,
                 },
-                None => return Begun::Done,
+                None => return OpStart::Done,
             },
             Op::RefreshOne(nonce) => Step::Refresh { nonce: *nonce },
             Op::UnlessRunning(token, command) => {
                 // What was decided rests on an older status.
                 let runs = seen.under(*token).map(|monitor| monitor.phase);
                 if runs == Some(MonitorPhase::Running) {
-                    return Begun::Done;
+                    return OpStart::Done;
                 }
                 let mut command = command.clone();
                 if let Command::Rekey { above, .. } = &mut *command {
                     *above = self.proofs.above;
                 }
                 self.ops.push_front(Op::Propose(command));
-                return Begun::Done;
+                return OpStart::Done;
             }
             Op::AskReady(migration) => return self.ask_ready(*migration, seen),
             Op::Send(migration) => return self.send(*migration),
@@ -216,12 +216,12 @@ impl Flow {
                         nonce: monitor.nonce,
                         migration: *migration,
                     },
-                    None => return Begun::Done,
+                    None => return OpStart::Done,
                 }
             }
             Op::LearnClaimed(token) => {
-                self.learnt.push(Learnt::Claimed(vm, *token));
-                return Begun::Done;
+                self.learnt.push(FlowObservation::Claimed(vm, *token));
+                return OpStart::Done;
             }
             Op::Report(migration) => Step::Report {
                 vm,
@@ -229,12 +229,12 @@ impl Flow {
             },
             Op::Pause => Step::Wait {
                 ns: READY_PAUSE_NS,
-                why: Waits::Destination,
+                why: WaitReason::Destination,
             },
-            Op::Waited => return Begun::Done,
+            Op::Waited => return OpStart::Done,
         };
         self.asked = Some(op);
-        Begun::Step(step)
+        OpStart::Step(step)
     }
 
     /// Whether the confirmed log still assigns this merge to this node.
@@ -254,7 +254,7 @@ impl Flow {
 
     /// How long the takeover waits: see [`crate::ownership::settle`].
     fn settle_time(&self) -> Option<Settle> {
-        let vm = self.machine()?;
+        let vm = self.vm_record()?;
         let latency_us = self
             .proofs
             .monitor
@@ -269,13 +269,13 @@ impl Flow {
     }
 
     /// Looks until the guest has stopped, and stops it when its patience is over.
-    fn await_stop(&mut self, token: Token, seen: &Seen) -> Begun {
+    fn await_stop(&mut self, token: Token, seen: &FlowContext) -> OpStart {
         let Some(monitor) = seen.under(token) else {
-            return Begun::Done;
+            return OpStart::Done;
         };
         // The monitor times a guest's shutdown itself. The flow ends, so that a thaw, a re-key or a forced stop can follow.
         if monitor.phase != MonitorPhase::Running || monitor.attends.shutdown_timeout_s.is_some() {
-            return Begun::Done;
+            return OpStart::Done;
         }
         let since = *self.proofs.waits_since_ns.get_or_insert(seen.now_ns);
         let waited_ns = seen.now_ns.saturating_sub(since);
@@ -284,28 +284,28 @@ impl Flow {
             self.remarks.push(Remark::DidNotStop { vm, waited_ns });
             self.ops.push_front(Op::RefreshOne(monitor.nonce));
             self.ops.push_front(Op::Stop(token, true));
-            return Begun::Done;
+            return OpStart::Done;
         }
         self.ops.push_front(Op::AwaitStop(token));
         self.asked = Some(Op::Waited);
-        Begun::Step(Step::Wait {
+        OpStart::Step(Step::Wait {
             ns: STOP_LOOK_NS,
-            why: Waits::Stop,
+            why: WaitReason::Stop,
         })
     }
 
     /// Asks the destination until it is ready, the migration has ended, or it took too long.
-    fn ask_ready(&mut self, id: MigrationId, seen: &Seen) -> Begun {
+    fn ask_ready(&mut self, id: MigrationId, seen: &FlowContext) -> OpStart {
         let running = |monitor: &&MonitorView| monitor.phase == MonitorPhase::Running;
         let Some(migration) = self.state.migrations.get(&id) else {
             self.ops.clear();
-            return Begun::Done;
+            return OpStart::Done;
         };
         if self.proofs.monitor.is_none() {
             // Gone or stopped meanwhile: the next look knows what to do.
             let Some(monitor) = seen.monitors.iter().find(running) else {
                 self.ops.clear();
-                return Begun::Done;
+                return OpStart::Done;
             };
             self.proofs.monitor = Some(monitor.clone());
         }
@@ -316,19 +316,19 @@ impl Flow {
             nonce: self.proofs.monitor.as_ref().map_or(0, |found| found.nonce),
         };
         self.asked = Some(Op::AskReady(id));
-        Begun::Step(step)
+        OpStart::Step(step)
     }
 
-    fn send(&mut self, id: MigrationId) -> Begun {
+    fn send(&mut self, id: MigrationId) -> OpStart {
         let (Some(migration), Some(monitor), Some(ready)) = (
             self.state.migrations.get(&id),
             self.proofs.monitor.as_ref(),
             self.proofs.ready.take(),
         ) else {
-            return Begun::host("the destination is not known");
+            return OpStart::host("the destination is not known");
         };
-        let Some(machine) = self.machine() else {
-            return Begun::host("the VM is not in the cluster state");
+        let Some(machine) = self.vm_record() else {
+            return OpStart::host("the VM is not in the cluster state");
         };
         let step = Step::Send {
             nonce: monitor.nonce,
@@ -337,6 +337,6 @@ impl Flow {
             options: migration.options.in_force(machine, &self.state),
         };
         self.asked = Some(Op::Send(id));
-        Begun::Step(step)
+        OpStart::Step(step)
     }
 }

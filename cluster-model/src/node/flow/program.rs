@@ -4,14 +4,14 @@
 //! confirmation, a monitor) from the flow's proofs.
 
 use super::{DiskPosition, Flow};
+use crate::feature_levels::{GUEST_TIMEOUTS, SNAPSHOT_MERGES};
 use crate::ids::{MigrationId, SnapshotId, Token, VmId};
 use crate::node::agent::{Act, MonitorView};
 use crate::replicated::apply::disk_resize::Growth;
 use crate::replicated::command::Command;
 use crate::replicated::command::remote::RemoteCommand;
-use crate::replicated::level::{GUEST_TIMEOUTS, SNAPSHOT_MERGES};
 use crate::replicated::state::{
-    Device, HotplugStep, MergeChange, MigrationState, Pc, SnapshotChange, Vm,
+    Device, HotplugStep, MergeChange, MigrationState, QemuConfig, SnapshotChange, Vm,
 };
 use crate::safeguards::Safeguard;
 
@@ -120,7 +120,7 @@ impl Flow {
         };
         match act.clone() {
             Act::Start { vm, token, settle } => {
-                let Some(machine) = self.machine() else {
+                let Some(machine) = self.vm_record() else {
                     return vec![Op::Allowed(token)];
                 };
                 let mut ops = vec![Op::EnsureBroker];
@@ -132,7 +132,7 @@ impl Flow {
                 // A monitor only looks its disks up before its first permit, so it may be built meanwhile: unless it is built out of
                 // what they hold, which it may read when they are claimed and nothing more comes of their last owner.
                 let resumes = machine.resumes_from.is_some();
-                let reads = resumes || machine.pc().is_some_and(Pc::has_nvram);
+                let reads = resumes || machine.pc().is_some_and(QemuConfig::has_nvram);
                 let claims = self.safeguards.hold(Safeguard::ClaimBeforeRun);
                 ops.extend((!reads || !claims).then_some(Op::Build(token, None)));
                 if claims {
@@ -152,7 +152,7 @@ impl Flow {
             Act::Revert { vm, token, settle } => {
                 let mut ops = vec![Op::EnsureBroker];
                 // What the disks hold now is kept first, where a snapshot was taken of it.
-                let machine = self.machine().into_iter();
+                let machine = self.vm_record().into_iter();
                 ops.extend(machine.flat_map(|machine| self.make_files(machine, token)));
                 ops.push(Op::Claim(token, None));
                 ops.extend(self.settle(token, settle));
@@ -161,7 +161,7 @@ impl Flow {
                 ops
             }
             Act::KeepSnapshots { vm, token, nonce } => {
-                let Some(machine) = self.machine() else {
+                let Some(machine) = self.vm_record() else {
                     return Vec::new();
                 };
                 if let Some(Growth { sizes, is_made }) = machine.growth() {
@@ -195,7 +195,7 @@ impl Flow {
                 nonce,
                 before,
             } => {
-                let Some(machine) = self.machine() else {
+                let Some(machine) = self.vm_record() else {
                     return Vec::new();
                 };
                 let release = MergeChange::Release {
@@ -211,7 +211,7 @@ impl Flow {
             }
             Act::AdvanceMerge { vm, change } => vec![merge(vm, change)],
             Act::SealSnapshots { vm, token } => {
-                let Some(machine) = self.machine() else {
+                let Some(machine) = self.vm_record() else {
                     return Vec::new();
                 };
                 let claims = !self.state.files_to_seal(machine).is_empty();
@@ -233,7 +233,7 @@ impl Flow {
                 ops.push(merge(vm, release));
                 ops
             }
-            Act::MergeSnapshot { .. } => match self.machine().and_then(Vm::merge) {
+            Act::MergeSnapshot { .. } => match self.vm_record().and_then(Vm::merge) {
                 Some(merge) => vec![
                     Op::EnsureBroker,
                     self.confirm(),
@@ -246,7 +246,8 @@ impl Flow {
             Act::SetDevices { nonce, .. } => vec![Op::SetDevices(nonce)],
             Act::Hotplug { vm, token, step } => {
                 let mut ops = Vec::new();
-                if let (HotplugStep::Attach { device, .. }, Some(machine)) = (&step, self.machine())
+                if let (HotplugStep::Attach { device, .. }, Some(machine)) =
+                    (&step, self.vm_record())
                 {
                     let changes = self.state.device_changes(machine);
                     if changes.new_disk(*device).is_some_and(|disk| !disk.made) {
@@ -328,7 +329,7 @@ impl Flow {
                     Op::UnlessRunning(expects, Box::new(command)),
                 ];
                 // No token is spent on a server that does not answer: its claim would burn it.
-                let made = self.machine().is_some_and(Vm::disks_made);
+                let made = self.vm_record().is_some_and(Vm::disks_made);
                 if made && (settle || self.work.failures > 0) {
                     ops.insert(0, Op::LookAtDisks);
                 }
@@ -441,7 +442,7 @@ impl Flow {
             Act::RunAfterCutover {
                 vm, token, nonce, ..
             } => {
-                let kept = self.machine().map(Vm::kept_up).unwrap_or_default();
+                let kept = self.vm_record().map(Vm::kept_up).unwrap_or_default();
                 vec![
                     Op::FindMonitor(nonce),
                     Op::ClaimByCutover(token),
@@ -490,13 +491,13 @@ impl Flow {
     }
 
     /// See [`Op::SayKept`].
-    pub(super) fn say_kept(
+    pub(super) fn report_kept_snapshots(
         &self,
         monitor: Option<&MonitorView>,
         token: Token,
         kept: &[SnapshotId],
     ) -> Option<Op> {
-        let machine = self.machine()?;
+        let machine = self.vm_record()?;
         let saved = match machine.saving() {
             None => None,
             Some(snapshot) => {
@@ -526,7 +527,7 @@ impl Flow {
     /// After a takeover: until nothing of the old owner is under way in the storage server, and what it left there
     /// is on its disk.
     fn settle(&self, token: Token, settle: bool) -> Vec<Op> {
-        let has_disks = self.machine().is_some_and(|vm| !vm.disks.is_empty());
+        let has_disks = self.vm_record().is_some_and(|vm| !vm.disks.is_empty());
         if !settle || !has_disks {
             return Vec::new();
         }

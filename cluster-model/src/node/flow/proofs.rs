@@ -1,14 +1,14 @@
 //! Collects and checks the proofs for a run permit: the claim, the confirmation and the lease.
 
-use super::{Begun, Failure, FailureKind, Flow, Seen};
+use super::{Failure, FailureKind, Flow, FlowContext, OpStart};
 use crate::ids::Token;
 use crate::node::agent::permit_allowed;
-use crate::ownership::permit::{ClaimAck, Confirm, RunPermit};
+use crate::node::permit::{ClaimAck, Confirm, RunPermit};
 use crate::safeguards::Safeguard;
 
 impl Flow {
     /// The deadline for the broker's writes: the end of the lease that was held before the log was confirmed.
-    pub(super) fn write_deadline(&self, seen: &Seen) -> Result<u64, Failure> {
+    pub(super) fn write_deadline(&self, seen: &FlowContext) -> Result<u64, Failure> {
         if !self.safeguards.hold(Safeguard::BrokerWritesExpire) {
             return Ok(u64::MAX);
         }
@@ -18,29 +18,29 @@ impl Flow {
     }
 
     /// The monitor is told a token only after the log said that it is current.
-    pub(super) fn allowed(&self, token: Token) -> Begun {
+    pub(super) fn allowed(&self, token: Token) -> OpStart {
         let Some(confirm) = &self.proofs.confirm else {
-            return Begun::log("ownership was not confirmed by a quorum");
+            return OpStart::log("ownership was not confirmed by a quorum");
         };
         match permit_allowed(confirm.state(), self.work.vm, self.me, token) {
-            Ok(_) => Begun::Done,
-            Err(refusal) => Begun::log(&refusal),
+            Ok(_) => OpStart::Done,
+            Err(refusal) => OpStart::log(&refusal),
         }
     }
 
-    pub(super) fn find_monitor(&mut self, nonce: u64, seen: &Seen) -> Begun {
+    pub(super) fn find_monitor(&mut self, nonce: u64, seen: &FlowContext) -> OpStart {
         match seen.monitor(nonce) {
             Some(monitor) => {
                 self.proofs.monitor = Some(monitor.clone());
-                Begun::Done
+                OpStart::Done
             }
-            None => Begun::host("its monitor process no longer exists"),
+            None => OpStart::host("its monitor process no longer exists"),
         }
     }
 
-    pub(super) fn claim_of_one_that_ran(&mut self) -> Begun {
+    pub(super) fn claim_from_paused_monitor(&mut self) -> OpStart {
         let monitor = self.proofs.monitor.as_ref();
-        self.proofs.claim = monitor.and_then(ClaimAck::of_a_machine_that_ran);
+        self.proofs.claim = monitor.and_then(ClaimAck::from_paused_monitor);
         // The mutant's quiet source is taken for a frozen one.
         if self.proofs.claim.is_none()
             && !self.safeguards.hold(Safeguard::QuietBinds)
@@ -49,26 +49,26 @@ impl Flow {
             self.proofs.claim = Some(ClaimAck::acknowledged(monitor.vm, monitor.token, 0));
         }
         match self.proofs.claim {
-            Some(_) => Begun::Done,
-            None => Begun::host("the monitor's phase does not prove that its files were claimed"),
+            Some(_) => OpStart::Done,
+            None => OpStart::host("the monitor's phase does not prove that its files were claimed"),
         }
     }
 
     /// The cutover is applied here; it is the confirm of the claim that it names.
-    pub(super) fn claim_by_cutover(&mut self, token: Token, seen: &Seen) -> Begun {
+    pub(super) fn claim_by_cutover(&mut self, token: Token, seen: &FlowContext) -> OpStart {
         let stands =
             Confirm::by_cutover(&seen.state, self.work.vm, self.me, seen.lease_deadline_ns);
         match stands.filter(|(claim, _)| claim.token() == token) {
             Some((claim, confirm)) => {
                 self.proofs.claim = Some(claim);
                 self.proofs.confirm = Some(confirm);
-                Begun::Done
+                OpStart::Done
             }
-            None => Begun::log("this node has not applied the cutover"),
+            None => OpStart::log("this node has not applied the cutover"),
         }
     }
 
-    pub(super) fn permit(&self, seen: &Seen) -> Result<RunPermit, Failure> {
+    pub(super) fn permit(&self, seen: &FlowContext) -> Result<RunPermit, Failure> {
         let missing = |what: &str| Failure::new(FailureKind::Log, what);
         let proofs = &self.proofs;
         let monitor = proofs.monitor.as_ref();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::ids::{MigrationId, NodeId, SnapshotId, Token, VmId};
 use crate::node::agent::{Ended, MonitorView};
-use crate::ownership::permit::RunPermit;
+use crate::node::permit::RunPermit;
 use crate::ownership::settle::Settle;
 use crate::replicated::command::Command;
 use crate::replicated::state::{ClusterState, Device, MigrationOptions};
@@ -12,7 +12,7 @@ use crate::replicated::state::{ClusterState, Device, MigrationOptions};
 /// The flow's surroundings at the moment of a call. **The lease is read before the state**: what the log said is good
 /// for the lease that was held before it was asked, and no longer.
 #[derive(Clone, Debug)]
-pub struct Seen {
+pub struct FlowContext {
     /// The end of the lease held now, absolute, ns on the clock of `now_ns`.
     pub lease_deadline_ns: u64,
     /// The newest state applied here.
@@ -23,7 +23,7 @@ pub struct Seen {
     pub now_ns: u64,
 }
 
-impl Seen {
+impl FlowContext {
     pub(super) fn monitor(&self, nonce: u64) -> Option<&MonitorView> {
         self.monitors.iter().find(|monitor| monitor.nonce == nonce)
     }
@@ -63,7 +63,7 @@ pub enum Step {
         /// How long, ns.
         ns: u64,
         /// What for.
-        why: Waits,
+        why: WaitReason,
     },
     /// See that the storage answers for every file of the machine; nothing is changed. Answer: [`Answer::Done`], or
     /// [`Answer::Newest`].
@@ -250,7 +250,7 @@ pub struct DiskPosition {
 
 /// What a flow waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Waits {
+pub enum WaitReason {
     /// Writes of the last owner that the storage server has let in already.
     Settle(Settle),
     /// A guest that stops.

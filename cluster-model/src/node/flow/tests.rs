@@ -1,10 +1,12 @@
 //! One test for each order of steps, and for what follows when a step fails.
 
+mod migration;
+mod stops;
+
 use super::*;
 use crate::ids::{MigrationId, SnapshotId};
-use crate::node::agent::{Arrival, FlowKind, MonitorMigration, Side};
-use crate::node::agent::{Ended, MonitorPhase};
-use crate::ownership::permit::RunPermit;
+use crate::node::agent::{Arrival, Ended, FlowKind, MonitorMigration, MonitorPhase, Side};
+use crate::node::permit::RunPermit;
 use crate::replicated::command::{Command, ReleaseReason};
 use crate::safeguards::Safeguard;
 use crate::testing::World;
@@ -16,7 +18,7 @@ const MS: u64 = 1_000_000;
 /// An executor that does what the test says, and notes the steps.
 struct Bench {
     flow: Flow,
-    seen: Seen,
+    seen: FlowContext,
     steps: Vec<String>,
     permit: Option<RunPermit>,
 }
@@ -59,7 +61,7 @@ impl Bench {
     fn under(world: &World, me: NodeId, work: Work, safeguards: Safeguards) -> Bench {
         let state = Arc::new(world.state.clone());
         Bench {
-            seen: Seen {
+            seen: FlowContext {
                 lease_deadline_ns: 5_000 * MS,
                 state: state.clone(),
                 monitors: Vec::new(),
@@ -89,7 +91,7 @@ impl Bench {
     }
 
     /// Answers every step as `say` says, up to the end.
-    fn run(&mut self, mut say: impl FnMut(&str, &Step, &mut Seen) -> Answer) -> Ended {
+    fn run(&mut self, mut say: impl FnMut(&str, &Step, &mut FlowContext) -> Answer) -> Ended {
         let mut answer = Answer::Begin;
         for _ in 0..5_000 {
             match self.next(answer) {
@@ -162,7 +164,11 @@ fn taken_over() -> (World, VmId, Token) {
     (world, vm, token)
 }
 
-fn good(world: &World, vm: VmId, token: Token) -> impl FnMut(&str, &Step, &mut Seen) -> Answer {
+fn good(
+    world: &World,
+    vm: VmId,
+    token: Token,
+) -> impl FnMut(&str, &Step, &mut FlowContext) -> Answer {
     let state = Arc::new(world.state.clone());
     move |_, step, seen| match step {
         Step::Built => {
@@ -263,7 +269,7 @@ fn a_disk_that_may_be_anothers_since_a_recovery_is_left_alone_until_somebody_say
     assert!(!ended.failed && steps.contains(&"run".into()), "{steps:?}");
     let (mut ended, steps) = under(&world, Token(last.0 + 1));
     assert_eq!(steps, ["broker", "look at disks"]);
-    let Some(Learnt::StartFailed(_, _, reason)) = ended.learnt.pop() else {
+    let Some(FlowObservation::StartFailed(_, _, reason)) = ended.learnt.pop() else {
         panic!("{ended:?}");
     };
     world.done(Command::Release {
@@ -368,7 +374,7 @@ fn a_claim_without_a_good_answer_ends_the_start_and_the_monitor_that_was_begun()
         assert_eq!(tail, ["built", "end"], "{:?}", bench.steps);
         assert!(ended.failed && bench.permit.is_none());
         let reason = ReleaseReason::StartFailed("no".into());
-        let expected = vec![Learnt::StartFailed(vm, token, reason)];
+        let expected = vec![FlowObservation::StartFailed(vm, token, reason)];
         assert_eq!(ended.learnt, if counts { expected } else { Vec::new() });
     }
 }
@@ -488,248 +494,12 @@ fn a_re_key_is_not_asked_for_a_machine_that_runs_again_by_now() {
     }
 }
 
-#[test]
-fn a_guest_that_does_not_stop_is_stopped_when_its_patience_is_over() {
-    let (world, vm, token) = taken_over();
-    let stop = Act::StopGuest {
-        vm,
-        token,
-        forced: false,
-    };
-    let mut bench = Bench::new(&world, S, stop);
-    bench.seen.monitors = vec![monitor(vm, token, MonitorPhase::Running)];
-    let begun = bench.seen.now_ns;
-    let ended = bench.run(|_, step, seen| {
-        if let Step::Wait { ns, .. } = step {
-            seen.now_ns += ns;
-        }
-        Answer::Done
-    });
-    assert!(!ended.failed);
-    let tail = &bench.steps[bench.steps.len() - 2..];
-    assert_eq!(tail, ["stop by force", "refresh"]);
-    assert!(bench.seen.now_ns - begun >= STOP_PATIENCE_NS);
-    let remarks = bench.flow.take_remarks();
-    assert!(
-        matches!(remarks[..], [Remark::DidNotStop { vm: of, waited_ns }] if of == vm && waited_ns >= STOP_PATIENCE_NS),
-        "{remarks:?}"
-    );
-    assert_eq!(bench.flow.take_remarks(), vec![], "said once");
-}
-
-#[test]
-fn a_guest_that_stops_when_asked_is_not_remarked_on() {
-    let (world, vm, token) = taken_over();
-    let stop = Act::StopGuest {
-        vm,
-        token,
-        forced: false,
-    };
-    let mut bench = Bench::new(&world, S, stop);
-    bench.seen.monitors = vec![monitor(vm, token, MonitorPhase::Running)];
-    let ended = bench.run(|_, step, seen| {
-        if matches!(step, Step::Wait { .. }) {
-            seen.monitors[0].phase = MonitorPhase::Stopped;
-        }
-        Answer::Done
-    });
-    assert!(!ended.failed);
-    assert_eq!(bench.flow.take_remarks(), vec![]);
-}
-
 /// A migration of a running machine from `S` to `D`, started.
 fn migrating() -> (World, VmId, MigrationId, Token) {
     let mut world = World::new(3, 4_096);
     let vm = world.running("a", 64, S);
     let (migration, reserved) = world.migrate(vm, D);
     (world, vm, migration, reserved)
-}
-
-#[test]
-fn a_destination_that_does_not_get_ready_ends_the_migration() {
-    let (world, vm, migration, _) = migrating();
-    let token = world.state.vms[&vm].ownership.token;
-    let send = Act::Send {
-        vm,
-        migration,
-        expects: token,
-    };
-    for refuses in [true, false] {
-        let mut bench = Bench::new(&world, S, send.clone());
-        bench.seen.monitors = vec![monitor(vm, token, MonitorPhase::Running)];
-        let ended = bench.run(|_, step, seen| match step {
-            Step::AskReady { .. } => Answer::NotReady {
-                why: "no memory".into(),
-                for_good: refuses,
-            },
-            Step::Wait { ns, .. } => {
-                seen.now_ns += 50 * ns;
-                Answer::Done
-            }
-            _ => Answer::Done,
-        });
-        assert!(ended.failed);
-        assert_eq!(bench.steps.last().map(String::as_str), Some("abort"));
-        assert!(!bench.steps.contains(&"send".to_owned()));
-        assert_eq!(bench.steps.len() == 2, refuses, "{:?}", bench.steps);
-    }
-}
-
-#[test]
-fn a_destination_that_cannot_be_reached_for_a_moment_is_asked_again_and_sent_to() {
-    let (world, vm, migration, _) = migrating();
-    let token = world.state.vms[&vm].ownership.token;
-    let send = Act::Send {
-        vm,
-        migration,
-        expects: token,
-    };
-    let mut bench = Bench::new(&world, S, send);
-    bench.seen.monitors = vec![monitor(vm, token, MonitorPhase::Running)];
-    let mut asked = 0;
-    let ended = bench.run(|_, step, seen| match step {
-        Step::AskReady { .. } => {
-            asked += 1;
-            // Each question takes its three seconds, until the link is whole.
-            seen.now_ns += 3_000 * MS;
-            match asked {
-                0..=5 => Answer::NotReady {
-                    why: "it does not answer".into(),
-                    for_good: false,
-                },
-                _ => Answer::Ready(Ready::default()),
-            }
-        }
-        _ => Answer::Done,
-    });
-    assert!(!ended.failed, "{:?}", bench.steps);
-    assert_eq!(bench.steps.last().map(String::as_str), Some("send"));
-}
-
-#[test]
-fn a_claim_for_a_cutover_is_learnt_when_it_is_acknowledged_and_aborts_where_the_storage_refuses() {
-    let (world, vm, migration, reserved) = migrating();
-    let claim = Act::ClaimForCutover {
-        vm,
-        migration,
-        reserved,
-    };
-    let with = |answer: Answer| {
-        let mut bench = Bench::new(&world, D, claim.clone());
-        let ended = bench.run(|_, step, _| match step {
-            Step::Claim { .. } => answer.clone(),
-            _ => Answer::Done,
-        });
-        (ended.learnt, ended.failed, bench.steps.last().cloned())
-    };
-    let claimed = format!("claim {reserved}");
-    let learnt = vec![Learnt::Claimed(vm, reserved)];
-    assert_eq!(with(Answer::Done), (learnt, false, Some(claimed.clone())));
-    let failure = |kind| Answer::Failed(Failure::new(kind, "no"));
-    let burnt = with(failure(FailureKind::Burnt));
-    assert_eq!(burnt, (Vec::new(), false, Some(claimed)));
-    let refused = with(failure(FailureKind::RefusedForGood));
-    assert_eq!(refused, (Vec::new(), false, Some("abort".into())));
-}
-
-#[test]
-fn a_destination_runs_by_the_applied_cutover_alone() {
-    let (mut world, vm, migration, reserved) = migrating();
-    let act = Act::RunAfterCutover {
-        vm,
-        token: reserved,
-        migration,
-        nonce: 77,
-    };
-    let mut complete = monitor(vm, reserved, MonitorPhase::Complete);
-    complete.migration = Some(MonitorMigration {
-        id: migration,
-        side: Side::Destination,
-        quiet_received: true,
-        blackout_ms: 0,
-        failed: None,
-        memory: Arrival::Whole,
-    });
-    let run = |world: &World| {
-        let mut bench = Bench::new(world, D, act.clone());
-        bench.seen.monitors = vec![complete.clone()];
-        let ended = bench.run(good(world, vm, reserved));
-        (ended.failed, bench.steps)
-    };
-    assert_eq!(run(&world), (true, Vec::new()), "before it is applied");
-    world.cutover(migration);
-    let (failed, steps) = run(&world);
-    assert_eq!(
-        (failed, steps),
-        (false, vec!["run".into(), "activated".into()])
-    );
-}
-
-#[test]
-fn a_monitor_that_was_let_run_late_is_not_ended_as_left_over() {
-    let (mut world, vm, token) = taken_over();
-    let kill = Act::Kill {
-        vm,
-        token,
-        nonce: 77,
-        why: "left over".into(),
-    };
-    let ends = |world: &World, by_now: Option<MonitorPhase>| {
-        let mut bench = Bench::new(world, S, kill.clone());
-        bench.seen.monitors = vec![monitor(vm, token, MonitorPhase::Ready)];
-        let ended = bench.run(|_, step, seen| match (step, by_now) {
-            (Step::Refresh { .. }, Some(phase)) => {
-                seen.monitors[0].phase = phase;
-                Answer::Done
-            }
-            (Step::Refresh { .. }, None) => {
-                Answer::Failed(Failure::new(FailureKind::Host, "no answer"))
-            }
-            _ => Answer::Done,
-        });
-        assert!(!ended.failed);
-        bench.steps.contains(&"end".to_owned())
-    };
-    assert!(!ends(&world, Some(MonitorPhase::Running)));
-    assert!(ends(&world, Some(MonitorPhase::Ready)));
-    assert!(ends(&world, None), "one that does not answer");
-    // Another owner's by now: that it runs is one more reason.
-    world.lose(S);
-    assert!(ends(&world, Some(MonitorPhase::Running)));
-}
-
-#[test]
-fn what_follows_an_end_that_failed_is_not_done() {
-    let (world, vm, token) = taken_over();
-    let acts = vec![
-        Act::Kill {
-            vm,
-            token,
-            nonce: 77,
-            why: "it failed".into(),
-        },
-        Act::Release {
-            vm,
-            expects: token,
-            reason: ReleaseReason::Stopped,
-        },
-    ];
-    for fails in [true, false] {
-        let work = Work {
-            vm,
-            acts: acts.clone(),
-            kind: Some(FlowKind::Propose),
-            failures: 3,
-        };
-        let mut bench = Bench::under(&world, S, work, Safeguards::ALL);
-        bench.seen.monitors = vec![monitor(vm, token, MonitorPhase::Failed)];
-        let ended = bench.run(|_, step, _| match step {
-            Step::End { .. } if fails => Answer::Failed(Failure::new(FailureKind::Host, "no")),
-            _ => Answer::Done,
-        });
-        assert_eq!(ended.failed, fails);
-        assert_eq!(bench.steps.contains(&"release".to_owned()), !fails);
-    }
 }
 
 #[test]

@@ -168,7 +168,7 @@ impl HeldLease {
     }
 
     #[cfg(test)]
-    pub(super) fn under_way(&self) -> usize {
+    pub(super) fn in_flight(&self) -> usize {
         self.under_way.len()
     }
 }

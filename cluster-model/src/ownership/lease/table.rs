@@ -26,11 +26,11 @@ pub(super) struct LeaseTable {
     quorum_away: bool,
     /// The entry that made leases shorter, and when to say that no longer one runs.
     shorter: Option<(LogIndex, u64)>,
-    seats: BTreeMap<NodeId, Seat>,
+    leases: BTreeMap<NodeId, NodeLease>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Seat {
+struct NodeLease {
     incarnation: Incarnation,
     /// The entry by which the node came up: an older seat says nothing of it.
     up_since: LogIndex,
@@ -42,13 +42,13 @@ struct Seat {
     /// The announced absence that this leader saw last, and until when monitors may go by it.
     absence: Option<(LogIndex, u64)>,
     /// The oldest grant that the node has not shown to have been able to use.
-    owes: Option<Owed>,
+    owes: Option<UnacknowledgedGrant>,
 }
 
 /// A grant of which the node has to show that it could use it: that the reply came, and that the log reaches as far.
 /// Either may be cut off alone, and a log that rests shows nothing of what reaches whom.
 #[derive(Clone, Copy, Debug)]
-struct Owed {
+struct UnacknowledgedGrant {
     /// The heartbeat that it was given to.
     sequence: u64,
     /// What the node must have applied.
@@ -57,14 +57,14 @@ struct Owed {
     since_ns: u64,
 }
 
-impl Owed {
+impl UnacknowledgedGrant {
     /// Whether that heartbeat leaves nothing to show: the node had this or a later reply, and has applied enough; or it
     /// counts from the beginning again, so that what an earlier life of `clusterd` was granted says nothing of this one,
     /// whatever it has heard by now: its first replies may have been refusals.
     fn is_settled(&self, heartbeat: &Heartbeat) -> bool {
-        let began_anew = heartbeat.sequence <= self.sequence;
+        let has_restarted = heartbeat.sequence <= self.sequence;
         let used = heartbeat.heard >= self.sequence && heartbeat.applied >= self.needs;
-        began_anew || used
+        has_restarted || used
     }
 
     fn refusal(&self, heartbeat: &Heartbeat) -> LeaseRefusal {
@@ -85,7 +85,7 @@ impl Owed {
     }
 }
 
-impl Seat {
+impl NodeLease {
     fn is_of(&self, node: &Node) -> bool {
         self.incarnation == node.incarnation && self.up_since == node.up_since
     }
@@ -109,7 +109,7 @@ impl LeaseTable {
             confirmed_ns: now_ns,
             quorum_away: false,
             shorter: None,
-            seats: BTreeMap::new(),
+            leases: BTreeMap::new(),
         }
     }
 
@@ -153,33 +153,38 @@ impl LeaseTable {
             return Err(LeaseRefusal::Unconfirmed { node });
         }
         self.note_absence(state, known);
-        let seat = self.seats.get_mut(&node).filter(|seat| seat.is_of(known));
-        let owes = match seat {
-            Some(seat) => {
-                seat.owes = seat.owes.filter(|owed| !owed.is_settled(heartbeat));
-                seat.owes
+        let lease = self
+            .leases
+            .get_mut(&node)
+            .filter(|lease| lease.is_of(known));
+        let owes = match lease {
+            Some(lease) => {
+                lease.owes = lease
+                    .owes
+                    .filter(|unacknowledged| !unacknowledged.is_settled(heartbeat));
+                lease.owes
             }
             None => None,
         };
         let patience_ns = u64::from(state.settings.freeze_ms) * NS_IN_MS;
-        if let Some(owed) = owes
-            && now_ns.saturating_sub(owed.since_ns) > patience_ns
+        if let Some(unacknowledged) = owes
+            && now_ns.saturating_sub(unacknowledged.since_ns) > patience_ns
             && self.safeguards.hold(Safeguard::GrantsAreUsed)
         {
-            return Err(owed.refusal(heartbeat));
+            return Err(unacknowledged.refusal(heartbeat));
         }
-        let absence = self.seats.get(&node).and_then(|seat| seat.absence);
+        let absence = self.leases.get(&node).and_then(|lease| lease.absence);
         let lost_at_ns = now_ns.saturating_add(u64::from(state.settings.lost_ms) * NS_IN_MS);
         let (_, leased_until_ns) = self.counted(state, known);
-        self.seats.insert(
+        self.leases.insert(
             node,
-            Seat {
+            NodeLease {
                 incarnation: known.incarnation,
                 up_since: known.up_since,
                 replied_ns: now_ns,
                 leased_until_ns: leased_until_ns.max(lost_at_ns),
                 absence,
-                owes: owes.or(Some(Owed {
+                owes: owes.or(Some(UnacknowledgedGrant {
                     sequence: heartbeat.sequence,
                     needs: heartbeat.needs,
                     since_ns: now_ns,
@@ -197,13 +202,13 @@ impl LeaseTable {
         // An earlier leader may have granted under a longer setting.
         let earlier_ns = after(self.since_ns, state.lost_ms_longest);
         let renews = self.safeguards.hold(Safeguard::RepliesRenew);
-        let seat = self.seats.get(&node.id);
-        match seat.filter(|seat| seat.is_of(node) && renews) {
-            Some(seat) => {
+        let lease = self.leases.get(&node.id);
+        match lease.filter(|lease| lease.is_of(node) && renews) {
+            Some(lease) => {
                 // Under a longer setting the node asks less often.
-                let lost_at_ns = after(seat.replied_ns, state.settings.lost_ms);
-                let until_ns = seat.leased_until_ns.max(lost_at_ns).max(earlier_ns);
-                (seat.replied_ns, until_ns)
+                let lost_at_ns = after(lease.replied_ns, state.settings.lost_ms);
+                let until_ns = lease.leased_until_ns.max(lost_at_ns).max(earlier_ns);
+                (lease.replied_ns, until_ns)
             }
             None => (self.since_ns, earlier_ns),
         }
@@ -216,8 +221,8 @@ impl LeaseTable {
         let Some(absence) = &node.absence else {
             return lost_at_ns;
         };
-        let seen = self.seats.get(&node.id).filter(|seat| seat.is_of(node));
-        let until_ns = match seen.and_then(|seat| seat.absence) {
+        let seen = self.leases.get(&node.id).filter(|lease| lease.is_of(node));
+        let until_ns = match seen.and_then(|lease| lease.absence) {
             Some((since, until_ns)) if since == absence.since => until_ns,
             _ => lost_at_ns.saturating_add(absence_ns(state, absence)),
         };
@@ -232,17 +237,19 @@ impl LeaseTable {
         };
         let (_, lost_at_ns) = self.counted(state, node);
         let until_ns = lost_at_ns.saturating_add(absence_ns(state, absence));
-        if let Some(seat) = self.seats.get_mut(&node.id)
-            && seat.is_of(node)
-            && seat.absence.is_none_or(|(since, _)| since != absence.since)
+        if let Some(lease) = self.leases.get_mut(&node.id)
+            && lease.is_of(node)
+            && lease
+                .absence
+                .is_none_or(|(since, _)| since != absence.since)
         {
-            seat.absence = Some((absence.since, until_ns));
+            lease.absence = Some((absence.since, until_ns));
         }
     }
 
     /// Seats every node that came up since the last look, with the full time from now on: it has yet to ask,
     /// and what was replied to it before it was lost counts no more.
-    fn seat_newcomers(&mut self, state: &ClusterState, now_ns: u64) {
+    fn track_new_nodes(&mut self, state: &ClusterState, now_ns: u64) {
         let replied_ns = if self.looked { now_ns } else { self.since_ns };
         self.looked = true;
         for node in state
@@ -251,11 +258,11 @@ impl LeaseTable {
             .filter(|node| node.liveness == Liveness::Up)
         {
             if !self
-                .seats
+                .leases
                 .get(&node.id)
-                .is_some_and(|seat| seat.is_of(node))
+                .is_some_and(|lease| lease.is_of(node))
             {
-                let seat = Seat {
+                let lease = NodeLease {
                     incarnation: node.incarnation,
                     up_since: node.up_since,
                     replied_ns,
@@ -263,7 +270,7 @@ impl LeaseTable {
                     absence: None,
                     owes: None,
                 };
-                self.seats.insert(node.id, seat);
+                self.leases.insert(node.id, lease);
             }
             self.note_absence(state, node);
         }
@@ -272,7 +279,7 @@ impl LeaseTable {
     /// Whether the quorum has been silent for longer than its confirms are apart: the leader's own node asks
     /// for its lease every heartbeat. When it is back everybody gets the full time again, since nobody could
     /// have been granted anything meanwhile.
-    pub(super) fn quorum_is_away(&mut self, state: &ClusterState, now_ns: u64) -> bool {
+    pub(super) fn quorum_is_absent(&mut self, state: &ClusterState, now_ns: u64) -> bool {
         let heartbeats_ns = u64::from(state.settings.heartbeat_ms) * NS_IN_MS * 5 / 2;
         let silent_ns = now_ns.saturating_sub(self.confirmed_ns);
         let away = silent_ns > heartbeats_ns.max(QUORUM_SILENT_NS);
@@ -304,7 +311,7 @@ impl LeaseTable {
     /// The nodes to declare lost now; to be asked regularly, since a node that comes up has its time from
     /// the next look on.
     pub(super) fn lost(&mut self, state: &ClusterState, now_ns: u64) -> Vec<(NodeId, Command)> {
-        self.seat_newcomers(state, now_ns);
+        self.track_new_nodes(state, now_ns);
         if state.scheduling.disarmed.is_some() {
             return Vec::new();
         }

@@ -76,7 +76,7 @@ pub enum LossOutcome {
 
 /// What a look found.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Look {
+pub struct LeaseReview {
     /// To be proposed, each by itself: those that are lost since the last look, and those to ask for again.
     pub losses: Vec<Loss>,
     /// To be proposed too, in this term: no lease under longer settings than the present ones runs any more.
@@ -86,21 +86,21 @@ pub struct Look {
 }
 
 #[derive(Clone, Debug)]
-struct Condemned {
+struct PendingNodeLoss {
     loss: Loss,
-    fate: Fate,
+    proposal: ProposalState,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Fate {
+enum ProposalState {
     Proposed { until_ns: u64 },
     Unknown { again_ns: u64 },
     Refused { again_ns: u64 },
 }
 
-impl Fate {
-    fn proposed(now_ns: u64) -> Fate {
-        Fate::Proposed {
+impl ProposalState {
+    fn proposed(now_ns: u64) -> ProposalState {
+        ProposalState::Proposed {
             until_ns: now_ns.saturating_add(ANSWER_NS),
         }
     }
@@ -114,7 +114,7 @@ pub struct Term {
     pub(super) table: LeaseTable,
     looked_ns: u64,
     /// By node and the entry by which it came up.
-    condemned: BTreeMap<(NodeId, LogIndex), Condemned>,
+    pending: BTreeMap<(NodeId, LogIndex), PendingNodeLoss>,
     /// Losses that were asked for: each has a number of its own.
     losses: u64,
 }
@@ -134,7 +134,7 @@ impl Term {
             number,
             table: LeaseTable::new(now_ns, safeguards),
             looked_ns: now_ns,
-            condemned: BTreeMap::new(),
+            pending: BTreeMap::new(),
             losses: 0,
         }
     }
@@ -160,34 +160,34 @@ impl Term {
         let node = heartbeat.node;
         self.table.confirmed(heartbeat, now_ns);
         let up_since = state.nodes.get(&node).map(|known| known.up_since);
-        if up_since.is_some_and(|since| self.is_condemned(node, since)) {
+        if up_since.is_some_and(|since| self.has_pending_loss(node, since)) {
             return Err(LeaseRefusal::Condemned { node });
         }
         let grant = self.table.grant(state, heartbeat, now_ns)?;
         // A loss that was refused is over when the node has its lease again.
         if let Some(up_since) = up_since {
-            self.condemned.remove(&(node, up_since));
+            self.pending.remove(&(node, up_since));
         }
         Ok(grant)
     }
 
     /// Whether a node's loss may be in the log or on its way there.
-    fn is_condemned(&self, node: NodeId, up_since: LogIndex) -> bool {
-        self.condemned
+    fn has_pending_loss(&self, node: NodeId, up_since: LogIndex) -> bool {
+        self.pending
             .get(&(node, up_since))
-            .is_some_and(|condemned| !matches!(condemned.fate, Fate::Refused { .. }))
+            .is_some_and(|pending| !matches!(pending.proposal, ProposalState::Refused { .. }))
     }
 
     /// Looks for lost nodes; to be called regularly while this node leads. Nothing that was found before has
     /// to be answered first.
-    pub fn look(&mut self, state: &ClusterState, now_ns: u64) -> Look {
+    pub fn look(&mut self, state: &ClusterState, now_ns: u64) -> LeaseReview {
         let stood_still = now_ns.saturating_sub(self.looked_ns) > STOOD_STILL_NS;
         self.looked_ns = now_ns;
         if stood_still {
             self.table = LeaseTable::new(now_ns, self.safeguards);
         }
         // The log has decided: the node is not up by that entry any more.
-        self.condemned.retain(|(node, up_since), _| {
+        self.pending.retain(|(node, up_since), _| {
             state
                 .nodes
                 .get(node)
@@ -195,14 +195,14 @@ impl Term {
         });
         let mut losses = Vec::new();
         let mut longer_ended = None;
-        if !self.table.quorum_is_away(state, now_ns) {
+        if !self.table.quorum_is_absent(state, now_ns) {
             for (node, command) in self.table.lost(state, now_ns) {
-                losses.extend(self.condemn(state, node, command, now_ns));
+                losses.extend(self.propose_loss(state, node, command, now_ns));
             }
-            losses.extend(self.unknown_again(now_ns));
+            losses.extend(self.retry_unanswered_losses(now_ns));
             longer_ended = self.table.longer_ended(state, now_ns);
         }
-        Look {
+        LeaseReview {
             losses,
             longer_ended,
             stood_still,
@@ -210,7 +210,7 @@ impl Term {
     }
 
     /// A node is lost: a loss to propose, unless that is done or was refused a moment ago.
-    fn condemn(
+    fn propose_loss(
         &mut self,
         state: &ClusterState,
         node: NodeId,
@@ -219,8 +219,8 @@ impl Term {
     ) -> Option<Loss> {
         let known = state.nodes.get(&node)?;
         let key = (node, known.up_since);
-        let due = self.condemned.get(&key).is_none_or(
-            |condemned| matches!(condemned.fate, Fate::Refused { again_ns } if again_ns <= now_ns),
+        let due = self.pending.get(&key).is_none_or(
+            |pending| matches!(pending.proposal, ProposalState::Refused { again_ns } if again_ns <= now_ns),
         );
         if !due {
             return None;
@@ -234,42 +234,42 @@ impl Term {
             request: RequestId(request),
             command,
         };
-        let condemned = Condemned {
+        let pending = PendingNodeLoss {
             loss: loss.clone(),
-            fate: Fate::proposed(now_ns),
+            proposal: ProposalState::proposed(now_ns),
         };
-        self.condemned.insert(key, condemned);
+        self.pending.insert(key, pending);
         Some(loss)
     }
 
     /// The losses that may be in the log and are to be asked for again, under the same ids.
-    fn unknown_again(&mut self, now_ns: u64) -> Vec<Loss> {
-        let due = |condemned: &&mut Condemned| match condemned.fate {
-            Fate::Proposed { until_ns } => until_ns <= now_ns,
-            Fate::Unknown { again_ns } => again_ns <= now_ns,
-            Fate::Refused { .. } => false,
+    fn retry_unanswered_losses(&mut self, now_ns: u64) -> Vec<Loss> {
+        let due = |pending: &&mut PendingNodeLoss| match pending.proposal {
+            ProposalState::Proposed { until_ns } => until_ns <= now_ns,
+            ProposalState::Unknown { again_ns } => again_ns <= now_ns,
+            ProposalState::Refused { .. } => false,
         };
-        let again = self.condemned.values_mut().filter(due).map(|condemned| {
-            condemned.fate = Fate::proposed(now_ns);
-            condemned.loss.clone()
+        let again = self.pending.values_mut().filter(due).map(|pending| {
+            pending.proposal = ProposalState::proposed(now_ns);
+            pending.loss.clone()
         });
         again.collect()
     }
 
     /// A loss was answered, or its answer was given up.
     pub fn loss_answered(&mut self, loss: &Loss, outcome: LossOutcome, now_ns: u64) {
-        let Some(condemned) = self.condemned.get_mut(&(loss.node, loss.up_since)) else {
+        let Some(pending) = self.pending.get_mut(&(loss.node, loss.up_since)) else {
             return;
         };
-        if condemned.loss.request != loss.request {
+        if pending.loss.request != loss.request {
             return;
         }
         let again_ns = now_ns.saturating_add(REASK_NS);
-        condemned.fate = match outcome {
+        pending.proposal = match outcome {
             // The next look sees it in the log.
-            LossOutcome::Recorded => Fate::proposed(now_ns),
-            LossOutcome::Unknown => Fate::Unknown { again_ns },
-            LossOutcome::Refused => Fate::Refused { again_ns },
+            LossOutcome::Recorded => ProposalState::proposed(now_ns),
+            LossOutcome::Unknown => ProposalState::Unknown { again_ns },
+            LossOutcome::Refused => ProposalState::Refused { again_ns },
         };
     }
 

@@ -44,7 +44,7 @@ fn lost_nodes(term: &mut Term, world: &World, now_ms: u64) -> Vec<NodeId> {
 /// The same, with a quorum that may be silent; every loss is forgotten at once, so that the next look finds it again.
 fn lost_now(term: &mut Term, world: &World, now_ms: u64) -> Vec<NodeId> {
     let table = &mut term.table;
-    if table.quorum_is_away(&world.state, now_ms * MS) {
+    if table.quorum_is_absent(&world.state, now_ms * MS) {
         return Vec::new();
     }
     let lost = table.lost(&world.state, now_ms * MS);
@@ -219,7 +219,7 @@ fn heartbeats_without_replies_are_bounded() {
     for at in 0..10_000 {
         lease.sending(at);
     }
-    assert_eq!(lease.under_way(), UNDER_WAY_MAX);
+    assert_eq!(lease.in_flight(), UNDER_WAY_MAX);
     assert_eq!(lease.granted(first, Grant { lease_ms: 5_000 }), None);
 }
 

@@ -5,7 +5,7 @@
 
 use crate::ids::{LogIndex, Token, VmId};
 
-/// What `clusterd` sends of the permit that it has ([`crate::ownership::permit::RunPermit`]).
+/// What `clusterd` sends of the permit that it has ([`crate::node::permit::RunPermit`]).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Offered {
     /// For which machine.

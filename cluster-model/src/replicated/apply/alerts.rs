@@ -1,11 +1,10 @@
 //! Records the start and the end of each alert, with an event for both.
 
 use super::{Applied, DETAIL_BYTES_MAX, Entry, clip};
-use crate::replicated::event::Severity;
-use crate::replicated::event::{ALERTS_MAX, Alert, AlertKind};
+use crate::replicated::event::{ALERTS_MAX, Alert, AlertKind, Severity};
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::ClusterState;
-use crate::replicated::text::text;
+use crate::text::text;
 
 impl ClusterState {
     pub(super) fn set_alert(

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use super::{REASON_BYTES_MAX, clip};
-use crate::access::{AUDIT_MAX, Asked, AuditRecord};
 use crate::ids::LogIndex;
 use crate::replicated::command::Envelope;
 use crate::replicated::reply::Reply;
 use crate::replicated::state::ClusterState;
+use crate::replicated::trust::{AUDIT_MAX, AuditContext, AuditRecord};
 
 /// The longest address, actor, call or request id kept in a record, bytes.
 const SHORT_BYTES_MAX: usize = 256;
@@ -31,7 +31,7 @@ impl ClusterState {
             index,
             at_ms: envelope.at_ms,
             actor: short(&envelope.actor),
-            asked: Asked {
+            asked: AuditContext {
                 from: short(&asked.from),
                 reason: clip(asked.reason.clone(), REASON_BYTES_MAX),
                 method: short(&asked.method),

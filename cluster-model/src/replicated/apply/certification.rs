@@ -8,7 +8,7 @@ use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::settings::SETTLE_MS_MAX;
 use crate::replicated::state::{ClusterState, FenceClass, Volume};
-use crate::replicated::text::text;
+use crate::text::text;
 
 impl Volume {
     /// What is to be written down of a fence that was tried again. A quick trial sees late WRITEs by luck alone, so it never shortens

@@ -3,20 +3,20 @@
 use std::collections::BTreeSet;
 
 use super::{Applied, Entry};
-use crate::access::Sha256;
-use crate::cluster::quorum;
+use crate::feature_levels::FENCING;
 use crate::ids::{Incarnation, LogIndex, Name, NodeId, VmId};
-use crate::ownership::fencing::Unfenced;
 use crate::replicated::event::{Object, Severity, Why, counted};
-use crate::replicated::level::FENCING;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
+use crate::replicated::rules::quorum;
+use crate::replicated::state::fencing::Unfenced;
 use crate::replicated::state::{
-    Absence, ClusterInfo, ClusterState, Duty, LOSSES_MAX, Liveness, Node, NodeFacts, NodeRole,
-    OwnershipCause,
+    Absence, ClusterInfo, ClusterState, LOSSES_MAX, Liveness, MaintenanceState, Node, NodeFacts,
+    NodeRole, OwnershipCause,
 };
-use crate::replicated::text::{encoding, store_at, text};
+use crate::replicated::trust::Sha256;
 use crate::safeguards::Safeguard;
+use crate::text::{encoding, store_at, text};
 use crate::{ABSENT_MS_MAX, FIRST_NODE};
 
 /// Nodes in a cluster at most.
@@ -83,7 +83,7 @@ impl ClusterState {
                 role,
                 liveness: Liveness::Joining,
                 up_since: LogIndex(0),
-                duty: Duty::Active,
+                duty: MaintenanceState::Active,
                 facts: NodeFacts::default(),
                 uid: broker_uid.saturating_add(spread),
                 absence: None,
@@ -127,8 +127,8 @@ impl ClusterState {
         if self.voters.contains(&node) {
             quorum::may_go(self, node)?;
             let known = self.node_mut(node)?;
-            if known.duty != Duty::Leaving {
-                known.duty = Duty::Leaving;
+            if known.duty != MaintenanceState::Leaving {
+                known.duty = MaintenanceState::Leaving;
                 self.forget_home(node);
                 self.note(
                     entry,
@@ -196,7 +196,7 @@ impl ClusterState {
         let leaving: Vec<NodeId> = self
             .nodes
             .values()
-            .filter(|node| node.duty == Duty::Leaving && !voters.contains(&node.id))
+            .filter(|node| node.duty == MaintenanceState::Leaving && !voters.contains(&node.id))
             .map(|node| node.id)
             .collect();
         for node in leaving {
@@ -235,10 +235,10 @@ impl ClusterState {
         if rebooted {
             ended.extend(self.owned_by(node).map(|vm| vm.id));
             self.tokens_left(ended.len())?;
-            self.take_machines_from(entry, node, OwnershipCause::NodeRebooted)?;
+            self.revoke_vms_of(entry, node, OwnershipCause::NodeRebooted)?;
             self.abort_migrations_of(entry, node, &text!(NodeRebooted, name));
         }
-        if self.level >= crate::replicated::level::QEMU_CHANGES {
+        if self.level >= crate::feature_levels::QEMU_CHANGES {
             self.track_qemu(entry, node, facts)?;
         }
         let quarantine = before == Liveness::Quarantined;
@@ -358,12 +358,12 @@ impl ClusterState {
         self.level = to;
         let _storing = store_at(to);
         // Lower levels stored users' text unchecked.
-        if to == crate::replicated::level::STORED_FACTS
+        if to == crate::feature_levels::STORED_FACTS
             && let Some(state) = encoding::sanitized(self)
         {
             *self = state;
         }
-        if to == crate::replicated::level::LOSSLESS_RECOVERY && self.last_recovery().is_some() {
+        if to == crate::feature_levels::LOSSLESS_RECOVERY && self.last_recovery().is_some() {
             self.distrust_disk_sizes();
         }
         if to == crate::replicated::rules::memory::OVERHEAD_LEVEL {
@@ -506,13 +506,13 @@ impl ClusterState {
                 None,
             );
         }
-        self.take_machines_from(entry, node, OwnershipCause::NodeLost)?;
+        self.revoke_vms_of(entry, node, OwnershipCause::NodeLost)?;
         self.abort_migrations_of(entry, node, &text!(NodeWasLost, name));
         Ok(Outcome::Nothing)
     }
 
     /// Takes every machine from a node, each under the next token, to be settled before it runs again.
-    pub(super) fn take_machines_from(
+    pub(super) fn revoke_vms_of(
         &mut self,
         entry: &mut Entry<'_>,
         node: NodeId,

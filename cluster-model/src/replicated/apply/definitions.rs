@@ -14,10 +14,10 @@ mod tests;
 
 use super::specs::bad;
 use super::{Applied, Entry, name_taken};
-use crate::Keeps;
+use crate::SnapshotKind;
+use crate::feature_levels::{PENDING_DISKS_FOLLOW, SNAPSHOT_MERGES};
 use crate::ids::{LogIndex, Name, VmId};
 use crate::replicated::event::{Object, Severity};
-use crate::replicated::level::{PENDING_DISKS_FOLLOW, SNAPSHOT_MERGES};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::rules::placement;
@@ -25,7 +25,7 @@ use crate::replicated::state::{
     ClusterState, Definition, Disk, DiskSpec, HardwareRevision, LEFTOVERS_MAX, OwnershipCause, Vm,
     VmSpec, own_ending,
 };
-use crate::replicated::text::text;
+use crate::text::text;
 
 fn are_same_disks(one: &[Disk], other: &[Disk]) -> bool {
     one.iter()
@@ -42,7 +42,7 @@ fn not_among<'d>(disks: impl IntoIterator<Item = &'d Disk>, others: &[Disk]) -> 
 impl Vm {
     /// The kept files that it is to get.
     pub(super) fn files_promised(&self) -> impl Iterator<Item = Disk> {
-        let promised = self.disks_spoken_for().skip(self.disks.len());
+        let promised = self.reserved_disks().skip(self.disks.len());
         promised.filter(|disk| self.may_have_file(disk)).cloned()
     }
 
@@ -61,7 +61,7 @@ impl ClusterState {
         let is_deleting = vm
             .snapshots
             .iter()
-            .all(|it| it.deleted || it.keeps != Keeps::Contents);
+            .all(|it| it.deleted || it.keeps != SnapshotKind::Contents);
         if vm.has_contents_kept() && is_deleting && self.level >= SNAPSHOT_MERGES {
             Some(text!(SnapshotsBeingRemoved))
         } else if vm.has_contents_kept() {
@@ -104,7 +104,7 @@ impl ClusterState {
     ///
     /// # Errors
     /// Why it cannot be so.
-    pub fn defined_anew(
+    pub fn redefinition(
         &self,
         index: LogIndex,
         vm: VmId,
@@ -126,11 +126,11 @@ impl ClusterState {
             if let Some(why) = self.keeps_its_disks(known, &wanted.disks) {
                 return bad("disks", why);
             }
-            if self.leftovers.len() + known.disks_spoken_for().count() > LEFTOVERS_MAX {
+            if self.leftovers.len() + known.reserved_disks().count() > LEFTOVERS_MAX {
                 return bad("disks", text!(TooManyLeftovers));
             }
         }
-        let is_new = |disk: &&mut Disk| known.disks_spoken_for().all(|it| it.id != disk.id);
+        let is_new = |disk: &&mut Disk| known.reserved_disks().all(|it| it.id != disk.id);
         for disk in wanted
             .disks
             .iter_mut()
@@ -156,7 +156,7 @@ impl ClusterState {
             changed.wishes.balloon_mib = less.then_some(wanted.spec.memory_mib);
             let live = |vm: &Vm| vm.pc().map(|pc| (pc.cdroms.clone(), pc.agent_timeout_s));
             if changed.wishes != known.wishes || live(&changed) != live(known) {
-                self.takes_wishes(known)?;
+                self.check_accepts_power_action(known)?;
                 self.reaches_images(&changed)?;
                 changed.wishes.since = index;
             }
@@ -190,13 +190,13 @@ impl ClusterState {
         if before.defined != expects {
             return bad(text!(FieldVm), text!(ConcurrentChange, vm = before.name));
         }
-        let changed = self.defined_anew(entry.index, vm, name, asked)?;
-        let spoken_for: Vec<Disk> = changed.disks_spoken_for().cloned().collect();
-        let mut given_back = not_among(before.disks_spoken_for(), &spoken_for);
+        let changed = self.redefinition(entry.index, vm, name, asked)?;
+        let spoken_for: Vec<Disk> = changed.reserved_disks().cloned().collect();
+        let mut given_back = not_among(before.reserved_disks(), &spoken_for);
         given_back.retain(|disk| before.may_have_file(disk));
         self.keep_disks(entry, &before, &given_back);
         self.take_kept_files(&spoken_for);
-        let detail = changes_in_words(&before, &changed);
+        let detail = describe_changes(&before, &changed);
         self.vms.insert(vm, changed);
         self.note(
             entry,
@@ -206,7 +206,7 @@ impl ClusterState {
             detail,
             None,
         );
-        self.take_up_pending(entry, vm);
+        self.apply_pending(entry, vm);
         Ok(Outcome::Nothing)
     }
 
@@ -237,11 +237,11 @@ impl ClusterState {
     }
 
     /// A machine that nothing runs becomes what it is to be.
-    pub(super) fn take_up_pending(&mut self, entry: &mut Entry<'_>, vm: VmId) {
+    pub(super) fn apply_pending(&mut self, entry: &mut Entry<'_>, vm: VmId) {
         let Some(known) = self
             .vms
             .get(&vm)
-            .filter(|it| it.pending.is_some() && !it.goes_on())
+            .filter(|it| it.pending.is_some() && !it.has_guest_state())
         else {
             return;
         };
@@ -275,20 +275,20 @@ impl ClusterState {
             }
             let known = known.clone();
             self.keep_disks(entry, &known, &gone);
-            self.rest_snapshots(entry.at_ms, vm);
+            self.take_snapshots_at_rest(entry.at_ms, vm);
         }
     }
 }
 
 impl Vm {
     /// Whether its guest is in the middle of its life, on a node or in a snapshot: its hardware stays as it is.
-    pub fn goes_on(&self) -> bool {
+    pub fn has_guest_state(&self) -> bool {
         self.ownership.owner.is_some() || self.resumes_from.is_some()
     }
 }
 
 /// As `web: memory_mib 512, nics`.
-fn changes_in_words(before: &Vm, after: &Vm) -> String {
+fn describe_changes(before: &Vm, after: &Vm) -> String {
     let (was, is) = (before.wanted(), after.wanted());
     let fields = |spec| match serde_json::to_value(spec) {
         Ok(serde_json::Value::Object(fields)) => fields,

@@ -16,8 +16,8 @@ use crate::replicated::event::{Object, Severity};
 use crate::replicated::limits;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
-use crate::replicated::state::{Bus, ClusterState, Keeps, OwnershipCause, Vm, Volume};
-use crate::replicated::text::text;
+use crate::replicated::state::{Bus, ClusterState, OwnershipCause, SnapshotKind, Vm, Volume};
+use crate::text::text;
 
 fn bad<T>(problem: impl Into<String>) -> Result<T, Rejection> {
     Err(Rejection::BadSpec {
@@ -77,7 +77,7 @@ impl ClusterState {
         if disk.bus == Bus::Nvram {
             return bad(text!(ResizeNvram, number, name));
         }
-        if disk.read_only && known.goes_on() {
+        if disk.read_only && known.has_guest_state() {
             return bad(text!(ResizeReadOnly, number, name));
         }
         let has = disk.size_bytes;
@@ -93,7 +93,8 @@ impl ClusterState {
         if volume.is_some_and(Volume::is_device) {
             return bad(text!(ResizeDevice, number, name));
         }
-        let keeps = |known: &&crate::Snapshot| known.keeps == Keeps::Contents && !known.deleted;
+        let keeps =
+            |known: &&crate::Snapshot| known.keeps == SnapshotKind::Contents && !known.deleted;
         if let Some(snapshot) = known.snapshots.iter().find(keeps) {
             return bad(text!(ResizeWithSnapshots, name, snapshot = snapshot.name));
         }
@@ -115,7 +116,7 @@ impl ClusterState {
             disk.grows_to = (size_bytes > has).then_some(size_bytes);
         }
         if owner.is_none() {
-            self.rest_snapshots(entry.at_ms, vm);
+            self.take_snapshots_at_rest(entry.at_ms, vm);
         }
         self.note(
             entry,
@@ -180,7 +181,7 @@ mod tests {
         vm
     }
 
-    fn take(vm: VmId, keeps: Keeps) -> Command {
+    fn take(vm: VmId, keeps: SnapshotKind) -> Command {
         let name = name("before");
         Command::Snapshot {
             vm,
@@ -254,14 +255,14 @@ mod tests {
         let mut world = World::new(1, 1_024);
         let vm = running(&mut world, "db");
         let before = world.vm(vm).disks[0].size_bytes;
-        world.done(take(vm, Keeps::Changes));
+        world.done(take(vm, SnapshotKind::Changes));
         world.done(grow(vm, 2 * before));
         // The notes go first, and nothing new is taken until the disk has grown.
         assert!(world.vm(vm).snapshots.iter().all(|known| known.deleted));
         assert_eq!(world.vm(vm).growth(), None);
-        world.refused(take(vm, Keeps::Contents));
+        world.refused(take(vm, SnapshotKind::Contents));
         let other = running(&mut world, "web");
-        world.done(take(other, Keeps::Contents));
+        world.done(take(other, SnapshotKind::Contents));
         let refused = world.refused(grow(other, 2 * before));
         assert!(
             refused.to_string().contains("delete them first"),

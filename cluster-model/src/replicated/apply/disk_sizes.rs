@@ -10,14 +10,14 @@ use std::collections::BTreeMap;
 
 use super::specs::bad;
 use super::{Applied, Entry};
+use crate::feature_levels::LOSSLESS_RECOVERY;
 use crate::ids::{LogIndex, VolumeId};
 use crate::replicated::command::Command;
 use crate::replicated::event::{Object, Severity};
-use crate::replicated::level::LOSSLESS_RECOVERY;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::{ClusterState, Disk, Leftover, SnapshotChange, Vm};
-use crate::replicated::text::text;
+use crate::text::text;
 
 impl ClusterState {
     pub(super) fn distrust_disk_sizes(&mut self) {
@@ -89,7 +89,7 @@ impl ClusterState {
 
     /// The command that reports a listing of an unmeasured volume: file names and their sizes in bytes.
     pub fn measurement(&self, volume: VolumeId, mut files: BTreeMap<String, u64>) -> Command {
-        let disks = self.vms.values().flat_map(Vm::disks_spoken_for);
+        let disks = self.vms.values().flat_map(Vm::reserved_disks);
         let disks = disks.map(|disk| (disk.volume, &disk.path, disk.size_bytes));
         let kept = self.leftovers.values();
         let kept = kept.map(|file| (file.volume, &file.path, file.size_bytes));
@@ -172,7 +172,7 @@ impl ClusterState {
 mod tests {
     use super::*;
     use crate::ids::{NodeId, VmId};
-    use crate::replicated::state::Keeps;
+    use crate::replicated::state::SnapshotKind;
     use crate::testing::{World, name};
 
     /// A recovered cluster with the VM `db`, whose disk is recorded with 1 MiB.
@@ -192,7 +192,7 @@ mod tests {
     }
 
     fn snapshot(vm: VmId) -> Command {
-        let (name, keeps) = (name("s"), Keeps::Contents);
+        let (name, keeps) = (name("s"), SnapshotKind::Contents);
         let change = SnapshotChange::Take { name, keeps };
         Command::Snapshot { vm, change }
     }

@@ -3,16 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Applied, Entry, REASON_BYTES_MAX};
-use crate::cluster::quorum;
 use crate::ids::{NodeId, VmId};
 use crate::replicated::event::{Object, Severity, counted};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
+use crate::replicated::rules::quorum;
 use crate::replicated::state::{
-    ClusterState, Desired, Drain, Duty, Liveness, MigrationCause, MigrationState,
+    ClusterState, Desired, Drain, Liveness, MaintenanceState, MigrationCause, MigrationState,
 };
-use crate::replicated::text::text;
 use crate::safeguards::Safeguard;
+use crate::text::text;
 
 impl ClusterState {
     pub(super) fn check_drain(&self, node: NodeId, reason: &str) -> Result<(), Rejection> {
@@ -54,7 +54,7 @@ impl ClusterState {
             let known = self.vm_mut(vm)?;
             known.home = known.home.or(Some(node));
         }
-        self.node_mut(node)?.duty = Duty::Draining;
+        self.node_mut(node)?.duty = MaintenanceState::Draining;
         self.drains.insert(
             node,
             Drain {
@@ -174,18 +174,18 @@ impl ClusterState {
         drain.ended_at_ms = at_ms.max(1);
         let machines = drain.machines.clone();
         if left.is_empty() || !entry.safeguards.hold(Safeguard::DrainedIsEmpty) {
-            self.node_mut(node)?.duty = Duty::Drained;
+            self.node_mut(node)?.duty = MaintenanceState::Drained;
             self.note(
                 entry,
                 Severity::Info,
                 vec![Object::Node(node)],
                 "drain.done",
                 match quorum::may_power_off(self, node) {
-                    Ok(()) => text!(Drained, name, summary = self.where_they_went(&machines)),
+                    Ok(()) => text!(Drained, name, summary = self.drain_summary(&machines)),
                     Err(why) => text!(
                         DrainedButNeeded,
                         name,
-                        summary = self.where_they_went(&machines),
+                        summary = self.drain_summary(&machines),
                         why
                     ),
                 },
@@ -209,7 +209,7 @@ impl ClusterState {
     }
 
     /// What became of a drained node's machines: moved is what the drain did, the rest happened meanwhile.
-    fn where_they_went(&self, machines: &BTreeSet<VmId>) -> String {
+    fn drain_summary(&self, machines: &BTreeSet<VmId>) -> String {
         let (mut moved, mut stopped, mut waits) = (0, 0, 0);
         for vm in machines {
             match self.vms.get(vm) {
@@ -243,7 +243,7 @@ impl ClusterState {
     ) -> Applied {
         let known = self.node_mut(node)?;
         let name = known.name.clone();
-        known.duty = Duty::Active;
+        known.duty = MaintenanceState::Active;
         if known.liveness == Liveness::Quarantined {
             known.losses.clear();
             // It counts as lost until it registers; a living one does that at its next heartbeat.

@@ -8,13 +8,13 @@
 //! owner and is not restarted elsewhere.
 
 use super::{Applied, Entry};
+use crate::feature_levels::EXCLUSIVE_EXPORTS;
 use crate::ids::{NodeId, VmId};
 use crate::replicated::event::{Object, Severity};
-use crate::replicated::level::EXCLUSIVE_EXPORTS;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::{ClusterState, Desired, Vm};
-use crate::replicated::text::text;
+use crate::text::text;
 
 impl Vm {
     /// It has no owner any more: whatever its disks were served for is over.

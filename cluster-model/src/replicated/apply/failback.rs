@@ -9,7 +9,7 @@ use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::rules::failback::away;
 use crate::replicated::state::{ClusterState, Failback, Key};
-use crate::replicated::text::text;
+use crate::text::text;
 
 impl ClusterState {
     pub(super) fn begin_failback(
@@ -64,11 +64,11 @@ impl ClusterState {
         let failures = failback.failures.entry(vm).or_default();
         *failures = failures.saturating_add(1);
         if *failures >= tries_max {
-            self.stays_away(entry, node, vm, reason);
+            self.record_failback_skipped(entry, node, vm, reason);
         }
     }
 
-    pub(super) fn stay_away(
+    pub(super) fn skip_failback(
         &mut self,
         entry: &mut Entry<'_>,
         node: NodeId,
@@ -83,11 +83,17 @@ impl ClusterState {
                 hint: text!(HintShowVm).into(),
             });
         }
-        self.stays_away(entry, node, vm, reason);
+        self.record_failback_skipped(entry, node, vm, reason);
         Ok(Outcome::Nothing)
     }
 
-    fn stays_away(&mut self, entry: &mut Entry<'_>, node: NodeId, vm: VmId, reason: &str) {
+    fn record_failback_skipped(
+        &mut self,
+        entry: &mut Entry<'_>,
+        node: NodeId,
+        vm: VmId,
+        reason: &str,
+    ) {
         let reason = clip(reason.to_owned(), REASON_BYTES_MAX);
         let detail = text!(
             FailbackStuck,

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use super::{Applied, Entry};
+use crate::feature_levels::SCHEDULER;
 use crate::ids::{LogIndex, NodeId, VmId};
 use crate::replicated::event::{Object, Severity, counted};
-use crate::replicated::level::SCHEDULER;
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::{
     BootTimes, ClusterState, Desired, FailoverReport, OwnershipCause, Restarted,
 };
-use crate::replicated::text::text;
+use crate::text::text;
 
 /// Closed reports that are kept. Open ones are never dropped; the scheduler closes each within minutes.
 const CLOSED_MAX: usize = 32;

@@ -1,15 +1,14 @@
 //! Records that a lost host is powered off; see [`crate::ownership::fencing`].
 
 use super::{Applied, Entry};
+use crate::feature_levels::SCHEDULER;
 use crate::ids::{Incarnation, NodeId, VmId};
-use crate::ownership::fencing::Unfenced;
-use crate::replicated::event::Why;
-use crate::replicated::event::{Object, Severity, counted};
-use crate::replicated::level::SCHEDULER;
+use crate::replicated::event::{Object, Severity, Why, counted};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
+use crate::replicated::state::fencing::Unfenced;
 use crate::replicated::state::{ClusterState, Key, Liveness};
-use crate::replicated::text::text;
+use crate::text::text;
 
 impl ClusterState {
     pub(super) fn host_off(
@@ -65,9 +64,9 @@ impl ClusterState {
 #[cfg(test)]
 mod tests {
     use crate::ids::{Incarnation, NodeId, VmId};
-    use crate::ownership::fencing::Unfenced;
     use crate::replicated::command::Command;
     use crate::replicated::state::FenceClass;
+    use crate::replicated::state::fencing::Unfenced;
     use crate::scheduling::failover;
     use crate::scheduling::fleet::Observed;
     use crate::testing::World;

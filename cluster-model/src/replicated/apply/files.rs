@@ -16,7 +16,7 @@ use crate::replicated::state::remotes::ExportState;
 use crate::replicated::state::{
     ClusterState, Disk, DiskSpec, Key, LEFTOVERS_MAX, Leftover, Liveness, NodeRole, Vm, Volume,
 };
-use crate::replicated::text::text;
+use crate::text::text;
 
 impl ClusterState {
     /// Disks that a machine has no more: their files wait for whoever takes them.
@@ -148,7 +148,7 @@ impl ClusterState {
         }
         let of = match self.leftovers.get(&key) {
             Some(known) => known.of.clone(),
-            None => entry.maker(),
+            None => entry.recorded_actor(),
         };
         // Whoever takes it claims it under a newer token than any that was ever on it.
         self.token_last = self.token_last.max(token);
@@ -256,7 +256,7 @@ impl ClusterState {
         let mut vms = self.vms.with(Key::file(volume, path));
         let user = vms.find(|vm| {
             let mut snapshots = vm.snapshots.iter().flat_map(|known| &known.files);
-            vm.disks_spoken_for().any(is_it)
+            vm.reserved_disks().any(is_it)
                 || vm.left_behind.iter().any(was_it)
                 || snapshots.any(is_it)
         });

@@ -1,7 +1,7 @@
 //! Bounds the event history, while `why` can still explain a VM that has not moved for years.
 
+use crate::feature_levels::RETAINED_EVENTS;
 use crate::replicated::event::Object;
-use crate::replicated::level::RETAINED_EVENTS;
 use crate::replicated::state::{ClusterState, EVENTS_MAX};
 
 /// The decisions that a VM retains. Each takes about 1 KiB in every replica and snapshot.

@@ -12,7 +12,7 @@ use crate::replicated::reply::Outcome;
 use crate::replicated::state::{
     ClusterState, Definition, Device, Disk, HotplugStep, LEFTOVERS_MAX, OwnershipCause, Vm,
 };
-use crate::replicated::text::text;
+use crate::text::text;
 
 /// Inserts `new` after the last of the items that precede it in `wanted`, and not before `first`.
 fn insert_in_order<T>(

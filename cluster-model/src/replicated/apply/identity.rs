@@ -7,7 +7,7 @@ use crate::ids::VmId;
 use crate::replicated::limits::NICS_MAX;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::state::{Bus, ClusterState, Definition, DiskSpec, Key, VmSpec};
-use crate::replicated::text::text;
+use crate::text::text;
 
 impl ClusterState {
     /// Checks the UUID and slots that a definition states, and records them in it.

@@ -7,16 +7,17 @@
 //! ```
 
 use super::{Applied, Entry, name_taken};
-use crate::access::Sha256;
 use crate::ids::{Name, NodeId, Token, VolumeId};
 use crate::replicated::event::{Object, Severity};
 use crate::replicated::limits::{DISK_BYTES, FIRMWARE_BYTES_MAX, SECTOR_BYTES};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::{
-    ClusterState, Image, ImageChange, ImageKind, LEFTOVERS_MAX, Leftover, Liveness, Pc, Vm, Volume,
+    ClusterState, Image, ImageChange, ImageKind, LEFTOVERS_MAX, Leftover, Liveness, QemuConfig, Vm,
+    Volume,
 };
-use crate::replicated::text::text;
+use crate::replicated::trust::Sha256;
+use crate::text::text;
 
 /// Images of a cluster.
 const IMAGES_MAX: usize = 1_000;
@@ -55,10 +56,10 @@ impl ClusterState {
                 kind,
             } => self.begin_image(entry, (name, *kind), *volume, *size_bytes, *through),
             ImageChange::Whole { token, content } => {
-                self.image_whole(entry, name, *token, *content)
+                self.complete_image(entry, name, *token, *content)
             }
             ImageChange::Leave { token, keep } => {
-                self.coming_image(name, *token)?;
+                self.importing_image(name, *token)?;
                 self.leave_image(entry, name, *keep)
             }
             ImageChange::Delete => self.delete_image(entry, name),
@@ -135,13 +136,13 @@ impl ClusterState {
     }
 
     /// The image of that name that is on its way under that token.
-    fn coming_image(&mut self, name: &Name, token: Token) -> Result<&mut Image, Rejection> {
+    fn importing_image(&mut self, name: &Name, token: Token) -> Result<&mut Image, Rejection> {
         let known = self.images.get_mut(name);
         let known = known.filter(|known| known.token == token && known.content.is_none());
         known.ok_or_else(|| unknown("image", name))
     }
 
-    pub(super) fn image_whole(
+    pub(super) fn complete_image(
         &mut self,
         entry: &mut Entry<'_>,
         name: &Name,
@@ -149,7 +150,7 @@ impl ClusterState {
         content: Sha256,
     ) -> Applied {
         let at_ms = entry.at_ms;
-        let known = self.coming_image(name, token)?;
+        let known = self.importing_image(name, token)?;
         known.content = Some(content);
         known.at_ms = at_ms;
         let volume = known.volume;
@@ -189,7 +190,7 @@ impl ClusterState {
         }
         let reads_it = |vm: &&Vm| {
             let pcs = vm.specs().filter_map(|spec| spec.boot.pc());
-            pcs.flat_map(Pc::images).any(|image| image == name)
+            pcs.flat_map(QemuConfig::images).any(|image| image == name)
         };
         if let Some(vm) = self.vms.values().find(reads_it) {
             return bad(text!(ImageInUse, vm = vm.name, name));
@@ -219,7 +220,7 @@ impl ClusterState {
     fn to_be_filled_from(&self, name: &Name) -> Option<&Vm> {
         let mut vms = self.vms.values();
         vms.find(|vm| {
-            let mut unmade = vm.disks_spoken_for().filter(|disk| !disk.made);
+            let mut unmade = vm.reserved_disks().filter(|disk| !disk.made);
             unmade.any(|disk| disk.image.as_deref() == Some(name.as_str()))
         })
     }
@@ -273,7 +274,7 @@ impl ClusterState {
     pub fn filled_from<'s>(&'s self, vm: &'s Vm) -> impl Iterator<Item = &'s Volume> {
         let unmade = vm.disks.iter().filter(|disk| !disk.made);
         let images = unmade.filter_map(|disk| Name::new(disk.image.as_deref()?).ok());
-        let images = images.chain(vm.pc().into_iter().flat_map(Pc::images).cloned());
+        let images = images.chain(vm.pc().into_iter().flat_map(QemuConfig::images).cloned());
         let images = images.filter_map(|name| self.images.get(&name));
         images.filter_map(|image| self.volumes.get(&image.volume))
     }

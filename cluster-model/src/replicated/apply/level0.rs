@@ -9,10 +9,10 @@ mod spec;
 use std::sync::Arc;
 
 use super::{Applied, Entry, name_taken};
+use crate::feature_levels::FIRST;
 use crate::ids::{LogIndex, NodeId, VmId};
 use crate::replicated::command::{Command, Envelope, ReleaseReason};
 use crate::replicated::event::{Event, counted};
-use crate::replicated::level::FIRST;
 use crate::replicated::reply::{Outcome, Reply};
 use crate::replicated::settings::Settings;
 use crate::replicated::state::{Absence, ClusterState, REQUESTS_MAX};
@@ -66,11 +66,11 @@ impl ClusterState {
             sequence: 0,
         };
         let (tokens_before, object) = (self.token_last, command.object(self));
-        let reply = match self.carry_out_level0(&mut entry, command) {
+        let reply = match self.dispatch_level0(&mut entry, command) {
             Ok(outcome) => Reply::Done { index, outcome },
             Err(rejection) => Reply::Rejected(rejection),
         };
-        self.warn_of_the_last_tokens(&mut entry, tokens_before);
+        self.warn_of_token_exhaustion(&mut entry, tokens_before);
         self.record_asked(index, envelope, object, &reply);
         if let Some(record) = self.trust.audit.back_mut() {
             reword(&mut Arc::make_mut(record).refused);
@@ -79,7 +79,7 @@ impl ClusterState {
     }
 
     /// Handles the rules that depend on the state before the command.
-    fn carry_out_level0(&mut self, entry: &mut Entry<'_>, command: &Command) -> Applied {
+    fn dispatch_level0(&mut self, entry: &mut Entry<'_>, command: &Command) -> Applied {
         match command {
             Command::AddVolume { name, .. } if self.volume_named(name).is_some() => {
                 Err(name_taken("volume", name))
@@ -88,7 +88,7 @@ impl ClusterState {
             // The API server deleted the disk files itself, and the entry does not say whether it kept them.
             Command::DeleteVm { vm, .. } => {
                 let name = self.vm_label(*vm);
-                let outcome = self.carry_out(entry, command)?;
+                let outcome = self.dispatch(entry, command)?;
                 self.leftovers.clear();
                 self.edit_events(entry, "vm.deleted", |event| event.detail.clone_from(&name));
                 Ok(outcome)
@@ -100,7 +100,7 @@ impl ClusterState {
             } => {
                 let known = self.vm(*vm)?;
                 let undrained = known.stop_forced && known.ownership.activated;
-                let outcome = self.carry_out(entry, command)?;
+                let outcome = self.dispatch(entry, command)?;
                 self.vm_mut(*vm)?.ownership.settle |= undrained;
                 Ok(outcome)
             }
@@ -108,7 +108,7 @@ impl ClusterState {
             | Command::RemoveNode { node }
             | Command::StartVm { node, .. } => self.keep_homes(entry, command, *node),
             _ => {
-                let outcome = self.carry_out(entry, command)?;
+                let outcome = self.dispatch(entry, command)?;
                 self.amend_level0(entry, command);
                 Ok(outcome)
             }
@@ -170,7 +170,7 @@ impl ClusterState {
     fn keep_homes(&mut self, entry: &mut Entry<'_>, command: &Command, node: NodeId) -> Applied {
         let at_home = self.vms.values().filter(|vm| vm.home == Some(node));
         let at_home: Vec<VmId> = at_home.map(|vm| vm.id).collect();
-        let outcome = self.carry_out(entry, command)?;
+        let outcome = self.dispatch(entry, command)?;
         for vm in at_home {
             self.vm_mut(vm)?.home = Some(node);
         }

@@ -7,7 +7,7 @@ use crate::replicated::event::{Object, Severity};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::{ClusterState, Network, Vm};
-use crate::replicated::text::text;
+use crate::text::text;
 
 /// Networks of a cluster: one for each VLAN that there can be.
 const NETWORKS_MAX: usize = 4_096;

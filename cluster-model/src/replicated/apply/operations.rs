@@ -11,18 +11,19 @@ use std::sync::Arc;
 
 use super::{Applied, DETAIL_BYTES_MAX, Entry, clip};
 use crate::ids::{MigrationId, Name, NodeId, OperationId, SnapshotId, Token, VolumeId};
-use crate::operations::{
-    ENDED_MAX, Ending, Failure, Operation, OperationCommand, Report, SourceFiles, TargetFile, Task,
-};
+use crate::replicated::command::operations::{OperationCommand, Report};
 use crate::replicated::event::{Object, Severity};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
+use crate::replicated::rules::file_names::copy_file;
+use crate::replicated::rules::snapshots::snapshot_file;
+use crate::replicated::state::operations::{
+    ENDED_MAX, Ending, Failure, Operation, SourceFiles, TargetFile, Task,
+};
 use crate::replicated::state::{
     ClusterState, Desired, FenceClass, Leftover, SnapshotChange, moved_file,
 };
-use crate::replicated::text::text;
-use crate::storage::file_names::copy_file;
-use crate::storage::snapshots::snapshot_file;
+use crate::text::text;
 
 fn refuse<T>(problem: impl Into<String>) -> Result<T, Rejection> {
     Err(Rejection::BadSpec {
@@ -68,7 +69,7 @@ impl ClusterState {
                 if matches!(operation.task, Task::Apply { .. }) || operation.forced {
                     return refuse(text!(OperationTookEffect, id));
                 }
-                let reason = text!(CancelledBy, actor = entry.maker());
+                let reason = text!(CancelledBy, actor = entry.recorded_actor());
                 self.end_operation(entry, *id, Ending::Cancelled(reason));
             }
             OperationCommand::SetSchedule { name, spec } => {

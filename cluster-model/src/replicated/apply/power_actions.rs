@@ -13,8 +13,8 @@ use crate::ids::VmId;
 use crate::replicated::event::{Object, Severity};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
-use crate::replicated::state::{ClusterState, Desired, PowerAction, Pressed, Vm};
-use crate::replicated::text::text;
+use crate::replicated::state::{ClusterState, Desired, OneShotPowerAction, PowerAction, Vm};
+use crate::text::text;
 
 /// A guest that shuts down later than this after it was asked to reboot does so for a reason of its own, ms. Updates take long.
 const REBOOT_WITHIN_MS: u64 = 3_600_000;
@@ -31,7 +31,7 @@ impl Vm {
 
 impl ClusterState {
     /// Whether a machine's monitor may be told something new now.
-    pub(super) fn takes_wishes(&self, known: &Vm) -> Result<(), Rejection> {
+    pub(super) fn check_accepts_power_action(&self, known: &Vm) -> Result<(), Rejection> {
         let vm = known.id;
         if let Some(migration) = self.active_migration(vm) {
             let migration = migration.id;
@@ -42,7 +42,12 @@ impl ClusterState {
             .map_or(Ok(()), |_| Err(Rejection::Saving { vm }))
     }
 
-    pub(super) fn wish(&mut self, entry: &mut Entry<'_>, vm: VmId, wish: PowerAction) -> Applied {
+    pub(super) fn request_power_action(
+        &mut self,
+        entry: &mut Entry<'_>,
+        vm: VmId,
+        wish: PowerAction,
+    ) -> Applied {
         let known = self.vm(vm)?;
         let name = known.name.clone();
         if known.exported {
@@ -51,7 +56,7 @@ impl ClusterState {
         if !known.ownership.activated || known.desired != Desired::Running {
             return Err(Rejection::NotRunning { vm });
         }
-        self.takes_wishes(known)?;
+        self.check_accepts_power_action(known)?;
         let (kind, words) = match wish {
             PowerAction::Shutdown | PowerAction::Reboot if known.pc().is_none() => {
                 let problem = text!(NoPowerButton, name);
@@ -67,7 +72,7 @@ impl ClusterState {
         wishes.since = entry.index;
         wishes.paused = wish == PowerAction::Pause;
         if !matches!(wish, PowerAction::Pause | PowerAction::Resume) {
-            wishes.pressed = Some(Pressed {
+            wishes.pressed = Some(OneShotPowerAction {
                 wish,
                 entry: entry.index,
                 at_ms: entry.at_ms,

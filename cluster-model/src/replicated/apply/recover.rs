@@ -3,15 +3,15 @@
 use std::collections::BTreeSet;
 
 use super::{Applied, Entry, clip};
-use crate::cluster::recovery::{RecoveryNode, TOKENS_LEFT_OUT, UnknownTokens};
+use crate::feature_levels::{ASKS_FOR_DISKS, LOSSLESS_RECOVERY};
 use crate::ids::{NodeId, Token, VmId};
 use crate::replicated::event::{Object, Severity, counted};
-use crate::replicated::level::{ASKS_FOR_DISKS, LOSSLESS_RECOVERY};
 use crate::replicated::reply::Outcome;
+use crate::replicated::rules::file_names::has_generated_name;
+use crate::replicated::state::recovery::{RecoveryNode, TOKENS_LEFT_OUT, UnknownTokens};
 use crate::replicated::state::{ClusterState, NodeRole, OwnershipCause};
-use crate::replicated::text::text;
 use crate::safeguards::Safeguard;
-use crate::storage::file_names::has_generated_name;
+use crate::text::text;
 
 impl ClusterState {
     /// Whoever is gone may have given tokens, moved machines and written to their disks without this log's knowledge. So
@@ -38,7 +38,7 @@ impl ClusterState {
             for vm in self.vms.values_mut() {
                 let has_unique_names = match self.level >= LOSSLESS_RECOVERY {
                     true => vm.disks.iter().all(has_generated_name),
-                    false => vm.has_names_of_its_own(),
+                    false => vm.has_generated_disk_names(),
                 };
                 if !has_unique_names {
                     // One that has not run since the last recovery has not heard of that one's either.
@@ -53,7 +53,7 @@ impl ClusterState {
         let before: Vec<NodeId> = self.nodes.keys().copied().collect();
         for node in before {
             self.abort_migrations_of(entry, node, text!(ClusterWasRecovered));
-            self.take_machines_from(entry, node, OwnershipCause::NodeLost)?;
+            self.revoke_vms_of(entry, node, OwnershipCause::NodeLost)?;
             if heir.is_some() || gone.contains(&node) {
                 self.forget_node(entry, node);
             }
@@ -74,7 +74,7 @@ impl ClusterState {
         let vms: Vec<VmId> = self.vms.keys().copied().collect();
         let void = vms
             .into_iter()
-            .map(|vm| self.void_snapshots(entry.at_ms, vm));
+            .map(|vm| self.invalidate_snapshots(entry.at_ms, vm));
         let void = match void.sum::<usize>() {
             0 => String::new(),
             count => text!(SnapshotsDiscarded, snapshots = counted(count, "snapshot")),
@@ -140,9 +140,9 @@ impl ClusterState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::access::Issuing;
     use crate::replicated::command::Command;
     use crate::replicated::state::{Desired, DiskSpec};
+    use crate::replicated::trust::Issuing;
     use crate::testing::{World, hash, name};
 
     fn recover(gone: &[NodeId], heir: Option<RecoveryNode>) -> Command {

@@ -16,7 +16,7 @@ use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::remotes::{Export, ExportState};
 use crate::replicated::state::{ClusterState, Desired};
-use crate::replicated::text::text;
+use crate::text::text;
 
 /// A peer can raise this cluster's token counter only up to here, so that it cannot use the counter up.
 const FOREIGN_TOKEN_MAX: Token = Token(Token::LIMIT / 4 * 3);

@@ -10,7 +10,7 @@ use crate::replicated::limits;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::{ClusterState, Desired, Disarmed, DrainDeadline, Labels, Liveness};
-use crate::replicated::text::text;
+use crate::text::text;
 
 /// Labels of one node.
 const LABELS_MAX: usize = 32;
@@ -200,7 +200,7 @@ impl ClusterState {
             since: entry.index,
             until_ms: entry.at_ms.saturating_add(duration_ms.into()),
             duration_ms,
-            actor: entry.maker(),
+            actor: entry.recorded_actor(),
         });
         let detail = text!(Disarmed, duration_s);
         self.note(

@@ -9,7 +9,7 @@ use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::settings::Settings;
 use crate::replicated::state::{ClusterState, Rule, Volume};
-use crate::replicated::text::text;
+use crate::text::text;
 
 /// Placement rules at most.
 const RULES_MAX: usize = 10_000;

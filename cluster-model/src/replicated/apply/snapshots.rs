@@ -3,20 +3,20 @@
 mod memory;
 mod merge;
 
-use super::vms::stale;
+use super::ownership::stale;
 use super::{Applied, Entry};
+use crate::feature_levels::SNAPSHOT_MERGES;
 use crate::ids::{DiskId, LogIndex, Name, SnapshotId, Token, VmId};
 use crate::replicated::event::{Object, Severity};
-use crate::replicated::level::SNAPSHOT_MERGES;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
-use crate::replicated::state::{
-    ClusterState, Disk, Keeps, LEFTOVERS_MAX, Leftover, Snapshot, SnapshotChange, Vm, Volume,
-};
-use crate::replicated::text::text;
-use crate::storage::snapshots::{
+use crate::replicated::rules::snapshots::{
     SNAPSHOTS_MAX, TEMPORARY_SNAPSHOTS_MAX, TRACKERS_MAX, USER_SNAPSHOTS_MAX, snapshot_file,
 };
+use crate::replicated::state::{
+    ClusterState, Disk, LEFTOVERS_MAX, Leftover, Snapshot, SnapshotChange, SnapshotKind, Vm, Volume,
+};
+use crate::text::text;
 
 fn bad<T>(problem: impl Into<String>) -> Result<T, Rejection> {
     Err(Rejection::BadSpec {
@@ -37,7 +37,7 @@ impl ClusterState {
                 self.take_snapshot(entry, vm, name, *keeps, false)
             }
             SnapshotChange::TakeTemporary { name } => {
-                self.take_snapshot(entry, vm, name, Keeps::Contents, true)
+                self.take_snapshot(entry, vm, name, SnapshotKind::Contents, true)
             }
             SnapshotChange::Merge(change) => self.change_merge(entry, vm, change),
             SnapshotChange::Delete { snapshot } => self.delete_snapshot(entry, vm, *snapshot),
@@ -48,7 +48,7 @@ impl ClusterState {
                 self.under(vm, *token)?.resumes_from = None;
                 Ok(Outcome::Nothing)
             }
-            SnapshotChange::Stay => self.stay(entry, vm),
+            SnapshotChange::Stay => self.cancel_revert(entry, vm),
             SnapshotChange::Made { token, until } => self.snapshots_made(vm, *token, *until),
             SnapshotChange::Kept {
                 token,
@@ -68,7 +68,7 @@ impl ClusterState {
     }
 
     /// Refuses another snapshot of this kind if the VM has too many.
-    fn check_limits(&self, vm: &Vm, keeps: Keeps, temporary: bool) -> Result<(), Rejection> {
+    fn check_limits(&self, vm: &Vm, keeps: SnapshotKind, temporary: bool) -> Result<(), Rejection> {
         let too_many = |what: &str, max: usize| {
             Err(Rejection::TooLarge {
                 what: what.into(),
@@ -84,9 +84,11 @@ impl ClusterState {
             };
         }
         let (what, max) = match (keeps, temporary) {
-            (Keeps::Changes, _) => (text!(LimitTrackers), TRACKERS_MAX),
-            (Keeps::Contents, true) => (text!(LimitTemporarySnapshots), TEMPORARY_SNAPSHOTS_MAX),
-            (Keeps::Contents, false) => (text!(LimitSnapshots), USER_SNAPSHOTS_MAX),
+            (SnapshotKind::Changes, _) => (text!(LimitTrackers), TRACKERS_MAX),
+            (SnapshotKind::Contents, true) => {
+                (text!(LimitTemporarySnapshots), TEMPORARY_SNAPSHOTS_MAX)
+            }
+            (SnapshotKind::Contents, false) => (text!(LimitSnapshots), USER_SNAPSHOTS_MAX),
         };
         let same_kind = |known: &&Snapshot| {
             !known.deleted && known.keeps == keeps && known.temporary == temporary
@@ -108,7 +110,7 @@ impl ClusterState {
         entry: &mut Entry<'_>,
         vm: VmId,
         name: &Name,
-        keeps: Keeps,
+        keeps: SnapshotKind,
         temporary: bool,
     ) -> Applied {
         let known = self.vm(vm)?;
@@ -229,7 +231,7 @@ impl ClusterState {
     fn revert(&mut self, entry: &mut Entry<'_>, vm: VmId, id: SnapshotId) -> Applied {
         let known = self.wanted_snapshot(vm, id)?;
         let name = known.name.clone();
-        if known.keeps == Keeps::Changes {
+        if known.keeps == SnapshotKind::Changes {
             return bad(text!(RevertToTracker, name));
         }
         let known = self.vm_mut(vm)?;
@@ -257,7 +259,7 @@ impl ClusterState {
         Ok(Outcome::Nothing)
     }
 
-    fn stay(&mut self, entry: &mut Entry<'_>, vm: VmId) -> Applied {
+    fn cancel_revert(&mut self, entry: &mut Entry<'_>, vm: VmId) -> Applied {
         let known = self.vm_mut(vm)?;
         if let Some(owner) = known.ownership.owner {
             return Err(Rejection::Owned { vm, owner });
@@ -309,7 +311,7 @@ impl ClusterState {
             known.record_claims(token);
         }
         let contents = known.snapshots.iter();
-        let contents = contents.filter(|known| known.keeps == Keeps::Contents);
+        let contents = contents.filter(|known| known.keeps == SnapshotKind::Contents);
         let newest = contents
             .map(|known| known.id)
             .filter(|id| kept.contains(id));
@@ -317,7 +319,7 @@ impl ClusterState {
         let mut taken = Vec::new();
         for snapshot in &mut known.snapshots {
             // One that was asked for before the newest, and not taken until then, has its moment.
-            let along = snapshot.keeps == Keeps::Contents && Some(snapshot.id) <= newest;
+            let along = snapshot.keeps == SnapshotKind::Contents && Some(snapshot.id) <= newest;
             if (along || kept.contains(&snapshot.id)) && !snapshot.taken {
                 snapshot.taken = true;
                 snapshot.at_ms = at_ms;
@@ -356,7 +358,7 @@ impl ClusterState {
     }
 
     /// Nobody runs the machine any more, so whatever was to be taken of it is taken now.
-    pub(super) fn rest_snapshots(&mut self, at_ms: u64, vm: VmId) {
+    pub(super) fn take_snapshots_at_rest(&mut self, at_ms: u64, vm: VmId) {
         let Some(known) = self.vms.get_mut(&vm) else {
             return;
         };
@@ -370,7 +372,7 @@ impl ClusterState {
     }
 
     /// After a recovery nobody knows which snapshots were taken or deleted since, and so what any of them has. Says how many there were.
-    pub(super) fn void_snapshots(&mut self, at_ms: u64, vm: VmId) -> usize {
+    pub(super) fn invalidate_snapshots(&mut self, at_ms: u64, vm: VmId) -> usize {
         let Some(known) = self.vms.get_mut(&vm) else {
             return 0;
         };

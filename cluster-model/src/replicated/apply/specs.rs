@@ -1,17 +1,17 @@
 //! Validates a VM specification and fills in file names, device slots, NVRAM and the machine type.
 
-use crate::access::TAGS_MAX;
+use crate::feature_levels::IDENTITY;
 use crate::ids::{DiskId, LogIndex, Name, Token, VmId};
-use crate::replicated::level::IDENTITY;
 use crate::replicated::limits::{self, NVRAM_BYTES, VLANS};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::rules::{placement, qemu};
 use crate::replicated::state::{
     Boot, Bus, ClusterState, DEVICE_DISK, Definition, Disk, DiskSource, DiskSpec, FenceClass,
-    HardwareRevision, ImageKind, Key, Leftover, NicModel, NicSpec, OnIsolation, Pc, Vm, VmSpec,
-    Volume, own_file,
+    HardwareRevision, ImageKind, Key, Leftover, NicModel, NicSpec, OnIsolation, QemuConfig, Vm,
+    VmSpec, Volume, own_file,
 };
-use crate::replicated::text::text;
+use crate::replicated::trust::TAGS_MAX;
+use crate::text::text;
 
 impl ClusterState {
     /// The records of a machine, new or known, that the entry `index` asks to be so.
@@ -66,7 +66,7 @@ impl ClusterState {
 
     /// The disk that is meant, if that machine has it or is to get it.
     pub(super) fn own_disk(&self, vm: VmId, disk: &DiskSpec) -> Option<&Disk> {
-        let mut disks = self.vms.get(&vm)?.disks_spoken_for();
+        let mut disks = self.vms.get(&vm)?.reserved_disks();
         let volume = self.volume_named(&disk.volume)?.id;
         disks.find(|known| known.volume == volume && known.path == disk.path)
     }
@@ -83,7 +83,7 @@ impl ClusterState {
         let Some(pc) = spec.boot.pc() else {
             return Ok(disks);
         };
-        let mut known = self.vms.get(&vm).into_iter().flat_map(Vm::disks_spoken_for);
+        let mut known = self.vms.get(&vm).into_iter().flat_map(Vm::reserved_disks);
         let known = known.find(|disk| disk.bus == Bus::Nvram);
         if disks.iter().any(|disk| disk.bus == Bus::Nvram) || (known.is_none() && !pc.has_nvram()) {
             return Ok(disks);
@@ -95,14 +95,12 @@ impl ClusterState {
             return bad("disks", text!(NvramNeeded));
         };
         disks.push(DiskSpec {
-            volume,
-            path: known.map(|disk| disk.path.clone()).unwrap_or_default(),
-            size_bytes: NVRAM_BYTES,
-            source: DiskSource::Blank,
             bus: Bus::Nvram,
-            slot: None,
-            serial: None,
-            read_only: false,
+            ..DiskSpec::new(
+                volume,
+                known.map(|disk| disk.path.clone()).unwrap_or_default(),
+                NVRAM_BYTES,
+            )
         });
         Ok(disks)
     }
@@ -138,7 +136,7 @@ impl ClusterState {
                 .map(|(known, number)| known.slot.unwrap_or(number))
                 .or(stated);
         }
-        give_slots(wanted.spec.nics.iter_mut().map(|nic| &mut nic.slot));
+        assign_slots(wanted.spec.nics.iter_mut().map(|nic| &mut nic.slot));
         let mut seen: Vec<&mut Disk> = wanted
             .disks
             .iter_mut()
@@ -148,7 +146,7 @@ impl ClusterState {
             let had = disks.iter().zip(0..).find(|(known, _)| known.id == disk.id);
             disk.slot = disk.slot.or(had.map(|(_, number)| number));
         }
-        give_slots(seen.into_iter().map(|disk| &mut disk.slot));
+        assign_slots(seen.into_iter().map(|disk| &mut disk.slot));
     }
 
     /// Validates a VM from another cluster like a new one. Its hardware is fixed, so nothing is filled in.
@@ -203,7 +201,7 @@ impl ClusterState {
         }
     }
 
-    fn check_pc(&self, pc: &Pc, disks: &[DiskSpec]) -> Result<(), Rejection> {
+    fn check_pc(&self, pc: &QemuConfig, disks: &[DiskSpec]) -> Result<(), Rejection> {
         let (nvram, seen): (Vec<_>, Vec<_>) = disks.iter().partition(|disk| disk.bus == Bus::Nvram);
         let disks_max = pc.hardware_revision.disks_max();
         if seen.len() > disks_max {
@@ -415,7 +413,7 @@ impl ClusterState {
 }
 
 /// Who has a slot that nobody before has keeps it; the others get the lowest that are free.
-fn give_slots<'s>(slots: impl Iterator<Item = &'s mut Option<u8>>) {
+fn assign_slots<'s>(slots: impl Iterator<Item = &'s mut Option<u8>>) {
     let mut taken = std::collections::BTreeSet::new();
     let without: Vec<_> = slots
         .filter(|slot| !slot.is_some_and(|slot| taken.insert(slot)))

@@ -12,11 +12,11 @@ use crate::replicated::reply::Outcome;
 use crate::replicated::state::{
     ClusterState, Disk, LEFTOVERS_MAX, Leftover, MigrationState, OwnershipCause,
 };
-use crate::replicated::text::text;
+use crate::text::text;
 
 impl ClusterState {
     /// The disks that a machine will have after a migration, then its new snapshot files, where some go along; else none.
-    pub(super) fn disks_along(&self, id: MigrationId) -> Result<Vec<Disk>, Rejection> {
+    pub(super) fn destination_disks(&self, id: MigrationId) -> Result<Vec<Disk>, Rejection> {
         let migration = self.migration(id)?;
         let (vm, node) = (self.vm(migration.vm)?, self.node(migration.to)?);
         let storage = migration.options.storage.as_ref();
@@ -24,7 +24,7 @@ impl ClusterState {
             return Ok(Vec::new());
         };
         self.check_snapshots_can_move(&along)?;
-        let files = [along.disks.clone(), self.snapshot_files_along(&along)].concat();
+        let files = [along.disks.clone(), self.destination_snapshot_files(&along)].concat();
         let moved: Vec<&Disk> = files.iter().filter(|disk| !disk.made).collect();
         if self.leftovers.len() + moved.len() > LEFTOVERS_MAX {
             return Err(Rejection::TooLarge {
@@ -47,7 +47,7 @@ impl ClusterState {
     }
 
     /// The cutover: the machine's disks are those that came along.
-    pub(super) fn take_disks_along(
+    pub(super) fn adopt_destination_disks(
         &mut self,
         entry: &mut Entry<'_>,
         id: MigrationId,
@@ -124,7 +124,7 @@ impl ClusterState {
             migration.state = MigrationState::CutOver { at, expects, token };
             migration.ended_at_ms = entry.at_ms;
         }
-        self.take_disks_along(entry, id, expects)?;
+        self.adopt_destination_disks(entry, id, expects)?;
         let objects = vec![Object::Migration(id), Object::Vm(vm), Object::Node(node)];
         let label = self.vm_label(vm);
         let detail = text!(DisksSwitched, label, expects, token);

@@ -9,18 +9,18 @@ mod tests;
 use super::cluster::NODES_MAX;
 use super::{Applied, Entry, name_taken};
 use crate::FIRST_NODE;
-use crate::access::{
-    ACCESS_TOKENS_MAX, AccessToken, Authority, Issuing, JOIN_TOKENS_MAX, JoinToken, JoinedAs,
-    PEM_BYTES_MAX, Root, SEALED_KEY_BYTES_MAX, Sha256, TAGS_MAX, TOKEN_ID_BYTES_MAX,
-    TRUSTED_CLUSTERS_MAX, TrustRefusal, TrustedCluster,
-};
-use crate::cluster::membership;
 use crate::ids::{Name, NodeId};
 use crate::replicated::event::{Object, Severity};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
+use crate::replicated::rules::membership;
 use crate::replicated::state::{ClusterState, Liveness, NodeRole};
-use crate::replicated::text::text;
+use crate::replicated::trust::{
+    ACCESS_TOKENS_MAX, AccessToken, Authority, Issuing, JOIN_TOKENS_MAX, JoinToken, JoinedAs,
+    PEM_BYTES_MAX, Root, SEALED_KEY_BYTES_MAX, Sha256, TAGS_MAX, TOKEN_ID_BYTES_MAX,
+    TRUSTED_CLUSTERS_MAX, TrustRefusal, TrustedCluster,
+};
+use crate::text::text;
 
 /// The longest address of a node that joins, bytes: a name of 253 and a port.
 const ADDRESS_BYTES_MAX: usize = 259;
@@ -88,7 +88,7 @@ impl ClusterState {
         if self.trust.join_tokens.len() >= JOIN_TOKENS_MAX {
             self.forget_spent_join_tokens(entry.at_ms);
         }
-        room_for(
+        check_count_limit(
             text!(LimitJoinTokens),
             self.trust.join_tokens.len(),
             JOIN_TOKENS_MAX,
@@ -173,7 +173,7 @@ impl ClusterState {
         if self.node_named(name).is_some() {
             return Err(name_taken("node", name));
         }
-        room_for("nodes", self.nodes.len(), NODES_MAX)?;
+        check_count_limit("nodes", self.nodes.len(), NODES_MAX)?;
         Ok(token.role)
     }
 
@@ -209,7 +209,7 @@ impl ClusterState {
         if address.len() > ADDRESS_BYTES_MAX {
             return Err(too_large(text!(LimitAddress), ADDRESS_BYTES_MAX));
         }
-        room_for("nodes", self.nodes.len(), NODES_MAX)?;
+        check_count_limit("nodes", self.nodes.len(), NODES_MAX)?;
         if !membership::list_has_room(self, name.as_str(), address) {
             return Err(too_large(text!(LimitMembership), self.nodes.len()));
         }
@@ -259,7 +259,7 @@ impl ClusterState {
         if tokens.len() >= ACCESS_TOKENS_MAX {
             tokens.retain(|_, known| known.expires_at_ms > entry.at_ms);
         }
-        room_for(text!(LimitAccessTokens), tokens.len(), ACCESS_TOKENS_MAX)?;
+        check_count_limit(text!(LimitAccessTokens), tokens.len(), ACCESS_TOKENS_MAX)?;
         let tags: Vec<&str> = token.tags.iter().map(Name::as_str).collect();
         let detail = text!(
             AccessTokenCreated,
@@ -382,7 +382,7 @@ impl ClusterState {
         if cluster.root_pem.len() > PEM_BYTES_MAX {
             return Err(too_large(text!(LimitCertificate), PEM_BYTES_MAX));
         }
-        room_for(
+        check_count_limit(
             text!(LimitTrustedClusters),
             self.trust.clusters.len(),
             TRUSTED_CLUSTERS_MAX,
@@ -422,7 +422,7 @@ fn too_large(what: &str, max: usize) -> Rejection {
 }
 
 /// Whether there is room for one more; `what` names them and says how to make room.
-fn room_for(what: &str, count: usize, max: usize) -> Result<(), Rejection> {
+fn check_count_limit(what: &str, count: usize, max: usize) -> Result<(), Rejection> {
     if count < max {
         Ok(())
     } else {

@@ -8,7 +8,7 @@ use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::settings::SETTLE_MS_MAX;
 use crate::replicated::state::{ClusterState, Liveness, Redirect, Volume};
-use crate::replicated::text::text;
+use crate::text::text;
 
 /// The longest address or identity of a volume, bytes.
 const URL_BYTES_MAX: usize = 2_048;
@@ -184,7 +184,7 @@ impl ClusterState {
             .values()
             .filter(|vm| {
                 let coming = self.active_migration(vm.id).map(|known| known.disks.iter());
-                let mut disks = vm.disks_spoken_for().chain(coming.into_iter().flatten());
+                let mut disks = vm.reserved_disks().chain(coming.into_iter().flatten());
                 disks.any(|disk| disk.volume == volume)
             })
             .map(|vm| vm.name.to_string())
@@ -244,16 +244,7 @@ mod tests {
     }
 
     fn on(vm: &str, volume: &str, disk: impl FnOnce(&mut DiskSpec)) -> Command {
-        let mut asked = DiskSpec {
-            volume: name(volume),
-            path: String::new(),
-            size_bytes: 0,
-            source: DiskSource::Blank,
-            bus: Default::default(),
-            slot: None,
-            serial: None,
-            read_only: false,
-        };
+        let mut asked = DiskSpec::new(name(volume), String::new(), 0);
         disk(&mut asked);
         Command::CreateVm {
             name: name(vm),

@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::access::{Call, Sha256};
 use crate::ids::{MigrationId, Name, NodeId, SnapshotId, Token, VmId, VolumeId};
-use crate::replicated::rules::cpu::CpuFeatures;
+use crate::replicated::cpu::CpuFeatures;
 use crate::replicated::settings::Transport;
 use crate::replicated::state::remotes::{
     Allowance, Birth, ClusterIdentity, MoveKey, Target, VolumeOwner,
@@ -14,6 +13,7 @@ use crate::replicated::state::remotes::{
 use crate::replicated::state::{
     CpuExtras, Disk, MigrationCause, MigrationOptions, Node, Snapshot, VmSpec, VmUuid, Volume,
 };
+use crate::replicated::trust::Sha256;
 
 /// A change that concerns another cluster. `cluster` is always that cluster's ID.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -124,35 +124,6 @@ pub enum RemoteCommand {
         keep: bool,
         force: bool,
     },
-}
-
-impl RemoteCommand {
-    /// The API call that proposes this command, if a user's request does.
-    pub(crate) fn call(&self) -> Option<Call> {
-        match self {
-            RemoteCommand::Invite { .. } | RemoteCommand::Pair { .. } => Some(Call::RemoteAdd),
-            RemoteCommand::Allow { .. } => Some(Call::RemoteSet),
-            RemoteCommand::Remove { .. } => Some(Call::RemoteRemove),
-            RemoteCommand::Lend { .. } => Some(Call::VolumeShare),
-            RemoteCommand::Borrow { .. } => Some(Call::VolumeAddShared),
-            RemoteCommand::Drain { .. } => Some(Call::NodeDrainRemote),
-            RemoteCommand::Export { .. } => Some(Call::VmMigrateRemote),
-            RemoteCommand::Resolve { .. } => Some(Call::MigrationResolve),
-            RemoteCommand::Accept { .. }
-            | RemoteCommand::Update { .. }
-            | RemoteCommand::Reserve { .. }
-            | RemoteCommand::Copied { .. }
-            | RemoteCommand::Commit { .. }
-            | RemoteCommand::Forget { .. }
-            | RemoteCommand::TakeBack { .. }
-            | RemoteCommand::Confirm { .. }
-            | RemoteCommand::Prepare { .. }
-            | RemoteCommand::Complete { .. }
-            | RemoteCommand::Decide { .. }
-            | RemoteCommand::Abandon { .. }
-            | RemoteCommand::Stall { .. } => None,
-        }
-    }
 }
 
 /// A VM as its source describes it. IDs are the source's, and the destination trusts none of it.

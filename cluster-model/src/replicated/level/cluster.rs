@@ -1,20 +1,19 @@
 //! The levels of the types that describe nodes, settings, rules, alerts and trust.
 
-use super::range::*;
 use super::table::levels;
-use crate::access::{Authority, Issuing, Role, Root, TrustedCluster};
-use crate::cluster::recovery::RecoveryNode;
+use crate::feature_levels::*;
 use crate::ids::NodeRole;
 use crate::replicated::event::{AlertKind, Object, Severity, Why};
-use crate::replicated::level::Levels;
 use crate::replicated::settings::{
     ADMISSION_NODES, AdmissionPolicy, BALANCE_HOLD_S, BalanceLevel, HotGuest, QUARANTINE_S,
     STARTS_MAX, Settings, Transport,
 };
+use crate::replicated::state::recovery::RecoveryNode;
 use crate::replicated::state::{
-    Absence, Duty, GeneralRule, Liveness, MigrationSupport, Network, Node, NodeFacts, Rule,
-    RuleEffect,
+    Absence, GeneralRule, Liveness, MaintenanceState, MigrationSupport, Network, Node, NodeFacts,
+    Rule, RuleEffect,
 };
+use crate::replicated::trust::{Authority, Issuing, Role, Root, TrustedCluster};
 
 levels! {
     struct NodeFacts = FIRST {
@@ -111,6 +110,6 @@ levels! {
         Nodes = SCHEDULER,
     }
     enum Liveness { Joining = REMOTES, Up = REMOTES, Lost = REMOTES, Quarantined = REMOTES }
-    enum Duty { Active = REMOTES, Draining = REMOTES, Drained = REMOTES, Leaving = REMOTES }
+    enum MaintenanceState { Active = REMOTES, Draining = REMOTES, Drained = REMOTES, Leaving = REMOTES }
     struct Absence = REMOTES { since, duration_ms }
 }

@@ -1,7 +1,7 @@
 //! The levels of top-level commands.
 
-use super::range::*;
 use super::table::levels;
+use crate::feature_levels::*;
 use crate::replicated::command::{Command, ReleaseReason};
 use crate::replicated::state::is_device;
 

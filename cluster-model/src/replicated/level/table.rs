@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::range::{CPU_FEATURES, FIRST, HARDWARE_REVISIONS};
-use crate::access::Sha256;
+use crate::feature_levels::{CPU_FEATURES, FIRST, HARDWARE_REVISIONS};
 use crate::ids::{
     DiskId, Incarnation, LogIndex, MigrationId, Name, NodeId, OperationId, RequestId, SnapshotId,
     Token, VmId, VolumeId,
 };
-use crate::replicated::rules::cpu::CpuFeatures;
+use crate::replicated::cpu::CpuFeatures;
 use crate::replicated::state::{CpuBaseline, CpuFlags, FeatureMask, QemuVersion, VmUuid};
+use crate::replicated::trust::Sha256;
 
 /// A part of a log entry.
 pub(super) trait Leveled {

@@ -7,9 +7,10 @@ use serde_json::{Value, json};
 use super::*;
 use crate::access::every_command;
 use crate::ids::{NodeId, VmId};
-use crate::operations::{NewVm, OperationCommand, Task};
+use crate::replicated::command::operations::OperationCommand;
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::Desired;
+use crate::replicated::state::operations::{NewVm, Task};
 use crate::testing::{World, name, pc};
 
 /// What each frozen level wrote, from the first on.

@@ -1,14 +1,14 @@
 //! The levels of the types that describe VMs, their hardware and their storage.
 
-use super::range::*;
 use super::table::levels;
-use crate::replicated::rules::cpu::CpuModel;
+use crate::feature_levels::*;
+use crate::replicated::cpu::CpuModel;
 use crate::replicated::state::{
     Boot, Bus, CatalogModel, CloudInit, CpuCatalog, CpuExtras, Desired, Device, Disk, DiskSource,
     DiskSpec, DrainStrategy, FenceClass, Firmware, HardwareFacts, HardwareRevision, HotplugStep,
-    ImageChange, ImageKind, Keeps, MergeChange, MergeStage, NicModel, NicSpec, OnEnd, OnIsolation,
-    Os, Pc, PowerAction, Qemu, QemuFacts, Quiesce, Readiness, Redirect, SavedMemory,
-    SchedulingPolicy, Snapshot, SnapshotChange, VmChange, VmSpec, Volume,
+    ImageChange, ImageKind, MergeChange, MergeStage, NicModel, NicSpec, OnEnd, OnIsolation, Os,
+    PowerAction, Qemu, QemuConfig, QemuFacts, Quiesce, Readiness, Redirect, SavedMemory,
+    SchedulingPolicy, Snapshot, SnapshotChange, SnapshotKind, VmChange, VmSpec, Volume,
 };
 
 levels! {
@@ -96,7 +96,7 @@ levels! {
     }
     enum DiskSource { Blank = FIRST, Image(text) = FIRST, Existing = FIRST }
     enum Bus { Virtio = DISK_BOOTS, Scsi = DISK_BOOTS, Sata = DISK_BOOTS, Nvram = DISK_BOOTS }
-    enum Keeps { Contents = SNAPSHOTS, Changes = SNAPSHOTS }
+    enum SnapshotKind { Contents = SNAPSHOTS, Changes = SNAPSHOTS }
     struct Quiesce = GUEST_TIMEOUTS { first, last, frozen }
     enum MergeChange {
         Retire { token, snapshots } = SNAPSHOT_MERGES,
@@ -119,7 +119,7 @@ levels! {
         amd, names, supported, optional, controls, immunities, nested, models,
     }
     struct CatalogModel = CPU_BASELINES { name, automatic, features }
-    struct Pc = DISK_BOOTS {
+    struct QemuConfig = DISK_BOOTS {
         firmware, firmware_image, cloud_init, os, tpm, local_time, vsock, cdroms, cdrom_first,
         machine_type, cpu,
         cpu_flags = CPU_BASELINES,

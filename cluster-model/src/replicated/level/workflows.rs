@@ -1,21 +1,20 @@
 //! The levels of the types that describe migrations, drains, operations and moves between clusters.
 
-use super::range::*;
 use super::table::levels;
-use crate::migration::summary::{MigrationSummary, Part, Round};
-use crate::operations::{
-    BackedUpDisk, Ending, Failure, NewVm, OperationCommand, Report, Repository, Retention,
-    ScheduleSpec, Task,
-};
+use crate::feature_levels::*;
 use crate::replicated::command::SchedulingCommand;
+use crate::replicated::command::operations::{OperationCommand, Report};
 use crate::replicated::command::remote::{
     Decision, Offer, OfferedVolume, Prepared, Received, RemoteCommand,
+};
+use crate::replicated::state::migration_summary::{MigrationSummary, Part, Round};
+use crate::replicated::state::operations::{
+    BackedUpDisk, Ending, Failure, NewVm, Repository, Retention, ScheduleSpec, Task,
 };
 use crate::replicated::state::remotes::{
     Allowance, Birth, ClusterIdentity, MoveKey, PeerNode, Target, VolumeOwner,
 };
-use crate::replicated::state::{DrainDeadline, MigrationCause, MigrationOptions};
-use crate::storage::migration::StorageMove;
+use crate::replicated::state::{DrainDeadline, MigrationCause, MigrationOptions, StorageMove};
 
 levels! {
     enum OperationCommand {

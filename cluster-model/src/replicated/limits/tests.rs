@@ -7,10 +7,10 @@ const GUEST: Boot = Boot::SelfCheck {
     dirty_mib_s: 0,
 };
 
-type Machine<'a> = Measures<'a, std::iter::Copied<std::slice::Iter<'a, u64>>>;
+type Machine<'a> = VmDimensions<'a, std::iter::Copied<std::slice::Iter<'a, u64>>>;
 
 fn measures<'a>(boot: &'a Boot, disk_bytes: &'a [u64]) -> Machine<'a> {
-    Measures {
+    VmDimensions {
         memory_mib: 64,
         vcpus: 1,
         boot,
@@ -31,7 +31,7 @@ fn linux(kernel: &str, cmdline: &str) -> Boot {
 fn a_machine_at_a_limit_is_let_in_and_one_beyond_it_is_refused_by_name() {
     let plain = linux("/k", "");
     let one = |memory_mib, vcpus, disks: usize, nics| {
-        check(&Measures {
+        check(&VmDimensions {
             memory_mib,
             vcpus,
             nics,
@@ -79,7 +79,7 @@ fn a_guest_that_its_machine_has_no_room_for_is_refused() {
         ),
         (linux("/k", "a\nb"), 64, Some("boot.cmdline")),
     ] {
-        let machine = Measures {
+        let machine = VmDimensions {
             memory_mib,
             ..measures(&boot, &[])
         };
@@ -110,7 +110,7 @@ fn a_disk_of_the_wrong_size_is_refused() {
 
 #[test]
 fn a_refusal_says_what_would_be_right() {
-    let machine = Measures {
+    let machine = VmDimensions {
         vcpus: 64,
         ..measures(&GUEST, &[])
     };

@@ -9,11 +9,11 @@ mod tests;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use super::cpu::CpuModel;
 use super::cpu_features::{MODEL_BOUND, with_prerequisites, x86_64_level};
+use crate::replicated::cpu::CpuModel;
 use crate::replicated::settings::Settings;
 use crate::replicated::state::{
-    CatalogModel, CpuBaseline, CpuCatalog, CpuExtras, CpuFlags, HardwareRevision, Node, Pc,
+    CatalogModel, CpuBaseline, CpuCatalog, CpuExtras, CpuFlags, HardwareRevision, Node, QemuConfig,
     QemuFacts, Vm,
 };
 
@@ -30,7 +30,7 @@ pub(crate) struct CpuHost<'f> {
 /// The inputs that decide a VM's CPU, apart from the hosts.
 #[derive(Clone, Copy)]
 pub(crate) struct CpuRequest<'f> {
-    pub(crate) pc: &'f Pc,
+    pub(crate) pc: &'f QemuConfig,
     /// `None` if the VM names a model or asks for the host's CPU.
     pub(crate) baseline: Option<&'f CpuBaseline>,
 }

@@ -3,16 +3,19 @@
 use std::collections::BTreeSet;
 use std::iter::{once, once_with};
 
-use super::cpu::{CpuFeatures, CpuModel};
-use super::requirements::{Check, passage, requirements, snapshots_can_follow, takes_machines};
+use super::requirements::{
+    Check, check_accepts_vms, migration_checks, requirements, snapshots_can_follow,
+};
 use super::{affinity, qemu};
+use crate::feature_levels::{HARDWARE_REVISIONS, SCHEDULER};
 use crate::ids::{Name, NodeId, VmId};
-use crate::replicated::level::{HARDWARE_REVISIONS, SCHEDULER};
+use crate::replicated::cpu::{CpuFeatures, CpuModel};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::rules::guest_cpu::{self, GuestCpu};
-use crate::replicated::state::{ClusterState, Desired, Disk, Node, NodeRole, RuleEffect, Vm};
-use crate::replicated::text::text;
-use crate::storage::migration::StorageMove;
+use crate::replicated::state::{
+    ClusterState, Desired, Disk, Node, NodeRole, RuleEffect, StorageMove, Vm,
+};
+use crate::text::text;
 
 /// All that has to be so for a running machine to move, each thing only looked at when it is asked for.
 pub fn preflight(
@@ -49,10 +52,10 @@ pub fn preflight(
         .chain(once_with(move || {
             (
                 "destination",
-                takes_machines(destination).and(state.check_kvm(destination)),
+                check_accepts_vms(destination).and(state.check_kvm(destination)),
             )
         }))
-        .chain(passage(vm, source, destination))
+        .chain(migration_checks(vm, source, destination))
         .chain(constraints_now(
             state,
             vm,
@@ -93,7 +96,11 @@ pub(crate) fn possible_owners<'s>(
 }
 
 /// What the guest of a machine that starts on `node` is told of its processor: [`Vm::cpu`] and [`Vm::qemu_cpu`].
-pub fn told_of_cpu(state: &ClusterState, vm: &Vm, node: &Node) -> (CpuFeatures, Option<String>) {
+pub(crate) fn guest_cpu_features(
+    state: &ClusterState,
+    vm: &Vm,
+    node: &Node,
+) -> (CpuFeatures, Option<String>) {
     if let Some(saved) = vm.resumed().and_then(|known| known.memory.as_ref()) {
         return (saved.cpu.clone(), saved.qemu_cpu.clone());
     }
@@ -220,7 +227,7 @@ fn constraints_now(
 /// # Errors
 /// The first constraint that forbids it.
 pub fn may_run(state: &ClusterState, vm: &Vm, node: &Node) -> Result<(), Rejection> {
-    takes_machines(node)?;
+    check_accepts_vms(node)?;
     constraints_now(state, vm, node, true).try_for_each(|(_, result)| result)
 }
 
@@ -229,4 +236,10 @@ pub fn may_run(state: &ClusterState, vm: &Vm, node: &Node) -> Result<(), Rejecti
 /// An affinity rule forbids a node only while another of its VMs runs elsewhere and none runs there.
 pub fn forbidding_rule<'s>(state: &'s ClusterState, vm: &Vm, node: NodeId) -> Option<&'s Name> {
     affinity::forbidding(state, vm, node, true)
+}
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub fn told_of_cpu(state: &ClusterState, vm: &Vm, node: &Node) -> (CpuFeatures, Option<String>) {
+    guest_cpu_features(state, vm, node)
 }

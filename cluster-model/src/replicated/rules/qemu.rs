@@ -6,14 +6,14 @@
 #[cfg(test)]
 mod tests;
 
+use crate::replicated::cpu::CpuModel;
 use crate::replicated::limits::XAPIC_VCPUS_MAX;
-use crate::replicated::rules::cpu::CpuModel;
 use crate::replicated::rules::guest_cpu::{CpuHost, CpuRequest};
 use crate::replicated::settings::Settings;
 use crate::replicated::state::{
-    CpuExtras, Firmware, HardwareRevision, Node, Pc, Qemu, QemuFacts, QemuVersion, Vm,
+    CpuExtras, Firmware, HardwareRevision, Node, Qemu, QemuConfig, QemuFacts, QemuVersion, Vm,
 };
-use crate::replicated::text::text;
+use crate::text::text;
 
 /// Before it, a QEMU that emulates the processor loses pages of a guest that it sends (QEMU's commit 03bfc2188f).
 const EMULATED_MOVES_FROM: QemuVersion = QemuVersion(9, 0);
@@ -68,7 +68,7 @@ impl Qemu {
 ///
 /// # Errors
 /// What it lacks first, and how it gets that.
-pub fn offers<'n>(node: &'n Node, pc: &Pc) -> Result<&'n QemuFacts, String> {
+pub fn offers<'n>(node: &'n Node, pc: &QemuConfig) -> Result<&'n QemuFacts, String> {
     let lacks = |what: &str, how: &str| Err(text!(NodeLacks, what, how));
     let lacks_package =
         |what: &str, deb: &str, rpm: &str| Err(text!(NodeLacksPackage, what, deb, rpm));
@@ -288,7 +288,7 @@ pub(crate) fn cpu_extras_of<'n>(
 }
 
 /// The flash size for a blank NVRAM: the one that the VM names if any node has it, else the one that most nodes have.
-pub(crate) fn flash_of<'n>(pc: &Pc, nodes: impl Iterator<Item = &'n Node>) -> Option<u32> {
+pub(crate) fn flash_of<'n>(pc: &QemuConfig, nodes: impl Iterator<Item = &'n Node>) -> Option<u32> {
     if pc.firmware_image.is_some() {
         return None;
     }

@@ -4,19 +4,19 @@
 
 use std::iter::{once, once_with};
 
+use crate::feature_levels::HARDWARE_REVISIONS;
 use crate::ids::{NodeId, VolumeId};
-use crate::replicated::level::HARDWARE_REVISIONS;
 use crate::replicated::limits;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::rules::qemu;
-use crate::replicated::state::{ClusterState, Duty, Liveness, Node, NodeRole, Vm};
-use crate::replicated::text::text;
+use crate::replicated::state::{ClusterState, Liveness, MaintenanceState, Node, NodeRole, Vm};
+use crate::text::text;
 
 /// Whether a node takes machines at all.
 ///
 /// # Errors
 /// [`Rejection::NodeUnfit`] with the reason.
-pub fn takes_machines(node: &Node) -> Result<(), Rejection> {
+pub(crate) fn check_accepts_vms(node: &Node) -> Result<(), Rejection> {
     let unfit = |reason: &str| {
         Err(Rejection::NodeUnfit {
             node: node.id,
@@ -28,10 +28,10 @@ pub fn takes_machines(node: &Node) -> Result<(), Rejection> {
         (_, Liveness::Joining, _) => unfit(text!(UnfitJoining)),
         (_, Liveness::Lost, _) => unfit(text!(UnfitLost)),
         (_, Liveness::Quarantined, _) => unfit(text!(UnfitQuarantined)),
-        (_, _, Duty::Draining) => unfit(text!(UnfitDraining)),
-        (_, _, Duty::Leaving) => unfit(text!(UnfitLeaving)),
-        (_, _, Duty::Drained) => unfit(text!(UnfitDrained)),
-        (_, Liveness::Up, Duty::Active) => Ok(()),
+        (_, _, MaintenanceState::Draining) => unfit(text!(UnfitDraining)),
+        (_, _, MaintenanceState::Leaving) => unfit(text!(UnfitLeaving)),
+        (_, _, MaintenanceState::Drained) => unfit(text!(UnfitDrained)),
+        (_, Liveness::Up, MaintenanceState::Active) => Ok(()),
     }
 }
 
@@ -62,7 +62,7 @@ impl ClusterState {
 
     /// Whether a node counts as capacity.
     pub(crate) fn accepts_vms(&self, node: &Node) -> bool {
-        takes_machines(node).is_ok() && !self.lacks_kvm(node)
+        check_accepts_vms(node).is_ok() && !self.lacks_kvm(node)
     }
 }
 
@@ -70,7 +70,11 @@ impl ClusterState {
 pub type Check = (&'static str, Result<(), Rejection>);
 
 /// Whether a running machine can pass from one node's hardware and software to another's.
-pub(super) fn passage(vm: &Vm, source: &Node, destination: &Node) -> impl Iterator<Item = Check> {
+pub(super) fn migration_checks(
+    vm: &Vm,
+    source: &Node,
+    destination: &Node,
+) -> impl Iterator<Item = Check> {
     let (from, to) = (source.id, destination.id);
     let (ours, theirs) = (&source.facts, &destination.facts);
     let maker = move || {
@@ -145,7 +149,7 @@ pub fn on_networks(state: &ClusterState, nodes: &[NodeId]) -> Result<(), Rejecti
 /// # Errors
 /// [`Rejection::CpuDiffers`], [`Rejection::CpuLacks`] or [`Rejection::VersionsDiffer`].
 pub fn compatible(vm: &Vm, source: &Node, destination: &Node) -> Result<(), Rejection> {
-    passage(vm, source, destination).try_for_each(|(_, result)| result)
+    migration_checks(vm, source, destination).try_for_each(|(_, result)| result)
 }
 
 /// The checks of a node's hardware, software, storage and networks, evaluated lazily.
@@ -218,4 +222,10 @@ pub(crate) fn snapshots_can_follow(state: &ClusterState, along: &Vm) -> Result<(
         true => Ok(()),
         false => state.check_snapshots_can_move(along),
     }
+}
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub fn takes_machines(node: &Node) -> Result<(), Rejection> {
+    check_accepts_vms(node)
 }

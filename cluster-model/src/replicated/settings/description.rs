@@ -5,7 +5,7 @@ use std::fmt;
 use serde_json::Value;
 
 use super::Settings;
-use crate::replicated::text::text;
+use crate::text::text;
 
 /// The description of a cluster setting.
 #[derive(Debug)]

@@ -6,7 +6,7 @@
 
 use super::description::{Allowed, Group, Setting};
 use super::{SETTLE_MS_MAX, SETTLE_MS_MIN, validation};
-use crate::replicated::text::text;
+use crate::text::text;
 
 /// Expands each `field in Group(position) { … }` to a [`Setting`] with those fields.
 macro_rules! settings {

@@ -4,8 +4,8 @@ use serde_json::Value;
 
 use super::{Allowed, MARGIN_MS_MIN, SETTINGS, Setting, Settings, SettingsError};
 use crate::ids::Name;
-use crate::migration::networks::Networks;
-use crate::replicated::text::text;
+use crate::replicated::migration_networks::Networks;
+use crate::text::text;
 
 /// The released order of the checks, which decides the rejection if several settings are invalid.
 /// Other settings follow in the order of the table.

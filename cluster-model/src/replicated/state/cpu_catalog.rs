@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::cpu_options::is_cpu_name;
+use crate::replicated::cpu_options::is_cpu_name;
 
 /// The CPU features and models of one node, by QEMU's names.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::pc::{Bus, is_default};
+use super::qemu_config::{Bus, is_default};
 use crate::ids::{DiskId, MigrationId, Name, NodeId, Token, VolumeId};
 
 /// How a volume's server enforces the fence, strongest first.
@@ -161,6 +161,20 @@ pub struct DiskSpec {
 }
 
 impl DiskSpec {
+    /// Creates the specification of a blank, writable disk on the default bus.
+    pub fn new(volume: Name, path: String, size_bytes: u64) -> DiskSpec {
+        DiskSpec {
+            volume,
+            path,
+            size_bytes,
+            source: DiskSource::default(),
+            bus: Bus::default(),
+            slot: None,
+            serial: None,
+            read_only: false,
+        }
+    }
+
     /// The image that it is filled from at first: a name, or a path.
     pub fn image(&self) -> Option<&str> {
         match &self.source {

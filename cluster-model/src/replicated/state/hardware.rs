@@ -7,7 +7,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::cpu_catalog::CpuCatalog;
-use crate::replicated::text::text;
+use crate::text::text;
 
 /// A version of the QEMU command line. Any change that a guest can observe needs a new revision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -5,9 +5,9 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::disks::Disk;
-use super::pc::Bus;
+use super::qemu_config::Bus;
 use crate::ids::LogIndex;
-use crate::replicated::text::text;
+use crate::text::text;
 
 /// A disk or NIC of a QEMU guest, by its slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -2,9 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::pc::is_default;
-use crate::access::Sha256;
+use super::qemu_config::is_default;
 use crate::ids::{NodeId, Token, VolumeId};
+use crate::replicated::trust::Sha256;
 
 /// What an image is for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -9,13 +9,12 @@ use super::disks::Disk;
 use super::nodes::NodeFacts;
 use super::remotes::{MoveKey, RemoteEnd};
 use super::vm_spec::Vm;
-use crate::ids::{LogIndex, MigrationId, NodeId, Token, VmId};
-use crate::migration::networks::Networks;
-use crate::migration::summary::MigrationSummary;
+use crate::feature_levels::USED_TRANSPORTS;
+use crate::ids::{LogIndex, MigrationId, NodeId, Token, VmId, VolumeId};
 use crate::replicated::event::AlertKind;
-use crate::replicated::level::USED_TRANSPORTS;
+use crate::replicated::migration_networks::Networks;
 use crate::replicated::settings::{HotGuest, Transport};
-use crate::storage::migration::StorageMove;
+use crate::replicated::state::migration_summary::MigrationSummary;
 
 /// Options of one migration.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -178,6 +177,17 @@ impl ClusterState {
             (asked, share) => asked.min(share),
         }
     }
+}
+
+/// Which disks of a machine go along with it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct StorageMove {
+    /// All, to this volume; `None`: those that the new node does not reach, each to the volume there that is most like its own.
+    pub volume: Option<VolumeId>,
+    /// Whether the VM's monitor copies the disks itself and keeps running the guest.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub in_place: bool,
 }
 
 /// Why a migration was asked for.

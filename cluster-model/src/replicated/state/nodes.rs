@@ -2,15 +2,15 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::pc::QemuFacts;
-use crate::access::Sha256;
-use crate::ids::{Incarnation, LogIndex, Name, NodeId, NodeRole};
-use crate::replicated::level::{
+use super::qemu_config::QemuFacts;
+use crate::feature_levels::{
     CPU_BASELINES, CPU_FEATURES, DISK_BOOTS, HARDWARE_REVISIONS, Levels, MIGRATION_SUPPORT,
     TRANSPORTS,
 };
-use crate::replicated::rules::cpu::CpuFeatures;
+use crate::ids::{Incarnation, LogIndex, Name, NodeId, NodeRole};
+use crate::replicated::cpu::CpuFeatures;
 use crate::replicated::settings::Transport;
+use crate::replicated::trust::Sha256;
 
 /// Whether the log counts a node among the living.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,7 +29,7 @@ pub enum Liveness {
 /// Whether a node takes machines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Duty {
+pub enum MaintenanceState {
     /// Takes machines.
     Active,
     /// Takes none and is being emptied.
@@ -168,7 +168,7 @@ pub struct Node {
     #[serde(default)]
     pub up_since: LogIndex,
     /// Takes machines or not.
-    pub duty: Duty,
+    pub duty: MaintenanceState,
     /// What it said of itself.
     pub facts: NodeFacts,
     /// The AUTH_SYS uid of its data calls; never the broker's.

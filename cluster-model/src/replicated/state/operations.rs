@@ -1,13 +1,22 @@
 //! The table of [operations](crate::operations), and queries on it.
 
+mod record;
+mod schedule;
+mod task;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterState, Keeps, Snapshot, Vm};
+pub use self::record::{
+    BackedUpDisk, ENDED_MAX, Ending, Failure, OPEN_MAX, Operation, SourceFiles, TRACKERS_MAX,
+    TargetFile,
+};
+pub use self::schedule::{Retention, Schedule, ScheduleRun, ScheduleSpec};
+pub use self::task::{NewVm, Repository, Task};
+use super::{ClusterState, Snapshot, SnapshotKind, Vm};
 use crate::ids::{Name, OperationId, VmId, VolumeId};
-use crate::operations::{Operation, Schedule, TargetFile, Task};
 
 /// The cluster's operations and backup schedules.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -65,7 +74,7 @@ impl ClusterState {
     pub fn earlier_trackers(&self, operation: &Operation) -> Vec<&Snapshot> {
         let snapshots = self.vm_of_operation(operation).into_iter();
         let snapshots = snapshots.flat_map(|vm| &vm.snapshots);
-        let usable = |it: &&Snapshot| it.keeps == Keeps::Changes && it.taken && !it.deleted;
+        let usable = |it: &&Snapshot| it.keeps == SnapshotKind::Changes && it.taken && !it.deleted;
         let earlier = |it: &&Snapshot| Some(it.id) < operation.tracker;
         snapshots.filter(usable).filter(earlier).collect()
     }

@@ -23,7 +23,7 @@ pub enum PowerAction {
 
 /// A wish that is carried out once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pressed {
+pub struct OneShotPowerAction {
     /// Which.
     pub wish: PowerAction,
     /// By which entry: a monitor that has heard of that one has done it.
@@ -42,12 +42,12 @@ pub struct PowerRequests {
     /// How much of its memory its balloon is to leave to the guest, MiB; `None`: all.
     pub balloon_mib: Option<u64>,
     /// The last reset, shutdown or reboot.
-    pub pressed: Option<Pressed>,
+    pub pressed: Option<OneShotPowerAction>,
 }
 
 impl PowerRequests {
     /// What a monitor that has heard everything up to `heard` is yet to do once.
-    pub fn pressed_after(&self, heard: LogIndex) -> Option<PowerAction> {
+    pub fn one_shot_after(&self, heard: LogIndex) -> Option<PowerAction> {
         let new = self.pressed.filter(|pressed| pressed.entry > heard);
         new.map(|pressed| pressed.wish)
     }

@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use super::disks::Disk;
 use super::identity::VmUuid;
-use super::snapshots::Keeps;
+use super::snapshots::SnapshotKind;
 use super::vm_spec::Vm;
-use crate::access::Sha256;
 use crate::ids::{DiskId, MigrationId, Name, NodeId, Token, VmId, VolumeId};
+use crate::replicated::trust::Sha256;
 
 /// Everything that concerns other clusters. Clusters are identified by their IDs, which outlast a pairing.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -217,7 +217,8 @@ impl Export {
     /// The VM as its source's monitor sends it: the disks that are copied count as not made, and change trackers stay behind.
     pub(crate) fn as_sent(&self, vm: &Vm) -> Vm {
         let mut sent = vm.clone();
-        sent.snapshots.retain(|it| it.keeps == Keeps::Contents);
+        sent.snapshots
+            .retain(|it| it.keeps == SnapshotKind::Contents);
         for disk in &mut sent.disks {
             disk.made &= !self.copied.contains(&disk.volume);
         }
@@ -226,7 +227,10 @@ impl Export {
 
     /// The files of a committed VM that the destination does not use.
     pub(crate) fn files_left<'v>(&'v self, vm: &'v Vm) -> impl Iterator<Item = &'v Disk> {
-        let trackers = vm.snapshots.iter().filter(|it| it.keeps == Keeps::Changes);
+        let trackers = vm
+            .snapshots
+            .iter()
+            .filter(|it| it.keeps == SnapshotKind::Changes);
         let is_tracker = move |file: &Disk| trackers.clone().any(|it| it.files.contains(file));
         let files = vm.files();
         files.filter(move |it| self.copied.contains(&it.volume) || !it.made || is_tracker(it))

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::pc::is_default;
+use super::qemu_config::is_default;
 use crate::ids::{Name, NodeId, VmId};
 
 /// A node's labels, or the labels that a rule requires.

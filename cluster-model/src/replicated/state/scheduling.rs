@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::pc::is_default;
+use super::qemu_config::is_default;
 use super::rules::Labels;
 use crate::ids::{LogIndex, Name, NodeId, VmId};
 

@@ -3,7 +3,7 @@
 use super::remotes::{Birth, Share, VolumeOwner};
 use super::{ClusterState, Vm};
 use crate::ids::{Name, VmId, VolumeId};
-use crate::replicated::text::text;
+use crate::text::text;
 
 /// The digits of a cluster's ID that its file names begin with on a borrowed volume.
 const PREFIX_DIGITS: usize = 8;

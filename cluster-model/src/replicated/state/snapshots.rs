@@ -4,14 +4,14 @@ use serde::{Deserialize, Serialize};
 
 use super::Disk;
 use super::hardware::CpuExtras;
-use super::pc::{Qemu, is_default};
+use super::qemu_config::{Qemu, is_default};
 use crate::ids::{LogIndex, Name, SnapshotId, Token};
-use crate::replicated::rules::cpu::CpuFeatures;
+use crate::replicated::cpu::CpuFeatures;
 
 /// What a snapshot keeps of a disk that goes on being written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Keeps {
+pub enum SnapshotKind {
     /// What was there before.
     #[default]
     Contents,
@@ -27,7 +27,7 @@ pub struct Snapshot {
     /// Its name, among the machine's.
     pub name: Name,
     /// What it keeps.
-    pub keeps: Keeps,
+    pub keeps: SnapshotKind,
     /// Whether it was created for one backup or clone. Only such snapshots are ever deleted automatically.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub temporary: bool,
@@ -118,7 +118,7 @@ impl Quiesce {
         for snapshot in snapshots {
             if (self.first..=self.last).contains(&snapshot.id)
                 && !snapshot.taken
-                && snapshot.keeps == Keeps::Contents
+                && snapshot.keeps == SnapshotKind::Contents
             {
                 snapshot.quiesced = Some(self.frozen);
             }
@@ -163,7 +163,7 @@ pub enum SnapshotChange {
         /// Its name.
         name: Name,
         /// What it keeps.
-        keeps: Keeps,
+        keeps: SnapshotKind,
     },
     /// Takes a snapshot for one backup or clone.
     TakeTemporary {

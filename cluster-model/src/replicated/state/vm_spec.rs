@@ -9,17 +9,17 @@ use super::disks::{Disk, first_path, own_ending};
 use super::hardware::CpuExtras;
 use super::hotplug::{Device, Hotplug};
 use super::identity::VmUuid;
-use super::pc::{NicModel, Pc, is_default};
 use super::power_actions::PowerRequests;
+use super::qemu_config::{NicModel, QemuConfig, is_default};
 use super::scheduling::SchedulingPolicy;
 use super::{Leftover, Snapshot};
-use crate::cluster::recovery::UnknownTokens;
 use crate::ids::{LogIndex, MigrationId, Name, NodeId, SnapshotId, Token, VmId, VolumeId};
-use crate::ownership::fencing::Unfenced;
+use crate::replicated::cpu::{CpuFeatures, CpuModel};
 use crate::replicated::event::Event;
-use crate::replicated::rules::cpu::{CpuFeatures, CpuModel};
 use crate::replicated::settings::{HotGuest, Transport};
-use crate::replicated::text::text;
+use crate::replicated::state::fencing::Unfenced;
+use crate::replicated::state::recovery::UnknownTokens;
+use crate::text::text;
 
 /// A network interface of a machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -74,12 +74,12 @@ pub enum Boot {
         cmdline: String,
     },
     /// What its first disk has, as on a PC: it runs on QEMU.
-    Disk(Box<Pc>),
+    Disk(Box<QemuConfig>),
 }
 
 impl Boot {
     /// What it is made of, where it runs on QEMU.
-    pub fn pc(&self) -> Option<&Pc> {
+    pub fn pc(&self) -> Option<&QemuConfig> {
         match self {
             Boot::Disk(pc) => Some(pc),
             Boot::SelfCheck { .. } | Boot::Linux { .. } => None,
@@ -164,6 +164,29 @@ pub struct VmSpec {
 }
 
 impl VmSpec {
+    /// Creates a specification whose other fields have the defaults of the stored format.
+    pub fn new(vcpus: u32, memory_mib: u64, boot: Boot) -> VmSpec {
+        VmSpec {
+            vcpus,
+            memory_mib,
+            boot,
+            nics: Vec::new(),
+            priority: default_priority(),
+            failover: true,
+            on_isolation: OnIsolation::default(),
+            on_reboot: OnEnd::default(),
+            on_crash: OnEnd::default(),
+            downtime_max_ms: None,
+            hot_guest: None,
+            migration_transport: None,
+            cpu_model: CpuModel::default(),
+            witness: None,
+            tags: BTreeSet::new(),
+            uuid: None,
+            scheduling: SchedulingPolicy::default(),
+        }
+    }
+
     /// The machine as it is when all of `wanted` holds that needs no new monitor.
     #[must_use]
     pub fn at_once(&self, wanted: &VmSpec) -> VmSpec {
@@ -263,7 +286,7 @@ impl VmChange {
     }
 
     /// Whether it takes a new monitor: what it says is told to the monitor when it starts.
-    pub fn takes_a_start(&self) -> bool {
+    pub(crate) fn requires_restart(&self) -> bool {
         self.vcpus.is_some()
             || self.memory_mib.is_some()
             || self.on_reboot.is_some()
@@ -325,7 +348,7 @@ pub struct Ownership {
 
 /// What of a machine's memory has not come along with it: the source of its last move serves it page by page (post-copy).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Remainder {
+pub struct PostCopySource {
     /// By which migration it came.
     pub migration: MigrationId,
     /// Who has the rest.
@@ -389,7 +412,7 @@ pub struct Vm {
     pub unheard: Option<UnknownTokens>,
     /// What of its memory is not where it runs yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub remainder: Option<Remainder>,
+    pub remainder: Option<PostCopySource>,
     /// Its disks as they were where it came from, with their disks along: to be deleted when it runs.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub left_behind: Vec<Leftover>,
@@ -425,7 +448,7 @@ pub struct Vm {
     pub qemu_cpu_extras: CpuExtras,
     /// The QEMU that runs the VM, if its node has installed another one since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub replaced_qemu: Option<super::pc::Qemu>,
+    pub replaced_qemu: Option<super::qemu_config::Qemu>,
     /// Overrides the shutdown timeout for the stop in progress.
     #[serde(default, skip_serializing_if = "is_default")]
     pub stop_timeout_s: Option<u32>,
@@ -448,7 +471,7 @@ impl Vm {
     }
 
     /// Whether only this machine can have files of these names: the cluster found the names.
-    pub fn has_names_of_its_own(&self) -> bool {
+    pub(crate) fn has_generated_disk_names(&self) -> bool {
         let own = |disk: &Disk| first_path(&disk.path).ends_with(&own_ending(disk.id));
         self.disks.iter().all(own)
     }
@@ -478,7 +501,7 @@ impl Vm {
     }
 
     /// Its disks, and those that it is to get at its next start.
-    pub fn disks_spoken_for(&self) -> impl Iterator<Item = &Disk> {
+    pub fn reserved_disks(&self) -> impl Iterator<Item = &Disk> {
         let wanted = self.pending.iter().flat_map(|pending| &pending.disks);
         let is_new = |disk: &&Disk| self.disks.iter().all(|known| known.id != disk.id);
         self.disks.iter().chain(wanted.filter(is_new))
@@ -493,16 +516,20 @@ impl Vm {
     /// How long a stop waits for the guest; `None` if the VM has no power button.
     pub fn shutdown_timeout_s(&self) -> Option<u32> {
         let chosen = self.stop_timeout_s.or(self.pc()?.shutdown_timeout_s);
-        Some(chosen.unwrap_or(Pc::SHUTDOWN_TIMEOUT_S))
+        Some(chosen.unwrap_or(QemuConfig::SHUTDOWN_TIMEOUT_S))
     }
 
     /// How long a snapshot waits for the guest agent; `None` if the VM cannot have one.
     pub fn freeze_timeout_s(&self) -> Option<u32> {
-        Some(self.pc()?.freeze_timeout_s.unwrap_or(Pc::FREEZE_TIMEOUT_S))
+        Some(
+            self.pc()?
+                .freeze_timeout_s
+                .unwrap_or(QemuConfig::FREEZE_TIMEOUT_S),
+        )
     }
 
     /// What QEMU is to be for it; nothing where its monitor needs no QEMU.
-    pub fn pc(&self) -> Option<&Pc> {
+    pub fn pc(&self) -> Option<&QemuConfig> {
         self.spec.boot.pc().filter(|_| !self.exported)
     }
 }

@@ -5,7 +5,7 @@
 
 use super::{Fill, HYSTERESIS_PERMILLE};
 use crate::replicated::settings::BalanceLevel;
-use crate::scheduling::fleet::{Fleet, Item};
+use crate::scheduling::fleet::{Fleet, VmDemand};
 
 /// Full load. The fine unit keeps a small VM on a large host visible.
 const FULL: i64 = 100_000;
@@ -67,7 +67,7 @@ fn signed(amount: u64) -> i64 {
 }
 
 /// What a unit adds to a host.
-pub(super) fn demand(fleet: &Fleet<'_>, unit: &[Item<'_>]) -> Amounts {
+pub(super) fn demand(fleet: &Fleet<'_>, unit: &[VmDemand<'_>]) -> Amounts {
     unit.iter().fold([0; 3], |[memory, cpu, vcpus], item| {
         let measured = fleet
             .observed

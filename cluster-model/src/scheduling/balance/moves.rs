@@ -4,11 +4,11 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::cost::{Amounts, Loads, OVERLOAD_PERMILLE, Stage, demand};
-use super::{Fill, LeftAlone, MOVES_OF_NODE_MAX, Move};
+use super::{Fill, MOVES_OF_NODE_MAX, Move, UnmovedVm};
 use crate::ids::{NodeId, VmId};
 use crate::replicated::event::Why;
 use crate::replicated::state::{ClusterState, Vm};
-use crate::scheduling::fleet::{Count, Fleet, Item, Observed};
+use crate::scheduling::fleet::{Count, Fleet, Observed, VmDemand};
 use crate::scheduling::moves::{self, Mobility};
 use crate::scheduling::placement::best_node_in;
 use crate::scheduling::reserve::Reserve;
@@ -24,7 +24,7 @@ const LEFT_ALONE_MAX: usize = 64;
 
 /// An affinity group that the balancer may move.
 struct Candidate<'s> {
-    unit: Vec<Item<'s>>,
+    unit: Vec<VmDemand<'s>>,
     amounts: Amounts,
     copied_mib: u64,
 }
@@ -170,7 +170,7 @@ impl<'s> Balancer<'s> {
         }
     }
 
-    fn soft_violations(&self, unit: &[Item<'_>], host: usize) -> usize {
+    fn soft_violations(&self, unit: &[VmDemand<'_>], host: usize) -> usize {
         unit.iter()
             .map(|item| self.future.soft_violations(item, host))
             .sum()
@@ -326,7 +326,7 @@ impl<'s> Balancer<'s> {
     }
 
     /// Explains why the VMs of the hosts that remain above the threshold stay.
-    pub(super) fn left_alone(&self, threshold_permille: u16) -> Vec<LeftAlone> {
+    pub(super) fn left_alone(&self, threshold_permille: u16) -> Vec<UnmovedVm> {
         let mut hosts = self.hosts();
         hosts.retain(|at| self.loads.fill(*at).worst() > threshold_permille);
         hosts.sort_by_key(|at| Reverse(self.loads.fill(*at).worst()));
@@ -336,7 +336,7 @@ impl<'s> Balancer<'s> {
         let vms = vms
             .filter(|(_, vm)| !self.present.is_moving(vm.id))
             .take(LEFT_ALONE_MAX);
-        vms.map(|(at, vm)| LeftAlone {
+        vms.map(|(at, vm)| UnmovedVm {
             vm: vm.id,
             node: self.future.node_id(at),
             reason: self.reason_to_stay(vm),
@@ -368,7 +368,7 @@ impl<'s> Balancer<'s> {
     }
 }
 
-fn fits(fleet: &mut Fleet<'_>, unit: &[Item<'_>], to: usize) -> bool {
+fn fits(fleet: &mut Fleet<'_>, unit: &[VmDemand<'_>], to: usize) -> bool {
     fleet.detach(unit);
     let fits = fleet.add_all_if(unit, to, Fleet::fits);
     if fits {

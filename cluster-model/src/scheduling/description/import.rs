@@ -5,15 +5,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Description, NodeDescription, NodeStatus, VmDescription};
+use crate::feature_levels::LEVELS;
 use crate::ids::{Incarnation, LogIndex, Name, NodeId, VmId, VolumeId};
 use crate::replicated::command::Command;
-use crate::replicated::level::LEVELS;
 use crate::replicated::limits;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::settings::SettingsError;
 use crate::replicated::state::{
-    Boot, ClusterState, Desired, DiskSource, DiskSpec, Duty, FenceClass, GeneralRule,
-    HardwareRevision, Liveness, Node, NodeFacts, NodeRole, Pc, Qemu, QemuFacts, QemuVersion, Vm,
+    Boot, ClusterState, Desired, DiskSpec, FenceClass, GeneralRule, HardwareRevision, Liveness,
+    MaintenanceState, Node, NodeFacts, NodeRole, Qemu, QemuConfig, QemuFacts, QemuVersion, Vm,
     VmSpec, Volume,
 };
 use crate::scheduling::fleet::{NodeLoad, Observed, permille};
@@ -224,29 +224,17 @@ impl Template {
             },
             machine_types: vec!["pc-q35-10.0".into()],
             cpus: Vec::new(),
-            firmwares: vec![Pc::default().firmware],
+            firmwares: vec![QemuConfig::default().firmware],
             tpm: false,
             vsock: false,
             hardware: Default::default(),
         };
-        let pc = Pc {
+        let pc = QemuConfig {
             hardware_revision: HardwareRevision::V2,
-            ..Pc::default()
+            ..QemuConfig::default()
         };
-        let spec =
-            serde_json::json!({ "vcpus": 1, "memory_mib": 128, "boot": Boot::Disk(Box::new(pc)) });
-        let spec: VmSpec = serde_json::from_value(spec)
-            .unwrap_or_else(|error| unreachable!("the template is a VM: {error}"));
-        let disk = DiskSpec {
-            volume: name("requirements"),
-            path: "disk.raw".into(),
-            size_bytes: 1 << 20,
-            source: DiskSource::Blank,
-            bus: Default::default(),
-            slot: None,
-            serial: None,
-            read_only: false,
-        };
+        let spec = VmSpec::new(1, 128, Boot::Disk(Box::new(pc)));
+        let disk = DiskSpec::new(name("requirements"), "disk.raw".into(), 1 << 20);
         for command in [
             Command::InitCluster {
                 id: "offline".into(),
@@ -319,7 +307,7 @@ impl Template {
         node.facts.cpu_vendor.clone_from(&described.cpu_vendor);
         match described.status {
             NodeStatus::Up => {}
-            NodeStatus::Cordoned => node.duty = Duty::Drained,
+            NodeStatus::Cordoned => node.duty = MaintenanceState::Drained,
             NodeStatus::Witness => node.role = NodeRole::Witness,
             NodeStatus::Lost => node.liveness = Liveness::Lost,
         }

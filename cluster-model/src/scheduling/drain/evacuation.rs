@@ -3,14 +3,14 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use crate::feature_levels::SCHEDULER;
 use crate::ids::{MigrationId, NodeId, VmId};
-use crate::replicated::level::SCHEDULER;
 use crate::replicated::state::{
     ClusterState, Desired, Drain, DrainStrategy, MigrationCause, MigrationState, Vm,
 };
-use crate::scheduling::fleet::{Fleet, Item};
-use crate::scheduling::moves::not_now;
-use crate::scheduling::planner::{self, Means, Plan, Request};
+use crate::scheduling::fleet::{Fleet, VmDemand};
+use crate::scheduling::moves::temporary_obstacle;
+use crate::scheduling::planner::{self, AllowedDisruption, PlacementRequest, Plan};
 
 /// A host to empty.
 pub(super) struct Source<'s> {
@@ -32,15 +32,15 @@ pub(super) enum Verdict {
     NoPlace(String),
 }
 
-pub(super) struct Leaver<'s> {
+pub(super) struct Evacuee<'s> {
     pub(super) vm: &'s Vm,
-    pub(super) item: Item<'s>,
+    pub(super) item: VmDemand<'s>,
     pub(super) verdict: Verdict,
 }
 
 pub(super) struct Evacuation<'s> {
     /// The affinity groups of each source, in the order in which they leave.
-    pub(super) units: BTreeMap<usize, Vec<Vec<Leaver<'s>>>>,
+    pub(super) units: BTreeMap<usize, Vec<Vec<Evacuee<'s>>>>,
     pub(super) plan: Plan<'s>,
 }
 
@@ -87,12 +87,12 @@ pub(super) fn failed_attempt<'s>(
 impl<'s> Evacuation<'s> {
     /// Plans all sources together, and leaves the result on the fleet.
     pub(super) fn plan(fleet: &mut Fleet<'s>, sources: &[Source<'_>]) -> Evacuation<'s> {
-        let mut units: BTreeMap<usize, Vec<Vec<Leaver<'s>>>> = sources
+        let mut units: BTreeMap<usize, Vec<Vec<Evacuee<'s>>>> = sources
             .iter()
             .map(|source| (source.host, leavers(fleet, source)))
             .collect();
         let restarting = &fleet.state.scheduling.restarting;
-        let needs_place = |leaver: &&Leaver<'s>| match leaver.verdict {
+        let needs_place = |leaver: &&Evacuee<'s>| match leaver.verdict {
             Verdict::NoPlace(_) => true,
             Verdict::Later(_) => {
                 leaver.vm.desired == Desired::Running || restarting.contains(&leaver.vm.id)
@@ -110,21 +110,21 @@ impl<'s> Evacuation<'s> {
             });
             fleet.detach(
                 &gone
-                    .map(|leaver| Item {
+                    .map(|leaver| VmDemand {
                         source: Some(host),
                         ..leaver.item
                     })
                     .collect::<Vec<_>>(),
             );
-            let items: Vec<Item<'s>> = unit
+            let items: Vec<VmDemand<'s>> = unit
                 .iter()
                 .filter(needs_place)
                 .map(|leaver| leaver.item)
                 .collect();
             if !items.is_empty() {
-                requests.push(Request {
+                requests.push(PlacementRequest {
                     items,
-                    means: Means::Migration,
+                    disruption: AllowedDisruption::Migration,
                 });
             }
         }
@@ -132,7 +132,7 @@ impl<'s> Evacuation<'s> {
         let plan = planner::place(fleet, &requests);
         let hosts = plan.hosts();
         for unit in units.values_mut().flatten() {
-            let items: Vec<Item<'s>> = unit.iter().map(|leaver| leaver.item).collect();
+            let items: Vec<VmDemand<'s>> = unit.iter().map(|leaver| leaver.item).collect();
             for leaver in unit
                 .iter_mut()
                 .filter(|leaver| matches!(leaver.verdict, Verdict::NoPlace(_)))
@@ -155,7 +155,7 @@ impl<'s> Evacuation<'s> {
 }
 
 /// A source's VMs, without those that the drain has given up on. Those that need a place have none yet.
-fn leavers<'s>(fleet: &Fleet<'s>, source: &Source<'_>) -> Vec<Vec<Leaver<'s>>> {
+fn leavers<'s>(fleet: &Fleet<'s>, source: &Source<'_>) -> Vec<Vec<Evacuee<'s>>> {
     let state = fleet.state;
     let mut vms = fleet.hosts[source.host].owned.clone();
     vms.retain(|vm| {
@@ -170,7 +170,7 @@ fn leavers<'s>(fleet: &Fleet<'s>, source: &Source<'_>) -> Vec<Vec<Leaver<'s>>> {
             let failed = source
                 .drain
                 .and_then(|drain| failed_attempt(state, drain, vm.id));
-            Item {
+            VmDemand {
                 avoided: failed.and_then(|attempt| fleet.position(attempt.to)),
                 ..fleet.live_item(
                     vm,
@@ -179,9 +179,9 @@ fn leavers<'s>(fleet: &Fleet<'s>, source: &Source<'_>) -> Vec<Vec<Leaver<'s>>> {
             }
         }
     };
-    let leaver = |item: &Item<'s>, unit_size: usize| {
+    let leaver = |item: &VmDemand<'s>, unit_size: usize| {
         let vm = item.vm?;
-        let verdict = match (fleet.places(vm.id), not_now(vm)) {
+        let verdict = match (fleet.places(vm.id), temporary_obstacle(vm)) {
             ((_, Some(to)), _) => Verdict::Migrating(to),
             _ if vm.spec.scheduling.drain == DrainStrategy::Stay && vm.desired == Desired::Running => {
                 Verdict::Stays(format!("its drain strategy is `stay`; migrate or stop it, or change that: clusterctl vm set {} --drain-strategy live", vm.name))
@@ -192,7 +192,7 @@ fn leavers<'s>(fleet: &Fleet<'s>, source: &Source<'_>) -> Vec<Vec<Leaver<'s>>> {
             }
             _ => Verdict::NoPlace(String::new()),
         };
-        Some(Leaver {
+        Some(Evacuee {
             vm,
             item: *item,
             verdict,

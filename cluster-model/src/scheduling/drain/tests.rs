@@ -3,7 +3,7 @@
 use super::*;
 use crate::ids::MigrationId;
 use crate::migration::queue;
-use crate::replicated::state::Duty;
+use crate::replicated::state::MaintenanceState;
 use crate::testing::{World, spec};
 
 const NODE: NodeId = NodeId(1);
@@ -128,7 +128,7 @@ fn everything_moves_and_the_node_is_drained_across_any_number_of_leaders() {
     }
     drain(&mut world);
     run(&mut world, |_, _| true);
-    assert_eq!(world.state.nodes[&NODE].duty, Duty::Drained);
+    assert_eq!(world.state.nodes[&NODE].duty, MaintenanceState::Drained);
     assert_eq!(world.state.owned_by(NODE).count(), 0);
     assert_eq!(world.state.owned_by(NodeId(2)).count(), 6, "evenly");
     // Each asked for its move once.
@@ -172,7 +172,7 @@ fn a_failed_move_is_tried_elsewhere_and_a_bounded_number_of_times() {
     assert!(record.stuck.contains_key(&stubborn) && record.ended_at_ms > 0);
     assert_eq!(
         world.state.nodes[&NODE].duty,
-        Duty::Draining,
+        MaintenanceState::Draining,
         "not empty, so not drained"
     );
     assert_ne!(world.vm(other).ownership.owner, Some(NODE));

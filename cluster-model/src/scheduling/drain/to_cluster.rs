@@ -7,8 +7,8 @@ use crate::replicated::state::remotes::Target;
 use crate::replicated::state::{
     ClusterState, Desired, Drain, MigrationCause, MigrationOptions, MigrationState, Vm,
 };
-use crate::replicated::text::worded;
-use crate::scheduling::moves::not_live;
+use crate::scheduling::moves::live_migration_obstacle;
+use crate::text::worded;
 
 /// Queues the VMs that can leave, records failures, and ends the drain when the peer has acknowledged every move.
 pub(crate) fn next(state: &ClusterState, drain: &Drain, target: &Target) -> Vec<Command> {
@@ -53,7 +53,7 @@ fn step(state: &ClusterState, drain: &Drain, target: &Target, vm: &Vm) -> Option
     if let Some(reason) = failed {
         return Some(trouble(reason, false));
     }
-    if let Some(why) = not_live(vm).filter(|_| vm.desired == Desired::Running) {
+    if let Some(why) = live_migration_obstacle(vm).filter(|_| vm.desired == Desired::Running) {
         return Some(trouble(format!("{why}; stop it, then drain again"), true));
     }
     match state.may_export(vm, target) {

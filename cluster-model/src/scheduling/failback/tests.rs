@@ -7,7 +7,7 @@ use super::*;
 use crate::ids::{MigrationId, VmId};
 use crate::migration::queue;
 use crate::replicated::event::Object;
-use crate::replicated::state::{Desired, Duty};
+use crate::replicated::state::{Desired, MaintenanceState};
 use crate::scheduling::drain::AHEAD_MAX;
 use crate::scheduling::fleet::NodeLoad;
 use crate::testing::{World, spec};
@@ -22,7 +22,7 @@ fn drained(world: &mut World) {
         with_storage: false,
     });
     run(world, &Observed::default(), |_, _| true);
-    assert_eq!(world.state.nodes[&NODE].duty, Duty::Drained);
+    assert_eq!(world.state.nodes[&NODE].duty, MaintenanceState::Drained);
 }
 
 fn uncordon(world: &mut World, failback: bool) {
@@ -115,7 +115,7 @@ fn fail_back_brings_the_drained_machines_home_and_no_others() {
     uncordon(&mut world, true);
     let planned = plan(&world.state, NODE, &Observed::default(), RATE);
     assert!(
-        matches!(&planned[..], [PlannedMachine { vm, step: Step::Move { to: NODE, .. }, .. }] if *vm == home),
+        matches!(&planned[..], [PlannedVm { vm, step: Step::Move { to: NODE, .. }, .. }] if *vm == home),
         "{planned:?}"
     );
     assert_eq!(said(&world, "failback.started"), ["1 VM will return to n1"]);

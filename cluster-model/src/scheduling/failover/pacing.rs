@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::feature_levels::SCHEDULER;
 use crate::ids::NodeId;
-use crate::replicated::level::SCHEDULER;
 use crate::replicated::state::{BootTimes, ClusterState, Readiness, Vm};
 use crate::scheduling::fleet::Observed;
 

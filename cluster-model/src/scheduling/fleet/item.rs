@@ -2,15 +2,14 @@
 
 use super::Fleet;
 use crate::ids::{MigrationId, VmId};
-use crate::replicated::state::{Disk, Vm};
+use crate::replicated::state::{Disk, StorageMove, Vm};
 use crate::scheduling::requirements::{
     compatible, on_networks, requirements, snapshots_can_follow,
 };
-use crate::storage::migration::StorageMove;
 
 /// A VM that is to be placed, with what the search needs in its inner loop.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Item<'s> {
+pub(crate) struct VmDemand<'s> {
     pub(crate) id: VmId,
     /// `None`: a hypothetical VM, which any host supports.
     pub(crate) vm: Option<&'s Vm>,
@@ -29,7 +28,7 @@ pub(crate) struct Item<'s> {
     pub(crate) avoided: Option<usize>,
 }
 
-impl Item<'_> {
+impl VmDemand<'_> {
     pub(crate) fn storage(&self) -> Option<StorageMove> {
         self.with_storage.then(StorageMove::default)
     }
@@ -37,34 +36,34 @@ impl Item<'_> {
 
 /// An item and the host that a plan has given it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Placed<'s> {
-    pub(crate) item: Item<'s>,
+pub(crate) struct Allocation<'s> {
+    pub(crate) item: VmDemand<'s>,
     pub(crate) host: usize,
 }
 
 impl<'s> Fleet<'s> {
-    pub(crate) fn unmeasured_item<'v>(&self, vm: &'v Vm) -> Item<'v> {
-        Item {
+    pub(crate) fn unmeasured_item<'v>(&self, vm: &'v Vm) -> VmDemand<'v> {
+        VmDemand {
             id: vm.id,
             vm: Some(vm),
             memory_mib: self.state.footprint_mib(vm),
             vcpus: vm.spec.vcpus.into(),
             rules: self.rules.list_of(vm.id),
-            ..Item::default()
+            ..VmDemand::default()
         }
     }
 
     /// The VM as an item that boots.
-    pub(crate) fn item<'v>(&self, vm: &'v Vm) -> Item<'v> {
-        Item {
+    pub(crate) fn item<'v>(&self, vm: &'v Vm) -> VmDemand<'v> {
+        VmDemand {
             cpu_milli: self.observed.vm_cpu_milli.get(&vm.id).copied().unwrap_or(0),
             ..self.unmeasured_item(vm)
         }
     }
 
     /// The VM as an item that migrates from its owner.
-    pub(crate) fn live_item<'v>(&self, vm: &'v Vm, with_storage: bool) -> Item<'v> {
-        Item {
+    pub(crate) fn live_item<'v>(&self, vm: &'v Vm, with_storage: bool) -> VmDemand<'v> {
+        VmDemand {
             source: vm.ownership.owner.and_then(|owner| self.position(owner)),
             with_storage,
             ..self.item(vm)
@@ -72,12 +71,12 @@ impl<'s> Fleet<'s> {
     }
 
     /// Whether a host could take an item if it were empty, apart from the item's requirements.
-    pub(crate) fn allows(&self, item: &Item<'_>, at: usize) -> bool {
+    pub(crate) fn allows(&self, item: &VmDemand<'_>, at: usize) -> bool {
         self.hosts[at].accepts && item.source != Some(at) && self.rules.selects(item, at)
     }
 
     /// Whether a host meets an item's requirements. This is the slowest of the checks.
-    pub(crate) fn supports(&self, item: &Item<'_>, at: usize) -> bool {
+    pub(crate) fn supports(&self, item: &VmDemand<'_>, at: usize) -> bool {
         let (Some(vm), host) = (item.vm, &self.hosts[at]) else {
             return true;
         };
@@ -99,21 +98,21 @@ impl<'s> Fleet<'s> {
     }
 
     /// Whether a host has the capacity for an item, and the VMs around it do not exclude it.
-    pub(crate) fn has_place(&self, item: &Item<'_>, at: usize) -> bool {
+    pub(crate) fn has_place(&self, item: &VmDemand<'_>, at: usize) -> bool {
         self.hosts[at].has_room(item.memory_mib, item.vcpus) && !self.is_excluded(item, at)
     }
 
     /// Whether a host can take an item now.
-    pub(crate) fn fits(&self, item: &Item<'_>, at: usize) -> bool {
+    pub(crate) fn fits(&self, item: &VmDemand<'_>, at: usize) -> bool {
         self.allows(item, at) && self.has_place(item, at) && self.supports(item, at)
     }
 
     /// Adds all items to a host if each passes `check` after the ones before it, and otherwise none.
     pub(crate) fn add_all_if(
         &mut self,
-        items: &[Item<'_>],
+        items: &[VmDemand<'_>],
         at: usize,
-        check: impl Fn(&Self, &Item<'_>, usize) -> bool,
+        check: impl Fn(&Self, &VmDemand<'_>, usize) -> bool,
     ) -> bool {
         for (count, item) in items.iter().enumerate() {
             if !check(self, item, at) {
@@ -125,28 +124,28 @@ impl<'s> Fleet<'s> {
         true
     }
 
-    pub(crate) fn add_all(&mut self, items: &[Item<'_>], at: usize) {
+    pub(crate) fn add_all(&mut self, items: &[VmDemand<'_>], at: usize) {
         items.iter().for_each(|item| self.add(item, at));
     }
 
-    pub(crate) fn remove_all(&mut self, items: &[Item<'_>], at: usize) {
+    pub(crate) fn remove_all(&mut self, items: &[VmDemand<'_>], at: usize) {
         items.iter().for_each(|item| self.remove(item, at));
     }
 
     /// Takes placements back.
-    pub(crate) fn undo(&mut self, placed: &[Placed<'_>]) {
+    pub(crate) fn undo(&mut self, placed: &[Allocation<'_>]) {
         placed
             .iter()
             .for_each(|one| self.remove(&one.item, one.host));
     }
 
     /// Reverses [`Fleet::undo`].
-    pub(crate) fn redo(&mut self, placed: &[Placed<'_>]) {
+    pub(crate) fn redo(&mut self, placed: &[Allocation<'_>]) {
         placed.iter().for_each(|one| self.add(&one.item, one.host));
     }
 
     /// Whether a migration to this host would copy disks.
-    pub(crate) fn copies_disks(&self, item: &Item<'_>, at: usize) -> bool {
+    pub(crate) fn copies_disks(&self, item: &VmDemand<'_>, at: usize) -> bool {
         let is_out_of_reach = |disk: &Disk| {
             let volume = self.state.volumes.get(&disk.volume);
             volume.is_none_or(|volume| !volume.reaches(self.node_id(at)))

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Fleet, Host, Item};
+use super::{Fleet, Host, VmDemand};
 use crate::ids::{Name, NodeId, VmId};
 use crate::replicated::state::{ClusterState, Rule, RuleEffect};
 use crate::scheduling::rules::{members, selects};
@@ -97,7 +97,7 @@ impl<'s> Occupancy<'s> {
 
     pub(super) fn enter(
         &mut self,
-        item: &Item<'_>,
+        item: &VmDemand<'_>,
         host: usize,
         which: impl Fn(RuleEffect) -> bool,
     ) {
@@ -112,7 +112,7 @@ impl<'s> Occupancy<'s> {
 
     pub(super) fn leave(
         &mut self,
-        item: &Item<'_>,
+        item: &VmDemand<'_>,
         host: usize,
         which: impl Fn(RuleEffect) -> bool,
     ) {
@@ -126,7 +126,7 @@ impl<'s> Occupancy<'s> {
     }
 
     /// Whether all hard node rules of an item select a host.
-    pub(super) fn selects(&self, item: &Item<'_>, host: usize) -> bool {
+    pub(super) fn selects(&self, item: &VmDemand<'_>, host: usize) -> bool {
         let mut rules = self
             .of(item.rules)
             .filter(|rule| rule.effect == RuleEffect::Nodes && !rule.soft);
@@ -160,7 +160,7 @@ impl<'s> Fleet<'s> {
     }
 
     /// Whether a hard rule keeps an item off a host.
-    pub(crate) fn is_excluded(&self, item: &Item<'_>, host: usize) -> bool {
+    pub(crate) fn is_excluded(&self, item: &VmDemand<'_>, host: usize) -> bool {
         let mut rules = self.rules.of(item.rules);
         rules.any(|rule| !rule.soft && self.breaches(rule, item.id, host) > 0)
     }
@@ -179,13 +179,16 @@ impl<'s> Fleet<'s> {
             .map(|rule| rule.name)
     }
 
-    pub(crate) fn soft_violations(&self, item: &Item<'_>, host: usize) -> usize {
+    pub(crate) fn soft_violations(&self, item: &VmDemand<'_>, host: usize) -> usize {
         let rules = self.rules.of(item.rules).filter(|rule| rule.soft);
         rules.map(|rule| self.breaches(rule, item.id, host)).sum()
     }
 
     /// The positions of an item's hard rules whose verdict depends on other VMs.
-    pub(crate) fn relations(&self, item: &Item<'_>) -> impl Iterator<Item = usize> + use<'_, 's> {
+    pub(crate) fn relations(
+        &self,
+        item: &VmDemand<'_>,
+    ) -> impl Iterator<Item = usize> + use<'_, 's> {
         let positions = self.rules.lists[item.rules].positions.iter().copied();
         positions.filter(|at| {
             let rule = &self.rules.rules[*at];
@@ -194,7 +197,7 @@ impl<'s> Fleet<'s> {
     }
 
     /// Whether a hard rule keeps two items apart.
-    pub(crate) fn repels(&self, one: &Item<'_>, other: &Item<'_>) -> bool {
+    pub(crate) fn repels(&self, one: &VmDemand<'_>, other: &VmDemand<'_>) -> bool {
         let mut separating = self
             .relations(one)
             .filter(|at| !self.rules.rules[*at].ties());
@@ -202,7 +205,7 @@ impl<'s> Fleet<'s> {
     }
 
     /// Stops items that are about to migrate from attracting their affinity groups. They still occupy their hosts.
-    pub(crate) fn detach(&mut self, items: &[Item<'_>]) {
+    pub(crate) fn detach(&mut self, items: &[VmDemand<'_>]) {
         for item in items {
             if let Some(source) = item.source {
                 self.rules.leave(item, source, is_affinity);
@@ -211,7 +214,7 @@ impl<'s> Fleet<'s> {
     }
 
     /// Reverses [`Fleet::detach`].
-    pub(crate) fn attach(&mut self, items: &[Item<'_>]) {
+    pub(crate) fn attach(&mut self, items: &[VmDemand<'_>]) {
         for item in items {
             if let Some(source) = item.source {
                 self.rules.enter(item, source, is_affinity);
@@ -220,8 +223,8 @@ impl<'s> Fleet<'s> {
     }
 
     /// Splits items into the units that hard affinity rules tie together, in the order of their first members.
-    pub(crate) fn units<'v>(&self, items: &[Item<'v>]) -> Vec<Vec<Item<'v>>> {
-        let mut units: Vec<Vec<Item<'v>>> = Vec::with_capacity(items.len());
+    pub(crate) fn units<'v>(&self, items: &[VmDemand<'v>]) -> Vec<Vec<VmDemand<'v>>> {
+        let mut units: Vec<Vec<VmDemand<'v>>> = Vec::with_capacity(items.len());
         let mut unit_of_rule: BTreeMap<usize, usize> = BTreeMap::new();
         for item in items {
             let ties = || {

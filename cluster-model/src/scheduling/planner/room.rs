@@ -5,13 +5,13 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use super::{Means, Request};
+use super::{AllowedDisruption, PlacementRequest};
+use crate::feature_levels::SCHEDULER;
 use crate::ids::VmId;
 use crate::replicated::command::{Command, SchedulingCommand};
 use crate::replicated::event::Why;
-use crate::replicated::level::SCHEDULER;
 use crate::replicated::state::{Desired, MigrationCause, Vm};
-use crate::scheduling::fleet::{Fleet, Item};
+use crate::scheduling::fleet::{Fleet, VmDemand};
 use crate::scheduling::moves::{self, Mobility};
 use crate::scheduling::search::{self, Budget};
 
@@ -21,7 +21,7 @@ const HOSTS_MAX: usize = 16;
 /// VMs that leave their host to make room.
 #[derive(Clone, Debug)]
 pub(crate) struct Displacement<'s> {
-    pub(crate) unit: Vec<Item<'s>>,
+    pub(crate) unit: Vec<VmDemand<'s>>,
     /// Where they migrate to; `None`: they are shut down.
     pub(crate) to: Option<usize>,
     pub(crate) for_vm: VmId,
@@ -55,7 +55,7 @@ impl Displacement<'_> {
 #[derive(Default)]
 struct Attempt<'s> {
     /// VMs that are migrating away or stopping anyway.
-    leaving: Vec<Item<'s>>,
+    leaving: Vec<VmDemand<'s>>,
     displacements: Vec<Displacement<'s>>,
 }
 
@@ -83,7 +83,7 @@ impl<'s> Attempt<'s> {
     }
 }
 
-pub(super) struct RoomMaker {
+pub(super) struct DisplacementPlanner {
     mobility: Mobility,
     /// VMs that the plan already moves, or counts as gone.
     taken: BTreeSet<VmId>,
@@ -92,9 +92,9 @@ pub(super) struct RoomMaker {
     budget: Budget,
 }
 
-impl RoomMaker {
-    pub(super) fn new(fleet: &Fleet<'_>, requested: BTreeSet<VmId>) -> RoomMaker {
-        RoomMaker {
+impl DisplacementPlanner {
+    pub(super) fn new(fleet: &Fleet<'_>, requested: BTreeSet<VmId>) -> DisplacementPlanner {
+        DisplacementPlanner {
             mobility: Mobility::new(fleet.state, fleet.observed),
             taken: requested,
             vacated: BTreeSet::new(),
@@ -106,9 +106,9 @@ impl RoomMaker {
     pub(super) fn make<'s>(
         &mut self,
         fleet: &mut Fleet<'s>,
-        request: &Request<'s>,
+        request: &PlacementRequest<'s>,
     ) -> Option<(usize, Vec<Displacement<'s>>)> {
-        if request.means == Means::FreeCapacity || self.budget.is_spent() {
+        if request.disruption == AllowedDisruption::FreeCapacity || self.budget.is_spent() {
             return None;
         }
         let mut hosts = search::emptiest_first(fleet);
@@ -148,7 +148,7 @@ impl RoomMaker {
     fn free<'s>(
         &mut self,
         fleet: &mut Fleet<'s>,
-        request: &Request<'s>,
+        request: &PlacementRequest<'s>,
         host: usize,
     ) -> Option<Attempt<'s>> {
         let first = request.items.first()?;
@@ -167,7 +167,7 @@ impl RoomMaker {
         fleet.remove_all(&attempt.leaving, host);
         let mut units = moves::units_on(fleet, host);
         units.retain(|unit| {
-            let is_gone = |item: &Item<'_>| {
+            let is_gone = |item: &VmDemand<'_>| {
                 self.taken.contains(&item.id)
                     || attempt.leaving.iter().any(|other| other.id == item.id)
             };
@@ -178,7 +178,7 @@ impl RoomMaker {
                 == 1;
             fleet.state.level >= SCHEDULER && !unit.iter().any(is_gone) && !is_tied
         });
-        let is_preemptible = |item: &Item<'_>| {
+        let is_preemptible = |item: &VmDemand<'_>| {
             item.vm.zip(first.vm).is_some_and(|(victim, vm)| {
                 let policy = victim.spec.scheduling;
                 policy.preemptible && !victim.exported && victim.spec.priority < vm.spec.priority
@@ -204,7 +204,7 @@ impl RoomMaker {
                 None => fleet.add_all(unit, host),
             }
         }
-        let is_moved = |item: &Item<'_>| {
+        let is_moved = |item: &VmDemand<'_>| {
             attempt
                 .displacements
                 .iter()
@@ -215,13 +215,13 @@ impl RoomMaker {
             .iter()
             .flatten()
             .filter(|item| is_preemptible(item) && !is_moved(item));
-        let mut victims: Vec<Vec<Item<'s>>> = victims.map(|item| vec![*item]).collect();
-        let priority = |unit: &Vec<Item<'_>>| unit[0].vm.map(|vm| vm.spec.priority);
+        let mut victims: Vec<Vec<VmDemand<'s>>> = victims.map(|item| vec![*item]).collect();
+        let priority = |unit: &Vec<VmDemand<'_>>| unit[0].vm.map(|vm| vm.spec.priority);
         victims.sort_by_key(priority);
         for equals in victims.chunk_by(|one, other| priority(one) == priority(other)) {
             let mut equals: Vec<_> = equals
                 .iter()
-                .filter(|_| request.means == Means::Preemption)
+                .filter(|_| request.disruption == AllowedDisruption::Preemption)
                 .collect();
             while !fits(fleet, request, host)
                 && let Some(unit) = next(fleet, request, host, &mut equals)
@@ -243,7 +243,7 @@ impl RoomMaker {
     }
 }
 
-fn fits(fleet: &mut Fleet<'_>, request: &Request<'_>, host: usize) -> bool {
+fn fits(fleet: &mut Fleet<'_>, request: &PlacementRequest<'_>, host: usize) -> bool {
     let fits = fleet.add_all_if(&request.items, host, Fleet::has_place);
     if fits {
         fleet.remove_all(&request.items, host);
@@ -254,11 +254,11 @@ fn fits(fleet: &mut Fleet<'_>, request: &Request<'_>, host: usize) -> bool {
 /// Takes the next unit to displace: one that a rule requires to go, else the smallest that suffices, else the largest.
 fn next<'u, 's>(
     fleet: &Fleet<'_>,
-    request: &Request<'_>,
+    request: &PlacementRequest<'_>,
     host: usize,
-    units: &mut Vec<&'u Vec<Item<'s>>>,
-) -> Option<&'u Vec<Item<'s>>> {
-    let size = |items: &[Item<'_>]| {
+    units: &mut Vec<&'u Vec<VmDemand<'s>>>,
+) -> Option<&'u Vec<VmDemand<'s>>> {
+    let size = |items: &[VmDemand<'_>]| {
         items.iter().fold((0, 0), |sum, item| {
             (sum.0 + item.memory_mib, sum.1 + item.vcpus)
         })
@@ -286,7 +286,7 @@ fn next<'u, 's>(
 /// Takes back the displacements that later ones have made unnecessary.
 fn spare_unneeded<'s>(
     fleet: &mut Fleet<'s>,
-    request: &Request<'s>,
+    request: &PlacementRequest<'s>,
     host: usize,
     attempt: &mut Attempt<'s>,
 ) {

@@ -28,7 +28,7 @@ fn together_with(others: &BTreeSet<Name>) -> String {
     }
 }
 
-struct Hard<'r> {
+struct HardRule<'r> {
     name: &'r Name,
     terms: RuleTerms<'r>,
     vms: BTreeSet<VmId>,
@@ -50,10 +50,10 @@ struct Group<'r> {
 /// The first contradiction that involves the rule.
 pub fn check_conflicts(state: &ClusterState, name: &Name, rule: &Rule) -> Result<(), RuleConflict> {
     let kept = state.rules.iter().filter(|(other, _)| *other != name);
-    let hard: Vec<Hard<'_>> = (kept.chain([(name, rule)]))
+    let hard: Vec<HardRule<'_>> = (kept.chain([(name, rule)]))
         .map(|(name, rule)| (name, rule.terms()))
         .filter(|(_, terms)| !terms.soft)
-        .map(|(name, terms)| Hard {
+        .map(|(name, terms)| HardRule {
             name,
             terms,
             vms: members(state, &terms),
@@ -83,8 +83,9 @@ pub fn check_conflicts(state: &ClusterState, name: &Name, rule: &Rule) -> Result
             report(&group.ties | &group.limits, problem)?;
         }
     }
-    let separates =
-        |rule: &&Hard<'_>| !matches!(rule.terms.effect, RuleEffect::Affinity | RuleEffect::Nodes);
+    let separates = |rule: &&HardRule<'_>| {
+        !matches!(rule.terms.effect, RuleEffect::Affinity | RuleEffect::Nodes)
+    };
     for rule in hard.iter().filter(separates) {
         let mut seen: BTreeMap<usize, VmId> = BTreeMap::new();
         let mut confined: BTreeMap<BTreeSet<_>, Vec<(VmId, &Group<'_>)>> = BTreeMap::new();
@@ -125,8 +126,11 @@ pub fn check_conflicts(state: &ClusterState, name: &Name, rule: &Rule) -> Result
 }
 
 /// The groups of all VMs that hard rules apply to, and each VM's position among them.
-fn groups<'r>(state: &ClusterState, hard: &[Hard<'r>]) -> (Vec<Group<'r>>, BTreeMap<VmId, usize>) {
-    let mut rules_of: BTreeMap<VmId, Vec<&Hard<'r>>> = BTreeMap::new();
+fn groups<'r>(
+    state: &ClusterState,
+    hard: &[HardRule<'r>],
+) -> (Vec<Group<'r>>, BTreeMap<VmId, usize>) {
+    let mut rules_of: BTreeMap<VmId, Vec<&HardRule<'r>>> = BTreeMap::new();
     for rule in hard {
         for vm in &rule.vms {
             rules_of.entry(*vm).or_default().push(rule);

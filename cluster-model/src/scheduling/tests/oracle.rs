@@ -3,7 +3,7 @@
 //! The oracle shares no code with the planners: it reads the generated case, not the state.
 
 use super::*;
-use crate::replicated::state::{Duty, FAULT_DOMAIN};
+use crate::replicated::state::{FAULT_DOMAIN, MaintenanceState};
 use crate::scheduling::admission::{self, Outcome};
 use crate::scheduling::balance;
 use crate::scheduling::rules::violations;
@@ -300,7 +300,7 @@ fn check(seed: u64) -> bool {
     );
     let is_empty = emptied
         .iter()
-        .all(|host| drained.state.nodes[&node(*host)].duty == Duty::Drained);
+        .all(|host| drained.state.nodes[&node(*host)].duty == MaintenanceState::Drained);
     assert!(
         is_empty || !case.survives(&case.at, &emptied),
         "drain to {after:?}; {context}"

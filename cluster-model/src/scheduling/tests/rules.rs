@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::cluster::membership::{self, RaftView};
-use crate::replicated::state::{Duty, FAULT_DOMAIN};
+use crate::replicated::state::{FAULT_DOMAIN, MaintenanceState};
 use crate::scheduling::balance;
 use crate::scheduling::moves::group_move;
 use crate::scheduling::rules::{check_conflicts, violations};
@@ -67,7 +67,7 @@ fn a_soft_rule_yields_to_a_drain_and_the_balancer_restores_it() {
     world.settle_and_repair();
     assert_eq!(
         (world.state.nodes[&N3].duty, violations(&world.state).len()),
-        (Duty::Drained, 1)
+        (MaintenanceState::Drained, 1)
     );
     world.done(Command::Uncordon {
         node: N3,

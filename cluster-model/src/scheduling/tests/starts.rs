@@ -1,7 +1,9 @@
 //! Failover and drains: packing, making room, preemption, order, strategies and deadlines.
 
 use super::*;
-use crate::replicated::state::{DrainDeadline, DrainStrategy, Duty, Liveness, NicSpec, Readiness};
+use crate::replicated::state::{
+    DrainDeadline, DrainStrategy, Liveness, MaintenanceState, NicSpec, Readiness,
+};
 use crate::scheduling::drain::{self, Step};
 use crate::scheduling::failover::why_not_running;
 use crate::scheduling::forecast::Forecast;
@@ -312,7 +314,10 @@ fn at_its_deadline_a_drain_gives_up_or_shuts_the_rest_down() {
         world.now_ms += 60_000;
         world.settle();
         assert_eq!(world.node_of(slow), Some(if shutdown { N2 } else { N1 }));
-        assert_eq!(world.state.nodes[&N1].duty == Duty::Drained, shutdown);
+        assert_eq!(
+            world.state.nodes[&N1].duty == MaintenanceState::Drained,
+            shutdown
+        );
         assert!(
             world.state.drains[&N1].ended_at_ms > 0 && world.state.open_migration(slow).is_none()
         );

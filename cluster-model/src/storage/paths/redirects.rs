@@ -10,12 +10,13 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::feature_levels::REDIRECTS;
 use crate::ids::{NodeId, VmId, VolumeId};
 use crate::replicated::command::Command;
 use crate::replicated::event::Why;
-use crate::replicated::level::REDIRECTS;
 use crate::replicated::state::{
-    ClusterState, Duty, Liveness, MigrationCause, MigrationOptions, NodeRole, Vm, Volume,
+    ClusterState, Liveness, MaintenanceState, MigrationCause, MigrationOptions, NodeRole, Vm,
+    Volume,
 };
 use crate::scheduling::fleet::{Count, Fleet, NodeLoad, Observed};
 use crate::scheduling::placement::best_node_in;
@@ -37,7 +38,7 @@ const AGAIN_MS: u64 = 60_000;
 /// Machines that one look moves.
 const AT_ONCE: usize = 16;
 
-type Way = (NodeId, VolumeId);
+type StoragePath = (NodeId, VolumeId);
 
 /// A change of a way, without its ticket, which the proposer draws.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,13 +70,13 @@ impl Change {
 #[derive(Clone, Debug, Default)]
 pub struct Redirects {
     /// Since when it has heard that a way is cut for one node and open for another.
-    cut_ms: BTreeMap<Way, u64>,
+    cut_ms: BTreeMap<StoragePath, u64>,
     /// Since when it has heard that a way is open again.
-    open_ms: BTreeMap<Way, u64>,
+    open_ms: BTreeMap<StoragePath, u64>,
     /// When it last sent a node back to its own way, and how often that did not hold.
-    back_ms: BTreeMap<Way, (u64, u32)>,
+    back_ms: BTreeMap<StoragePath, (u64, u32)>,
     /// Since when it knows that a way is redirected.
-    since_ms: BTreeMap<Way, u64>,
+    since_ms: BTreeMap<StoragePath, u64>,
     /// When it last asked a machine to leave.
     asked_ms: BTreeMap<VmId, u64>,
 }
@@ -91,7 +92,7 @@ impl Redirects {
         if state.level < REDIRECTS {
             return Vec::new();
         }
-        let known = |(node, volume): &Way| {
+        let known = |(node, volume): &StoragePath| {
             state.nodes.contains_key(node) && state.volumes.contains_key(volume)
         };
         self.back_ms.retain(|way, _| known(way));
@@ -196,7 +197,7 @@ impl Redirects {
         self.since_ms = since
             .map(|way| (way, self.since_ms.get(&way).copied().unwrap_or(steady_ms)))
             .collect();
-        let long: BTreeSet<Way> = self
+        let long: BTreeSet<StoragePath> = self
             .since_ms
             .iter()
             .filter(|(_, since)| steady_ms.saturating_sub(**since) >= REDIRECTED_MS)
@@ -220,7 +221,7 @@ impl Redirects {
                 continue;
             };
             let is_pinned = !vm.spec.scheduling.auto_migrate
-                || crate::scheduling::moves::not_live(vm).is_some();
+                || crate::scheduling::moves::live_migration_obstacle(vm).is_some();
             if lately || is_pinned || fleet.is_moving(vm.id) || moves.len() == AT_ONCE {
                 continue;
             }
@@ -278,7 +279,7 @@ fn coordinator(
         let on_duty = state
             .nodes
             .get(id)
-            .is_some_and(|node| node.duty == Duty::Active);
+            .is_some_and(|node| node.duty == MaintenanceState::Active);
         let serves = volume.redirected.values().any(|way| way.through == *id);
         let of_all = state
             .volumes

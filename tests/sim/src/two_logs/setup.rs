@@ -2,8 +2,8 @@
 
 use cluster_model::remote::{Allowance, RemoteCommand, protocol};
 use cluster_model::{
-    Command, Desired, DiskSource, DiskSpec, FIRST_NODE, FenceClass, Incarnation, LEVELS, Name,
-    NodeFacts, VmSpec,
+    Command, Desired, DiskSpec, FIRST_NODE, FenceClass, Incarnation, LEVELS, Name, NodeFacts,
+    VmSpec,
 };
 
 use super::{History, IDS};
@@ -93,16 +93,7 @@ impl History {
         let create = Command::CreateVm {
             name: name("web"),
             spec: serde_json::from_str::<VmSpec>(spec).expect("a specification"),
-            disks: vec![DiskSpec {
-                volume: name("disks"),
-                path: String::new(),
-                size_bytes: 1 << 20,
-                source: DiskSource::Blank,
-                bus: Default::default(),
-                slot: None,
-                serial: None,
-                read_only: false,
-            }],
+            disks: vec![DiskSpec::new(name("disks"), String::new(), 1 << 20)],
             desired: Desired::Running,
         };
         self.must(0, create);

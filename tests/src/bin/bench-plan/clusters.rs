@@ -70,16 +70,11 @@ pub fn create(number: u64, volume: &str) -> anyhow::Result<Command> {
         "boot": cluster_model::Boot::SelfCheck { working_set_mib: 1, dirty_mib_s: 0 },
         "nics": [{ "bridge": "lan", "mac": format!("52:54:00:{a:02x}:{b:02x}:{c:02x}") }],
     });
-    let disk = cluster_model::DiskSpec {
-        volume: cluster_model::Name::new(volume)?,
-        path: format!("new-{number}.raw"),
-        size_bytes: 1 << 20,
-        source: cluster_model::DiskSource::Blank,
-        bus: Default::default(),
-        slot: None,
-        serial: None,
-        read_only: false,
-    };
+    let disk = cluster_model::DiskSpec::new(
+        cluster_model::Name::new(volume)?,
+        format!("new-{number}.raw"),
+        1 << 20,
+    );
     Ok(Command::CreateVm {
         name: cluster_model::Name::new(format!("new-{number}"))?,
         spec: serde_json::from_value(spec)?,

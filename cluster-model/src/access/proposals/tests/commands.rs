@@ -2,17 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use crate::access::{Authority, Issuing, Role, Root, TrustedCluster};
 use crate::ids::{Incarnation, MigrationId, Name, NodeId, SnapshotId, Token, VmId, VolumeId};
 use crate::remote::RemoteCommand;
 use crate::replicated::command::{Command, ReleaseReason, SchedulingCommand};
-use crate::replicated::event::AlertKind;
-use crate::replicated::event::{Severity, Why};
+use crate::replicated::event::{AlertKind, Severity, Why};
 use crate::replicated::settings::Settings;
 use crate::replicated::state::{
-    Desired, FenceClass, ImageChange, Keeps, MigrationCause, MigrationOptions, NodeRole,
-    SnapshotChange, VmChange,
+    Desired, FenceClass, ImageChange, MigrationCause, MigrationOptions, NodeRole, SnapshotChange,
+    SnapshotKind, VmChange,
 };
+use crate::replicated::trust::{Authority, Issuing, Role, Root, TrustedCluster};
 use crate::testing::{facts, hash, join, join_token, name, spec};
 
 /// The image that comes through a node.
@@ -60,7 +59,7 @@ pub(crate) fn every_command(node: NodeId, vm: VmId, migration: MigrationId) -> V
     let mut tagged = spec(64);
     tagged.tags.insert(name(&format!("of-{node}")));
     let told = crate::NodeFacts {
-        cpu_features: crate::scheduling::cpu::CpuFeatures::read(|word| word.leaf.0),
+        cpu_features: crate::replicated::cpu::CpuFeatures::read(|word| word.leaf.0),
         migration_transport: Some(crate::Transport::Tcp),
         link_mbit_s: 25_000,
         ..facts(64)
@@ -182,7 +181,7 @@ pub(crate) fn every_command(node: NodeId, vm: VmId, migration: MigrationId) -> V
                 accept_disks: true,
                 hot_guest: Some(crate::HotGuest::Leave),
                 migration_transport: Some(crate::Transport::Multichannel),
-                cpu_model: Some(crate::scheduling::cpu::CpuModel::Host),
+                cpu_model: Some(crate::replicated::cpu::CpuModel::Host),
                 ..VmChange::default()
             },
         },
@@ -245,7 +244,7 @@ pub(crate) fn every_command(node: NodeId, vm: VmId, migration: MigrationId) -> V
             vm,
             change: SnapshotChange::Take {
                 name: name("s"),
-                keeps: Keeps::Contents,
+                keeps: SnapshotKind::Contents,
             },
         },
         Command::Snapshot {
@@ -443,15 +442,17 @@ pub(crate) fn every_command(node: NodeId, vm: VmId, migration: MigrationId) -> V
             kind: AlertKind::RootEnds,
             says: None,
         },
-        Command::Operation(Box::new(crate::operations::OperationCommand::Start {
-            task: Box::new(crate::operations::Task::Backup {
-                vm,
-                to: None,
-                full: false,
-            }),
-            client_key: None,
-            resume: false,
-        })),
+        Command::Operation(Box::new(
+            crate::replicated::command::operations::OperationCommand::Start {
+                task: Box::new(crate::replicated::state::operations::Task::Backup {
+                    vm,
+                    to: None,
+                    full: false,
+                }),
+                client_key: None,
+                resume: false,
+            },
+        )),
         Command::Scheduling(SchedulingCommand::StartDrains {
             nodes: BTreeSet::from([node]),
             reason: text(),

@@ -2,7 +2,7 @@
 
 use super::Owned;
 use crate::node::agent::{Act, MonitorView};
-use crate::node::hotplug::DeviceSet;
+use crate::replicated::rules::hotplug::DeviceSet;
 use crate::replicated::state::{Device, HotplugStep};
 
 impl Owned<'_> {

@@ -1,8 +1,8 @@
 //! Decides the owner's next step in taking, merging and releasing a VM's snapshots.
 
 use super::Owned;
+use crate::feature_levels::SNAPSHOT_MERGES;
 use crate::node::agent::{Act, MonitorView};
-use crate::replicated::level::SNAPSHOT_MERGES;
 use crate::replicated::state::MergeChange;
 
 impl Owned<'_> {

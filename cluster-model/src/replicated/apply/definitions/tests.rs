@@ -191,11 +191,7 @@ fn a_network_means_the_same_for_as_long_as_a_machine_runs_in_it() {
     let nic = NicSpec {
         bridge: "dmz".into(),
         mac: "52:54:00:00:00:01".into(),
-        vlan: None,
-        mtu: None,
-        link_down: false,
-        model: Default::default(),
-        slot: None,
+        ..NicSpec::default()
     };
     world.running_with(
         "b",

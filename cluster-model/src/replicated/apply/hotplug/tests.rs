@@ -1,9 +1,10 @@
 use crate::ids::{Incarnation, LogIndex, NodeId, VmId};
 use crate::node::agent::{Act, MonitorActivity, MonitorPhase, MonitorView, NodeView, decide};
-use crate::node::hotplug::MonitorDevices;
 use crate::replicated::command::Command;
+use crate::replicated::rules::hotplug::MonitorDevices;
 use crate::replicated::state::{
-    Device, DiskSource, DiskSpec, HardwareRevision, HotplugStep, Keeps, NicSpec, SnapshotChange,
+    Device, DiskSource, DiskSpec, HardwareRevision, HotplugStep, NicSpec, SnapshotChange,
+    SnapshotKind,
 };
 use crate::testing::{World, disk, name, pc, qemu};
 
@@ -139,7 +140,7 @@ impl Scene {
         self.world.vm(self.vm).pending.is_some()
     }
 
-    fn snapshot(&self, keeps: Keeps) -> Command {
+    fn snapshot(&self, keeps: SnapshotKind) -> Command {
         let name = name("s");
         let change = SnapshotChange::Take { name, keeps };
         let vm = self.vm;
@@ -210,7 +211,7 @@ fn a_released_disk_that_a_snapshot_needs_is_plugged_in_again() {
     let mut scene = Scene::with_two_disks();
     scene.define(vec![disk("a")], &[]);
     scene.settle();
-    scene.world.done(scene.snapshot(Keeps::Contents));
+    scene.world.done(scene.snapshot(SnapshotKind::Contents));
     scene.guest_releases(SECOND);
     scene.settle();
     assert_eq!(scene.paths(), ["a.raw", "b.raw"]);
@@ -220,7 +221,7 @@ fn a_released_disk_that_a_snapshot_needs_is_plugged_in_again() {
 #[test]
 fn change_trackers_are_deleted_before_a_disk_is_added() {
     let mut scene = Scene::new(HardwareRevision::V4);
-    scene.world.done(scene.snapshot(Keeps::Changes));
+    scene.world.done(scene.snapshot(SnapshotKind::Changes));
     scene.define(vec![disk("a"), disk("b")], &[]);
     scene.settle();
     assert!(scene.world.vm(scene.vm).snapshots[0].deleted);
@@ -234,7 +235,7 @@ fn a_failed_addition_is_pending_again_and_nothing_counts_on_it_meanwhile() {
     while scene.world.vm(scene.vm).hotplug.attaching.is_none() {
         assert!(scene.step());
     }
-    scene.world.refused(scene.snapshot(Keeps::Contents));
+    scene.world.refused(scene.snapshot(SnapshotKind::Contents));
     let why = "no".to_owned();
     scene.world.done(scene.command(HotplugStep::Failed { why }));
     assert_eq!((scene.paths(), scene.is_pending()), (vec!["a.raw"], true));

@@ -5,10 +5,9 @@
 
 use crate::ids::{DiskId, LogIndex, Token};
 use crate::replicated::apply::specs::{bad, check_bridge, check_policy, file_name_is_plain};
-use crate::replicated::limits::parse_mac;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::settings::{Settings, SettingsError};
-use crate::replicated::state::{Boot, ClusterState, Definition, Disk, DiskSpec, VmSpec};
+use crate::replicated::state::{Boot, ClusterState, Definition, Disk, DiskSpec, VmSpec, parse_mac};
 
 const DEVICES_MAX: usize = 8;
 const TEXT_BYTES_MAX: usize = 2_048;

@@ -1,15 +1,15 @@
 //! Hands the files of a completed operation to their VM or image.
 
 use super::refuse;
-use crate::access::Sha256;
 use crate::ids::{Name, SnapshotId, VmId, VolumeId};
-use crate::operations::{NewVm, Operation, SourceFiles, TRACKERS_MAX, Task};
 use crate::replicated::apply::Entry;
 use crate::replicated::rejection::Rejection;
+use crate::replicated::state::operations::{NewVm, Operation, SourceFiles, TRACKERS_MAX, Task};
 use crate::replicated::state::{
-    ClusterState, Desired, Disk, DiskSource, Image, Keeps, Leftover, OwnershipCause,
+    ClusterState, Desired, Disk, DiskSource, Image, Leftover, OwnershipCause, SnapshotKind,
 };
-use crate::replicated::text::text;
+use crate::replicated::trust::Sha256;
+use crate::text::text;
 
 impl ClusterState {
     /// Returns `false` if the source has changed and the copy must be repeated.
@@ -51,7 +51,7 @@ impl ClusterState {
                     content: None,
                 };
                 self.images.insert(name.clone(), image);
-                self.image_whole(entry, name, file.token, content)?;
+                self.complete_image(entry, name, file.token, content)?;
             }
             Task::MoveDisks { vm, to } => {
                 let known = self.vm(*vm)?;
@@ -138,7 +138,7 @@ impl ClusterState {
         // A disk that has moved starts a new backup chain, so its trackers are useless.
         let trackers = known
             .snapshots
-            .extract_if(.., |it| it.keeps == Keeps::Changes);
+            .extract_if(.., |it| it.keeps == SnapshotKind::Changes);
         trackers.flat_map(|it| it.files).for_each(|it| leave(&it));
         let snapshot_files = known.snapshots.iter_mut().flat_map(|it| &mut it.files);
         for file in known.disks.iter_mut().chain(snapshot_files) {

@@ -3,14 +3,16 @@
 use std::sync::Arc;
 
 use super::{clipped, refuse, unknown};
-use crate::access::TAGS_MAX;
 use crate::ids::{Name, VmId};
-use crate::operations::{Operation, Retention, Schedule, ScheduleRun, ScheduleSpec, Task};
 use crate::replicated::apply::Entry;
 use crate::replicated::event::{Object, Severity};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::state::ClusterState;
-use crate::replicated::text::text;
+use crate::replicated::state::operations::{
+    Operation, Retention, Schedule, ScheduleRun, ScheduleSpec, Task,
+};
+use crate::replicated::trust::TAGS_MAX;
+use crate::text::text;
 
 /// Tags keep the number small even in a large cluster.
 const SCHEDULES_MAX: usize = 100;

@@ -4,15 +4,15 @@ use std::sync::Arc;
 
 use super::{refuse, unknown};
 use crate::ids::{LogIndex, Name, OperationId, SnapshotId, VmId, VolumeId};
-use crate::operations::{Ending, NewVm, OPEN_MAX, Operation, Repository, Task};
 use crate::replicated::apply::{Entry, name_taken};
 use crate::replicated::limits;
 use crate::replicated::rejection::Rejection;
+use crate::replicated::state::operations::{Ending, NewVm, OPEN_MAX, Operation, Repository, Task};
 use crate::replicated::state::{
-    ClusterState, Definition, Desired, DiskSource, Keeps, LEFTOVERS_MAX, PowerAction,
-    SnapshotChange, Vm, Volume,
+    ClusterState, Definition, Desired, DiskSource, LEFTOVERS_MAX, PowerAction, SnapshotChange,
+    SnapshotKind, Vm, Volume,
 };
-use crate::replicated::text::text;
+use crate::text::text;
 
 /// The longest client key, backup name or URL, in bytes.
 const TEXT_BYTES_MAX: usize = 1_024;
@@ -34,7 +34,7 @@ impl ClusterState {
         if client_key.is_some_and(|key| key.len() > TEXT_BYTES_MAX) {
             return refuse(text!(ClientKeyTooLong));
         }
-        let actor = entry.maker();
+        let actor = entry.recorded_actor();
         let is_same = |it: &&Operation| {
             client_key.is_some()
                 && it.client_key.as_deref() == client_key
@@ -105,7 +105,7 @@ impl ClusterState {
                 self.check_sizes(self.vm(*vm)?)?;
                 let name = Name::new(operation.tracker_name());
                 let name = name.or_else(|error| refuse(error.to_string()))?;
-                let keeps = Keeps::Changes;
+                let keeps = SnapshotKind::Changes;
                 self.change_snapshots(entry, *vm, &SnapshotChange::Take { name, keeps })?;
                 operation.tracker = Some(SnapshotId::of(entry.index));
             }
@@ -148,7 +148,7 @@ impl ClusterState {
                 if !(1..=SHUTDOWN_TIMEOUT_S_MAX).contains(timeout_s) {
                     return refuse(text!(InvalidTimeout));
                 }
-                self.wish(entry, *vm, PowerAction::Shutdown)?;
+                self.request_power_action(entry, *vm, PowerAction::Shutdown)?;
                 operation.guest_started = self.vm(*vm)?.started;
             }
             Task::Apply {
@@ -204,7 +204,7 @@ impl ClusterState {
         Ok(Operation {
             id: OperationId(entry.index.0),
             task: task.clone(),
-            actor: entry.maker(),
+            actor: entry.recorded_actor(),
             subject: subject.clone(),
             tags: tags.cloned().unwrap_or_default(),
             client_key: client_key.map(str::to_owned),
@@ -338,7 +338,7 @@ impl ClusterState {
     ) -> Result<(), Rejection> {
         let definition = (&target.spec, &target.disks[..]);
         let before = self.vm(vm)?;
-        let after = self.defined_anew(entry.index, vm, &target.name, definition)?;
+        let after = self.redefinition(entry.index, vm, &target.name, definition)?;
         if after.wanted() != before.wanted() || before.defined != revision {
             self.define_vm(entry, (vm, revision), &target.name, definition)?;
         }

@@ -1,9 +1,9 @@
 //! Creates and removes the test VM of a validation. The operation records the VM's ID, so no name implies ownership.
 
 use crate::ids::{DiskId, OperationId, VmId};
-use crate::operations::Task;
 use crate::replicated::apply::Entry;
 use crate::replicated::rejection::Rejection;
+use crate::replicated::state::operations::Task;
 use crate::replicated::state::{ClusterState, Desired, Leftover};
 
 impl ClusterState {

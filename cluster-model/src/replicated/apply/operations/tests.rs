@@ -6,14 +6,14 @@ use crate::ReleaseReason;
 use crate::cluster::alert;
 use crate::ids::{NodeId, OperationId, VmId, VolumeId};
 use crate::operations::control::{Controller, STALL_MS};
-use crate::operations::{
-    ENDED_MAX, Ending, NewVm, Operation, OperationCommand, Report, Retention, ScheduleSpec,
-    TRACKERS_MAX, Task,
-};
 use crate::replicated::command::Command;
+use crate::replicated::command::operations::{OperationCommand, Report};
 use crate::replicated::event::AlertKind;
 use crate::replicated::reply::Outcome;
-use crate::replicated::state::{Desired, DiskSpec, FenceClass, Keeps, SnapshotChange};
+use crate::replicated::state::operations::{
+    ENDED_MAX, Ending, NewVm, Operation, Retention, ScheduleSpec, TRACKERS_MAX, Task,
+};
+use crate::replicated::state::{Desired, DiskSpec, FenceClass, SnapshotChange, SnapshotKind};
 use crate::scheduling::fleet::Observed;
 use crate::testing::{World, disk, name, spec};
 
@@ -158,7 +158,7 @@ impl Scene {
         self.report(id, finish());
     }
 
-    fn snapshots(&self, keeps: Keeps) -> usize {
+    fn snapshots(&self, keeps: SnapshotKind) -> usize {
         let snapshots = self.world.vm(self.vm).snapshots.iter();
         snapshots
             .filter(|it| it.keeps == keeps && !it.deleted)
@@ -206,7 +206,7 @@ fn a_clone_resumes_on_another_node_only_where_the_storage_fences_the_old_one() {
         };
         for node in [1, 2, 3].map(NodeId) {
             assert_eq!(
-                report.is_runners(&scene.world.state, node),
+                report.is_report_from_runner(&scene.world.state, node),
                 before.runner == Some(node)
             );
         }
@@ -222,7 +222,7 @@ fn a_clone_resumes_on_another_node_only_where_the_storage_fences_the_old_one() {
         assert_eq!(copy.disks[0].path, file.path);
         assert!(copy.ownership.token > file.token && copy.ownership.settle);
         assert!(!scene.is_doomed(&file.path));
-        assert_eq!(scene.snapshots(Keeps::Contents), 0);
+        assert_eq!(scene.snapshots(SnapshotKind::Contents), 0);
     }
 }
 
@@ -279,7 +279,7 @@ fn however_a_clone_ends_early_it_leaves_no_snapshot_and_no_file() {
             "{number}: {ending:?}"
         );
         assert!(scene.is_doomed(&path), "{number}");
-        assert_eq!(scene.snapshots(Keeps::Contents), 0, "{number}");
+        assert_eq!(scene.snapshots(SnapshotKind::Contents), 0, "{number}");
     }
 }
 
@@ -309,8 +309,8 @@ fn backups_to_ever_new_places_keep_trackers_and_history_bounded() {
         scene.complete(id);
         assert!(matches!(scene.get(id).ending, Some(Ending::Succeeded(_))));
     }
-    assert_eq!(scene.snapshots(Keeps::Changes), TRACKERS_MAX);
-    assert_eq!(scene.snapshots(Keeps::Contents), 0);
+    assert_eq!(scene.snapshots(SnapshotKind::Changes), TRACKERS_MAX);
+    assert_eq!(scene.snapshots(SnapshotKind::Contents), 0);
     assert_eq!(scene.world.state.operations.records.len(), ENDED_MAX);
 }
 
@@ -331,7 +331,7 @@ fn a_client_resumes_or_replaces_its_own_operation() {
     ));
     assert!(scene.get(second).is_open());
     assert_eq!(
-        [Keeps::Changes, Keeps::Contents].map(|it| scene.snapshots(it)),
+        [SnapshotKind::Changes, SnapshotKind::Contents].map(|it| scene.snapshots(it)),
         [1, 1]
     );
 }
@@ -364,7 +364,7 @@ fn a_move_starts_over_if_the_stopped_vm_changes_and_fails_if_it_starts() {
     scene.checkpoint(id, 0, true);
     let change = SnapshotChange::Take {
         name: name("s"),
-        keeps: Keeps::Contents,
+        keeps: SnapshotKind::Contents,
     };
     scene.world.done(Command::Snapshot { vm, change });
     scene.report(id, finish());
@@ -419,7 +419,10 @@ fn a_schedule_runs_once_for_each_time_and_alerts_until_a_backup_succeeds() {
     let fail = |scene: &mut Scene, id| {
         scene.report(
             id,
-            Report::Fail(crate::operations::Failure::new("E-STORAGE", "full")),
+            Report::Fail(crate::replicated::state::operations::Failure::new(
+                "E-STORAGE",
+                "full",
+            )),
         );
     };
     let id = at(&mut scene, 101, 120).unwrap();

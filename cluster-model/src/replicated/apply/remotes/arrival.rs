@@ -18,7 +18,7 @@ use crate::replicated::state::remotes::Allowance;
 use crate::replicated::state::{
     ClusterState, Definition, Desired, Key, Node, NodeRole, PowerRequests, Vm,
 };
-use crate::replicated::text::text;
+use crate::text::text;
 
 /// The refusals of this many nodes are reported.
 const REFUSALS_MAX: usize = 4;

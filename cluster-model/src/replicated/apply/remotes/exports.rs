@@ -14,10 +14,10 @@ use crate::replicated::state::remotes::{
     Export, ExportState, MoveKey, RemoteDrain, RemoteEnd, Target,
 };
 use crate::replicated::state::{
-    ClusterState, Desired, Keeps, Key, Leftover, Liveness, Migration, MigrationCause,
-    MigrationOptions, MigrationState, NodeRole, OwnershipCause, Vm,
+    ClusterState, Desired, Key, Leftover, Liveness, Migration, MigrationCause, MigrationOptions,
+    MigrationState, NodeRole, OwnershipCause, SnapshotKind, Vm,
 };
-use crate::replicated::text::text;
+use crate::text::text;
 
 /// Moves that are queued, active or unacknowledged. A committed one holds its VM's record.
 const EXPORTS_MAX: usize = 4_096;
@@ -78,7 +78,10 @@ impl ClusterState {
     /// Checks that nothing is changing the VM's record, which the destination copies once.
     fn check_at_rest(&self, vm: &Vm) -> Result<(), Rejection> {
         let is_running = vm.ownership.owner.is_some();
-        let mut snapshots = vm.snapshots.iter().filter(|it| it.keeps == Keeps::Contents);
+        let mut snapshots = vm
+            .snapshots
+            .iter()
+            .filter(|it| it.keeps == SnapshotKind::Contents);
         let doing = if !is_running && vm.desired == Desired::Running {
             return refuse(text!(WaitingToStart, vm = vm.name));
         } else if is_running && (vm.desired == Desired::Stopped || vm.leaves) {

@@ -13,7 +13,7 @@ use crate::replicated::state::{
     ClusterState, Desired, Migration, MigrationCause, MigrationOptions, MigrationState,
     OwnershipCause,
 };
-use crate::replicated::text::text;
+use crate::text::text;
 
 /// The receipts kept for each peer. They answer repeated requests, and a peer that was restored from a backup.
 const RECEIPTS_MAX: usize = 1_024;

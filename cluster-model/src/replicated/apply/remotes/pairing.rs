@@ -4,7 +4,6 @@ use std::collections::VecDeque;
 
 use super::super::{Applied, Entry, name_taken};
 use super::refuse;
-use crate::access::Sha256;
 use crate::ids::Name;
 use crate::replicated::event::{Object, Severity};
 use crate::replicated::rejection::Rejection;
@@ -13,7 +12,8 @@ use crate::replicated::state::ClusterState;
 use crate::replicated::state::remotes::{
     Allowance, ClusterIdentity, ExportState, Invitation, Peer, Share,
 };
-use crate::replicated::text::text;
+use crate::replicated::trust::Sha256;
+use crate::text::text;
 
 /// Peers, and also pairing tokens. The leader polls every peer.
 const PEERS_MAX: usize = 256;

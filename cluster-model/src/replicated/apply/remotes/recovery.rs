@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 
 use super::super::{Applied, Entry};
+use crate::feature_levels::{REMOTES, STORED_FACTS};
 use crate::ids::VmId;
 use crate::replicated::command::remote::{Decision, Received};
 use crate::replicated::event::{Object, Severity};
-use crate::replicated::level::{REMOTES, STORED_FACTS};
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::remotes::MoveKey;
 use crate::replicated::state::{ClusterState, Key};
-use crate::replicated::text::{store_at, text};
+use crate::text::{store_at, text};
 
 /// Whether a VM is held only until every peer has answered. The level may have been raised since the recovery.
 fn awaits_confirmation(held: &str) -> bool {
@@ -76,7 +76,7 @@ impl ClusterState {
                 .find(|vm| vm.uuid() == *uuid);
             let had = vm.and_then(|vm| Some((vm.id, *self.remotes.unconfirmed.get(&vm.id)?)));
             if let Some((vm, _)) = had.filter(|(_, token)| token < arrival) {
-                self.let_go(entry, vm, cluster);
+                self.forget_departed_vm(entry, vm, cluster);
             }
         }
         if let Some(peer) = self.peer_mut(cluster) {
@@ -87,7 +87,7 @@ impl ClusterState {
     }
 
     /// Forgets a VM that left after the recovered state. Any copy of its disks that is still here is kept.
-    fn let_go(&mut self, entry: &mut Entry<'_>, id: VmId, cluster: &str) {
+    fn forget_departed_vm(&mut self, entry: &mut Entry<'_>, id: VmId, cluster: &str) {
         self.remotes
             .imports
             .retain(|migration, _| migration.0 != id.0);

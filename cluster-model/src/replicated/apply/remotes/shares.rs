@@ -10,7 +10,7 @@ use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::remotes::{Share, VolumeOwner};
 use crate::replicated::state::{ClusterState, FenceClass, Volume};
-use crate::replicated::text::text;
+use crate::text::text;
 
 impl ClusterState {
     pub(super) fn lend(

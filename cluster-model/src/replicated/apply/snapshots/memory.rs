@@ -15,8 +15,8 @@ use crate::replicated::apply::{Applied, Entry};
 use crate::replicated::event::{Object, Severity};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
-use crate::replicated::state::{ClusterState, Disk, Keeps, Pc, SavedMemory, Vm};
-use crate::replicated::text::text;
+use crate::replicated::state::{ClusterState, Disk, QemuConfig, SavedMemory, SnapshotKind, Vm};
+use crate::text::text;
 
 /// Beside a machine's memory, bytes: its screen, its firmware, and the state of its devices.
 const BESIDE_BYTES: u64 = 64 << 20;
@@ -27,7 +27,7 @@ impl Vm {
     /// All that its guest knows of its hardware.
     fn hardware(&self) -> String {
         let spec = &self.spec;
-        let pc = spec.boot.pc().map(|pc| Pc {
+        let pc = spec.boot.pc().map(|pc| QemuConfig {
             cdroms: Vec::new(),
             cloud_init: pc.cloud_init.as_ref().map(|_| Default::default()),
             shutdown_timeout_s: None,
@@ -87,7 +87,7 @@ impl ClusterState {
             qemu_cpu_extras: known.qemu_cpu_extras.clone(),
         };
         let bytes = known.spec.memory_mib << 20;
-        self.take_snapshot(entry, vm, name, Keeps::Contents, false)?;
+        self.take_snapshot(entry, vm, name, SnapshotKind::Contents, false)?;
         if let Some(snapshot) = self.vm_mut(vm)?.snapshots.last_mut()
             && let Some(first) = snapshot.files.first()
         {

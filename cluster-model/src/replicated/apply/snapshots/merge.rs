@@ -1,14 +1,14 @@
 //! Applies the stages of snapshot merges; see [`crate::storage::snapshots::merge`].
 
+use crate::feature_levels::SNAPSHOT_MERGES;
 use crate::ids::{SnapshotId, Token, VmId};
-use crate::replicated::apply::vms::stale;
+use crate::replicated::apply::ownership::stale;
 use crate::replicated::apply::{Applied, Entry};
 use crate::replicated::event::{Object, Severity};
-use crate::replicated::level::SNAPSHOT_MERGES;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::{ClusterState, MergeChange, MergeStage, OwnershipCause, Vm};
-use crate::replicated::text::text;
+use crate::text::text;
 
 impl Vm {
     fn set_merge_stage(&mut self, ids: &[SnapshotId], stage: &MergeStage) {

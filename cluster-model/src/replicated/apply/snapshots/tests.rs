@@ -4,19 +4,19 @@ use crate::ids::{Incarnation, NodeId, SnapshotId, Token, VmId};
 use crate::node::agent::{Act, MonitorPhase, MonitorView, NodeView, decide};
 use crate::replicated::command::Command;
 use crate::replicated::rejection::Rejection;
-use crate::replicated::state::{Desired, Keeps, SnapshotChange};
+use crate::replicated::state::{Desired, SnapshotChange, SnapshotKind};
 use crate::testing::{World, name};
 
 fn change(vm: VmId, change: SnapshotChange) -> Command {
     Command::Snapshot { vm, change }
 }
 
-fn take(vm: VmId, label: &str, keeps: Keeps) -> Command {
+fn take(vm: VmId, label: &str, keeps: SnapshotKind) -> Command {
     let name = name(label);
     change(vm, SnapshotChange::Take { name, keeps })
 }
 
-fn taken(world: &mut World, vm: VmId, label: &str, keeps: Keeps) -> SnapshotId {
+fn taken(world: &mut World, vm: VmId, label: &str, keeps: SnapshotKind) -> SnapshotId {
     world.done(take(vm, label, keeps));
     world.vm(vm).snapshots.last().expect("a snapshot").id
 }
@@ -94,7 +94,7 @@ fn a_running_machines_snapshot_is_taken_when_its_monitor_says_so_and_the_next_ta
     let mut world = World::new(1, 1_024);
     let vm = running(&mut world);
     assert_eq!(acts(&world, vm, &[]), []);
-    let first = taken(&mut world, vm, "one", Keeps::Contents);
+    let first = taken(&mut world, vm, "one", SnapshotKind::Contents);
     let keep = [Act::KeepSnapshots {
         vm,
         token: world.token(vm),
@@ -110,8 +110,8 @@ fn a_running_machines_snapshot_is_taken_when_its_monitor_says_so_and_the_next_ta
     assert!(world.vm(vm).snapshots[0].taken);
     assert_eq!(acts(&world, vm, &[first]), []);
     // Until it is certain that the second has taken over, somebody may write to the first.
-    let second = taken(&mut world, vm, "two", Keeps::Contents);
-    let notes = taken(&mut world, vm, "notes", Keeps::Changes);
+    let second = taken(&mut world, vm, "two", SnapshotKind::Contents);
+    let notes = taken(&mut world, vm, "notes", SnapshotKind::Changes);
     made(&mut world, vm);
     let token = world.token(vm);
     let disk = world.vm(vm).disks[0].id.0;
@@ -134,8 +134,8 @@ fn a_running_machines_snapshot_is_taken_when_its_monitor_says_so_and_the_next_ta
 fn of_two_that_were_asked_for_together_both_have_the_same_moment() {
     let mut world = World::new(1, 1_024);
     let vm = running(&mut world);
-    let first = taken(&mut world, vm, "one", Keeps::Contents);
-    let second = taken(&mut world, vm, "two", Keeps::Contents);
+    let first = taken(&mut world, vm, "one", SnapshotKind::Contents);
+    let second = taken(&mut world, vm, "two", SnapshotKind::Contents);
     made(&mut world, vm);
     assert_eq!(kept(&mut world, vm), [second]);
     let known = &world.vm(vm).snapshots;
@@ -149,7 +149,7 @@ fn at_level_2_what_a_destination_has_open_is_not_deleted_while_a_machine_moves()
     let mut world = World::new(2, 1_024);
     world.state.level = 2;
     let vm = running(&mut world);
-    let snapshot = taken(&mut world, vm, "a", Keeps::Contents);
+    let snapshot = taken(&mut world, vm, "a", SnapshotKind::Contents);
     made(&mut world, vm);
     kept(&mut world, vm);
     world.done(delete(vm, snapshot));
@@ -165,7 +165,7 @@ fn at_level_2_what_a_destination_has_open_is_not_deleted_while_a_machine_moves()
 fn a_machine_that_is_off_has_its_snapshot_at_once_and_the_file_before_it_runs() {
     let mut world = World::new(1, 1_024);
     let vm = running(&mut world);
-    let waits = taken(&mut world, vm, "waits", Keeps::Contents);
+    let waits = taken(&mut world, vm, "waits", SnapshotKind::Contents);
     world.desire(vm, Desired::Stopped);
     let (expects, node) = (world.token(vm), NodeId(1));
     let reason = crate::ReleaseReason::Stopped;
@@ -177,7 +177,7 @@ fn a_machine_that_is_off_has_its_snapshot_at_once_and_the_file_before_it_runs() 
     });
     let snapshot = world.vm(vm).snapshot(waits).expect("it is there");
     assert!(snapshot.taken && !snapshot.is_made(), "its moment is now");
-    let second = taken(&mut world, vm, "off", Keeps::Contents);
+    let second = taken(&mut world, vm, "off", SnapshotKind::Contents);
     assert_eq!(world.vm(vm).read_through(second), Some(Vec::new()));
     assert!(!world.vm(vm).snapshots_made());
     // Nothing was written since: there is nothing to go back to.
@@ -198,7 +198,7 @@ fn at_level_2_a_deleted_snapshot_stays_hidden_as_long_as_an_older_one_is_read_th
     world.state.level = 2;
     let vm = running(&mut world);
     let ids = ["a", "b", "c"].map(|label| {
-        let id = taken(&mut world, vm, label, Keeps::Contents);
+        let id = taken(&mut world, vm, label, SnapshotKind::Contents);
         made(&mut world, vm);
         kept(&mut world, vm);
         id
@@ -211,7 +211,7 @@ fn at_level_2_a_deleted_snapshot_stays_hidden_as_long_as_an_older_one_is_read_th
     kept(&mut world, vm);
     assert_eq!(world.vm(vm).snapshots.len(), 3, "`a` needs it");
     // Its name is free.
-    let again = taken(&mut world, vm, "b", Keeps::Changes);
+    let again = taken(&mut world, vm, "b", SnapshotKind::Changes);
     made(&mut world, vm);
     world.done(delete(vm, ids[0]));
     assert_eq!(kept(&mut world, vm), [ids[2], again]);
@@ -238,7 +238,7 @@ fn at_level_2_a_deleted_snapshot_stays_hidden_as_long_as_an_older_one_is_read_th
 fn a_machine_goes_back_before_it_runs_under_a_token_of_its_own() {
     let mut world = World::new(1, 1_024);
     let vm = running(&mut world);
-    let snapshot = taken(&mut world, vm, "good", Keeps::Contents);
+    let snapshot = taken(&mut world, vm, "good", SnapshotKind::Contents);
     made(&mut world, vm);
     kept(&mut world, vm);
     let revert = change(vm, SnapshotChange::Revert { snapshot });
@@ -250,7 +250,7 @@ fn a_machine_goes_back_before_it_runs_under_a_token_of_its_own() {
     world.done(revert);
     assert_eq!(world.vm(vm).reverts_to, Some(snapshot));
     world.refused(delete(vm, snapshot));
-    world.refused(take(vm, "now", Keeps::Contents));
+    world.refused(take(vm, "now", SnapshotKind::Contents));
     world.done(change(vm, SnapshotChange::Stay));
     assert_eq!(world.vm(vm).reverts_to, None);
     world.done(change(vm, SnapshotChange::Revert { snapshot }));
@@ -284,19 +284,24 @@ fn a_machine_goes_back_before_it_runs_under_a_token_of_its_own() {
 fn what_cannot_have_a_snapshot_is_told_why() {
     let mut world = World::new(1, 1_024);
     let never_ran = world.create("new", 64);
-    let refused = world.refused(take(never_ran, "a", Keeps::Contents));
+    let refused = world.refused(take(never_ran, "a", SnapshotKind::Contents));
     assert!(
         refused.to_string().contains("not been created yet"),
         "{refused}"
     );
     let vm = running(&mut world);
-    taken(&mut world, vm, "a", Keeps::Contents);
-    let refused = world.refused(take(vm, "a", Keeps::Contents));
+    taken(&mut world, vm, "a", SnapshotKind::Contents);
+    let refused = world.refused(take(vm, "a", SnapshotKind::Contents));
     assert!(refused.to_string().contains("already"), "{refused}");
-    for number in 1..crate::storage::snapshots::USER_SNAPSHOTS_MAX {
-        taken(&mut world, vm, &format!("s{number}"), Keeps::Contents);
+    for number in 1..crate::replicated::rules::snapshots::USER_SNAPSHOTS_MAX {
+        taken(
+            &mut world,
+            vm,
+            &format!("s{number}"),
+            SnapshotKind::Contents,
+        );
     }
-    let refused = world.refused(take(vm, "more", Keeps::Contents));
+    let refused = world.refused(take(vm, "more", SnapshotKind::Contents));
     assert!(matches!(refused, Rejection::TooLarge { .. }), "{refused}");
 }
 
@@ -304,7 +309,7 @@ fn what_cannot_have_a_snapshot_is_told_why() {
 fn the_files_of_a_deleted_machines_snapshots_go_with_it() {
     let mut world = World::new(1, 1_024);
     let vm = running(&mut world);
-    taken(&mut world, vm, "a", Keeps::Contents);
+    taken(&mut world, vm, "a", SnapshotKind::Contents);
     made(&mut world, vm);
     let file = world.vm(vm).snapshots[0].files[0].clone();
     assert_eq!(
@@ -333,7 +338,7 @@ fn the_files_of_a_deleted_machines_snapshots_go_with_it() {
 fn a_snapshot_file_is_not_recorded_while_a_destination_may_claim() {
     let mut world = World::new(2, 1_024);
     let vm = running(&mut world);
-    taken(&mut world, vm, "late", Keeps::Contents);
+    taken(&mut world, vm, "late", SnapshotKind::Contents);
     let (token, until) = (world.token(vm), world.state.applied);
     let (migration, _) = world.migrate(vm, NodeId(2));
     world.refused(change(vm, SnapshotChange::Made { token, until }));

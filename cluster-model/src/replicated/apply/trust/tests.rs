@@ -3,14 +3,14 @@
 mod audit;
 mod join;
 
-use crate::access::{
-    ACCESS_TOKENS_MAX, Authority, Issuing, PEM_BYTES_MAX, Role, Root, SEALED_KEY_BYTES_MAX,
-    TAGS_MAX, TRUSTED_CLUSTERS_MAX, TrustRefusal, TrustedCluster,
-};
 use crate::ids::NodeId;
 use crate::replicated::command::Command;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::state::Desired;
+use crate::replicated::trust::{
+    ACCESS_TOKENS_MAX, Authority, Issuing, PEM_BYTES_MAX, Role, Root, SEALED_KEY_BYTES_MAX,
+    TAGS_MAX, TRUSTED_CLUSTERS_MAX, TrustRefusal, TrustedCluster,
+};
 use crate::testing::{World, hash, name, spec};
 
 fn root(label: &str) -> Root {

@@ -110,7 +110,7 @@ impl Cpus {
     }
 }
 
-fn spec(change: impl FnOnce(&mut Pc)) -> VmSpec {
+fn spec(change: impl FnOnce(&mut QemuConfig)) -> VmSpec {
     pc(|pc| {
         pc.hardware_revision = HardwareRevision::V5;
         change(pc);

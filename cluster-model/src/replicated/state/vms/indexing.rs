@@ -1,8 +1,7 @@
 //! Derives the keys under which a VM is indexed.
 
 use super::keys::{Key, digest};
-use crate::replicated::limits::parse_mac;
-use crate::replicated::state::{Desired, Vm};
+use crate::replicated::state::{Desired, Vm, parse_mac};
 
 pub(super) fn keys_of(vm: &Vm) -> impl Iterator<Item = Key> + '_ {
     let is_unowned = vm.desired == Desired::Running && vm.ownership.owner.is_none();
@@ -21,7 +20,7 @@ pub(super) fn keys_of(vm: &Vm) -> impl Iterator<Item = Key> + '_ {
         [parse_mac(&nic.mac).map(Key::Mac), Some(bridge)]
     });
     let snapshots = vm.snapshots.iter().flat_map(|known| &known.files);
-    let files = vm.disks_spoken_for().chain(snapshots);
+    let files = vm.reserved_disks().chain(snapshots);
     (single.into_iter().chain(nics).flatten())
         .chain(files.map(|disk| Key::file(disk.volume, &disk.path)))
         .chain((vm.left_behind.iter()).map(|left| Key::file(left.volume, &left.path)))

@@ -10,9 +10,11 @@ use crate::ids::{DiskId, LogIndex, SnapshotId, VolumeId};
 use crate::replicated::command::remote::OfferedVolume;
 use crate::replicated::limits;
 use crate::replicated::rejection::Rejection;
-use crate::replicated::state::{Disk, Keeps, Leftover, Node, Snapshot, Vm, Volume, own_file};
-use crate::replicated::text::text;
-use crate::storage::snapshots::{SNAPSHOTS_MAX, snapshot_file};
+use crate::replicated::rules::snapshots::{SNAPSHOTS_MAX, snapshot_file};
+use crate::replicated::state::{
+    Disk, Leftover, Node, Snapshot, SnapshotKind, Vm, Volume, own_file,
+};
+use crate::text::text;
 
 /// The local volume for each offered one, and whether its files are copied.
 type Volumes = BTreeMap<VolumeId, (VolumeId, bool)>;
@@ -85,14 +87,14 @@ impl Importer<'_> {
         let (disks, snapshots) = (&self.offer.disks, &self.offer.snapshots);
         let is_valid = |snapshot: &Snapshot| {
             let mut files = snapshot.files.iter().zip(&snapshot.disk_bytes).zip(disks);
-            snapshot.keeps == Keeps::Contents
+            snapshot.keeps == SnapshotKind::Contents
                 && snapshot.disk_bytes.len() == disks.len()
                 && (disks.len()..=disks.len() + 1).contains(&snapshot.files.len())
                 && (snapshot.memory.is_none() || snapshot.memory_file().is_some())
                 && files.all(|((file, bytes), disk)| {
                     *bytes <= disk.size_bytes.min(*limits::DISK_BYTES.end())
                         && file.volume == disk.volume
-                        && file.size_bytes >= Keeps::Contents.file_bytes(*bytes)
+                        && file.size_bytes >= SnapshotKind::Contents.file_bytes(*bytes)
                 })
         };
         let is_at_rest = self.offer.reverts_to.or(self.offer.resumes_from).is_none();

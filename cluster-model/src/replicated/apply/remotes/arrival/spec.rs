@@ -5,7 +5,7 @@ use super::Importer;
 use crate::ids::Name;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::state::{Boot, ImageKind, NicSpec, VmSpec};
-use crate::replicated::text::text;
+use crate::text::text;
 
 impl Importer<'_> {
     pub(super) fn map_spec(

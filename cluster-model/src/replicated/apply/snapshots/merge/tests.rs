@@ -4,12 +4,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::ids::{Incarnation, LogIndex, NodeId, SnapshotId, Token, VmId};
-use crate::node::agent::{Memory, MonitorActivity, MonitorPhase, MonitorView, Sight, Work};
+use crate::node::agent::{
+    Memory, MonitorActivity, MonitorPhase, MonitorView, NodeObservation, Work,
+};
 use crate::node::flow::{Answer, Failure, FailureKind, Flow, Next, Seen, Step};
 use crate::replicated::command::{Command, ReleaseReason};
-use crate::replicated::state::{Desired, Keeps, MergeStage, OwnershipCause, SnapshotChange};
+use crate::replicated::rules::snapshots::{TRACKERS_MAX, USER_SNAPSHOTS_MAX};
+use crate::replicated::state::{Desired, MergeStage, OwnershipCause, SnapshotChange, SnapshotKind};
 use crate::safeguards::Safeguards;
-use crate::storage::snapshots::{TRACKERS_MAX, USER_SNAPSHOTS_MAX};
 use crate::testing::{World, name};
 
 const NODE: NodeId = NodeId(1);
@@ -77,13 +79,13 @@ impl Host {
         SnapshotId::of(self.world.state.applied)
     }
 
-    fn request(&mut self, label: &str, keeps: Keeps) -> SnapshotId {
+    fn request(&mut self, label: &str, keeps: SnapshotKind) -> SnapshotId {
         let name = name(label);
         self.change(SnapshotChange::Take { name, keeps })
     }
 
     fn take(&mut self, label: &str) -> SnapshotId {
-        let id = self.request(label, Keeps::Contents);
+        let id = self.request(label, SnapshotKind::Contents);
         self.settle();
         id
     }
@@ -123,7 +125,7 @@ impl Host {
         self.now_ns += LEASE_NS;
         let state = &self.world.state;
         let me = state.merging_node(self.world.vm(self.vm)).unwrap();
-        let sight = Sight {
+        let sight = NodeObservation {
             me,
             incarnation: Incarnation(1),
             session_since: Some(LogIndex(1)),
@@ -223,7 +225,7 @@ fn deleting_any_snapshot_of_a_running_vm_frees_it() {
 fn backups_that_outrun_the_merges_wait_and_never_reach_a_limit() {
     let mut host = Host::running(3);
     let kept = host.take("kept");
-    for _ in 0..=crate::storage::snapshots::SNAPSHOTS_MAX {
+    for _ in 0..=crate::replicated::rules::snapshots::SNAPSHOTS_MAX {
         let temporary = host.request_temporary();
         let is_taken = (0..50).any(|_| host.look() && host.is_taken(temporary));
         assert!(is_taken, "{:?}", host.world.vm(host.vm).snapshots);
@@ -353,8 +355,8 @@ fn on_a_full_volume_old_snapshots_are_freed_and_deleted_requests_get_no_files() 
         let mut host = Host::running(level);
         let old = host.take("old");
         host.is_full = true;
-        let given_up = host.request("given-up", Keeps::Contents);
-        let waiting = host.request("waiting", Keeps::Changes);
+        let given_up = host.request("given-up", SnapshotKind::Contents);
+        let waiting = host.request("waiting", SnapshotKind::Changes);
         host.delete(given_up);
         host.delete(old);
         host.settle();
@@ -369,7 +371,7 @@ fn on_a_full_volume_old_snapshots_are_freed_and_deleted_requests_get_no_files() 
 fn a_snapshot_that_cannot_be_taken_does_not_delay_a_merge() {
     let mut host = Host::running(3);
     let [first, second] = ["a", "b"].map(|label| host.take(label));
-    let pending = host.request("c", Keeps::Contents);
+    let pending = host.request("c", SnapshotKind::Contents);
     host.look();
     assert!(host.created.contains(&pending) && !host.is_taken(pending));
     host.is_full = true;
@@ -393,10 +395,10 @@ fn a_failing_merge_does_not_delay_a_snapshot() {
 fn trackers_and_temporary_snapshots_do_not_count_towards_the_users_limit() {
     let mut host = Host::running(3);
     for number in 0..TRACKERS_MAX {
-        host.request(&format!("t{number}"), Keeps::Changes);
+        host.request(&format!("t{number}"), SnapshotKind::Changes);
     }
     for number in 0..USER_SNAPSHOTS_MAX {
-        host.request(&format!("s{number}"), Keeps::Contents);
+        host.request(&format!("s{number}"), SnapshotKind::Contents);
     }
     let temporary = host.request_temporary();
     host.settle();

@@ -5,16 +5,16 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 
 use super::{access_token, authority, found, founded, issuing, rotate, trusted};
-use crate::access::{AUDIT_MAX, Asked, Role};
 use crate::ids::{LogIndex, NodeId, RequestId};
 use crate::replicated::command::{Command, Envelope};
 use crate::replicated::state::{ClusterState, NodeRole};
+use crate::replicated::trust::{AUDIT_MAX, AuditContext, Role};
 use crate::testing::{World, hash, join, join_token, name};
 
 fn asked_for(world: &World, reason: &str, command: Command) -> Envelope {
     Envelope {
         actor: "ann".into(),
-        asked: Some(Asked {
+        asked: Some(AuditContext {
             from: "192.0.2.7".into(),
             reason: reason.into(),
             method: "Test".into(),

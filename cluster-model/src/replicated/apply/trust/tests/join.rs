@@ -3,12 +3,12 @@
 use proptest::prelude::*;
 
 use super::{last_event, refusal, too_large};
-use crate::access::{JOIN_TOKENS_MAX, Sha256, TrustRefusal};
 use crate::ids::{Incarnation, NodeId};
 use crate::replicated::command::Command;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::{Outcome, Reply};
 use crate::replicated::state::NodeRole;
+use crate::replicated::trust::{JOIN_TOKENS_MAX, Sha256, TrustRefusal};
 use crate::testing::{World, hash, join, join_token, name};
 
 /// `join("n2")` with one thing changed.

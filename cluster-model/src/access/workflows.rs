@@ -1,0 +1,137 @@
+//! Maps the commands of operations and remotes to their API calls, and decides who may propose an operation.
+
+use crate::access::authorization::authorise_tagged;
+use crate::access::{Call, CallerIdentity, Denied};
+use crate::ids::NodeId;
+use crate::replicated::command::operations::OperationCommand;
+use crate::replicated::command::remote::RemoteCommand;
+use crate::replicated::state::ClusterState;
+use crate::replicated::state::operations::{Repository, Task};
+
+impl Task {
+    fn call(&self) -> Call {
+        match self {
+            Task::Clone { .. } => Call::VmClone,
+            Task::Backup { .. } => Call::VmBackupCreate,
+            Task::Restore { .. } => Call::VmRestore,
+            Task::Verify { .. } => Call::VmBackupVerify,
+            Task::Prune { .. } => Call::VmBackupPrune,
+            Task::ImportImage { .. } => Call::ImageImport,
+            Task::MoveDisks { .. } => Call::VmMoveDisks,
+            Task::Shutdown { .. } => Call::VmShutdown,
+            Task::Apply { .. } => Call::VmApply,
+            Task::Validate { .. } => Call::ValidationStart,
+        }
+    }
+
+    fn authorize(&self, state: &ClusterState, who: &CallerIdentity) -> Result<(), Denied> {
+        if let Some((_, repository)) = self.backup_read() {
+            repository.authorize(who)?;
+        }
+        let own_tags = match self {
+            Task::Restore { target, .. } | Task::Apply { target, .. } => Some(&target.spec.tags),
+            _ => None,
+        };
+        let tags = self.vm().map_or(own_tags, |vm| state.tags_of(vm));
+        authorise_tagged(who, self.call(), tags)?;
+        match self {
+            Task::Clone { target, .. }
+            | Task::Restore { target, .. }
+            | Task::Validate { target, .. }
+            | Task::Apply { target, .. } => {
+                let existing = match self {
+                    Task::Apply { existing, .. } => existing.and_then(|(vm, _)| state.vms.get(&vm)),
+                    _ => None,
+                };
+                let disks = existing.map(|vm| state.new_disks(vm.id, &target.disks));
+                let disks = disks.as_ref().unwrap_or(&target.disks);
+                state.authorize_spec(who, existing.map(|vm| &vm.spec), &target.spec, disks)
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Repository {
+    /// Checks that the caller may make a node open this repository.
+    ///
+    /// # Errors
+    /// If it is foreign, and the caller could not add a volume either.
+    pub fn authorize(&self, who: &CallerIdentity) -> Result<(), Denied> {
+        match self {
+            Repository::Volume(_) => Ok(()),
+            Repository::Foreign { .. } => authorise_tagged(who, Call::VolumeAdd, None),
+        }
+    }
+}
+
+impl OperationCommand {
+    /// Whether it is a report of that node about an operation assigned to it.
+    pub(crate) fn is_report_from_runner(&self, state: &ClusterState, node: NodeId) -> bool {
+        let OperationCommand::Report { id, .. } = self else {
+            return false;
+        };
+        let operation = state.operations.records.get(id);
+        operation.is_some_and(|operation| operation.runner == Some(node))
+    }
+
+    /// The API call that proposes it; `None` if only the cluster does.
+    pub(crate) fn call(&self) -> Option<Call> {
+        match self {
+            OperationCommand::Start { task, .. } => Some(task.call()),
+            OperationCommand::Cancel { .. } => Some(Call::OperationCancel),
+            OperationCommand::SetSchedule { .. } => Some(Call::ScheduleSet),
+            OperationCommand::RunSchedule { .. }
+            | OperationCommand::Prepare { .. }
+            | OperationCommand::Assign { .. }
+            | OperationCommand::PowerOff { .. }
+            | OperationCommand::RemoveTestVm { .. }
+            | OperationCommand::End { .. }
+            | OperationCommand::Report { .. } => None,
+        }
+    }
+
+    /// Checks that a user may propose it.
+    ///
+    /// # Errors
+    /// The role or tag that the user lacks.
+    pub fn authorize(&self, state: &ClusterState, who: &CallerIdentity) -> Result<(), Denied> {
+        match self {
+            OperationCommand::Start { task, .. } => task.authorize(state, who),
+            OperationCommand::Cancel { id } => {
+                let tags = state.operations.records.get(id).map(|it| &it.tags);
+                authorise_tagged(who, Call::OperationCancel, tags)
+            }
+            _ => authorise_tagged(who, Call::ScheduleSet, None),
+        }
+    }
+}
+
+impl RemoteCommand {
+    /// The API call that proposes this command, if a user's request does.
+    pub(crate) fn call(&self) -> Option<Call> {
+        match self {
+            RemoteCommand::Invite { .. } | RemoteCommand::Pair { .. } => Some(Call::RemoteAdd),
+            RemoteCommand::Allow { .. } => Some(Call::RemoteSet),
+            RemoteCommand::Remove { .. } => Some(Call::RemoteRemove),
+            RemoteCommand::Lend { .. } => Some(Call::VolumeShare),
+            RemoteCommand::Borrow { .. } => Some(Call::VolumeAddShared),
+            RemoteCommand::Drain { .. } => Some(Call::NodeDrainRemote),
+            RemoteCommand::Export { .. } => Some(Call::VmMigrateRemote),
+            RemoteCommand::Resolve { .. } => Some(Call::MigrationResolve),
+            RemoteCommand::Accept { .. }
+            | RemoteCommand::Update { .. }
+            | RemoteCommand::Reserve { .. }
+            | RemoteCommand::Copied { .. }
+            | RemoteCommand::Commit { .. }
+            | RemoteCommand::Forget { .. }
+            | RemoteCommand::TakeBack { .. }
+            | RemoteCommand::Confirm { .. }
+            | RemoteCommand::Prepare { .. }
+            | RemoteCommand::Complete { .. }
+            | RemoteCommand::Decide { .. }
+            | RemoteCommand::Abandon { .. }
+            | RemoteCommand::Stall { .. } => None,
+        }
+    }
+}

@@ -1,0 +1,175 @@
+//! Defines the range of levels that this build supports, and the level of each feature.
+
+use serde::{Deserialize, Serialize};
+
+/// The levels that a build can work at.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Levels {
+    /// The oldest.
+    pub oldest: u32,
+    /// The newest: which it was made for.
+    pub newest: u32,
+}
+
+/// The first level there was.
+pub const FIRST: u32 = 1;
+
+/// An operation can own a test VM.
+pub(crate) const VALIDATION: u32 = 4;
+
+/// Nodes report CPU catalogs, and a guest's CPU is a model plus and minus features.
+pub(crate) const CPU_BASELINES: u32 = 4;
+
+/// The log tracks which QEMU runs each VM, and keeps VMs off nodes that have lost KVM.
+pub(crate) const QEMU_CHANGES: u32 = 4;
+
+/// VMs can have hardware revision 5.
+pub(crate) const HARDWARE_REVISION_5: u32 = 4;
+
+/// Events, rejections and reasons are stored as a kind with its facts.
+pub(crate) const STORED_FACTS: u32 = 4;
+
+/// Snapshots of backups and clones are marked as temporary.
+pub const TEMPORARY_SNAPSHOTS: u32 = 3;
+
+/// The file names of moved disks and of snapshots contain the disk's id.
+pub const UNIQUE_FILE_NAMES: u32 = 3;
+
+/// Clones, backups, restores and other workflows run as [operations](crate::operations).
+pub const OPERATIONS: u32 = 3;
+
+/// VMs record their UUID and generation, and a specification can state device slots.
+pub const IDENTITY: u32 = 3;
+
+/// A recovery keeps every file, and adopts the real sizes of disks.
+pub const LOSSLESS_RECOVERY: u32 = 3;
+
+/// Clusters can be paired, share volumes, and [move VMs](crate::remote) to each other.
+pub const REMOTES: u32 = 3;
+
+/// A VM has one export at a time, which only its own client ends.
+pub const EXCLUSIVE_EXPORTS: u32 = 3;
+
+/// A pending new disk follows a VM that has moved away from its volume.
+pub const PENDING_DISKS_FOLLOW: u32 = 3;
+
+/// Deleted snapshots are merged, and snapshots move with their disks.
+pub const SNAPSHOT_MERGES: u32 = 3;
+
+/// A VM keeps its latest events when the event history overflows.
+pub const RETAINED_EVENTS: u32 = 3;
+
+/// Events, hold reasons and rejections are stored in their revised wording.
+pub const REVISED_WORDING: u32 = 3;
+
+/// The scheduler keeps [records](crate::replicated::state::Scheduling), moves affinity groups, and may move VMs to make room.
+pub const SCHEDULER: u32 = 3;
+
+/// The Raft membership may be larger than 64 KiB before compression.
+pub const LARGE_MEMBERSHIP: u32 = 3;
+
+/// Nodes report which optional migration features they support.
+pub const MIGRATION_SUPPORT: u32 = 3;
+
+/// QEMU guests use every transport, and a migration's summary records the transport that was really used.
+pub const USED_TRANSPORTS: u32 = 3;
+
+/// VMs and disks can have serial numbers, disks can be read-only, and NICs can be disconnected.
+pub const DEVICE_OPTIONS: u32 = 3;
+
+/// Disks and NICs can be added to and removed from a running VM.
+pub const HOTPLUG: u32 = 3;
+
+/// A storage move on one node copies no memory.
+pub const IN_PLACE_MOVES: u32 = 3;
+
+/// From here on the log knows of machines whose disks may be another's since a recovery ([`crate::cluster::recovery::UnknownTokens`]).
+pub const ASKS_FOR_DISKS: u32 = 2;
+
+/// From here on it says what becomes of guests that write faster than they can be moved ([`crate::HotGuest`]).
+pub const HOT_GUESTS: u32 = 2;
+
+/// From here on it says what processors can do, and what guests were told of theirs ([`crate::scheduling::cpu`]).
+pub const CPU_FEATURES: u32 = 2;
+
+/// From here on it says how memory gets across in migrations ([`crate::Transport`]).
+pub const TRANSPORTS: u32 = 2;
+
+/// From here on every monitor can ask guests to announce themselves; to one that cannot such a guest could not move.
+pub const GUEST_ANNOUNCES: u32 = 2;
+
+/// From here on every monitor has a balloon for guests to report free memory to; to one that has none such a guest could not move.
+pub const FREE_PAGES: u32 = 2;
+
+/// From here on a machine may run before all of its memory has come ([`crate::replicated::state::PostCopySource`]).
+pub const POST_COPY: u32 = 2;
+
+/// From here on a machine's disks can go along with it ([`crate::storage::migration`]).
+pub const STORAGE_MOVES: u32 = 2;
+
+/// From here on a volume may be a device ([`crate::Volume::is_device`]): its disk has rules of its own.
+pub const DEVICES: u32 = 2;
+
+/// From here on a node can reach a volume through another ([`crate::replicated::state::Redirect`]).
+pub const REDIRECTS: u32 = 2;
+
+/// From here on it is known which hosts are off ([`crate::ownership::fencing`]).
+pub const FENCING: u32 = 2;
+
+/// From here on machines have snapshots ([`crate::storage::snapshots`]).
+pub const SNAPSHOTS: u32 = 2;
+
+/// From here on the cluster has images of its own ([`crate::replicated::state::Image`]).
+pub const IMAGES: u32 = 2;
+
+/// From here on disks grow ([`crate::replicated::state::Disk::grows_to`]).
+pub const GROWTH: u32 = 2;
+
+/// From here on machines boot from their disks ([`crate::Boot::Disk`]).
+pub const DISK_BOOTS: u32 = 2;
+
+/// From here on VMs have hardware revisions ([`crate::replicated::state::HardwareRevision`]), and the built-in VMM hides nested
+/// virtualization and is placed only on nodes with KVM.
+pub const HARDWARE_REVISIONS: u32 = 3;
+
+/// A silent guest agent can count as a crash.
+pub(crate) const AGENT_TIMEOUT: u32 = 4;
+
+/// From here on VMs have shutdown and freeze timeouts, and the log records when they expire.
+pub const GUEST_TIMEOUTS: u32 = 3;
+
+/// From here on a machine's disks can be served in place of its guest ([`crate::Vm::exported`]).
+pub const EXPORTS: u32 = 2;
+
+/// From here on guests can give back what they do not need of their disks; to a monitor that takes nothing back such a guest could
+/// not move.
+pub const DISCARDS: u32 = 2;
+
+/// From here on hosts protect shared directories by their watchdogs ([`crate::ownership::watchdog`]).
+pub const WATCHDOGS: u32 = 2;
+
+/// From here on machines are defined anew while they run, are paused and reset, and are in named networks and VLANs.
+pub const DAILY_VERBS: u32 = 2;
+
+/// What this build can work at.
+pub const LEVELS: Levels = Levels {
+    oldest: FIRST,
+    newest: 4,
+};
+
+/// What is assumed of a node that has not said it.
+impl Default for Levels {
+    fn default() -> Levels {
+        Levels {
+            oldest: FIRST,
+            newest: FIRST,
+        }
+    }
+}
+
+impl Levels {
+    /// Whether a build of these can work at that level.
+    pub fn include(self, level: u32) -> bool {
+        (self.oldest..=self.newest).contains(&level)
+    }
+}

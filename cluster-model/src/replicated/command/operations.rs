@@ -1,0 +1,156 @@
+//! The log commands of operations and schedules.
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{Name, NodeId, OperationId, VmId};
+use crate::replicated::state::ClusterState;
+use crate::replicated::state::operations::{BackedUpDisk, Ending, Failure, ScheduleSpec, Task};
+use crate::replicated::trust::Sha256;
+
+/// A change to an operation or a schedule.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum OperationCommand {
+    /// A user starts an operation.
+    Start {
+        /// What it does.
+        task: Box<Task>,
+        /// If the same user has an open operation with this key, that one is returned or replaced.
+        client_key: Option<String>,
+        /// Whether to return that operation instead of replacing it.
+        resume: bool,
+    },
+    /// A user cancels an operation.
+    Cancel {
+        /// The operation.
+        id: OperationId,
+    },
+    /// A user adds, replaces or removes a backup schedule.
+    SetSchedule {
+        /// Its name.
+        name: Name,
+        /// `None` removes it.
+        spec: Option<ScheduleSpec>,
+    },
+    /// The leader starts a scheduled backup. A refusal is recorded in the schedule.
+    RunSchedule {
+        /// The schedule.
+        name: Name,
+        /// The VM.
+        vm: VmId,
+    },
+    /// The leader fixes the moment that an operation copies.
+    Prepare {
+        /// The operation.
+        id: OperationId,
+    },
+    /// The leader chooses a runner.
+    Assign {
+        /// The operation.
+        id: OperationId,
+        /// The attempt that this one follows.
+        after: u32,
+        /// The runner.
+        node: NodeId,
+    },
+    /// The leader powers off a VM whose shutdown has timed out.
+    PowerOff {
+        /// The operation.
+        id: OperationId,
+    },
+    /// The leader ends an operation that has no work left, or cannot continue.
+    End {
+        /// The operation.
+        id: OperationId,
+        /// How it ends.
+        ending: Ending,
+    },
+    /// The runner reports.
+    Report {
+        /// The operation.
+        id: OperationId,
+        /// The runner's attempt.
+        attempt: u32,
+        /// What happened.
+        report: Report,
+    },
+    /// The leader stops the test VM of a validation that has ended, or deletes it if it has stopped.
+    RemoveTestVm {
+        /// The operation.
+        id: OperationId,
+    },
+}
+
+/// What a runner reports.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Report {
+    /// Progress that cannot be resumed from.
+    Progress {
+        /// Disk bytes covered so far.
+        done_bytes: u64,
+        /// Disk bytes in all.
+        total_bytes: u64,
+    },
+    /// A target file is on stable storage up to an offset.
+    Checkpoint {
+        /// Its index in [`crate::operations::Operation::files`].
+        file: u32,
+        /// The offset.
+        offset: u64,
+        /// Whether the file is complete.
+        complete: bool,
+    },
+    /// One disk of a backup is on stable storage.
+    BackedUp {
+        /// Its number.
+        disk: u32,
+        /// Its file.
+        file: BackedUpDisk,
+    },
+    /// A transient error: the leader assigns the operation again.
+    Retry(String),
+    /// A permanent error.
+    Fail(Failure),
+    /// All data is copied.
+    Finish {
+        /// The result, for the user.
+        summary: String,
+        /// The change tracker of the backup that this one follows.
+        replaces: Option<Name>,
+        /// The checksum of an image.
+        content: Option<Sha256>,
+    },
+    /// The files of an unsuccessful backup are removed.
+    CleanedUp,
+}
+
+impl OperationCommand {
+    /// What the command is about, for the audit log.
+    pub(crate) fn object(&self, state: &ClusterState) -> String {
+        match self {
+            OperationCommand::Start { task, .. } => match &**task {
+                Task::ImportImage { name, .. } => format!("image/{name}"),
+                Task::Restore { target, .. }
+                | Task::Validate { target, .. }
+                | Task::Apply { target, .. } => {
+                    format!("vm/{}", target.name)
+                }
+                Task::Verify { vm, .. } | Task::Prune { vm, .. } => format!("vm/{vm}"),
+                Task::Clone { source: vm, .. }
+                | Task::Backup { vm, .. }
+                | Task::MoveDisks { vm, .. }
+                | Task::Shutdown { vm, .. } => format!("vm/{}", state.vm_label(*vm)),
+            },
+            OperationCommand::SetSchedule { name, .. }
+            | OperationCommand::RunSchedule { name, .. } => format!("schedule/{name}"),
+            OperationCommand::Cancel { id }
+            | OperationCommand::Prepare { id }
+            | OperationCommand::Assign { id, .. }
+            | OperationCommand::PowerOff { id }
+            | OperationCommand::RemoveTestVm { id }
+            | OperationCommand::End { id, .. }
+            | OperationCommand::Report { id, .. } => format!("operation/{id}"),
+        }
+    }
+}

@@ -1,0 +1,27 @@
+//! Limits the Raft membership to the size of one log entry.
+
+use crate::feature_levels::LARGE_MEMBERSHIP;
+use crate::replicated::state::ClusterState;
+
+/// Bytes that the list of the group's members may take in an entry of the log, which has under 64 KiB.
+const MEMBERS_BYTES_MAX: usize = 60 * 1_024;
+
+/// The same at level 3, which compresses a larger list. Enough for 1,000 nodes with 80 bytes of name and address.
+const COMPRESSED_MEMBERS_BYTES_MAX: usize = 160 * 1_024;
+
+/// What one takes besides its name and address: numbers, punctuation, its vote in two configurations.
+const MEMBER_BYTES: usize = 80;
+
+/// Whether one more member of that name and address still fits into the list of all.
+pub fn list_has_room(state: &ClusterState, name: &str, address: &str) -> bool {
+    let taken = |name: &str, address: &str| MEMBER_BYTES + name.len() + address.len();
+    let nodes = state.nodes.values();
+    let all: usize = nodes
+        .map(|node| taken(node.name.as_str(), &node.address))
+        .sum();
+    let bytes_max = match state.level >= LARGE_MEMBERSHIP {
+        true => COMPRESSED_MEMBERS_BYTES_MAX,
+        false => MEMBERS_BYTES_MAX,
+    };
+    all + taken(name, address) <= bytes_max
+}

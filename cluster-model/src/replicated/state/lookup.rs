@@ -1,0 +1,46 @@
+//! Looks up nodes, VMs and volumes by ID, and names them in messages.
+
+use crate::ids::{NodeId, VmId, VolumeId};
+use crate::replicated::rejection::Rejection;
+use crate::replicated::state::{ClusterState, Node, Vm};
+use crate::text::text;
+
+impl ClusterState {
+    pub(crate) fn node(&self, node: NodeId) -> Result<&Node, Rejection> {
+        self.nodes.get(&node).ok_or_else(|| Rejection::Unknown {
+            kind: "node".into(),
+            what: node.to_string(),
+        })
+    }
+
+    pub(crate) fn vm(&self, vm: VmId) -> Result<&Vm, Rejection> {
+        self.vms.get(&vm).ok_or_else(|| Rejection::Unknown {
+            kind: "vm".into(),
+            what: vm.to_string(),
+        })
+    }
+
+    /// What people call a node, or its number once it is gone.
+    pub fn node_label(&self, node: NodeId) -> String {
+        if node == NodeId::REMOTE {
+            return text!(AnotherCluster).to_owned();
+        }
+        self.nodes
+            .get(&node)
+            .map_or_else(|| node.to_string(), |node| node.name.to_string())
+    }
+
+    /// What people call a volume, or its number once it is gone.
+    pub fn volume_label(&self, volume: VolumeId) -> String {
+        self.volumes
+            .get(&volume)
+            .map_or_else(|| volume.to_string(), |volume| volume.name.to_string())
+    }
+
+    /// What people call a machine, or its number once it is gone.
+    pub fn vm_label(&self, vm: VmId) -> String {
+        self.vms
+            .get(&vm)
+            .map_or_else(|| vm.to_string(), |vm| vm.name.to_string())
+    }
+}
