@@ -5,7 +5,7 @@
 //! rule forces to migrate too. A move *in place* copies disks to another volume within the VM's current monitor.
 
 use super::support::ignored_options;
-use crate::replicated::level::IN_PLACE_MOVES;
+use crate::feature_levels::IN_PLACE_MOVES;
 use crate::scheduling::forecast::{Forecast, Work};
 use crate::scheduling::moves::GroupMove;
 use crate::scheduling::placement::{applies, on_networks, preflight};

@@ -70,7 +70,7 @@ impl Principal {
             warning: Arc::default(),
         };
         // A token that is limited to tags is checked later, when the VM is known.
-        if !(principal.who.narrowed_to().is_some() && call.concerns_machine()) {
+        if !(principal.who.narrowed_to().is_some() && call.concerns_vm()) {
             allowed(&principal, None)?;
         }
         Ok(principal)

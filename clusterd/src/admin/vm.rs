@@ -231,7 +231,7 @@ impl AdminService {
         }
         let state = self.cluster_state()?;
         let vm = vm_named(change.principal, &state, text)?;
-        if desired == Desired::Running && !vm.goes_on() {
+        if desired == Desired::Running && !vm.has_guest_state() {
             self.has_qemu(&vm.wanted().spec)?;
         }
         let is_new_start = desired == Desired::Running && vm.desired == Desired::Stopped;

@@ -63,7 +63,7 @@ pub async fn go_on(
     let dialer = Dialer::new(config.source_address(), CertificateStore::open(data_dir)?);
     let answers = ask_all(&found.state, me, &dialer).await;
     let may = |answers: &BTreeMap<NodeId, Survivor>| {
-        recovery::may_go_on(&found.state, (me, found.end), &found.voters, &gone, answers)
+        recovery::check_recovery(&found.state, (me, found.end), &found.voters, &gone, answers)
     };
     may(&answers)?;
     let names: Vec<String> = gone

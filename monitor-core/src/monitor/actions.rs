@@ -40,7 +40,7 @@ impl Monitor {
         self.require_running()?;
         // This may wait for a server, so it runs outside the `operation` lock, which a thaw needs.
         let mut done = self.machine.attend(wanted).await;
-        let pressed = wishes.pressed_after(heard);
+        let pressed = wishes.one_shot_after(heard);
         {
             let _operation = self.operation.lock().await;
             self.require_running()?;

@@ -133,7 +133,7 @@ impl World {
         said.collect()
     }
 
-    fn may_go_on(
+    fn check_recovery(
         &self,
         node: usize,
         answers: &BTreeMap<NodeId, Survivor>,
@@ -147,7 +147,7 @@ impl World {
         let gone = gone.filter(known).collect();
         let end = end_of(self.hosts[node].raft.last());
         let me = (node_id(node), end);
-        recovery::may_go_on(&state, me, &voters, &gone, answers)?;
+        recovery::check_recovery(&state, me, &voters, &gone, answers)?;
         Ok(state)
     }
 
@@ -169,7 +169,7 @@ impl World {
         };
         self.kill_daemon(node);
         let answers = self.survivors(node);
-        match self.may_go_on(node, &answers) {
+        match self.check_recovery(node, &answers) {
             Ok(state) => {
                 self.recovery.held = Some(node);
                 self.recovery.said = answers;
@@ -218,7 +218,7 @@ impl World {
         self.recovery.held = None;
         let host = &self.hosts[node];
         let answers = recovery::asked_again(&self.recovery.said, self.survivors(node));
-        let may = self.may_go_on(node, &answers);
+        let may = self.check_recovery(node, &answers);
         if !host.up || host.incarnation != incarnation || may.is_err() {
             self.trace(|| {
                 format!(

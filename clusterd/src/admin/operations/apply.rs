@@ -161,7 +161,7 @@ impl OperationsService {
         let mut changes_definition = true;
         if let Some(vm) = existing {
             let next = LogIndex(state.applied.0 + 1);
-            let after = state.defined_anew(next, vm.id, &name, (&target.spec, &target.disks));
+            let after = state.redefinition(next, vm.id, &name, (&target.spec, &target.disks));
             let after = after.map_err(|why| rejected(&state, &why))?;
             changes_definition = after.wanted() != vm.wanted();
             reply.after = Some(views::vm(&state, &Default::default(), &after));

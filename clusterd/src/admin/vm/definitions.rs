@@ -59,7 +59,7 @@ impl AdminService {
         let (spec, disks) = self.wanted(principal, (&state, vm), written, &change)?;
         if request.dry_run {
             let would =
-                state.defined_anew(LogIndex(state.applied.0 + 1), vm.id, &name, (&spec, &disks));
+                state.redefinition(LogIndex(state.applied.0 + 1), vm.id, &name, (&spec, &disks));
             let would = would.map_err(|rejection| rejected(&state, &rejection))?;
             return Ok(VmReply {
                 vm: Some(views::vm(&state, &Default::default(), &would)),
@@ -123,7 +123,7 @@ impl AdminService {
         if spec.boot != before.spec.boot {
             self.check_cpu_flags(&spec)?;
         }
-        if spec.boot != before.spec.boot && vm.goes_on() {
+        if spec.boot != before.spec.boot && vm.has_guest_state() {
             self.has_qemu(&spec)?;
         }
         Ok((spec, disks))

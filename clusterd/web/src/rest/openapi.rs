@@ -87,7 +87,7 @@ fn allows_tagged_tokens(call: Call) -> bool {
             user: name,
         })
     });
-    call.concerns_machine() || tagged.is_ok_and(|who| authorise(&who, call, None).is_ok())
+    call.concerns_vm() || tagged.is_ok_and(|who| authorise(&who, call, None).is_ok())
 }
 
 fn parameters(endpoint: &Endpoint, schemas: &mut Schemas) -> Vec<Value> {

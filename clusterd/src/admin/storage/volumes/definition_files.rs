@@ -139,7 +139,7 @@ impl Stored {
 /// The definitions that belong on a volume.
 pub fn wanted(state: &ClusterState, volume: &Volume) -> Definitions {
     let is_there = |vm: &&Vm| {
-        vm.disks_spoken_for()
+        vm.reserved_disks()
             .any(|disk| disk.made && disk.volume == volume.id)
     };
     let vms = state.vms.values().filter(is_there);
