@@ -239,24 +239,27 @@ impl StorageCopy {
             disk.written.drained();
         }
         self.finish.cancel();
-        self.end(LAST_TIMEOUT).await
+        self.end(LAST_TIMEOUT).await.unwrap_or_else(|| {
+            Err(format!("the disk copy did not finish within {LAST_TIMEOUT:?}").into())
+        })
     }
 
-    /// Returns the error of a failed copy. A copy that is still running is aborted and reports a timeout.
+    /// Returns the error of a failed copy. A copy that is still running is aborted, and has no error.
     pub(super) async fn failure(&self) -> Option<HostError> {
-        self.end(Duration::ZERO).await.err()
+        self.end(Duration::ZERO).await?.err()
     }
 
-    async fn end(&self, within: Duration) -> Result<(), HostError> {
+    /// Waits for the result of the copy. Aborts the copy and returns `None` after the timeout.
+    async fn end(&self, within: Duration) -> Option<Result<(), HostError>> {
         let Some(mut copying) = self.take() else {
-            return Err("the disk copy ended unexpectedly".into());
+            return Some(Err("the disk copy ended unexpectedly".into()));
         };
         match tokio::time::timeout(within, &mut copying).await {
-            Ok(Ok(ended)) => Ok(ended?),
-            Ok(Err(_)) => Err("the disk copy was interrupted".into()),
+            Ok(Ok(ended)) => Some(ended.map_err(Into::into)),
+            Ok(Err(_)) => Some(Err("the disk copy was interrupted".into())),
             Err(_) => {
                 copying.abort();
-                Err(format!("the disk copy did not finish within {within:?}").into())
+                None
             }
         }
     }
