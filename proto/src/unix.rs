@@ -1,7 +1,7 @@
 //! Serves and connects to gRPC on Unix sockets.
 
 use std::io;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -47,6 +47,15 @@ pub fn bind(path: &Path) -> io::Result<std::os::unix::net::UnixListener> {
         return Err(io::Error::new(
             io::ErrorKind::AddrInUse,
             format!("another process serves {}", path.display()),
+        ));
+    }
+    if path
+        .symlink_metadata()
+        .is_ok_and(|file| !file.file_type().is_socket())
+    {
+        return Err(io::Error::new(
+            io::ErrorKind::AlreadyExists,
+            "the path exists and is not a socket",
         ));
     }
     match std::fs::remove_file(path) {

@@ -66,6 +66,12 @@ async fn exported_vm_stays_stopped() -> anyhow::Result<()> {
 
     let (mut exports, disk) = export(&cluster, &folder.path().join("db.nbd")).await?;
     write(&disk, 7).await?;
+    std::fs::write(folder.path().join("db.raw"), "data")?;
+    for occupied in ["db.raw", "db.nbd"].map(|name| folder.path().join(name)) {
+        let command = format!("vm export db --socket {}", occupied.display());
+        cluster.refuses(&command, "cannot listen").await?;
+        ensure!(occupied.exists(), "{command} removed the file");
+    }
     for asked in [
         &["vm", "start", "db"][..],
         &["vm", "export", "db", "--run", "true"],

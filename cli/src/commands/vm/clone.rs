@@ -126,10 +126,13 @@ pub(crate) async fn create_with_disks(
     (name, spec, start): (&str, proto::admin::VmSpec, bool),
     disks: &[ImageView],
 ) -> Result<ExitCode, CliError> {
-    if spec.nics.iter().any(|nic| nic.vlan.is_some()) {
-        super::require_network_api(connection).await?;
-    }
-    if let Err(error) = super::devices::require_device_options(connection, &spec).await {
+    let supported = async {
+        if spec.nics.iter().any(|nic| nic.vlan.is_some()) {
+            super::require_network_api(connection).await?;
+        }
+        super::devices::require_device_options(connection, &spec).await
+    };
+    if let Err(error) = supported.await {
         upload::delete_disks(c, connection, disks).await;
         return Err(error);
     }

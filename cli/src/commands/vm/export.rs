@@ -51,7 +51,6 @@ struct Socket(PathBuf);
 
 impl Drop for Socket {
     fn drop(&mut self) {
-        // The file may not have been created.
         let _ = std::fs::remove_file(&self.0);
     }
 }
@@ -66,10 +65,11 @@ enum ExportEnd {
 pub async fn run(c: &Context, args: ExportArgs) -> Result<ExitCode, CliError> {
     let folder = tempfile::tempdir()?;
     let socket = args.socket.clone();
-    let socket = Socket(socket.unwrap_or_else(|| folder.path().join("disks.nbd")));
-    let programs = proto::unix::listen(&socket.0).await.map_err(|error| {
-        CliError::Local(format!("cannot listen on {}: {error}", socket.0.display()))
+    let socket = socket.unwrap_or_else(|| folder.path().join("disks.nbd"));
+    let programs = proto::unix::listen(&socket).await.map_err(|error| {
+        CliError::Local(format!("cannot listen on {}: {error}", socket.display()))
     })?;
+    let socket = Socket(socket);
     let mut connection = c.connect().await?;
     let request = VmExportRequest {
         change: c.change(),
