@@ -285,7 +285,7 @@ async fn read_chunk(
     let place = |from: u64, bytes: u32| match asked {
         Expected::Data { offset, length } => from
             .checked_sub(offset)
-            .filter(|at| bytes > 0 && at + u64::from(bytes) <= length.into())
+            .filter(|at| bytes > 0 && at.saturating_add(bytes.into()) <= u64::from(length))
             .ok_or_else(|| protocol_error("unrequested data")),
         _ => Err(protocol_error("unrequested data")),
     };
