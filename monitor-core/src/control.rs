@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use self::errors::refused;
 use self::send_request::moved_file;
-use cluster_model::Keeps;
+use cluster_model::SnapshotKind;
 use cluster_model::ids::{LogIndex, MigrationId, SnapshotId, Token, VmId};
 use cluster_model::storage::snapshots::SNAPSHOTS_MAX;
 use futures::{Stream, StreamExt};
@@ -213,8 +213,8 @@ impl monitor_server::Monitor for Control {
         let parse = |snapshot: wire::KeptSnapshot| ActiveSnapshot {
             id: SnapshotId(snapshot.id),
             keeps: match snapshot.changes_only {
-                true => Keeps::Changes,
-                false => Keeps::Contents,
+                true => SnapshotKind::Changes,
+                false => SnapshotKind::Contents,
             },
             files: snapshot.files,
             memory: snapshot.memory,

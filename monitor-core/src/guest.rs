@@ -10,8 +10,8 @@ use crate::permit::RunPermit;
 
 // A driver whose hypervisor does its own disk I/O must route it through an export of these disks, so that holding them
 // also blocks the hypervisor.
-pub use storage_disk::disk::watched::WatchedDisk;
 pub use storage_disk::disk::{Disk, DiskState, DrainError, RekeyError};
+pub use storage_disk::watched::WatchedDisk;
 
 /// A guest's vCPUs and devices. Only [`crate::gate::Gate`] calls these methods, one at a time.
 pub trait Guest: fmt::Debug + Send + Sync + 'static {

@@ -14,7 +14,7 @@ use std::path::PathBuf;
 
 use cluster_model::ids::{LogIndex, MigrationId, NodeId, SnapshotId, Token, VmId};
 use cluster_model::replicated::state::{
-    Boot, Bus, CpuExtras, Device, Keeps, NicModel, OnEnd, OnIsolation, VmUuid, Wishes,
+    Boot, Bus, CpuExtras, Device, NicModel, OnEnd, OnIsolation, SnapshotKind, VmUuid, Wishes,
 };
 use cluster_model::scheduling::cpu::CpuFeatures;
 use serde::{Deserialize, Serialize};
@@ -248,7 +248,7 @@ pub struct MachineDisk {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MachineSnapshot {
     pub id: SnapshotId,
-    pub keeps: Keeps,
+    pub keeps: SnapshotKind,
     pub path: String,
 }
 

@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use cluster_model::Keeps;
+use cluster_model::SnapshotKind;
 use cluster_model::ids::SnapshotId;
 use futures::{StreamExt, TryStreamExt};
 use proto::broker as wire;
@@ -193,8 +193,8 @@ pub(crate) async fn revert(
         let mut kept = Vec::new();
         for file in &request.kept {
             let keeps = match file.changes_only {
-                true => Keeps::Changes,
-                false => Keeps::Contents,
+                true => SnapshotKind::Changes,
+                false => SnapshotKind::Contents,
             };
             let opened = opener.open(&file.path, Some(under)).await?;
             kept.push(SnapshotWriter::new(
@@ -249,7 +249,7 @@ pub(crate) async fn merge(
     let opener = Opener::new(store, dialer, volume.clone(), request.uid).under(lease.clone());
     let copy = lease.bound(async {
         let (source, target) = (open(&opener, source).await?, open(&opener, target).await?);
-        let needed_bytes = Keeps::blocks_at(disk_bytes) + before;
+        let needed_bytes = SnapshotKind::blocks_at(disk_bytes) + before;
         let merged_bytes = source.file.size_bytes().saturating_sub(needed_bytes);
         if merged_bytes > 0 {
             let discarded = source.file.discard(needed_bytes, merged_bytes).await;

@@ -8,10 +8,10 @@ use host_util::lock::MutexExt;
 use migration_core::HostError;
 use monitor_core::hypervisor::DiskFiles;
 use storage_disk::dialer::Dialer;
-use storage_disk::disk::watched::WatchedDisk;
 use storage_disk::disk::{Disk, DiskSpec, LocalDisk, LocalFile, StorageRoutes, open_disk};
 use storage_disk::snapshot::SnapshotWriter;
 use storage_disk::volume::VolumeUrl;
+use storage_disk::watched::WatchedDisk;
 
 use crate::build_error::BuildError;
 use crate::passed_files::PassedFiles;

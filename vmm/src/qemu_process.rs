@@ -27,7 +27,7 @@ use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
-use cluster_model::replicated::state::{Bus, Firmware, Pc};
+use cluster_model::replicated::state::{Bus, Firmware, QemuConfig};
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use proto::machine_file::{MachineFile, MachineNic, MachineQemu};
@@ -192,7 +192,7 @@ pub fn prepare(
 
 struct Starter<'s> {
     spec: &'s ValidatedSpec,
-    pc: &'s Pc,
+    pc: &'s QemuConfig,
     qemu: &'s MachineQemu,
     folder: &'s Path,
 }

@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use cluster_model::Keeps;
+use cluster_model::SnapshotKind;
 use cluster_model::ids::{SnapshotId, Token};
-use cluster_model::replicated::limits::{self, Measures};
+use cluster_model::replicated::limits::{self, VmDimensions};
 use cluster_model::replicated::state::OnIsolation;
 use cluster_model::storage::snapshots::SNAPSHOTS_MAX;
 use migration_core::Ticket;
@@ -54,7 +54,7 @@ fn field(field: impl Into<String>, problem: impl Into<String>) -> SpecError {
 #[derive(Clone, Debug)]
 pub struct SnapshotSpec {
     pub id: SnapshotId,
-    pub keeps: Keeps,
+    pub keeps: SnapshotKind,
     pub disk: DiskSpec,
 }
 
@@ -96,7 +96,7 @@ impl ValidatedSpec {
                 format!("{} is not a valid fencing token", file.token),
             ));
         }
-        limits::check(&Measures {
+        limits::check(&VmDimensions {
             memory_mib: file.memory_mib,
             vcpus: file.vcpus,
             boot: &file.boot,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use cluster_model::cluster::alert::{self, Shown};
+use cluster_model::cluster::alert::{self, AlertDescription};
 use cluster_model::{ClusterState, Liveness, Node, counted};
 
 use super::soft_state::SoftState;
@@ -54,8 +54,8 @@ pub fn by_kind(state: &ClusterState, soft: &SoftState) -> ByKind {
 }
 
 /// The alerts that follow from the state and the nodes' reports, most urgent first.
-pub fn current(state: &ClusterState, soft: &SoftState) -> Vec<Shown> {
-    let new = |kind, says| Shown {
+pub fn current(state: &ClusterState, soft: &SoftState) -> Vec<AlertDescription> {
+    let new = |kind, says| AlertDescription {
         kind,
         since_ms: 0,
         says,

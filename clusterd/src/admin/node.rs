@@ -7,7 +7,7 @@ use std::time::Duration;
 use cluster_model::scheduling::failback;
 use cluster_model::scheduling::forecast::Forecast;
 use cluster_model::{
-    Command, Duty, Liveness, MigrationCause, MigrationState, Observed, Rejection,
+    Command, Liveness, MaintenanceState, MigrationCause, MigrationState, Observed, Rejection,
     SchedulingCommand, Vm, worded,
 };
 use proto::admin::{
@@ -181,10 +181,12 @@ impl AdminService {
             false => state.owned_by(node.id).collect(),
         };
         status.state = match (node.duty, drain.ended_at_ms) {
-            (Duty::Drained, _) if left.iter().any(|vm| drain.stuck.contains_key(&vm.id)) => {
+            (MaintenanceState::Drained, _)
+                if left.iter().any(|vm| drain.stuck.contains_key(&vm.id)) =>
+            {
                 DrainState::Incomplete
             }
-            (Duty::Drained, _) => DrainState::Drained,
+            (MaintenanceState::Drained, _) => DrainState::Drained,
             (_, 0) => DrainState::Draining,
             _ => DrainState::Incomplete,
         }

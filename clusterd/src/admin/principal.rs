@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
-use cluster_model::trust::{self, Call, Sha256, Who};
+use cluster_model::trust::{self, Call, CallerIdentity, Sha256};
 use cluster_model::{ClusterState, DiskSpec, Name, Vm, VmId, VmSpec};
 use prost::Message;
 use proto::token::{normalize_bearer, parse_bearer};
@@ -29,7 +29,7 @@ const CALL_IN_DIGEST_LEVEL: u32 = 3;
 /// only [`Principal::prove`] creates one.
 #[derive(Clone, Debug)]
 pub struct Principal {
-    who: Who,
+    who: CallerIdentity,
     call: Call,
     from: String,
     credential: Option<String>,
@@ -77,7 +77,7 @@ impl Principal {
     }
 
     #[cfg(test)]
-    pub(super) fn of(who: Who, call: Call) -> Principal {
+    pub(super) fn of(who: CallerIdentity, call: Call) -> Principal {
         Principal {
             who,
             call,
@@ -105,7 +105,7 @@ impl Principal {
     pub(super) fn forward_credentials(&self, metadata: &mut MetadataMap) {
         let (key, value) = match (&self.credential, &self.who) {
             (Some(credential), _) => ("authorization", credential.clone()),
-            (None, Who::Local { uid }) => (FOR_LOCAL, uid.to_string()),
+            (None, CallerIdentity::Local { uid }) => (FOR_LOCAL, uid.to_string()),
             _ => return,
         };
         if let Ok(value) = value.parse() {
@@ -117,11 +117,11 @@ impl Principal {
     /// user can open the socket.
     pub(super) fn name(&self, says: &str) -> String {
         match &self.who {
-            Who::Bearer(bearer) => bearer.user.to_string(),
-            Who::Local { .. } if says.is_empty() => "local".to_owned(),
-            Who::Local { .. } => says.to_owned(),
-            Who::Node(node) => node.to_string(),
-            Who::Foreign(_) | Who::Nobody => "nobody".to_owned(),
+            CallerIdentity::Bearer(bearer) => bearer.user.to_string(),
+            CallerIdentity::Local { .. } if says.is_empty() => "local".to_owned(),
+            CallerIdentity::Local { .. } => says.to_owned(),
+            CallerIdentity::Node(node) => node.to_string(),
+            CallerIdentity::Foreign(_) | CallerIdentity::Nobody => "nobody".to_owned(),
         }
     }
 
@@ -136,7 +136,7 @@ impl Principal {
     }
 
     /// The authenticated caller.
-    pub(super) fn who(&self) -> &Who {
+    pub(super) fn who(&self) -> &CallerIdentity {
         &self.who
     }
 
@@ -236,7 +236,7 @@ fn who(
     metadata: &MetadataMap,
     state: &ClusterState,
     now_ms: u64,
-) -> Result<(Who, Option<String>), Status> {
+) -> Result<(CallerIdentity, Option<String>), Status> {
     let text = |key: &str| metadata.get(key).and_then(|value| value.to_str().ok());
     if let Some(header) = text("authorization").map(normalize_bearer) {
         let who = bearer(&header, state, now_ms)?;
@@ -245,19 +245,19 @@ fn who(
     let may_lead =
         |node| state.peer_standing(node) == trust::MemberStatus::Member { may_lead: true };
     let who = match &caller.shown {
-        Credential::Local { uid } => Who::Local { uid: *uid },
+        Credential::Local { uid } => CallerIdentity::Local { uid: *uid },
         Credential::Node(identity) => match text(FOR_LOCAL).map(str::parse) {
             // Trust a voter's claim, because it could write to the log anyway.
-            Some(Ok(uid)) if may_lead(identity.node) => Who::Local { uid },
-            _ => Who::Node(identity.node),
+            Some(Ok(uid)) if may_lead(identity.node) => CallerIdentity::Local { uid },
+            _ => CallerIdentity::Node(identity.node),
         },
-        Credential::Foreign(name) => Who::Foreign(name.clone()),
-        Credential::Remote(_) | Credential::Nothing => Who::Nobody,
+        Credential::Foreign(name) => CallerIdentity::Foreign(name.clone()),
+        Credential::Remote(_) | Credential::Nothing => CallerIdentity::Nobody,
     };
     Ok((who, None))
 }
 
-fn bearer(header: &str, state: &ClusterState, now_ms: u64) -> Result<Who, Status> {
+fn bearer(header: &str, state: &ClusterState, now_ms: u64) -> Result<CallerIdentity, Status> {
     let refused = |why: String| status(Code::Unauthenticated, "E-TOKEN", why);
     let (id, secret) = parse_bearer(header).ok_or_else(|| {
         refused(
@@ -278,12 +278,15 @@ fn refuse(principal: &Principal, denied: &trust::Denied) -> Status {
     metrics::counter!("clusterd_calls_refused_total").increment(1);
     tracing::warn!(from = principal.from, %denied, "refused");
     match principal.who {
-        Who::Nobody => status(
+        CallerIdentity::Nobody => status(
             Code::Unauthenticated,
             "E-TOKEN",
             "an access token is required; ask an admin for one (clusterctl token create), then run: clusterctl context add NAME HOST:PORT",
         ),
-        Who::Local { .. } | Who::Node(_) | Who::Bearer(_) | Who::Foreign(_) => {
+        CallerIdentity::Local { .. }
+        | CallerIdentity::Node(_)
+        | CallerIdentity::Bearer(_)
+        | CallerIdentity::Foreign(_) => {
             status(Code::PermissionDenied, "E-DENIED", denied.to_string())
         }
     }

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use cluster_model::access::{Authority, Bearer, Role, Who};
+use cluster_model::access::{Authority, Bearer, CallerIdentity, Role};
 use cluster_model::scheduling::fleet::{NodeLoad, Observed};
 use cluster_model::{
     Boot, ClusterState, Command, Desired, DiskSpec, Envelope, FIRST_NODE, FenceClass, Incarnation,
@@ -416,7 +416,8 @@ async fn node_view_notes_missing_reports() {
 async fn uncordon_leaves_the_return_to_the_leaders_planner() {
     let mut state = cluster();
     // The state after a drain: the node is empty, and is still the VM's home.
-    state.nodes.get_mut(&NodeId(3)).expect("a node").duty = cluster_model::Duty::Drained;
+    state.nodes.get_mut(&NodeId(3)).expect("a node").duty =
+        cluster_model::MaintenanceState::Drained;
     for vm in state.vms.values_mut() {
         vm.home = Some(NodeId(3));
     }
@@ -451,7 +452,7 @@ async fn principal_limits_views_in_any_task() {
     assert_eq!(refused.code(), Code::Unauthenticated);
     // The tag limit also applies in a separate task.
     let narrowed = |tag: &str| {
-        let who = Who::Bearer(Bearer {
+        let who = CallerIdentity::Bearer(Bearer {
             token: "t".into(),
             user: name("ann"),
             role: Role::Viewer,

@@ -11,7 +11,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cluster_model::node::agent::{Act, Ended};
-use cluster_model::node::flow::{Answer, DiskPosition, Flow, Next, Remark, Seen, Step, Waits};
+use cluster_model::node::flow::{
+    Answer, DiskPosition, Flow, FlowContext, Next, Remark, Step, WaitReason,
+};
 use cluster_model::replicated::level::POST_COPY;
 use cluster_model::{
     ClusterState, Command, MigrationId, ReleaseReason, Snapshot, SnapshotId, Token, Vm, VmId,
@@ -87,14 +89,14 @@ pub(super) struct Executor {
 }
 
 impl Executor {
-    fn seen(&self, vm: VmId) -> Seen {
-        // The lease before the state: see `Seen`.
+    fn seen(&self, vm: VmId) -> FlowContext {
+        // The lease before the state: see `FlowContext`.
         let lease_deadline_ns = self.context.lease.view().deadline_ns;
         let state = self.context.log.state();
         let table = self.context.host.monitors.table().borrow().clone();
         let now_ns = self.context.host.clock.boottime_ns();
         let of_vm = table.values().filter(|monitor| monitor.vm() == vm);
-        Seen {
+        FlowContext {
             lease_deadline_ns,
             monitors: of_vm
                 .map(|monitor| view::monitor_view(self.context.me.node, &state, monitor, now_ns))
@@ -134,7 +136,7 @@ impl Executor {
                 self.claim(act, &vm, token).await?;
             }
             Step::Wait { ns, why } => {
-                if let Waits::Settle(settle) = why {
+                if let WaitReason::Settle(settle) = why {
                     let (settle_ms, measured_ms) = (settle.ms, settle.measured_ms);
                     tracing::info!(act = act.map(name), settle_ms, "settling");
                     if settle.is_bounded() {
@@ -478,7 +480,7 @@ impl Executor {
     async fn use_permit(
         &self,
         act: Option<&Act>,
-        permit: cluster_model::ownership::permit::RunPermit,
+        permit: cluster_model::node::permit::RunPermit,
     ) -> Result<(), StepError> {
         let (context, vm) = (&self.context, permit.vm());
         let permit_ns = context.host.clock.monotonic_ns();

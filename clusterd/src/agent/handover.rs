@@ -7,7 +7,7 @@
 use std::net::{SocketAddr, TcpListener};
 use std::time::{Duration, Instant, SystemTime};
 
-use cluster_model::node::flow::{Answer, Next, Ready, Step, Waits};
+use cluster_model::node::flow::{Answer, Next, Ready, Step, WaitReason};
 use cluster_model::remote::{RemoteEnd, printable};
 use cluster_model::{
     HotGuest, Migration, MigrationId, MigrationOptions, MigrationState, NodeId, Transport, Vm,
@@ -175,7 +175,7 @@ impl Executor {
             Next::Do(
                 Step::AskReady { .. }
                 | Step::Wait {
-                    why: Waits::Destination,
+                    why: WaitReason::Destination,
                     ..
                 },
             ) => return,

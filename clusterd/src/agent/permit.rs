@@ -4,7 +4,7 @@
 //! entry gives this node the VM, its disks are claimed for the fencing token, and a quorum confirmed that the token is
 //! current.
 
-use cluster_model::ownership::permit::RunPermit;
+use cluster_model::node::permit::RunPermit;
 use proto::monitor as wire;
 
 use crate::host::monitors::{Monitor, MonitorError};

@@ -1,7 +1,7 @@
 //! Collects the agent's view of this host, as the input of its decisions.
 
 use cluster_model::node::agent::{
-    Arrival, MonitorActivity, MonitorMigration, MonitorPhase, MonitorView, Side, Sight,
+    Arrival, MonitorActivity, MonitorMigration, MonitorPhase, MonitorView, NodeObservation, Side,
 };
 use cluster_model::node::hotplug::MonitorDevices;
 use cluster_model::replicated::state::Quiesce;
@@ -11,9 +11,13 @@ use proto::monitor as wire;
 use super::AgentContext;
 use crate::host::monitors::{Monitor, Table};
 
-pub(super) fn sight(context: &AgentContext, state: &ClusterState, monitors: &Table) -> Sight {
+pub(super) fn sight(
+    context: &AgentContext,
+    state: &ClusterState,
+    monitors: &Table,
+) -> NodeObservation {
     let now_ns = context.host.clock.boottime_ns();
-    Sight {
+    NodeObservation {
         me: context.me.node,
         incarnation: context.me.incarnation,
         session_since: context.lease.session_since(),

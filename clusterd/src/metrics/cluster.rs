@@ -3,7 +3,7 @@
 //! A node without a quorum omits them. Its state may be outdated, and would show failed nodes as up.
 
 use cluster_model::scheduling::admission;
-use cluster_model::{ClusterState, Desired, Duty, Liveness, MigrationState, Node, Vm};
+use cluster_model::{ClusterState, Desired, Liveness, MaintenanceState, MigrationState, Node, Vm};
 
 use super::catalogue::*;
 use super::page::Page;
@@ -58,7 +58,7 @@ fn nodes(page: &mut Page, state: &ClusterState, soft: &SoftState) {
         page.set(NODE_MEMORY_RESERVED, &[name], memory_mib as f64 * MIB);
         page.set(NODE_CPUS, &[name], node.facts.cpus.into());
         page.set(NODE_VCPUS_RESERVED, &[name], vcpus as f64);
-        if node.duty == Duty::Draining {
+        if node.duty == MaintenanceState::Draining {
             let remaining = state.owned_by(node.id).count();
             page.set(DRAIN_REMAINING, &[name], remaining as f64);
         }

@@ -109,7 +109,7 @@ impl NodeHandle {
                 path: data_dir.clone(),
                 source,
             })?;
-            raft::begin_from(&data_dir.join("raft"), &state, member, &envelope)
+            raft::create_log_from_state(&data_dir.join("raft"), &state, member, &envelope)
                 .map_err(|error| NodeError::Raft(StartError::Store(error)))
         });
         let node = begun.await.map_err(ended)??;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cluster_model::access::Asked;
+use cluster_model::access::AuditContext;
 use cluster_model::cluster::recovery::{self, TOKENS_LEFT_OUT};
 use cluster_model::{ClusterState, Command, Envelope, RequestId};
 
@@ -18,7 +18,7 @@ pub(crate) fn entry(reason: &str, command: Command) -> Envelope {
         request: RequestId(format!("recover/{}", uuid::Uuid::new_v4())),
         actor: "local".into(),
         at_ms: host_util::clock::realtime_ns() / 1_000_000,
-        asked: Some(Asked {
+        asked: Some(AuditContext {
             from: "local".into(),
             reason: reason.into(),
             method: "Recover".into(),

@@ -58,7 +58,7 @@ pub async fn go_on(
     let _alone = claim_folder(data_dir)?;
     let me = kept_identity(data_dir)?.ok_or_else(|| QuorumError::NoMember(data_dir.clone()))?;
     let log = data_dir.join("raft");
-    let found = raft::look(&log, me)?;
+    let found = raft::inspect_log(&log, me)?;
     let gone = named(&found.state, gone)?;
     let dialer = Dialer::new(config.source_address(), CertificateStore::open(data_dir)?);
     let answers = ask_all(&found.state, me, &dialer).await;
@@ -117,7 +117,7 @@ pub async fn go_on(
         },
     );
     let name = member.name.clone();
-    raft::go_on_alone(&log, me, member, &envelope)?;
+    raft::force_single_voter(&log, me, member, &envelope)?;
     // This directory is now the authoritative copy.
     node::accept_folder(data_dir)?;
     Ok(format!(

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_model::ids::Token;
-use cluster_model::replicated::state::Pc;
+use cluster_model::replicated::state::QemuConfig;
 use tokio::time::Instant;
 
 use super::{CallRejected, Monitor, blocking};
@@ -59,7 +59,7 @@ impl Monitor {
     pub async fn stop(&self, token: Option<Token>, force: bool) -> Result<(), StopError> {
         if self.prepare_stop(token, force).await? {
             let in_force = self.lock().shutdown.timeout_s();
-            self.set_shutdown_timeout(in_force.unwrap_or(Pc::SHUTDOWN_TIMEOUT_S));
+            self.set_shutdown_timeout(in_force.unwrap_or(QemuConfig::SHUTDOWN_TIMEOUT_S));
             self.wait_for_guest().await;
         }
         self.power_off(force).await

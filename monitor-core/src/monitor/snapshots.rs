@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_model::Keeps;
+use cluster_model::SnapshotKind;
 use cluster_model::ids::{SnapshotId, Token};
 use cluster_model::replicated::state::Quiesce;
 use futures::future::try_join_all;
@@ -31,7 +31,7 @@ pub(super) const FREEZE_TIMEOUT_UNSET: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ActiveSnapshot {
     pub id: SnapshotId,
-    pub keeps: Keeps,
+    pub keeps: SnapshotKind,
     /// A file for each disk, on the disk's volume.
     pub files: Vec<String>,
     /// Whether to save the VM's memory first, into an additional last entry of `files`.
@@ -120,7 +120,8 @@ impl Monitor {
                 (None, None) => state.phase == Phase::Running,
             }
         };
-        let freezes = runs && self.disks_are_ready() && new.any(|new| new.keeps == Keeps::Contents);
+        let freezes =
+            runs && self.disks_are_ready() && new.any(|new| new.keeps == SnapshotKind::Contents);
         let kept = self.keep(call, entry, (wanted, freezes), grown).await;
         if freezes {
             self.machine.thaw_file_systems();
@@ -143,8 +144,10 @@ impl Monitor {
             return Ok(());
         }
         let disks = &self.machine.current_disks();
-        let current = || disks.first()?.keeping().written_snapshot();
-        let contents = wanted.iter().filter(|it| it.keeps == Keeps::Contents);
+        let current = || disks.first()?.cow_disk().written_snapshot();
+        let contents = wanted
+            .iter()
+            .filter(|it| it.keeps == SnapshotKind::Contents);
         let older = contents.max_by_key(|it| it.id);
         let (opened_for, mut resumed) = (current(), Vec::new());
         if let Some(older) = older.filter(|older| Some(older.id) < opened_for) {
@@ -174,18 +177,18 @@ impl Monitor {
                 let files = retired.iter().chain([&older]);
                 files.for_each(|file| file.take_ways(ways));
             }
-            disk.keeping().resume(older, retired);
+            disk.cow_disk().resume(older, retired);
         }
         // Until a newer snapshot has taken over, `retired` does not describe the current one.
         if older.map(|older| older.id) == current() {
             let ids: Vec<SnapshotId> = retired.iter().map(|it| it.id).collect();
             for disk in disks {
-                disk.keeping().retain_retired(&ids);
+                disk.cow_disk().retain_retired(&ids);
             }
         }
         drop(operation);
         let sealed = async {
-            while !disks.iter().all(|disk| disk.keeping().is_sealed()) {
+            while !disks.iter().all(|disk| disk.cow_disk().is_sealed()) {
                 tokio::time::sleep(SEAL_POLL_INTERVAL).await;
             }
         };
@@ -261,7 +264,7 @@ impl Monitor {
         // Open the files before the guest has to wait.
         let mut new = Vec::new();
         for (index, disk) in disks.iter().enumerate() {
-            let known = disk.keeping().ids();
+            let known = disk.cow_disk().ids();
             let mut files = Vec::new();
             for snapshot in wanted.iter().filter(|wanted| !known.contains(&wanted.id)) {
                 if let Some(path) = snapshot.files.get(index) {
@@ -302,7 +305,7 @@ impl Monitor {
         let ids: Vec<SnapshotId> = wanted.iter().map(|wanted| wanted.id).collect();
         if new.iter().all(Vec::is_empty) {
             for disk in disks {
-                disk.keeping().let_go(&ids);
+                disk.cow_disk().let_go(&ids);
             }
             tracing::info!(?ids, "updated the active snapshots");
             return Ok(());
@@ -315,7 +318,7 @@ impl Monitor {
             // The VM has migrated here and does not run yet.
             Phase::Complete => {
                 for (disk, new) in disks.iter().zip(new) {
-                    disk.keeping().keep_up_at_rest(&ids, new);
+                    disk.cow_disk().keep_up_at_rest(&ids, new);
                 }
             }
             Phase::Running => self.activate_snapshots(&ids, new).await?,
@@ -335,13 +338,13 @@ impl Monitor {
         if !self.disks_are_ready() {
             return Err(SnapshotError::StorageWaits);
         }
-        let still = try_join_all(disks.iter().map(|disk| disk.keeping().stand_still()));
+        let still = try_join_all(disks.iter().map(|disk| disk.cow_disk().pause_writes()));
         let still = tokio::time::timeout(WRITE_BARRIER_TIMEOUT, still).await;
         let Ok(Ok(still)) = still else {
             return Err(SnapshotError::StorageWaits);
         };
         for ((disk, still), new) in disks.iter().zip(&still).zip(new) {
-            disk.keeping().keep_up(still, ids, new);
+            disk.cow_disk().keep_up(still, ids, new);
         }
         Ok(())
     }

@@ -103,7 +103,7 @@ impl Monitor {
     /// Returns the IDs of the active snapshots, which are the same for all disks.
     pub(super) fn snapshots(&self) -> Vec<u64> {
         let disks = self.machine.current_disks();
-        let first = disks.first().map(|disk| disk.keeping().ids());
+        let first = disks.first().map(|disk| disk.cow_disk().ids());
         first.into_iter().flatten().map(|id| id.0).collect()
     }
 

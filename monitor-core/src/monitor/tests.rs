@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use cluster_model::ids::{LogIndex, VmId};
-use cluster_model::replicated::state::{OnEnd, Pressed, Wish};
+use cluster_model::replicated::state::{OnEnd, OneShotPowerAction, Wish};
 use proto::machine_file::MachineWishes;
 
 use crate::gate::GateRefused;
@@ -250,7 +250,7 @@ fn wish(wish: Wish, entry: u64) -> MachineWishes {
     let entry = LogIndex(entry);
     wanted.wishes.since = entry;
     wanted.wishes.paused = wish == Wish::Pause;
-    wanted.wishes.pressed = (wish == Wish::Reset).then_some(Pressed {
+    wanted.wishes.pressed = (wish == Wish::Reset).then_some(OneShotPowerAction {
         wish,
         entry,
         at_ms: 0,

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use cluster_model::cluster::quorum::may_power_off_without;
-use cluster_model::scheduling::drain::{self, Method, PlannedMachine, Step};
+use cluster_model::scheduling::drain::{self, Method, PlannedVm, Step};
 use cluster_model::scheduling::forecast::{Forecast, Work};
 use cluster_model::{ClusterState, MigrationOptions, NodeId, Observed, Rejection};
 
@@ -22,7 +22,7 @@ pub fn drain_plans(
 ) -> Result<Vec<DrainPlan>, Rejection> {
     let forecast = Forecast::of(state);
     let preview = drain::preview(state, observed, nodes, with_storage, &forecast)?;
-    let moves = |vms: &[PlannedMachine]| -> Vec<DrainMove> {
+    let moves = |vms: &[PlannedVm]| -> Vec<DrainMove> {
         vms.iter()
             .filter_map(|vm| drain_move(state, observed, &forecast, vm))
             .collect()
@@ -78,7 +78,7 @@ pub fn drain_move(
     state: &ClusterState,
     observed: &Observed,
     forecast: &Forecast,
-    planned: &PlannedMachine,
+    planned: &PlannedVm,
 ) -> Option<DrainMove> {
     let vm = state.vms.get(&planned.vm)?;
     let row = |how: &str, why: String| DrainMove {

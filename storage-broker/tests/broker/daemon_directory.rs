@@ -295,7 +295,7 @@ async fn daemon_is_exclusive_and_restartable() {
 /// Creates a disk of ones and a snapshot file that records its first block as zeroes.
 async fn with_snapshot(fixture: &mut Fixture, disk_bytes: u64) -> wire::SnapshotFile {
     use std::os::unix::fs::FileExt;
-    let file_bytes = cluster_model::Keeps::Contents.file_bytes(disk_bytes);
+    let file_bytes = cluster_model::SnapshotKind::Contents.file_bytes(disk_bytes);
     for (path, bytes, offset, content) in [
         ("d.raw", disk_bytes, 0, vec![1; 2 << 16]),
         ("d.s5-1.snap", file_bytes, 0, 1_u64.to_le_bytes().to_vec()),

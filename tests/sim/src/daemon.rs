@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use cluster_model::migration::supervisor::Supervisor;
-use cluster_model::node::agent::{Memory, Sight};
+use cluster_model::node::agent::{Memory, NodeObservation};
 use cluster_model::storage::paths::Paths;
 use cluster_model::{Envelope, HeldLease, Incarnation, MonitorView};
 use rand::Rng;
@@ -574,7 +574,7 @@ impl World {
             return;
         }
         let monitors = daemon.sight.values().map(|(_, view)| view.clone());
-        let sight = Sight {
+        let sight = NodeObservation {
             me: node_id(node),
             incarnation: Incarnation(incarnation),
             session_since: daemon.session_since,

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use cluster_model::node::phase;
 use cluster_model::storage::migration::StorageMove;
 use cluster_model::{
-    Command, Desired, Duty, Envelope, Keeps, MigrationCause, MigrationOptions, RequestId, Settings,
-    SnapshotChange, Vm, VmId, VolumeId, Why,
+    Command, Desired, Envelope, MaintenanceState, MigrationCause, MigrationOptions, RequestId,
+    Settings, SnapshotChange, SnapshotKind, Vm, VmId, VolumeId, Why,
 };
 use rand::Rng;
 
@@ -363,7 +363,7 @@ impl World {
         for node in state
             .nodes
             .values()
-            .filter(|node| node.duty != Duty::Active)
+            .filter(|node| node.duty != MaintenanceState::Active)
         {
             self.ask_for(Command::Uncordon {
                 node: node.id,
@@ -500,7 +500,7 @@ impl World {
                 let drained: BTreeSet<_> = state
                     .nodes
                     .values()
-                    .filter(|node| node.duty != Duty::Active)
+                    .filter(|node| node.duty != MaintenanceState::Active)
                     .map(|node| node.id)
                     .collect();
                 for node in drained {
@@ -540,8 +540,8 @@ impl World {
             _ => SnapshotChange::Take {
                 name: name(&format!("s{number}")),
                 keeps: match self.rng.random_ratio(1, 3) {
-                    true => Keeps::Changes,
-                    false => Keeps::Contents,
+                    true => SnapshotKind::Changes,
+                    false => SnapshotKind::Contents,
                 },
             },
         };

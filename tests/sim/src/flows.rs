@@ -11,7 +11,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cluster_model::node::agent::{Ended, Work};
-use cluster_model::node::flow::{Answer, Failure, FailureKind, Flow as Core, Next, Seen, Step};
+use cluster_model::node::flow::{
+    Answer, Failure, FailureKind, Flow as Core, FlowContext, Next, Step,
+};
 use cluster_model::{ClusterState, Envelope, Token, VmId};
 use rand::Rng;
 
@@ -134,10 +136,10 @@ impl World {
     }
 
     /// Returns the daemon's view of a VM.
-    fn seen(&mut self, node: usize, vm: VmId) -> Option<Seen> {
+    fn seen(&mut self, node: usize, vm: VmId) -> Option<FlowContext> {
         let now_ns = self.clock(node) * 1_000;
         let daemon = self.daemon(node)?;
-        Some(Seen {
+        Some(FlowContext {
             lease_deadline_ns: daemon.lease.deadline_ns(),
             state: daemon.state.clone(),
             monitors: daemon

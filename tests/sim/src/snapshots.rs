@@ -1,6 +1,6 @@
 //! Reverts and merges: the broker writes a VM's files by itself, and may stall between a request and its writes.
 
-use cluster_model::{Command, Desired, Keeps, OnIsolation, SnapshotChange, Token, VmId};
+use cluster_model::{Command, Desired, OnIsolation, SnapshotChange, SnapshotKind, Token, VmId};
 use rand::Rng;
 
 use crate::storage::Call;
@@ -40,7 +40,7 @@ impl World {
             (2, Some(snapshot)) => SnapshotChange::Delete { snapshot },
             _ => SnapshotChange::Take {
                 name: name(&format!("step{step}")),
-                keeps: Keeps::Contents,
+                keeps: SnapshotKind::Contents,
             },
         };
         self.at(self.now + 2 * S, next);
@@ -59,7 +59,8 @@ impl World {
             return;
         };
         let mut wanted = known.snapshots.iter();
-        let snapshot = wanted.find(|it| !it.deleted && it.taken && it.keeps == Keeps::Contents);
+        let snapshot =
+            wanted.find(|it| !it.deleted && it.taken && it.keeps == SnapshotKind::Contents);
         let Some(snapshot) = snapshot.map(|snapshot| snapshot.id) else {
             return;
         };

@@ -131,7 +131,7 @@ fn old_logs_replay_to_the_same_state() -> anyhow::Result<()> {
         let snapshots = fs::read_dir(n3.join("raft/snapshots"))?.count();
         ensure!(snapshots == 0, "n3 must replay from the first entry");
         let node = clusterd::node::kept_identity(&n3)?.context("n3 is not a member")?;
-        let mut replayed = raft::look(&n3.join("raft"), node)?.state;
+        let mut replayed = raft::inspect_log(&n3.join("raft"), node)?.state;
         // Only duplicate requests, which change nothing else, follow the end of n3's log.
         replayed.applied = expected.applied;
         release.check(differences("", &json!(expected), &json!(replayed)))?;

@@ -11,8 +11,8 @@ use std::time::Duration;
 use cluster_model::scheduling::cpu::CpuFeatures;
 use futures::future::{join_all, try_join_all};
 use monitor_core::hypervisor::{Guest, PauseTimedOut};
-use storage_disk::disk::watched::WatchedDisk;
 use storage_disk::disk::{Disk, DrainError};
+use storage_disk::watched::WatchedDisk;
 use tokio::sync::mpsc;
 
 use crate::builtin::accelerator::{Accelerator, MakeVmError, Vm};

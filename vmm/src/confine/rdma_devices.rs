@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use migration_core::tls::rdma::{self, Devices, Found};
+use migration_core::tls::rdma::{self, DeviceList, Devices};
 
 /// The directory of the device files.
 const FOLDER: &str = "/dev/infiniband";
@@ -12,7 +12,7 @@ const NAME: &str = "uverbs";
 /// The host's RDMA devices, and the files through which they are opened.
 #[derive(Debug, Default)]
 pub struct RdmaDevices {
-    found: Option<Found>,
+    found: Option<DeviceList>,
     files: Vec<PathBuf>,
 }
 

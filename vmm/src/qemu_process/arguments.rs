@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 use std::os::fd::RawFd;
 
 use cluster_model::replicated::limits::{CDROMS, XAPIC_VCPUS_MAX};
-use cluster_model::replicated::state::{Bus, Firmware, HardwareRevision, Os, Pc, VmUuid};
+use cluster_model::replicated::state::{Bus, Firmware, HardwareRevision, Os, QemuConfig, VmUuid};
 use proto::machine_file::{MachineFile, MachineQemu};
 
 use super::cpu_argument::cpu;
@@ -62,7 +62,7 @@ pub(super) struct CommandLine {
 impl CommandLine {
     pub(super) fn of(
         file: &MachineFile,
-        pc: &Pc,
+        pc: &QemuConfig,
         qemu: &MachineQemu,
         inherited: &Inherited,
     ) -> CommandLine {
@@ -118,7 +118,7 @@ impl CommandLine {
         );
     }
 
-    fn board(&mut self, file: &MachineFile, pc: &Pc, qemu: &MachineQemu) {
+    fn board(&mut self, file: &MachineFile, pc: &QemuConfig, qemu: &MachineQemu) {
         let kind = pc.machine_type.as_deref().unwrap_or("q35");
         // QEMU's default for SMM depends on the host's KVM. An emulated CPU cannot reach the text screen without SMM.
         let smm = if pc.firmware == Firmware::UefiSecure || !qemu.kvm {
@@ -169,7 +169,7 @@ impl CommandLine {
         self.guest("-global", "ICH9-LPC.disable_s4=1");
     }
 
-    fn firmware(&mut self, pc: &Pc, qemu: &MachineQemu, inherited: &Inherited) {
+    fn firmware(&mut self, pc: &QemuConfig, qemu: &MachineQemu, inherited: &Inherited) {
         let code = format!("/proc/self/fd/{}", inherited.code);
         match inherited.variables {
             Some(variables) => {
@@ -255,7 +255,7 @@ impl CommandLine {
 
     fn drives(
         &mut self,
-        (file, pc): (&MachineFile, &Pc),
+        (file, pc): (&MachineFile, &QemuConfig),
         models: &DeviceModels,
         inherited: &Inherited,
     ) {
@@ -415,10 +415,10 @@ mod tests {
     }
 
     fn linux(hardware_revision: HardwareRevision) -> MachineFile {
-        let pc = Pc {
+        let pc = QemuConfig {
             hardware_revision,
             machine_type: Some("pc-q35-7.2".into()),
-            ..Pc::default()
+            ..QemuConfig::default()
         };
         MachineFile {
             boot: cluster_model::Boot::Disk(Box::new(pc)),
@@ -493,10 +493,10 @@ mod tests {
             ("pc-q35-rhel9.2.0", 1),
             ("pc-q35-rhel10.0.0", 4),
         ] {
-            let pc = Pc {
+            let pc = QemuConfig {
                 machine_type: Some(machine_type.into()),
                 hardware_revision: HardwareRevision::V3,
-                ..Pc::default()
+                ..QemuConfig::default()
             };
             let features = DeviceModels::of(&file, &pc).nic_features(&file.nics[0]);
             assert_eq!(features.matches("=off").count(), disabled, "{machine_type}");

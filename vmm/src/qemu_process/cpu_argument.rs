@@ -1,7 +1,7 @@
 //! Builds the value of QEMU's `-cpu` option.
 
 use cluster_model::replicated::limits::XAPIC_VCPUS_MAX;
-use cluster_model::replicated::state::{HardwareRevision, Pc};
+use cluster_model::replicated::state::{HardwareRevision, QemuConfig};
 use proto::machine_file::{MachineFile, MachineQemu};
 
 /// Above this much memory, the 40 address bits of an emulated CPU may not cover the PCI window too.
@@ -14,7 +14,7 @@ const ENLIGHTENMENTS: &str = ",hv-relaxed=on,hv-vapic=on,hv-spinlocks=0x1fff,hv-
 const MORE_ENLIGHTENMENTS: &str = ",hv-stimer-direct=on,hv-frequencies=on";
 
 /// The value of `-cpu`.
-pub(super) fn cpu(file: &MachineFile, pc: &Pc, qemu: &MachineQemu) -> String {
+pub(super) fn cpu(file: &MachineFile, pc: &QemuConfig, qemu: &MachineQemu) -> String {
     let mut cpu = cpu_model(qemu).to_owned();
     let extras = &qemu.cpu_extras;
     if qemu.cpu.is_some() {

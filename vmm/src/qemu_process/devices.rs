@@ -1,7 +1,7 @@
 //! Builds the `-device` options of disks and NICs, for the command line and for hot-plugging.
 
 use cluster_model::replicated::limits::CDROMS;
-use cluster_model::replicated::state::{Bus, Device, HardwareRevision, NicModel, Pc};
+use cluster_model::replicated::state::{Bus, Device, HardwareRevision, NicModel, QemuConfig};
 use proto::machine_file::{MachineDisk, MachineFile, MachineNic};
 
 use super::slots;
@@ -34,7 +34,7 @@ pub(crate) struct DeviceModels {
 }
 
 impl DeviceModels {
-    pub fn of(file: &MachineFile, pc: &Pc) -> DeviceModels {
+    pub fn of(file: &MachineFile, pc: &QemuConfig) -> DeviceModels {
         let queues = file.vcpus.min(QUEUES_MAX);
         DeviceModels {
             revision: pc.hardware_revision,

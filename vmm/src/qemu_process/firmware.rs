@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use cluster_model::replicated::state::{Firmware, Pc};
+use cluster_model::replicated::state::{Firmware, QemuConfig};
 use migration_core::HostError;
 use serde_json::Value;
 
@@ -90,7 +90,7 @@ impl Build {
 }
 
 /// Reads the preferred build that has the VM's flash size.
-pub(super) fn load(pc: &Pc) -> Result<Flash, NotInstalled> {
+pub(super) fn load(pc: &QemuConfig) -> Result<Flash, NotInstalled> {
     let described = described(&DESCRIPTORS, pc.firmware);
     let build = choose(pc.flash_kib, described, traditional(pc.firmware));
     match build.map(|build| [build.code, build.variables].map(std::fs::read)) {
@@ -105,10 +105,10 @@ pub(super) fn load(pc: &Pc) -> Result<Flash, NotInstalled> {
 /// Fails if the host has no firmware with Secure Boot.
 pub fn missing_certificates() -> Result<Vec<&'static str>, NotInstalled> {
     let firmware = Firmware::UefiSecure;
-    let flash = load(&Pc {
+    let flash = load(&QemuConfig {
         firmware,
         flash_kib: sizes_kib(firmware).first().copied(),
-        ..Pc::default()
+        ..QemuConfig::default()
     })?;
     let missing = Certificate::ALL
         .iter()

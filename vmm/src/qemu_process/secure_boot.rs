@@ -3,7 +3,7 @@
 //! The layout is EDK II's authenticated variable store. A guest can write it, so no length in it is trusted. Certificates are
 //! recognized by their names, which is enough for a warning.
 
-use cluster_model::replicated::state::{Firmware, Pc};
+use cluster_model::replicated::state::{Firmware, QemuConfig};
 
 /// The firmware volume's header, and the store's.
 const FIRST_VARIABLE: usize = 72 + 28;
@@ -36,7 +36,7 @@ impl Certificate {
     pub(super) const ALL: [Certificate; 3] = [WINDOWS, THIRD_PARTY, KEY_EXCHANGE];
 
     /// The certificate of the guest's current boot loaders; `None` without Secure Boot.
-    pub(crate) fn needed_by(pc: &Pc) -> Option<Certificate> {
+    pub(crate) fn needed_by(pc: &QemuConfig) -> Option<Certificate> {
         let certificate = if pc.is_windows() {
             WINDOWS
         } else {

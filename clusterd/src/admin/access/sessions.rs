@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cluster_model::Who;
+use cluster_model::CallerIdentity;
 use proto::admin::sessions_server::{Sessions, SessionsServer};
 use proto::admin::{
     SessionGetRequest, SessionView, SignInLinkCreateReply, SignInLinkCreateRequest,
@@ -45,7 +45,7 @@ impl Sessions for SessionsService {
                 .to_owned(),
             ..SessionView::default()
         };
-        if let Who::Bearer(bearer) = principal.who() {
+        if let CallerIdentity::Bearer(bearer) = principal.who() {
             let state = self.admin.state();
             let token = state.trust.access_tokens.get(&bearer.token);
             view.expires_at_ms = token.map_or(0, |token| token.expires_at_ms);
@@ -73,7 +73,7 @@ impl Sessions for SessionsService {
             .is_some_and(|node| node.role.may_lead());
         let grant = match (principal.credential(), principal.who()) {
             (Some(credential), _) => Grant::Token(credential.to_owned()),
-            (None, Who::Local { .. }) if is_voter => {
+            (None, CallerIdentity::Local { .. }) if is_voter => {
                 Grant::LocalUser(principal.name(&request.get_ref().actor))
             }
             (None, _) => {

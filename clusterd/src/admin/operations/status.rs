@@ -2,7 +2,7 @@
 
 use cluster_model::operations::{Ending, Operation, OperationCommand, Repository, Task};
 use cluster_model::{
-    Call, ClusterState, Drain, Migration, MigrationState, OperationId, Who, worded,
+    Call, CallerIdentity, ClusterState, Drain, Migration, MigrationState, OperationId, worded,
 };
 use proto::admin::{
     BackedUpDisk, ClientTransfer, MigrationCancelRequest, NodeUncordonRequest,
@@ -212,7 +212,7 @@ fn drain_view(state: &ClusterState, drain: &Drain) -> OperationView {
     }
 }
 
-fn sees(who: &Who, operation: &Operation) -> bool {
+fn sees(who: &CallerIdentity, operation: &Operation) -> bool {
     who.narrowed_to()
         .is_none_or(|tags| !tags.is_disjoint(&operation.tags))
 }

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cluster_model::operations::{BackedUpDisk, Failure, OperationCommand, Report, Task};
-use cluster_model::{Name, OperationId, SnapshotId, Who};
+use cluster_model::{CallerIdentity, Name, OperationId, SnapshotId};
 use host_util::lock::MutexExt;
 use proto::admin::operation_report_request::Report as Reported;
 use proto::admin::operations_client::OperationsClient;
@@ -205,7 +205,8 @@ impl OperationsService {
         self.admin.backend.confirm().await?;
         let operation = self.record(OperationId(request.id))?;
         let runner = operation.runner.filter(|_| operation.is_open());
-        if operation.task.needs_client() || runner.map(Who::Node).as_ref() != Some(principal.who())
+        if operation.task.needs_client()
+            || runner.map(CallerIdentity::Node).as_ref() != Some(principal.who())
         {
             let message = "only the node that runs an operation may read its source";
             return Err(status(Code::PermissionDenied, "E-DENIED", message));

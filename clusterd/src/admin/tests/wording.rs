@@ -32,7 +32,7 @@ async fn events_holds_aborts_and_refusals_are_shown_in_words() {
             request: RequestId(index.to_string()),
             actor: "test".into(),
             at_ms: 1_000_000,
-            asked: Some(cluster_model::Asked {
+            asked: Some(cluster_model::AuditContext {
                 from: String::new(),
                 reason: String::new(),
                 method: String::new(),

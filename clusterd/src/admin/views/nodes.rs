@@ -1,6 +1,6 @@
 //! Builds the views of nodes.
 
-use cluster_model::{ClusterState, Duty, Liveness, Node, NodeId};
+use cluster_model::{ClusterState, Liveness, MaintenanceState, Node, NodeId};
 use proto::admin::{NodeState, NodeView};
 
 use crate::admin::soft_state::{NodeSoftState, SoftState};
@@ -75,10 +75,10 @@ pub fn node_state(node: &Node, suspect: bool) -> NodeState {
         (Liveness::Lost, _) => NodeState::Lost,
         (Liveness::Quarantined, _) => NodeState::Quarantined,
         (Liveness::Up, _) if suspect => NodeState::Suspect,
-        (Liveness::Up, Duty::Draining) => NodeState::Draining,
-        (Liveness::Up, Duty::Drained) => NodeState::Drained,
-        (Liveness::Up, Duty::Leaving) => NodeState::Leaving,
-        (Liveness::Up, Duty::Active) => NodeState::Up,
+        (Liveness::Up, MaintenanceState::Draining) => NodeState::Draining,
+        (Liveness::Up, MaintenanceState::Drained) => NodeState::Drained,
+        (Liveness::Up, MaintenanceState::Leaving) => NodeState::Leaving,
+        (Liveness::Up, MaintenanceState::Active) => NodeState::Up,
     }
 }
 

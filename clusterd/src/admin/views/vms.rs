@@ -2,7 +2,7 @@
 
 use cluster_model::scheduling::machine_types::machine_type_warning;
 use cluster_model::{
-    ClusterState, Desired, Keeps, Liveness, MigrationId, OwnershipCause, Vm, worded,
+    ClusterState, Desired, Liveness, MigrationId, OwnershipCause, SnapshotKind, Vm, worded,
 };
 use proto::admin::{GuestView, LeaseState, LeaseView, SnapshotView, VmState, VmView};
 use proto::monitor::{MonitorStatus, Phase};
@@ -164,7 +164,7 @@ pub fn snapshots(vm: &Vm) -> Vec<SnapshotView> {
         taken: known.taken,
         quiesced: known.quiesced,
         memory: known.memory.is_some(),
-        changes_only: known.keeps == Keeps::Changes,
+        changes_only: known.keeps == SnapshotKind::Changes,
         used_bytes: None,
         deleting: false,
     });

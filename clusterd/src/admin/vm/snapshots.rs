@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cluster_model::replicated::level::TEMPORARY_SNAPSHOTS;
-use cluster_model::{ClusterState, Command, Keeps, NodeId, Snapshot, SnapshotChange, Vm};
+use cluster_model::{ClusterState, Command, NodeId, Snapshot, SnapshotChange, SnapshotKind, Vm};
 use proto::admin::admin_client::AdminClient;
 use proto::admin::{
     SnapshotAction, VmBackupPart, VmBackupRequest, VmReply, VmResizeRequest, VmSnapshotRequest,
@@ -70,8 +70,8 @@ impl AdminService {
                 SnapshotAction::Take => SnapshotChange::Take {
                     name: name(&request.snapshot)?,
                     keeps: match request.changes_only {
-                        true => Keeps::Changes,
-                        false => Keeps::Contents,
+                        true => SnapshotKind::Changes,
+                        false => SnapshotKind::Contents,
                     },
                 },
                 SnapshotAction::Delete => SnapshotChange::Delete {
@@ -199,7 +199,7 @@ impl AdminService {
         let state = self.cluster_state()?;
         let vm = vm_named(principal, &state, &request.name)?;
         let snapshot = snapshot_named(vm, &request.snapshot)?;
-        if snapshot.keeps == Keeps::Changes || !snapshot.taken {
+        if snapshot.keeps == SnapshotKind::Changes || !snapshot.taken {
             return Err(invalid(format!(
                 "{} only tracks changes, or has not been taken yet",
                 snapshot.name
@@ -210,7 +210,7 @@ impl AdminService {
             text => {
                 let since = snapshot_named(vm, text)?;
                 // A snapshot with contents stops tracking changes when the next one is taken.
-                if since.keeps != Keeps::Changes || !since.taken || since.id >= snapshot.id {
+                if since.keeps != SnapshotKind::Changes || !since.taken || since.id >= snapshot.id {
                     return Err(invalid(format!(
                         "{text} does not track the changes up to {}",
                         snapshot.name

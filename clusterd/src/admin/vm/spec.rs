@@ -6,7 +6,7 @@ use cluster_model::replicated::level::{HARDWARE_REVISIONS, IDENTITY};
 use cluster_model::replicated::state::HardwareRevision;
 use cluster_model::{
     Boot, Bus, CloudInit, ClusterState, CpuModel, Disk, DiskSource, DiskSpec, HotGuest, Name,
-    NicSpec, OnEnd, OnIsolation, Pc, Transport, Vm, VmChange, VmId, VmSpec, VmUuid,
+    NicSpec, OnEnd, OnIsolation, QemuConfig, Transport, Vm, VmChange, VmId, VmSpec, VmUuid,
 };
 use proto::admin as wire;
 use tonic::Status;
@@ -91,7 +91,7 @@ pub fn parse(spec: wire::VmSpec) -> Result<(VmSpec, Vec<DiskSpec>), Status> {
 pub fn with_revision(
     mut spec: wire::VmSpec,
     state: &ClusterState,
-    current: Option<&Pc>,
+    current: Option<&QemuConfig>,
 ) -> wire::VmSpec {
     if let Some(wire::vm_spec::Boot::Disk(boot)) = &mut spec.boot {
         let newest = HardwareRevision::newest_at(state.level);
@@ -129,7 +129,7 @@ pub fn check_revision(spec: &VmSpec, disks: &[DiskSpec]) -> Result<(), Status> {
     }
 }
 
-fn pc(boot: wire::DiskBoot) -> Result<Pc, Status> {
+fn pc(boot: wire::DiskBoot) -> Result<QemuConfig, Status> {
     let revision = boot.hardware_revision.map(HardwareRevision::try_from);
     let revision = revision
         .transpose()
@@ -137,7 +137,7 @@ fn pc(boot: wire::DiskBoot) -> Result<Pc, Status> {
     let cpu_flags = boot
         .cpu_flags()
         .parse::<cluster_model::replicated::state::CpuFlags>();
-    Ok(Pc {
+    Ok(QemuConfig {
         cpu_flags: cpu_flags.map_err(|error| invalid(error.to_string()))?,
         nested: boot.nested(),
         hardware_revision: revision.unwrap_or_default(),
@@ -177,7 +177,7 @@ fn pc(boot: wire::DiskBoot) -> Result<Pc, Status> {
     })
 }
 
-fn pc_of(pc: Pc) -> wire::DiskBoot {
+fn pc_of(pc: QemuConfig) -> wire::DiskBoot {
     wire::DiskBoot {
         hardware_revision: Some(pc.hardware_revision.into()),
         flash_kib: pc.flash_kib,

@@ -1,7 +1,7 @@
 //! Reads, reverts, merges and measures snapshots.
 
 use cluster_model::node::flow::DiskPosition;
-use cluster_model::{ClusterState, Keeps, Snapshot, SnapshotId, Token, Vm, VmId};
+use cluster_model::{ClusterState, Snapshot, SnapshotId, SnapshotKind, Token, Vm, VmId};
 use proto::broker as wire;
 
 use super::error::{BrokerError, refused};
@@ -235,7 +235,7 @@ fn snapshot_file(snapshot: &Snapshot, number: usize) -> Option<wire::SnapshotFil
     Some(wire::SnapshotFile {
         path: file.path.clone(),
         id: snapshot.id.0,
-        changes_only: snapshot.keeps == Keeps::Changes,
+        changes_only: snapshot.keeps == SnapshotKind::Changes,
         disk_bytes: snapshot.disk_bytes.get(number).copied()?,
     })
 }

@@ -5,7 +5,7 @@ use std::mem::MaybeUninit;
 use std::os::fd::AsFd;
 use std::time::Duration;
 
-use cluster_model::{ClusterState, Keeps, Snapshot, SnapshotId, Token, Vm};
+use cluster_model::{ClusterState, Snapshot, SnapshotId, SnapshotKind, Token, Vm};
 use proto::machine_file::MachineWishes;
 use proto::monitor as wire;
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
@@ -71,7 +71,7 @@ impl Monitor {
         }
         let to_wire = |snapshot: &&Snapshot| wire::KeptSnapshot {
             id: snapshot.id.0,
-            changes_only: snapshot.keeps == Keeps::Changes,
+            changes_only: snapshot.keeps == SnapshotKind::Changes,
             memory: vm.saving().is_some_and(|saving| saving.id == snapshot.id),
             files: snapshot
                 .files

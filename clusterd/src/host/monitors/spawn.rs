@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use cluster_model::QemuFacts;
 use cluster_model::replicated::state::CpuExtras;
-use cluster_model::scheduling::cpu::{CpuFeatures, NoFeatures};
+use cluster_model::scheduling::cpu::{CpuFeatures, InvalidCpuFeatures};
 use proto::monitor as wire;
 use proto::monitor::monitor_client::MonitorClient;
 use tonic::transport::Channel;
@@ -48,7 +48,7 @@ pub async fn cpu_features(program: &Path) -> CpuFeatures {
     let answer = ask_at_startup(program, "--cpu-features").await;
     let answer = answer.map_err(|error| error.to_string()).and_then(|said| {
         said.try_into()
-            .map_err(|error: NoFeatures| error.to_string())
+            .map_err(|error: InvalidCpuFeatures| error.to_string())
     });
     answer.unwrap_or_else(|why| {
         let program = program.display();

@@ -1,7 +1,7 @@
 //! Generates the OpenAPI 3.1 document from the route table and the gRPC contract.
 
 use cluster_model::access::{Bearer, Role, authorise};
-use cluster_model::{Call, Name, Who};
+use cluster_model::{Call, CallerIdentity, Name};
 use serde_json::{Map, Value, json};
 
 use super::contract;
@@ -80,7 +80,7 @@ fn operation(endpoint: &Endpoint, schemas: &mut Schemas) -> Value {
 
 fn allows_tagged_tokens(call: Call) -> bool {
     let tagged = Name::new("any").map(|name| {
-        Who::Bearer(Bearer {
+        CallerIdentity::Bearer(Bearer {
             token: String::new(),
             role: Role::Admin,
             tags: [name.clone()].into(),

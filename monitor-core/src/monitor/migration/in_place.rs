@@ -157,20 +157,20 @@ impl Monitor {
         let snapshots = copies.iter().flat_map(|copy| &copy.snapshots);
         let moved: Vec<SnapshotId> = snapshots.map(|(snapshot, _)| snapshot.id).collect();
         for disk in &disks {
-            disk.keeping().let_go(&moved);
+            disk.cow_disk().let_go(&moved);
         }
         for copy in copies {
             let Some(disk) = disks.get(copy.number) else {
                 continue;
             };
-            let written = disk.keeping().ids();
+            let written = disk.cow_disk().ids();
             let snapshots = copy.snapshots.into_iter();
             let snapshots = snapshots.filter(|(snapshot, _)| written.contains(&snapshot.id));
             let size_bytes = disk.size_bytes();
             let writers = snapshots.map(|(snapshot, file)| {
                 SnapshotWriter::new(snapshot.id, snapshot.keeps, file, size_bytes)
             });
-            disk.keeping().replace_files(copy.file, writers.collect());
+            disk.cow_disk().replace_files(copy.file, writers.collect());
             if let Some(ways) = &ways {
                 disk.take_ways(ways);
             }

@@ -16,8 +16,8 @@ use migration_core::{
     SendOptions, copy_disks,
 };
 use storage_disk::disk::DiskStatus;
-use storage_disk::disk::watched::Written;
 use storage_disk::snapshot::SnapshotLayer;
+use storage_disk::watched::DirtyBitmap;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -40,14 +40,14 @@ pub(crate) struct MovedSnapshotFile {
 /// A disk or snapshot file that is copied to the destination.
 pub(super) struct OutgoingDisk {
     disk: Arc<WatchedDisk>,
-    written: Arc<Written>,
+    written: Arc<DirtyBitmap>,
     snapshot: Option<SnapshotLayer>,
 }
 
 impl OutgoingDisk {
     pub(super) fn disk(disk: Arc<WatchedDisk>) -> OutgoingDisk {
         OutgoingDisk {
-            written: disk.look(),
+            written: disk.start_tracking(),
             disk,
             snapshot: None,
         }
@@ -66,7 +66,7 @@ impl OutgoingDisk {
                 written.note(offset, length);
             }
         };
-        disk.keeping().observe(id, Box::new(observer));
+        disk.cow_disk().observe(id, Box::new(observer));
         let disk_bytes = disk.size_bytes();
         outgoing.snapshot = Some(SnapshotLayer { file, disk_bytes });
         outgoing
@@ -75,7 +75,7 @@ impl OutgoingDisk {
 
 impl Drop for OutgoingDisk {
     fn drop(&mut self) {
-        self.disk.look_away();
+        self.disk.stop_tracking();
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use cluster_model::Keeps;
+use cluster_model::SnapshotKind;
 use cluster_model::ids::{SnapshotId, Token};
 use futures::future::{join_all, try_join_all};
 use host_util::lock::MutexExt;
@@ -160,7 +160,7 @@ impl CowDisk {
         });
         forward_status(&inner, &disk);
         let disk = CowDisk { inner };
-        let has_contents = |kept: &SnapshotWriter| kept.keeps == Keeps::Contents;
+        let has_contents = |kept: &SnapshotWriter| kept.keeps == SnapshotKind::Contents;
         let written = kept.iter().rfind(|kept| has_contents(kept));
         let written = written.map(|kept| kept.id);
         let retired = kept.extract_if(.., |kept| has_contents(kept) && Some(kept.id) > written);
@@ -174,9 +174,11 @@ impl CowDisk {
 
     /// Replaces the list of snapshots. Among those with contents, only the newest stays.
     fn take(&self, mut kept: Vec<Arc<SnapshotWriter>>) {
-        let contents = kept.iter().filter(|kept| kept.keeps == Keeps::Contents);
+        let contents = kept
+            .iter()
+            .filter(|kept| kept.keeps == SnapshotKind::Contents);
         let newest = contents.map(|kept| kept.id).max();
-        kept.retain(|kept| kept.keeps == Keeps::Changes || Some(kept.id) == newest);
+        kept.retain(|kept| kept.keeps == SnapshotKind::Changes || Some(kept.id) == newest);
         kept.sort_by_key(|kept| kept.id);
         // If a snapshot was opened twice, the existing writer wins.
         kept.dedup_by_key(|kept| kept.id);
@@ -224,7 +226,9 @@ impl CowDisk {
     /// Returns the snapshot that receives overwritten contents.
     pub fn written_snapshot(&self) -> Option<SnapshotId> {
         let kept = self.inner.lock();
-        let written = kept.iter().find(|kept| kept.keeps == Keeps::Contents);
+        let written = kept
+            .iter()
+            .find(|kept| kept.keeps == SnapshotKind::Contents);
         written.map(|kept| kept.id)
     }
 
@@ -233,7 +237,7 @@ impl CowDisk {
     /// Waits for no write, so it works on a full volume. [`CowDisk::is_sealed`] tells when the last one has ended.
     pub fn resume(&self, older: SnapshotWriter, retired: Vec<SnapshotWriter>) {
         let mut present = self.inner.lock();
-        let has_contents = |kept: &&mut Arc<SnapshotWriter>| kept.keeps == Keeps::Contents;
+        let has_contents = |kept: &&mut Arc<SnapshotWriter>| kept.keeps == SnapshotKind::Contents;
         let Some(written) = present.iter_mut().find(has_contents) else {
             return;
         };

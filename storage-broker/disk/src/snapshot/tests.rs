@@ -4,7 +4,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cluster_model::Keeps;
+use cluster_model::SnapshotKind;
 use cluster_model::ids::{SnapshotId, Token};
 
 use super::*;
@@ -35,12 +35,12 @@ impl Fixture {
         Arc::new(LocalDisk::open(&spec).await.unwrap())
     }
 
-    async fn file(&self, id: u64, keeps: Keeps) -> Arc<dyn Disk> {
+    async fn file(&self, id: u64, keeps: SnapshotKind) -> Arc<dyn Disk> {
         let size_bytes = keeps.file_bytes(DISK_BYTES).next_multiple_of(512);
         self.open(&format!("{id}.snap"), size_bytes).await
     }
 
-    async fn kept(&self, id: u64, keeps: Keeps) -> SnapshotWriter {
+    async fn kept(&self, id: u64, keeps: SnapshotKind) -> SnapshotWriter {
         let file = self.file(id, keeps).await;
         SnapshotWriter::new(SnapshotId(id), keeps, file, DISK_BYTES)
     }
@@ -50,7 +50,7 @@ impl Fixture {
         Arc::new(CowDisk::new(disk, Vec::new()))
     }
 
-    async fn take(&self, disk: &CowDisk, id: u64, keeps: Keeps) {
+    async fn take(&self, disk: &CowDisk, id: u64, keeps: SnapshotKind) {
         let new = vec![self.kept(id, keeps).await];
         let stands = disk.pause_writes().await.unwrap();
         let mut ids = disk.ids();
@@ -62,7 +62,7 @@ impl Fixture {
         let mut through = Vec::new();
         for id in ids {
             through.push(SnapshotLayer {
-                file: self.file(*id, Keeps::Contents).await,
+                file: self.file(*id, SnapshotKind::Contents).await,
                 disk_bytes: DISK_BYTES,
             });
         }
@@ -108,7 +108,7 @@ async fn snapshots_are_stable_during_writes() {
             write(&*disk, snapshot * 1_000 + number).await;
         }
         held.push(whole(&*disk).await);
-        scene.take(&disk, snapshot, Keeps::Contents).await;
+        scene.take(&disk, snapshot, SnapshotKind::Contents).await;
         assert_eq!(
             disk.ids(),
             [SnapshotId(snapshot)],
@@ -142,13 +142,13 @@ async fn reopened_snapshot_keeps_its_blocks() {
     let disk = scene.disk().await;
     write(&*disk, 1).await;
     let held = whole(&*disk).await;
-    scene.take(&disk, 1, Keeps::Contents).await;
+    scene.take(&disk, 1, SnapshotKind::Contents).await;
     for number in 0..30 {
         write(&*disk, number).await;
     }
     drop(disk);
     let again = scene.open("disk.raw", DISK_BYTES).await;
-    let again = CowDisk::new(again, vec![scene.kept(1, Keeps::Contents).await]);
+    let again = CowDisk::new(again, vec![scene.kept(1, SnapshotKind::Contents).await]);
     for number in 0..300 {
         write(&again, number).await;
     }
@@ -165,7 +165,7 @@ async fn revert_preserves_newer_snapshots() {
             write(&*disk, snapshot * 77 + number).await;
         }
         held.push(whole(&*disk).await);
-        scene.take(&disk, snapshot, Keeps::Contents).await;
+        scene.take(&disk, snapshot, SnapshotKind::Contents).await;
     }
     for number in 500..600 {
         write(&*disk, number).await;
@@ -185,8 +185,8 @@ async fn revert_preserves_newer_snapshots() {
 async fn tracker_reports_changed_blocks() {
     let scene = Fixture::new();
     let disk = scene.disk().await;
-    scene.take(&disk, 1, Keeps::Changes).await;
-    scene.take(&disk, 2, Keeps::Contents).await;
+    scene.take(&disk, 1, SnapshotKind::Changes).await;
+    scene.take(&disk, 2, SnapshotKind::Contents).await;
     assert_eq!(disk.ids().len(), 2, "one does not take over from the other");
     for block in [3, 4, 5, 200, 599] {
         let data = Bytes::from(vec![1; 512]);
@@ -197,7 +197,7 @@ async fn tracker_reports_changed_blocks() {
         .await
         .unwrap();
     let since = SnapshotLayer {
-        file: scene.file(1, Keeps::Changes).await,
+        file: scene.file(1, SnapshotKind::Changes).await,
         disk_bytes: DISK_BYTES,
     };
     let base = scene.open("disk.raw", DISK_BYTES).await;
@@ -234,10 +234,10 @@ async fn corrupt_snapshot_is_detected() {
     let scene = Fixture::new();
     let disk = scene.disk().await;
     disk.write(0, Bytes::from(vec![7; 4096])).await.unwrap();
-    scene.take(&disk, 1, Keeps::Contents).await;
+    scene.take(&disk, 1, SnapshotKind::Contents).await;
     disk.write(0, Bytes::from(vec![8; 4096])).await.unwrap();
-    let file = scene.file(1, Keeps::Contents).await;
-    let place = Keeps::blocks_at(DISK_BYTES);
+    let file = scene.file(1, SnapshotKind::Contents).await;
+    let place = SnapshotKind::blocks_at(DISK_BYTES);
     file.write(place + 9, Bytes::from(vec![9])).await.unwrap();
     let read = scene.view(&[1]).await.read(0, 512).await;
     assert!(matches!(read, Err(ViewError::Damaged { offset: 0 })));
@@ -249,7 +249,7 @@ async fn hold_and_drain_include_snapshot_files() {
     let disk = scene.disk().await;
     disk.hold();
     disk.release();
-    scene.take(&disk, 1, Keeps::Contents).await;
+    scene.take(&disk, 1, SnapshotKind::Contents).await;
     disk.hold();
     let writer = disk.clone();
     let waits = tokio::spawn(async move { write(&*writer, 3).await });
@@ -266,7 +266,7 @@ async fn hold_and_drain_include_snapshot_files() {
 impl Fixture {
     async fn merge(&self, source: u64, target: u64, remaining_bytes: u64) -> Merge {
         let through = async |id| SnapshotLayer {
-            file: self.file(id, Keeps::Contents).await,
+            file: self.file(id, SnapshotKind::Contents).await,
             disk_bytes: DISK_BYTES,
         };
         Merge::new(
@@ -278,7 +278,7 @@ impl Fixture {
 
     /// Merges as the broker does: each batch in a new call, and the merged part of the source freed after it.
     async fn merge_all(&self, source: u64, target: u64) {
-        let file = self.file(source, Keeps::Contents).await;
+        let file = self.file(source, SnapshotKind::Contents).await;
         let mut remaining = DISK_BYTES;
         while remaining > 0 {
             let mut merge = self.merge(source, target, remaining).await;
@@ -286,7 +286,7 @@ impl Fixture {
                 merge.advance().await.unwrap();
             }
             remaining = merge.remaining_bytes();
-            let from = Keeps::blocks_at(DISK_BYTES) + remaining;
+            let from = SnapshotKind::blocks_at(DISK_BYTES) + remaining;
             file.discard(from, DISK_BYTES - remaining).await.unwrap();
         }
     }
@@ -299,7 +299,7 @@ impl Fixture {
         }
         let held = whole(&*disk).await;
         for snapshot in [1, 2] {
-            self.take(&disk, snapshot, Keeps::Contents).await;
+            self.take(&disk, snapshot, SnapshotKind::Contents).await;
             for number in 0..60 {
                 write(&*disk, snapshot * 1_001 + number * 3).await;
             }
@@ -328,8 +328,8 @@ async fn merge_is_safe_with_concurrent_access() {
         })
     });
     let writers: Vec<_> = writers.collect();
-    let older = scene.kept(1, Keeps::Contents).await;
-    disk.resume(older, vec![scene.kept(2, Keeps::Contents).await]);
+    let older = scene.kept(1, SnapshotKind::Contents).await;
+    disk.resume(older, vec![scene.kept(2, SnapshotKind::Contents).await]);
     assert_eq!(disk.ids(), [SnapshotId(1)]);
     while !disk.is_sealed() {
         tokio::task::yield_now().await;
@@ -356,8 +356,8 @@ async fn new_writer_skips_retired_blocks() {
     drop(disk);
     scene.merge(2, 1, DISK_BYTES).await.advance().await.unwrap();
     let kept = vec![
-        scene.kept(2, Keeps::Contents).await,
-        scene.kept(1, Keeps::Contents).await,
+        scene.kept(2, SnapshotKind::Contents).await,
+        scene.kept(1, SnapshotKind::Contents).await,
     ];
     let disk = CowDisk::new(scene.open("disk.raw", DISK_BYTES).await, kept);
     let used = scene.used_bytes("2.snap");
@@ -376,7 +376,7 @@ async fn duplicate_blocks_are_freed_without_a_copy() {
     fill(1).await;
     let held = whole(&*disk).await;
     for snapshot in [1, 2] {
-        scene.take(&disk, snapshot, Keeps::Contents).await;
+        scene.take(&disk, snapshot, SnapshotKind::Contents).await;
         fill(1 + snapshot as u8).await;
     }
     let merge = scene.merge(2, 1, DISK_BYTES).await;
@@ -388,7 +388,7 @@ async fn duplicate_blocks_are_freed_without_a_copy() {
 /// The blocks that tracker 1 has noted.
 async fn noted(scene: &Fixture) -> Vec<u64> {
     let through = SnapshotLayer {
-        file: scene.file(1, Keeps::Changes).await,
+        file: scene.file(1, SnapshotKind::Changes).await,
         disk_bytes: DISK_BYTES,
     };
     let present = through.present(0..u64::MAX).await.unwrap();
@@ -401,7 +401,7 @@ async fn tracked_discard_frees_and_records_blocks() {
     let disk = scene.disk().await;
     let data = Bytes::from(vec![7; 2 * BLOCK_BYTES as usize]);
     disk.write(5 * BLOCK_BYTES, data).await.unwrap();
-    scene.take(&disk, 1, Keeps::Changes).await;
+    scene.take(&disk, 1, SnapshotKind::Changes).await;
     disk.discard(0, DISK_BYTES).await.unwrap();
     assert!(scene.used_bytes("disk.raw") < BLOCK_BYTES);
     assert_eq!(noted(&scene).await, [5, 6]);
@@ -411,7 +411,7 @@ async fn tracked_discard_frees_and_records_blocks() {
 async fn tracker_lookahead_is_bounded() {
     let scene = Fixture::new();
     let disk = scene.disk().await;
-    scene.take(&disk, 1, Keeps::Changes).await;
+    scene.take(&disk, 1, SnapshotKind::Changes).await;
     let (mut updates, mut count) = (0, 0);
     for block in 0..400 {
         disk.write(block * BLOCK_BYTES, vec![1; 512].into())
@@ -436,7 +436,7 @@ async fn search_skips_holes_but_not_preserved_data() {
             .await
             .unwrap();
     }
-    scene.take(&disk, 1, Keeps::Contents).await;
+    scene.take(&disk, 1, SnapshotKind::Contents).await;
     disk.write_zeroes(550 * BLOCK_BYTES, BLOCK_BYTES, true)
         .await
         .unwrap();

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use cluster_model::Keeps;
+use cluster_model::SnapshotKind;
 use futures::StreamExt;
 use futures::future::try_join_all;
 
@@ -99,7 +99,7 @@ impl SnapshotLayer {
 
     /// The offset of a block in the file.
     pub(super) fn block_offset(&self, block: u64) -> u64 {
-        Keeps::blocks_at(self.disk_bytes) + block * BLOCK_BYTES
+        SnapshotKind::blocks_at(self.disk_bytes) + block * BLOCK_BYTES
     }
 
     /// Reads a preserved block and verifies its checksum.

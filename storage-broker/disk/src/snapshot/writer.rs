@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::{Bytes, BytesMut};
-use cluster_model::Keeps;
+use cluster_model::SnapshotKind;
 use cluster_model::ids::SnapshotId;
 use futures::future::try_join_all;
 use host_util::lock::MutexExt;
@@ -37,7 +37,7 @@ type Page = [u64; PAGE_ENTRIES as usize / 64];
 /// The writer of one disk's file of a snapshot.
 pub struct SnapshotWriter {
     pub id: SnapshotId,
-    pub(super) keeps: Keeps,
+    pub(super) keeps: SnapshotKind,
     pub(super) file: Arc<dyn Disk>,
     /// Newer snapshots that are being merged into this one. Their blocks need no copy, and their files are only read.
     retired: Mutex<Vec<Arc<SnapshotWriter>>>,
@@ -98,7 +98,7 @@ impl Drop for CopyGuard<'_> {
         if let Some(observer) = &*self.kept.observer() {
             for block in &self.blocks {
                 observer(block * ENTRY_BYTES, ENTRY_BYTES);
-                let place = Keeps::blocks_at(self.kept.disk_bytes) + block * BLOCK_BYTES;
+                let place = SnapshotKind::blocks_at(self.kept.disk_bytes) + block * BLOCK_BYTES;
                 observer(place, BLOCK_BYTES);
             }
         }
@@ -157,7 +157,7 @@ impl SnapshotWriter {
     /// Creates a writer for a disk of `disk_bytes`. The file's existing entries are loaded on demand.
     pub fn new(
         id: SnapshotId,
-        keeps: Keeps,
+        keeps: SnapshotKind,
         file: Arc<dyn Disk>,
         disk_bytes: u64,
     ) -> SnapshotWriter {
@@ -202,8 +202,8 @@ impl SnapshotWriter {
         let mut table = self.table();
         let (mut copy, mut waits) = (Vec::new(), false);
         let together_max = match self.keeps {
-            Keeps::Contents => COPY_BATCH_MAX,
-            Keeps::Changes => TRACK_BATCH_MAX,
+            SnapshotKind::Contents => COPY_BATCH_MAX,
+            SnapshotKind::Changes => TRACK_BATCH_MAX,
         };
         for block in blocks {
             match table.has(block) {
@@ -215,7 +215,7 @@ impl SnapshotWriter {
             }
         }
         if !copy.is_empty() {
-            if self.keeps == Keeps::Changes {
+            if self.keeps == SnapshotKind::Changes {
                 table.note_ahead(&mut copy, self.disk_bytes.div_ceil(BLOCK_BYTES));
             }
             table.busy.extend(&copy);
@@ -315,7 +315,7 @@ impl SnapshotWriter {
     ) -> Result<((u64, Bytes), bool), DiskError> {
         let first = run.first().copied().unwrap_or(0);
         let mut numbers = BytesMut::with_capacity(run.len() * ENTRY_BYTES as usize);
-        if self.keeps == Keeps::Changes {
+        if self.keeps == SnapshotKind::Changes {
             for _ in run {
                 numbers.extend_from_slice(&Entry::Changed.number().to_le_bytes());
             }
@@ -331,7 +331,7 @@ impl SnapshotWriter {
             numbers.extend_from_slice(&entry.number().to_le_bytes());
         }
         if has_blocks {
-            let at = Keeps::blocks_at(self.disk_bytes) + offset;
+            let at = SnapshotKind::blocks_at(self.disk_bytes) + offset;
             self.file.write(at, content).await?;
         }
         Ok(((first, numbers.freeze()), has_blocks))

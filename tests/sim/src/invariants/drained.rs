@@ -1,6 +1,6 @@
 //! A node's remaining monitors end soon after the log marks it as drained.
 
-use cluster_model::Duty;
+use cluster_model::MaintenanceState;
 
 use crate::world::{World, node_id};
 
@@ -14,7 +14,8 @@ pub fn check(world: &mut World, node: usize) {
         return;
     };
     let known = daemon.state.nodes.get(&node_id(node));
-    let keeps = known.is_some_and(|known| known.duty == Duty::Drained) && !host.monitors.is_empty();
+    let keeps = known.is_some_and(|known| known.duty == MaintenanceState::Drained)
+        && !host.monitors.is_empty();
     let life = daemon.life;
     let (of, looks) = world.truth.kept.entry(node).or_default();
     *looks = if keeps && *of == life { *looks + 1 } else { 0 };

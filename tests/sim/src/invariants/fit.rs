@@ -1,6 +1,6 @@
 //! Nothing is started on, or moved to, a node that is drained, lost or full; a drained node is empty.
 
-use cluster_model::{ClusterState, Command, Duty, Liveness, NodeId, Reply};
+use cluster_model::{ClusterState, Command, Liveness, MaintenanceState, NodeId, Reply};
 
 use crate::setup::NODE_MEMORY_MIB;
 use crate::world::World;
@@ -27,7 +27,7 @@ pub fn check(world: &mut World, before: &ClusterState, command: &Command, reply:
     let mut wrong = None;
     if let (Some(target), true) = (target, done)
         && let Some(node) = before.nodes.get(&target)
-        && (node.liveness != Liveness::Up || node.duty != Duty::Active)
+        && (node.liveness != Liveness::Up || node.duty != MaintenanceState::Active)
     {
         wrong = Some(format!(
             "{command:?} on a node that is {:?} and {:?}",
@@ -38,12 +38,12 @@ pub fn check(world: &mut World, before: &ClusterState, command: &Command, reply:
         if state.memory_committed_mib(node.id) > NODE_MEMORY_MIB {
             wrong = Some(format!("{} is over its memory", node.name));
         }
-        if node.duty == Duty::Drained
+        if node.duty == MaintenanceState::Drained
             && let Some(vm) = state.owned_by(node.id).next()
         {
             wrong = Some(format!("{} is drained and owns {}", node.name, vm.name));
         }
-        if node.duty == Duty::Drained
+        if node.duty == MaintenanceState::Drained
             && let Some(lease) = state.leases().find(|lease| lease.holder == Some(node.id))
         {
             wrong = Some(format!("{} is drained and holds {lease:?}", node.name));

@@ -1,7 +1,7 @@
 //! After the faults end, every VM that should run does, all migrations and drains finish, and no node keeps a monitor
 //! of a VM that it does not own.
 
-use cluster_model::{Desired, Duty};
+use cluster_model::{Desired, MaintenanceState};
 
 use crate::world::{World, node_id};
 
@@ -15,7 +15,7 @@ pub fn check(world: &mut World) {
     {
         return world.violate("every migration ends", format!("{migration:?}"));
     }
-    let drains = |node: &&cluster_model::Node| node.duty == Duty::Draining;
+    let drains = |node: &&cluster_model::Node| node.duty == MaintenanceState::Draining;
     if let Some(node) = state.nodes.values().find(drains) {
         let left: Vec<_> = state.owned_by(node.id).map(|vm| &vm.name).collect();
         let what = format!("{} is not empty yet: {left:?}", node.name);
