@@ -54,10 +54,10 @@ use crate::safeguards::{Safeguard, Safeguards};
 pub(crate) use crate::text::clip;
 use crate::text::{all_worded, encoding, store_at, text};
 
-/// The longest text that a person may give as a reason, bytes.
+/// The longest reason that a user may give.
 const REASON_BYTES_MAX: usize = 1_024;
 
-/// What one entry's rules know besides the state: who asks, when, at which index.
+/// The context of the log entry being applied.
 pub(crate) struct Entry<'e> {
     pub(crate) index: LogIndex,
     pub(crate) actor: &'e str,
@@ -67,17 +67,16 @@ pub(crate) struct Entry<'e> {
 }
 
 impl Entry<'_> {
-    /// Who asks, as a record keeps it.
+    /// Returns the actor, truncated for storage.
     fn recorded_actor(&self) -> String {
         clip(self.actor.to_owned(), ACTOR_BYTES_MAX)
     }
 }
 
-/// The longest name of an asker that a record keeps, bytes.
 const ACTOR_BYTES_MAX: usize = 256;
-/// From this token on the cluster warns that the counter nears its end: a sixteenth of it is left.
+/// The cluster warns when only a sixteenth of the fencing tokens is left.
 const TOKENS_WARN_AT: u32 = Token::LIMIT - Token::LIMIT / 16;
-/// The longest detail of an event, bytes: it may quote what a monitor or a guest said.
+/// Bounds an event's detail, which may quote a monitor or guest.
 pub(crate) const DETAIL_BYTES_MAX: usize = 2_048;
 
 fn content(envelope: &Envelope) -> u64 {
@@ -92,7 +91,7 @@ impl ClusterState {
         self.apply_under(index, envelope, Safeguards::ALL)
     }
 
-    /// [`ClusterState::apply`] under these safeguards: all, but in a mutant.
+    /// Like [`ClusterState::apply`], but lets mutation tests disable safeguards.
     pub fn apply_under(
         &mut self,
         index: LogIndex,
@@ -169,7 +168,7 @@ impl ClusterState {
         reply
     }
 
-    /// Says once that the counter nears its end.
+    /// Warns once, when the counter crosses the threshold.
     fn warn_of_token_exhaustion(&mut self, entry: &mut Entry<'_>, before: Token) {
         if before.0 < TOKENS_WARN_AT && self.token_last.0 >= TOKENS_WARN_AT {
             let left = Token::LIMIT - self.token_last.0;
@@ -184,7 +183,7 @@ impl ClusterState {
         }
     }
 
-    /// The answer to a request that was made before: the same to the same, a refusal to whatever else comes under its id.
+    /// Returns the stored reply to a repeated request, or a rejection if a different request reuses its ID.
     pub fn answer_to(&self, request: &RequestId, actor: &str, content: u64) -> Option<Reply> {
         let known = self.answers.get(request)?;
         let same = known.actor == clip(actor.to_owned(), ACTOR_BYTES_MAX);
@@ -216,7 +215,6 @@ impl ClusterState {
         }
     }
 
-    /// Records an event of this entry.
     pub(crate) fn note(
         &mut self,
         entry: &mut Entry<'_>,
@@ -241,15 +239,14 @@ impl ClusterState {
         self.trim_events();
     }
 
-    /// Takes the next token from the one counter.
+    /// Takes the next fencing token from the cluster-wide counter.
     pub(crate) fn take_token(&mut self) -> Result<Token, Rejection> {
         let token = self.token_last.next().ok_or(Rejection::TokensUsedUp)?;
         self.token_last = token;
         Ok(token)
     }
 
-    /// Whether `count` more tokens can be granted: asked before an entry changes anything, so that an
-    /// entry that needs several is all or nothing.
+    /// Checks that `count` tokens remain. An entry that needs several calls this first, so that it is atomic.
     pub(crate) fn tokens_left(&self, count: usize) -> Result<(), Rejection> {
         if self.token_last.0 as usize + count < Token::LIMIT as usize {
             Ok(())

@@ -20,9 +20,9 @@ use crate::scheduling::search::{self, Failure};
 /// Counter-examples to the cluster's failure tolerance; `None`: there is none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Assessment {
-    /// Why the loss of one node is not tolerated.
+    /// A single-node failure that is not tolerated.
     pub one_loss: Option<String>,
-    /// Why the failures that the admission settings name are not tolerated.
+    /// A failure named by the admission settings that is not tolerated.
     pub reserve: Option<String>,
 }
 
@@ -212,14 +212,11 @@ fn lack_of_capacity(
     }
 }
 
-/// What a failure would do to one VM.
+/// The effect of a failure on one VM.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It restarts on this node.
     Restarts(NodeId),
-    /// It is held, for this reason.
     Held(String),
-    /// It stays down.
     NoPlace {
         /// Each node's objection.
         reason: String,
@@ -228,10 +225,10 @@ pub enum Outcome {
     },
 }
 
-/// What a failure would do.
+/// The predicted effect of a failure.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Simulation {
-    /// Why the cluster would lose its quorum. Nothing restarts until it is back.
+    /// The reason for a quorum loss, during which nothing restarts.
     pub quorum_lost: Option<String>,
     /// The VMs of the lost nodes, most important first.
     pub vms: Vec<(VmId, Outcome)>,

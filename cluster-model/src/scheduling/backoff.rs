@@ -119,7 +119,7 @@ mod tests {
     use crate::testing::World;
 
     #[test]
-    fn a_proposal_that_is_always_rejected_is_reported_once_and_repeated_ever_less() {
+    fn repeated_rejection_backs_off() {
         let mut world = World::new(2, 1_024);
         let vm = world.running("a", 64, NodeId(1));
         let command = World::queue_command(vm, NodeId(2), MigrationCause::Balance);

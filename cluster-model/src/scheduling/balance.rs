@@ -36,10 +36,10 @@ pub const COST_PER_GAIN_MAX: u16 = 2;
 #[doc(hidden)]
 pub const OVER_MEAN_PERMILLE: u16 = 50;
 
-/// How full a node is, thousandths.
+/// A node's utilization, in thousandths.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fill {
-    /// Memory spoken for.
+    /// Allocated memory.
     pub memory: u16,
     /// Processor load.
     pub cpu: u16,
@@ -52,20 +52,15 @@ impl Fill {
     }
 }
 
-/// A move.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Move {
-    /// Which machine.
     pub vm: VmId,
-    /// From where.
     pub from: NodeId,
-    /// To where.
     pub to: NodeId,
-    /// By how much the fuller of the two nodes is lowered, thousandths.
+    /// The load reduction on the busier node.
     pub gain_permille: u16,
-    /// What it costs: memory to copy, MiB.
+    /// The memory to copy.
     pub cost_mib: u64,
-    /// Why.
     pub why: Why,
 }
 
@@ -82,27 +77,23 @@ impl Move {
     }
 }
 
-/// A machine on a node that is too full, and why it does not move.
+/// A VM that stays on an overloaded node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnmovedVm {
-    /// Which.
     pub vm: VmId,
-    /// Where it is.
     pub node: NodeId,
-    /// Why.
     pub reason: String,
 }
 
-/// What the balancer would do.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BalancePlan {
-    /// Every node that takes machines, and how full it is now.
+    /// The current load of each node that accepts VMs.
     pub nodes: BTreeMap<NodeId, Fill>,
-    /// Over this a node is too full, thousandths.
+    /// The load above which a node is overloaded.
     pub threshold_permille: u16,
-    /// The moves, in the order in which they pay.
+    /// The migrations, in planning order.
     pub moves: Vec<Move>,
-    /// Machines of nodes that are too full and do not move.
+    /// The VMs that stay on overloaded nodes.
     pub left_alone: Vec<UnmovedVm>,
     /// The same nodes after the moves.
     #[serde(default)]

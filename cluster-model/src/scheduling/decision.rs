@@ -10,10 +10,9 @@ const PRIME: u128 = 0x0000_0000_0100_0000_0000_0000_0000_013b;
 
 /// The id of what `controller` decided in `state`: `drain/vm/web-1/3f…/@118`.
 ///
-/// It is made of the controller, all of the command, and the entry that the state was applied up to: two nodes
-/// that both take themselves for the leader and decide the same ask for it once, and two decisions that differ in
-/// anything are two. What a leader draws at random is no part of what it decided. The digest keeps ids short
-/// (they are in every snapshot) and guards against chance, not against malice: whoever proposes could take any id.
+/// The ID covers the controller, the command and the applied index. Two leaders that decide alike therefore share an
+/// ID, and different decisions do not. Random values are excluded. The digest keeps IDs short, since every snapshot
+/// stores them. It need not resist attacks, because a proposer can choose any ID.
 pub fn request_id(controller: &str, command: &Command, state: &ClusterState) -> RequestId {
     let content = content(command);
     let digest = content.bytes().fold(OFFSET, |digest, byte| {
@@ -26,7 +25,7 @@ pub fn request_id(controller: &str, command: &Command, state: &ClusterState) -> 
     ))
 }
 
-/// All of a command that was decided, as the log writes it.
+/// Serializes a command without its random values.
 fn content(command: &Command) -> String {
     let decided = match command {
         Command::StartMigration {

@@ -14,49 +14,41 @@ use crate::replicated::state::{
 };
 use crate::scheduling::fleet::{Count, Fleet, Observed};
 
-/// What the planners need to know of a cluster.
+/// The planners' input.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Description {
-    /// The cluster settings.
     #[serde(default)]
     pub settings: Settings,
-    /// The nodes.
     pub nodes: Vec<NodeDescription>,
     /// The VMs that should run.
     #[serde(default)]
     pub vms: Vec<VmDescription>,
-    /// The placement rules.
     #[serde(default)]
     pub rules: Vec<RuleDescription>,
 }
 
-/// What a node does.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum NodeStatus {
-    /// It accepts VMs.
+    /// Accepts VMs.
     #[default]
     Up,
-    /// It is up, but accepts no VMs.
+    /// Up, but accepts no VMs.
     Cordoned,
-    /// It only votes.
+    /// Only votes.
     Witness,
-    /// It is down.
     Lost,
 }
 
-/// A node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NodeDescription {
-    /// Its name.
     pub name: Name,
     /// The logical CPUs that it offers.
     pub cpus: u32,
     /// The memory that it offers.
     pub memory_mib: u64,
-    /// What it does.
     #[serde(default)]
     pub status: NodeStatus,
     /// Whether it has a vote. If no node has one, the quorum is ignored.
@@ -65,31 +57,27 @@ pub struct NodeDescription {
     /// VMs migrate only between nodes of one vendor.
     #[serde(default)]
     pub cpu_vendor: String,
-    /// Its labels.
     #[serde(default)]
     pub labels: Labels,
 }
 
-/// A VM.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct VmDescription {
-    /// Its name.
     pub name: Name,
-    /// Its node; `None`: it waits for one.
+    /// `None` while the VM waits for a node.
     #[serde(default)]
     pub node: Option<Name>,
-    /// Its vCPUs.
     pub vcpus: u32,
     /// The host memory that it counts, including overhead.
     pub memory_mib: u64,
     /// The host memory that it uses.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub used_mib: Option<u32>,
-    /// Its CPU demand, in thousandths of a CPU.
+    /// CPU demand, in thousandths of a CPU.
     #[serde(default)]
     pub cpu_milli: u32,
-    /// Its priority; 500 if omitted.
+    /// Defaults to 500.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub priority: Option<u16>,
     /// Whether it restarts when its node is lost; true if omitted.
@@ -101,21 +89,16 @@ pub struct VmDescription {
     /// The nodes that have its storage, networks and hardware; all if omitted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub eligible_nodes: Option<BTreeSet<Name>>,
-    /// Its tags.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub tags: BTreeSet<Name>,
-    /// Its scheduling policy.
     #[serde(default)]
     pub scheduling: SchedulingPolicy,
 }
 
-/// A placement rule.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RuleDescription {
-    /// Its name.
     pub name: Name,
-    /// What it asks.
     pub effect: RuleEffect,
     /// Whether it is only a preference.
     #[serde(default)]

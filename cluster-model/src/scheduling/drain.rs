@@ -34,81 +34,61 @@ use crate::text::worded;
 pub const AHEAD_MAX: usize = 4;
 const RULE: &str = "drain: the best other node with capacity";
 
-/// How a machine leaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Method {
-    /// By live migration.
     Live,
-    /// It is shut down and started again.
+    /// Shutdown and restart.
     Shutdown,
 }
 
-/// What is planned for one machine.
+/// The planned action for one VM.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "plan")]
 pub enum Step {
-    /// It moves.
     Move {
-        /// How.
         method: Method,
-        /// Where to.
         to: NodeId,
-        /// How long its memory takes at the given rate, ms.
+        /// The predicted migration time.
         predicted_ms: u64,
-        /// Why there.
         why: Why,
     },
-    /// It is shut down, and stays off until a node can run it.
-    Stops {
-        /// Why no other node can.
-        reason: String,
-    },
-    /// It is on its way already.
-    Moving {
-        /// Where to.
-        to: NodeId,
-    },
-    /// It is starting or stopping; it is looked at again when it is through.
-    Later {
-        /// What it waits for.
-        reason: String,
-    },
-    /// It cannot move.
+    /// The VM is shut down until a node can run it.
+    Stops { reason: String },
+    /// The VM is already migrating.
+    Moving { to: NodeId },
+    /// The VM is busy, for example starting or stopping, and is reconsidered later.
+    Later { reason: String },
+    /// The VM cannot move.
     Stays {
-        /// Why, and what to try.
+        /// The cause and a remedy.
         reason: String,
     },
 }
 
-/// One machine of a plan.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlannedVm {
-    /// Which.
     pub vm: VmId,
-    /// Its priority; higher leaves first.
+    /// Higher priorities leave first.
     pub priority: u16,
-    /// Its memory, MiB.
     pub memory_mib: u64,
-    /// What is planned.
     pub step: Step,
 }
 
-/// What a drain of a node would do.
+/// The plan for draining one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DrainPlan {
-    /// Which node.
     pub node: NodeId,
-    /// Its machines in the order in which they leave.
+    /// The VMs, in departure order.
     pub machines: Vec<PlannedVm>,
-    /// How long all moves take, ms: the node's link is shared by those under way at once.
+    /// The total time, with concurrent migrations sharing the node's link.
     pub predicted_ms: u64,
     /// The VMs of other nodes that migrate first, to make room.
     #[serde(default)]
     pub making_room: Vec<PlannedVm>,
 }
 
-/// What draining several nodes together would do.
+/// The plan for draining several nodes together.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Preview {
     /// The plan of each node.

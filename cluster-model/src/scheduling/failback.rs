@@ -134,7 +134,7 @@ fn attempt<'s>(fleet: &mut Fleet<'s>, vm: &'s Vm, failback: &Failback) -> Attemp
     }
 }
 
-/// What the failback to a node will do, if migrations copy `rate_bytes_s` and need no setup.
+/// Plans the failback, assuming that migrations copy `rate_bytes_s` and need no setup.
 pub fn plan(
     state: &ClusterState,
     node: NodeId,
@@ -144,7 +144,7 @@ pub fn plan(
     preview(state, observed, node, &Forecast::at_rate(rate_bytes_s))
 }
 
-/// What the failback to a node will do; empty if none is under way.
+/// Plans the failback to a node; empty if none is in progress.
 pub fn preview(
     state: &ClusterState,
     observed: &Observed,

@@ -189,7 +189,7 @@ impl<'s> Notes<'s> {
         }
     }
 
-    /// Why the VM was last said to wait, if nothing has happened to it since.
+    /// Returns the last recorded reason for waiting, unless the VM has a newer event.
     fn last(&self, vm: &'s Vm) -> Option<&'s str> {
         let event = self
             .latest
@@ -238,7 +238,7 @@ fn rule(vm: &Vm) -> &'static str {
     }
 }
 
-/// Why a VM has no owner; `None` if it has one.
+/// Explains why a VM has no owner; `None` if it has one.
 pub fn why_not_running(state: &ClusterState, vm: &Vm) -> Option<String> {
     if vm.ownership.owner.is_some() {
         return None;

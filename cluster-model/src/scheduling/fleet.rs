@@ -14,23 +14,21 @@ use crate::ids::{Name, NodeId, VmId, VolumeId};
 use crate::replicated::state::{ClusterState, Node, Rule, Vm};
 pub use crate::scheduling::observed::{NodeLoad, Observed, Reported};
 
-/// Which migrations count as room spoken for at their destination.
+/// Selects the migrations that reserve capacity at their destinations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Count {
     /// Those under way, as `apply` counts.
     Active,
-    /// Those that wait, too: for whoever would queue more.
+    /// Queued migrations too, for planners that queue more.
     Open,
 }
 
-/// What is spoken for on a node.
+/// The resources allocated on a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Use {
-    /// Memory, MiB.
     pub memory_mib: u64,
-    /// Virtual processors.
     pub vcpus: u64,
-    /// Machines on it and on their way to it.
+    /// Resident and incoming VMs.
     pub machines: u32,
     /// Migrations out of it.
     pub moves_out: u32,
@@ -90,7 +88,6 @@ pub(crate) struct Transit<'s> {
 pub struct Fleet<'s> {
     /// The state that it was built from.
     pub state: &'s ClusterState,
-    /// What nodes reported.
     pub observed: &'s Observed,
     pub(crate) hosts: Vec<Host<'s>>,
     pub(crate) transits: Vec<Transit<'s>>,
@@ -100,7 +97,6 @@ pub struct Fleet<'s> {
 }
 
 impl<'s> Fleet<'s> {
-    /// Builds the fleet.
     pub fn new(state: &'s ClusterState, observed: &'s Observed, count: Count) -> Fleet<'s> {
         let hosts = hosts(state, observed);
         let mut fleet = Fleet {
@@ -266,7 +262,6 @@ impl<'s> Fleet<'s> {
         self.hosts[to].owned.extend(item.vm);
     }
 
-    /// What is allocated on a node.
     pub fn used(&self, node: NodeId) -> Use {
         self.host(node).map(|host| host.used).unwrap_or_default()
     }
@@ -354,7 +349,7 @@ fn hosts<'s>(state: &'s ClusterState, observed: &'s Observed) -> Vec<Host<'s>> {
     state.nodes.values().enumerate().map(host).collect()
 }
 
-/// `part` of `whole`, thousandths; a whole of nothing is full.
+/// Returns `part / whole` in thousandths, or 1000 if `whole` is zero.
 pub(crate) fn permille(part: u64, whole: u64) -> u16 {
     if whole == 0 {
         return 1_000;

@@ -39,12 +39,12 @@ pub struct Forecast {
     longest_downtime_us: u64,
 }
 
-/// What one migration has to do.
+/// The workload of one migration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Work {
     bytes: u64,
     dirty_bytes_s: u64,
-    /// Its own bandwidth limit; 0: none.
+    /// The migration's bandwidth limit; 0: none.
     pub limit_bytes_s: u64,
 }
 

@@ -57,7 +57,7 @@ mod tests {
     use crate::testing::{World, pc, qemu};
 
     #[test]
-    fn another_distribution_causes_a_warning_and_another_version_does_not() {
+    fn only_disjoint_machine_types_warn() {
         let enterprise = QemuFacts {
             machine_types: vec!["pc-q35-rhel9.6.0".into()],
             ..qemu(9)

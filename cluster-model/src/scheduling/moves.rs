@@ -19,7 +19,7 @@ const RETRY_MS: u64 = 60_000;
 /// The longest pause is about an hour.
 const RETRY_DOUBLINGS_MAX: u32 = 6;
 
-/// Why a VM cannot be migrated yet, though it soon can.
+/// Returns a temporary reason why the VM cannot migrate.
 pub(crate) fn temporary_obstacle(vm: &Vm) -> Option<&'static str> {
     if vm.desired == Desired::Stopped {
         Some("it is stopping")
@@ -34,7 +34,7 @@ pub(crate) fn temporary_obstacle(vm: &Vm) -> Option<&'static str> {
     }
 }
 
-/// Why a VM is never live-migrated without an explicit request.
+/// Returns the reason why the VM migrates only on request.
 pub(crate) fn live_migration_obstacle(vm: &Vm) -> Option<&'static str> {
     match vm.spec.scheduling.drain {
         DrainStrategy::Shutdown => Some("its drain strategy is `shutdown`"),
@@ -70,7 +70,7 @@ impl Mobility {
         }
     }
 
-    /// Why the scheduler leaves a VM where it is.
+    /// Returns the reason why the scheduler may not move the VM.
     pub(crate) fn obstacle(&self, fleet: &Fleet<'_>, vm: &Vm) -> Option<&'static str> {
         if !vm.spec.scheduling.auto_migrate {
             Some("automatic migration is turned off for it")
@@ -208,7 +208,7 @@ fn all_but(state: &ClusterState, node: NodeId) -> BTreeSet<NodeId> {
         .collect()
 }
 
-/// Why a host cannot take a migrating unit.
+/// Returns the reason why a host cannot take a migrating unit.
 pub(crate) fn objection(
     fleet: &mut Fleet<'_>,
     unit: &[VmDemand<'_>],

@@ -11,9 +11,8 @@ use crate::replicated::state::{ClusterState, Liveness, Node, Vm};
 /// The leader builds it ([`Observed::of`]) for its own planners and for dry runs.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Observed {
-    /// By node.
     pub nodes: BTreeMap<NodeId, NodeLoad>,
-    /// Processor time that a machine uses, thousandths of one processor.
+    /// Each VM's CPU use, in thousandths of a CPU.
     pub vm_cpu_milli: BTreeMap<VmId, u32>,
     /// The host memory that each VM uses.
     #[serde(default)]
@@ -29,20 +28,19 @@ pub struct Observed {
     pub at_ms: u64,
 }
 
-/// What a node reported of itself.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct NodeLoad {
     /// Processor load, thousandths of all its processors.
     pub cpu_permille: u16,
     /// Volumes that it does not reach at the moment.
     pub volumes_down: BTreeSet<VolumeId>,
-    /// How full the disk is that its log lies on, thousandths.
+    /// The usage of the disk that holds the Raft log.
     #[serde(default)]
     pub disk_permille: u16,
-    /// Machines that run there with disks that answer, told where a volume is not reached.
+    /// VMs whose disks still respond, reported when a volume is unreachable.
     #[serde(default)]
     pub served: BTreeSet<VmId>,
-    /// Whether it has no address on the networks that memory moves over.
+    /// Whether the node lacks an address on the migration networks.
     #[serde(default)]
     pub off_networks: bool,
     /// The share of its offered CPUs that programs other than its VMs use, in thousandths.
@@ -53,28 +51,28 @@ pub struct NodeLoad {
     pub memory_pressure_permille: u16,
 }
 
-/// What a plan wants to know of one node's last report.
+/// The parts of a node's last report that planners use.
 #[derive(Clone, Copy, Debug)]
 pub struct Reported<'r> {
     /// Processor load, thousandths of all its processors.
     pub cpu_permille: u16,
     /// Volumes that it does not reach.
     pub volumes_down: &'r BTreeSet<VolumeId>,
-    /// How full the disk is that its log lies on, thousandths.
+    /// The usage of the disk that holds the Raft log.
     pub disk_permille: u16,
-    /// Machines that run there with disks that answer, told where a volume is not reached.
+    /// VMs whose disks still respond, reported when a volume is unreachable.
     pub served: &'r BTreeSet<VmId>,
-    /// Whether it has no address on the networks that memory moves over.
+    /// Whether the node lacks an address on the migration networks.
     pub off_networks: bool,
-    /// Processor time that each machine on it uses, thousandths of one processor.
+    /// Each VM's CPU use, in thousandths of a CPU.
     pub vm_cpu_milli: &'r BTreeMap<VmId, u32>,
 }
 
 impl Observed {
-    /// What the last reports say of the nodes and machines in `state`.
+    /// Combines the nodes' latest reports.
     ///
-    /// A report counts until its node is lost or removed, whatever its age: an older one says more than none. Of
-    /// a machine its owner's word counts; while it moves both sides report one.
+    /// A report of any age counts until its node is lost or removed. Both ends report a migrating VM, but only the
+    /// owner counts.
     pub fn of<'r>(
         state: &ClusterState,
         reports: impl IntoIterator<Item = (NodeId, Reported<'r>)>,
@@ -129,7 +127,7 @@ mod tests {
     use crate::testing::World;
 
     #[test]
-    fn a_report_counts_while_its_node_is_up_and_of_a_machine_the_owners_word() {
+    fn only_live_nodes_and_owners_count() {
         let mut world = World::new(3, 1_024);
         let vm = world.running("a", 64, NodeId(1));
         let down = BTreeSet::from([world.volume()]);

@@ -24,7 +24,7 @@ use crate::scheduling::fleet::{Fleet, VmDemand, permille};
 const WHY_NODES_MAX: usize = 6;
 /// Over this fill, thousandths, a node is crowded.
 const CROWDED_PERMILLE: u16 = 800;
-/// Fills within one step of this, thousandths, are alike, so that smaller matters decide between them.
+/// Loads within one step count as equal, so that lesser criteria decide.
 const FILL_STEP_PERMILLE: u16 = 50;
 
 /// [`may_run`] in a plan: counts what the plan has promised, and which volumes nodes report as unreachable.
@@ -73,26 +73,25 @@ pub(crate) fn rank(fleet: &Fleet<'_>, item: &VmDemand<'_>, host: usize) -> impl 
     )
 }
 
-/// How good a node is for a machine; smaller is better. The order of the fields is the policy.
+/// A node's rank for a VM; smaller is better. The field order is the policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Score {
-    /// It could not be started there since it last ran.
+    /// A start has failed on this node since the VM last ran.
     pub failed_here: bool,
     /// A rule prefers other nodes.
     pub not_preferred: bool,
     /// Disks have to be copied to it.
     pub copies_disks: bool,
-    /// Its memory or processors would be over 80 %.
+    /// Memory or CPU load would exceed 80 %.
     pub crowded: bool,
-    /// The fuller of memory (with the machine) and processors, in steps of 5 %.
+    /// The higher of memory load (including the VM) and CPU load, in steps of 5 %.
     pub fill_steps: u16,
     /// Migrations out of it and into it.
     pub migrations: u32,
-    /// Memory with the machine, thousandths.
+    /// Memory load, including the VM.
     pub memory_permille: u16,
-    /// Machines.
     pub machines: u32,
-    /// Two alike: the older node.
+    /// Ties go to the older node.
     pub node: NodeId,
 }
 
@@ -138,12 +137,10 @@ impl Score {
     }
 }
 
-/// The node chosen for a machine, and every one that was looked at.
+/// The node chosen for a VM, and all candidates.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Choice {
-    /// Which.
     pub node: NodeId,
-    /// Its score.
     pub score: Score,
     /// All, best first, then the refused.
     pub considered: Vec<(NodeId, Result<Score, Rejection>)>,
@@ -153,7 +150,6 @@ pub struct Choice {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[error("no node can run {vm}: {}", refusals(.considered, ToString::to_string))]
 pub struct PlacementError {
-    /// Which machine.
     pub vm: VmId,
     /// Each node's refusal.
     pub considered: Vec<(NodeId, Rejection)>,
@@ -178,7 +174,7 @@ fn refusals(considered: &[(NodeId, Rejection)], words: impl Fn(&Rejection) -> St
 }
 
 impl PlacementError {
-    /// The same as `Display`, with people's names.
+    /// Formats the error with names instead of IDs.
     pub fn in_words(&self, state: &ClusterState) -> String {
         format!(
             "no node can run {}: {}",
@@ -187,7 +183,7 @@ impl PlacementError {
         )
     }
 
-    /// Each node's refusal, with people's names.
+    /// Formats each node's refusal with names instead of IDs.
     pub fn reasons(&self, state: &ClusterState) -> String {
         refusals(&self.considered, |rejection| rejection.in_words(state))
     }
@@ -246,10 +242,9 @@ pub(crate) fn explain_choice(
     }
 }
 
-/// The best node for a machine in a plan, other than those of `exclude`.
+/// Finds the best node for a VM outside `exclude`.
 ///
-/// A machine that has an owner is to move: its owner is left out, and the destination must be able to take
-/// up its running state.
+/// For a running VM, skips the owner and requires a destination that can resume its state.
 ///
 /// # Errors
 /// Every node's refusal.
@@ -261,7 +256,7 @@ pub fn best_node_in(
     best_node_along(fleet, vm, exclude, None)
 }
 
-/// The same, where disks may go along.
+/// Like [`best_node_in`], with optional storage migration.
 ///
 /// # Errors
 /// Every node's refusal.

@@ -26,7 +26,7 @@ pub(crate) struct PlacementRequest<'s> {
     pub(crate) disruption: AllowedDisruption,
 }
 
-/// How far the planner may go for a request.
+/// The most disruptive step allowed for a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum AllowedDisruption {
     FreeCapacity,
@@ -37,7 +37,7 @@ pub(crate) enum AllowedDisruption {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Plan<'s> {
     pub(crate) placed: Vec<Allocation<'s>>,
-    /// What has to happen first.
+    /// The moves and shutdowns that must happen first.
     pub(crate) displacements: Vec<Displacement<'s>>,
     /// The VMs without a place, and whether that is proven.
     pub(crate) unplaced: BTreeMap<VmId, bool>,
@@ -125,7 +125,7 @@ fn add<'s>(
     }
 }
 
-/// Why a plan has no place for a VM.
+/// The explanation for an unplaced VM.
 #[derive(Clone, Debug)]
 pub(crate) struct Refusal {
     pub(crate) reasons: String,

@@ -13,13 +13,13 @@ use crate::scheduling::search::{self, Budget, Failure};
 /// Combinations of nodes that are examined. This covers N+2 for 100 nodes, N+3 for 32 and N+4 for 20.
 pub(crate) const COMBINATIONS_MAX: usize = 6_200;
 
-/// What happens to a VM when its host is lost.
+/// The effect of a host's loss on a VM.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum FailoverOutcome {
     Restarts,
     /// Failover is off for it, or it is stopping.
     StaysOff,
-    /// It is held until its host is known to be off.
+    /// The VM is held until its host is known to be off.
     Unfenced,
 }
 
@@ -31,7 +31,7 @@ pub(crate) struct Scenario {
     pub(crate) unfenced: Option<VmId>,
     /// A VM that no survivor could run, whatever its capacity.
     pub(crate) ineligible: Option<VmId>,
-    /// Why the other VMs do not fit, if they do not.
+    /// The reason why the other VMs do not fit, if any.
     pub(crate) failure: Option<Failure>,
     /// The witness: each receiving host in order, with the memory and vCPUs that it receives.
     needs: Vec<(usize, u64, u64)>,

@@ -12,11 +12,8 @@ use crate::replicated::state::{ClusterState, RuleEffect};
 /// Running VMs that do not satisfy a rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// The rule.
     pub rule: Name,
-    /// What the rule asks.
     pub effect: RuleEffect,
-    /// Whether the rule is soft.
     pub soft: bool,
     /// The VMs with their nodes: one that is on the wrong node, those that share a place, or a split group.
     pub vms: Vec<(VmId, NodeId)>,
@@ -83,7 +80,7 @@ pub fn violations(state: &ClusterState) -> Vec<Violation> {
     found
 }
 
-/// What an anti-affinity rule lets only one of its VMs use.
+/// A node or fault domain that only one VM of an anti-affinity rule may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Location<'s> {
     Node(NodeId),

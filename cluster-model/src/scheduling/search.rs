@@ -34,7 +34,6 @@ impl Budget {
     }
 }
 
-/// Why there is no placement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Failure {
     /// No host could take these VMs, even if it were empty.

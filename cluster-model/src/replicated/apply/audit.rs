@@ -13,7 +13,7 @@ use crate::replicated::trust::{AUDIT_MAX, AuditContext, AuditRecord};
 const SHORT_BYTES_MAX: usize = 256;
 
 impl ClusterState {
-    /// Records what was asked for, if anybody asked. `object` was named before the command changed anything.
+    /// Records a client's request. `object` was resolved before the command changed the state.
     pub(super) fn record_asked(
         &mut self,
         index: LogIndex,

@@ -11,8 +11,8 @@ use crate::replicated::state::{ClusterState, FenceClass, Volume};
 use crate::text::text;
 
 impl Volume {
-    /// What is to be written down of a fence that was tried again. A quick trial sees late WRITEs by luck alone, so it never shortens
-    /// the time that they are given.
+    /// Returns the command that records a changed test result. A quick test can miss late WRITEs, so it never shortens
+    /// the settle time.
     pub fn certified(&self, fence: FenceClass, settle_ms: u32, thorough: bool) -> Option<Command> {
         let settle_ms = match thorough {
             true => settle_ms,
@@ -52,7 +52,7 @@ impl ClusterState {
         if (before, settled_ms) == (fence, settle_ms) {
             return Ok(Outcome::Nothing);
         }
-        // The strongest comes first.
+        // Fence classes sort from strongest to weakest.
         let severity = match fence > before {
             true => Severity::Error,
             false => Severity::Info,
@@ -78,13 +78,13 @@ mod tests {
     use crate::testing::World;
 
     #[test]
-    fn a_server_that_keeps_nobody_out_any_more_ends_failover_until_it_does_again() {
+    fn failover_follows_certified_fence_class() {
         let mut world = World::new(3, 1_024);
         let vm = world.running("db", 64, NodeId(1));
         let volume = |world: &World| world.state.volumes[&world.volume()].clone();
         let known = volume(&world);
         assert_eq!(known.certified(known.fence, known.settle_ms, true), None);
-        // Seen by luck: a quick trial makes the time no shorter.
+        // A quick test never shortens the settle time.
         assert_eq!(known.certified(known.fence, 0, false), None);
 
         let lost = known.certified(FenceClass::None, 1_000, false);

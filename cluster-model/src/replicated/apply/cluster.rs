@@ -19,7 +19,6 @@ use crate::safeguards::Safeguard;
 use crate::text::{encoding, store_at, text};
 use crate::{ABSENT_MS_MAX, FIRST_NODE};
 
-/// Nodes in a cluster at most.
 pub(super) const NODES_MAX: usize = 1_000;
 
 /// Losses older than this do not count towards quarantine, ms.
@@ -71,7 +70,7 @@ impl ClusterState {
             .cluster
             .as_ref()
             .map_or(0, |cluster| cluster.broker_uid);
-        // Below the token range, above the broker, one for each node: the data calls' uid.
+        // Each node's uid for data calls lies above the broker's and below the token range.
         let spread = u32::try_from(id.0 % 1_000_000).unwrap_or(0) + NODE_UID_STEP;
         self.nodes.insert(
             id,
@@ -246,7 +245,7 @@ impl ClusterState {
         known.incarnation = incarnation;
         known.address = address.to_owned();
         known.facts = facts.clone();
-        // Monitors of a former life of the host ended with it; those of this one may still go by an absence.
+        // A reboot ends all monitors. Without one, they may still rely on the announced absence.
         if rebooted
             || !entry
                 .safeguards
@@ -340,7 +339,7 @@ impl ClusterState {
 
     pub(super) fn raise_level(&mut self, entry: &mut Entry<'_>, to: u32) -> Applied {
         if to != self.level + 1 {
-            // Asked again, or one was left out.
+            // The request is a repeat, or skips a level.
             return match to <= self.level {
                 true => Ok(Outcome::Nothing),
                 false => Err(Rejection::TooNew {
@@ -408,7 +407,7 @@ impl ClusterState {
                 reason: text!(NodeNotUp).into(),
             });
         }
-        // Monitors that did not hear of the second announcement may still go by the first.
+        // Monitors that missed this announcement may still rely on the previous one.
         let earlier_ms = known.absence.map_or(0, |absence| absence.duration_ms);
         known.absence = Some(Absence {
             since: entry.index,
@@ -440,7 +439,7 @@ impl ClusterState {
         if known.incarnation != incarnation {
             return Err(Rejection::OtherIncarnation { node });
         }
-        // One that was announced since goes on.
+        // A newer absence remains in force.
         if known.absence.is_some_and(|known| known.since == absence) {
             known.absence = None;
         }
@@ -511,7 +510,7 @@ impl ClusterState {
         Ok(Outcome::Nothing)
     }
 
-    /// Takes every machine from a node, each under the next token, to be settled before it runs again.
+    /// Revokes all VMs of a node with new tokens. Their next starts wait for in-flight writes to settle.
     pub(super) fn revoke_vms_of(
         &mut self,
         entry: &mut Entry<'_>,
@@ -529,8 +528,8 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Holds a machine that must not be restarted by itself after its node was lost: where the storage
-    /// cannot fence the lost owner, or where its spec says so. A person's `vm start` lifts the hold.
+    /// Blocks automatic restart if the storage cannot fence the lost owner or failover is disabled. `vm start` lifts
+    /// the hold.
     fn hold_after_loss(
         &mut self,
         entry: &mut Entry<'_>,
@@ -546,7 +545,7 @@ impl ClusterState {
         } else {
             return Ok(());
         };
-        // Where it would not be restarted in any case, a person starts it.
+        // With failover disabled, only a user restarts the VM, even after the host is confirmed off.
         let waits = unfenced && known.spec.failover && self.level >= FENCING;
         let name = known.name.clone();
         let host = self.nodes.get(&node).map(|host| Unfenced {

@@ -1,4 +1,8 @@
 //! Applies the commands that end a live migration. The first cutover or abort in the log decides its outcome.
+//!
+//! Every replica calls these rules through `dispatch`. A *cutover* makes the destination the owner, provided that the
+//! source still has the fencing token `expects` and that `claimed` is the token reserved for the destination. With
+//! *post-copy*, the source then serves the remaining memory. Only tests disable safeguards.
 
 use super::migrations::wrong_state;
 use super::{Applied, Entry, REASON_BYTES_MAX, clip};
@@ -78,7 +82,7 @@ impl ClusterState {
             migration.ended_at_ms = at_ms;
         }
         self.adopt_destination_disks(entry, id, expects)?;
-        // A person's move is where it belongs from now on; so is a return.
+        // A user's migration or a return to the home node cancels any later failback.
         let home = self.vm(vm)?.home;
         let settled = self
             .migrations
@@ -123,7 +127,7 @@ impl ClusterState {
         Ok(Outcome::Token(claimed))
     }
 
-    /// What it is told twice, or of an image that is gone, changes nothing.
+    /// Records the end of post-copy. Ignores duplicate reports and those for an earlier run of the VM.
     pub(super) fn end_post_copy(
         &mut self,
         entry: &mut Entry<'_>,

@@ -33,14 +33,13 @@ fn are_same_disks(one: &[Disk], other: &[Disk]) -> bool {
         .eq(other.iter().map(|disk| disk.id))
 }
 
-/// Those of `disks` that are not among `others`.
 fn not_among<'d>(disks: impl IntoIterator<Item = &'d Disk>, others: &[Disk]) -> Vec<Disk> {
     let goes = |disk: &&Disk| others.iter().all(|other| other.id != disk.id);
     disks.into_iter().filter(goes).cloned().collect()
 }
 
 impl Vm {
-    /// The kept files that it is to get.
+    /// Returns the pending disks that may already have files.
     pub(super) fn files_promised(&self) -> impl Iterator<Item = Disk> {
         let promised = self.reserved_disks().skip(self.disks.len());
         promised.filter(|disk| self.may_have_file(disk)).cloned()
@@ -54,7 +53,7 @@ impl Vm {
 }
 
 impl ClusterState {
-    /// Why a machine cannot have these other disks now.
+    /// Returns the reason, if any, why the VM cannot switch to these disks now.
     fn keeps_its_disks(&self, vm: &Vm, others: &[Disk]) -> Option<&'static str> {
         let was_lost =
             vm.ownership.cause == OwnershipCause::NodeLost && !self.fence_allows_failover(vm);
@@ -78,7 +77,7 @@ impl ClusterState {
         }
     }
 
-    /// After a recovery: a file that a machine was to get may have gone to another since.
+    /// Drops pending definitions after a recovery, because another VM may have taken their files.
     pub(super) fn forget_pending(&mut self, entry: &Entry<'_>) {
         let waiting = self.vms.values().filter(|vm| vm.pending.is_some());
         for vm in waiting.cloned().collect::<Vec<_>>() {
@@ -94,16 +93,13 @@ impl ClusterState {
         }
     }
 
-    /// Those of these disks that a machine has not, and is not to get, as it stands.
+    /// Returns the disks that are neither current nor pending disks of the VM.
     pub fn new_disks(&self, vm: VmId, disks: &[DiskSpec]) -> Vec<DiskSpec> {
         let is_new = |disk: &&DiskSpec| self.own_disk(vm, disk).is_none();
         disks.iter().filter(is_new).cloned().collect()
     }
 
-    /// A machine as it would be at once, if it were defined so by the entry `index`; what has to wait is its [`Vm::pending`].
-    ///
-    /// # Errors
-    /// Why it cannot be so.
+    /// Returns the VM as the entry `index` would redefine it, with deferred changes in [`Vm::pending`].
     pub fn redefinition(
         &self,
         index: LogIndex,
@@ -137,7 +133,7 @@ impl ClusterState {
             .filter(is_new)
             .filter(|disk| !disk.made)
         {
-            // What lies under a token that was given before is another's, unless the name is a generated one.
+            // A file with an already issued token belongs to another VM, unless its name is generated.
             disk.since = match known.supports_hotplug() && disk.path.ends_with(&own_ending(disk.id))
             {
                 true => known.ownership.token,
@@ -236,7 +232,7 @@ impl ClusterState {
         }
     }
 
-    /// A machine that nothing runs becomes what it is to be.
+    /// Applies the pending definition if the VM has no guest state.
     pub(super) fn apply_pending(&mut self, entry: &mut Entry<'_>, vm: VmId) {
         let Some(known) = self
             .vms
@@ -265,11 +261,11 @@ impl ClusterState {
             return;
         };
         let gone = not_among(&known.disks, &disks);
-        // A kept file may hold what its last owner left unstable in the server.
+        // The server may still hold unstable writes from a kept file's last owner.
         known.ownership.settle |= not_among(&disks, &known.disks).iter().any(|disk| disk.made);
         (known.spec, known.disks, known.pending) = (spec, disks, None);
         if other_disks {
-            // What notes changes for the next backup does so for the disks that there were.
+            // Change trackers cover only the previous set of disks.
             for snapshot in &mut known.snapshots {
                 snapshot.deleted = true;
             }
@@ -281,13 +277,13 @@ impl ClusterState {
 }
 
 impl Vm {
-    /// Whether its guest is in the middle of its life, on a node or in a snapshot: its hardware stays as it is.
+    /// Whether a running guest or saved memory depends on the current hardware.
     pub fn has_guest_state(&self) -> bool {
         self.ownership.owner.is_some() || self.resumes_from.is_some()
     }
 }
 
-/// As `web: memory_mib 512, nics`.
+/// Summarizes the changes, such as `web: memory_mib 512, nics`.
 fn describe_changes(before: &Vm, after: &Vm) -> String {
     let (was, is) = (before.wanted(), after.wanted());
     let fields = |spec| match serde_json::to_value(spec) {

@@ -26,17 +26,17 @@ fn bad<T>(problem: impl Into<String>) -> Result<T, Rejection> {
     })
 }
 
-/// What is to be done about a machine's disks that grow.
+/// A pending resize of a VM's disks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Growth {
-    /// The size that each disk is to have, or has.
+    /// The target size of each disk, in bytes.
     pub sizes: Vec<u64>,
-    /// Whether the files have it, and only the guest is yet to know.
+    /// Whether the files have grown, so that only notifying the guest remains.
     pub is_made: bool,
 }
 
 impl Vm {
-    /// What is to be done, if anything is. Not while there are snapshots: their files are made for a disk of one size.
+    /// Returns the pending resize. Snapshots delay it, because their files fit only one disk size.
     pub fn growth(&self) -> Option<Growth> {
         let grows = self.disks.iter().any(|disk| disk.grows_to.is_some());
         if !grows || !self.snapshots.is_empty() || !self.disks_made() {
@@ -52,7 +52,7 @@ impl Vm {
 }
 
 impl ClusterState {
-    /// Whether disks of a machine are to grow, or have and its guest is yet to know. Not while it moves.
+    /// Whether a resize step is due. An active migration delays it.
     pub fn growth_due(&self, vm: &Vm) -> bool {
         vm.growth().is_some() && self.active_migration(vm.id).is_none()
     }
@@ -71,7 +71,7 @@ impl ClusterState {
             return bad(text!(NoSuchDisk, name, number));
         };
         if disk.grows_to == Some(size_bytes) {
-            // Asked for twice; the guest may be yet to hear of it.
+            // A repeated request must not cancel the guest's notification.
             return Ok(Outcome::Nothing);
         }
         if disk.bus == Bus::Nvram {
@@ -102,13 +102,13 @@ impl ClusterState {
             return bad(text!(ResizeWhileMigrating, name));
         }
         let owner = known.ownership.owner;
-        // Another size may be under way to its file.
+        // An earlier resize call may still be in flight.
         if disk.grows_to.is_some() || disk.grown_under == Some(known.ownership.token) {
             self.tokens_left(1)?;
             self.change_owner(entry, vm, owner, OwnershipCause::Rekey, true)?;
         }
         let known = self.vm_mut(vm)?;
-        // What notes changes for the next backup does so for disks of the old size.
+        // Change trackers cover only the old size.
         for snapshot in &mut known.snapshots {
             snapshot.deleted = true;
         }
@@ -129,7 +129,7 @@ impl ClusterState {
         Ok(Outcome::Nothing)
     }
 
-    /// The files of a machine's disks have these sizes, or its guest knows of them.
+    /// Records that the files have these sizes or, if `told`, that the guest was notified.
     pub(super) fn disks_grown(
         &mut self,
         vm: VmId,
@@ -138,7 +138,7 @@ impl ClusterState {
         told: bool,
     ) -> Applied {
         if self.active_migration(vm).is_some() {
-            // Who receives it has opened them as they were.
+            // The destination opened the disks at their old sizes.
             return bad(text!(VmIsMigrating));
         }
         let known = self.under(vm, token)?;
@@ -173,7 +173,6 @@ mod tests {
         }
     }
 
-    /// A machine that runs on disks that are there.
     fn running(world: &mut World, label: &str) -> VmId {
         let vm = world.running(label, 64, NodeId(1));
         let token = world.token(vm);
@@ -189,7 +188,7 @@ mod tests {
         }
     }
 
-    /// What the owner says next, as it was decided now.
+    /// Builds the owner's next report.
     fn next(world: &World, vm: VmId) -> Command {
         let growth = world.vm(vm).growth().expect("something to do");
         Command::DisksGrown {
@@ -201,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_has_its_new_size_when_its_file_has_and_not_while_its_machine_moves() {
+    fn size_is_recorded_after_the_file_grows() {
         let mut world = World::new(3, 1_024);
         let vm = running(&mut world, "db");
         let before = world.vm(vm).disks[0].size_bytes;
@@ -217,7 +216,7 @@ mod tests {
         let made = next(&world, vm);
         world.done(made.clone());
         assert_eq!(size(&world), 2);
-        // Said twice, it does not mean that the guest knows; nor does asking again take anything back.
+        // Repeating the report or the request leaves the notification pending.
         world.done(made);
         let token = world.token(vm);
         world.done(grow(vm, 2 * before));
@@ -228,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn between_two_sizes_of_a_file_there_is_a_new_token() {
+    fn new_token_separates_two_resizes() {
         let mut world = World::new(3, 1_024);
         let vm = running(&mut world, "db");
         let before = world.vm(vm).disks[0].size_bytes;
@@ -236,7 +235,7 @@ mod tests {
         world.done(grow(vm, 2 * before));
         assert_eq!(world.token(vm), first);
         let late = next(&world, vm);
-        // Thought better of, before anybody knows whether it was done.
+        // The size changes again before the first result is known.
         world.done(grow(vm, 3 * before));
         assert!(world.token(vm) > first);
         world.refused(late);
@@ -257,7 +256,7 @@ mod tests {
         let before = world.vm(vm).disks[0].size_bytes;
         world.done(take(vm, SnapshotKind::Changes));
         world.done(grow(vm, 2 * before));
-        // The notes go first, and nothing new is taken until the disk has grown.
+        // Trackers are deleted first, and new snapshots are refused until the disk has grown.
         assert!(world.vm(vm).snapshots.iter().all(|known| known.deleted));
         assert_eq!(world.vm(vm).growth(), None);
         world.refused(take(vm, SnapshotKind::Contents));

@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_grew_is_not_copied_before_its_real_size_is_adopted() {
+    fn snapshot_waits_for_measured_size() {
         let (mut world, vm) = recovered(3);
         world.refused(snapshot(vm));
         measure(&mut world, 4 << 20);
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn at_level_2_sizes_are_distrusted_until_the_vm_has_run_or_the_level_is_raised() {
+    fn level_2_distrusts_sizes_until_a_run() {
         let (mut world, vm) = recovered(2);
         assert!(world.state.unmeasured_volumes.is_empty());
         assert!(world.state.may_write(&snapshot(vm)).is_err());

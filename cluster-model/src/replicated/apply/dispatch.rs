@@ -28,7 +28,7 @@ impl ClusterState {
             } => {
                 let _storing = store_at(*level);
                 self.init_cluster(entry, id, name, *broker_uid, node_name, address)?;
-                // Of the entry, not of whoever applies it: replicas of several versions agree.
+                // The level comes from the entry, so that replicas of different versions agree.
                 self.level = *level;
                 Ok(Outcome::Node(FIRST_NODE))
             }

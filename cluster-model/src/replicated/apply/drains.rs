@@ -27,7 +27,7 @@ impl ClusterState {
             .drains
             .get(&node)
             .is_some_and(|drain| drain.ended_at_ms == 0);
-        // One that ended with machines left may be tried again.
+        // An incomplete drain may be retried after it ends.
         if running {
             return Err(Rejection::DrainState {
                 node,
@@ -72,7 +72,7 @@ impl ClusterState {
                 deadline: None,
             },
         );
-        // What was on its way there stays where it is.
+        // Abort incoming migrations.
         let coming: Vec<_> = self
             .migrations
             .values()
@@ -208,7 +208,7 @@ impl ClusterState {
         Ok(Outcome::Nothing)
     }
 
-    /// What became of a drained node's machines: moved is what the drain did, the rest happened meanwhile.
+    /// Counts the drained VMs that migrated, stopped or await a node.
     fn drain_summary(&self, machines: &BTreeSet<VmId>) -> String {
         let (mut moved, mut stopped, mut waits) = (0, 0, 0);
         for vm in machines {
@@ -246,13 +246,13 @@ impl ClusterState {
         known.duty = MaintenanceState::Active;
         if known.liveness == Liveness::Quarantined {
             known.losses.clear();
-            // It counts as lost until it registers; a living one does that at its next heartbeat.
+            // The node counts as lost until it registers at its next heartbeat.
             known.liveness = Liveness::Lost;
         }
         let drain = self.drains.remove(&node);
         self.remotes.drains.remove(&node);
         let with_storage = drain.is_some_and(|drain| drain.with_storage);
-        // What the drain had queued stays; what is under way already goes on to its end.
+        // Abort the drain's queued migrations, but let active ones finish.
         let queued: Vec<_> = self
             .migrations
             .values()

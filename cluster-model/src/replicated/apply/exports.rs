@@ -17,7 +17,7 @@ use crate::replicated::state::{ClusterState, Desired, Vm};
 use crate::text::text;
 
 impl Vm {
-    /// It has no owner any more: whatever its disks were served for is over.
+    /// Ends any export, because the VM has lost its owner.
     pub(super) fn is_released(&mut self) {
         self.export = None;
         if std::mem::take(&mut self.exported) {
@@ -67,7 +67,7 @@ impl ClusterState {
         }
         known.exported = true;
         known.export = is_exclusive.then_some(entry.index);
-        // Programs may change what that memory remembers.
+        // NBD clients may change the disks, which invalidates saved memory.
         known.resumes_from = None;
         known.is_wanted(on);
         let name = known.name.clone();
@@ -106,7 +106,7 @@ mod tests {
         }
     }
 
-    /// A machine that is off, and what it takes to have it exported by a node.
+    /// Creates a VM whose disks `node` exports.
     fn exported(world: &mut World, label: &str, node: NodeId) -> VmId {
         let vm = world.running(label, 64, node);
         let refused = world.refused(export(vm));
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_whose_disks_are_served_neither_runs_nor_moves_until_it_was_stopped() {
+    fn exported_vm_cannot_run_or_migrate() {
         let mut world = World::new(3, 1_024);
         let vm = exported(&mut world, "db", NodeId(1));
         let refused = world.refused(Command::SetDesired {
@@ -151,13 +151,13 @@ mod tests {
         world.desire(vm, Desired::Running);
         world.start(vm, NodeId(2));
         assert!(!world.vm(vm).exported);
-        // Whoever had its disks hears late that this is over.
+        // The former client's end request arrives late.
         world.done(end(vm));
         assert_eq!(world.vm(vm).desired, Desired::Running);
     }
 
     #[test]
-    fn nobody_begins_an_export_anew_whose_node_is_lost_or_whose_monitor_ended() {
+    fn failed_export_is_not_restarted() {
         let mut world = World::new(3, 1_024);
         let lost = exported(&mut world, "db", NodeId(1));
         let broken = exported(&mut world, "web", NodeId(2));
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_was_never_placed_is_off_when_it_is_told_to_stop() {
+    fn stop_ends_an_unplaced_export() {
         let mut world = World::new(1, 1_024);
         let vm = world.running("db", 64, NodeId(1));
         world.desire(vm, Desired::Stopped);

@@ -43,7 +43,7 @@ impl ClusterState {
         );
     }
 
-    /// Nothing returns to that node any more.
+    /// Cancels the failback to `node` and clears it as the home of all VMs.
     pub(super) fn forget_home(&mut self, node: NodeId) {
         self.failbacks.remove(&node);
         self.vms.update(Key::Home(node), |vm| vm.home = None);
@@ -124,7 +124,7 @@ impl ClusterState {
         }
         let stays = failback.stays.len();
         self.failbacks.remove(&node);
-        // Who came back by another way than a move is at home, too.
+        // A VM may also have returned without a migration.
         self.vms.update(Key::Home(node), |vm| {
             if vm.ownership.owner == Some(node) {
                 vm.home = None;

@@ -1,4 +1,8 @@
 //! Records that a lost host is powered off; see [`crate::ownership::fencing`].
+//!
+//! If storage cannot reject a lost host's writes, its VMs are *unfenced* and must not restart automatically. A
+//! `HostOff` command or a reboot of the host lifts that hold. The command names the *incarnation* (one boot of the
+//! host), so a late confirmation cannot release the VMs of a later boot.
 
 use super::{Applied, Entry};
 use crate::feature_levels::SCHEDULER;
@@ -46,7 +50,7 @@ impl ClusterState {
         Ok(Outcome::Nothing)
     }
 
-    /// Nothing of that life of a host runs any more: what waited for it is held no longer.
+    /// Lifts the hold on the VMs that waited for this incarnation to end, and returns them.
     pub(super) fn free_unfenced(&mut self, node: NodeId, incarnation: Incarnation) -> Vec<VmId> {
         let ended = Unfenced { node, incarnation };
         let mut freed = Vec::new();
@@ -73,7 +77,7 @@ mod tests {
 
     const LOST: NodeId = NodeId(2);
 
-    /// A machine whose storage keeps nobody out, and whose node was lost.
+    /// Creates a VM on unfenced storage and loses its node.
     fn lost() -> (World, VmId) {
         let mut world = World::with_fence(3, 1_024, FenceClass::None);
         let vm = world.running("db", 64, LOST);
@@ -98,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_waits_until_its_lost_host_is_known_to_be_off() {
+    fn unfenced_vm_waits_for_power_off() {
         let (mut world, vm) = lost();
         let wanted = Unfenced {
             node: LOST,
@@ -115,9 +119,9 @@ mod tests {
     }
 
     #[test]
-    fn a_host_that_came_back_as_another_life_runs_nothing_of_the_last() {
+    fn host_reboot_releases_unfenced_vms() {
         let (mut world, _) = lost();
-        // The same life may have its monitors still.
+        // The same incarnation may still run its monitors.
         world.register(LOST, Incarnation(1), 1_024);
         assert_eq!((starts(&world), world.state.to_switch_off().len()), (0, 0));
         world.refused(off(1));

@@ -19,12 +19,12 @@ use crate::replicated::state::{
 use crate::text::text;
 
 impl ClusterState {
-    /// Disks that a machine has no more: their files wait for whoever takes them.
+    /// Keeps the files of removed disks for reuse.
     pub(super) fn keep_disks(&mut self, entry: &Entry<'_>, vm: &Vm, disks: &[Disk]) {
         self.leave_files_of(entry, vm, disks, true);
     }
 
-    /// Kept files that are a machine's disks now.
+    /// Removes the files that have become disks from the leftovers.
     pub(super) fn take_kept_files(&mut self, disks: &[Disk]) {
         for disk in disks.iter().filter(|disk| disk.made) {
             self.leftovers
@@ -33,10 +33,10 @@ impl ClusterState {
     }
 
     fn leave_files_of(&mut self, entry: &Entry<'_>, vm: &Vm, disks: &[Disk], keep: bool) {
-        // What may be another machine's by now is not removed with this one.
+        // After a recovery the files may belong to another VM, so they are kept.
         let anothers = vm.unheard.is_some();
         for disk in disks {
-            // A device is no file: the next machine takes it as it is.
+            // A device has no file to delete or keep.
             if self
                 .volumes
                 .get(&disk.volume)
@@ -50,13 +50,13 @@ impl ClusterState {
                 size_bytes: disk.size_bytes,
                 of: vm.name.to_string(),
                 since: disk.since,
-                // One that it was given after its last token may be under any that was given before.
+                // A disk added after the VM's last token may carry any token issued so far.
                 token: match disk.id.0 / DiskId::EACH == vm.id.0 {
                     true => vm.ownership.token,
                     false => self.token_last,
                 },
                 at_ms: entry.at_ms,
-                // Never made: there is nothing to keep. What a start began is deleted in any case.
+                // A file whose creation never completed is deleted.
                 keep: anothers || (keep && disk.made),
             };
             self.leftovers
@@ -64,9 +64,9 @@ impl ClusterState {
         }
     }
 
-    /// The disks of a machine that was just forgotten.
+    /// Turns a deleted VM's files into leftovers.
     pub(super) fn leave_disks(&mut self, entry: &mut Entry<'_>, vm: &Vm, keep: bool) {
-        // One that it was to give up was promised to be kept, and one that it was to get is not its own yet.
+        // Keep disks pending removal, as promised, and those pending addition, which the VM does not own yet.
         let (wanted, mut disks) = (vm.wanted().disks, vm.disks.clone());
         let leaves = |disk: &mut Disk| wanted.iter().all(|it| it.id != disk.id);
         let kept: Vec<Disk> = disks
@@ -150,7 +150,7 @@ impl ClusterState {
             Some(known) => known.of.clone(),
             None => entry.recorded_actor(),
         };
-        // Whoever takes it claims it under a newer token than any that was ever on it.
+        // The next owner must claim the file with a higher token than it ever had.
         self.token_last = self.token_last.max(token);
         self.leftovers.insert(
             key,
@@ -210,7 +210,7 @@ impl ClusterState {
         Ok(Outcome::Nothing)
     }
 
-    /// What a removed volume leaves is nobody's to delete.
+    /// Forgets the leftovers on a removed volume without deleting them.
     pub(super) fn forget_files_on(&mut self, volume: VolumeId) -> Option<String> {
         let before = self.leftovers.len();
         self.leftovers.retain(|_, known| known.volume != volume);
@@ -218,8 +218,7 @@ impl ClusterState {
         (gone > 0).then(|| text!(FilesLeftOnVolume, files = counted(gone, "file")))
     }
 
-    /// Whether a node is to delete a file that is left, and as which of those that reach it: 0 begins. The leader goes
-    /// first; where it does not reach the volume, or is not up, another does it a little later.
+    /// Returns this node's turn, from 0, among the nodes that can delete the file. The leader goes first if it can.
     pub fn turn_to_delete(
         &self,
         me: NodeId,
@@ -242,14 +241,14 @@ impl ClusterState {
         u32::try_from(turn).ok()
     }
 
-    /// Whether a file is still to be deleted. While it is, no machine gets a disk of that name: whoever has looked which
-    /// file has the name, and then finds this true in the log as it is now, has seen the deleted machine's.
+    /// Whether the file still awaits deletion, during which no VM can take its name. A caller that looks the file up
+    /// and then finds this true in the current state has therefore found the deleted VM's file.
     pub fn is_to_delete(&self, file: &Leftover) -> bool {
         let known = self.leftovers.get(&Leftover::key(file.volume, &file.path));
         !file.keep && known == Some(file)
     }
 
-    /// The machine that has that file as a disk: now, or when it has moved, or until it runs where it has moved to.
+    /// Returns the VM that uses the file, including as the source or destination of an unfinished migration.
     pub fn disk_user(&self, volume: VolumeId, path: &str) -> Option<&Vm> {
         let is_it = |disk: &Disk| disk.volume == volume && disk.path == path;
         let was_it = |left: &Leftover| left.volume == volume && left.path == path;
@@ -276,7 +275,7 @@ impl ClusterState {
         })
     }
 
-    /// The kept file that a disk of a new machine is to be, if it can be that.
+    /// Checks that a kept file can become this disk.
     pub(super) fn existing<'s>(
         &self,
         disk: &DiskSpec,
@@ -338,7 +337,7 @@ mod tests {
         }
     }
 
-    /// A machine whose disk was made, gone again.
+    /// Creates and deletes a VM, and returns its leftover file.
     fn deleted(world: &mut World, label: &str, keep_disks: bool) -> Leftover {
         let vm = made(world, create(label, "", DiskSource::Blank));
         let token = world.token(vm);
@@ -349,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deleted_machines_files_wait_to_be_deleted_and_its_name_is_free_at_once() {
+    fn vm_name_is_free_before_files_are_gone() {
         let mut world = World::new(2, 1_024);
         let left = deleted(&mut world, "web-1", false);
         assert!(!left.keep);
@@ -361,7 +360,7 @@ mod tests {
             path: left.path.clone(),
             token,
         };
-        // Of another one of that name nothing was said.
+        // A report with another token concerns another file.
         world.done(gone(Token(left.token.0 + 1)));
         assert_eq!(world.state.leftovers.len(), 1);
         world.done(gone(left.token));
@@ -369,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kept_disk_goes_into_a_new_machine_under_the_token_that_it_has() {
+    fn reused_disk_keeps_its_first_token() {
         let mut world = World::new(1, 1_024);
         let left = deleted(&mut world, "db-1", true);
         assert!(left.keep);
@@ -380,7 +379,7 @@ mod tests {
         let known = world.vm(vm);
         assert!(known.disks_made(), "there is nothing to make");
         assert_eq!(known.disks[0].since, left.since);
-        // Deleted in its turn, it is found under any token that it ever had there.
+        // The leftover covers every token that the file ever had.
         world.done(Command::DeleteVm {
             vm,
             keep_disks: false,
@@ -390,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_a_person_found_is_kept_and_tokens_go_on_above_it() {
+    fn adopted_file_raises_the_token_counter() {
         let mut world = World::new(1, 1_024);
         let volume = world.state.volumes.keys().next().copied().unwrap();
         let leave = |path: &str, keep| Command::LeaveFile {
@@ -427,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_being_deleted_is_not_taken_back_and_a_kept_disk_settles_before_its_first_start() {
+    fn deletion_is_final_and_reuse_settles() {
         let mut world = World::new(1, 1_024);
         let left = deleted(&mut world, "a", false);
         let refused = world.refused(Command::LeaveFile {

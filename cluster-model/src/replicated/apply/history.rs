@@ -37,7 +37,7 @@ mod tests {
     use crate::testing::World;
 
     #[test]
-    fn a_vm_retains_its_placement_decision_when_the_history_overflows() {
+    fn placement_survives_history_overflow() {
         for level in [RETAINED_EVENTS - 1, RETAINED_EVENTS] {
             let mut world = World::new(1, 1_024);
             world.state.level = level;

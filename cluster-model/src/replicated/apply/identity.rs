@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn stated_slots_are_kept_and_the_others_are_the_lowest_free_ones() {
+    fn unstated_slots_take_the_lowest_free() {
         let mut world = World::new(1, 1_024);
         let mut spec = pc(|_| ());
         spec.nics.push(NicSpec {

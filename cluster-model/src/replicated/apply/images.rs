@@ -19,7 +19,6 @@ use crate::replicated::state::{
 use crate::replicated::trust::Sha256;
 use crate::text::text;
 
-/// Images of a cluster.
 const IMAGES_MAX: usize = 1_000;
 
 fn bad<T>(problem: impl Into<String>) -> Result<T, Rejection> {
@@ -36,7 +35,7 @@ fn unknown(kind: &str, what: impl ToString) -> Rejection {
     }
 }
 
-/// The file of an image: no other has its name.
+/// Returns an image's unique file name.
 pub(super) fn file_of(name: &Name, token: Token) -> String {
     format!("image-{name}-{token}.raw")
 }
@@ -135,7 +134,7 @@ impl ClusterState {
         Ok(())
     }
 
-    /// The image of that name that is on its way under that token.
+    /// Finds the image that is being imported with this token.
     fn importing_image(&mut self, name: &Name, token: Token) -> Result<&mut Image, Rejection> {
         let known = self.images.get_mut(name);
         let known = known.filter(|known| known.token == token && known.content.is_none());
@@ -207,7 +206,7 @@ impl ClusterState {
         Ok(Outcome::Nothing)
     }
 
-    /// One that came as a disk, and that no machine took.
+    /// Schedules an imported disk that no VM took for deletion.
     fn give_up_disk(&mut self, name: &Name) -> Applied {
         let is_it = |left: &&mut Leftover| {
             left.keep && left.of == name.as_str() && left.path == file_of(name, left.token)
@@ -225,7 +224,7 @@ impl ClusterState {
         })
     }
 
-    /// The image that a new disk of that size is to be filled from, if it can be.
+    /// Checks that the image can fill a disk of this size.
     pub(super) fn image_for(&self, name: &str, disk_bytes: u64) -> Result<(), String> {
         let known = Name::new(name).ok();
         let known = known.and_then(|name| self.images.get(&name));
@@ -242,15 +241,14 @@ impl ClusterState {
         }
     }
 
-    /// The image whose file that is.
     pub fn image_at(&self, volume: VolumeId, path: &str) -> Option<&Name> {
         let mut images = self.images.iter();
         let found = images.find(|(_, image)| image.volume == volume && image.path == path);
         found.map(|(name, _)| name)
     }
 
-    /// Images that nobody brings in any more, for `me` to say so: those that came through itself and that it does not know of, and,
-    /// if it leads, those of nodes that are gone.
+    /// Lists the abandoned imports that `me` should report: its own inactive ones and, on the leader, those of lost or
+    /// removed nodes.
     pub fn stranded_images<'s>(
         &'s self,
         me: NodeId,
@@ -270,7 +268,7 @@ impl ClusterState {
         stranded.map(|(name, image)| (name, image.token))
     }
 
-    /// Volumes that a node needs for making a machine's disks, and for the images that it reads while it runs.
+    /// Lists the volumes of the images that a VM needs to create its disks or to run.
     pub fn filled_from<'s>(&'s self, vm: &'s Vm) -> impl Iterator<Item = &'s Volume> {
         let unmade = vm.disks.iter().filter(|disk| !disk.made);
         let images = unmade.filter_map(|disk| Name::new(disk.image.as_deref()?).ok());
@@ -336,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn machines_get_their_disks_from_an_image_that_is_whole_and_it_stays_until_they_have_them() {
+    fn image_stays_until_disks_are_filled() {
         let mut world = World::new(3, 1_024);
         let nowhere = world.refused(create(BYTES));
         assert!(nowhere.to_string().contains("no image"), "{nowhere}");
@@ -373,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_brings_in_any_more_is_deleted_and_what_is_a_disk_waits_for_its_machine() {
+    fn abandoned_import_is_deleted() {
         let mut world = World::new(3, 1_024);
         let token = comes(&mut world);
         let stranded = |world: &World, me, leads, brings| {

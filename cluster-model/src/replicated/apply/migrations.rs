@@ -1,4 +1,8 @@
-//! Applies the commands that queue, start and adjust a live migration. The start reserves a token for the destination.
+//! Applies the commands that queue, start and adjust a live migration.
+//!
+//! Every replica calls these rules through `dispatch`. The start reserves a higher fencing token for the destination,
+//! but the source remains the owner until the cutover. A token can be claimed on storage only once, so a *burnt* one
+//! must be replaced. The *ticket* authorizes the migration stream.
 
 use super::{Applied, Entry};
 use crate::feature_levels::TRANSPORTS;
@@ -20,7 +24,6 @@ const OPEN_MIGRATIONS_MAX: usize = 10_000;
 /// A ticket: 32 bytes in hex.
 const TICKET_HEX_LEN: usize = 64;
 
-/// Whether a text is a ticket.
 pub(super) fn is_ticket(text: &str) -> bool {
     text.len() == TICKET_HEX_LEN && text.bytes().all(|b| b.is_ascii_hexdigit())
 }
@@ -116,10 +119,7 @@ impl ClusterState {
         Ok(Outcome::Migration(id))
     }
 
-    /// Preflight, as far as the log knows: everything that would make the migration fail later.
-    ///
-    /// # Errors
-    /// The first thing that forbids it.
+    /// Runs the preflight checks that need only the replicated state, and returns the first failure.
     pub fn may_migrate(
         &self,
         vm: VmId,
@@ -179,7 +179,7 @@ impl ClusterState {
         self.may_migrate(vm, from, to, storage.as_ref())?;
         self.migration_slot(from, true)?;
         self.migration_slot(to, false)?;
-        // Written down as it is from now on, whatever a setting becomes.
+        // Record the transport, so that later settings do not affect this migration.
         let transport = match self.level >= TRANSPORTS {
             true => {
                 let options = &self.migration(id)?.options;
@@ -230,9 +230,6 @@ impl ClusterState {
     }
 
     /// Whether a node has a slot left for one more migration out of it, or into it.
-    ///
-    /// # Errors
-    /// [`Rejection::TooManyMigrations`].
     pub fn migration_slot(&self, node: NodeId, out: bool) -> Result<(), Rejection> {
         let running = self
             .migrations
@@ -348,7 +345,7 @@ impl ClusterState {
             .migrations
             .values()
             .filter(|migration| !migration.is_open() && !self.remotes.is_unfinished(migration.id))
-            // Its end is still to be told of.
+            // Keep migrations whose post-copy has not ended.
             .filter(|migration| {
                 let left = self
                     .vms
@@ -356,7 +353,7 @@ impl ClusterState {
                     .and_then(|vm| vm.remainder.as_ref());
                 left.is_none_or(|left| left.migration != migration.id)
             })
-            // So are the copies that its destination has.
+            // Also keep those whose destination still has disk copies.
             .filter(|migration| migration.disks.is_empty())
             .map(|migration| migration.id)
             .collect();

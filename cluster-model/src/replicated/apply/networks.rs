@@ -9,11 +9,11 @@ use crate::replicated::reply::Outcome;
 use crate::replicated::state::{ClusterState, Network, Vm};
 use crate::text::text;
 
-/// Networks of a cluster: one for each VLAN that there can be.
+/// Allows one network for each VLAN.
 const NETWORKS_MAX: usize = 4_096;
 
 impl ClusterState {
-    /// The machines that are plugged into the network or bridge of that name, or are to be.
+    /// Lists the VMs with a current or pending NIC on this network or bridge.
     pub fn plugged_into<'s>(&'s self, name: &'s Name) -> impl Iterator<Item = &'s Vm> {
         self.vms.values().filter(move |vm| {
             let mut nics = vm.specs().flat_map(|spec| &spec.nics);
@@ -47,7 +47,7 @@ impl ClusterState {
                 });
             }
         };
-        // A guest must not find itself in another network after a move. What a bridge is called on one node may change: nodes come.
+        // A migration must not change a guest's network. Per-node bridge names may change, because nodes can be added.
         let meaning = |network: Option<&Network>| {
             network.map_or((name.to_string(), None), |it| (it.bridge.clone(), it.vlan))
         };

@@ -1,4 +1,9 @@
 //! Applies the commands that change a VM's owner or fencing token (start, release, re-key), and the owner's reports.
+//!
+//! Every replica calls these rules through `dispatch`. A VM has at most one owner, each change gives it a higher token,
+//! and commands with a stale token are rejected. A *re-key* renews the token for the same owner. `settle` makes the
+//! next activation wait for earlier writes that the storage server may still execute. `image` identifies one instance
+//! of the guest's memory. A *held* VM does not restart automatically.
 
 use super::{Applied, Entry};
 use crate::feature_levels::IDENTITY;
@@ -14,13 +19,14 @@ use crate::replicated::state::{
 use crate::safeguards::Safeguard;
 use crate::text::text;
 
-/// Crashes remembered of each machine.
+/// The length of each VM's crash history.
 const CRASHES_KEPT: usize = 16;
 
 /// Crashes older than this do not count towards a hold, ms.
 const CRASH_WINDOW_MS: u64 = 600_000;
 
-/// Tokens that a re-key goes on by at most, to be above what a machine's files carry: twice what a recovery leaves out.
+/// The most that a re-key may advance the counter to pass a token found on storage. Covers the gaps of several
+/// recoveries.
 const RAISED_BY_MAX: u32 = 4 * crate::replicated::state::recovery::TOKENS_LEFT_OUT;
 
 impl ClusterState {
@@ -95,8 +101,7 @@ impl ClusterState {
         Ok(Outcome::Token(token))
     }
 
-    /// The one place where a machine's owner or token changes: takes the next token, and with the
-    /// ownership record every lease of the machine moves in the same step.
+    /// Changes a VM's owner under the next token. All of its storage leases move in the same step.
     pub(super) fn change_owner(
         &mut self,
         entry: &mut Entry<'_>,
@@ -126,7 +131,7 @@ impl ClusterState {
             token > known.ownership.token || !entry.safeguards.hold(Safeguard::CutoverCompares),
             "tokens only grow"
         );
-        // Only the same owner's re-key goes on with the same image.
+        // Only a re-key continues with the same memory image.
         let image = match cause {
             OwnershipCause::Rekey => known.ownership.image,
             OwnershipCause::Created
@@ -140,9 +145,9 @@ impl ClusterState {
             known.replaced_qemu = None;
             known.reboots = 0;
             known.leaves = false;
-            // What was missing of another image is of no use to this one.
+            // Post-copy state belongs to the previous memory image.
             known.remainder = None;
-            // Its disks are whole since the cutover, whatever has become of what it runs in.
+            // Migrated disks are complete since the cutover, so the originals are no longer needed.
             self.leave_old_disks(vm);
         }
         if owner.is_none() {
@@ -272,7 +277,7 @@ impl ClusterState {
             vm = known.name,
             node = self.node_label(owner)
         );
-        // Whatever way it was on: it cannot bring its disks to rest there.
+        // The source cannot flush its disks, so the migration cannot complete.
         if let Some(migration) = self.open_migration(vm).map(|migration| migration.id) {
             let reason = text!(SourceLostStorage);
             self.end_migration_aborted(entry, migration, reason);
@@ -289,7 +294,7 @@ impl ClusterState {
         Ok(Outcome::Nothing)
     }
 
-    /// Refuses whoever is not the owner under the present token.
+    /// Checks that `node` owns the VM and that `token` is current.
     pub(super) fn check_owner(
         &self,
         vm: VmId,
@@ -322,8 +327,8 @@ impl ClusterState {
         let node_name = self.node_label(node);
         let known = self.vm_mut(vm)?;
         let name = known.name.clone();
-        // A clean stop leaves nothing behind; everything else may have left writes inside the server.
-        // What an earlier owner may have left is not cleared by an owner that never ran.
+        // Any stop but a clean one may leave writes in flight. An owner that never ran does not clear an earlier
+        // owner's flag.
         let mut settle = known.ownership.settle;
         let (severity, kind, detail) = match reason {
             ReleaseReason::Stopped => {
@@ -443,7 +448,7 @@ impl ClusterState {
             }
         }
         self.change_owner(entry, vm, None, OwnershipCause::Release, settle)?;
-        // Nobody is there to see what comes of a change after a crash.
+        // Changes stay pending after a crash, because no user would be watching their effect.
         if matches!(
             reason,
             ReleaseReason::Stopped

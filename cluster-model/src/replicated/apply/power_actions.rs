@@ -16,7 +16,7 @@ use crate::replicated::reply::Outcome;
 use crate::replicated::state::{ClusterState, Desired, OneShotPowerAction, PowerAction, Vm};
 use crate::text::text;
 
-/// A guest that shuts down later than this after it was asked to reboot does so for a reason of its own, ms. Updates take long.
+/// A shutdown counts as part of a requested reboot for this long, which allows for slow guest updates.
 const REBOOT_WITHIN_MS: u64 = 3_600_000;
 
 impl Vm {
@@ -30,7 +30,7 @@ impl Vm {
 }
 
 impl ClusterState {
-    /// Whether a machine's monitor may be told something new now.
+    /// Refuses power actions during a migration or a memory snapshot.
     pub(super) fn check_accepts_power_action(&self, known: &Vm) -> Result<(), Rejection> {
         let vm = known.id;
         if let Some(migration) = self.active_migration(vm) {

@@ -14,9 +14,9 @@ use crate::safeguards::Safeguard;
 use crate::text::text;
 
 impl ClusterState {
-    /// Whoever is gone may have given tokens, moved machines and written to their disks without this log's knowledge. So
-    /// tokens go on well above, and every machine is nobody's: it begins anew, once its files are claimed and what was on
-    /// its way to them has settled. A guest that still runs somewhere is refused by its storage from then on.
+    /// Skips a range of tokens and revokes every VM, because the lost nodes may have issued tokens, migrated VMs and
+    /// written disks unknown to this log. Each VM restarts after its files are claimed and in-flight writes have
+    /// settled. The storage then rejects any guest that still runs elsewhere.
     pub(super) fn recover(
         &mut self,
         entry: &mut Entry<'_>,
@@ -41,7 +41,7 @@ impl ClusterState {
                     false => vm.has_generated_disk_names(),
                 };
                 if !has_unique_names {
-                    // One that has not run since the last recovery has not heard of that one's either.
+                    // A VM that has not run since the previous recovery keeps that range of unknown tokens too.
                     let above = vm.unheard.map_or(Token(last), |unheard| unheard.above);
                     let up_to = self.token_last;
                     vm.unheard = Some(UnknownTokens { above, up_to });
@@ -67,7 +67,7 @@ impl ClusterState {
         for vm in unowned {
             self.change_owner(entry, vm, None, OwnershipCause::NodeLost, true)?;
         }
-        // What was to be deleted then may have been taken since.
+        // A file that awaited deletion may have been reused since.
         for left in self.leftovers.values_mut() {
             left.keep = true;
         }
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn every_machine_is_nobodys_under_a_token_that_nobody_can_have_given() {
+    fn recovery_revokes_vms_and_skips_tokens() {
         let mut world = World::new(3, 1_024);
         let nodes: Vec<NodeId> = world.state.nodes.keys().copied().collect();
         let (here, there) = (world.create("here", 64), world.create("there", 64));
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_may_be_anothers_by_now_is_not_deleted_with_its_machine() {
+    fn possibly_reused_disk_is_not_deleted() {
         let mut world = World::new(2, 1_024);
         let by_hand = world.create("by-hand", 64);
         let found = Command::CreateVm {
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn an_heir_takes_the_place_of_all_under_a_number_of_its_own() {
+    fn recovery_node_replaces_all_nodes() {
         let mut world = World::new(3, 1_024);
         let before: Vec<NodeId> = world.state.nodes.keys().copied().collect();
         let heir = RecoveryNode {
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn who_finds_its_files_under_a_newer_token_goes_on_above_it() {
+    fn rekey_passes_a_token_found_on_storage() {
         let mut world = World::new(1, 1_024);
         let vm = world.running("a", 64, NodeId(1));
         let mut rekey = |above| {

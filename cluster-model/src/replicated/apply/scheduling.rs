@@ -178,7 +178,7 @@ impl ClusterState {
         let known = self.node_mut(node)?;
         if known.liveness == Liveness::Quarantined {
             known.losses.clear();
-            // It counts as lost until it registers.
+            // The node counts as lost until it registers.
             known.liveness = Liveness::Lost;
             let detail = text!(QuarantineExpired, node = known.name);
             self.note(

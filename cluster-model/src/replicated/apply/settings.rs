@@ -11,7 +11,6 @@ use crate::replicated::settings::Settings;
 use crate::replicated::state::{ClusterState, Rule, Volume};
 use crate::text::text;
 
-/// Placement rules at most.
 const RULES_MAX: usize = 10_000;
 
 impl ClusterState {
@@ -49,7 +48,7 @@ impl ClusterState {
     }
 
     pub(super) fn longer_leases_ended(&mut self, since: LogIndex) -> Applied {
-        // What was set since may have been longer.
+        // A newer setting may have allowed longer leases.
         if since == self.lost_ms_since {
             self.lost_ms_longest = self.settings.lost_ms;
         }
@@ -108,7 +107,7 @@ impl ClusterState {
     }
 }
 
-/// Which settings change, old → new.
+/// Lists the changed settings with their old and new values.
 fn differences(old: &Settings, new: &Settings) -> Why {
     let fields = |settings: &Settings| match serde_json::to_value(settings) {
         Ok(serde_json::Value::Object(fields)) => fields,
@@ -116,7 +115,7 @@ fn differences(old: &Settings, new: &Settings) -> Why {
     };
     let (old, new) = (fields(old), fields(new));
     let mut why = Why::rule(text!(RequestedByAdministrator));
-    // One that has its first value may be left out.
+    // Serialization may omit default values.
     let left_out = serde_json::Value::from(text!(DefaultValue));
     let names: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
     for name in names {

@@ -170,7 +170,7 @@ impl ClusterState {
             at_ms: entry.at_ms,
             files: known.disks.iter().enumerate().map(file).collect(),
             disk_bytes: known.disks.iter().map(|disk| disk.size_bytes).collect(),
-            // Nobody writes the disks of a machine that is off.
+            // A stopped VM's disks have no writer.
             taken: known.ownership.owner.is_none(),
             deleted: false,
             memory: None,
@@ -238,7 +238,7 @@ impl ClusterState {
         if let Some(owner) = known.ownership.owner {
             return Err(Rejection::Owned { vm, owner });
         }
-        // Files that were never made kept nothing: the disks are still as they were.
+        // Without snapshot files, the disks have not changed since.
         let through = known.read_through(id);
         let differs = through.is_some_and(|files| !files.is_empty());
         known.reverts_to = differs.then_some(id);
@@ -273,7 +273,7 @@ impl ClusterState {
         Ok(Outcome::Nothing)
     }
 
-    /// The machine, if somebody has it under that token.
+    /// Returns the VM if it has an owner and `token` is current.
     pub(super) fn under(&mut self, vm: VmId, token: Token) -> Result<&mut Vm, Rejection> {
         let known = self.vm_mut(vm)?;
         if known.ownership.owner.is_none() || known.ownership.token != token {
@@ -318,7 +318,7 @@ impl ClusterState {
         let newest = newest.max();
         let mut taken = Vec::new();
         for snapshot in &mut known.snapshots {
-            // One that was asked for before the newest, and not taken until then, has its moment.
+            // Earlier pending snapshots are taken together with the newest one.
             let along = snapshot.keeps == SnapshotKind::Contents && Some(snapshot.id) <= newest;
             if (along || kept.contains(&snapshot.id)) && !snapshot.taken {
                 snapshot.taken = true;
@@ -326,8 +326,8 @@ impl ClusterState {
                 taken.push(snapshot.name.clone());
             }
         }
-        // Whoever receives it was told of those that there were, and has their files open.
-        // With merges the monitor also reads files that `kept` omits, and `MergeChange::Release` removes snapshots.
+        // A migration's destination has the existing snapshots open. With merges the monitor also reads files that
+        // `kept` omits, and `MergeChange::Release` removes snapshots.
         if !merges && self.active_migration(vm).is_none() {
             self.forget_snapshots(at_ms, vm, kept);
         }
@@ -357,7 +357,7 @@ impl ClusterState {
         Ok(Outcome::Nothing)
     }
 
-    /// Nobody runs the machine any more, so whatever was to be taken of it is taken now.
+    /// Marks the pending snapshots of a VM that no longer runs as taken.
     pub(super) fn take_snapshots_at_rest(&mut self, at_ms: u64, vm: VmId) {
         let Some(known) = self.vms.get_mut(&vm) else {
             return;
@@ -371,7 +371,8 @@ impl ClusterState {
         self.retire_at_rest(at_ms, vm);
     }
 
-    /// After a recovery nobody knows which snapshots were taken or deleted since, and so what any of them has. Says how many there were.
+    /// Discards a VM's snapshots and returns their number. After a recovery, unknown later snapshots or deletions may
+    /// have invalidated them.
     pub(super) fn invalidate_snapshots(&mut self, at_ms: u64, vm: VmId) -> usize {
         let Some(known) = self.vms.get_mut(&vm) else {
             return 0;
@@ -388,7 +389,7 @@ impl ClusterState {
         count
     }
 
-    /// The files of snapshots that nobody needs belong to nobody. `kept`: those that the machine's monitor still writes.
+    /// Removes unneeded snapshots. `kept` lists those that the monitor still writes.
     fn forget_snapshots(&mut self, at_ms: u64, vm: VmId, kept: &[SnapshotId]) {
         let gone = self.outlived(vm, kept);
         self.remove_snapshots(at_ms, vm, &gone);
@@ -402,7 +403,7 @@ impl ClusterState {
         let snapshots = std::mem::take(&mut known.snapshots).into_iter();
         let (gone, left): (Vec<_>, Vec<_>) = snapshots.partition(|known| gone.contains(&known.id));
         known.snapshots = left;
-        // Whatever token a destination has claimed them under that never had the machine.
+        // Use the newest token, because an aborted migration's destination may have claimed the files.
         let (of, token) = (known.name.to_string(), self.token_last);
         for left in gone
             .iter()

@@ -14,7 +14,7 @@ use crate::replicated::trust::TAGS_MAX;
 use crate::text::text;
 
 impl ClusterState {
-    /// The records of a machine, new or known, that the entry `index` asks to be so.
+    /// Validates and completes the definition that the entry `index` requests for a new or existing VM.
     pub(super) fn definition(
         &self,
         index: LogIndex,
@@ -64,14 +64,15 @@ impl ClusterState {
         Ok(wanted)
     }
 
-    /// The disk that is meant, if that machine has it or is to get it.
+    /// Finds the matching current or pending disk of the VM.
     pub(super) fn own_disk(&self, vm: VmId, disk: &DiskSpec) -> Option<&Disk> {
         let mut disks = self.vms.get(&vm)?.reserved_disks();
         let volume = self.volume_named(&disk.volume)?.id;
         disks.find(|known| known.volume == volume && known.path == disk.path)
     }
 
-    /// The disks that were asked for, and last the machine's NVRAM. One that it has stays, named or not: the keys to its disks may be in it.
+    /// Returns the requested disks with the NVRAM last. Existing NVRAM always stays, because it may hold disk
+    /// encryption keys.
     fn with_nvram(
         &self,
         vm: VmId,
@@ -105,7 +106,7 @@ impl ClusterState {
         Ok(disks)
     }
 
-    /// Gives a PC its machine type, and each of its devices a place. What it has keeps its own.
+    /// Assigns the machine type and device slots, preserving existing ones.
     fn pin(&self, vm: VmId, wanted: &mut Definition) {
         let Boot::Disk(pc) = &mut wanted.spec.boot else {
             return;
@@ -180,7 +181,7 @@ impl ClusterState {
         self.identify(vm.id, &mut vm.wanted(), &disks)
     }
 
-    /// Whether a machine can be so: its measures, then what it names in this cluster.
+    /// Checks the limits, and then the references to cluster resources.
     fn check_spec(&self, vm: VmId, spec: &VmSpec, disks: &[DiskSpec]) -> Result<(), Rejection> {
         limits::check_spec(spec, disks.iter().map(|disk| disk.size_bytes))?;
         for (number, disk) in disks.iter().enumerate() {
@@ -255,7 +256,7 @@ impl ClusterState {
         check_vlan(&field, nic.vlan)
     }
 
-    /// Two machines of one address on one network take each other's traffic.
+    /// Refuses duplicate MAC addresses on a network, which would take each other's traffic.
     fn check_mac(
         &self,
         (vm, spec): (VmId, &VmSpec),
@@ -280,7 +281,7 @@ impl ClusterState {
         )
     }
 
-    /// Whether a machine can have a whole device as this disk; one that is asked for without a size has the device's.
+    /// Validates a pass-through disk, whose size defaults to the device's.
     fn check_device(
         &self,
         device: &Volume,
@@ -311,7 +312,7 @@ impl ClusterState {
         bad(&format!("disks[{number}]"), problem)
     }
 
-    /// The record of a disk that a machine is to have, if it can have it.
+    /// Validates a disk and builds its record.
     fn disk(
         &self,
         index: LogIndex,
@@ -375,7 +376,7 @@ impl ClusterState {
         }
         let left = self.leftovers.get(&Leftover::key(volume.id, &disk.path));
         let (made, image, since) = match &disk.source {
-            // It was there before the cluster, and nothing is ever made on it.
+            // A device already exists, and the cluster creates nothing on it.
             _ if volume.is_device() => (true, None, Token::NONE),
             DiskSource::Existing => (true, None, self.existing(disk, left, &field)?.since),
             _ if left.is_some() => {
@@ -412,7 +413,7 @@ impl ClusterState {
     }
 }
 
-/// Who has a slot that nobody before has keeps it; the others get the lowest that are free.
+/// Leaves each slot to its first holder, and gives other devices the lowest free slots.
 fn assign_slots<'s>(slots: impl Iterator<Item = &'s mut Option<u8>>) {
     let mut taken = std::collections::BTreeSet::new();
     let without: Vec<_> = slots
@@ -431,7 +432,7 @@ pub(super) fn bad<T>(field: &str, problem: impl Into<String>) -> Result<T, Rejec
     })
 }
 
-/// What the cluster is to do with a machine, whatever hardware it has.
+/// Validates the fields that do not describe hardware.
 pub(super) fn check_policy(spec: &VmSpec) -> Result<(), Rejection> {
     if spec.priority > 1_000 {
         return bad("priority", text!(InvalidPriority, priority = spec.priority));
@@ -466,7 +467,7 @@ pub(super) fn check_policy(spec: &VmSpec) -> Result<(), Rejection> {
 }
 
 pub(super) fn check_bridge(field: &str, bridge: &str) -> Result<(), Rejection> {
-    /// An interface's name, without its closing zero.
+    /// The longest interface name, without the terminating NUL.
     const NAME_BYTES_MAX: usize = 15;
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     if bridge.is_empty() || bridge.len() > NAME_BYTES_MAX || !bridge.bytes().all(plain) {
@@ -489,7 +490,7 @@ fn path_fits(path: &str) -> bool {
     path.starts_with('/') && path.len() <= limits::PATH_BYTES_MAX
 }
 
-/// A name that stays inside its volume on every file system, and hides from nobody.
+/// Whether the name stays inside its volume on every file system and is not hidden.
 pub(super) fn file_name_is_plain(path: &str) -> bool {
     !path.is_empty()
         && path.len() <= 128

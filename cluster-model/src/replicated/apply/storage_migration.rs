@@ -1,4 +1,8 @@
 //! Applies the storage part of a migration; see [`crate::storage::migration`].
+//!
+//! The start of a migration names the copies, and its cutover makes them the VM's disks. Files become *leftovers*,
+//! which nodes delete, only when unused: the originals once the VM runs on the copies or changes owner again, and an
+//! aborted migration's copies once the destination has finished with them.
 
 use std::borrow::Cow;
 
@@ -15,7 +19,7 @@ use crate::replicated::state::{
 use crate::text::text;
 
 impl ClusterState {
-    /// The disks that a machine will have after a migration, then its new snapshot files, where some go along; else none.
+    /// Returns the VM's disks after the migration, followed by its new snapshot files. Empty if no disk is copied.
     pub(super) fn destination_disks(&self, id: MigrationId) -> Result<Vec<Disk>, Rejection> {
         let migration = self.migration(id)?;
         let (vm, node) = (self.vm(migration.vm)?, self.node(migration.to)?);
@@ -46,7 +50,7 @@ impl ClusterState {
         Ok(files)
     }
 
-    /// The cutover: the machine's disks are those that came along.
+    /// Replaces the VM's disks with their copies at the cutover.
     pub(super) fn adopt_destination_disks(
         &mut self,
         entry: &mut Entry<'_>,
@@ -86,7 +90,7 @@ impl ClusterState {
                 });
             }
         }
-        // What was only noted of the old disks says nothing of the new ones.
+        // Change trackers of the old disks do not apply to the copies.
         for snapshot in known
             .snapshots
             .iter()
@@ -134,7 +138,7 @@ impl ClusterState {
         Ok(Outcome::Token(token))
     }
 
-    /// What a machine's disks were before they went along is nobody's from now on.
+    /// Schedules the originals of migrated disks for deletion.
     pub(super) fn leave_old_disks(&mut self, vm: VmId) {
         let Some(known) = self.vms.get_mut(&vm) else {
             return;
@@ -145,7 +149,7 @@ impl ClusterState {
         }
     }
 
-    /// What a destination has of a machine's disks after an abort. Told twice, the second changes nothing.
+    /// Schedules an aborted migration's copies for deletion. Idempotent.
     pub(super) fn leave_copies(&mut self, entry: &mut Entry<'_>, id: MigrationId) -> Applied {
         let migration = self.migration(id)?;
         if !matches!(migration.state, MigrationState::Aborted { .. }) {
@@ -165,7 +169,7 @@ impl ClusterState {
                 size_bytes: disk.size_bytes,
                 of: of.clone(),
                 since: disk.since,
-                // Its names are this migration's alone, so whatever is under them goes.
+                // The names are unique to this migration, so the files may be deleted under any token.
                 token,
                 at_ms: entry.at_ms,
                 keep: false,
@@ -188,12 +192,12 @@ impl ClusterState {
         Ok(Outcome::Nothing)
     }
 
-    /// A node has left the cluster: it will not say that its part of a migration has ended.
+    /// Releases the copies of a removed node, which can no longer report them.
     pub(super) fn leave_copies_on(&mut self, entry: &mut Entry<'_>, node: NodeId) {
         let migrations = self.migrations.values();
         let left = migrations.filter(|known| known.to == node && !known.disks.is_empty());
         for id in left.map(|known| known.id).collect::<Vec<_>>() {
-            // One that is open ends before its node can leave.
+            // Open migrations end before their node can be removed.
             let _ = self.leave_copies(entry, id);
         }
     }

@@ -16,7 +16,7 @@ use crate::replicated::state::{
 use crate::testing::{World, disk, facts, name, spec};
 
 #[test]
-fn a_migration_under_way_takes_another_limit_and_one_that_has_ended_takes_none() {
+fn only_open_migrations_accept_a_limit() {
     let mut world = World::new(2, 1_024);
     let vm = world.running("a", 64, NodeId(1));
     let (migration, _) = world.migrate(vm, NodeId(2));
@@ -85,7 +85,7 @@ fn a_rekey_of_the_source_lifts_the_reserved_token_above_it() {
 }
 
 #[test]
-fn a_registration_of_an_earlier_life_that_comes_late_changes_nothing() {
+fn stale_registration_is_rejected() {
     let mut world = World::new(2, 1_024);
     let (first, second, third) = (Incarnation(1), Incarnation(2), Incarnation(3));
     let late = Command::RegisterNode {
@@ -95,7 +95,7 @@ fn a_registration_of_an_earlier_life_that_comes_late_changes_nothing() {
         address: "127.0.0.1:1".into(),
         facts: facts(1_024),
     };
-    // The second life asked, and died before its question arrived.
+    // The second incarnation died before its request arrived.
     world.register(NodeId(2), third, 1_024);
     let vm = world.running("vm-a", 64, NodeId(2));
     let refused = world.refused(late);
@@ -105,7 +105,7 @@ fn a_registration_of_an_earlier_life_that_comes_late_changes_nothing() {
 }
 
 #[test]
-fn a_host_that_rebooted_keeps_no_machine_and_why_is_told_of_each() {
+fn host_reboot_revokes_its_vms() {
     let mut world = World::new(2, 1_024);
     let (vm, other) = (
         world.running("a", 64, NodeId(2)),
@@ -135,7 +135,7 @@ fn a_host_that_rebooted_keeps_no_machine_and_why_is_told_of_each() {
 }
 
 #[test]
-fn a_lost_node_keeps_no_machine_and_what_it_ran_settles_first() {
+fn node_loss_revokes_its_vms() {
     let mut world = World::new(3, 1_024);
     let vm = world.running("a", 64, NodeId(1));
     let incoming = world.running("b", 64, NodeId(2));
@@ -158,7 +158,7 @@ fn a_lost_node_keeps_no_machine_and_what_it_ran_settles_first() {
 }
 
 #[test]
-fn a_forced_stop_may_leave_writes_behind_so_the_next_start_settles() {
+fn start_after_forced_stop_settles() {
     for (forced, reason) in [
         (false, ReleaseReason::Stopped),
         (true, ReleaseReason::StoppedUndrained),
@@ -184,7 +184,7 @@ fn a_forced_stop_may_leave_writes_behind_so_the_next_start_settles() {
 }
 
 #[test]
-fn a_machine_without_a_fence_is_held_after_a_loss_until_a_person_starts_it() {
+fn unfenced_vm_is_held_after_node_loss() {
     for (fence, failover, held) in [
         (FenceClass::GidToken, true, false),
         (FenceClass::GidToken, false, true),
@@ -217,7 +217,7 @@ fn a_machine_without_a_fence_is_held_after_a_loss_until_a_person_starts_it() {
 }
 
 #[test]
-fn a_machine_that_no_monitor_could_be_is_refused_and_leaves_nothing() {
+fn invalid_spec_creates_no_vm() {
     let fenced = FenceClass::GidToken;
     let plain = FenceClass::None;
     type Spoil = fn(&mut VmSpec, &mut Vec<DiskSpec>);
@@ -280,7 +280,7 @@ fn nic() -> NicSpec {
 }
 
 #[test]
-fn a_machine_that_cannot_live_is_held() {
+fn crash_loop_holds_the_vm() {
     let mut world = World::new(2, 1_024);
     let vm = world.create("a", 64);
     for round in 1..=3 {
@@ -304,7 +304,7 @@ fn a_machine_that_cannot_live_is_held() {
 }
 
 #[test]
-fn a_drain_that_ended_with_machines_left_can_be_tried_again() {
+fn incomplete_drain_can_be_retried() {
     let mut world = World::new(2, 1_024);
     let vm = world.running("a", 64, NodeId(1));
     let start = Command::StartDrain {
@@ -356,13 +356,13 @@ fn the_last_tokens_are_announced_and_then_refused() {
         incarnation: Incarnation(1),
         why: Why::default(),
     };
-    // One token is left, and one machine is lost.
+    // The last token suffices for the one lost VM.
     world.done(lost);
     assert_eq!(world.token(vm), Token(Token::LIMIT - 1));
 }
 
 #[test]
-fn the_oldest_answers_are_forgotten_in_the_order_of_their_entries() {
+fn oldest_replies_are_dropped_first() {
     let mut world = World::new(1, 64);
     for _ in 0..crate::replicated::state::REQUESTS_MAX + 10 {
         world.ask(Command::DeleteVm {
@@ -405,7 +405,7 @@ fn a_volumes_certificate_authority_is_recorded_and_bounded() {
     world.done(add("x".repeat(16 << 10)));
     let volume = world.state.volume_named(&name("secure")).unwrap();
     assert_eq!(volume.tls_ca.as_ref().map(String::len), Some(16 << 10));
-    // What an earlier version recorded says nothing of it.
+    // Records of earlier releases lack the field.
     let mut old = serde_json::to_value(volume).unwrap();
     old.as_object_mut().unwrap().remove("tls_ca");
     let read: crate::replicated::state::Volume = serde_json::from_value(old).unwrap();
@@ -413,7 +413,7 @@ fn a_volumes_certificate_authority_is_recorded_and_bounded() {
 }
 
 #[test]
-fn an_id_that_was_used_is_answered_the_same_to_the_same_and_refused_to_all_else() {
+fn request_id_cannot_be_reused() {
     let mut world = World::new(1, 64);
     let asked = |world: &World, actor: &str, content, command| Envelope {
         request: RequestId("api/1".into()),
@@ -446,7 +446,7 @@ fn an_id_that_was_used_is_answered_the_same_to_the_same_and_refused_to_all_else(
         );
     }
     assert_eq!(world.state.vms.len(), 1);
-    // What nodes ask for by themselves does not push it out.
+    // Internal requests do not evict the reply.
     for _ in 0..crate::replicated::state::REQUESTS_MAX + 10 {
         world.ask(Command::EndDrain { node: NodeId(1) });
     }
@@ -454,7 +454,7 @@ fn an_id_that_was_used_is_answered_the_same_to_the_same_and_refused_to_all_else(
 }
 
 #[test]
-fn a_directory_of_a_host_that_was_let_in_anew_is_attached_again_with_its_disks() {
+fn orphaned_volume_can_be_reattached() {
     let mut world = World::new(3, 4_096);
     let local = |node| Command::AddVolume {
         name: name("local"),
@@ -480,7 +480,7 @@ fn a_directory_of_a_host_that_was_let_in_anew_is_attached_again_with_its_disks()
 }
 
 #[test]
-fn backups_go_to_a_volume_that_is_there_and_to_none_when_it_is_removed() {
+fn backup_volume_must_exist() {
     let mut world = World::new(1, 1_024);
     let volume = world.volume();
     let to = |volume: &str| Command::SetSettings {

@@ -104,8 +104,7 @@ impl ClusterState {
         Ok(Outcome::Nothing)
     }
 
-    /// Forgets what lets nobody in any more: expired tokens, and used ones unless their node, which has not
-    /// spoken yet, may still ask again for an answer that was lost.
+    /// Drops expired tokens, and used ones unless the node has not registered yet and may retry its join.
     fn forget_spent_join_tokens(&mut self, at_ms: u64) {
         let nodes = &self.nodes;
         self.trust.join_tokens.retain(|_, token| {
@@ -127,8 +126,7 @@ impl ClusterState {
         Ok(Outcome::Nothing)
     }
 
-    /// The join token `id` for a node called `name`: that it is one, of that secret, for that name, in its time.
-    /// Whether it was used is the caller's to look at.
+    /// Checks a join token's secret, node name and expiry. The caller checks whether it was used.
     fn join_token(
         &self,
         (id, secret_hash): (&str, &Sha256),
@@ -152,12 +150,9 @@ impl ClusterState {
         Ok(token)
     }
 
-    /// Whether a node called `name` would be let in now by the join token `id`, and as what. Nothing is changed:
-    /// the token stays good.
+    /// Returns the role with which the node would join, without using up the token.
     ///
-    /// # Errors
-    /// Why it would not be let in; what of a [`Command::JoinNode`](crate::Command::JoinNode) depends on its key
-    /// and address is not looked at.
+    /// Skips the key and address checks of [`Command::JoinNode`](crate::Command::JoinNode).
     pub fn would_join(
         &self,
         id: &str,
@@ -188,7 +183,7 @@ impl ClusterState {
         let token = self.join_token((id, secret_hash), name, entry.at_ms)?;
         let node = token.node.clone();
         if let Some(used) = &token.used_by {
-            // The same node asking again (its first answer was lost) is let in as who it is.
+            // A node that retries after a lost reply gets the same ID.
             let same = used.key.matches(&key)
                 && self.nodes.get(&used.node).is_some_and(|known| {
                     known.address == address && known.liveness == Liveness::Joining
@@ -430,7 +425,7 @@ fn check_count_limit(what: &str, count: usize, max: usize) -> Result<(), Rejecti
     }
 }
 
-/// Making the same token again is done already; another token under its id is not.
+/// Accepts a repeated creation, but rejects a different token with the same ID.
 fn taken_unless(same: bool, id: &str) -> Applied {
     if same {
         Ok(Outcome::Nothing)

@@ -16,7 +16,6 @@ use crate::replicated::state::{
 use crate::safeguards::Safeguard;
 use crate::text::text;
 
-/// Machines in a cluster at most.
 pub(super) const VMS_MAX: usize = 100_000;
 
 impl Vm {
@@ -76,7 +75,7 @@ impl Vm {
         }
     }
 
-    /// Somebody wants it to run: what kept it from that is over.
+    /// Requests that the VM run, and clears its hold and failure history.
     pub(super) fn is_wanted(&mut self, on: Option<NodeId>) {
         self.desired = Desired::Running;
         self.stop_forced = false;
@@ -118,7 +117,7 @@ impl ClusterState {
             disks,
         };
         let mut vm = Vm::created(id, name, definition, desired, token);
-        // A kept file may hold what its last owner left unstable in the server.
+        // The server may still hold unstable writes from a kept file's last owner.
         vm.ownership.settle = settle;
         self.vms.insert(id, vm);
         self.record_request(id, desired, true);

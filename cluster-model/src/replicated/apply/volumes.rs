@@ -13,12 +13,12 @@ use crate::text::text;
 /// The longest address or identity of a volume, bytes.
 const URL_BYTES_MAX: usize = 2_048;
 
-/// The largest PEM text of a volume's certificate authority, in bytes: some certificates. It is in every
-/// snapshot and in the machine file of every machine on the volume.
+/// Bounds a volume's CA certificates, which are in every Raft snapshot and in the configuration of each VM on the
+/// volume.
 const TLS_CA_BYTES_MAX: usize = 16 << 10;
 
 impl ClusterState {
-    /// A volume whose nodes have all left is there again, with the disks that are on it.
+    /// Reattaches a volume whose nodes were all removed, keeping its disks.
     fn attach_again(&mut self, entry: &mut Entry<'_>, id: VolumeId, found: Volume) -> Applied {
         if let Some(known) = self.volumes.get_mut(&id) {
             *known = Volume {
@@ -107,7 +107,7 @@ impl ClusterState {
         Ok(Outcome::Volume(id))
     }
 
-    /// A node reaches a volume's server through another from now on, or directly again.
+    /// Routes a node's storage traffic through another node, or directly again.
     pub(super) fn redirect(
         &mut self,
         entry: &mut Entry<'_>,
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn a_device_is_the_whole_disk_of_one_machine_and_stays_as_it_is_when_that_is_deleted() {
+    fn device_belongs_to_one_vm_and_is_kept() {
         let mut world = World::new(2, 1_024);
         world.done(device("lun-7", "naa.7", &[]));
         let db = created(&mut world, on("db", "lun-7", |_| ()));
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_device_cannot_be_is_said() {
+    fn invalid_device_disks_are_rejected() {
         let mut world = World::new(2, 1_024);
         world.done(device("lun-7", "naa.7", &[]));
         let image = DiskSource::Image("/img".into());
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn one_device_is_one_volume_whatever_it_is_called_and_equal_ones_of_two_nodes_are_two() {
+    fn device_cannot_be_added_twice() {
         let mut world = World::new(3, 1_024);
         world.done(device("here", "size-512", &[1]));
         world.done(device("there", "size-512", &[2]));
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_with_a_device_moves_between_the_nodes_that_reach_it_and_others_are_named() {
+    fn migration_needs_access_to_the_device() {
         let mut world = World::new(3, 1_024);
         world.done(device("lun-7", "naa.7", &[1, 2]));
         let vm = created(&mut world, on("db", "lun-7", |_| ()));
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn a_drain_says_that_a_machine_stays_for_its_device() {
+    fn drain_explains_a_pinning_device() {
         let mut world = World::new(2, 1_024);
         world.done(device("disk-1", "naa.1", &[1]));
         let vm = created(&mut world, on("db", "disk-1", |_| ()));

@@ -66,7 +66,7 @@ fn signed(amount: u64) -> i64 {
     amount.min(1 << 40) as i64
 }
 
-/// What a unit adds to a host.
+/// Returns the load that a unit adds to a host.
 pub(super) fn demand(fleet: &Fleet<'_>, unit: &[VmDemand<'_>]) -> Amounts {
     unit.iter().fold([0; 3], |[memory, cpu, vcpus], item| {
         let measured = fleet

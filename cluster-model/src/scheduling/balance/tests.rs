@@ -35,7 +35,7 @@ fn carry_out(world: &mut World, planned: &BalancePlan) {
 }
 
 #[test]
-fn each_level_closes_its_own_gap_and_continues_the_plan_of_the_level_below() {
+fn higher_level_extends_the_lower_plan() {
     let mut lower = Vec::new();
     for (level, most) in [
         (BalanceLevel::Low, 650),
@@ -105,7 +105,7 @@ fn it_runs_once_a_new_node_or_an_overload_has_lasted() {
 }
 
 #[test]
-fn processor_load_moves_the_machine_that_causes_it() {
+fn cpu_load_moves_the_busy_vm() {
     let mut world = World::new(2, 10_000);
     let quiet = world.running("quiet", 200, NodeId(1));
     let busy = world.running("busy", 100, NodeId(1));
@@ -130,7 +130,7 @@ fn processor_load_moves_the_machine_that_causes_it() {
 }
 
 #[test]
-fn a_machine_that_moved_rests_and_rules_and_room_are_kept() {
+fn cooldown_rules_and_capacity_block_moves() {
     let (mut world, vms) = filled(BalanceLevel::Low, 850);
     let left_alone = |world: &World, now_ms, words: &str| {
         let planned = plan(&world.state, &Observed::default(), now_ms);

@@ -26,7 +26,6 @@ const CPUS_MAX: u32 = 1 << 16;
 /// IDs from here on are unused by the template.
 const FIRST_ID: u64 = 10;
 
-/// Why a description is not a cluster.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum DescriptionError {
     /// A name is used twice.
@@ -34,7 +33,6 @@ pub enum DescriptionError {
     Duplicate {
         /// `node`, `VM` or `rule`.
         kind: &'static str,
-        /// The name.
         name: Name,
     },
     /// A name refers to nothing.
@@ -44,7 +42,6 @@ pub enum DescriptionError {
         user: Name,
         /// `node` or `VM`.
         kind: &'static str,
-        /// The name.
         name: Name,
     },
     /// A node or VM has an impossible value.
@@ -52,10 +49,8 @@ pub enum DescriptionError {
     Invalid {
         /// The node or VM.
         name: Name,
-        /// What is wrong.
         problem: String,
     },
-    /// It is too large.
     #[error("a cluster has at most {NODES_MAX} nodes and {VMS_MAX} VMs")]
     TooLarge,
     /// A setting is invalid.
@@ -101,9 +96,6 @@ fn resolve<'n, Id: Copy + Ord>(
 
 impl Description {
     /// The state and the observations that the description stands for.
-    ///
-    /// # Errors
-    /// See [`DescriptionError`].
     pub fn to_cluster(&self) -> Result<(ClusterState, Observed), DescriptionError> {
         if self.nodes.len() > NODES_MAX || self.vms.len() > VMS_MAX {
             return Err(DescriptionError::TooLarge);

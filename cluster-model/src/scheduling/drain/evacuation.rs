@@ -23,11 +23,11 @@ pub(super) struct Source<'s> {
 pub(super) enum Verdict {
     Migrating(NodeId),
     Later(String),
-    /// It migrates to this host or, if its item has no source, restarts there.
+    /// The VM migrates to this host or, if its item has no source, restarts there.
     Goes(usize),
-    /// It is shut down, although no other host can run it.
+    /// The VM is shut down, although no other host can run it.
     Stops(String),
-    /// Its strategy or the cluster's level keeps it there.
+    /// The drain strategy or the cluster's level prevents a move.
     Stays(String),
     NoPlace(String),
 }

@@ -1,4 +1,4 @@
-//! Plans, bounded retries, what stays, and a drain that another leader goes on with.
+//! Tests drain plans, retries and leader changes.
 
 use super::*;
 use crate::ids::MigrationId;
@@ -17,8 +17,7 @@ fn drain(world: &mut World) {
     });
 }
 
-/// What the controllers and the nodes would do next: drain, then the queue, then every migration under
-/// way ends as `through` says.
+/// Runs the drain and the queue once. `through` decides whether each migration succeeds.
 fn turn(world: &mut World, through: &mut impl FnMut(&World, MigrationId) -> bool) -> bool {
     let observed = Observed::default();
     let commands = next(&world.state, &observed);
@@ -69,7 +68,7 @@ fn run(world: &mut World, mut through: impl FnMut(&World, MigrationId) -> bool) 
 }
 
 #[test]
-fn a_plan_names_each_machine_its_destination_and_its_time() {
+fn plan_lists_destinations_and_times() {
     let mut world = World::new(3, 4_096);
     let small = world.running("small", 1_024, NODE);
     let mut asked = spec(2_048);
@@ -121,7 +120,7 @@ fn a_plan_says_what_cannot_move_and_why() {
 }
 
 #[test]
-fn everything_moves_and_the_node_is_drained_across_any_number_of_leaders() {
+fn drain_survives_leader_changes() {
     let mut world = World::new(3, 4_096);
     for number in 0..12 {
         world.running(&format!("v{number}"), 128, NODE);
@@ -151,7 +150,7 @@ fn a_drain_keeps_a_bounded_number_of_migrations_open() {
 }
 
 #[test]
-fn a_failed_move_is_tried_elsewhere_and_a_bounded_number_of_times() {
+fn failed_migration_has_bounded_retries() {
     let mut world = World::new(3, 4_096);
     let stubborn = world.running("stubborn", 128, NODE);
     let other = world.running("other", 128, NODE);
@@ -179,7 +178,7 @@ fn a_failed_move_is_tried_elsewhere_and_a_bounded_number_of_times() {
 }
 
 #[test]
-fn a_machine_with_no_place_is_stuck_at_once_when_nothing_else_moves() {
+fn unplaceable_vm_is_stuck() {
     let mut world = World::new(2, 1_000);
     let vm = world.running("a", 600, NODE);
     world.running("b", 600, NodeId(2));

@@ -1,5 +1,4 @@
-//! Who returns, in which order, how many at a time, what stays away, and a fail-back that another leader goes
-//! on with.
+//! Tests failback order, limits, failures and leader changes.
 
 use std::collections::BTreeSet;
 
@@ -32,8 +31,8 @@ fn uncordon(world: &mut World, failback: bool) {
     });
 }
 
-/// What the controllers and the nodes would do until nothing is left to do: every migration under way ends as
-/// `through` says. Nothing is carried from one turn to the next but the log.
+/// Runs the controllers until idle, keeping only the log between passes. `through` decides whether each migration
+/// succeeds.
 fn run(
     world: &mut World,
     observed: &Observed,
@@ -91,7 +90,7 @@ fn said(world: &World, kind: &str) -> Vec<String> {
 }
 
 #[test]
-fn fail_back_brings_the_drained_machines_home_and_no_others() {
+fn only_drained_vms_return() {
     let mut world = World::new(3, 4_096);
     let (home, by_hand, stopped) = (
         world.running("home", 128, NODE),
@@ -134,7 +133,7 @@ fn fail_back_brings_the_drained_machines_home_and_no_others() {
 }
 
 #[test]
-fn an_uncordon_without_it_forgets_where_machines_were() {
+fn plain_uncordon_clears_home_nodes() {
     let mut world = World::new(2, 4_096);
     let vm = world.running("a", 128, NODE);
     drained(&mut world);
@@ -184,7 +183,7 @@ fn a_few_at_a_time_return_and_the_important_ones_first() {
 }
 
 #[test]
-fn a_return_that_fails_too_often_stays_away_and_the_rest_returns() {
+fn failing_vm_does_not_block_others() {
     let mut world = World::new(2, 4_096);
     let stubborn = world.running("stubborn", 128, NODE);
     let easy = world.running("easy", 128, NODE);
@@ -201,7 +200,7 @@ fn a_return_that_fails_too_often_stays_away_and_the_rest_returns() {
     assert_eq!(world.vm(stubborn).ownership.owner, Some(NodeId(2)));
     assert_eq!(said(&world, "failback.stays").len(), 1);
     assert!(said(&world, "failback.done")[0].contains("except for 1 VM"));
-    // A person may ask once more: the tries begin anew.
+    // A new request resets the attempts.
     uncordon(&mut world, true);
     run(&mut world, &Observed::default(), |_, _| true);
     assert_eq!(world.vm(stubborn).ownership.owner, Some(NODE));
@@ -248,7 +247,7 @@ fn a_volume_that_is_down_at_home_is_waited_for() {
 }
 
 #[test]
-fn a_node_that_is_lost_drained_or_removed_meanwhile_gets_nothing_back() {
+fn unavailable_node_gets_no_vms_back() {
     let mut world = World::new(3, 1_024);
     let vm = world.running("a", 64, NODE);
     drained(&mut world);

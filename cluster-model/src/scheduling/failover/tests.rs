@@ -25,7 +25,7 @@ fn with_priority(world: &mut World, label: &str, memory_mib: u64, priority: u16)
 }
 
 #[test]
-fn the_machines_of_a_lost_node_restart_elsewhere_the_important_ones_first() {
+fn lost_vms_restart_by_priority() {
     let mut world = World::new(3, 1_024);
     let low = with_priority(&mut world, "low", 100, 100);
     let high = with_priority(&mut world, "high", 100, 900);
@@ -42,7 +42,7 @@ fn the_machines_of_a_lost_node_restart_elsewhere_the_important_ones_first() {
 }
 
 #[test]
-fn what_does_not_fit_waits_with_one_note_and_starts_when_there_is_room() {
+fn vm_waits_for_capacity_with_one_note() {
     let mut world = World::new(2, 300);
     let high = with_priority(&mut world, "high", 200, 900);
     let low = with_priority(&mut world, "low", 100, 100);
@@ -82,7 +82,7 @@ fn what_does_not_fit_waits_with_one_note_and_starts_when_there_is_room() {
 }
 
 #[test]
-fn a_machine_whose_lost_owner_cannot_be_fenced_waits_for_a_person() {
+fn unfenced_vm_needs_a_manual_start() {
     let mut world = World::with_fence(2, 1_024, FenceClass::None);
     let vm = world.running("a", 64, NodeId(1));
     world.lose(NodeId(1));
@@ -98,7 +98,7 @@ fn a_machine_whose_lost_owner_cannot_be_fenced_waits_for_a_person() {
 }
 
 #[test]
-fn a_plan_names_the_token_it_saw_so_that_a_late_one_is_refused() {
+fn stale_plan_is_rejected() {
     let mut world = World::new(2, 1_024);
     let vm = world.create("a", 64);
     let late = plan(&world.state, &Observed::default()).remove(0);
@@ -117,7 +117,7 @@ fn one_plan_is_bounded() {
     for number in 0..STARTS_MAX + 5 {
         world.create(&format!("v{number}"), 16);
     }
-    // Processors run out first on this node; every machine has its word all the same.
+    // vCPUs run out first, and every other VM gets a note.
     let commands = plan(&world.state, &Observed::default());
     assert_eq!(starts(&commands).len(), 64);
     assert_eq!(commands.len(), STARTS_MAX + 5);
@@ -131,7 +131,7 @@ fn one_plan_is_bounded() {
 }
 
 #[test]
-fn machines_without_a_place_keep_no_other_from_its_own() {
+fn unplaceable_vms_do_not_block_others() {
     let mut world = World::new(2, 1_024);
     world.lose(NodeId(1));
     let mut pinned = std::collections::BTreeSet::new();
@@ -148,7 +148,7 @@ fn machines_without_a_place_keep_no_other_from_its_own() {
         });
         pinned.insert(vm);
     }
-    // Too large for any node, and without a rule: alike, and still each has its own word.
+    // Identical oversized VMs each get their own note.
     let large: Vec<VmId> = (0..3)
         .map(|number| world.create(&format!("large-{number}"), 4_096))
         .collect();
@@ -181,7 +181,7 @@ fn machines_without_a_place_keep_no_other_from_its_own() {
 }
 
 #[test]
-fn a_machine_starts_where_it_is_wanted_if_that_node_can_take_it() {
+fn start_prefers_the_requested_node() {
     let mut world = World::new(3, 1_024);
     for wanted in [3, 2, 1].map(NodeId) {
         let vm = world.create(&format!("m{}", wanted.0), 64);

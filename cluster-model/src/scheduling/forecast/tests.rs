@@ -74,7 +74,7 @@ fn migrations_under_a_former_limit_do_not_slow_the_prediction() {
 }
 
 #[test]
-fn concurrent_migrations_overlap_their_setup_and_share_the_link() {
+fn concurrent_migrations_share_the_link() {
     let mut world = World::new(2, 4_096);
     let vm = world.running("a", 100, FROM);
     measure(&mut world, vm, 1_000, 0);

@@ -78,7 +78,7 @@ fn a_node_that_could_not_start_it_comes_last() {
 }
 
 #[test]
-fn every_hard_constraint_keeps_a_machine_off_and_says_why() {
+fn each_hard_constraint_excludes_a_node() {
     type Spoil = fn(&mut World, VmId);
     type Expected = fn(&Rejection) -> bool;
     let table: &[(&str, Spoil, Expected)] = &[
@@ -222,7 +222,7 @@ fn every_hard_constraint_keeps_a_machine_off_and_says_why() {
 }
 
 #[test]
-fn a_preflight_names_all_that_is_in_the_way_and_a_refusal_the_first_of_it() {
+fn preflight_lists_all_obstacles() {
     let mut world = World::new(2, 1_024);
     let vm = world.running("a", 64, NodeId(1));
     world.done(Command::SetRule {

@@ -22,7 +22,7 @@ const HOSTS_MAX: usize = 16;
 #[derive(Clone, Debug)]
 pub(crate) struct Displacement<'s> {
     pub(crate) unit: Vec<VmDemand<'s>>,
-    /// Where they migrate to; `None`: they are shut down.
+    /// The destination; `None`: the VMs are shut down.
     pub(crate) to: Option<usize>,
     pub(crate) for_vm: VmId,
 }
@@ -51,7 +51,7 @@ impl Displacement<'_> {
     }
 }
 
-/// What was changed on the fleet while trying one host.
+/// The changes made to the fleet while trying one host.
 #[derive(Default)]
 struct Attempt<'s> {
     /// VMs that are migrating away or stopping anyway.

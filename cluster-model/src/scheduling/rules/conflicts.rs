@@ -16,7 +16,7 @@ pub struct RuleConflict {
     pub rule: Name,
     /// The rules that it contradicts.
     pub others: BTreeSet<Name>,
-    /// What they would require.
+    /// The impossible requirement.
     pub problem: String,
 }
 

@@ -68,7 +68,7 @@ fn several_nodes_or_a_fault_domain_can_be_required() {
 }
 
 #[test]
-fn a_start_that_breaks_the_reserve_is_reported_or_held_back_but_a_restart_never_is() {
+fn reserve_limits_starts_but_not_restarts() {
     for policy in [AdmissionPolicy::Warn, AdmissionPolicy::Enforce] {
         let mut world = with_voters(3);
         world.settings(|settings| settings.admission_policy = policy);

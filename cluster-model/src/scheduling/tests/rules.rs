@@ -123,7 +123,7 @@ fn hard_rules_are_repaired_by_migration() {
 }
 
 #[test]
-fn a_violation_that_cannot_be_repaired_raises_an_alert_until_it_ends() {
+fn unrepairable_violation_raises_an_alert() {
     let mut world = World::new(1, 1_000);
     let pair = ["a", "b"].map(|label| world.running(label, 100, N1));
     world.set_rule("apart", rule(RuleEffect::AntiAffinity, &pair));

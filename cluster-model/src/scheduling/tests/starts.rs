@@ -34,7 +34,7 @@ fn a_small_vm_does_not_take_the_only_gap_for_a_large_one() {
 }
 
 #[test]
-fn a_vm_that_no_node_can_run_does_not_block_another_of_its_size() {
+fn unplaceable_vm_does_not_block_its_twin() {
     let mut world = World::new(2, 1_000);
     let nic = NicSpec {
         bridge: "br9".into(),
@@ -108,7 +108,7 @@ fn other_vms_migrate_to_make_room_unless_they_opt_out() {
 }
 
 #[test]
-fn only_a_preemptible_vm_of_lower_priority_is_shut_down_and_it_returns() {
+fn preemption_needs_opt_in_and_priority() {
     for (preemptible, priority, is_preempted) in
         [(true, 0, true), (false, 0, false), (true, 1_000, false)]
     {
@@ -150,7 +150,7 @@ fn only_a_preemptible_vm_of_lower_priority_is_shut_down_and_it_returns() {
 }
 
 #[test]
-fn a_later_vm_waits_until_an_earlier_one_is_ready_or_times_out() {
+fn start_order_waits_for_readiness() {
     for answers in [true, false] {
         let mut world = World::new(2, 1_000);
         let ordered = |order, ready| {
@@ -191,7 +191,7 @@ fn a_later_vm_waits_until_an_earlier_one_is_ready_or_times_out() {
 }
 
 #[test]
-fn starts_are_bounded_on_each_node_and_a_stuck_one_gives_up_its_slot() {
+fn start_slots_are_bounded_and_expire() {
     let mut world = World::new(1, 10_000);
     world.settings(|settings| settings.starts_max = 2);
     let vms: Vec<VmId> = (0..6)
@@ -206,7 +206,7 @@ fn starts_are_bounded_on_each_node_and_a_stuck_one_gives_up_its_slot() {
 }
 
 #[test]
-fn the_first_restarts_leave_room_for_a_second_node_that_has_gone_silent() {
+fn restarts_leave_room_for_silent_nodes() {
     let mut world = World::new(4, 1_000);
     world.settings(|settings| settings.admission_nodes = 2);
     let fixed = |memory_mib| {
@@ -234,7 +234,7 @@ fn the_first_restarts_leave_room_for_a_second_node_that_has_gone_silent() {
 }
 
 #[test]
-fn a_hundred_failovers_keep_the_state_bounded_and_quarantines_expire() {
+fn failovers_keep_the_state_bounded() {
     let mut world = World::new(2, 1_000);
     let vm = world.running("a", 64, N1);
     let mut quarantines = 0;
@@ -336,7 +336,7 @@ fn a_drains_concurrency_follows_the_settings() {
 }
 
 #[test]
-fn a_drain_leaves_the_place_of_a_start_that_waits_for_its_turn() {
+fn drain_respects_deferred_starts() {
     let mut world = World::new(2, 1_000);
     let first = world.create_with("first", sized(100, |spec| spec.scheduling.start_order = 1));
     world.start(first, NodeId(1));
@@ -348,7 +348,7 @@ fn a_drain_leaves_the_place_of_a_start_that_waits_for_its_turn() {
 }
 
 #[test]
-fn a_host_that_died_while_disarmed_fails_over_once_it_is_confirmed_off() {
+fn confirm_off_fails_over_while_disarmed() {
     let mut world = World::new(3, 1_000);
     let vm = world.running("a", 100, NodeId(3));
     let (node, incarnation) = (NodeId(3), world.state.nodes[&NodeId(3)].incarnation);

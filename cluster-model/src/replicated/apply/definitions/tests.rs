@@ -1,4 +1,4 @@
-//! A machine's days: it is changed, paused, rebooted, plugged elsewhere, and goes back to what it remembered.
+//! Tests redefinition, power actions, networks and memory snapshots.
 
 use super::*;
 use crate::ids::{NodeId, SnapshotId};
@@ -50,7 +50,7 @@ fn snapshot(vm: VmId, change: SnapshotChange) -> Command {
 }
 
 #[test]
-fn policies_and_the_balloon_change_at_once_and_hardware_when_the_owner_has_let_go() {
+fn hardware_changes_wait_for_a_stop() {
     let (mut world, vm) = running();
     world.done(define(&world, vm, &["a"], |spec| {
         (spec.priority, spec.vcpus, spec.memory_mib) = (7, 2, 128)
@@ -72,7 +72,7 @@ fn policies_and_the_balloon_change_at_once_and_hardware_when_the_owner_has_let_g
 }
 
 #[test]
-fn a_crash_changes_nothing_and_a_disk_that_was_to_go_outlives_its_machine() {
+fn crash_leaves_changes_pending() {
     let (mut world, vm) = running();
     world.done(define(&world, vm, &["b"], |_| ()));
     world.desire(vm, Desired::Stopped);
@@ -87,7 +87,7 @@ fn a_crash_changes_nothing_and_a_disk_that_was_to_go_outlives_its_machine() {
 }
 
 #[test]
-fn no_disk_is_given_away_that_a_lost_host_may_write_and_none_taken_after_a_recovery() {
+fn unfenced_loss_blocks_disk_changes() {
     let mut world = World::with_fence(2, 1_024, crate::FenceClass::None);
     let vm = world.running("a", 64, HERE);
     world.done(define(&world, vm, &["b"], |spec| spec.failover = false));
@@ -104,7 +104,7 @@ fn no_disk_is_given_away_that_a_lost_host_may_write_and_none_taken_after_a_recov
 }
 
 #[test]
-fn nobody_undoes_a_change_that_they_never_saw() {
+fn concurrent_redefinition_is_rejected() {
     let (mut world, vm) = running();
     let late = define(&world, vm, &["a"], |spec| spec.vcpus = 2);
     world.done(define(&world, vm, &["a"], |spec| spec.priority = 7));
@@ -112,7 +112,7 @@ fn nobody_undoes_a_change_that_they_never_saw() {
 }
 
 #[test]
-fn a_disk_that_is_taken_away_is_kept_and_the_others_and_the_nvram_stay_where_they_are() {
+fn removed_disk_is_kept_and_slots_stay() {
     let (mut world, vm) = running();
     let nvram = world.vm(vm).disks[1].clone();
     assert_eq!(nvram.bus, Bus::Nvram);
@@ -147,7 +147,7 @@ fn a_disk_that_is_taken_away_is_kept_and_the_others_and_the_nvram_stay_where_the
 }
 
 #[test]
-fn wishes_go_along_with_a_machine_do_not_change_on_its_way_and_end_with_its_guest() {
+fn pause_survives_migration_not_failover() {
     let (mut world, vm) = running();
     let wish = |wish| Command::Wish { vm, wish };
     world.done(wish(PowerAction::Pause));
@@ -165,7 +165,7 @@ fn wishes_go_along_with_a_machine_do_not_change_on_its_way_and_end_with_its_gues
 }
 
 #[test]
-fn a_guest_that_shuts_down_is_started_again_only_if_it_was_lately_asked_to_reboot() {
+fn only_recent_reboot_request_restarts() {
     for (wish, after_ms, then) in [
         (PowerAction::Reboot, 0, Desired::Running),
         (PowerAction::Reboot, 86_400_000, Desired::Stopped),
@@ -180,7 +180,7 @@ fn a_guest_that_shuts_down_is_started_again_only_if_it_was_lately_asked_to_reboo
 }
 
 #[test]
-fn a_network_means_the_same_for_as_long_as_a_machine_runs_in_it() {
+fn network_in_use_keeps_its_vlan() {
     let (mut world, _) = running();
     let set = |network| Command::SetNetwork {
         name: name("dmz"),
@@ -212,7 +212,7 @@ fn a_network_means_the_same_for_as_long_as_a_machine_runs_in_it() {
     );
 }
 
-/// A machine that is off, with a snapshot for which memory was asked.
+/// Creates a stopped VM after requesting a memory snapshot.
 fn remembered(is_saved: bool) -> (World, VmId, SnapshotId) {
     let (mut world, vm) = running();
     world.done(snapshot(
@@ -246,7 +246,7 @@ fn remembered(is_saved: bool) -> (World, VmId, SnapshotId) {
 }
 
 #[test]
-fn memory_is_gone_on_with_once_for_each_time_that_the_disks_were_put_back() {
+fn memory_resumes_once_per_revert() {
     let (mut world, vm, id) = remembered(true);
     world.done(snapshot(vm, SnapshotChange::Resume { snapshot: id }));
     world.desire(vm, Desired::Running);
@@ -261,7 +261,7 @@ fn memory_is_gone_on_with_once_for_each_time_that_the_disks_were_put_back() {
 }
 
 #[test]
-fn memory_that_was_not_saved_or_ran_on_other_hardware_is_not_gone_on_with() {
+fn resume_needs_memory_and_same_hardware() {
     for (is_saved, words) in [
         (false, "does not include memory"),
         (true, "has changed since"),
@@ -275,7 +275,7 @@ fn memory_that_was_not_saved_or_ran_on_other_hardware_is_not_gone_on_with() {
 }
 
 #[test]
-fn a_pending_disk_follows_a_vm_that_moved_to_another_local_volume() {
+fn pending_disk_follows_storage_migration() {
     let mut world = World::new(2, 1_024);
     world.add_local_volume("here", HERE);
     let there = world.add_local_volume("there", THERE);

@@ -149,7 +149,7 @@ impl Scene {
 }
 
 #[test]
-fn a_disk_with_a_generated_name_and_a_nic_are_added_without_a_new_token() {
+fn generated_disk_and_nic_need_no_rekey() {
     let mut scene = Scene::new(HardwareRevision::V4);
     let token = scene.world.token(scene.vm);
     let new = DiskSpec {
@@ -171,7 +171,7 @@ fn older_hardware_waits_for_the_next_start() {
 }
 
 #[test]
-fn a_disk_keeps_its_lease_until_the_guest_releases_it_and_needs_a_claim_to_return() {
+fn disk_stays_leased_until_unplugged() {
     let mut scene = Scene::with_two_disks();
     scene.define(vec![disk("a")], &[]);
     scene.settle();
@@ -194,7 +194,7 @@ fn a_disk_keeps_its_lease_until_the_guest_releases_it_and_needs_a_claim_to_retur
 }
 
 #[test]
-fn an_unanswered_removal_blocks_no_migration_and_a_late_answer_aborts_one() {
+fn late_unplug_aborts_migration() {
     let mut scene = Scene::with_two_disks();
     scene.define(vec![disk("a")], &[]);
     scene.settle();
@@ -229,7 +229,7 @@ fn change_trackers_are_deleted_before_a_disk_is_added() {
 }
 
 #[test]
-fn a_failed_addition_is_pending_again_and_nothing_counts_on_it_meanwhile() {
+fn failed_addition_becomes_pending() {
     let mut scene = Scene::new(HardwareRevision::V4);
     scene.define(vec![disk("a"), disk("b")], &[]);
     while scene.world.vm(scene.vm).hotplug.attaching.is_none() {
@@ -246,7 +246,7 @@ fn a_failed_addition_is_pending_again_and_nothing_counts_on_it_meanwhile() {
 }
 
 #[test]
-fn a_changed_nic_is_replaced_in_its_place_and_the_boot_disk_stays() {
+fn nic_is_replaced_but_boot_disk_is_not() {
     let mut scene = Scene::new(HardwareRevision::V4);
     scene.define(vec![disk("a")], &[("br0", 1), ("br0", 2)]);
     scene.settle();

@@ -195,7 +195,7 @@ impl Scene {
 }
 
 #[test]
-fn a_clone_resumes_on_another_node_only_where_the_storage_fences_the_old_one() {
+fn clone_resumes_elsewhere_only_if_fenced() {
     for (fence, resumes) in [(FenceClass::GidToken, true), (FenceClass::None, false)] {
         let mut scene = Scene::new(fence);
         let id = scene.start(scene.clone_task("copy"));
@@ -246,7 +246,7 @@ fn a_clone_needs_no_confirmation_after_a_recovery() {
 }
 
 #[test]
-fn however_a_clone_ends_early_it_leaves_no_snapshot_and_no_file() {
+fn failed_clone_leaves_nothing_behind() {
     let endings: [fn(&mut Scene, OperationId); 5] = [
         |scene, id| {
             scene.world.done(command(OperationCommand::Cancel { id }));
@@ -300,7 +300,7 @@ fn a_recovery_keeps_the_files_of_an_open_operation() {
 }
 
 #[test]
-fn backups_to_ever_new_places_keep_trackers_and_history_bounded() {
+fn backups_keep_the_state_bounded() {
     let mut scene = Scene::new(FenceClass::GidToken);
     for _ in 0..ENDED_MAX + 10 {
         scene.world.now_ms += DAY_MS;
@@ -355,7 +355,7 @@ fn a_cancelled_backup_is_cleaned_up_even_if_its_node_is_lost() {
 }
 
 #[test]
-fn a_move_starts_over_if_the_stopped_vm_changes_and_fails_if_it_starts() {
+fn disk_move_needs_an_unchanged_vm() {
     let mut scene = Scene::new(FenceClass::GidToken);
     let (vm, to) = (scene.vm, scene.add_volume("local"));
     let id = scene.start(Task::MoveDisks { vm, to });
@@ -388,7 +388,7 @@ fn a_move_starts_over_if_the_stopped_vm_changes_and_fails_if_it_starts() {
 }
 
 #[test]
-fn a_schedule_runs_once_for_each_time_and_alerts_until_a_backup_succeeds() {
+fn schedule_alerts_until_backup_succeeds() {
     let mut scene = Scene::new(FenceClass::GidToken);
     scene.world.now_ms = 100 * DAY_MS;
     let spec = ScheduleSpec {

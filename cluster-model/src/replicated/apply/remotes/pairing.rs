@@ -48,9 +48,6 @@ fn check_identity(identity: &ClusterIdentity) -> Result<(), Rejection> {
 
 impl ClusterState {
     /// Checks that the cluster with this ID can be paired under this name. A peer can be paired again under its own name.
-    ///
-    /// # Errors
-    /// Why it cannot.
     pub fn may_pair(
         &self,
         name: &Name,

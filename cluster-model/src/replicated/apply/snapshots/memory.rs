@@ -18,13 +18,13 @@ use crate::replicated::reply::Outcome;
 use crate::replicated::state::{ClusterState, Disk, QemuConfig, SavedMemory, SnapshotKind, Vm};
 use crate::text::text;
 
-/// Beside a machine's memory, bytes: its screen, its firmware, and the state of its devices.
+/// Space for video memory, firmware and device state.
 const BESIDE_BYTES: u64 = 64 << 20;
-/// Each page has a head of 8 bytes: far less than this part of it.
+/// Divides the memory size to give an upper bound for the 8-byte page headers.
 const HEADS_SHARE: u64 = 128;
 
 impl Vm {
-    /// All that its guest knows of its hardware.
+    /// Serializes the guest-visible hardware for comparison.
     fn hardware(&self) -> String {
         let spec = &self.spec;
         let pc = spec.boot.pc().map(|pc| QemuConfig {
@@ -102,7 +102,7 @@ impl ClusterState {
         Ok(Outcome::Nothing)
     }
 
-    /// A snapshot that is `kept` from now on without its memory having been `saved` is one of the disks alone.
+    /// Makes a snapshot disk-only if it was taken (`kept`) but its memory was not `saved`.
     pub(super) fn miss_memory(
         &mut self,
         entry: &mut Entry<'_>,

@@ -31,7 +31,7 @@ fn made(world: &mut World, vm: VmId) {
     world.done(change(vm, SnapshotChange::Made { token, until }));
 }
 
-/// What its monitor is to keep up, and says that it does.
+/// Reports the snapshots that the monitor should maintain as maintained.
 fn kept(world: &mut World, vm: VmId) -> Vec<SnapshotId> {
     let (token, snapshots) = (world.token(vm), world.vm(vm).kept_up());
     let said = snapshots.clone();
@@ -58,7 +58,7 @@ fn written(world: &World, vm: VmId) -> Vec<&str> {
     written.map(|file| file.path.as_str()).collect()
 }
 
-/// What the node does whose monitor runs the machine and keeps these up.
+/// Returns the agent's actions when the monitor maintains `snapshots`.
 fn acts(world: &World, vm: VmId, snapshots: &[SnapshotId]) -> Vec<Act> {
     let view = NodeView {
         me: NodeId(1),
@@ -90,7 +90,7 @@ fn acts(world: &World, vm: VmId, snapshots: &[SnapshotId]) -> Vec<Act> {
 }
 
 #[test]
-fn a_running_machines_snapshot_is_taken_when_its_monitor_says_so_and_the_next_takes_over() {
+fn live_snapshot_waits_for_the_monitor() {
     let mut world = World::new(1, 1_024);
     let vm = running(&mut world);
     assert_eq!(acts(&world, vm, &[]), []);
@@ -131,7 +131,7 @@ fn a_running_machines_snapshot_is_taken_when_its_monitor_says_so_and_the_next_ta
 }
 
 #[test]
-fn of_two_that_were_asked_for_together_both_have_the_same_moment() {
+fn pending_snapshots_are_taken_together() {
     let mut world = World::new(1, 1_024);
     let vm = running(&mut world);
     let first = taken(&mut world, vm, "one", SnapshotKind::Contents);
@@ -145,7 +145,7 @@ fn of_two_that_were_asked_for_together_both_have_the_same_moment() {
 }
 
 #[test]
-fn at_level_2_what_a_destination_has_open_is_not_deleted_while_a_machine_moves() {
+fn level_2_defers_deletion_in_migration() {
     let mut world = World::new(2, 1_024);
     world.state.level = 2;
     let vm = running(&mut world);
@@ -162,7 +162,7 @@ fn at_level_2_what_a_destination_has_open_is_not_deleted_while_a_machine_moves()
 }
 
 #[test]
-fn a_machine_that_is_off_has_its_snapshot_at_once_and_the_file_before_it_runs() {
+fn offline_snapshot_is_immediate() {
     let mut world = World::new(1, 1_024);
     let vm = running(&mut world);
     let waits = taken(&mut world, vm, "waits", SnapshotKind::Contents);
@@ -193,7 +193,7 @@ fn a_machine_that_is_off_has_its_snapshot_at_once_and_the_file_before_it_runs() 
 }
 
 #[test]
-fn at_level_2_a_deleted_snapshot_stays_hidden_as_long_as_an_older_one_is_read_through_it() {
+fn level_2_keeps_needed_deleted_snapshots() {
     let mut world = World::new(1, 1_024);
     world.state.level = 2;
     let vm = running(&mut world);
@@ -235,7 +235,7 @@ fn at_level_2_a_deleted_snapshot_stays_hidden_as_long_as_an_older_one_is_read_th
 }
 
 #[test]
-fn a_machine_goes_back_before_it_runs_under_a_token_of_its_own() {
+fn revert_uses_its_own_token() {
     let mut world = World::new(1, 1_024);
     let vm = running(&mut world);
     let snapshot = taken(&mut world, vm, "good", SnapshotKind::Contents);
@@ -271,7 +271,7 @@ fn a_machine_goes_back_before_it_runs_under_a_token_of_its_own() {
     world.refused(change(vm, SnapshotChange::Reverted { token: Token(1) }));
     world.done(change(vm, SnapshotChange::Reverted { token }));
     assert_eq!(world.vm(vm).reverts_to, None);
-    // Whoever has copied something for it starts it under the next.
+    // After copying for a revert, the start needs a new token.
     let begun = [(vm, token)].into();
     let acts = decide(&world.state, &NodeView { begun, ..view });
     assert!(
@@ -281,7 +281,7 @@ fn a_machine_goes_back_before_it_runs_under_a_token_of_its_own() {
 }
 
 #[test]
-fn what_cannot_have_a_snapshot_is_told_why() {
+fn invalid_snapshots_are_rejected() {
     let mut world = World::new(1, 1_024);
     let never_ran = world.create("new", 64);
     let refused = world.refused(take(never_ran, "a", SnapshotKind::Contents));
@@ -306,7 +306,7 @@ fn what_cannot_have_a_snapshot_is_told_why() {
 }
 
 #[test]
-fn the_files_of_a_deleted_machines_snapshots_go_with_it() {
+fn deleting_a_vm_deletes_its_snapshots() {
     let mut world = World::new(1, 1_024);
     let vm = running(&mut world);
     taken(&mut world, vm, "a", SnapshotKind::Contents);
@@ -335,7 +335,7 @@ fn the_files_of_a_deleted_machines_snapshots_go_with_it() {
 }
 
 #[test]
-fn a_snapshot_file_is_not_recorded_while_a_destination_may_claim() {
+fn migration_defers_snapshot_files() {
     let mut world = World::new(2, 1_024);
     let vm = running(&mut world);
     taken(&mut world, vm, "late", SnapshotKind::Contents);

@@ -26,7 +26,7 @@ fn pick<T: Copy>(items: impl Iterator<Item = T>, by: u8) -> Option<T> {
     (!items.is_empty()).then(|| items[usize::from(by) % items.len()])
 }
 
-/// The command that a step means in this state; sometimes a stale or senseless one, as in life.
+/// Builds a step's command, which is sometimes stale or invalid.
 fn command(world: &World, (kind, a, b, c): Step) -> Command {
     let state = &world.state;
     // Mostly what can be done, sometimes what cannot.
@@ -406,7 +406,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
     #[test]
-    fn every_log_keeps_the_books_of_the_oracle(steps in steps()) {
+    fn every_log_satisfies_the_oracle(steps in steps()) {
         let mut world = World::new(NODES, NODE_MIB);
         let mut books = Oracle::default();
         for step in steps {
@@ -418,7 +418,7 @@ proptest! {
     }
 
     #[test]
-    fn a_request_repeated_later_is_answered_as_before_and_changes_nothing(
+    fn repeated_request_is_idempotent(
         steps in steps(), again in any::<prop::sample::Index>(),
     ) {
         let mut world = World::new(NODES, NODE_MIB);
@@ -436,7 +436,7 @@ proptest! {
     }
 
     #[test]
-    fn a_snapshot_and_the_tail_give_what_the_whole_log_gives(
+    fn snapshot_plus_tail_equals_replay(
         steps in steps(), cut in any::<prop::sample::Index>(),
     ) {
         let mut world = World::new(NODES, NODE_MIB);

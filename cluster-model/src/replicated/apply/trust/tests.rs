@@ -1,4 +1,4 @@
-//! Each rule of the authority, of access tokens and of other clusters, by its refusal.
+//! Tests the rules for the certificate authority, access tokens and trusted clusters.
 
 mod audit;
 mod join;
@@ -71,14 +71,12 @@ fn trusted(label: &str) -> TrustedCluster {
     }
 }
 
-/// A cluster of one node that was founded.
 fn founded() -> World {
     let mut world = World::new(1, 64);
     world.done(found(authority()));
     world
 }
 
-/// The refusal about trust of a command.
 fn refusal(world: &mut World, command: Command) -> TrustRefusal {
     match world.refused(command) {
         Rejection::Trust(refusal) => refusal,
@@ -139,7 +137,7 @@ fn an_authority_that_cannot_be_is_refused() {
 }
 
 #[test]
-fn access_tokens_are_made_once_and_revoked_and_expired_ones_make_room() {
+fn access_tokens_are_unique_and_bounded() {
     let mut world = World::new(1, 64);
     let end = world.now_ms + 1_000_000;
     world.done(access_token("t", &["web"], end));
@@ -179,7 +177,7 @@ fn access_tokens_are_made_once_and_revoked_and_expired_ones_make_room() {
 }
 
 #[test]
-fn the_issuing_ca_is_rotated_by_whoever_saw_the_present_generation() {
+fn rotation_needs_the_current_generation() {
     let mut world = World::new(1, 64);
     assert_eq!(
         refusal(&mut world, rotate(1, &["old"], issuing(2))),
@@ -202,7 +200,7 @@ fn the_issuing_ca_is_rotated_by_whoever_saw_the_present_generation() {
 }
 
 #[test]
-fn a_rotation_that_would_cut_the_cluster_off_or_skips_is_refused() {
+fn invalid_rotation_is_rejected() {
     let mut world = founded();
     let nobody = Issuing {
         made_by: NodeId(9),
@@ -304,7 +302,7 @@ fn other_clusters_are_trusted_by_one_name_and_up_to_a_bound() {
 }
 
 #[test]
-fn a_machine_carries_a_bounded_number_of_tags() {
+fn vm_tags_are_bounded() {
     let mut world = World::new(1, 64);
     let tagged = |count: usize| {
         let mut spec = spec(64);

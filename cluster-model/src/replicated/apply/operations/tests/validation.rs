@@ -40,7 +40,7 @@ fn kept_files(scene: &Scene) -> Vec<bool> {
 }
 
 #[test]
-fn a_silent_client_loses_its_test_vm_even_if_the_node_is_lost_too() {
+fn client_timeout_removes_the_test_vm() {
     let mut scene = Scene::new(FenceClass::GidToken);
     let id = scene.start(task(&scene, 64));
     let vm = upload(&mut scene, id).unwrap();

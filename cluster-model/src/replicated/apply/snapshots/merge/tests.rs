@@ -222,7 +222,7 @@ fn deleting_any_snapshot_of_a_running_vm_frees_it() {
 }
 
 #[test]
-fn backups_that_outrun_the_merges_wait_and_never_reach_a_limit() {
+fn backups_wait_for_merges() {
     let mut host = Host::running(3);
     let kept = host.take("kept");
     for _ in 0..=crate::replicated::rules::snapshots::SNAPSHOTS_MAX {
@@ -249,7 +249,7 @@ fn snapshots_of_a_stopped_vm_leave_nothing_behind() {
 }
 
 #[test]
-fn a_stopped_vm_merges_without_an_owner_and_locks_out_an_unclean_one_first() {
+fn offline_merge_fences_an_unclean_owner() {
     for (reason, claims) in [
         (ReleaseReason::Stopped, 0),
         (ReleaseReason::StoppedUndrained, 1),
@@ -268,7 +268,7 @@ fn a_stopped_vm_merges_without_an_owner_and_locks_out_an_unclean_one_first() {
 }
 
 #[test]
-fn a_vm_that_starts_during_a_merge_writes_the_predecessor_and_reads_the_retired_file() {
+fn start_during_merge_opens_both_files() {
     let mut host = Host::running(3);
     let [first, second] = ["a", "b"].map(|label| host.take(label));
     host.stop(ReleaseReason::Stopped);
@@ -282,7 +282,7 @@ fn a_vm_that_starts_during_a_merge_writes_the_predecessor_and_reads_the_retired_
 }
 
 #[test]
-fn a_target_that_is_deleted_receives_all_blocks_before_it_is_merged_itself() {
+fn deleted_target_is_merged_last() {
     let mut host = Host::running(3);
     let [first, second, third] = ["a", "b", "c"].map(|label| host.take(label));
     host.stop(ReleaseReason::Stopped);
@@ -297,7 +297,7 @@ fn a_target_that_is_deleted_receives_all_blocks_before_it_is_merged_itself() {
 }
 
 #[test]
-fn a_predecessor_that_missed_the_claim_of_the_token_causes_a_re_key() {
+fn unclaimed_predecessor_causes_a_rekey() {
     let mut host = Host::running(3);
     let [first, second] = ["a", "b"].map(|label| host.take(label));
     let token = host.world.rekey(host.vm, false);
@@ -350,7 +350,7 @@ fn an_old_monitor_keeps_only_the_newest_deleted_snapshot() {
 }
 
 #[test]
-fn on_a_full_volume_old_snapshots_are_freed_and_deleted_requests_get_no_files() {
+fn full_volume_still_frees_snapshots() {
     for level in [2, 3] {
         let mut host = Host::running(level);
         let old = host.take("old");
@@ -392,7 +392,7 @@ fn a_failing_merge_does_not_delay_a_snapshot() {
 }
 
 #[test]
-fn trackers_and_temporary_snapshots_do_not_count_towards_the_users_limit() {
+fn only_user_snapshots_count_to_the_limit() {
     let mut host = Host::running(3);
     for number in 0..TRACKERS_MAX {
         host.request(&format!("t{number}"), SnapshotKind::Changes);

@@ -1,4 +1,4 @@
-//! What is recorded of what people ask for, and what must never be told.
+//! Tests audit records, and that secrets never leak.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +25,7 @@ fn asked_for(world: &World, reason: &str, command: Command) -> Envelope {
 }
 
 #[test]
-fn what_people_ask_for_is_recorded_done_or_refused_and_once() {
+fn each_request_is_audited_once() {
     let mut world = World::new(2, 64);
     let vm = world.create("web-1", 64);
     assert!(world.state.trust.audit.is_empty(), "nobody asked so far");
@@ -97,7 +97,7 @@ fn uncordon(node: u64) -> Command {
 }
 
 #[test]
-fn a_command_says_what_it_is_about_in_peoples_names() {
+fn audit_objects_use_names() {
     let mut world = World::new(2, 64);
     let vm = world.running("web-1", 64, NodeId(1));
     let (migration, _) = world.migrate(vm, NodeId(2));

@@ -1,4 +1,4 @@
-//! The way in: each refusal, and one token under every interleaving of knocks.
+//! Tests join rejections and competing uses of one token.
 
 use proptest::prelude::*;
 
@@ -54,7 +54,7 @@ fn expiring(label: &str, at_ms: u64) -> Command {
 }
 
 #[test]
-fn a_node_comes_in_by_its_token_with_the_tokens_role_and_its_own_key() {
+fn join_records_role_and_key() {
     let mut world = World::new(1, 64);
     world.done(join_token("n2", NodeRole::Learner));
     assert_eq!(last_event(&world), "join-token.made");
@@ -64,16 +64,16 @@ fn a_node_comes_in_by_its_token_with_the_tokens_role_and_its_own_key() {
     assert_eq!(node.role, NodeRole::Learner);
     assert_eq!(node.key, Some(hash("key-n2")));
     assert_eq!(last_event(&world), "node.added");
-    // Its answer was lost: it is who it is.
+    // A retry returns the same ID.
     assert_eq!(world.done(join("n2")), Outcome::Node(NodeId(index)));
-    // Once it has spoken nobody is let in by that token, itself neither.
+    // After registration, the token admits no node.
     world.register(NodeId(index), Incarnation(1), 64);
     let used = TrustRefusal::JoinTokenUsed { node: name("n2") };
     assert_eq!(refusal(&mut world, join("n2")), used);
 }
 
 #[test]
-fn asking_what_would_be_joined_is_judged_as_the_join_is_and_spends_nothing() {
+fn join_preview_leaves_the_token_unused() {
     let mut world = World::new(1, 64);
     let end = world.now_ms + 1_000;
     world.done(expiring("n2", end));
@@ -111,7 +111,7 @@ fn asking_what_would_be_joined_is_judged_as_the_join_is_and_spends_nothing() {
 }
 
 #[test]
-fn whoever_guesses_learns_nothing_and_whoever_knows_the_secret_is_told_what_is_wrong() {
+fn detailed_errors_need_the_secret() {
     let mut world = World::new(1, 64);
     let end = world.now_ms + 1_000;
     world.done(expiring("n2", end));
@@ -156,13 +156,13 @@ fn whoever_guesses_learns_nothing_and_whoever_knows_the_secret_is_told_what_is_w
         refusal(&mut world, join("n2")),
         TrustRefusal::JoinTokenExpired { node: name("n2") }
     );
-    // That it is spent is no news for whoever guesses.
+    // A wrong secret does not reveal that the token is spent.
     assert_eq!(refusal(&mut world, wrong), TrustRefusal::JoinTokenWrong);
     assert_eq!(world.state.nodes.len(), 2);
 }
 
 #[test]
-fn a_token_lets_in_until_the_last_millisecond_before_its_end_by_the_entrys_own_time() {
+fn expiry_uses_the_entry_time() {
     for (late_ms, lets_in) in [(1, true), (0, false)] {
         let mut world = World::new(1, 64);
         let end = world.now_ms + 1_000;
@@ -323,7 +323,7 @@ fn two_nodes_do_not_share_a_key_nor_a_name() {
 #[test]
 fn spent_join_tokens_make_room_and_standing_ones_do_not() {
     let mut world = World::new(2, 64);
-    // `join-n2` is used and its node has spoken. This one is used and its node has not.
+    // Both tokens are used, but only the node of `join-n2` has registered.
     world.let_in("silent", NodeRole::Voter);
     let end = world.now_ms + 1_000_000;
     for number in 2..JOIN_TOKENS_MAX {
@@ -362,7 +362,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
     #[test]
-    fn a_join_token_lets_exactly_one_node_in_whatever_order_they_knock_in(
+    fn token_admits_exactly_one_node(
         attempts in attempts(), spoken_after in 0..40_usize,
     ) {
         let mut world = World::new(1, 64);
@@ -381,8 +381,7 @@ proptest! {
             };
             let reply = world.ask(attempt);
             let in_time = world.now_ms < end;
-            // The oracle: the first that knows the secret, says the name and is in time, and then only
-            // itself until it has spoken.
+            // The first valid attempt wins, and may be repeated until the node registers.
             let expected = knows && named && in_time && match came_in {
                 None => true,
                 Some((winner, from, _)) => winner == key && from == address && !has_spoken,
