@@ -17,7 +17,7 @@ pub use crate::scheduling::observed::{NodeLoad, Observed, Reported};
 /// Selects the migrations that reserve capacity at their destinations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Count {
-    /// Those under way, as `apply` counts.
+    /// Active migrations only, as in `apply`.
     Active,
     /// Queued migrations too, for planners that queue more.
     Open,

@@ -232,7 +232,7 @@ impl Forecast {
         }
     }
 
-    /// Says what the predictions rest on.
+    /// Describes the basis of the predictions.
     pub fn basis(&self) -> String {
         let downtime = format!(
             "{}.{} ms",

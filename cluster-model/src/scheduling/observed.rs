@@ -137,7 +137,7 @@ mod tests {
         let reports = [
             (NodeId(1), 100, &down, &at_home),
             (NodeId(2), 200, &down, &elsewhere),
-            // Nobody knows this one any more.
+            // A removed node.
             (NodeId(99), 300, &down, &elsewhere),
         ];
         let observed = |world: &World| {

@@ -19,8 +19,7 @@ use crate::replicated::rules::requirements::{requirements, snapshots_can_follow}
 use crate::replicated::state::{ClusterState, Node, StorageMove, Vm};
 use crate::scheduling::fleet::{Fleet, VmDemand, permille};
 
-/// Nodes that a decision's [`Why`] names, best first, and as many of the refused: enough for a person,
-/// small enough for the log.
+/// A [`Why`] names at most this many eligible nodes and as many refused ones, to keep log entries small.
 const WHY_NODES_MAX: usize = 6;
 /// Over this fill, thousandths, a node is crowded.
 const CROWDED_PERMILLE: u16 = 800;
@@ -195,7 +194,7 @@ impl PlacementError {
             .any(|(_, rejection)| matches!(rejection, Rejection::NoRoom { .. }))
     }
 
-    /// As the inputs of a decision.
+    /// Records the refusals as the inputs of a decision.
     pub fn why(&self, rule: &str, fleet: &Fleet<'_>) -> Why {
         let mut why = Why::rule(rule);
         for (node, rejection) in self.considered.iter().take(WHY_NODES_MAX) {
@@ -209,7 +208,7 @@ impl PlacementError {
 }
 
 impl Choice {
-    /// As the inputs of a decision.
+    /// Records the candidates as the inputs of a decision.
     pub fn why(&self, rule: &str, fleet: &Fleet<'_>) -> Why {
         let mut why = Why::rule(rule).with("chosen", fleet.state.node_label(self.node));
         let (mut fit, mut unfit) = (0, 0);

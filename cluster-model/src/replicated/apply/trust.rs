@@ -416,7 +416,7 @@ fn too_large(what: &str, max: usize) -> Rejection {
     }
 }
 
-/// Whether there is room for one more; `what` names them and says how to make room.
+/// Checks that one more item fits. `what` names the items and the remedy.
 fn check_count_limit(what: &str, count: usize, max: usize) -> Result<(), Rejection> {
     if count < max {
         Ok(())

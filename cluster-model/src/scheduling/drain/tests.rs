@@ -102,7 +102,7 @@ fn plan_lists_destinations_and_times() {
 }
 
 #[test]
-fn a_plan_says_what_cannot_move_and_why() {
+fn plan_explains_unmovable_vms() {
     let mut world = World::new(2, 1_000);
     let fits = world.running("a", 600, NODE);
     let stays = world.running("b", 300, NODE);

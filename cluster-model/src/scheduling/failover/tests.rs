@@ -160,7 +160,7 @@ fn unplaceable_vms_do_not_block_others() {
     for command in commands {
         world.done(command);
     }
-    // The next plan says what the first had no room for, and nothing twice.
+    // The next plan adds the remaining notes, without duplicates.
     let mut said: Vec<VmId> = Vec::new();
     for command in plan(&world.state, &observed) {
         if let Command::Note {

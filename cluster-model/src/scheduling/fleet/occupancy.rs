@@ -139,7 +139,7 @@ fn is_affinity(effect: RuleEffect) -> bool {
 }
 
 impl<'s> Fleet<'s> {
-    /// How often a VM on a host would break a rule: once for each VM that it should be apart from, or else once.
+    /// Counts a placement's violations of a rule: one per conflicting VM for anti-affinity, and otherwise at most one.
     fn breaches(&self, rule: &Tracked<'_>, vm: VmId, host: usize) -> usize {
         let place = self.rules.place(rule.effect, host);
         let here = rule

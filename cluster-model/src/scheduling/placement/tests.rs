@@ -211,7 +211,7 @@ fn each_hard_constraint_excludes_a_node() {
         if *what == "affinity" {
             world.state.level = 2;
         }
-        // The log says the same as the plan.
+        // `apply` agrees with the planner.
         let refusal = world.refused(World::queue_command(
             vm,
             NodeId(2),

@@ -26,7 +26,7 @@ const REFUSALS_MAX: usize = 4;
 /// An offered VM as it will be here.
 pub(crate) struct Arrival {
     pub(crate) node: NodeId,
-    /// Its record. Files that are copied are not made yet.
+    /// The VM's record. Files to be copied do not exist yet.
     pub(crate) vm: Vm,
     pub(crate) copied: BTreeSet<VolumeId>,
     pub(crate) sources: BTreeMap<DiskId, DiskId>,

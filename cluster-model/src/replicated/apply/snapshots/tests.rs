@@ -109,7 +109,7 @@ fn live_snapshot_waits_for_the_monitor() {
     assert_eq!(kept(&mut world, vm), [first]);
     assert!(world.vm(vm).snapshots[0].taken);
     assert_eq!(acts(&world, vm, &[first]), []);
-    // Until it is certain that the second has taken over, somebody may write to the first.
+    // The first stays writable until the monitor confirms the second.
     let second = taken(&mut world, vm, "two", SnapshotKind::Contents);
     let notes = taken(&mut world, vm, "notes", SnapshotKind::Changes);
     made(&mut world, vm);

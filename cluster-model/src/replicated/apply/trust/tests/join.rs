@@ -267,7 +267,7 @@ fn a_removed_node_leaves_no_token_to_come_back_by() {
         refusal(&mut world, join("n2")),
         TrustRefusal::JoinTokenWrong
     );
-    // A new token, and it comes in anew, even with the key it had.
+    // With a new token, the node can rejoin with its old key.
     assert!(world.let_in("n2", NodeRole::Voter) > NodeId(3));
 }
 
