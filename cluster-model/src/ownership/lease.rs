@@ -32,71 +32,63 @@ use crate::ids::{LogIndex, NodeId};
 
 const NS_IN_MS: u64 = 1_000_000;
 
-/// What the leader grants.
+/// A node lease, granted by the leader in a heartbeat reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
-    /// Counted by the node from when it sent the heartbeat, ms.
+    /// The duration, which the node counts from when it sent the heartbeat.
     pub lease_ms: u32,
 }
 
-/// Why a node gets no lease.
+/// The reason that the leader grants no lease.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum LeaseRefusal {
-    /// It does not belong to the cluster.
     #[error("{node} does not belong to this cluster")]
     Unknown {
-        /// Which.
         node: NodeId,
     },
-    /// The log knows another life of its host.
+    /// The log records a different incarnation of the node.
     #[error("{node} has not registered its current incarnation yet")]
     OtherIncarnation {
-        /// Which.
         node: NodeId,
     },
-    /// It was lost, or has not registered.
+    /// The node is joining, lost or quarantined.
     #[error("{node} is {is}; it must register first")]
     NotUp {
-        /// Which.
         node: NodeId,
-        /// How it stands.
+        /// The node's liveness, in words.
         is: String,
     },
     /// The quorum was asked before the heartbeat came: the leader may have been deposed in between.
     #[error("the quorum has not confirmed the leader since the heartbeat of {node} arrived")]
     Unconfirmed {
-        /// Which.
         node: NodeId,
     },
-    /// Its loss is on its way into the log.
+    /// The node's loss has been proposed and may be applied at any moment.
     #[error("{node} is being declared lost")]
     Condemned {
-        /// Which.
         node: NodeId,
     },
-    /// It cannot use what it is granted: its replica does not get what a grant needs.
+    /// The node cannot use its grants, because its replica lacks the log entries that they require.
     #[error(
         "{node} is not receiving the Raft log: it has applied entry {applied}, and could not use the lease granted at entry {owed}"
     )]
     Behind {
-        /// Which.
         node: NodeId,
-        /// What it said that it has applied.
+        /// The last entry that the node reported as applied.
         applied: LogIndex,
-        /// What it has owed for longer than a lease.
+        /// The entry that the node has lacked for longer than a lease.
         owed: LogIndex,
     },
-    /// It cannot use what it is granted: its heartbeats arrive, their replies do not.
+    /// The node cannot use its grants: its heartbeats arrive, but the replies do not.
     #[error(
         "{node} is not receiving heartbeat replies: its last reply was to heartbeat {heard}, but a lease was granted at heartbeat {owed}"
     )]
     Unheard {
-        /// Which.
         node: NodeId,
-        /// The newest heartbeat whose reply it has.
+        /// The newest heartbeat whose reply the node received.
         heard: u64,
-        /// The oldest whose grant it has shown no sign of for longer than a lease.
+        /// The oldest heartbeat whose grant has been unacknowledged for longer than a lease.
         owed: u64,
     },
 }

@@ -1,5 +1,9 @@
-//! Tracks one VM's lease deadline inside its monitor. All drivers (through `monitor-core`'s gate) and the simulation
-//! use it.
+//! Tracks one VM's lease deadline inside its monitor, the process that runs the VM. All drivers (through
+//! `monitor-core`'s gate) and the simulation use it. The guest must pause at the deadline even if `clusterd` has died,
+//! because another node may then take over.
+//!
+//! A *session* identifies a run of `clusterd` by the log index of its registration. Once a session has shortened the
+//! deadline, delayed calls from earlier sessions cannot extend it again.
 //!
 //! ```text
 //!              admit (fresh permit)            stop
@@ -17,18 +21,18 @@ pub mod permit;
 
 use permit::RunPermit;
 
-/// The permit's deadline passed on its way here.
+/// The lease expired, or the permit became void, before the permit was used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the permit's lease expired before the guest could run; renew the lease first")]
 pub struct TooLate;
 
-/// Why the guest was not let go.
+/// The reason that the guest may not run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GateRefused {
     /// The lease ended first.
     #[error(transparent)]
     TooLate(#[from] TooLate),
-    /// The permit is of a life of `clusterd` that has ended.
+    /// The permit comes from an earlier run of `clusterd`.
     #[error(transparent)]
     EarlierLife(#[from] StaleIncarnation),
 }
@@ -39,9 +43,9 @@ pub enum GateRefused {
     "the call comes from an earlier run of clusterd (registered at log entry {offered}); this monitor now follows the run registered at entry {known}"
 )]
 pub struct StaleIncarnation {
-    /// The call's.
+    /// The caller's session.
     pub offered: u64,
-    /// Whom it obeys.
+    /// The session that last shortened the deadline.
     pub known: u64,
 }
 
@@ -49,7 +53,7 @@ pub struct StaleIncarnation {
 #[derive(Debug, Default)]
 pub struct LeaseDeadline {
     deadline_ns: u64,
-    /// The life of `clusterd` that last moved the deadline back: earlier ones are not obeyed any more.
+    /// The session that last shortened the deadline. Earlier sessions are rejected.
     session: u64,
     phase: Phase,
     stops: u64,
@@ -61,19 +65,19 @@ pub struct LeaseDeadline {
 enum Phase {
     #[default]
     Idle,
-    /// The guest is let go, by that permit.
+    /// The guest may run under this permit.
     Open(RunPermit),
     /// The vCPUs were stopped and the disks left to complete their I/O.
     Draining,
 }
 
 impl LeaseDeadline {
-    /// Until when the guest may run; 0 before the first permit.
+    /// Returns the time until which the guest may run; initially 0.
     pub fn deadline_ns(&self) -> u64 {
         self.deadline_ns
     }
 
-    /// Whether the guest is let go.
+    /// Returns whether the guest has been admitted and not stopped since.
     pub fn is_open(&self) -> bool {
         self.permit().is_some()
     }
@@ -86,20 +90,17 @@ impl LeaseDeadline {
         }
     }
 
-    /// Whether the machine uses its lease: it executes, or its disks complete their I/O.
+    /// Returns whether the VM needs its lease, because it runs or its disks are draining.
     pub fn is_used(&self) -> bool {
         !matches!(self.phase, Phase::Idle)
     }
 
-    /// Whether a lease that is used has run out.
+    /// Returns whether the lease has expired while in use.
     pub fn is_due(&self, now_ns: u64) -> bool {
         self.is_used() && now_ns >= self.deadline_ns
     }
 
-    /// The guest is about to be let go by `permit`; where it runs already, its deadline moves on.
-    ///
-    /// # Errors
-    /// See [`GateRefused`].
+    /// Admits the guest under `permit`. A fresh permit can also extend the deadline of a running guest.
     pub fn admit(&mut self, permit: RunPermit, now_ns: u64) -> Result<(), GateRefused> {
         match permit.stop {
             None => {
@@ -121,11 +122,11 @@ impl LeaseDeadline {
         Ok(())
     }
 
-    /// Moves the deadline on. One that has passed while the lease was used is not saved by an extension that came
-    /// first to the lock, unless the guest runs on without a lease (`outlasts`).
+    /// Extends the deadline. A lease that expired while in use stays expired, even if the extension arrives before the
+    /// monitor notices, unless the guest may run without a lease (`outlasts`).
     ///
     /// # Errors
-    /// When a later life of `clusterd` than `session` has moved the deadline back.
+    /// Fails if a later session has shortened the deadline.
     pub fn extend(
         &mut self,
         deadline_ns: u64,
@@ -141,10 +142,10 @@ impl LeaseDeadline {
         Ok(())
     }
 
-    /// Moves the deadline back, if it is later, and obeys no earlier life than `session` from now on.
+    /// Shortens the deadline if it is later than `deadline_ns`, and rejects earlier sessions from now on.
     ///
     /// # Errors
-    /// When it obeys a later one already.
+    /// Fails if a later session has shortened the deadline.
     pub fn shorten(
         &mut self,
         deadline_ns: u64,
@@ -153,12 +154,12 @@ impl LeaseDeadline {
     ) -> Result<(), StaleIncarnation> {
         self.check_session(session)?;
         self.session = session;
-        // Time that has passed was the guest's by the earlier deadline.
+        // Do not move the deadline into the past: the previous deadline covered that time.
         self.deadline_ns = self.deadline_ns.min(deadline_ns.max(now_ns));
         Ok(())
     }
 
-    /// The vCPUs are about to be stopped, the disks not yet; gives the permit back, if the guest was let go.
+    /// Starts draining, just before the vCPUs stop. Returns the permit for reuse if the guest was admitted.
     pub fn stop(&mut self) -> Option<RunPermit> {
         let mut permit = match std::mem::take(&mut self.phase) {
             Phase::Open(permit) => permit,
@@ -174,12 +175,12 @@ impl LeaseDeadline {
         Some(permit)
     }
 
-    /// The disks are drained; what the stop gave back stays good.
+    /// Records that the disks are drained. The permit returned by the stop stays valid.
     pub fn rest(&mut self) {
         self.phase = Phase::Idle;
     }
 
-    /// Everything stops, and only a fresh permit undoes it.
+    /// Ends execution and I/O. Only a fresh permit admits the guest again.
     pub fn close(&mut self) {
         self.phase = Phase::Idle;
         self.kept = None;
@@ -212,7 +213,6 @@ mod tests {
     use super::*;
     use crate::ids::{LogIndex, Token, VmId};
 
-    /// A permit until `deadline_ns`, of the life that registered by entry `session`.
     fn permit_of(session: u64, deadline_ns: u64) -> RunPermit {
         let offered = Offered {
             vm: VmId(1),
@@ -231,12 +231,11 @@ mod tests {
         RunPermit::new(&offered, &expected, 0).unwrap()
     }
 
-    /// A permit until `deadline_ns`.
     fn permit_until(deadline_ns: u64) -> RunPermit {
         permit_of(1, deadline_ns)
     }
 
-    /// One that was let go at 0 until 100, and stopped.
+    /// Returns a deadline of 100 whose guest was admitted at 0 and then stopped.
     fn stopped() -> (LeaseDeadline, RunPermit) {
         let mut fuse = LeaseDeadline::default();
         fuse.admit(permit_until(100), 0).unwrap();
@@ -245,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_permit_of_an_earlier_life_than_the_one_that_shortened_is_refused() {
+    fn stale_session_cannot_admit() {
         let mut fuse = LeaseDeadline::default();
         fuse.admit(permit_of(3, 1_000), 0).unwrap();
         fuse.shorten(100, 7, 10).unwrap();
@@ -268,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn an_extension_of_an_earlier_life_than_the_one_that_shortened_is_refused() {
+    fn stale_session_cannot_move_the_deadline() {
         let mut fuse = LeaseDeadline::default();
         fuse.admit(permit_of(3, 1_000), 0).unwrap();
         fuse.shorten(100, 7, 10).unwrap();
@@ -278,14 +277,14 @@ mod tests {
     }
 
     #[test]
-    fn an_extension_while_the_disks_drain_counts_for_the_permit_that_came_back() {
+    fn returned_permit_follows_an_extension() {
         for drained_at in [None, Some(50), Some(150)] {
             let (mut fuse, permit) = stopped();
             fuse.extend(300, 1, 40, false).unwrap();
             if drained_at.is_some() {
                 fuse.rest();
             }
-            // Beyond what the permit was made for, within what was extended.
+            // After the permit's original deadline, but within the extension.
             fuse.admit(permit, 200).unwrap();
             assert!(fuse.is_open());
             assert_eq!(fuse.deadline_ns(), 300);
@@ -293,13 +292,13 @@ mod tests {
     }
 
     #[test]
-    fn a_permit_that_came_back_goes_never_past_what_was_shortened_meanwhile() {
+    fn returned_permit_follows_a_shortening() {
         for (life, extended) in [(1, None), (9, None), (9, Some(1))] {
             let (mut fuse, permit) = stopped();
             fuse.extend(300, 1, 10, false).unwrap();
             fuse.shorten(60, life, 20).unwrap();
             if let Some(earlier) = extended {
-                // On its way since before the shortening.
+                // A delayed call, sent before the shortening.
                 assert!(fuse.extend(300, earlier, 30, false).is_err());
             }
             assert_eq!(fuse.admit(permit, 60), Err(GateRefused::TooLate(TooLate)));
@@ -312,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn no_extension_gives_life_back_to_a_permit_whose_lease_had_a_gap() {
+    fn lease_gap_voids_a_returned_permit() {
         for drained in [false, true] {
             let (mut fuse, permit) = stopped();
             if drained {
@@ -321,7 +320,7 @@ mod tests {
             fuse.extend(300, 1, 100, false).unwrap();
             assert_eq!(fuse.admit(permit, 110), Err(GateRefused::TooLate(TooLate)));
         }
-        // Nor one after a freeze, for whatever reason.
+        // Any freeze also voids the permit.
         let (mut fuse, permit) = stopped();
         fuse.close();
         fuse.extend(300, 1, 50, false).unwrap();
@@ -329,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn a_permit_that_came_back_of_an_earlier_stop_is_void() {
+    fn permit_from_an_earlier_stop_is_void() {
         let (mut fuse, earlier) = stopped();
         fuse.admit(permit_until(100), 10).unwrap();
         let later = fuse.stop().unwrap();
@@ -338,14 +337,14 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_that_is_used_runs_out_and_one_that_is_not_does_not() {
+    fn only_a_lease_in_use_becomes_due() {
         let (mut fuse, permit) = stopped();
         assert!(!fuse.is_due(99) && fuse.is_due(100), "draining");
         fuse.rest();
         assert!(!fuse.is_due(100));
         fuse.admit(permit, 50).unwrap();
         assert!(!fuse.is_due(99) && fuse.is_due(100), "open");
-        // An extension that comes too late changes nothing, but where the guest outlasts its lease.
+        // A late extension has no effect unless the guest may outlast its lease.
         fuse.extend(200, 1, 100, false).unwrap();
         assert!(fuse.is_due(100));
         fuse.extend(200, 1, 100, true).unwrap();

@@ -1,5 +1,6 @@
-//! Computes the settle time: the wait between a takeover's claim and its confirmation, during which WRITEs that the
-//! server had already accepted from the former owner complete.
+//! Computes the settle time, which a VM's new owner waits after it has *claimed* the disks (set its fencing token on
+//! them) and before it confirms its ownership with a quorum. WRITEs that the server had already accepted from the
+//! former owner complete during this wait, so they cannot overwrite the new owner's data.
 //!
 //! ```text
 //!  the largest of   SETTLE_MS_MIN · what certification measured · the setting · ten times the p99.9 of WRITEs
@@ -16,33 +17,33 @@ use crate::ownership::watchdog::TAKEOVER_MS;
 use crate::replicated::settings::{SETTLE_MS_MAX, SETTLE_MS_MIN, Settings};
 use crate::replicated::state::{ClusterState, Vm, Volume};
 
-/// What monitors measured counts for this long at most, ms. A WRITE that waited for a server that was away
-/// looks like one that the server let in and landed late; without a bound an outage of a minute would freeze
-/// each re-keyed machine for ten.
+/// The cap on a settle time derived from a monitor's measurements. A WRITE delayed by a server outage looks like one
+/// that was accepted and completed late. Without the cap, a one-minute outage would freeze each VM that gets a new
+/// token for ten minutes.
 pub const MEASURED_MS_MAX: u32 = 120_000;
-/// The settle time covers this many times the slowest of a thousand WRITEs, and of the late landings seen.
+/// The safety factor on the p99.9 WRITE latency and on the lag measured by certification.
 const TIMES: u64 = 10;
 
-/// How long to wait.
+/// A settle time and the measurement behind it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Settle {
-    /// This long, ms.
+    /// The time to wait.
     pub ms: u64,
-    /// Ten times the p99.9 of the machine's WRITEs, ms.
+    /// Ten times the VM's p99.9 WRITE latency, before the cap.
     pub measured_ms: u64,
 }
 
 impl Settle {
-    /// Whether it is shorter than what was measured asks for: to be said where it is waited.
+    /// Returns whether the cap shortened the wait, which the caller should report.
     pub fn is_bounded(&self) -> bool {
         self.measured_ms > self.ms
     }
 }
 
-/// The settle time that a server needs whose late WRITEs landed up to `lag_us` after the group had changed, ms.
+/// Returns the settle time for a server whose WRITEs completed up to `lag_us` after a claim.
 ///
 /// # Errors
-/// It is over [`SETTLE_MS_MAX`]: what it would be.
+/// Returns the required time if it exceeds [`SETTLE_MS_MAX`].
 pub fn certified_ms(lag_us: u64) -> Result<u32, u64> {
     let ms = times(lag_us);
     u32::try_from(ms)
@@ -52,7 +53,7 @@ pub fn certified_ms(lag_us: u64) -> Result<u32, u64> {
         .ok_or(ms)
 }
 
-/// Ten times that, ms, rounded up.
+/// Applies the safety factor and rounds up to milliseconds.
 fn times(us: u64) -> u64 {
     us.saturating_mul(TIMES).div_ceil(1_000)
 }
@@ -66,7 +67,7 @@ impl Volume {
 }
 
 impl ClusterState {
-    /// The settle time after the loss of a node that had machines on that volume, as far as it is known beforehand, ms.
+    /// Returns the volume's settle time after a node loss, excluding per-VM measurements.
     pub fn settle_ms_after_loss(&self, volume: &Volume) -> u32 {
         let known = volume.settle_ms(&self.settings);
         match self.has_watchdogs(volume) {
@@ -75,8 +76,8 @@ impl ClusterState {
         }
     }
 
-    /// How long the start of a machine settles whose last owner did not end it in order: as [`ClusterState::settle`], and until that
-    /// one's host has been reset, where nothing else kept it from writing.
+    /// Returns the settle time for a VM whose last owner did not stop it cleanly. Extends [`ClusterState::settle`]
+    /// until that host has been reset, if only its watchdog stops it from writing.
     pub fn settle_to_start(&self, vm: &Vm, write_latency_p999_us: u64) -> Settle {
         let settle = self.settle(vm, write_latency_p999_us);
         let volumes = vm
@@ -92,8 +93,8 @@ impl ClusterState {
         }
     }
 
-    /// How long a takeover of this machine settles. `write_latency_p999_us`: what its monitor measured; 0
-    /// where there is none to ask, as after the loss of its node.
+    /// Returns the settle time for a takeover of `vm`. `write_latency_p999_us` comes from its monitor, and is 0 if
+    /// there is none, as after a node loss.
     pub fn settle(&self, vm: &Vm, write_latency_p999_us: u64) -> Settle {
         let promised = vm
             .disks

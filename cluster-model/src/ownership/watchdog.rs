@@ -14,7 +14,8 @@
 pub const WATCHDOG_MS_MAX: u32 = 60_000;
 /// `clusterd` has at least this long to restart before its host is reset, ms.
 pub const WATCHDOG_MS_MIN: u32 = 30_000;
-/// How long a takeover settles after the loss of such a host, ms. Its lease ran out before it was lost.
+/// The settle time after the loss of a host with a watchdog. The lease expired before the loss, so the reset precedes
+/// the end of this wait.
 pub const TAKEOVER_MS: u32 = WATCHDOG_MS_MAX + 5_000;
 
 /// The device timeout that Baton requests, ms.
@@ -32,16 +33,18 @@ pub fn grace_ms(timeout_ms: u32) -> u32 {
 /// The required state of a host's watchdog.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WatchdogState {
-    /// Nothing here needs it, and nothing that was written is on its way any more: it is disarmed.
+    /// No VM needs the watchdog, and no write is in flight.
     Disarmed,
-    /// It is armed, and fed.
+    /// Armed and fed.
     Fed,
-    /// It is armed, and not fed: something may be written without a lease.
+    /// Armed but not fed, because a write without a lease is possible. The host resets if this lasts.
     Left,
 }
 
-/// What a host does about its watchdog. `machines`: whether any here has a disk in a shared directory; `safe`: whether each that this node
-/// has no lease for stands still, and everything that such ones wrote has left the host.
+/// Returns the required watchdog state.
+///
+/// - `machines`: a VM on this host has a disk in a shared directory.
+/// - `safe`: every such VM without a lease is paused, and all its writes have left the host.
 pub fn dog(machines: bool, safe: bool) -> WatchdogState {
     match (machines, safe) {
         (false, true) => WatchdogState::Disarmed,
@@ -65,11 +68,11 @@ mod tests {
     use crate::testing::{World, name};
 
     #[test]
-    fn a_watchdog_is_fed_while_nothing_is_written_without_a_lease_and_armed_for_machines_alone() {
+    fn watchdog_is_fed_only_while_safe() {
         for (machines, safe, due) in [
             (false, true, WatchdogState::Disarmed),
             (true, true, WatchdogState::Fed),
-            // The last machine has gone, and what it wrote has not.
+            // The last VM is gone, but its writes are still in flight.
             (false, false, WatchdogState::Left),
             (true, false, WatchdogState::Left),
         ] {
@@ -78,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn with_any_timeout_the_reset_follows_a_restart_and_precedes_the_takeover() {
+    fn reset_falls_between_restart_and_takeover() {
         for timeout_ms in (1_000..=WATCHDOG_MS_MAX).step_by(1_000) {
             let reset_ms = grace_ms(timeout_ms).max(FRESH_MS) + timeout_ms;
             assert!(
@@ -91,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_is_fenced_by_time_where_all_who_mount_it_have_a_watchdog() {
+    fn time_fence_needs_watchdogs_on_all_nodes() {
         let mut world = World::new(3, 1_024);
         let mut add = |label: &str, nodes: &[u64]| {
             let nodes: BTreeSet<NodeId> = nodes.iter().map(|node| NodeId(*node)).collect();
@@ -99,7 +102,7 @@ mod tests {
                 name: name(label),
                 url: format!("dir:/mnt/{label}"),
                 uuid: label.into(),
-                // What the broker says of any directory.
+                // The broker reports this for every directory.
                 fence: FenceClass::None,
                 settle_ms: 0,
                 size_bytes: 1 << 40,

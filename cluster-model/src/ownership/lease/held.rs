@@ -1,5 +1,10 @@
-//! Tracks a node's own lease: the heartbeats sent, the deadline for its guests, and the return from a planned
-//! absence.
+//! Tracks a node's own lease: the deadline until which its monitors (one process per VM) may run their guests.
+//!
+//! `clusterd` records each heartbeat and reply here. A lease counts from when the heartbeat was sent, so it expires
+//! before the leader can declare the node lost and restart its VMs elsewhere.
+//!
+//! A planned *absence*, such as a daemon restart, extends the deadline. The daemon may end the absence in the log only
+//! after every monitor, identified by its *nonce*, has shortened its deadline to the normal lease.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -9,10 +14,10 @@ use crate::replicated::command::Command;
 use crate::replicated::state::{ClusterState, Liveness, Node, NodeFacts};
 use crate::safeguards::{Safeguard, Safeguards};
 
-/// Heartbeats that a node may have under way: older ones are forgotten, and their late replies are refused.
+/// The limit on heartbeats in flight. Older ones are forgotten, and late replies to them grant nothing.
 pub const UNDER_WAY_MAX: usize = 64;
 
-/// What one life of `clusterd` knows of its node's lease; the one owner of the deadline.
+/// The node lease as known to one run of `clusterd`, and the only source of its deadline.
 #[derive(Clone, Debug, Default)]
 pub struct HeldLease {
     safeguards: Safeguards,
@@ -20,20 +25,19 @@ pub struct HeldLease {
     sequence: u64,
     heard: u64,
     deadline_ns: u64,
-    /// Monitors that have acknowledged to this life that no deadline of theirs lies beyond this lease.
+    /// Nonces of the monitors that have confirmed to this run that their deadline lies within this lease.
     shortened: BTreeSet<u64>,
 }
 
-/// Whether the lease of `me` is that of the machine's monitor too, so that each renewal moves its deadline: the machine
-/// is this node's, as far as it knows.
+/// Returns whether renewals of the lease of `me` extend the VM's deadline, which requires that `me` owns the VM.
 pub fn is_renewed(state: &ClusterState, me: NodeId, vm: VmId) -> bool {
     let known = state.vms.get(&vm);
     known.is_some_and(|known| known.ownership.owner == Some(me))
 }
 
-/// Whether a life of `clusterd` is to register, and then the life of the host that it replaces: when it has not yet
-/// (`registered`), when the log knows another life of its host, when the log counts the node as lost, and when it has
-/// other `facts` of it: it may write more of them since its level was raised.
+/// Returns the incarnation to replace if `clusterd` must register: this run has not yet `registered`, or the log has
+/// another incarnation, shows the node as joining or lost, or has different `facts`. A raised feature level can allow
+/// more facts to be recorded.
 pub fn registration_due(
     state: &ClusterState,
     me: NodeId,
@@ -50,7 +54,7 @@ pub fn registration_due(
 }
 
 impl HeldLease {
-    /// That of a life that has these safeguards; a daemon's has all of them, as [`HeldLease::default`] does.
+    /// Creates a lease with selected safeguards, for the simulation. [`HeldLease::default`] enables all of them.
     pub fn with(safeguards: Safeguards) -> HeldLease {
         HeldLease {
             safeguards,
@@ -58,7 +62,7 @@ impl HeldLease {
         }
     }
 
-    /// A heartbeat is about to be sent; gives it its number.
+    /// Records a heartbeat that is about to be sent, and returns its sequence number.
     pub fn sending(&mut self, now_ns: u64) -> u64 {
         self.sequence += 1;
         self.under_way.push_back((self.sequence, now_ns));
@@ -68,8 +72,8 @@ impl HeldLease {
         self.sequence
     }
 
-    /// A reply to a heartbeat came, whether it grants something or not. The next heartbeat says so: a leader counts no
-    /// leases for a node that its replies do not reach.
+    /// Records a reply, whether a grant or a refusal. The next heartbeat acknowledges it, because the leader stops
+    /// granting leases to a node that its replies do not reach.
     pub fn answered(&mut self, sequence: u64) {
         self.heard = self.heard.max(sequence.min(self.sequence));
     }
@@ -79,11 +83,11 @@ impl HeldLease {
         self.heard
     }
 
-    /// A grant came in answer to a heartbeat, and what it needs is applied here. Gives the deadline if it
-    /// moved.
+    /// Records a grant, and returns the deadline if it advanced. The node must first have applied the log entries that
+    /// the grant requires.
     ///
-    /// It counts from when that heartbeat was sent, however late the reply; a reply to a heartbeat that is
-    /// forgotten, or answered already, grants nothing.
+    /// The lease counts from when the heartbeat was sent, however late the reply. A reply to a forgotten or already
+    /// granted heartbeat has no effect.
     pub fn granted(&mut self, sequence: u64, grant: Grant) -> Option<u64> {
         let at = self
             .under_way
@@ -102,8 +106,8 @@ impl HeldLease {
         })
     }
 
-    /// [`Command::Absent`] is committed: the leader waits that much longer, and so may the monitors.
-    /// Gives the new deadline, or `None` if the lease has run out by now: a guest that froze stays frozen.
+    /// Extends the deadline once [`Command::Absent`] is committed, since the leader then waits that much longer.
+    /// Returns the new deadline, or `None` if the lease has expired: a frozen guest stays frozen.
     pub fn absence_committed(&mut self, now_ns: u64, duration_ms: u32) -> Option<u64> {
         if !self.valid(now_ns) {
             return None;
@@ -115,28 +119,28 @@ impl HeldLease {
         Some(self.deadline_ns)
     }
 
-    /// The deadline to which every monitor of this host must come back, those of machines that were taken
-    /// from it too, since the log still counts an absence of `me`. `None` when there is none, or nothing to go
-    /// by: without a lease of its own this life would freeze what may run on.
+    /// Returns the deadline to which all monitors on this host must be shortened after an absence, including those of
+    /// VMs that it no longer owns. Returns `None` without an absence, or without a valid lease, because shortening
+    /// would then freeze guests that may still run.
     pub fn shorten_to(&self, me: &Node, now_ns: u64) -> Option<u64> {
         (me.absence.is_some() && self.valid(now_ns)).then_some(self.deadline_ns)
     }
 
-    /// A monitor has acknowledged that its deadline is no later than [`HeldLease::shorten_to`] was, and that it
-    /// listens to no earlier life of `clusterd` any more.
+    /// Records a monitor's confirmation that its deadline is no later than [`HeldLease::shorten_to`], and that it now
+    /// rejects earlier runs of `clusterd`.
     pub fn shortened(&mut self, nonce: u64) {
         self.shortened.insert(nonce);
     }
 
-    /// Whether that monitor has yet to come back from the absence.
+    /// Returns whether the monitor has yet to confirm its shortened deadline.
     pub fn is_to_shorten(&self, nonce: u64) -> bool {
         !self.shortened.contains(&nonce)
     }
 
-    /// What ends the absence in the log, once every monitor of this host has come back from it.
+    /// Returns the command that ends the absence, once every monitor has shortened its deadline.
     ///
-    /// `monitors`: the nonces of all that there are, those that do not answer too. The lease is valid, so the
-    /// leader counts from a reply to this life, or gives everybody the full time.
+    /// `monitors` lists all nonces, including those of unresponsive monitors. The lease must be valid, so that the
+    /// leader either counts from a reply to this run or gives every node the full timeout.
     pub fn returned(
         &self,
         me: &Node,
@@ -152,12 +156,12 @@ impl HeldLease {
         })
     }
 
-    /// Keeps no more of the monitors than there are.
+    /// Forgets monitors that no longer exist.
     pub fn retain(&mut self, mut is_there: impl FnMut(u64) -> bool) {
         self.shortened.retain(|nonce| is_there(*nonce));
     }
 
-    /// Until when guests may run; 0 before the first grant.
+    /// Returns the time until which guests may run; 0 before the first grant.
     pub fn deadline_ns(&self) -> u64 {
         self.deadline_ns
     }

@@ -1,4 +1,9 @@
-//! Records when the leader last replied to each node, and finds the nodes that are lost.
+//! Records when the leader last granted a lease to each node, and finds the nodes that are lost.
+//!
+//! [`super::Term`] calls this table for every heartbeat and periodic check. A node pauses its VMs `freeze_ms` after it
+//! sent its last granted heartbeat; the leader waits for the longer `lost_ms`. A lost node's VMs may restart elsewhere,
+//! so a loss must follow the end of every lease, including those granted by an earlier leader, under longer settings,
+//! or extended by a planned *absence* such as a daemon restart.
 
 use std::collections::BTreeMap;
 
@@ -9,22 +14,22 @@ use crate::replicated::event::Why;
 use crate::replicated::state::{Absence, ClusterState, Liveness, Node};
 use crate::safeguards::{Safeguard, Safeguards};
 
-/// A quorum that confirms nothing for this long is away, whatever the heartbeat.
+/// The minimum time without a confirmation before the quorum counts as absent.
 const QUORUM_SILENT_NS: u64 = 1_000 * NS_IN_MS;
 
-/// The leader's memory of its replies. Made anew by every new leader, and not replicated.
+/// The leader's record of its grants. Not replicated: each new leader starts empty.
 #[derive(Clone, Debug)]
 pub(super) struct LeaseTable {
     safeguards: Safeguards,
-    /// When this leader took over.
+    /// The time of the takeover, or of the last reset after a stall or an absent quorum.
     since_ns: u64,
-    /// Whether it has looked at the nodes since.
+    /// Whether the nodes have been checked since `since_ns`.
     looked: bool,
-    /// When the quorum last confirmed this leader.
+    /// The time of the quorum's last confirmation of this leader.
     confirmed_ns: u64,
-    /// The quorum has been silent: no time counts against anybody.
+    /// The quorum is silent, so no node can be declared lost.
     quorum_away: bool,
-    /// The entry that made leases shorter, and when to say that no longer one runs.
+    /// The log entry that shortened leases, and the time to report that all longer ones have expired.
     shorter: Option<(LogIndex, u64)>,
     leases: BTreeMap<NodeId, NodeLease>,
 }
@@ -32,35 +37,34 @@ pub(super) struct LeaseTable {
 #[derive(Clone, Copy, Debug)]
 struct NodeLease {
     incarnation: Incarnation,
-    /// The entry by which the node came up: an older seat says nothing of it.
+    /// The log entry at which the node came up. This record is void once the node comes up again.
     up_since: LogIndex,
-    /// When the last reply was sent; before the first, when the leader first saw the node up.
+    /// The time of the last grant, or before any grant, the time at which the leader first saw the node up.
     replied_ns: u64,
-    /// Until when what this leader granted may be used. Neither a setting made since nor a shorter lease that follows
-    /// cuts one that runs: the node and its monitors go by the latest deadline that they were given.
+    /// The time by which all of this leader's grants have expired. A new setting or a shorter grant never reduces it,
+    /// because the node and its monitors keep their latest deadline.
     leased_until_ns: u64,
-    /// The announced absence that this leader saw last, and until when monitors may go by it.
+    /// The log entry of the last absence seen, and the time until which monitors may rely on it.
     absence: Option<(LogIndex, u64)>,
-    /// The oldest grant that the node has not shown to have been able to use.
+    /// The oldest grant that the node has not acknowledged.
     owes: Option<UnacknowledgedGrant>,
 }
 
-/// A grant of which the node has to show that it could use it: that the reply came, and that the log reaches as far.
-/// Either may be cut off alone, and a log that rests shows nothing of what reaches whom.
+/// A grant for which the node must still show that it received the reply and applied the required log entry. Either
+/// path can fail alone, and an idle log reveals nothing about connectivity.
 #[derive(Clone, Copy, Debug)]
 struct UnacknowledgedGrant {
-    /// The heartbeat that it was given to.
+    /// The heartbeat that received the grant.
     sequence: u64,
-    /// What the node must have applied.
+    /// The log entry that the node must have applied.
     needs: LogIndex,
-    /// When it was given.
+    /// The time of the grant.
     since_ns: u64,
 }
 
 impl UnacknowledgedGrant {
-    /// Whether that heartbeat leaves nothing to show: the node had this or a later reply, and has applied enough; or it
-    /// counts from the beginning again, so that what an earlier life of `clusterd` was granted says nothing of this one,
-    /// whatever it has heard by now: its first replies may have been refusals.
+    /// Returns whether the heartbeat acknowledges the grant, or shows that `clusterd` has restarted. A new run owes
+    /// nothing for an earlier run's grant, regardless of `heard`: its first replies may have been refusals.
     fn is_settled(&self, heartbeat: &Heartbeat) -> bool {
         let has_restarted = heartbeat.sequence <= self.sequence;
         let used = heartbeat.heard >= self.sequence && heartbeat.applied >= self.needs;
@@ -91,8 +95,8 @@ impl NodeLease {
     }
 }
 
-/// How long monitors may go by an absence, as this clock may count it: the two clocks' rates differ by what
-/// the margin between the freeze and the loss allows, over this longer time too.
+/// Returns an absence's duration on the leader's clock, scaled by `lost_ms / freeze_ms` to tolerate the same difference
+/// in clock rates as a normal lease.
 fn absence_ns(state: &ClusterState, absence: &Absence) -> u64 {
     let (lost_ms, freeze_ms) = (state.settings.lost_ms, state.settings.freeze_ms.max(1));
     let scaled_ms = u64::from(absence.duration_ms) * u64::from(lost_ms) / u64::from(freeze_ms);
@@ -100,7 +104,7 @@ fn absence_ns(state: &ClusterState, absence: &Absence) -> u64 {
 }
 
 impl LeaseTable {
-    /// A new leader's table: every node has the full time from now on, whatever the last leader knew.
+    /// Creates a table in which every node has the full timeout from `now_ns`.
     pub(super) fn new(now_ns: u64, safeguards: Safeguards) -> LeaseTable {
         LeaseTable {
             safeguards,
@@ -113,14 +117,14 @@ impl LeaseTable {
         }
     }
 
-    /// A heartbeat came, whoever's: the quorum has confirmed this leader since.
+    /// Records contact with the quorum, if it confirmed this leader after the heartbeat arrived.
     pub(super) fn confirmed(&mut self, heartbeat: &Heartbeat, now_ns: u64) {
         if heartbeat.confirmed_ns >= heartbeat.received_ns {
             self.confirmed_ns = self.confirmed_ns.max(now_ns);
         }
     }
 
-    /// Grants a lease in answer to a heartbeat, and counts the lost-time from now.
+    /// Grants a lease in reply to a heartbeat, and restarts the node's loss timeout.
     pub(super) fn grant(
         &mut self,
         state: &ClusterState,
@@ -196,7 +200,7 @@ impl LeaseTable {
         })
     }
 
-    /// From when the node's time counts, and until when it may use a lease, whoever granted that.
+    /// Returns the start of the node's timeout, and the time by which its leases from any leader have expired.
     fn counted(&self, state: &ClusterState, node: &Node) -> (u64, u64) {
         let after = |since_ns: u64, ms: u32| since_ns.saturating_add(u64::from(ms) * NS_IN_MS);
         // An earlier leader may have granted under a longer setting.
@@ -214,8 +218,8 @@ impl LeaseTable {
         }
     }
 
-    /// When a node is to be declared lost: the last reply (or the leader's beginning) and the lost-time, not before
-    /// every lease has run out that it was granted, nor before an announced absence has passed.
+    /// Returns the time at which the node is lost: `lost_ms` after the last grant or the takeover, but not before all
+    /// its leases and any planned absence have expired.
     pub(super) fn lost_at_ns(&self, state: &ClusterState, node: &Node) -> u64 {
         let (_, lost_at_ns) = self.counted(state, node);
         let Some(absence) = &node.absence else {
@@ -229,8 +233,8 @@ impl LeaseTable {
         lost_at_ns.max(until_ns)
     }
 
-    /// Counts an absence from the last reply before this leader saw it: what was replied since, to the life
-    /// that came back, gives its monitors no more of it.
+    /// Fixes the end of an absence when the leader first sees it. Later grants to the restarted daemon do not extend
+    /// the absence.
     fn note_absence(&mut self, state: &ClusterState, node: &Node) {
         let Some(absence) = &node.absence else {
             return;
@@ -247,8 +251,8 @@ impl LeaseTable {
         }
     }
 
-    /// Seats every node that came up since the last look, with the full time from now on: it has yet to ask,
-    /// and what was replied to it before it was lost counts no more.
+    /// Starts the full timeout for each node that came up since the last check. Such a node has yet to request a lease,
+    /// and grants from before its loss no longer count.
     fn track_new_nodes(&mut self, state: &ClusterState, now_ns: u64) {
         let replied_ns = if self.looked { now_ns } else { self.since_ns };
         self.looked = true;
@@ -276,9 +280,8 @@ impl LeaseTable {
         }
     }
 
-    /// Whether the quorum has been silent for longer than its confirms are apart: the leader's own node asks
-    /// for its lease every heartbeat. When it is back everybody gets the full time again, since nobody could
-    /// have been granted anything meanwhile.
+    /// Returns whether confirmations have stopped; the leader's own node triggers one with every heartbeat. When the
+    /// quorum returns, all timeouts restart, because no node could renew its lease meanwhile.
     pub(super) fn quorum_is_absent(&mut self, state: &ClusterState, now_ns: u64) -> bool {
         let heartbeats_ns = u64::from(state.settings.heartbeat_ms) * NS_IN_MS * 5 / 2;
         let silent_ns = now_ns.saturating_sub(self.confirmed_ns);
@@ -290,8 +293,8 @@ impl LeaseTable {
         away
     }
 
-    /// What ends the time of leases under longer settings: every one had been granted before this leader saw the present
-    /// ones in the log, and has run out since.
+    /// Returns the command that records the expiry of all leases under longer settings, once it is due. All of them
+    /// were granted before this leader saw the current settings, so the wait counts from then.
     pub(super) fn longer_ended(&mut self, state: &ClusterState, now_ns: u64) -> Option<Command> {
         if state.lost_ms_longest <= state.settings.lost_ms {
             return None;
@@ -308,8 +311,7 @@ impl LeaseTable {
         due.then_some(Command::LongerLeasesEnded { since })
     }
 
-    /// The nodes to declare lost now; to be asked regularly, since a node that comes up has its time from
-    /// the next look on.
+    /// Returns the nodes to declare lost. Call it regularly: a new node's timeout starts at the next call.
     pub(super) fn lost(&mut self, state: &ClusterState, now_ns: u64) -> Vec<(NodeId, Command)> {
         self.track_new_nodes(state, now_ns);
         if state.scheduling.disarmed.is_some() {

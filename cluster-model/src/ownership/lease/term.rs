@@ -1,4 +1,7 @@
-//! Tracks the leases that a leader grants, and the losses that it declares, during one term.
+//! Tracks the leases that a leader grants, and the losses that it declares, during one Raft term.
+//!
+//! The leader's `clusterd` drives [`Term`]. A lost node's VMs may restart elsewhere, so a node is declared lost only
+//! after every lease granted to it has expired.
 //!
 //! ```text
 //!  heartbeat, confirmed ─► grant ─► Grant | LeaseRefusal
@@ -18,70 +21,67 @@ use crate::replicated::command::Command;
 use crate::replicated::state::{ClusterState, Liveness};
 use crate::safeguards::Safeguards;
 
-/// A leader that did not look for this long stood still itself, and everybody gets the full time again: the
-/// heartbeats of meanwhile may be waiting to be answered.
+/// A longer gap between checks means that the leader itself stalled. Every node's timeout then restarts, because its
+/// heartbeats may still be queued.
 pub const STOOD_STILL_NS: u64 = 1_500 * NS_IN_MS;
-/// A loss whose fate is unknown, or that was refused, is asked for again after this.
+/// The delay before a loss is proposed again after a refusal or an unknown outcome.
 pub const REASK_NS: u64 = 1_000 * NS_IN_MS;
-/// A loss that nobody has answered for this long, or that was recorded and is not seen in the log, is of unknown fate.
-/// A proposal is given up before that; what remains is whoever asked and never came back. Without a bound its node
-/// would be granted nothing and lost never, for as long as the term lasts.
+/// The time after which a loss that is unanswered, or recorded but not visible in the state, is proposed again.
+/// Proposals time out sooner, so this covers a caller that never reports back. Without the limit, the node would
+/// neither get a lease nor be declared lost for the rest of the term.
 pub const ANSWER_NS: u64 = 8_000 * NS_IN_MS;
 
 /// A node's heartbeat as the leader answers it.
 #[derive(Clone, Copy, Debug)]
 pub struct Heartbeat {
-    /// Whose.
     pub node: NodeId,
-    /// The life of its host.
     pub incarnation: Incarnation,
-    /// Its number among this life of `clusterd`'s, from 1.
+    /// The heartbeat's number within this run of `clusterd`, from 1.
     pub sequence: u64,
-    /// The newest of them whose reply, of whatever kind, had come when it sent; 0 before the first.
+    /// The newest heartbeat to which the node had received any reply; 0 before the first.
     pub heard: u64,
-    /// The last entry that it had applied when it sent.
+    /// The last log entry that the node had applied.
     pub applied: LogIndex,
-    /// When it came, on the leader's clock.
+    /// The arrival time, on the leader's clock.
     pub received_ns: u64,
-    /// When the leader asked the quorum that then confirmed it: not before it came. The leader's own node
-    /// asks by the same rule.
+    /// The time at which the leader asked the quorum that then confirmed it. Must not precede `received_ns`, even for
+    /// the leader's own node.
     pub confirmed_ns: u64,
-    /// What the quorum had committed then: the node must have applied it to use the grant.
+    /// The commit index at that confirmation. The node must apply it before using the grant.
     pub needs: LogIndex,
 }
 
 /// A node to be declared lost.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Loss {
-    /// Which.
     pub node: NodeId,
-    /// The entry by which it came up: another life of it is not lost.
+    /// The log entry at which the node came up, which distinguishes this loss from a later one.
     pub up_since: LogIndex,
-    /// One for one loss: an answer that was lost may be asked for again.
+    /// Identifies the loss, so that a proposal can be repeated if its reply is lost.
     pub request: RequestId,
-    /// [`Command::NodeLost`]; to be written in the term in which it was seen, or not at all.
+    /// The [`Command::NodeLost`], which may be written only in the term that detected the loss.
     pub command: Command,
 }
 
-/// What came of proposing a loss.
+/// The result of proposing a loss.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LossOutcome {
-    /// It is applied.
+    /// The loss was applied.
     Recorded,
     /// The log refused it, or it was not written: the node may be granted a lease again.
     Refused,
-    /// It may be in the log.
+    /// The loss may be in the log, so the node still gets no lease.
     Unknown,
 }
 
-/// What a look found.
+/// The result of one check for lost nodes.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct LeaseReview {
-    /// To be proposed, each by itself: those that are lost since the last look, and those to ask for again.
+    /// New and retried losses, each to be proposed independently.
     pub losses: Vec<Loss>,
-    /// To be proposed too, in this term: no lease under longer settings than the present ones runs any more.
+    /// A command to propose in this term once all leases under earlier, longer settings have expired.
     pub longer_ended: Option<Command>,
-    /// This leader stood still: every node has the full time again.
+    /// The leader stalled, so every node's timeout has restarted.
     pub stood_still: bool,
 }
 
@@ -106,28 +106,28 @@ impl ProposalState {
     }
 }
 
-/// A leader's term, from when it took over. Not replicated; every new leader begins anew.
+/// The lease state of one leader's term. Not replicated: each new leader starts empty.
 #[derive(Clone, Debug)]
 pub struct Term {
     safeguards: Safeguards,
     number: u64,
     pub(super) table: LeaseTable,
     looked_ns: u64,
-    /// By node and the entry by which it came up.
+    /// Keyed by the node and the log entry at which it came up.
     pending: BTreeMap<(NodeId, LogIndex), PendingNodeLoss>,
-    /// Losses that were asked for: each has a number of its own.
+    /// Counts proposed losses, to give each a unique request ID.
     losses: u64,
 }
 
 impl Term {
-    /// A term that begins: every node has the full time from now on, whatever the last leader knew.
+    /// Starts a term. Every node gets the full timeout, since the previous leader may just have granted it a lease.
     ///
     /// `now_ns` must lie after the quorum elected this leader.
     pub fn new(number: u64, now_ns: u64) -> Term {
         Term::with(number, now_ns, Safeguards::ALL)
     }
 
-    /// The same under these safeguards; a daemon's terms have all of them.
+    /// Starts a term with selected safeguards, for the simulation. A daemon enables all of them.
     pub fn with(number: u64, now_ns: u64, safeguards: Safeguards) -> Term {
         Term {
             safeguards,
@@ -139,18 +139,16 @@ impl Term {
         }
     }
 
-    /// Which.
     pub fn number(&self) -> u64 {
         self.number
     }
 
-    /// Grants a lease in answer to a heartbeat, and counts the lost-time from now.
+    /// Grants a lease in reply to a heartbeat, and restarts the node's loss timeout.
     ///
     /// Call it just before the reply is handed to the network: whatever delays the reply after that only makes
     /// the node's lease shorter than the leader believes.
     ///
-    /// # Errors
-    /// Why it gets none. Not to grant is always safe: the node's time goes on from the last reply.
+    /// Refusing is always safe: the timeout keeps running from the last grant.
     pub fn grant(
         &mut self,
         state: &ClusterState,
@@ -178,15 +176,14 @@ impl Term {
             .is_some_and(|pending| !matches!(pending.proposal, ProposalState::Refused { .. }))
     }
 
-    /// Looks for lost nodes; to be called regularly while this node leads. Nothing that was found before has
-    /// to be answered first.
+    /// Checks for lost nodes. Call it regularly while leading, without waiting for earlier proposals.
     pub fn look(&mut self, state: &ClusterState, now_ns: u64) -> LeaseReview {
         let stood_still = now_ns.saturating_sub(self.looked_ns) > STOOD_STILL_NS;
         self.looked_ns = now_ns;
         if stood_still {
             self.table = LeaseTable::new(now_ns, self.safeguards);
         }
-        // The log has decided: the node is not up by that entry any more.
+        // Forget a pending loss once the log shows that the node is no longer up, or has come up again.
         self.pending.retain(|(node, up_since), _| {
             state
                 .nodes
@@ -209,7 +206,7 @@ impl Term {
         }
     }
 
-    /// A node is lost: a loss to propose, unless that is done or was refused a moment ago.
+    /// Returns a loss to propose, unless one is pending or was refused recently.
     fn propose_loss(
         &mut self,
         state: &ClusterState,
@@ -242,7 +239,7 @@ impl Term {
         Some(loss)
     }
 
-    /// The losses that may be in the log and are to be asked for again, under the same ids.
+    /// Returns the losses with an unknown outcome that are due for a retry, under their original request IDs.
     fn retry_unanswered_losses(&mut self, now_ns: u64) -> Vec<Loss> {
         let due = |pending: &&mut PendingNodeLoss| match pending.proposal {
             ProposalState::Proposed { until_ns } => until_ns <= now_ns,
@@ -256,7 +253,7 @@ impl Term {
         again.collect()
     }
 
-    /// A loss was answered, or its answer was given up.
+    /// Records the outcome of proposing `loss`.
     pub fn loss_answered(&mut self, loss: &Loss, outcome: LossOutcome, now_ns: u64) {
         let Some(pending) = self.pending.get_mut(&(loss.node, loss.up_since)) else {
             return;
@@ -266,14 +263,14 @@ impl Term {
         }
         let again_ns = now_ns.saturating_add(REASK_NS);
         pending.proposal = match outcome {
-            // The next look sees it in the log.
+            // The node stays condemned until a check sees the loss in the state.
             LossOutcome::Recorded => ProposalState::proposed(now_ns),
             LossOutcome::Unknown => ProposalState::Unknown { again_ns },
             LossOutcome::Refused => ProposalState::Refused { again_ns },
         };
     }
 
-    /// When a node is to be declared lost, as things stand.
+    /// Returns the time at which the node is lost unless it renews its lease.
     pub fn lost_at_ns(&self, state: &ClusterState, node: NodeId) -> Option<u64> {
         let known = state.nodes.get(&node)?;
         Some(self.table.lost_at_ns(state, known))

@@ -5,33 +5,31 @@
 
 use crate::ids::{LogIndex, Token, VmId};
 
-/// What `clusterd` sends of the permit that it has ([`crate::node::permit::RunPermit`]).
+/// The unvalidated fields of a [`crate::node::permit::RunPermit`], as sent by `clusterd`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Offered {
-    /// For which machine.
     pub vm: VmId,
-    /// Under which token.
+    /// The fencing token, which increases with every change of ownership.
     pub token: Token,
-    /// The log entry it rests on.
+    /// The log entry that authorizes the permit.
     pub log_index: LogIndex,
-    /// Until when, ns on the host's clock that never stops.
+    /// The lease deadline, on the host's `CLOCK_BOOTTIME`.
     pub deadline_ns: u64,
-    /// For which monitor.
+    /// Identifies the monitor process that may use the permit.
     pub nonce: u64,
-    /// Which life of `clusterd` made it, by the entry that it registered by.
+    /// Identifies the issuing run of `clusterd` by the log index of its registration.
     pub session: u64,
 }
 
-/// What a permit must agree with.
+/// The monitor's own state, which a permit must match.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Expected {
-    /// This monitor's machine.
     pub vm: VmId,
-    /// Drawn when this monitor started.
+    /// A random number chosen when this monitor started.
     pub nonce: u64,
     /// The highest token that any call has shown this monitor.
     pub highest_token: Token,
-    /// The token that this machine's disks are under.
+    /// The token that the VM's disks use for I/O.
     pub disk_token: Token,
 }
 
@@ -41,22 +39,19 @@ pub struct RunPermit {
     log_index: LogIndex,
     pub(super) deadline_ns: u64,
     pub(super) session: u64,
-    /// It let the guest run before, and came back when that was stopped for the so-many-th time.
+    /// The number of the stop that returned this permit for reuse; `None` for a fresh permit.
     pub(super) stop: Option<u64>,
 }
 
-/// Why a permit was refused.
+/// The reason that a monitor refuses a permit.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PermitRefused {
-    /// It is for another machine.
     #[error("the permit is for {permit}, but this monitor runs {here}")]
     OtherMachine {
-        /// Whose it is.
         permit: VmId,
-        /// This monitor's.
         here: VmId,
     },
-    /// It is for another life of this machine's monitor.
+    /// The permit is for another monitor process of the same VM.
     #[error("the permit has another monitor's nonce; get this monitor's nonce with Describe")]
     OtherMonitor,
     /// A newer token has been seen.
@@ -64,32 +59,24 @@ pub enum PermitRefused {
         "the permit is for {permit}, but this monitor has seen the newer fencing token {highest}"
     )]
     OlderToken {
-        /// The permit's token.
         permit: Token,
-        /// The highest seen.
         highest: Token,
     },
-    /// The disks are not under its token yet.
+    /// The disks have not been switched to the permit's token.
     #[error("the permit is for {permit}, but the disks use {disks}; re-key first")]
     NotRekeyed {
-        /// The permit's token.
         permit: Token,
-        /// The disks' token.
         disks: Token,
     },
-    /// Its lease has run out already.
+    /// The permit's lease has expired.
     #[error("the permit's lease expired {late_ns} ns ago; renew it first")]
     DeadlinePassed {
-        /// By how much.
         late_ns: u64,
     },
 }
 
 impl RunPermit {
-    /// Makes a permit of what came from the control socket, at `now_ns`.
-    ///
-    /// # Errors
-    /// See [`PermitRefused`].
+    /// Validates a permit received on the control socket.
     pub fn new(
         offered: &Offered,
         expected: &Expected,
@@ -137,7 +124,7 @@ impl RunPermit {
         })
     }
 
-    /// The log entry it rests on.
+    /// The log entry that authorizes the permit.
     pub fn log_index(&self) -> LogIndex {
         self.log_index
     }
@@ -166,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_permit_that_agrees_is_accepted() {
+    fn matching_permit_is_accepted() {
         let accepted = RunPermit::new(&permit(), &EXPECTED, 999).unwrap();
         assert_eq!(
             (accepted.log_index(), accepted.deadline_ns, accepted.session),
@@ -175,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_permit_for_another_machine_is_refused() {
+    fn permit_for_another_vm_is_refused() {
         let wrong = Offered {
             vm: VmId(8),
             ..permit()
@@ -213,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_permit_for_the_disks_token_is_refused_once_a_newer_token_was_seen() {
+    fn newer_token_voids_the_permit() {
         let expected = Expected {
             highest_token: Token(13),
             ..EXPECTED
@@ -226,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_permit_whose_token_the_disks_do_not_bear_is_refused() {
+    fn permit_must_match_the_disk_token() {
         let wrong = Offered {
             token: Token(13),
             ..permit()
