@@ -1,41 +1,33 @@
-//! Decides how a destination answers a source that asks for its incoming monitor.
+//! Decides how a migration's destination answers a source that asks for the incoming monitor (the process that receives
+//! the VM). Only the source recorded in the log may send, and only while the migration is active.
 
 use crate::ids::{MigrationId, NodeId};
 use crate::replicated::state::{ClusterState, MigrationState};
 
-/// Why a node permanently rejects an incoming migration.
+/// The reason that a node permanently rejects an incoming migration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ArrivalRefusal {
-    /// It goes elsewhere.
     #[error("the destination of {migration} is not {node}")]
     Elsewhere {
-        /// Which migration.
         migration: MigrationId,
-        /// Who was asked.
         node: NodeId,
     },
-    /// Only the node that has the machine may say which monitor sends it.
+    /// Only the migration's source may name the sending monitor.
     #[error("the source of {migration} is {source_node}")]
     OtherSource {
-        /// Which migration.
         migration: MigrationId,
-        /// Who may ask.
         source_node: NodeId,
     },
-    /// It was cut over or aborted.
+    /// The migration was cut over or aborted.
     #[error("{0} has ended")]
     Ended(MigrationId),
-    /// It was forgotten, or never was.
+    /// The migration never existed, or its record was pruned.
     #[error("there is no migration {0}")]
     Unknown(MigrationId),
 }
 
 impl ClusterState {
-    /// Whether that migration may arrive at `node`, for `asker` who would send it. `false`: not yet, as far as
-    /// this replica knows.
-    ///
-    /// # Errors
-    /// It never may.
+    /// Checks whether `asker` may send the migration to `node`. `Ok(false)` means not yet; an error is final.
     pub fn may_arrive(
         &self,
         migration: MigrationId,
@@ -43,7 +35,7 @@ impl ClusterState {
         asker: NodeId,
     ) -> Result<bool, ArrivalRefusal> {
         let Some(known) = self.migrations.get(&migration) else {
-            // Its number is that of an entry, which may not have come here yet.
+            // A migration's ID is a log index, which this replica may not have applied yet.
             return if migration.0 <= self.applied.0 {
                 Err(ArrivalRefusal::Unknown(migration))
             } else {
@@ -80,7 +72,7 @@ mod tests {
     use crate::testing::World;
 
     #[test]
-    fn a_migration_arrives_where_it_goes_from_where_it_comes_while_it_is_under_way() {
+    fn arrival_needs_a_matching_active_migration() {
         let (source, destination, third) = (NodeId(1), NodeId(2), NodeId(3));
         let mut world = World::new(3, 1_024);
         let vm = world.running("a", 64, source);
@@ -101,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn a_migration_that_this_replica_has_not_heard_of_may_still_arrive() {
+    fn unapplied_migration_may_still_arrive() {
         let world = World::new(2, 1_024);
         let applied = world.state.applied.0;
         let asked = |id| world.state.may_arrive(id, NodeId(2), NodeId(1));

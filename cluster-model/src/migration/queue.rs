@@ -11,28 +11,25 @@ use crate::replicated::state::{ClusterState, Desired, Liveness, Migration, Migra
 use crate::scheduling::fleet::{Count, Fleet, Observed};
 use crate::scheduling::placement::{compatible, may_arrive_in};
 
-/// What to do with a queued migration.
+/// The leader's decision on a queued migration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Next {
     /// Propose [`crate::Command::StartMigration`], with a ticket drawn by the proposer.
     Start {
-        /// Which.
         migration: MigrationId,
         /// The source's token.
         expects: Token,
     },
     /// Propose [`crate::Command::AbortMigration`].
     Abort {
-        /// Which.
         migration: MigrationId,
-        /// Why.
         reason: String,
     },
 }
 
-/// The next steps of the queue, the most important machine first. What has to wait is not named.
+/// Returns the decisions in order of VM priority, omitting migrations that must wait.
 ///
-/// A migration that waits for a slot lets a less important one with free slots pass: it takes nothing from it.
+/// A lower-priority migration with free slots may overtake one that waits for a slot.
 pub fn next(state: &ClusterState, observed: &Observed) -> Vec<Next> {
     let mut queued: Vec<(&Migration, Option<&Vm>)> = state
         .migrations
@@ -105,7 +102,7 @@ fn judge(fleet: &Fleet<'_>, migration: &Migration, vm: &Vm) -> Verdict {
     match fits {
         Ok(()) => {}
         Err(Rejection::NoRoom { .. }) if migration.options.is_in_place() => {}
-        // Who would be there twice for a while takes the room that it waits for.
+        // Wait for capacity, except within one node: there the VM itself occupies the capacity that it needs.
         Err(Rejection::NoRoom { .. }) if source.id != destination.id => return Verdict::Wait,
         // A path that is down may come back; a volume that the node never had does not.
         Err(Rejection::VolumeUnreachable { volume, .. })

@@ -15,7 +15,7 @@ use crate::replicated::state::{ClusterState, Liveness, Migration, MigrationState
 /// A migration may wait in the queue this many times as long as one may take.
 const QUEUE_TIMEOUTS: u64 = 12;
 
-/// Since when this leader has seen each open migration, queued or under way.
+/// Tracks how long this leader has seen each migration as queued or active.
 #[derive(Clone, Debug, Default)]
 pub struct Supervisor {
     seen_ms: BTreeMap<(MigrationId, bool), u64>,
@@ -36,8 +36,8 @@ impl Supervisor {
         }
     }
 
-    /// The aborts to propose now; `wall_ms` as `at_ms` in commands, `steady_ms` of a clock that only grows.
-    /// To be asked regularly.
+    /// Returns the aborts to propose; call it regularly. `wall_ms` is on the clock of the commands' `at_ms`, and
+    /// `steady_ms` is monotonic.
     pub fn aborts(&mut self, state: &ClusterState, wall_ms: u64, steady_ms: u64) -> Vec<Command> {
         for (id, export) in &state.remotes.exports {
             if export.copied_bytes > 0 {

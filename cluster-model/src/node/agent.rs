@@ -1,4 +1,8 @@
-//! Decides a node's next actions by comparing the replicated state with its monitors.
+//! Decides a node's next actions by comparing the replicated state with its monitors, the processes that run VMs.
+//!
+//! A *grant* is a log entry that gives a node a VM under a new fencing token; a *re-key* is a grant to the same owner.
+//! The node *claims* the token on the disk files to lock out older ones, and *settles* by waiting for writes already
+//! accepted. A migration source is *quiet* once its guest is paused and its disks are flushed.
 //!
 //! `decide` runs after every applied entry, every change of a monitor and every tick. It is stateless, so a restart
 //! of `clusterd` changes nothing but [`NodeView::session_since`].
@@ -65,7 +69,7 @@ use crate::ids::{MigrationId, NodeId, Token, VmId};
 use crate::replicated::state::{ClusterState, Migration, MigrationState};
 use crate::safeguards::{Safeguard, Safeguards};
 
-/// What the node should do now, machine by machine. Empty when everything is as it should be.
+/// Returns the node's next actions, grouped by VM.
 pub fn decide(state: &ClusterState, view: &NodeView) -> Vec<Act> {
     decide_under(state, view, Safeguards::ALL)
 }
@@ -108,7 +112,7 @@ pub(crate) fn decide_under(
     acts
 }
 
-/// Migrations to this node that were aborted while disks came along: the copies are still spoken for.
+/// Returns the aborted storage migrations to this node whose disk copies are still reserved.
 fn abandoned(state: &ClusterState, me: NodeId) -> BTreeMap<VmId, MigrationId> {
     let left = state.migrations.values().filter(|migration| {
         migration.to == me
@@ -118,10 +122,9 @@ fn abandoned(state: &ClusterState, me: NodeId) -> BTreeMap<VmId, MigrationId> {
     left.map(|migration| (migration.vm, migration.id)).collect()
 }
 
-/// A machine's migrations to this node.
+/// A VM's migrations to this node.
 #[derive(Clone, Copy)]
 struct InboundMigrations<'s> {
-    /// Under way.
     incoming: Option<&'s Migration>,
     /// See [`abandoned`].
     abandoned: Option<MigrationId>,
@@ -148,7 +151,7 @@ fn decide_vm(
     for &monitor in monitors {
         match classify(state, view.me, monitor, incoming, safeguards) {
             MonitorRole::Live { image } => {
-                // Two live ones are a flow's accident; the one that got further is the machine.
+                // If a flow left two live monitors, keep the more advanced one.
                 let rank = |image: Token, monitor: &MonitorView| {
                     (monitor.phase != MonitorPhase::Ready, image, monitor.nonce)
                 };
@@ -204,8 +207,7 @@ fn decide_vm(
     let Some(session_since) = view.session_since.filter(|_| registered) else {
         return;
     };
-    // One flow at a time; and nothing is begun beside a monitor that must go first, or that this
-    // replica knows nothing of yet.
+    // Run one flow at a time, and start none beside a monitor that must exit first or is ahead of this replica.
     if view.flows.contains_key(&id) || strays || ahead {
         return;
     }
@@ -221,7 +223,7 @@ fn decide_vm(
             Some(import) if !migration.is_live() => receive_stopped(view, migration, import),
             _ => receive(view, session_since, migration, receiving),
         };
-        // One that moves to other volumes of its node is its source's too.
+        // In a move between volumes of one node, this node is also the source.
         if received.is_some() || migration.from != view.me {
             acts.extend(received);
             return;

@@ -9,7 +9,7 @@
 //!             ▼                                     │
 //!  Work ─► Flow::next ─► Step ─► executor ─► broker, monitor, log
 //!             │   ▲
-//!             │   └─ Seen: state, lease, monitors, clock, as they are at that moment
+//!             │   └─ FlowContext: state, lease, monitors, clock, as they are at that moment
 //!             └─► Over: what the agent takes in
 //! ```
 //!
@@ -38,10 +38,10 @@ use crate::safeguards::Safeguards;
 
 /// A guest that was asked to stop may take this long before it is stopped, ns.
 pub const STOP_PATIENCE_NS: u64 = 20_000_000_000;
-/// How long the destination may take to have its monitor ready, ns: it reserves the machine's memory.
+/// The time limit for the destination to prepare its monitor, which includes reserving the VM's memory.
 pub const READY_PATIENCE_NS: u64 = 30_000_000_000;
 
-/// One machine's work under way.
+/// One VM's actions in progress.
 #[derive(Debug)]
 pub struct Flow {
     me: NodeId,
@@ -52,9 +52,9 @@ pub struct Flow {
     acts: VecDeque<Act>,
     act: Option<Act>,
     ops: VecDeque<Op>,
-    /// What the last step was for.
+    /// The operation that awaits the executor's answer.
     asked: Option<Op>,
-    /// The present act's failure, while what it began is cleared away.
+    /// The current action's failure, kept during its cleanup.
     failure: Option<Failure>,
     failures: Vec<(Act, Failure)>,
     remarks: Vec<Remark>,
@@ -65,25 +65,25 @@ pub struct Flow {
     learnt: Vec<FlowObservation>,
 }
 
-/// What a flow has collected for its present act.
+/// The results collected for the current action.
 #[derive(Debug, Default)]
 struct Proofs {
     claim: Option<ClaimAck>,
     confirm: Option<Confirm>,
-    /// When the confirm was asked for, and the lease that was held then.
+    /// The start time of the confirmation, and the lease deadline at that time.
     confirm_begun: Option<(u64, u64)>,
-    /// What the next token is to be above.
+    /// A token that the next one must exceed.
     above: Option<Token>,
     monitor: Option<MonitorView>,
     /// A monitor was begun and not waited for.
     building: bool,
     ready: Option<Ready>,
-    /// Since when something is waited for.
+    /// The start of the current wait.
     waits_since_ns: Option<u64>,
 }
 
 impl Flow {
-    /// Work that was decided in `state` on node `me`.
+    /// Creates a flow for work decided in `state` on node `me`.
     pub fn new(me: NodeId, work: Work, state: Arc<ClusterState>, safeguards: Safeguards) -> Flow {
         Flow {
             me,
@@ -104,7 +104,6 @@ impl Flow {
         }
     }
 
-    /// The machine.
     pub fn vm(&self) -> VmId {
         self.work.vm
     }
@@ -124,12 +123,12 @@ impl Flow {
         std::mem::take(&mut self.failures)
     }
 
-    /// What an operator should hear of, decided since it was last asked, for the executor's log.
+    /// Takes the pending notices for the executor's log.
     pub fn take_remarks(&mut self) -> Vec<Remark> {
         std::mem::take(&mut self.remarks)
     }
 
-    /// Takes in what came of the last step, and says what comes next.
+    /// Consumes the result of the last step and returns the next step.
     pub fn next(&mut self, answer: Answer, seen: &FlowContext) -> Next {
         if let Some(op) = self.asked.take() {
             self.handle_answer(op, answer, seen);
@@ -157,13 +156,11 @@ impl Flow {
     }
 }
 
-/// How an operation began.
+/// The result of starting an operation.
 enum OpStart {
-    /// It needs an executor.
+    /// The executor must perform this step.
     Step(Step),
-    /// It is done.
     Done,
-    /// It cannot be done.
     Failed(Failure),
 }
 

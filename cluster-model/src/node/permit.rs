@@ -1,5 +1,9 @@
 //! Constructs the run permit, without which a node cannot run a guest (rule R7).
 //!
+//! A *claim* sets the fencing token on the VM's files, which locks out former owners. A *confirmation* then checks with
+//! a quorum that the token is still current. A migration source that reported *quiet* (guest paused, disks flushed)
+//! also needs a new token, because the destination may have claimed the files.
+//!
 //! ```text
 //!  applied entry (the log's owner and token) ─┐
 //!  claim acknowledgement (every file)        ─┼─► RunPermit ─► the monitor's Run call
@@ -17,12 +21,12 @@ use crate::node::agent::{MonitorPhase, MonitorView, PermitRefusal, permit_allowe
 use crate::replicated::state::{ClusterState, OwnershipCause};
 use crate::safeguards::{Safeguard, Safeguards};
 
-/// Every file of a machine acknowledged a claim of a token.
+/// Proof that every file of a VM acknowledged the claim of a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClaimAck {
     vm: VmId,
     token: Token,
-    /// When the last acknowledgement had come, ns on the node's clock that never stops.
+    /// The time of the last acknowledgement, on the node's `CLOCK_BOOTTIME`.
     at_ns: u64,
 }
 
@@ -31,13 +35,12 @@ impl ClaimAck {
         ClaimAck { vm, token, at_ns }
     }
 
-    /// The claim that a stopped monitor stands on: it froze while it ran under its token, or was re-keyed to it
-    /// after it had said quiet; both happen only after every file had acknowledged that token. `None` when its
-    /// phase does not prove it.
+    /// Derives the claim from a monitor that froze under its token, or was re-keyed to it after reporting quiet. Both
+    /// happen only after every file acknowledged the token. Returns `None` in other phases.
     pub(crate) fn from_paused_monitor(monitor: &MonitorView) -> Option<ClaimAck> {
         let proves = match monitor.phase {
             MonitorPhase::Frozen => true,
-            // Under the token that it said quiet under it may not run: the permit refuses that.
+            // `RunPermit::new` rejects the token under which the monitor reported quiet.
             MonitorPhase::Quiet => monitor.said_quiet,
             MonitorPhase::Ready
             | MonitorPhase::Running
@@ -54,21 +57,20 @@ impl ClaimAck {
         })
     }
 
-    /// The token that they acknowledged.
     pub fn token(&self) -> Token {
         self.token
     }
 }
 
-/// What the log says, linearizably.
+/// A linearizable read of the cluster state.
 #[derive(Clone, Debug)]
 pub struct Confirm {
     state: Arc<ClusterState>,
-    /// When it was asked for, on the clock of [`ClaimAck`]; `None`: it stands by a cutover entry, which came after
-    /// the acknowledged claim that it names.
+    /// The start of the read, on the clock of [`ClaimAck`]. `None` for a cutover entry, which always follows the claim
+    /// that it names.
     begun_ns: Option<u64>,
-    /// The end of the lease that was held before the log was looked at: what was read is good that long. A later
-    /// lease may have been granted after the machine went to another node.
+    /// The end of the lease held before the read, which limits its validity. A later lease may have been granted after
+    /// the VM moved to another node.
     lease_deadline_ns: u64,
 }
 
@@ -81,9 +83,9 @@ impl Confirm {
         }
     }
 
-    /// The applied cutover of `vm` to `node`, with the claim that it names: the destination proposes it only when
-    /// every file has acknowledged that token, and `apply` compares the token. `None` when the machine is not owned
-    /// by such an entry. `lease_deadline_ns` was read before `state`.
+    /// Derives both proofs from the applied cutover of `vm` to `node`: the destination proposes it only after every
+    /// file acknowledged the token, and `apply` compares that token. Returns `None` if ownership has another cause.
+    /// Read `lease_deadline_ns` before `state`.
     pub fn by_cutover(
         state: &Arc<ClusterState>,
         vm: VmId,
@@ -108,7 +110,7 @@ impl Confirm {
         self.lease_deadline_ns
     }
 
-    /// The mutant's: good for another lease than the one that it was read under.
+    /// Substitutes another lease, for simulations with the safeguard disabled.
     pub(crate) fn with_lease(&self, lease_deadline_ns: u64) -> Confirm {
         Confirm {
             lease_deadline_ns,
@@ -116,13 +118,12 @@ impl Confirm {
         }
     }
 
-    /// The state that was confirmed.
     pub fn state(&self) -> &ClusterState {
         &self.state
     }
 }
 
-/// The right to let one machine run, under one token, in one monitor, until one deadline.
+/// The right to run one VM, under one token, in one monitor, until one deadline.
 #[derive(Debug, PartialEq, Eq)]
 pub struct RunPermit {
     vm: VmId,
@@ -132,24 +133,19 @@ pub struct RunPermit {
     nonce: u64,
 }
 
-/// Why no permit was made.
+/// The reason that no permit was issued.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PermitError {
-    /// The log says otherwise.
     #[error(transparent)]
     Log(#[from] PermitRefusal),
-    /// The confirm was begun before the claim was acknowledged: the log may have moved between.
+    /// The confirmation started before the claim was acknowledged, so ownership may have changed in between.
     #[error("the confirmation for {vm} started before its claim was acknowledged; confirm again")]
     ConfirmTooEarly {
-        /// Which machine.
         vm: VmId,
     },
-    /// The monitor runs another machine.
     #[error("the claim is for {claimed}, but the monitor runs {monitor}")]
     OtherMachine {
-        /// Whose files were claimed.
         claimed: VmId,
-        /// Whose monitor it is.
         monitor: VmId,
     },
     /// The monitor has not taken up the claimed token.
@@ -157,33 +153,27 @@ pub enum PermitError {
         "{vm}: fencing token {claimed} was claimed, but its monitor uses {monitor}; re-key the monitor first"
     )]
     OtherToken {
-        /// Which machine.
         vm: VmId,
-        /// What was claimed.
         claimed: Token,
-        /// What the monitor has.
         monitor: Token,
     },
-    /// A source that said quiet runs again only after the applied abort, under a fresher token.
+    /// A source that reported quiet resumes only after an applied abort, under a newer token.
     #[error(
         "{vm} is paused for a cutover; it can resume only with a fencing token issued after the migration's abort"
     )]
     SaidQuiet {
-        /// Which machine.
         vm: VmId,
     },
     /// This node does not hold its lease.
     #[error("{vm} may not run: this node's lease expired {} ms ago", late_ns / 1_000_000)]
     LeasePassed {
-        /// Which machine.
         vm: VmId,
-        /// How long ago.
         late_ns: u64,
     },
 }
 
 impl RunPermit {
-    /// Makes a permit for `monitor` out of the three proofs, or says which one is missing.
+    /// Issues a permit for `monitor` if the log, the claim and the confirmation agree and the lease is valid.
     pub(crate) fn new(
         node: NodeId,
         claim: ClaimAck,
@@ -234,34 +224,32 @@ impl RunPermit {
         })
     }
 
-    /// The machine.
     pub fn vm(&self) -> VmId {
         self.vm
     }
 
-    /// The token that it runs under.
     pub fn token(&self) -> Token {
         self.token
     }
 
-    /// The entry that allows it.
+    /// The log entry that authorizes the permit.
     pub fn log_index(&self) -> LogIndex {
         self.log_index
     }
 
-    /// Until when, absolute, ns on the host's clock that never stops.
+    /// The deadline, on the host's `CLOCK_BOOTTIME`.
     pub fn lease_deadline_ns(&self) -> u64 {
         self.lease_deadline_ns
     }
 
-    /// The monitor that it is for.
+    /// Identifies the monitor process that may use the permit.
     pub fn nonce(&self) -> u64 {
         self.nonce
     }
 }
 
-/// Whether the machine's token was granted by a re-key after the abort, or the disk switch, of the migration in
-/// which this monitor said quiet.
+/// Returns whether the VM was re-keyed after the abort or disk switch of the migration in which this monitor reported
+/// quiet.
 fn token_is_after_abort(state: &ClusterState, vm: VmId, monitor: &MonitorView) -> bool {
     let Some(record) = state.vms.get(&vm).map(|vm| &vm.ownership) else {
         return false;
@@ -275,8 +263,7 @@ fn token_is_after_abort(state: &ClusterState, vm: VmId, monitor: &MonitorView) -
             Some(known) => known
                 .source_bound_until()
                 .is_some_and(|at| record.since > at),
-            // Ended so long ago that it is forgotten; a cutover would have moved the token beyond this
-            // monitor's, which was compared.
+            // The migration's record was pruned. A cutover would have changed the token, which the caller has compared.
             None => true,
         }
 }

@@ -1,4 +1,7 @@
-//! Defines a monitor's phases and the transitions between them.
+//! Defines the phases of a monitor, the process that runs one VM. Only a run permit leads to RUNNING.
+//!
+//! *Quiet* is a migration source's promise that its guest is paused and its disks are flushed. A *re-key* switches the
+//! disks to a new fencing token.
 //!
 //! ```text
 //!            permit              lease lapsed, memory cut off
@@ -20,7 +23,7 @@
 
 use crate::node::agent::MonitorPhase;
 
-/// How the monitor stands.
+/// A monitor's lifecycle state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Phase {
     /// Built, waiting for its first permit.
@@ -29,38 +32,38 @@ pub enum Phase {
     Running,
     /// The lease ran out: vCPUs stopped, I/O held.
     Frozen,
-    /// A disk wants a fresh token.
+    /// A disk needs a new fencing token.
     Refused {
-        /// The disks have it; a permit may follow.
+        /// The disks have the new token, so a permit may follow.
         rekeyed: bool,
     },
     /// Source of a migration: vCPUs stopped, disks draining; nothing is promised yet.
     Stopping,
     /// Source of a migration, stopped for the cutover by its own promise.
     Quiet {
-        /// The log has said abort and the disks have a fresh token; a permit may follow.
+        /// The migration was aborted and the disks have a new token, so a permit may follow.
         rekeyed: bool,
     },
     /// Destination of a migration: memory is arriving.
     Incoming,
     /// Destination: all arrived and verified.
     Complete,
-    /// The machine was stopped or shut itself down; disks are flushed.
+    /// The VM was stopped or shut itself down; disks are flushed.
     Stopped,
     /// The guest or the monitor failed.
     Failed,
 }
 
-/// What can happen.
+/// An input to [`Phase::after`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Event {
     /// A valid permit.
     Permitted,
     /// The deadline passed.
     LeaseLapsed,
-    /// Who has a part of the memory is not reached (post-copy).
+    /// The post-copy source is unreachable.
     MemoryCutOff,
-    /// A disk says it needs a re-key.
+    /// A disk needs a re-key.
     DiskRefused,
     /// All disks have taken up a fresh token.
     Rekeyed,
@@ -74,19 +77,17 @@ pub enum Event {
     Arrived,
     /// The guest ended, or was stopped.
     ShutDown,
-    /// The guest or the monitor cannot go on.
     Failed,
 }
 
-/// When it takes effect that the guest has shut down, asked for a reset, or failed.
+/// The point at which a guest's shutdown, reset or failure takes effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GuestEnd {
-    /// The machine ends here.
+    /// Immediately, in this monitor.
     Now,
-    /// Where the guest is let go next: here after a cutover that was given up, at the destination after one that was
-    /// not. Until it is known which of them, neither may end the machine.
+    /// On the side that resumes the guest. Neither side may end the VM until the cutover is decided.
     WhereItRunsNext,
-    /// The machine has ended.
+    /// The VM has already ended.
     Over,
 }
 
@@ -94,17 +95,12 @@ pub enum GuestEnd {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{event} is not possible while the VM is {phase}")]
 pub struct InvalidTransition {
-    /// How it stands.
     pub phase: Phase,
-    /// What was tried.
     pub event: Event,
 }
 
 impl Phase {
     /// The phase after `event`.
-    ///
-    /// # Errors
-    /// When the event must not happen in this phase.
     pub fn after(self, event: Event) -> Result<Phase, InvalidTransition> {
         use Phase::{
             Complete, Failed, Frozen, Incoming, Quiet, Ready, Refused, Running, Stopped, Stopping,
@@ -145,7 +141,7 @@ impl Phase {
                     Ok(Refused { rekeyed: false })
                 }
                 Quiet { .. } => Ok(Quiet { rekeyed: false }),
-                // A destination's disks are not its own yet: what they say counts once it runs.
+                // A destination does not own its disks yet, so their refusals count only once it runs.
                 Incoming | Complete | Stopped | Failed => Ok(self),
             },
             Event::Rekeyed => match self {
@@ -167,8 +163,7 @@ impl Phase {
                 | Failed => refused,
             },
             Event::SaidQuiet => match self {
-                // Whatever else happened since the stop, a re-key above all, has taken the machine out of the
-                // attempt's hands: it may run by now, and a promise would be a lie.
+                // In any other phase, especially after a re-key, the guest may have resumed since the pause.
                 Stopping => Ok(Quiet { rekeyed: false }),
                 Ready
                 | Running
@@ -206,7 +201,7 @@ impl Phase {
             },
             Event::ShutDown => match self {
                 Ready | Running | Frozen | Stopping | Refused { .. } | Stopped => Ok(Stopped),
-                // What these hold is not theirs to flush: a source said quiet, a destination never ran.
+                // A quiet source and a destination that never ran have no right to flush.
                 Quiet { .. } | Incoming | Complete | Failed => refused,
             },
             Event::Failed => match self {
@@ -224,7 +219,7 @@ impl Phase {
         }
     }
 
-    /// When it takes effect here that the guest has ended itself.
+    /// Returns when a guest's shutdown, reset or failure takes effect in this phase.
     pub fn guest_end(self) -> GuestEnd {
         match self {
             Phase::Stopping | Phase::Quiet { .. } => GuestEnd::WhereItRunsNext,
@@ -238,16 +233,16 @@ impl Phase {
         }
     }
 
-    /// Whether the guest's vCPUs are let go.
+    /// Returns whether the vCPUs may run.
     pub fn is_running(self) -> bool {
         self == Phase::Running
     }
 
-    /// As its node sees it.
+    /// Returns the phase as reported to the node agent.
     pub fn seen(self) -> MonitorPhase {
         match self {
             Phase::Ready => MonitorPhase::Ready,
-            // Still in its own right, and back to running if the cutover is given up.
+            // A stopping source has promised nothing, and resumes if the cutover is abandoned.
             Phase::Running | Phase::Stopping => MonitorPhase::Running,
             Phase::Frozen => MonitorPhase::Frozen,
             Phase::Refused { .. } => MonitorPhase::Refused,
@@ -335,7 +330,7 @@ mod tests {
     ];
 
     #[test]
-    fn the_table_is_the_one_drawn() {
+    fn transitions_match_the_diagram() {
         use Phase::{
             Complete, Failed, Frozen, Incoming, Quiet, Ready, Refused, Running, Stopped, Stopping,
         };
@@ -390,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_that_said_quiet_runs_only_after_a_re_key_and_then_a_permit() {
+    fn quiet_needs_a_rekey_and_a_permit_to_run() {
         // Every sequence of three events from QUIET: one that runs has a re-key before its permit.
         for first in EVENTS {
             for second in EVENTS {
@@ -413,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn quiet_is_said_only_by_a_machine_that_has_been_stopping_ever_since() {
+    fn only_stopping_leads_to_quiet() {
         for phase in PHASES {
             let quiet = phase.after(Event::SaidQuiet);
             assert_eq!(quiet.is_ok(), phase == Phase::Stopping, "{phase}");
@@ -429,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_guest_asked_for_is_kept_exactly_while_a_cutover_decides_where_it_runs() {
+    fn guest_end_is_deferred_during_a_cutover() {
         for phase in PHASES {
             let expected = match phase {
                 Phase::Stopping | Phase::Quiet { .. } => GuestEnd::WhereItRunsNext,
@@ -437,7 +432,7 @@ mod tests {
                 _ => GuestEnd::Now,
             };
             assert_eq!(phase.guest_end(), expected, "{phase}");
-            // Kept, it is lost on no way out: every one leads through a permit, which lets the guest go, or to an end.
+            // No transition loses the deferred request: the guest either resumes with a permit or ends.
             if expected == GuestEnd::WhereItRunsNext {
                 for event in EVENTS {
                     let next = phase.after(event).unwrap_or(phase);
@@ -452,7 +447,7 @@ mod tests {
     }
 
     #[test]
-    fn what_ended_never_runs_again() {
+    fn stopped_and_failed_are_final() {
         for phase in [Phase::Stopped, Phase::Failed] {
             for event in EVENTS {
                 let next = phase.after(event).unwrap_or(phase);

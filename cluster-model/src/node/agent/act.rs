@@ -1,7 +1,10 @@
 //! Defines the actions of a node agent.
 //!
-//! Each action names the token, monitor or migration that it was decided for. The executor compares them before it
-//! acts.
+//! Each action names the fencing token, monitor process (`nonce`) or migration that it was decided for. The executor
+//! compares them before it acts. `expects` is the token that the log must still hold.
+//!
+//! To *claim* is to set a token on the disk files, to *settle* is to wait for a former owner's writes, and to *confirm*
+//! is to check with a quorum that the token is current.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,241 +13,182 @@ use crate::ids::{MigrationId, SnapshotId, Token, VmId};
 use crate::replicated::command::ReleaseReason;
 use crate::replicated::state::{HotplugStep, MergeChange};
 
-/// One thing to do. The acts of one machine are carried out in their order.
+/// An action of the node agent. One VM's actions run in order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Act {
-    /// Make the disks if they are not made, claim `token`, wait the settle time if asked, confirm,
-    /// start a monitor, permit it, and commit [`crate::Command::Activated`].
+    /// Create missing disks, claim `token`, settle if requested, confirm, start a monitor, permit it, and commit
+    /// [`crate::Command::Activated`].
     ///
     /// A claim without a good answer just ends the flow: the token is in [`super::NodeView::begun`] and
     /// the next decision re-keys. Any other failure goes to [`super::NodeView::start_failures`].
     Start {
-        /// Which machine.
         vm: VmId,
-        /// Under which token.
         token: Token,
         /// Wait, verify the group and COMMIT the whole files before the confirm.
         settle: bool,
     },
-    /// Put the disks back to what they were at [`crate::Vm::reverts_to`]: claim `token`, wait the settle time if asked, confirm,
-    /// copy, and say so. The machine starts under its next token.
+    /// Revert the disks to [`crate::Vm::reverts_to`]: claim `token`, settle if requested, confirm, copy, and record the
+    /// result. The VM starts under its next token.
     Revert {
-        /// Which machine.
         vm: VmId,
-        /// Under which token.
         token: Token,
-        /// As for a start.
+        /// Settle before the confirmation.
         settle: bool,
     },
-    /// Have disks grow or make the files of snapshots that were asked for, and say so; then have the monitor tell its guest how
-    /// large they are, or keep up the snapshots that there are to be.
+    /// Grow disks or create requested snapshot files, and record that. Then pass the new sizes or the snapshots to
+    /// maintain to the monitor.
     KeepSnapshots {
-        /// Which machine.
         vm: VmId,
-        /// Under which token.
         token: Token,
-        /// Which monitor.
         nonce: u64,
     },
     /// Have the monitor stop writing retired snapshots and close unneeded ones, and record that.
     ReleaseSnapshots {
-        /// The VM.
         vm: VmId,
-        /// Its token.
         token: Token,
-        /// Its monitor.
         nonce: u64,
         /// Snapshots from this one on are not taken yet, and are left alone.
         before: Option<SnapshotId>,
     },
     /// Propose a step of a merge that needs no I/O.
     AdvanceMerge {
-        /// The VM.
         vm: VmId,
-        /// The step.
         change: MergeChange,
     },
     /// Lock a stopped VM's last owner out of its retired snapshots, and seal them. Runs beside the VM's flow.
     SealSnapshots {
-        /// The VM.
         vm: VmId,
-        /// Its token, which no node holds.
+        /// The VM's token, which no node holds.
         token: Token,
     },
     /// Copy the next part of a deleted snapshot into its predecessor. Runs beside the VM's flow.
     MergeSnapshot {
-        /// The VM.
         vm: VmId,
     },
-    /// Tell a monitor what people want of its machine.
+    /// Send the requested power actions to a monitor.
     TellWishes {
-        /// Which machine.
         vm: VmId,
-        /// Which monitor.
         nonce: u64,
     },
     /// Make a monitor's disks and NICs match the record, and have it ask the guest for those to be removed.
     SetDevices {
-        /// The VM.
         vm: VmId,
-        /// Its token.
         token: Token,
-        /// Its monitor.
         nonce: u64,
     },
     /// Propose [`crate::Command::Hotplug`]. A new disk's file is created first.
     Hotplug {
-        /// The VM.
         vm: VmId,
-        /// Its token.
         token: Token,
-        /// The step.
         step: HotplugStep,
     },
     /// Create the files of a move in place, and have the monitor copy the disks into them.
     CopyDisks {
-        /// The VM.
         vm: VmId,
-        /// The migration.
         migration: MigrationId,
-        /// The VM's monitor.
         nonce: u64,
     },
     /// Propose [`crate::Command::SwitchDisks`].
     SwitchDisks {
-        /// The VM.
         vm: VmId,
-        /// The migration.
         migration: MigrationId,
-        /// The VM's token.
         expects: Token,
     },
     /// Propose [`crate::Command::Rekey`].
     Rekey {
-        /// Which machine.
         vm: VmId,
-        /// The token it has.
         expects: Token,
         /// Whether a write of that token, or of an unknown run, may be outstanding.
         settle: bool,
-        /// Why.
         reason: String,
     },
     /// A live monitor is behind its record: claim `token`, settle if asked, confirm, `Monitor.Rekey`,
     /// permit, and commit `Activated`.
     TakeUpToken {
-        /// Which machine.
         vm: VmId,
         /// The record's token.
         token: Token,
         /// Settle before the confirm.
         settle: bool,
-        /// Which monitor.
         nonce: u64,
     },
     /// A frozen monitor whose token has not moved: confirm that with a linearizable read, then permit.
     Thaw {
-        /// Which machine.
         vm: VmId,
         /// The record's token.
         token: Token,
-        /// Which monitor.
         nonce: u64,
     },
     /// End a monitor.
     Kill {
-        /// Which machine.
         vm: VmId,
         /// The monitor's token.
         token: Token,
-        /// Which monitor.
         nonce: u64,
-        /// Why.
         why: String,
     },
-    /// Stop the guest; the monitor drains and flushes unless forced, then says `Stopped`.
+    /// Stop the guest. The monitor drains and flushes unless forced, then reports `Stopped`.
     StopGuest {
-        /// Which machine.
         vm: VmId,
-        /// Its token.
         token: Token,
-        /// Leave what is not on disk yet behind.
+        /// Do not wait for outstanding writes.
         forced: bool,
     },
     /// Propose [`crate::Command::Release`].
     Release {
-        /// Which machine.
         vm: VmId,
-        /// The token it has.
         expects: Token,
-        /// Why.
         reason: ReleaseReason,
     },
     /// Propose `Activated`: the monitor runs under the record's token.
     Activated {
-        /// Which machine.
         vm: VmId,
-        /// Its token.
         token: Token,
     },
-    /// Propose [`crate::Command::Rebooted`]: the log does not know yet that the guest began anew.
+    /// Propose [`crate::Command::Rebooted`] for a guest reboot that the log has not recorded.
     Rebooted {
-        /// Which machine.
         vm: VmId,
-        /// Its token.
         token: Token,
-        /// How often by now.
+        /// The total number of reboots.
         reboots: u32,
     },
-    /// Destination: make the monitor that receives.
+    /// Destination: start the receiving monitor.
     PrepareIncoming {
-        /// Which machine.
         vm: VmId,
-        /// Which migration.
         migration: MigrationId,
         /// The token it will run under, as reserved now.
         reserved: Token,
     },
-    /// Source: have the destination's addresses, then tell the monitor to send.
+    /// Source: get the destination's addresses, then tell the monitor to send.
     Send {
-        /// Which machine.
         vm: VmId,
-        /// Which migration.
         migration: MigrationId,
         /// The source's token.
         expects: Token,
     },
     /// Source: the migration is aborted and the guest never stopped; end the sending.
     CancelSend {
-        /// Which machine.
         vm: VmId,
-        /// Which migration.
         migration: MigrationId,
     },
-    /// Destination: the source is quiet; claim every file of the machine under `reserved`, each once.
+    /// Destination: the source has paused and flushed; claim each of the VM's files once under `reserved`.
     ClaimForCutover {
-        /// Which machine.
         vm: VmId,
-        /// Which migration.
         migration: MigrationId,
         /// The token to claim.
         reserved: Token,
     },
-    /// Destination: propose [`crate::Command::RenewMigrationToken`], the reserved token is burnt.
+    /// Destination: propose [`crate::Command::RenewMigrationToken`], because a claim of the reserved token may be
+    /// outstanding.
     RenewToken {
-        /// Which machine.
         vm: VmId,
-        /// Which migration.
         migration: MigrationId,
-        /// The burnt token.
         burnt: Token,
     },
     /// Destination: propose [`crate::Command::Cutover`].
     ProposeCutover {
-        /// Which machine.
         vm: VmId,
-        /// Which migration.
         migration: MigrationId,
         /// The source's token.
         expects: Token,
@@ -255,61 +199,45 @@ pub enum Act {
     },
     /// Propose [`crate::Command::EndPostCopy`].
     EndPostCopy {
-        /// Which machine.
         vm: VmId,
-        /// By which migration it came.
         migration: MigrationId,
         /// Source: why the rest of its memory will never come.
         lost: Option<String>,
     },
     /// Propose [`crate::Command::AbortMigration`].
     ProposeAbort {
-        /// Which machine.
         vm: VmId,
-        /// Which migration.
         migration: MigrationId,
-        /// Why.
         reason: String,
     },
     /// Destination: the cutover is applied; permit the complete monitor, announce the network, and
     /// commit `Activated`.
     RunAfterCutover {
-        /// Which machine.
         vm: VmId,
         /// The record's token.
         token: Token,
-        /// Which migration.
         migration: MigrationId,
-        /// Which monitor.
         nonce: u64,
     },
     /// Destination: nothing of an aborted migration is under way here any more; propose [`crate::Command::LeaveCopies`].
     LeaveCopies {
-        /// Which machine.
         vm: VmId,
-        /// Which migration.
         migration: MigrationId,
     },
     /// Destination: the abort is applied; end the incoming monitor.
     DiscardIncoming {
-        /// Which machine.
         vm: VmId,
-        /// Which migration.
         migration: MigrationId,
-        /// Which monitor.
         nonce: u64,
     },
     /// Destination: propose [`crate::Command::ReportMigration`] with what both sides measured.
     ReportMigration {
-        /// Which machine.
         vm: VmId,
-        /// Which migration.
         migration: MigrationId,
     },
 }
 
 impl Act {
-    /// The machine that it is about.
     pub fn vm(&self) -> VmId {
         match self {
             Act::Start { vm, .. }
@@ -347,10 +275,10 @@ impl Act {
         }
     }
 
-    /// Whether a guest runs at the end of it: decided only under a valid lease.
+    /// Returns whether the action leads to a running guest, and therefore needs a valid lease.
     pub fn lets_a_guest_run(&self) -> bool {
         match self {
-            // It writes the disks as a guest would.
+            // A revert writes to the disks, as a guest does.
             Act::Revert { .. }
             | Act::Start { .. }
             | Act::TakeUpToken { .. }
@@ -391,7 +319,7 @@ impl Act {
         matches!(self, Act::SealSnapshots { .. } | Act::MergeSnapshot { .. })
     }
 
-    /// The monitor that it ends.
+    /// Returns the nonce of the monitor that the action terminates.
     pub fn ends(&self) -> Option<u64> {
         match self {
             Act::Kill { nonce, .. } | Act::DiscardIncoming { nonce, .. } => Some(*nonce),
@@ -399,7 +327,7 @@ impl Act {
         }
     }
 
-    /// The monitor whose guest it lets run on.
+    /// Returns the nonce of the monitor whose guest the action resumes.
     pub fn lets_run_on(&self) -> Option<u64> {
         match self {
             Act::TakeUpToken { nonce, .. }
@@ -409,7 +337,7 @@ impl Act {
         }
     }
 
-    /// What kind of flow it makes; `None` for ends and merges, which go beside one.
+    /// Returns `None` for terminations and merges, which run beside the VM's flow.
     pub fn flow_kind(&self) -> Option<FlowKind> {
         match self {
             Act::Kill { .. }

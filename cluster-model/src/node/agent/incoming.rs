@@ -1,4 +1,9 @@
-//! Decides the destination's next action in a live migration: prepare, claim, then cut over or abort.
+//! Decides the node agent's next action as a migration's destination: prepare, claim, then cut over or abort.
+//!
+//! The destination *claims* the disks (sets its reserved fencing token on them) only after the source reports *quiet*:
+//! guest paused, disks flushed. The *cutover*, the log entry that transfers ownership, requires an acknowledged claim
+//! and complete VM state. A token is *burnt* if a claim with it may have started but was not acknowledged, and is never
+//! claimed again. An *import* is a migration from another cluster.
 
 use super::{Act, Arrival, MonitorPhase, MonitorView, NodeView};
 use crate::RENEWALS_MAX;
@@ -7,7 +12,7 @@ use crate::replicated::command::ReleaseReason;
 use crate::replicated::state::remotes::Import;
 use crate::replicated::state::{Migration, MigrationState};
 
-/// The destination's side of a migration under way.
+/// Returns the next action for an active migration. This daemon run registered at `session_since`.
 pub(super) fn receive(
     view: &NodeView,
     session_since: LogIndex,
@@ -62,7 +67,7 @@ pub(super) fn receive(
             let how = monitor.failure.as_deref().unwrap_or("no reason given");
             return abort(format!("the destination's monitor failed: {how}"));
         }
-        // Built; its source has not called yet.
+        // The source has not connected yet.
         MonitorPhase::Ready => return None,
         MonitorPhase::Running
         | MonitorPhase::Frozen

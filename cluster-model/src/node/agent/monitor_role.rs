@@ -1,4 +1,7 @@
-//! Classifies each monitor on a node by comparing it with the log: live, incoming, obsolete or ahead of this replica.
+//! Classifies each monitor (VM process) for the node agent: live, incoming, obsolete or ahead of this replica.
+//!
+//! A monitor is live only if this node owns the VM and the monitor's token is no older than the *image* token, that of
+//! the VM's last start or cutover. Stale memory must never run against newer disks.
 
 use super::{MonitorMigration, MonitorView, Side};
 use crate::ids::{MigrationId, NodeId, Token};
@@ -7,17 +10,17 @@ use crate::safeguards::{Safeguard, Safeguards};
 
 /// The role of a monitor according to the log.
 pub(super) enum MonitorRole<'s> {
-    /// Its image is the machine's; `image` is the token that it stands under.
+    /// Holds the VM's current memory, under the token `image`.
     Live { image: Token },
-    /// It receives for a migration under way.
+    /// Receives an active migration.
     Incoming,
-    /// The machine runs elsewhere, and this one serves what is missing of its memory there.
+    /// Serves the remaining memory to a post-copy destination.
     Serves,
-    /// It received for a migration that was aborted.
+    /// Was receiving a migration that has been aborted.
     Discard(MigrationId),
-    /// It may never run again.
+    /// Must never run again, for the given reason.
     Void(&'s str),
-    /// This replica has not applied what it belongs to.
+    /// Belongs to a log entry that this replica has not applied.
     Ahead,
 }
 
@@ -46,7 +49,7 @@ pub(super) fn classify(
             Some(MigrationState::CutOver { token, .. }) => image = image.max(*token),
             Some(MigrationState::Queued) => return MonitorRole::Ahead,
             None if part.id.0 > applied => return MonitorRole::Ahead,
-            // Ended so long ago that it is forgotten: the token says whether it still counts.
+            // The migration's record was pruned, so the token decides.
             None => {}
         }
     }
@@ -62,7 +65,7 @@ pub(super) fn classify(
     {
         MonitorRole::Serves
     } else if image > ownership.token {
-        // Granted to nobody, so reserved for a migration; it waits for its source, or came too late.
+        // A token that was never granted is reserved for a migration, which may have ended.
         match incoming {
             Some(_) => MonitorRole::Incoming,
             None => {
@@ -78,8 +81,8 @@ pub(super) fn classify(
     }
 }
 
-/// Whether a monitor has sent its machine to another one of this node (its disks moved), which is to run now. It has said
-/// *quiet*, so it stands beside it as it would on another node, and is ended afterwards: ending a process takes time.
+/// Returns whether the monitor has migrated its VM to another monitor on this node that is about to run. The source is
+/// paused and flushed, so its termination, which takes time, can wait until the successor runs.
 pub(super) fn has_successor_here(state: &ClusterState, me: NodeId, monitor: &MonitorView) -> bool {
     let part = monitor.migration.as_ref();
     let sent = part.filter(|part| part.side == Side::Source && monitor.said_quiet);

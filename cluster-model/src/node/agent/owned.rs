@@ -1,4 +1,8 @@
-//! Decides the next action for a VM that this node owns, from its ownership record and its monitor.
+//! Decides the next action for a VM that this node owns, from its ownership record and its monitor process.
+//!
+//! Each fencing token is *claimed* (set on the disk files) at most once, because a delayed claim could readmit a former
+//! writer. In doubt, the agent *re-keys*: it asks the log for a new token. If earlier writes may be in flight, it also
+//! *settles* by waiting for them.
 
 mod hotplug;
 mod migration;
@@ -13,7 +17,7 @@ use crate::replicated::state::{
 };
 use crate::safeguards::{Safeguard, Safeguards};
 
-/// A machine that this node owns and has no flow for.
+/// A VM that this node owns, with no action in progress.
 pub(super) struct Owned<'a> {
     pub(super) state: &'a ClusterState,
     pub(super) view: &'a NodeView,
@@ -27,7 +31,7 @@ impl Owned<'_> {
         &self.vm.ownership
     }
 
-    /// Whether the record's token may still be claimed: nobody has begun to.
+    /// Returns whether the record's token may be claimed, because no claim of it can have started.
     fn fresh(&self) -> bool {
         let record = self.record();
         record.since > self.session_since
@@ -80,8 +84,8 @@ impl Owned<'_> {
         if let Some(migration) = migration
             && (in_place || !record.activated)
         {
-            // Re-keyed on the way, and gone before it ran again. It may have said quiet, and then the destination
-            // may cut over: nothing starts here before that is decided.
+            // The monitor exited after a re-key or during an in-place move. A cutover may still commit, so nothing
+            // starts here until the log ends the migration.
             return Some(Act::ProposeAbort {
                 vm,
                 migration: migration.id,
@@ -91,7 +95,7 @@ impl Owned<'_> {
         if self.vm.leaves {
             return Some(self.release(ReleaseReason::PathLost));
         }
-        // A re-key's predecessor under the last token may have left something behind that its record does not tell.
+        // After a re-key, writes under the previous token may be in flight although the record does not show it.
         let rekeyed = record.cause == OwnershipCause::Rekey;
         if self.stops_at_once() && (record.activated || rekeyed || !self.fresh()) {
             return Some(self.release(ReleaseReason::StoppedUndrained));
@@ -135,8 +139,8 @@ impl Owned<'_> {
         }
     }
 
-    /// Why a monitor is ended without being asked: its machine is to run where its storage is reached, or to stop at
-    /// once while its disks do not let it. What follows from its end is said when it is gone.
+    /// Returns a reason to kill the monitor: the VM must move to a node that reaches its storage, or a forced stop
+    /// cannot proceed. The VM is released after the monitor has exited.
     fn reason_to_kill(&self, monitor: &MonitorView, current: bool) -> Option<&'static str> {
         let stands_still = match monitor.phase {
             MonitorPhase::Running => !current,
@@ -147,7 +151,7 @@ impl Owned<'_> {
             | MonitorPhase::Stopped
             | MonitorPhase::Failed => return None,
         };
-        // A source may have given everything away: the log decides first.
+        // The destination may already have all state, so the log must end the migration first.
         if self.state.active_migration(self.vm.id).is_some() {
             None
         } else if self.vm.leaves {
@@ -159,12 +163,12 @@ impl Owned<'_> {
         }
     }
 
-    /// Why what is missing of its memory will never come.
+    /// Returns the reason that the remaining post-copy memory will never arrive.
     fn memory_lost(&self, monitor: &MonitorView) -> Option<String> {
         let left = self.vm.remainder.as_ref()?;
         let source = self.state.nodes.get(&left.with);
         match arrival(monitor) {
-            // Its guest has ended by itself, and needs nothing more.
+            // The guest has ended and needs no more memory.
             _ if matches!(monitor.phase, MonitorPhase::Stopped | MonitorPhase::Failed) => None,
             Arrival::Whole => None,
             Arrival::Follows => left.lost.clone(),
@@ -177,7 +181,7 @@ impl Owned<'_> {
         }
     }
 
-    /// Of a machine whose disks moved and that stayed, this node has the rest, and tells the log when that is gone with its monitor.
+    /// Reports that the source monitor of a post-copy migration within this node has exited.
     fn report_lost_post_copy_source(&self, monitor: &MonitorView) -> Option<Act> {
         let left = self.vm.remainder.as_ref()?;
         let waits = left.lost.is_none() && arrival(monitor) == Arrival::CutOff;
@@ -227,8 +231,8 @@ impl Owned<'_> {
             {
                 vec![self.release(ReleaseReason::ShutdownTimedOut)]
             }
-            // What was left behind is for the monitor to say, not for what the record says by then: it may have been
-            // asked to run, and to stop gently, since it was stopped by force (seed 20,759).
+            // Only the monitor knows whether I/O was left in flight. Since the forced stop, the record may have changed
+            // to running and then to a graceful stop (seed 20,759).
             MonitorPhase::Stopped if monitor.undrained => {
                 vec![self.release(if monitor.stop_asked {
                     ReleaseReason::StoppedUndrained
@@ -241,7 +245,7 @@ impl Owned<'_> {
             MonitorPhase::Stopped if monitor.to_restart => {
                 vec![self.release(ReleaseReason::GuestReset)]
             }
-            // One that was told to stop did not do so of its own will: if it is to run again by now, it will.
+            // A requested stop is not a guest shutdown, so the VM restarts if it should be running by now.
             MonitorPhase::Stopped => vec![self.release(match self.vm.desired {
                 Desired::Running
                     if !monitor.stop_asked
@@ -251,7 +255,7 @@ impl Owned<'_> {
                 }
                 Desired::Running | Desired::Stopped => ReleaseReason::Stopped,
             })],
-            // Its status is behind the log by a moment, or it lies about it; both wait.
+            // The monitor's status lags the log or is wrong. Wait in either case.
             MonitorPhase::Incoming => Vec::new(),
             MonitorPhase::Complete => match &monitor.migration {
                 Some(part) if current && !record.activated => vec![Act::RunAfterCutover {
@@ -292,7 +296,7 @@ impl Owned<'_> {
             }
             MonitorPhase::Running => {
                 let acts = self.running(monitor);
-                // They may fail for long, where a volume is full: nothing else waits for them.
+                // Device and snapshot changes come last, because they can keep failing on a full volume.
                 match acts.is_empty() {
                     true => (self.change_devices(monitor))
                         .or_else(|| self.keep_snapshots(monitor))
@@ -304,11 +308,11 @@ impl Owned<'_> {
         }
     }
 
-    /// A live monitor under an older token than the record's: it takes up the record's, if that was not
-    /// begun before. `after`: the record must be younger than this entry.
+    /// Switches a monitor from an older token to the record's, if that is unclaimed and was granted later than the
+    /// entry `after`. Otherwise re-keys.
     ///
-    /// It may run meanwhile, where the re-key was decided before its status said so: then nobody knows what it
-    /// has written since, and it settles whatever the record says.
+    /// The monitor may be running if the re-key was decided on an outdated status. Its writes are then unknown, so the
+    /// switch settles regardless of the record.
     fn catch_up(&self, monitor: &MonitorView, after: Option<LogIndex>) -> Option<Act> {
         let record = self.record();
         let writes = monitor.writes_unanswered || monitor.phase == MonitorPhase::Running;
@@ -361,7 +365,7 @@ impl Owned<'_> {
         if let Some(act) = self.match_devices(monitor) {
             return vec![act];
         }
-        // Before it is sent: its destination takes them for done.
+        // Deliver power actions before migrating, because the destination assumes that they are done.
         if monitor
             .attends
             .wishes

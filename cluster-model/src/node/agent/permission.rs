@@ -1,49 +1,39 @@
-//! Checks whether the log allows a node to run a VM under a fencing token.
+//! Checks whether the log allows a node to run a VM: the node must own it, under the current fencing token. Every run
+//! permit depends on this check.
 
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{LogIndex, NodeId, Token, VmId};
 use crate::replicated::state::ClusterState;
 
-/// Why a guest may not be let run.
+/// The reason that the log forbids running a VM.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum PermitRefusal {
-    /// The log knows no such machine.
     #[error("{vm} may not run: the VM is not in the cluster state")]
     Unknown {
-        /// Which.
         vm: VmId,
     },
-    /// Another node owns it, or nobody.
+    /// The VM has another owner, or none.
     #[error("{vm} may not run on {node}: its owner is {}", owner.map_or("nobody".to_owned(), |owner| owner.to_string()))]
     NotOwner {
-        /// Which.
         vm: VmId,
-        /// Who asked.
         node: NodeId,
-        /// Who owns it.
         owner: Option<NodeId>,
     },
-    /// The token moved.
+    /// The requested token is not the current one.
     #[error("{vm} may not run under {asked}: its fencing token is {token}")]
     TokenMoved {
-        /// Which.
         vm: VmId,
-        /// Under which token it was asked.
         asked: Token,
-        /// The record's.
+        /// The current token.
         token: Token,
     },
 }
 
-/// Whether the log, as applied here, lets `node` run `vm` under `token`, and by which entry.
+/// Returns the applied log entry that lets `node` run `vm` under `token`.
 ///
-/// One of the three things that a run permit is made of; the claim's acknowledgement and the confirm are
-/// the caller's.
-///
-/// # Errors
-/// What the record says instead.
+/// A run permit also requires acknowledged disk claims and a quorum's confirmation, which the caller checks.
 pub fn permit_allowed(
     state: &ClusterState,
     vm: VmId,

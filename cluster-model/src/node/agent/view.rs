@@ -9,63 +9,55 @@ use crate::replicated::command::ReleaseReason;
 use crate::replicated::rules::hotplug::MonitorDevices;
 use crate::replicated::state::Quiesce;
 
-/// One look at a node. Everything in it belongs to one life of its `clusterd`.
+/// A snapshot of a node's local state, within one run of `clusterd`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct NodeView {
-    /// Which node.
     pub me: NodeId,
-    /// The life of its host.
     pub incarnation: Incarnation,
-    /// The index of the `RegisterNode` entry by which this life of `clusterd` registered, once it is
-    /// applied here. What was granted up to it may have been begun by an earlier life. Never the index
-    /// that was found on disk: that may lie before a grant which the earlier life had begun already.
-    /// `None`: not registered yet, and nothing is decided but to end what is void.
+    /// The index of this run's `RegisterNode` entry, once applied here. An earlier run may have used any grant up to
+    /// it. Never use the index found on disk, which may precede such a grant. While `None`, the agent only terminates
+    /// obsolete monitors.
     pub session_since: Option<LogIndex>,
     /// Whether the node holds its lease now. Without it nothing that lets a guest run is decided.
     pub lease_valid: bool,
-    /// Every monitor process on the node; one that does not answer, as it last described itself. A machine
-    /// that is missing here is taken to have no monitor, so no view is made before all were looked for.
+    /// Every monitor process, with the last known status of unresponsive ones. A VM missing here counts as having no
+    /// monitor, so discovery must finish first.
     pub monitors: Vec<MonitorView>,
-    /// Work under way in this life: one flow for each machine, never a second beside it. A flow stays
-    /// here until `monitors` and the state show what it did.
+    /// Actions in progress, at most one flow per VM. A flow stays until `monitors` and the state show its effects.
     pub flows: BTreeMap<VmId, FlowKind>,
-    /// Tokens for which this life has begun a claim. Written before the first SETATTR is sent; a token
-    /// that is here and was neither taken up nor acknowledged is burnt.
+    /// Fencing tokens that this run has started to claim, recorded before the first SETATTR. None is claimed again.
     pub begun: BTreeSet<(VmId, Token)>,
-    /// Of those, the ones that every file of the machine acknowledged.
+    /// The tokens in `begun` that every file of the VM acknowledged.
     pub claimed: BTreeSet<(VmId, Token)>,
     /// Starts that failed for a reason other than the claim (no kernel, no memory, no KVM), and why.
     pub start_failures: BTreeMap<(VmId, Token), ReleaseReason>,
-    /// Migrations for which this life has begun to make an incoming monitor.
+    /// Migrations for which this run has started to create an incoming monitor.
     pub prepared: BTreeSet<MigrationId>,
-    /// Migrations whose source monitor, seen *quiet* in this life, is gone: the destination may have
-    /// everything, so the machine is not given up before the log ends the migration.
+    /// Migrations whose source monitor exited after this run saw it *quiet*. The destination may have all state, so the
+    /// VM is not released before the log ends the migration.
     pub quiet_lost: BTreeSet<MigrationId>,
-    /// Migrations whose source here has stood still for its cutover longer than it may: whoever waits for a decision
-    /// asks for one.
+    /// Migrations whose source on this node has been paused too long for the cutover.
     pub overdue: BTreeSet<MigrationId>,
-    /// Migrations that brought a machine here whose rest of memory has not been reached for as long as it takes to lose a node.
+    /// Incoming post-copy migrations whose remaining memory has been unreachable for the node loss timeout.
     pub cut_off: BTreeSet<MigrationId>,
 }
 
-/// What the node sees at one look, beside the log and its own memory; see [`NodeView`] for the fields.
+/// The directly observed part of a [`NodeView`].
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct NodeObservation {
-    /// Which node.
     pub me: NodeId,
-    /// The life of its host.
     pub incarnation: Incarnation,
-    /// The entry by which this life of `clusterd` registered.
+    /// The log entry at which this run of `clusterd` registered.
     pub session_since: Option<LogIndex>,
     /// Whether the node holds its lease now.
     pub lease_valid: bool,
     /// Every monitor process on the node.
     pub monitors: Vec<MonitorView>,
-    /// When this was seen, on the host's clock that never stops, ns.
+    /// The time of the observation, on `CLOCK_BOOTTIME`.
     pub now_ns: u64,
 }
 
-/// What kind of work is under way for a machine.
+/// The kind of work in progress for a VM.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum FlowKind {
@@ -93,57 +85,54 @@ pub enum FlowKind {
     ClaimForCutover,
     /// [`super::Act::RunAfterCutover`].
     RunAfterCutover,
-    /// A command of this machine is proposed and not answered yet.
+    /// A proposal for this VM awaits its reply.
     Propose,
 }
 
 /// A monitor, as it describes itself (`monitor.proto`, `MonitorStatus`).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MonitorView {
-    /// Its machine.
     pub vm: VmId,
     /// The highest token it has taken up; what it runs or would run under.
     pub token: Token,
-    /// Drawn when it started.
+    /// A random number that identifies the process.
     pub nonce: u64,
-    /// How it stands.
     pub phase: MonitorPhase,
-    /// Source: it said *quiet*, and was not re-keyed and permitted since.
+    /// Source: reported *quiet*, and has not been re-keyed and permitted since.
     pub said_quiet: bool,
     /// A WRITE of its present token has no answer.
     pub writes_unanswered: bool,
-    /// The slowest of a thousand of its writes took that long, µs; 0: not known.
+    /// The p99.9 write latency; 0 if unknown.
     pub write_latency_p999_us: u64,
-    /// It was told to stop: when it ends, that is why.
+    /// A stop was requested.
     pub stop_asked: bool,
-    /// It stopped without its disks drained: writes may be under way.
+    /// Stopped without draining its disks, so writes may be in flight.
     pub undrained: bool,
-    /// How often its guest has rebooted in it.
+    /// The number of guest reboots in this monitor.
     pub reboots: u32,
-    /// It stopped for a reboot that it could not do itself.
+    /// Stopped for a reboot that needs a new monitor.
     pub to_restart: bool,
-    /// The snapshots that it keeps up: what it writes over goes there first.
+    /// The snapshots that receive old data before it is overwritten.
     #[serde(default)]
     pub snapshots: Vec<SnapshotId>,
-    /// How far it has come with what people want of its machine.
+    /// Progress with power actions, snapshots and shutdown.
     #[serde(default)]
     pub attends: MonitorActivity,
     /// The migration that it has, or last had, a part in.
     pub migration: Option<MonitorMigration>,
-    /// Why it failed.
     pub failure: Option<String>,
-    /// Its lease deadline is past. For people: it is the phase that decides.
+    /// For display only; decisions use the phase.
     pub lease_deadline_passed: bool,
 }
 
 /// A monitor's progress with power actions, snapshots and shutdown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MonitorActivity {
-    /// The [`crate::PowerRequests::since`] of the wishes that it has carried out; `None`: it is of a release that knows none.
+    /// The [`crate::PowerRequests::since`] of the completed power actions; `None` if the monitor predates them.
     pub wishes: Option<LogIndex>,
-    /// Whether it is saving its machine's memory.
+    /// Whether the VM's memory is being saved.
     pub saving: bool,
-    /// The last snapshot for which it has.
+    /// The last snapshot whose memory was saved.
     pub saved: Option<SnapshotId>,
     /// The latest attempt to quiesce the guest for a snapshot.
     pub quiesce: Option<Quiesce>,
@@ -169,7 +158,7 @@ pub struct MonitorActivity {
 pub enum MonitorPhase {
     /// Built; waits for its first permit.
     Ready,
-    /// Its guest runs.
+    /// The guest runs.
     Running,
     /// The lease ran out: vCPUs stopped, I/O held.
     Frozen,
@@ -190,34 +179,32 @@ pub enum MonitorPhase {
 /// A monitor's part in a migration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MonitorMigration {
-    /// Which.
     pub id: MigrationId,
-    /// On which side.
     pub side: Side,
     /// Destination: the source's *quiet* has arrived.
     pub quiet_received: bool,
-    /// Source: the blackout that was expected when the machine was stopped, ms; 0: none is known.
+    /// Source: the downtime expected when the VM was paused; 0 if unknown.
     #[serde(default)]
     pub blackout_ms: u32,
-    /// It failed, or was cancelled: the monitor has stopped sending or receiving, and why.
+    /// The failure or cancellation that ended the transfer.
     pub failed: Option<String>,
     /// Destination: how much of the memory is there.
     #[serde(default)]
     pub memory: Arrival,
 }
 
-/// How much of a machine's memory is where it runs, or is about to.
+/// The state of a VM's memory on the destination.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 #[serde(rename_all = "kebab-case")]
 pub enum Arrival {
-    /// All.
+    /// No memory remains on the source.
     #[default]
     Whole,
     /// The source serves what is missing.
     Follows,
-    /// The source has what is missing and is not reached: the guest stands still.
+    /// The source has the missing pages and is unreachable, so the guest is paused.
     CutOff,
 }
 
@@ -225,8 +212,6 @@ pub enum Arrival {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Side {
-    /// Sends.
     Source,
-    /// Receives.
     Destination,
 }

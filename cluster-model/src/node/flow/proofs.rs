@@ -1,4 +1,8 @@
-//! Collects and checks the proofs for a run permit: the claim, the confirmation and the lease.
+//! Collects and checks the proofs that a flow (the steps of one node agent action) needs for a run permit.
+//!
+//! A guest runs only after its disks acknowledged the fencing token (the *claim*) and a quorum then showed that token
+//! to be current (the *confirmation*), within the lease held before that confirmation. Branches for disabled safeguards
+//! run only in the simulation.
 
 use super::{Failure, FailureKind, Flow, FlowContext, OpStart};
 use crate::ids::Token;
@@ -17,7 +21,7 @@ impl Flow {
         valid.ok_or_else(|| Failure::new(FailureKind::Log, "the node's lease has expired"))
     }
 
-    /// The monitor is told a token only after the log said that it is current.
+    /// Checks that a quorum confirmed `token` as current, which must precede passing it to the monitor.
     pub(super) fn allowed(&self, token: Token) -> OpStart {
         let Some(confirm) = &self.proofs.confirm else {
             return OpStart::log("ownership was not confirmed by a quorum");
@@ -41,7 +45,7 @@ impl Flow {
     pub(super) fn claim_from_paused_monitor(&mut self) -> OpStart {
         let monitor = self.proofs.monitor.as_ref();
         self.proofs.claim = monitor.and_then(ClaimAck::from_paused_monitor);
-        // The mutant's quiet source is taken for a frozen one.
+        // Without the safeguard, treat a source paused for a cutover like a frozen VM.
         if self.proofs.claim.is_none()
             && !self.safeguards.hold(Safeguard::QuietBinds)
             && let Some(monitor) = monitor
@@ -54,7 +58,7 @@ impl Flow {
         }
     }
 
-    /// The cutover is applied here; it is the confirm of the claim that it names.
+    /// Uses the applied cutover entry as both the claim and its confirmation.
     pub(super) fn claim_by_cutover(&mut self, token: Token, seen: &FlowContext) -> OpStart {
         let stands =
             Confirm::by_cutover(&seen.state, self.work.vm, self.me, seen.lease_deadline_ns);

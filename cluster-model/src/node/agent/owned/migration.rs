@@ -1,11 +1,14 @@
 //! Decides the owner's actions at the end of a live migration: abort, resume after an abort, or finish post-copy.
+//!
+//! Once a source reports *quiet* (guest paused, disks flushed), the destination may take over. The node agent therefore
+//! resumes the source only after the log has ended the migration and issued a new fencing token (a *re-key*).
 
 use super::Owned;
 use crate::node::agent::{Act, MonitorMigration, MonitorPhase, MonitorView, Side};
 use crate::replicated::state::{Migration, OwnershipCause};
 
 impl Owned<'_> {
-    /// A source that said quiet.
+    /// Returns the next action for a source that reported quiet. `current` means that it has the record's token.
     pub(super) fn after_quiet(&self, current: bool, monitor: &MonitorView) -> Option<Act> {
         let record = self.record();
         let part = monitor
@@ -22,7 +25,7 @@ impl Owned<'_> {
             let trouble = self.source_trouble(monitor);
             return trouble.or_else(|| self.overdue(part?)).or(switch);
         }
-        // `None`: the image is this owner's still, so the cutover never was. The migration ended, and is forgotten.
+        // `None` if the record was pruned. This monitor is still live, so there was no cutover.
         let aborted_at = known.and_then(Migration::source_bound_until);
         if part.is_some_and(|part| known.is_none() && part.id.0 > self.state.applied.0) {
             return None;
@@ -51,8 +54,8 @@ impl Owned<'_> {
         })
     }
 
-    /// Source: nothing is decided for too long. That entitles it to ask, and to no more: cutover and abort race in the
-    /// log, and a source that cannot reach a quorum waits.
+    /// Proposes an abort if the cutover is overdue. A timeout never resumes the guest: cutover and abort race in the
+    /// log, and a source without a quorum waits.
     fn overdue(&self, part: &MonitorMigration) -> Option<Act> {
         self.view
             .overdue
@@ -64,7 +67,7 @@ impl Owned<'_> {
             })
     }
 
-    /// Source: its monitor says that the migration under way failed.
+    /// Proposes an abort if the source's monitor reports that the active migration failed.
     pub(super) fn source_trouble(&self, monitor: &MonitorView) -> Option<Act> {
         let part = monitor
             .migration
