@@ -75,7 +75,7 @@ mod tests {
     use crate::testing::{World, pc, qemu};
 
     #[test]
-    fn only_requested_options_that_the_guest_or_a_node_lacks_are_reported() {
+    fn only_unsupported_requests_are_reported() {
         let mut world = World::with_qemus(&[Some(qemu(10)), Some(qemu(10))]);
         let built_in = world.running("a", 64, NodeId(1));
         let on_qemu = world.running_with("b", pc(|_| {}), NodeId(1));

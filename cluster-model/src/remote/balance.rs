@@ -31,7 +31,7 @@ pub struct Balancer {
 pub struct Candidate {
     /// The VM.
     pub vm: VmId,
-    /// Its destination, as an index into [`Balancer::peers`].
+    /// The destination, as an index into [`Balancer::peers`].
     pub peer: usize,
     memory_mib: u64,
 }

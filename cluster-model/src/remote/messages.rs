@@ -70,16 +70,16 @@ pub enum Response {
     Refused(String),
 }
 
-/// What a cluster tells a peer about itself.
+/// A cluster's description of itself for a peer.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Status {
-    /// How to reach and authenticate it.
+    /// The data needed to reach and authenticate the cluster.
     pub identity: ClusterIdentity,
-    /// Its format level.
+    /// The cluster's format level.
     pub level: u32,
-    /// Its capacity and its use.
+    /// The cluster's capacity and usage.
     pub load: Load,
-    /// What the peer may use.
+    /// The resources that the peer may use.
     pub allowance: Allowance,
     /// The volumes that the peer may add.
     pub lent: Vec<SharedVolume>,
@@ -109,31 +109,28 @@ pub struct Load {
 /// A volume that a peer may add.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SharedVolume {
-    /// Its name in the cluster that owns it.
+    /// The name in the owning cluster.
     pub name: Name,
-    /// Its UUID.
     pub uuid: String,
     /// The uid that owns its files.
     pub broker_uid: u32,
-    /// Its fence class.
     pub fence: FenceClass,
-    /// Its settle time.
     pub settle_ms: u32,
-    /// Its URL in the cluster that owns it.
+    /// The URL in the owning cluster.
     pub url: String,
     /// The CA of its server (PEM), if the owner requires TLS.
     pub tls_ca: Option<String>,
 }
 
-/// Where an offered VM would go.
+/// The planned placement of an offered VM.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Placement {
     /// The node.
     pub node: Name,
     /// The size of the disks that are copied.
     pub copied_bytes: u64,
-    /// What becomes of each volume, network and image.
+    /// The mapping of each volume, network and image.
     pub mappings: Vec<String>,
-    /// What will differ afterwards.
+    /// The differences that the move will cause.
     pub warnings: Vec<String>,
 }

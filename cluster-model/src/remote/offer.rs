@@ -77,7 +77,7 @@ impl ClusterState {
         })
     }
 
-    /// What a VM loses when it leaves this cluster.
+    /// Lists what a VM loses when it leaves this cluster.
     pub fn departure_warnings(&self, vm: &Vm, options: &MigrationOptions) -> Vec<String> {
         let (rules, schedules) = self.policies_of(vm);
         let rules = rules.iter().map(|name| format!("rule {name} stays behind"));

@@ -19,7 +19,7 @@ use crate::scheduling::admission;
 use crate::scheduling::fleet::Observed;
 use crate::text::worded;
 
-/// How a destination refuses an abort after an administrator has let both clusters keep the VM.
+/// Marks a destination's refusal of an abort after an administrator has let both clusters keep the VM.
 const HAS_COPY: &str = "it has the VM as";
 
 /// A request that is due.
@@ -29,7 +29,6 @@ pub struct Outgoing {
     pub cluster: String,
     /// The migration in this cluster that it concerns.
     pub migration: Option<MigrationId>,
-    /// What to ask.
     pub request: Request,
 }
 
@@ -431,7 +430,7 @@ fn loses_reserve(state: &ClusterState, prepare: &Command) -> Option<String> {
     admission::review(state, &Observed::default(), &commands)
 }
 
-/// How peers reach and authenticate this cluster.
+/// Returns the identity with which peers reach and authenticate this cluster.
 pub fn own_identity(state: &ClusterState) -> Option<ClusterIdentity> {
     let cluster = state.cluster.as_ref()?;
     let roots = state.trust.authority.iter().flat_map(|it| &it.roots);

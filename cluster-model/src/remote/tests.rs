@@ -198,7 +198,7 @@ fn an_offer_is_refused_with_its_reason_and_changes_nothing() {
 }
 
 #[test]
-fn the_first_of_commit_and_abort_wins_and_a_replayed_offer_is_refused() {
+fn first_decision_wins_and_replay_is_refused() {
     for commits_first in [true, false] {
         let mut scene = scene();
         let (id, offer) = scene.export();
@@ -235,7 +235,7 @@ fn the_first_of_commit_and_abort_wins_and_a_replayed_offer_is_refused() {
 }
 
 #[test]
-fn a_prepared_import_reserves_memory_and_never_starts_or_expires() {
+fn prepared_import_only_reserves_memory() {
     let mut scene = scene();
     scene.export();
     let free_mib = |world: &World| protocol::own_load(&world.state).spare_memory_mib;

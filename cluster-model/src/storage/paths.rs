@@ -22,19 +22,20 @@ use crate::replicated::state::{ClusterState, Vm};
 use crate::scheduling::fleet::{Count, Fleet, Observed};
 use crate::scheduling::placement::best_node_in;
 
-/// A way may be cut this long before machines leave, ms: they lose their memory by it, a hiccup takes nothing from them.
+/// The time that a path must be down before its VMs restart elsewhere. A restart loses their memory, whereas a short
+/// outage loses nothing.
 pub const PATIENCE_MS: u64 = 20_000;
-/// Machines that one look moves.
+/// The limit on VMs released per check.
 const AT_ONCE: usize = 64;
 
-/// Since when this leader has heard of each cut way.
+/// Tracks how long this leader has seen each storage path down.
 #[derive(Clone, Debug, Default)]
 pub struct Paths {
     cut_ms: BTreeMap<(NodeId, VolumeId), u64>,
 }
 
 impl Paths {
-    /// Who is to let go of which machines now; `steady_ms` is of a clock that only grows. To be asked regularly.
+    /// Returns the commands that release stalled VMs; call it regularly. `steady_ms` is monotonic.
     pub fn look(
         &mut self,
         state: &ClusterState,
@@ -61,7 +62,7 @@ impl Paths {
             vm.ownership.owner.is_some_and(|owner| {
                 let mut disks = vm.disks.iter();
                 let load = observed.nodes.get(&owner);
-                // Who has asked whether the volume answers may be wrong; a disk that answers is not.
+                // A responding disk overrides the volume probe, which may be wrong.
                 let served = load.is_some_and(|load| load.served.contains(&vm.id));
                 !vm.leaves
                     && !served
@@ -75,10 +76,10 @@ impl Paths {
             if commands.len() == AT_ONCE {
                 break;
             }
-            // It starts anew there: nothing of what runs has to fit, or to find a way.
+            // The VM restarts, so the constraints of live migration do not apply.
             let mut fresh = vm.clone();
             let here = fresh.ownership.owner.take();
-            // Where nobody else can take it, it waits where it is.
+            // If no other node can take the VM, it waits here.
             let Ok(choice) = best_node_in(&fleet, &fresh, &here.into_iter().collect()) else {
                 continue;
             };
@@ -96,7 +97,7 @@ impl Paths {
     }
 }
 
-/// The ways that are cut for one node and open for another.
+/// Returns the failed paths to volumes that another node still reaches.
 fn cut<'s>(
     state: &'s ClusterState,
     observed: &'s Observed,

@@ -21,40 +21,35 @@ use crate::replicated::state::{
 use crate::scheduling::fleet::{Count, Fleet, NodeLoad, Observed};
 use crate::scheduling::placement::best_node_in;
 
-/// A way is given up when its node alone has been without it for this long, ms. All nodes lose a server that is only slow, or
-/// that stands still, and find it again; but not in the same moment, and who changed its way for that would break connections
-/// that only wait.
+/// The time that a path must be down, while another node's is up, before it is redirected. Nodes lose and regain a slow
+/// or stalled server at different moments, and redirecting then would break connections that are only waiting.
 pub const ALONE_MS: u64 = 2_500;
-/// A way that is open again is taken when it has been so for this long, ms...
+/// The time that a direct path must be stable before its node returns to it.
 pub const BACK_MS: u64 = 10_000;
-/// ...twice as long each time that it was lost again, up to this...
+/// The cap on [`BACK_MS`], which doubles after each relapse.
 pub const BACK_MS_MAX: u64 = 600_000;
-/// ...until it has held for this long.
+/// The time without a relapse that resets the backoff.
 const HELD_MS: u64 = 3_600_000;
-/// Machines live behind another node for so long, ms, before they leave: links come back.
+/// The time that VMs stay redirected before they migrate, since the link may recover.
 pub const REDIRECTED_MS: u64 = 120_000;
-/// A machine that did not get away is asked again after this, ms.
+/// The delay before retrying a VM's migration.
 const AGAIN_MS: u64 = 60_000;
-/// Machines that one look moves.
+/// The limit on migrations queued per check.
 const AT_ONCE: usize = 16;
 
 type StoragePath = (NodeId, VolumeId);
 
-/// A change of a way, without its ticket, which the proposer draws.
+/// A change of a node's storage path. The proposer adds a random ticket.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// To which volume.
     pub volume: VolumeId,
-    /// Whose way.
     pub node: NodeId,
-    /// Through whom; `None`: directly.
+    /// The relaying node; `None` for the direct path.
     pub through: Option<NodeId>,
-    /// Why.
     pub why: Why,
 }
 
 impl Change {
-    /// As the log takes it.
     pub fn command(self, ticket: impl FnOnce() -> String) -> Command {
         Command::Redirect {
             volume: self.volume,
@@ -66,23 +61,23 @@ impl Change {
     }
 }
 
-/// What this leader remembers of redirected ways.
+/// The leader's timers for redirected paths.
 #[derive(Clone, Debug, Default)]
 pub struct Redirects {
-    /// Since when it has heard that a way is cut for one node and open for another.
+    /// The time since which each path has been down while another node's was up.
     cut_ms: BTreeMap<StoragePath, u64>,
-    /// Since when it has heard that a way is open again.
+    /// The time since which each direct path has been up again.
     open_ms: BTreeMap<StoragePath, u64>,
-    /// When it last sent a node back to its own way, and how often that did not hold.
+    /// The time of the last return to each direct path, and the number of relapses.
     back_ms: BTreeMap<StoragePath, (u64, u32)>,
-    /// Since when it knows that a way is redirected.
+    /// The time at which this leader first saw each redirection.
     since_ms: BTreeMap<StoragePath, u64>,
-    /// When it last asked a machine to leave.
+    /// The time of each VM's last migration request.
     asked_ms: BTreeMap<VmId, u64>,
 }
 
 impl Redirects {
-    /// Who is to take another way now; `steady_ms` is of a clock that only grows. To be asked regularly.
+    /// Returns the path changes to propose; call it regularly. `steady_ms` is monotonic.
     pub fn look(
         &mut self,
         state: &ClusterState,
@@ -141,7 +136,7 @@ impl Redirects {
             let why = Why::rule("no VM on that node uses the volume any more");
             return present.map(|_| to(None, why));
         }
-        // Who has said nothing yet has lost nothing and found nothing.
+        // Change nothing for a node that has not reported yet.
         let is_cut = observed.nodes.get(&node)?.volumes_down.contains(&volume.id);
         if !is_cut {
             present?;
@@ -183,7 +178,7 @@ impl Redirects {
         Some(to(Some(best), why))
     }
 
-    /// Which machines have lived behind another node for long, and where they move.
+    /// Returns migrations for the VMs that have been redirected for [`REDIRECTED_MS`].
     pub fn leave(
         &mut self,
         state: &ClusterState,
@@ -225,7 +220,7 @@ impl Redirects {
             if lately || is_pinned || fleet.is_moving(vm.id) || moves.len() == AT_ONCE {
                 continue;
             }
-            // Where nobody else can take it, it stays, and lives as it does.
+            // If no other node can take the VM, it stays redirected.
             let Ok(choice) = best_node_in(&fleet, vm, &BTreeSet::new()) else {
                 continue;
             };
@@ -246,7 +241,7 @@ impl Redirects {
     }
 }
 
-/// Whether a node runs a machine with a disk on the volume, or is about to.
+/// Returns whether the node owns or is receiving a VM with a disk on the volume.
 fn needs(state: &ClusterState, node: NodeId, volume: VolumeId) -> bool {
     let coming = |vm: &Vm| {
         let migration = state.active_migration(vm.id);
@@ -258,7 +253,7 @@ fn needs(state: &ClusterState, node: NodeId, volume: VolumeId) -> bool {
     })
 }
 
-/// Through whom a node without a way of its own reaches a volume's server.
+/// Chooses the node that relays I/O for the node `without`.
 fn coordinator(
     state: &ClusterState,
     observed: &Observed,
