@@ -48,7 +48,7 @@ fn two_leave_a_node_at_once_the_important_ones_first() {
 }
 
 #[test]
-fn as_many_move_at_once_as_a_nodes_link_and_processors_are_good_for_unless_somebody_says_it() {
+fn default_slots_follow_link_and_cpus() {
     let mut world = World::new(2, 1_024);
     let node = NodeId(1);
     for (link_mbit_s, cpus, at_once) in [
@@ -75,7 +75,7 @@ fn as_many_move_at_once_as_a_nodes_link_and_processors_are_good_for_unless_someb
 }
 
 #[test]
-fn two_enter_a_node_at_once_and_others_pass_who_need_no_such_slot() {
+fn full_destination_does_not_block_others() {
     let mut world = World::new(4, 1_024);
     let first = queued(&mut world, "a", 9, 1, 4);
     let second = queued(&mut world, "b", 8, 2, 4);
@@ -87,7 +87,7 @@ fn two_enter_a_node_at_once_and_others_pass_who_need_no_such_slot() {
 }
 
 #[test]
-fn room_that_came_and_went_is_waited_for_and_a_drained_destination_is_not() {
+fn waits_for_capacity_but_not_for_a_drain() {
     let mut world = World::new(3, 100);
     let waits = queued(&mut world, "a", 5, 1, 2);
     let filler = world.running("filler", 90, NodeId(2));

@@ -70,7 +70,7 @@ fn a_lost_side_ends_a_migration() {
 }
 
 #[test]
-fn a_wall_clock_that_is_hours_behind_does_not_keep_a_migration_for_hours() {
+fn slow_wall_clock_does_not_delay_abort() {
     let mut world = World::new(2, 1_024);
     let vm = world.running("a", 64, NodeId(1));
     world.migrate(vm, NodeId(2));

@@ -14,51 +14,46 @@ use crate::replicated::command::ReleaseReason;
 use crate::replicated::state::{ClusterState, Migration};
 use crate::safeguards::Safeguards;
 
-/// A source that stands still for its cutover waits this much longer than the machine may be down, ms; then it asks for
-/// an abort. A commit, the claims and a new leader's election fit; a destination that is gone, or that reaches neither
-/// quorum nor storage, does not keep the guest standing until somebody declares it lost.
+/// The time beyond the allowed downtime after which a paused source proposes an abort. It covers a commit, the claims
+/// and an election, but does not keep the guest paused until a failed destination is declared lost.
 const DOUBT_MAX_MS: u64 = 2_000;
 
-/// Acts of one machine, to be carried out in their order.
+/// One VM's actions, to be run in order.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Work {
-    /// Whose.
     pub vm: VmId,
-    /// What to do.
     pub acts: Vec<Act>,
-    /// The flow it makes; `None` for ends of monitors, which go beside one.
+    /// `None` for monitor terminations and merges, which run beside the VM's flow.
     pub kind: Option<FlowKind>,
-    /// Failures in a row of this machine's flows: the pause after another grows with them.
+    /// Consecutive failures of this VM's flows, for the backoff.
     pub failures: u32,
 }
 
-/// What came of some [`Work`].
+/// The result of some [`Work`].
 #[derive(Clone, Debug, PartialEq)]
 pub struct Ended {
-    /// Whose it was.
     pub vm: VmId,
     /// The monitors that it ended.
     pub nonces: Vec<u64>,
-    /// Whether it was its machine's one flow.
+    /// Whether the work occupied the VM's single flow slot.
     pub is_flow: bool,
     /// Whether an act of it failed.
     pub failed: bool,
-    /// What else it found out.
     pub learnt: Vec<FlowObservation>,
 }
 
-/// What a flow finds out that the log and the monitors do not show.
+/// A result of a flow that neither the log nor the monitors show.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FlowObservation {
-    /// Every file of the machine acknowledged that token.
+    /// Every file of the VM acknowledged the fencing token.
     Claimed(VmId, Token),
-    /// The start under that token failed for another reason than its claim: the machine is let go of for this.
+    /// The start failed for a reason other than its claim, so the VM is released.
     StartFailed(VmId, Token, ReleaseReason),
     /// The work was a step of a merge.
     MergeStepEnded,
 }
 
-/// One life's memory.
+/// The agent's state during one run of `clusterd`.
 #[derive(Clone, Debug, Default)]
 pub struct Memory {
     safeguards: Safeguards,
@@ -71,21 +66,20 @@ pub struct Memory {
     prepared: BTreeSet<MigrationId>,
     /// Source monitors seen sending, and for which migration.
     sending_seen: BTreeMap<u64, MigrationId>,
-    /// Migrations of those that are gone. A dead monitor may have sent everything before anybody heard
-    /// that it was quiet, so the machine is given up only when the log has ended the migration: the
-    /// destination cuts over if it is complete and aborts if it is not.
+    /// Migrations whose source monitor has exited. It may have sent everything first, so the VM is released only after
+    /// the destination has cut over or the migration is aborted.
     quiet_lost: BTreeSet<MigrationId>,
-    /// Since when a machine here has not reached the rest of its memory, ns.
+    /// The time since which each post-copy source has been unreachable, in ns.
     cut_off_since: BTreeMap<MigrationId, u64>,
-    /// Since when a source's monitor here has been seen quiet, ns.
+    /// The time since which each source has been paused for its cutover, in ns.
     quiet_since: BTreeMap<MigrationId, u64>,
-    /// Failures in a row of a machine's flows.
+    /// Consecutive failures of each VM's flows.
     failures: BTreeMap<VmId, u32>,
     merges: Merges,
 }
 
 impl Memory {
-    /// An empty one of a life that has these safeguards; a daemon's has all of them, as [`Memory::default`] does.
+    /// Creates an empty state with selected safeguards. [`Memory::default`] enables all of them.
     pub fn with(safeguards: Safeguards) -> Memory {
         Memory {
             safeguards,
@@ -93,7 +87,7 @@ impl Memory {
         }
     }
 
-    /// Looks at the node and says what is to be begun now; remembers that it is under way.
+    /// Returns the work to start now, and records it as in progress.
     pub fn look(&mut self, state: &ClusterState, sight: NodeObservation) -> Vec<Work> {
         self.observe_monitors(state, &sight.monitors);
         let overdue = self.overdue(state, &sight);
@@ -136,12 +130,12 @@ impl Memory {
         if ends.iter().any(|nonce| self.ending.contains(nonce)) {
             return None;
         }
-        // What is being ended is not let run on, whatever the log says by now: its successor will.
+        // Never resume a monitor that is being terminated, regardless of the log.
         let mut goes_on = acts.iter().filter_map(Act::lets_run_on);
         if goes_on.any(|nonce| self.ending.contains(&nonce)) {
             return None;
         }
-        // Ends alone go beside a flow; anything else is the machine's one flow.
+        // Only terminations may run beside the VM's flow.
         let kind = acts.iter().find_map(Act::flow_kind);
         if kind.is_some() && self.flows.contains_key(&vm) {
             return None;
@@ -208,7 +202,7 @@ impl Memory {
         }
     }
 
-    /// Takes in what came of some work.
+    /// Records the result of finished work.
     pub fn take_in(&mut self, ended: Ended) {
         if ended.learnt.contains(&FlowObservation::MergeStepEnded) {
             return self.merges.ended(ended.vm, ended.failed);
@@ -224,8 +218,8 @@ impl Memory {
             let failures = self.failures.entry(ended.vm).or_default();
             *failures = failures.saturating_add(1);
         } else if kind != Some(FlowKind::Propose) {
-            // A re-key between two claims that fail is no success: while a storage server is away, tokens are burnt
-            // ever more slowly.
+            // A re-key between two failed claims does not reset the backoff, so a storage outage consumes tokens ever
+            // more slowly.
             self.failures.remove(&ended.vm);
         }
         for learnt in ended.learnt {
@@ -241,7 +235,7 @@ impl Memory {
         }
     }
 
-    /// Notes which machines do not reach the rest of their memory, and says which have not for as long as it takes to lose a node.
+    /// Returns the migrations whose post-copy source has been unreachable for longer than `lost_ms`.
     fn track_unreachable_sources(
         &mut self,
         state: &ClusterState,
@@ -266,7 +260,7 @@ impl Memory {
         self.cut_off_since.iter().filter_map(lasts).collect()
     }
 
-    /// Notes which sources stand still for their cutover, and says which have for too long.
+    /// Returns the migrations whose source has been paused too long for the cutover.
     fn overdue(&mut self, state: &ClusterState, sight: &NodeObservation) -> BTreeSet<MigrationId> {
         let quiet: BTreeMap<MigrationId, u32> = sight
             .monitors
@@ -292,10 +286,10 @@ impl Memory {
         self.quiet_since.iter().filter_map(is_overdue).collect()
     }
 
-    /// Takes in which monitors send and which of those are gone, and forgets what the log has passed.
+    /// Tracks source monitors and their exits, and drops entries that the log has made obsolete.
     fn observe_monitors(&mut self, state: &ClusterState, monitors: &[MonitorView]) {
         for monitor in monitors {
-            // One that sends may have said quiet, and everything, since it was last heard.
+            // A source may have finished sending since its last status.
             if let Some(part) = &monitor.migration
                 && part.side == Side::Source
             {
@@ -317,7 +311,7 @@ impl Memory {
         };
         self.quiet_lost.retain(open);
         self.prepared.retain(open);
-        // A token below the record's is past; one above it is a migration's, or news to come.
+        // A token below the record's is obsolete. A higher one is reserved for a migration or not applied yet.
         let counts = |&(vm, token): &(VmId, Token)| {
             state
                 .vms

@@ -35,7 +35,7 @@ fn the_largest_of_what_is_known_is_waited() {
 }
 
 #[test]
-fn what_was_measured_counts_for_two_minutes_at_most_and_says_so() {
+fn measured_time_is_capped_at_two_minutes() {
     let mut world = World::new(1, 1024);
     let vm = world.create("a", 64);
     let settle = world.state.settle(world.vm(vm), 12_000_000);

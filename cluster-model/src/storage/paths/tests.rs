@@ -36,7 +36,7 @@ fn left(commands: &[Command]) -> Vec<VmId> {
 }
 
 #[test]
-fn machines_leave_a_node_that_alone_is_cut_off_and_only_after_a_while() {
+fn vms_leave_a_cut_off_node_after_a_delay() {
     let mut world = World::new(3, 1_024);
     let vm = world.running("a", 64, S);
     world.running("b", 64, NodeId(2));
@@ -56,7 +56,7 @@ fn machines_leave_a_node_that_alone_is_cut_off_and_only_after_a_while() {
 }
 
 #[test]
-fn a_server_that_is_silent_for_all_moves_nobody() {
+fn server_outage_moves_no_vm() {
     let mut world = World::new(3, 1_024);
     world.running("a", 64, S);
     let mut paths = Paths::default();
@@ -67,7 +67,7 @@ fn a_server_that_is_silent_for_all_moves_nobody() {
 }
 
 #[test]
-fn the_owner_ends_the_monitor_first_and_then_lets_go_and_nothing_counts_as_a_crash() {
+fn monitor_ends_before_a_crash_free_release() {
     let mut world = World::new(3, 1_024);
     let vm = world.running("a", 64, S);
     let token = world.token(vm);
@@ -122,7 +122,7 @@ fn the_owner_ends_the_monitor_first_and_then_lets_go_and_nothing_counts_as_a_cra
 }
 
 #[test]
-fn who_has_its_disks_all_the_same_or_could_still_write_to_them_stays() {
+fn served_or_unfenced_vm_stays() {
     for (fence, served, leaves) in [
         (FenceClass::GidToken, false, true),
         (FenceClass::GidToken, true, false),

@@ -20,7 +20,7 @@ fn an_announced_absence_adds_its_time() {
 }
 
 #[test]
-fn a_node_that_registers_again_is_not_lost_before_its_monitors_came_back_from_the_absence() {
+fn registration_does_not_end_an_absence() {
     let mut world = World::new(2, 64);
     let mut term = Term::new(1, 0);
     grant(&mut term, &world, N2, 1_000);
@@ -40,7 +40,7 @@ fn a_node_that_registers_again_is_not_lost_before_its_monitors_came_back_from_th
 }
 
 #[test]
-fn a_node_that_is_back_with_its_lease_is_not_kept_longer_than_the_absence() {
+fn new_lease_does_not_extend_an_absence() {
     let mut world = World::new(2, 64);
     let mut term = Term::new(1, 0);
     grant(&mut term, &world, N2, 1_000);
@@ -80,7 +80,7 @@ fn a_reboot_and_a_loss_end_an_absence_and_a_restart_does_not() {
 }
 
 #[test]
-fn an_absence_is_over_when_every_monitor_has_said_so_under_a_valid_lease() {
+fn absence_ends_when_all_monitors_confirm() {
     let mut world = World::new(2, 64);
     let since = absent(&mut world, N2, 60_000);
     let me = world.state.nodes[&N2].clone();
@@ -114,7 +114,7 @@ fn an_absence_is_over_when_every_monitor_has_said_so_under_a_valid_lease() {
 }
 
 #[test]
-fn clocks_that_differ_by_a_tenth_do_not_end_an_absence_too_early() {
+fn absence_tolerates_clock_drift() {
     for (node_rate, leader_rate) in [(100, 100), (95, 105), (105, 95)] {
         let mut world = World::new(2, 64);
         let mut lease = HeldLease::default();

@@ -39,7 +39,7 @@ fn asks(term: &mut Term, world: &World, node: NodeId, at_ms: u64) -> Result<Gran
 }
 
 #[test]
-fn a_loss_without_an_answer_neither_blocks_the_next_nor_is_proposed_twice() {
+fn pending_loss_neither_blocks_nor_repeats() {
     let world = World::new(2, 64);
     let mut term = Term::new(3, 0);
     look_until(&mut term, &world, 0, 1_000);
@@ -56,7 +56,7 @@ fn a_loss_without_an_answer_neither_blocks_the_next_nor_is_proposed_twice() {
 }
 
 #[test]
-fn a_condemned_node_is_granted_nothing_until_the_log_has_decided() {
+fn condemned_node_gets_no_lease() {
     let (mut world, mut term, losses) = two_lost();
     let refused = Err(LeaseRefusal::Condemned { node: N2 });
     assert_eq!(asks(&mut term, &world, N2, 7_550), refused);
@@ -71,7 +71,7 @@ fn a_condemned_node_is_granted_nothing_until_the_log_has_decided() {
 }
 
 #[test]
-fn a_loss_of_unknown_fate_is_asked_for_again_under_the_same_id_and_not_at_once() {
+fn unknown_loss_is_retried_with_same_id() {
     let (world, mut term, losses) = two_lost();
     term.loss_answered(&losses[0], LossOutcome::Unknown, 7_500 * MS);
     look_until(&mut term, &world, 7_600, 8_500);
@@ -82,7 +82,7 @@ fn a_loss_of_unknown_fate_is_asked_for_again_under_the_same_id_and_not_at_once()
 }
 
 #[test]
-fn a_loss_that_nobody_ever_answers_is_asked_for_again_under_the_same_id_after_a_while() {
+fn unanswered_loss_is_retried_with_same_id() {
     let (world, mut term, losses) = two_lost();
     let late_ms = 7_500 + ANSWER_NS / MS;
     look_until(&mut term, &world, 7_600, late_ms);
@@ -107,7 +107,7 @@ fn a_loss_that_nobody_ever_answers_is_asked_for_again_under_the_same_id_after_a_
 }
 
 #[test]
-fn a_loss_that_is_not_in_the_log_condemns_nobody_and_comes_again_under_a_new_id() {
+fn refused_loss_is_retried_with_new_id() {
     let (world, mut term, losses) = two_lost();
     for loss in &losses {
         term.loss_answered(loss, LossOutcome::Refused, 7_500 * MS);
@@ -146,7 +146,7 @@ fn a_silent_quorum_is_noticed_while_a_loss_is_in_flight() {
 }
 
 #[test]
-fn a_leader_that_stood_still_gives_everybody_the_full_time_again() {
+fn stalled_leader_restarts_all_timeouts() {
     let world = World::new(2, 64);
     let mut term = Term::new(3, 0);
     look_until(&mut term, &world, 0, 5_000);
@@ -159,7 +159,7 @@ fn a_leader_that_stood_still_gives_everybody_the_full_time_again() {
 }
 
 #[test]
-fn a_node_that_the_log_does_not_reach_is_granted_nothing_more_and_is_lost() {
+fn node_cut_off_from_the_log_is_lost() {
     let mut world = World::new(2, 64);
     let mut term = Term::new(3, 0);
     let stuck = world.state.applied;
@@ -210,7 +210,7 @@ fn a_node_that_no_reply_reaches_is_lost_though_the_log_rests() {
 }
 
 #[test]
-fn a_node_that_hears_again_before_it_is_lost_gets_its_lease_again() {
+fn reconnected_node_regains_its_lease() {
     let world = World::new(2, 64);
     let mut term = Term::new(3, 0);
     let ask = |term: &mut Term, sequence: u64, heard: u64, at_ms: u64| {
@@ -229,7 +229,7 @@ fn a_node_that_hears_again_before_it_is_lost_gets_its_lease_again() {
 }
 
 #[test]
-fn a_life_of_clusterd_that_counts_from_the_beginning_owes_nothing_of_an_earlier_one() {
+fn restart_clears_unacknowledged_grants() {
     let world = World::new(2, 64);
     let mut term = Term::new(3, 0);
     let ask = |term: &mut Term, sequence: u64, heard: u64, at_ms: u64| {
@@ -247,7 +247,7 @@ fn a_life_of_clusterd_that_counts_from_the_beginning_owes_nothing_of_an_earlier_
 }
 
 #[test]
-fn a_life_of_clusterd_whose_first_reply_was_a_refusal_keeps_its_lease() {
+fn initial_refusal_does_not_cost_the_lease() {
     let world = World::new(2, 64);
     let mut term = Term::new(3, 0);
     let ask = |term: &mut Term, sequence: u64, heard: u64, at_ms: u64, confirmed: bool| {

@@ -51,7 +51,7 @@ fn through(world: &World, node: NodeId) -> Option<NodeId> {
 }
 
 #[test]
-fn a_node_whose_way_is_cut_goes_through_another_and_back_when_it_has_been_open_for_a_while() {
+fn failed_path_is_redirected_until_stable() {
     let mut world = World::new(3, 1_024);
     world.running("a", 64, LOST);
     let mut redirects = Redirects::default();
@@ -74,7 +74,7 @@ fn a_node_whose_way_is_cut_goes_through_another_and_back_when_it_has_been_open_f
 }
 
 #[test]
-fn a_way_that_is_lost_again_and_again_is_trusted_later_each_time() {
+fn flapping_path_backs_off() {
     let mut world = World::new(2, 1_024);
     world.running("a", 64, LOST);
     let (mut redirects, mut now, mut waits) = (Redirects::default(), 0, Vec::new());
@@ -93,7 +93,7 @@ fn a_way_that_is_lost_again_and_again_is_trusted_later_each_time() {
 }
 
 #[test]
-fn a_drain_or_a_cut_of_the_coordinator_moves_the_role_and_all_go_through_one() {
+fn drained_or_cut_coordinator_is_replaced() {
     let mut world = World::new(4, 1_024);
     world.running("a", 64, LOST);
     world.running("b", 64, NodeId(4));
@@ -114,7 +114,7 @@ fn a_drain_or_a_cut_of_the_coordinator_moves_the_role_and_all_go_through_one() {
 }
 
 #[test]
-fn nobody_is_sent_anywhere_for_a_server_that_is_silent_for_all_or_for_no_machine() {
+fn dead_or_unused_server_is_not_redirected() {
     let mut world = World::new(3, 1_024);
     let mut redirects = Redirects::default();
     assert_eq!(look(&mut world, &mut redirects, &[1], 0), []);
@@ -143,7 +143,7 @@ fn nobody_is_sent_anywhere_for_a_server_that_is_silent_for_all_or_for_no_machine
 }
 
 #[test]
-fn a_machine_that_lives_behind_another_node_for_long_moves_to_one_with_a_way_of_its_own() {
+fn long_redirection_migrates_the_vm() {
     let mut world = World::new(3, 1_024);
     let vm = world.running("a", 64, LOST);
     let mut redirects = Redirects::default();
