@@ -1,4 +1,8 @@
-//! Defines the commands of the Raft log.
+//! Defines the commands of the Raft log, which the API, the leader and the node agents propose.
+//!
+//! A *fencing token* grows with every change of a VM's ownership, and an *incarnation* identifies one boot of a host.
+//! Commands carry the values that their proposer saw, often as `expects`, so that `apply` can reject a stale command. A
+//! *monitor* is the process that runs a VM.
 
 mod object;
 pub(crate) mod operations;
@@ -34,19 +38,18 @@ impl From<RemoteCommand> for Command {
     }
 }
 
-/// One entry of the log: a command, who asks, and the id under which it is done once.
+/// A log entry: a command, its actor, and the request ID that makes it idempotent.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Envelope {
-    /// Chosen by whoever asks; repeating it repeats the answer.
+    /// Chosen by the caller. A repeated ID gets the stored reply.
     pub request: RequestId,
     /// A person, `node/n1`, or a controller such as `controller/failover`.
     pub actor: String,
-    /// The proposer's wall clock, ms since the Unix epoch. Shown to people; decides nothing of safety.
+    /// The proposer's wall clock, in ms since the Unix epoch. No safety decision depends on it.
     pub at_ms: u64,
-    /// From where, why and by which call, when a person or a program asks: then the audit keeps it.
+    /// Set for user requests, which the audit log records.
     #[serde(default)]
     pub asked: Option<AuditContext>,
-    /// What is asked.
     pub command: Command,
 }
 
@@ -58,464 +61,367 @@ impl Envelope {
     }
 }
 
-/// Why an owner gives a machine up.
+/// The reason that an owner releases a VM.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ReleaseReason {
-    /// It was stopped as asked; its disks are flushed and nothing is outstanding. What is asked for now stands: a
-    /// machine that was told to start while it stopped is started again.
+    /// The VM stopped on request, with all writes flushed. Its desired state is unchanged, so a start that was
+    /// requested during the stop still happens.
     Stopped,
-    /// It was told to stop, and did without waiting for its disks: by force, or because it was frozen. Writes may be
-    /// outstanding. What is asked for now stands.
+    /// The VM stopped on request without draining its disks, by force or because it was frozen. Writes may be
+    /// outstanding. Its desired state is unchanged.
     StoppedUndrained,
     /// The guest did not shut down in time and was powered off.
     ShutdownTimedOut,
-    /// The guest switched itself off; disks flushed, nothing outstanding. It should not run any more.
+    /// The guest powered itself off, with all writes flushed. The VM stays stopped.
     GuestShutDown,
-    /// The guest asked for a reset, and what it boots was not to be had any more where it ran; disks flushed, nothing
-    /// outstanding. It is started again.
+    /// The guest requested a reset, but its boot files were no longer available on the node. All writes are flushed,
+    /// and the VM is restarted.
     GuestReset,
-    /// Its monitor ended, or failed, with writes that may be outstanding.
+    /// The monitor exited or failed. Writes may be outstanding.
     MonitorEnded(String),
-    /// It could not be started here.
+    /// The VM could not start on this node.
     StartFailed(String),
-    /// Its storage is reached elsewhere, and not here; writes may be outstanding. It is started there.
+    /// The owner lost access to the storage, so the VM restarts on a node that has it. Writes may be outstanding.
     PathLost,
-    /// What was missing of its memory will never come: who had it is gone. Writes may be outstanding; it is started again.
+    /// The post-copy source was lost before all memory arrived. Writes may be outstanding. The VM is restarted.
     MemoryLost(String),
-    /// A disk of its may be another machine's since the cluster was recovered: a person has to say whose.
+    /// After a recovery, a disk may belong to another VM. An administrator must decide.
     NotItsDisks(String),
 }
 
-/// Every change that the log knows.
+/// A change to the replicated state.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Command {
-    /// Makes the cluster, with its first node (which is [`crate::FIRST_NODE`]).
+    /// Creates the cluster with its first node, [`crate::FIRST_NODE`].
     InitCluster {
         /// A UUID.
         id: String,
-        /// The cluster's name.
         name: Name,
         /// The uid that will own disk files.
         broker_uid: u32,
-        /// The first node's name.
         node_name: Name,
-        /// The first node's address.
         address: String,
-        /// The level that it begins at: all that the first node can.
+        /// The initial format level: the newest that the first node supports.
         level: u32,
     },
-    /// Lets a node in by its join token; its number is this entry's index.
+    /// Admits a node with a join token. The node's ID is this entry's index.
     JoinNode {
         /// The token's id.
         token: String,
-        /// Of the secret that the node showed.
         secret_hash: Sha256,
-        /// The node's name: the one the token was made for.
+        /// Must match the name in the join token.
         name: Name,
         /// `host:port`.
         address: String,
-        /// Of its public key, which its certificates will carry.
+        /// The hash of the public key in the node's certificates.
         key: Sha256,
     },
-    /// Who has a vote now: the leader saw to it. Whoever is leaving and has none any more is gone.
+    /// Records the current Raft voters, and removes leaving nodes that no longer vote.
     Voters {
-        /// All of them.
         voters: BTreeSet<NodeId>,
     },
-    /// Takes a node out; it must own nothing. One with a vote leaves when another has it.
+    /// Removes a node, which must own no VMs. A voter stays until it has lost its vote.
     RemoveNode {
-        /// Which.
         node: NodeId,
     },
-    /// A node's `clusterd` started and speaks for itself.
+    /// Registers a node after its `clusterd` has started.
     RegisterNode {
-        /// Which.
         node: NodeId,
-        /// The life of its host.
         incarnation: Incarnation,
-        /// The life that the log showed to it: what an earlier life asked for and comes late changes nothing.
+        /// The incarnation that the node saw in the log, so that a delayed registration changes nothing.
         #[serde(default)]
         replaces: Incarnation,
-        /// Where it is reached.
         address: String,
-        /// What it offers.
         facts: NodeFacts,
     },
-    /// A planned stop of `clusterd`: its monitors may run that much longer, and the leader waits for as long
-    /// before it counts the node as lost.
+    /// Announces a planned stop of `clusterd`. The node's monitors may run for `duration_ms` longer, and the leader
+    /// waits as much longer before it declares the node lost.
     Absent {
-        /// Which.
         node: NodeId,
-        /// The life that goes.
         incarnation: Incarnation,
         /// At most [`crate::ABSENT_MS_MAX`].
         duration_ms: u32,
     },
-    /// Back from a planned absence: each monitor of the node has acknowledged a deadline within the node's
-    /// lease, so that nothing goes by the absence any more.
+    /// Ends a planned absence, once every monitor of the node has acknowledged a deadline within the node's lease.
     Returned {
-        /// Which.
         node: NodeId,
-        /// Its life.
         incarnation: Incarnation,
-        /// The entry that announced the absence; a newer one goes on.
+        /// The entry that announced the absence. A newer absence continues.
         absence: LogIndex,
     },
-    /// The leader saw a node's lease run out: its machines are taken from it.
+    /// Records that a node's lease has expired, and revokes its ownership of all VMs.
     NodeLost {
-        /// Which.
         node: NodeId,
-        /// The life that was lost; a node that registered anew since is not.
+        /// A later incarnation is not affected.
         incarnation: Incarnation,
-        /// What the leader saw.
         why: Why,
     },
-    /// The host of a lost node is off: nothing of that life runs, or writes, any more.
+    /// Confirms that a lost host is powered off, so this incarnation can no longer run or write anything.
     HostOff {
-        /// Which.
         node: NodeId,
-        /// The life that has ended.
         incarnation: Incarnation,
-        /// Who says so, in words.
+        /// The source of the confirmation.
         says: String,
     },
-    /// Begins to empty a node.
+    /// Starts draining a node.
     StartDrain {
-        /// Which.
         node: NodeId,
-        /// The asker's words.
         reason: String,
-        /// Whether disks that no other node reaches go along.
+        /// Whether to migrate the disks that no other node reaches.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         with_storage: bool,
     },
-    /// A machine's move failed during a drain, or it cannot move.
+    /// Records that a VM failed to migrate during a drain, or cannot migrate.
     DrainTrouble {
-        /// Which node is drained.
         node: NodeId,
-        /// Which machine.
         vm: VmId,
-        /// What happened.
         reason: String,
-        /// Whether it stays for good, or is tried again.
+        /// Whether the drain gives up on the VM instead of retrying.
         stuck: bool,
     },
-    /// The drain's work is over: empty, or only machines left that cannot move.
+    /// Ends a drain when no movable VM remains.
     EndDrain {
-        /// Which.
         node: NodeId,
     },
-    /// Takes a node back into duty (and out of quarantine).
+    /// Returns a node to service, and ends its quarantine.
     Uncordon {
-        /// Which.
         node: NodeId,
-        /// Whether the machines that a drain took from it return.
+        /// Whether the drained VMs return.
         #[serde(default)]
         failback: bool,
     },
-    /// A machine does not return to the node that a drain took it from.
+    /// Excludes a VM from a failback.
     StayAway {
-        /// The node.
         node: NodeId,
-        /// Which machine.
         vm: VmId,
-        /// Why.
         reason: String,
     },
-    /// The fail-back's work is over: every machine is back, or stays where it is.
+    /// Ends a failback when every VM has returned or is excluded.
     EndFailback {
-        /// To which node.
         node: NodeId,
     },
     /// Adds a volume that was probed, adopted and certified.
     AddVolume {
-        /// Name.
         name: Name,
         /// `nfs://…` or `dir:/…`.
         url: String,
-        /// From its identity file.
+        /// The UUID in the volume's identity file.
         uuid: String,
         /// As certified.
         fence: FenceClass,
         /// As certified, ms.
         settle_ms: u32,
-        /// Bytes in all.
         size_bytes: u64,
         /// Nodes that reach it; empty: all.
         nodes: BTreeSet<NodeId>,
-        /// The certificates (PEM) that vouch for its server; with them it is reached under TLS only.
+        /// The server's CA certificates, as PEM. If set, all connections use TLS.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         tls_ca: Option<String>,
     },
-    /// A volume's fence was tried again, and is another.
+    /// Records a volume's fence class after a new certification.
     CertifyVolume {
-        /// Which.
         volume: VolumeId,
-        /// Its class now.
         fence: FenceClass,
-        /// How long takeovers settle now, ms.
         settle_ms: u32,
     },
-    /// Forgets a volume that no machine uses.
+    /// Removes a volume that no VM uses.
     RemoveVolume {
-        /// Which.
         volume: VolumeId,
     },
-    /// A node has lost its way to a volume's server and reaches it through another, or has its own again.
+    /// Routes a node's storage traffic through another node, or restores the direct path.
     Redirect {
-        /// Which volume.
         volume: VolumeId,
-        /// Whose way.
         node: NodeId,
-        /// Through whom; `None`: directly.
+        /// The gateway; `None` for the direct path.
         through: Option<NodeId>,
-        /// See [`crate::replicated::state::Redirect::ticket`]; empty for the direct way.
+        /// See [`crate::replicated::state::Redirect::ticket`]; empty for the direct path.
         ticket: String,
-        /// Why.
         why: Why,
     },
-    /// Records a machine.
+    /// Creates a VM.
     CreateVm {
-        /// Name.
         name: Name,
-        /// What it is.
         spec: VmSpec,
-        /// Its disks, in order.
         disks: Vec<DiskSpec>,
-        /// Whether it should run at once.
         desired: Desired,
     },
-    /// A machine is to be otherwise.
+    /// Changes individual fields of a VM.
     ChangeVm {
-        /// Which.
         vm: VmId,
-        /// In what.
         change: VmChange,
     },
-    /// Says anew all that a machine is to be. What cannot change while it runs does at its next start.
+    /// Replaces a VM's definition. Changes that need a restart stay pending until the next start.
     DefineVm {
-        /// Which.
         vm: VmId,
-        /// Its [`crate::Vm::defined`] as whoever asks saw it: nobody undoes a change that they never saw.
+        /// The [`crate::Vm::defined`] that the caller saw, so that a concurrent change is not overwritten.
         expects: LogIndex,
-        /// Its name.
         name: Name,
-        /// What it is.
         spec: VmSpec,
-        /// Its disks: those that it has, by their files, and new ones. The files of those that are left out are kept.
+        /// Existing disks, identified by file, and new ones. The files of omitted disks are kept.
         disks: Vec<DiskSpec>,
     },
-    /// Somebody wants something of a machine that runs.
+    /// Requests a power action on a running VM.
     Wish {
-        /// Which.
         vm: VmId,
-        /// What.
         wish: PowerAction,
     },
-    /// Adds, changes or removes a network of machines.
+    /// Adds, changes or removes a VM network.
     SetNetwork {
-        /// Its name.
         name: Name,
-        /// What it is; `None` removes it.
+        /// `None` removes the network.
         network: Option<Network>,
     },
-    /// Forgets a machine that nobody owns. Its disk files are deleted as soon as their volumes allow.
+    /// Deletes a VM that has no owner. Its disk files are deleted as soon as their volumes allow.
     DeleteVm {
-        /// Which.
         vm: VmId,
-        /// They stay, for a machine that takes them.
+        /// Keeps the files for use by another VM.
         #[serde(default)]
         keep_disks: bool,
     },
-    /// A file on a volume that belongs to no machine is to stay for one that takes it, or to be deleted.
+    /// Records a file that belongs to no VM, to be kept for reuse or deleted.
     LeaveFile {
-        /// On which volume.
         volume: VolumeId,
-        /// Its name there.
         path: String,
-        /// As the volume's server says.
+        /// The size that the storage server reports.
         size_bytes: u64,
-        /// The token that it is under; tokens go on above it.
+        /// The file's fencing token. Later tokens are higher.
         token: Token,
-        /// Whether it stays.
         keep: bool,
     },
-    /// A file that was to be deleted is not there any more.
+    /// Records that a leftover file has been deleted.
     FileGone {
-        /// On which volume.
         volume: VolumeId,
-        /// Its name there.
         path: String,
-        /// The newest token that it could be under: another that was left there since is another file.
+        /// The newest token that the file could have had, which distinguishes it from a later file of the same name.
         token: Token,
     },
     /// Reports the real sizes of a volume's files after a recovery.
     VolumeMeasured {
-        /// The volume.
         volume: VolumeId,
         /// The files that are larger than recorded, and their sizes in bytes.
         larger: BTreeMap<String, u64>,
     },
-    /// Says whether a machine should run. Asking for `running` lifts a hold.
+    /// Sets a VM's desired state. Requesting `running` lifts a hold.
     SetDesired {
-        /// Which.
         vm: VmId,
-        /// What it should be.
         desired: Desired,
-        /// With `stopped`: at once; writes that are not on disk yet are left behind.
+        /// With `stopped`: stops immediately, without waiting for outstanding writes.
         #[serde(default)]
         forced: bool,
-        /// With `running`: where, if that node can take it.
+        /// With `running`: the preferred node.
         #[serde(default)]
         on: Option<NodeId>,
     },
     /// Stops a VM with a shutdown timeout other than its own.
     StopVm {
-        /// The VM.
         vm: VmId,
-        /// How long the guest may take, counted from the first shutdown request.
+        /// The timeout, counted from the first shutdown request.
         timeout_s: u32,
     },
-    /// Has a machine's disks served to programs in place of its guest, until it is stopped.
+    /// Serves a VM's disks to clients instead of running its guest, until the VM is stopped.
     ExportDisks {
-        /// Which.
         vm: VmId,
-        /// Where, if that node can take it.
+        /// The preferred node.
         on: Option<NodeId>,
-        /// That is over; a machine that runs by now runs on.
+        /// Ends the export instead. A guest that has started since keeps running.
         ends: bool,
     },
     /// Ends one export of a VM's disks; a later export continues.
     EndExport {
-        /// The VM.
         vm: VmId,
         /// See [`crate::Vm::export`].
         export: LogIndex,
     },
-    /// Gives a machine that nobody owns to a node, to start it there.
+    /// Assigns a VM without an owner to a node, which starts it.
     StartVm {
-        /// Which.
         vm: VmId,
-        /// Where.
         node: NodeId,
-        /// The token it has now.
         expects: Token,
-        /// Why there.
         why: Why,
     },
-    /// The owner's broker made the disk files.
+    /// Records that the owner's storage broker has created the disk files.
     DisksMade {
-        /// Which machine.
         vm: VmId,
-        /// The token they were made under.
         token: Token,
     },
-    /// The owner's monitor runs under this token.
+    /// Records that the owner's monitor runs under this token.
     Activated {
-        /// Which machine.
         vm: VmId,
-        /// Who says so.
         node: NodeId,
-        /// Under which token.
         token: Token,
     },
-    /// The guest has rebooted, under the token that it has.
+    /// Records a guest reboot. The token does not change.
     Rebooted {
-        /// Which machine.
         vm: VmId,
-        /// Who says so.
         node: NodeId,
-        /// Under which token.
         token: Token,
-        /// How often, since its monitor started.
+        /// The count since the monitor started.
         reboots: u32,
     },
-    /// The owner gives a machine up.
+    /// Gives up the ownership of a VM.
     Release {
-        /// Which.
         vm: VmId,
-        /// Who owns it.
         node: NodeId,
-        /// Under which token.
         expects: Token,
-        /// Why.
         reason: ReleaseReason,
     },
-    /// The owner takes a fresh token; a migration under way takes one too.
+    /// Issues a new fencing token to the owner, and another to an active migration.
     Rekey {
-        /// Which machine.
         vm: VmId,
-        /// Who owns it.
         node: NodeId,
-        /// Under which token.
         expects: Token,
-        /// Its files are under a newer one than the log ever gave: of a cluster that was recovered elsewhere. The next is
-        /// above this.
+        /// A token on the VM's files that is newer than any in this log, issued by a cluster that was recovered
+        /// elsewhere. The new token exceeds it.
         above: Option<Token>,
         /// Whether a write of the old token may be outstanding.
         settle: bool,
-        /// Why.
         reason: String,
     },
-    /// Has the owner end a machine and let go of it: its storage is reached elsewhere, and not there.
+    /// Tells the owner to end and release a VM whose storage only other nodes can reach.
     GiveUp {
-        /// Which.
         vm: VmId,
-        /// The token it has.
         expects: Token,
-        /// Why.
         why: Why,
     },
-    /// A machine's snapshots are to be otherwise, or are.
+    /// Requests or records a change to a VM's snapshots.
     Snapshot {
-        /// Whose.
         vm: VmId,
-        /// What changes.
         change: SnapshotChange,
     },
-    /// A machine's disk is to be larger.
+    /// Requests a larger size for a disk.
     GrowDisk {
-        /// Whose.
         vm: VmId,
-        /// Which, from 0.
+        /// The disk's index, from 0.
         disk: u32,
-        /// How large.
         size_bytes: u64,
     },
-    /// The owner has had the files of a machine's disks grown, or its guest told of it.
+    /// Records that the owner has grown the disk files, or notified the guest.
     DisksGrown {
-        /// Whose.
         vm: VmId,
-        /// Under which token.
         token: Token,
-        /// How large each is.
+        /// The size of each disk, in bytes.
         sizes: Vec<u64>,
-        /// Whether the guest knows.
+        /// Whether the guest has been notified.
         told: bool,
     },
     /// Records a step in adding or removing a running VM's device.
     Hotplug {
-        /// The VM.
         vm: VmId,
-        /// Its owner's token.
+        /// The owner's token.
         token: Token,
-        /// The step.
         step: HotplugStep,
     },
     /// The cutover of an in-place storage move: the copies become the VM's disks, under a new token.
     SwitchDisks {
-        /// The migration.
         migration: MigrationId,
         /// The VM's token.
         expects: Token,
     },
-    /// An image is to be otherwise, or is.
+    /// Requests or records a change to an image.
     Image {
-        /// Which.
         name: Name,
-        /// What changes.
         change: ImageChange,
     },
     /// Starts, advances or ends a server-side operation, or changes a backup schedule.
@@ -524,38 +430,30 @@ pub enum Command {
     Scheduling(SchedulingCommand),
     /// Pairs clusters, or moves a VM between them.
     Remote(Box<RemoteCommand>),
-    /// Asks for a live migration; the leader starts it when there is room.
+    /// Queues a live migration, which the leader starts when a slot is free.
     QueueMigration {
-        /// Which machine.
         vm: VmId,
-        /// Where to.
         to: NodeId,
-        /// How.
         options: MigrationOptions,
-        /// Why.
         cause: MigrationCause,
-        /// Why there.
+        /// The reason for choosing the destination.
         why: Why,
     },
-    /// Starts a queued migration: reserves the destination's token and room.
+    /// Starts a queued migration, reserving a token and capacity for the destination.
     StartMigration {
-        /// Which.
         migration: MigrationId,
         /// The source's token.
         expects: Token,
         /// 32 random bytes in hex, drawn by the proposer.
         ticket: String,
     },
-    /// The destination burnt its reserved token (a claim without a good answer).
+    /// Replaces the destination's reserved token, which is unusable after an unconfirmed storage claim.
     RenewMigrationToken {
-        /// Which.
         migration: MigrationId,
-        /// The burnt token.
         burnt: Token,
     },
     /// Ownership and leases pass to the destination.
     Cutover {
-        /// Which.
         migration: MigrationId,
         /// The source's token.
         expects: Token,
@@ -565,161 +463,137 @@ pub enum Command {
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         post_copy: bool,
     },
-    /// The rest of a machine's memory has come, or never will.
+    /// Ends post-copy, because all memory has arrived or the rest is lost.
     EndPostCopy {
-        /// By which migration the machine came.
         migration: MigrationId,
-        /// Source: why it cannot serve it any more; `None`, by the destination: it has everything.
+        /// The reason that the source can no longer serve memory; `None` if the destination reports completion.
         lost: Option<String>,
     },
-    /// Whoever was to receive a machine with its disks has ended its part: what it has of them belongs to nobody.
+    /// Releases the disk copies of an aborted storage migration for deletion, once the destination has stopped writing
+    /// them.
     LeaveCopies {
-        /// Which migration.
         migration: MigrationId,
     },
     /// Ends a migration without a change of owner.
     AbortMigration {
-        /// Which.
         migration: MigrationId,
-        /// Why.
         reason: String,
     },
-    /// Changes what a migration may send, while it waits or copies.
+    /// Changes the bandwidth limit of a queued or active migration.
     LimitMigration {
-        /// Which.
         migration: MigrationId,
-        /// Bytes a second; 0: no cap of its own.
+        /// 0 removes the migration's own limit.
         bandwidth_max_bytes_s: u64,
     },
-    /// What both sides measured.
+    /// Records a migration's statistics.
     ReportMigration {
-        /// Which.
         migration: MigrationId,
         /// At most [`crate::SUMMARY_BYTES_MAX`] bytes.
         summary: MigrationSummary,
     },
     /// Replaces the settings.
     SetSettings {
-        /// All of them.
         settings: Settings,
     },
     /// Every lease that was granted under a longer `lost_ms` than the present one has run out.
     LongerLeasesEnded {
-        /// The entry that set the present one; a newer one goes on.
+        /// The entry that set the current `lost_ms`. A later change is not affected.
         since: LogIndex,
     },
     /// Adds or replaces a placement rule.
     SetRule {
-        /// Its name.
         name: Name,
         /// The rule; `None` removes it.
         rule: Option<Rule>,
     },
-    /// Gives the cluster its certificate authority, once, right after it was made.
+    /// Sets the certificate authority, once, right after the cluster is created.
     FoundTrust {
-        /// As the first node made it: one root, one issuing CA.
+        /// One root and one issuing CA, created by the first node.
         authority: Authority,
-        /// Of the public key of [`crate::FIRST_NODE`], which let itself in.
+        /// The hash of the public key of [`crate::FIRST_NODE`], which used no join token.
         first_node_key: Sha256,
     },
-    /// Makes a token that lets one node in, once.
+    /// Creates a single-use join token.
     CreateJoinToken {
         /// Drawn by the proposer.
         id: String,
-        /// The node's name.
         node: Name,
-        /// What it will be.
         role: NodeRole,
-        /// Of its secret.
         secret_hash: Sha256,
-        /// From then on it lets nobody in, ms since the Unix epoch.
+        /// Milliseconds since the Unix epoch.
         expires_at_ms: u64,
     },
-    /// Forgets a join token.
     RevokeJoinToken {
-        /// Which.
         id: String,
     },
-    /// Makes a token that a person or a program shows.
     CreateAccessToken {
         /// Drawn by the proposer.
         id: String,
-        /// Whose it is.
         user: Name,
-        /// What they may do.
         role: Role,
-        /// Machines they may do it to; empty: all, and the cluster too.
+        /// Restricts the token to VMs with these tags; empty: all VMs and the cluster itself.
         tags: BTreeSet<Name>,
-        /// Of its secret.
         secret_hash: Sha256,
-        /// From then on it is worth nothing, ms since the Unix epoch.
+        /// Milliseconds since the Unix epoch.
         expires_at_ms: u64,
     },
-    /// Forgets an access token: from this entry on it is worth nothing.
+    /// Revokes an access token, effective with this entry.
     RevokeAccessToken {
-        /// Which.
         id: String,
     },
     /// Replaces the issuing CA, or begins to trust a second root.
     RotateAuthority {
         /// The generation of the issuing CA that the caller believes to be the present one.
         expects: u64,
-        /// The roots from now on; one of them at least is trusted now.
+        /// The new set of roots, which must include a currently trusted one.
         roots: Vec<Root>,
         /// The next generation; or, where a second root is added, unchanged.
         issuing: Issuing,
     },
     /// Ends the rotation of a root: the old one is not trusted any more.
     RetireRoot {
-        /// Of the root's certificate.
+        /// The fingerprint of the root certificate.
         fingerprint: Sha256,
     },
-    /// Trusts another cluster: its machines may come here.
+    /// Trusts another cluster to send VMs.
     TrustCluster {
-        /// What it is called here.
+        /// The cluster's local name.
         name: Name,
-        /// Its root.
         cluster: TrustedCluster,
     },
-    /// Trusts another cluster no more.
+    /// Stops trusting another cluster.
     DistrustCluster {
-        /// Which.
         name: Name,
     },
-    /// Something that an operator should look at has begun, or is over.
+    /// Raises or clears an alert.
     SetAlert {
-        /// What.
         kind: AlertKind,
-        /// In words; `None`: it is over.
+        /// The message; `None` clears the alert.
         says: Option<String>,
     },
-    /// The cluster goes on without nodes that never come back. It is written into a stopped node's own log, with that node as
-    /// the only voter: nobody could agree on it.
+    /// Continues the cluster without permanently lost nodes. There is no quorum, so the entry is written directly to a
+    /// stopped node's log, with that node as the only voter.
     Recover {
-        /// Who never comes back.
         gone: BTreeSet<NodeId>,
-        /// From a backup: who takes the place of all. Its number is this entry's index.
+        /// For a restore from backup, the node that replaces all others. Its ID is this entry's index.
         heir: Option<RecoveryNode>,
-        /// Tokens to leave out, at least [`crate::cluster::recovery::TOKENS_LEFT_OUT`]: drawn, so that two recoveries of one state do
-        /// not go on with the same.
+        /// The number of tokens to skip, at least [`crate::cluster::recovery::TOKENS_LEFT_OUT`]. It is random, so that
+        /// two recoveries of one state continue with different tokens.
         leaves_out: u32,
-        /// Who said so, and what was assumed, in words.
+        /// A description of the recovery's initiator and assumptions.
         says: String,
     },
-    /// From now on what that level brought may be written: no node goes back below it.
+    /// Raises the format level, which enables its features and rules out a downgrade.
     RaiseLevel {
-        /// The next one.
+        /// The next level.
         to: u32,
     },
-    /// Records an automatic act or refusal that changes nothing else.
+    /// Records an automatic action or refusal that changes nothing else.
     Note {
-        /// What it is about.
         objects: Vec<Object>,
-        /// How much it matters.
         severity: Severity,
         /// A stable kind, e.g. `failover.held`.
         kind: String,
-        /// In words.
         detail: String,
         /// The rule and its inputs.
         why: Why,

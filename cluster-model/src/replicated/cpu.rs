@@ -9,19 +9,19 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// What a machine's guest is told of its processor.
+/// Selects the CPU features that a guest sees.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum CpuModel {
-    /// What all nodes can do that it may run on: it moves between them.
+    /// The features common to all possible owners, so that the VM can migrate between them.
     #[default]
     Common,
-    /// All that the node can do where it starts: it moves only to those that can do it too.
+    /// All features of the starting node. The VM can migrate only to nodes that have them.
     Host,
 }
 
 impl CpuModel {
-    /// Whether it is the usual: an older node's records do not have it.
+    /// Whether this is the default, which is not serialized because older nodes lack the field.
     pub fn is_usual(&self) -> bool {
         *self == CpuModel::default()
     }
@@ -30,13 +30,9 @@ impl CpuModel {
 /// A register of CPUID's answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Register {
-    /// EAX.
     Eax,
-    /// EBX.
     Ebx,
-    /// ECX.
     Ecx,
-    /// EDX.
     Edx,
 }
 
@@ -45,10 +41,9 @@ pub enum Register {
 pub struct Word {
     /// The leaf, and its sub-leaf.
     pub leaf: (u32, u32),
-    /// The register.
     pub register: Register,
-    /// Bits that nobody misses: they follow what the guest itself has switched on, say what is quick, or that something is
-    /// *not* there. Older kernels leave some out on the same processor.
+    /// Bits that compatibility checks ignore: they mirror guest settings, give performance hints, or report an absence.
+    /// Older kernels omit some of them on the same CPU.
     pub idle: u32,
     names: &'static [(u32, &'static str)],
 }
@@ -232,33 +227,33 @@ const SVM: u32 = 1 << 2;
 /// are stored inverted, so that the baseline of several hosts is still a bitwise AND.
 const ARCH_WEAKNESSES: u32 = 1 << 2 | 1 << 19;
 
-/// More words than any level has: a record with more is none.
+/// The parser's limit, above the word count of any level.
 const WORDS_MAX: usize = 64;
 /// Hexadecimal digits of a word.
 const DIGITS: usize = 8;
 
-/// What a processor can do; *unknown* until somebody has said it.
+/// A set of CPU features, which is *unknown* until reported.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct CpuFeatures(Vec<u32>);
 
-/// A text that says no features.
+/// A malformed feature string.
 #[derive(Debug, thiserror::Error)]
 #[error("CPU features must be at most {WORDS_MAX} words of {DIGITS} hexadecimal digits")]
 pub struct InvalidCpuFeatures;
 
 impl CpuFeatures {
-    /// What `register` says of each of [`WORDS`].
+    /// Builds the set by calling `register` for each of [`WORDS`].
     pub fn read(register: impl FnMut(&'static Word) -> u32) -> CpuFeatures {
         CpuFeatures(WORDS.iter().map(register).collect())
     }
 
-    /// Whether nobody has said what it can do.
+    /// Whether no features have been reported.
     pub fn is_unknown(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Each word with what is in it: nothing, where an older record does not have it.
+    /// Returns each word with its bits, which are zero if an older record lacks the word.
     pub fn words(&self) -> impl Iterator<Item = (&'static Word, u32)> + '_ {
         let bits = self.0.iter().copied().chain(std::iter::repeat(0));
         WORDS.iter().zip(bits)
@@ -292,7 +287,7 @@ impl CpuFeatures {
         self
     }
 
-    /// What both can do. Who has said nothing is not asked.
+    /// Intersects two sets, ignoring an unknown one.
     #[must_use]
     pub fn common(self, other: &CpuFeatures) -> CpuFeatures {
         if self.is_unknown() {
@@ -305,7 +300,7 @@ impl CpuFeatures {
         CpuFeatures(both.map(|(one, other)| one & other).collect())
     }
 
-    /// What a guest that was told of these would miss on `host`, by name. Nothing, where one of them is unknown.
+    /// Names the features that `host` lacks. Returns none if either set is unknown.
     pub fn missing_on(&self, host: &CpuFeatures) -> Vec<String> {
         if self.is_unknown() || host.is_unknown() {
             return Vec::new();

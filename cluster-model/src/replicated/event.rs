@@ -7,38 +7,33 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{LogIndex, MigrationId, Name, NodeId, VmId, VolumeId};
 use crate::text::text;
 
-/// Alerts in the state at a time; of more an operator would read none.
+/// The limit on active alerts. An operator could not read more.
 pub const ALERTS_MAX: usize = 256;
 
-/// What an event is about.
+/// The subject of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Object {
     /// The cluster as a whole.
     Cluster,
-    /// A node.
     Node(NodeId),
-    /// A machine.
     Vm(VmId),
-    /// A volume.
     Volume(VolumeId),
-    /// A migration.
     Migration(MigrationId),
 }
 
-/// How much an event matters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Severity {
-    /// In the ordinary course of things.
+    /// Normal operation.
     Info,
-    /// Somebody should look.
+    /// Needs attention.
     Warn,
     /// Something was lost or is down.
     Error,
 }
 
-/// `1 machine`, `3 machines`.
+/// Formats a count with its noun, such as `1 VM` or `3 VMs`.
 pub fn counted(count: usize, noun: &str) -> String {
     match count {
         1 => text!(CountOne, count, noun),
@@ -46,13 +41,13 @@ pub fn counted(count: usize, noun: &str) -> String {
     }
 }
 
-/// Why an automatic act was taken: the rule, and what the rule was fed with.
+/// The explanation of an automatic action: a rule and its inputs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Why {
     /// The rule's name and meaning in a sentence.
     /// Show it with [`crate::worded`].
     pub rule: String,
-    /// What it saw.
+    /// The values that the rule evaluated.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub inputs: BTreeMap<String, String>,
 }
@@ -66,7 +61,7 @@ impl Why {
         }
     }
 
-    /// Adds one thing that the rule saw.
+    /// Adds an input.
     #[must_use]
     pub fn with(mut self, name: &str, value: impl ToString) -> Why {
         self.inputs.insert(name.to_owned(), value.to_string());
@@ -74,32 +69,30 @@ impl Why {
     }
 }
 
-/// One thing that happened.
+/// A record in the cluster's history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// The entry that did it.
+    /// The entry that caused the event.
     pub index: LogIndex,
-    /// Several events of one entry are told apart by this.
+    /// Distinguishes the events of one entry.
     pub sequence: u32,
-    /// When the proposer proposed it.
+    /// The time of the proposal.
     pub at_ms: u64,
-    /// Who: a person, or `node/n1`, or a controller.
+    /// A user, a node such as `node/n1`, or a controller.
     pub actor: String,
-    /// How much it matters.
     pub severity: Severity,
-    /// What it is about, most specific first.
+    /// The subjects, most specific first.
     pub objects: Vec<Object>,
     /// A stable kind, e.g. `migration.cut-over`.
     pub kind: String,
-    /// In words.
-    /// Show it with [`crate::worded`].
+    /// The message. Show it with [`crate::worded`].
     pub detail: String,
-    /// The rule and its inputs, for automatic acts.
+    /// Set for automatic actions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub why: Option<Why>,
 }
 
-/// What an alert is about. There is one of each at a time.
+/// Identifies an alert. At most one alert per value is active.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum AlertKind {
@@ -107,13 +100,13 @@ pub enum AlertKind {
     VolumeSilent(VolumeId),
     /// A node does not reach a volume that others reach.
     PathLost(NodeId, VolumeId),
-    /// The disk that a node's log lies on is nearly full.
+    /// The disk with a node's Raft log is nearly full.
     DiskFull(NodeId),
-    /// A node has no address on the networks that memory moves over.
+    /// A node has no address on the migration networks.
     OffNetworks(NodeId),
-    /// The root CA ends soon.
+    /// The root CA expires soon.
     RootEnds,
-    /// A person's access token ends soon.
+    /// An access token expires soon.
     TokenEnds(String),
     /// Backups do not reach the volume that is set for them.
     BackupsFail,
@@ -128,7 +121,7 @@ pub enum AlertKind {
 }
 
 impl AlertKind {
-    /// The kind's name, whatever it is about.
+    /// Returns the kind's name, without its subject.
     pub fn as_str(&self) -> &'static str {
         match self {
             AlertKind::VolumeSilent(_) => "volume-silent",
@@ -145,7 +138,7 @@ impl AlertKind {
         }
     }
 
-    /// What its events are about.
+    /// Returns the subjects of the alert's events.
     pub fn objects(&self) -> Vec<Object> {
         match self {
             AlertKind::VolumeSilent(volume) => vec![Object::Volume(*volume)],
@@ -168,13 +161,12 @@ impl AlertKind {
     }
 }
 
-/// One that stands.
+/// An active alert.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Alert {
-    /// What it is about.
     pub kind: AlertKind,
-    /// Since when, ms since the Unix epoch.
+    /// Milliseconds since the Unix epoch.
     pub since_ms: u64,
-    /// In words, with what to do.
+    /// The message, including a remedy.
     pub says: String,
 }

@@ -35,7 +35,7 @@ use crate::replicated::state::{ClusterState, HardwareRevision, Node};
 impl Command {
     /// The lowest level whose nodes can read this command: the maximum over all of its variants and fields.
     ///
-    /// It is checked before a command enters the log. `apply` does not use it.
+    /// The level is checked before a command enters the log. `apply` does not use it.
     pub fn level(&self) -> u32 {
         self.min_level()
     }
@@ -78,7 +78,7 @@ impl ClusterState {
         if self.level < UNIQUE_FILE_NAMES && self.would_share_a_file(command) {
             needs = UNIQUE_FILE_NAMES;
         }
-        // A cluster begins at some level: nothing is read by anybody else before.
+        // Before the cluster exists, no other node reads the log.
         if needs <= self.level
             || self.cluster.is_none()
             || (needs == FIRST && command.ends_level0())
@@ -97,7 +97,7 @@ impl ClusterState {
         newest.min().unwrap_or(self.level)
     }
 
-    /// Nodes that cannot work at that level, or have not said so yet.
+    /// Returns the nodes that have not reported support for `level`.
     pub fn behind(&self, level: u32) -> impl Iterator<Item = &Node> {
         let nodes = self.nodes.values();
         nodes.filter(move |node| !node.facts.levels.include(level))

@@ -16,13 +16,13 @@ pub use crate::replicated::state::parse_mac;
 use crate::replicated::state::{Boot, Bus, HardwareRevision, Labels, NicModel, QemuConfig, VmSpec};
 use crate::text::text;
 
-/// Memory of a machine, MiB: from what a loader needs to 1 TiB, where the monitor's tables of pages end.
+/// The memory of a VM: from the loader's minimum to 1 TiB, the limit of the monitor's page tables.
 pub const MEMORY_MIB: RangeInclusive<u64> = 16..=1 << 20;
 
-/// Virtual processors of a machine. As many fit into the table that tells Linux of them (the MP table has one KiB).
+/// The vCPUs of a VM, limited by the 1 KiB MP table that describes them to Linux.
 pub const VCPUS: RangeInclusive<u32> = 1..=32;
 
-/// Disks of a machine.
+/// Disks per VM.
 pub const DISKS_MAX: usize = 8;
 
 /// vCPUs of a QEMU guest from hardware revision 2 on.
@@ -52,7 +52,7 @@ pub const FREEZE_TIMEOUT_S: RangeInclusive<u32> = 1..=300;
 /// The agent timeout of a VM, seconds. The minimum spans several pings.
 const AGENT_TIMEOUT_S: RangeInclusive<u32> = 30..=3_600;
 
-/// Network interfaces of a machine.
+/// NICs per VM.
 pub const NICS_MAX: usize = 8;
 
 /// Disks and network interfaces together: each has an interrupt line of its own, and no more are free.
@@ -63,16 +63,16 @@ pub const DISK_BYTES: RangeInclusive<u64> = 64 * 1024..=64 << 40;
 
 /// A disk's size is a multiple of this many bytes.
 pub const SECTOR_BYTES: u64 = 512;
-/// What cloud-init is told at most, bytes: it goes through the log.
+/// The limit on cloud-init data, which must fit into a log entry.
 pub const CLOUD_INIT_BYTES_MAX: usize = 32 << 10;
 
 /// CD drives of a PC: one for an installer, and one for the drivers that it asks for.
 pub const CDROMS: usize = 2;
 
-/// Bytes of the file in which a PC has the variables of UEFI and the state of its TPM: room for each of them twice.
+/// The size of the file for UEFI variables and TPM state, which holds two copies of each.
 pub const NVRAM_BYTES: u64 = 4 << 20;
 
-/// Bytes of a firmware at most: what a PC has room for below 4 GiB.
+/// The largest firmware that fits into its address range below 4 GiB.
 pub const FIRMWARE_BYTES_MAX: u64 = 8 << 20;
 
 /// The numbers of VLANs (IEEE 802.1Q).
@@ -90,8 +90,7 @@ pub const SELF_CHECK_OWN_MIB: u64 = 4;
 /// The largest working set of the self-checking guest, MiB: its page tables have to fit below its program.
 pub const SELF_CHECK_WORKING_SET_MIB_MAX: u64 = 64 * 1024;
 
-/// The smallest first disk of the self-checking guest, bytes: its ring of blocks must be longer than what may
-/// be on the way to the disk.
+/// The smallest first disk of the self-checking guest. Its ring of blocks must exceed the writes in flight.
 pub const SELF_CHECK_DISK_BYTES_MIN: u64 = 65 * 4096;
 
 impl HardwareRevision {
@@ -172,28 +171,24 @@ fn has_revision_2(boot: &Boot) -> bool {
         .is_some_and(|pc| pc.hardware_revision >= HardwareRevision::V2)
 }
 
-/// A machine's measures, wherever they were read from.
+/// The properties of a VM that have limits.
 #[derive(Clone, Debug)]
 pub struct VmDimensions<'a, D> {
-    /// Memory, MiB.
     pub memory_mib: u64,
-    /// Virtual processors.
     pub vcpus: u32,
-    /// What it boots.
     pub boot: &'a Boot,
     /// The bytes of each disk.
     pub disk_bytes: D,
-    /// Network interfaces.
     pub nics: usize,
 }
 
-/// A measure is out of its limits.
+/// A value outside its limits.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}", text!(InvalidField, field, problem))]
 pub struct OutOfLimits {
-    /// Which, as the spec calls it.
+    /// The field's name in the specification.
     pub field: String,
-    /// What is wrong, and what would be right.
+    /// The problem and the valid values.
     pub problem: String,
 }
 
@@ -203,10 +198,7 @@ impl From<OutOfLimits> for Rejection {
     }
 }
 
-/// Holds a machine of the log against the table.
-///
-/// # Errors
-/// As [`check`].
+/// Checks a specification's NIC options, and the limits of [`check`].
 pub fn check_spec(
     spec: &VmSpec,
     disk_bytes: impl ExactSizeIterator<Item = u64> + Clone,
@@ -231,10 +223,9 @@ pub fn check_spec(
     })
 }
 
-/// Holds a machine against the table.
+/// Checks a VM against the limits.
 ///
-/// # Errors
-/// The first measure that is out of its limits.
+/// Reports the first value that is out of range.
 pub fn check<D>(machine: &VmDimensions<'_, D>) -> Result<(), OutOfLimits>
 where
     D: ExactSizeIterator<Item = u64> + Clone,
@@ -247,7 +238,7 @@ where
     within("vcpus", machine.vcpus, &vcpus, text!(VirtualProcessors))?;
     let (disks, nics) = (machine.disk_bytes.len(), machine.nics);
     let too_many = match machine.boot.pc() {
-        // Its NVRAM is among them, and each has a place on the PCI bus.
+        // The count includes the NVRAM, and each device has its own PCI slot.
         Some(pc) => disks > pc.hardware_revision.disks_max() + 1,
         None => disks > DISKS_MAX || disks + nics > SLOTS_MAX,
     };

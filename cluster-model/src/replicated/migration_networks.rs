@@ -9,20 +9,19 @@ use ipnet::IpNet;
 
 use crate::text::text;
 
-/// Networks that can be named: two for each of several places.
+/// Enough for two networks at each of several sites.
 pub const NETWORKS_MAX: usize = 16;
 
-/// The networks in their order; none: whatever each node was started with.
+/// The migration networks, in order. If empty, each node uses its own configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Networks(Vec<IpNet>);
 
-/// Why a text names no networks.
+/// An invalid list of networks.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadNetworks {
-    /// One of the words.
+    /// An item is not in CIDR notation.
     #[error("{}", text!(InvalidCidr, word = _0))]
     Word(String),
-    /// Too many.
     #[error("{}", text!(TooManyNetworks, count = _0, networks_max = NETWORKS_MAX))]
     Many(usize),
 }
@@ -50,12 +49,12 @@ impl FromStr for Networks {
 }
 
 impl Networks {
-    /// Whether none is named.
+    /// Whether the list is empty.
     pub fn none_named(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Those of a host's addresses that lie in them, in the networks' order.
+    /// Returns a host's addresses in these networks, in network order.
     pub fn of_host(&self, addresses: &[IpAddr]) -> Vec<IpAddr> {
         let mut found = Vec::new();
         for network in &self.0 {
@@ -68,8 +67,8 @@ impl Networks {
         found
     }
 
-    /// The own address from which memory goes to `destination`: one in the same network, else one in any of them, whose router
-    /// then knows the way.
+    /// Selects the source address for `destination`: one in the same network, or else one of the same family in any
+    /// migration network, which relies on routing.
     pub fn way_to(&self, destination: IpAddr, addresses: &[IpAddr]) -> Option<IpAddr> {
         let ours = self.of_host(addresses);
         let same_network = |address: &&IpAddr| {
@@ -92,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_person_writes_is_read_or_named() {
+    fn parse_errors_name_the_invalid_item() {
         let read = |text: &str| text.parse::<Networks>();
         assert!(read("").unwrap().none_named());
         assert_eq!(read("10.0.1.7/24"), read(" 10.0.1.0/24 ,"));
@@ -105,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_takes_part_with_its_addresses_in_the_networks_and_with_no_other() {
+    fn only_addresses_in_the_networks_are_used() {
         let networks: Networks = "fd00:1::/64,10.0.1.0/24".parse().unwrap();
         let host = addresses("192.168.1.4 10.0.1.4 fd00:1::4 10.0.1.5 fd00:2::4");
         assert_eq!(
@@ -116,12 +115,12 @@ mod tests {
     }
 
     #[test]
-    fn memory_leaves_by_the_network_that_the_destination_is_in() {
+    fn source_prefers_the_destination_network() {
         let networks: Networks = "10.0.1.0/24,10.0.2.0/24,fd00:1::/64".parse().unwrap();
         let host = addresses("192.168.1.4 10.0.1.4 10.0.2.4");
         let way = |to: &str| networks.way_to(to.parse().unwrap(), &host);
         assert_eq!(way("10.0.2.9"), Some("10.0.2.4".parse().unwrap()));
-        // Another rack's: by a router, but not by the network for other things.
+        // Traffic to another rack is routed, but still leaves through a migration network.
         assert_eq!(way("10.0.3.9"), Some("10.0.1.4".parse().unwrap()));
         assert_eq!(way("fd00:1::9"), None);
     }

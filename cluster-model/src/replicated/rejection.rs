@@ -7,136 +7,91 @@ use crate::replicated::settings::SettingsError;
 use crate::replicated::trust::TrustRefusal;
 use crate::text::text;
 
-/// Why a command was refused. The text says what to try.
+/// The reason that a command was rejected. The message suggests a next step.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 pub enum Rejection {
-    /// There is a cluster already.
     #[error("{}", text!(AlreadyInitialised, name = _0))]
     AlreadyInitialised(Name),
-    /// There is none yet.
     #[error("{}", text!(NotInitialised))]
     NotInitialised,
     /// Names are unique among their kind.
     #[error("{}", text!(NameTaken, kind, name))]
     NameTaken {
-        /// node, machine, volume.
+        /// The object type.
         kind: String,
-        /// Which.
         name: Name,
     },
-    /// No such thing.
+    /// The object does not exist.
     #[error("{}", text!(UnknownObject, kind, what))]
     Unknown {
         /// node, vm, volume, migration, rule.
         kind: String,
-        /// As it was asked for.
         what: String,
     },
-    /// The spec cannot be.
     #[error("{}", text!(InvalidField, field, problem))]
     BadSpec {
-        /// Which field.
         field: String,
-        /// What is wrong and what would be right.
+        /// The problem and the valid values.
         problem: String,
     },
-    /// A setting cannot be.
     #[error(transparent)]
     BadSettings(SettingsError),
-    /// The caller believes in an older owner or token.
+    /// The caller expected an earlier owner or fencing token.
     #[error("{}", text!(StaleOwner, vm, owner = owner.map_or(text!(Nobody).to_owned(), |node| node.to_string()), token, expected))]
     Stale {
-        /// Which machine.
         vm: VmId,
-        /// Its owner.
         owner: Option<NodeId>,
-        /// Its token.
         token: Token,
-        /// What the caller believed, in words.
+        /// A description of the caller's expectation.
         expected: String,
     },
-    /// The machine has an owner.
+    /// The VM has an owner.
     #[error("{}", text!(VmOwned, vm, owner))]
-    Owned {
-        /// Which machine.
-        vm: VmId,
-        /// Its owner.
-        owner: NodeId,
-    },
-    /// The machine has no owner.
+    Owned { vm: VmId, owner: NodeId },
+    /// The VM has no owner.
     #[error("{}", text!(VmNotRunning, vm))]
-    NotRunning {
-        /// Which machine.
-        vm: VmId,
-    },
-    /// The machine should not run.
+    NotRunning { vm: VmId },
+    /// The VM's desired state is stopped.
     #[error("{}", text!(VmNotDesired, vm))]
-    NotDesired {
-        /// Which machine.
-        vm: VmId,
-    },
-    /// The machine is held.
+    NotDesired { vm: VmId },
+    /// The VM is blocked from restarting.
     #[error("{}", text!(VmHeld, vm, reason))]
-    Held {
-        /// Which machine.
-        vm: VmId,
-        /// Why.
-        reason: String,
-    },
-    /// A node cannot take machines.
+    Held { vm: VmId, reason: String },
+    /// A node cannot accept VMs.
     #[error("{}", text!(NodeUnfit, node, reason))]
     NodeUnfit {
-        /// Which node.
         node: NodeId,
         /// Lost, draining, witness, ….
         reason: String,
     },
-    /// A node's QEMU is not what a machine needs.
+    /// A node's hypervisor cannot run the VM.
     #[error("{}", text!(CannotRun, node, vm, why))]
     Hypervisor {
-        /// Which machine.
         vm: VmId,
-        /// Which node.
         node: NodeId,
-        /// What is in the way, and what to try.
+        /// The obstacle and its remedy.
         why: String,
     },
-    /// A machine stands still for a snapshot.
+    /// The VM is saving its memory for a snapshot.
     #[error("{}", text!(SavingMemory, vm))]
-    Saving {
-        /// Which.
-        vm: VmId,
-    },
-    /// A node has no room.
+    Saving { vm: VmId },
+    /// A node lacks capacity.
     #[error("{}", text!(NoRoom, node, what, needs, free))]
     NoRoom {
-        /// Which node.
         node: NodeId,
         /// Memory or vCPUs.
         what: String,
-        /// Asked for.
         needs: u64,
-        /// There.
         free: u64,
     },
     /// A node does not reach a volume.
     #[error("{}", text!(VolumeUnreachable, node, volume))]
-    VolumeUnreachable {
-        /// Which node.
-        node: NodeId,
-        /// Which volume.
-        volume: VolumeId,
-    },
+    VolumeUnreachable { node: NodeId, volume: VolumeId },
     /// A node lacks a bridge that the VM uses.
     #[error("{}", text!(BridgeMissing, node, bridge))]
-    BridgeMissing {
-        /// The node.
-        node: NodeId,
-        /// The bridge.
-        bridge: String,
-    },
-    /// CPUs differ too much.
+    BridgeMissing { node: NodeId, bridge: String },
+    /// The CPU vendors differ.
     #[error("{}", text!(CpuVendorsDiffer, from, ours, to, theirs))]
     CpuDiffers {
         /// Source.
@@ -148,10 +103,9 @@ pub enum Rejection {
         /// Destination's vendor.
         theirs: String,
     },
-    /// A CPU cannot do what a guest was told that its own can.
+    /// The destination lacks CPU features that the guest sees.
     #[error("{}", text!(CpuLacksFeatures, vm, node, lacks))]
     CpuLacks {
-        /// Whose guest.
         vm: VmId,
         /// Destination.
         node: NodeId,
@@ -170,30 +124,18 @@ pub enum Rejection {
         /// Destination's.
         theirs: String,
     },
-    /// A migration to where it is.
+    /// The VM is already on the destination.
     #[error("{}", text!(SameNode, vm, node))]
-    SameNode {
-        /// Which machine.
-        vm: VmId,
-        /// Where.
-        node: NodeId,
-    },
-    /// One migration of a machine at a time.
+    SameNode { vm: VmId, node: NodeId },
+    /// A VM has at most one open migration.
     #[error("{}", text!(AlreadyMigrating, vm, migration))]
-    AlreadyMigrating {
-        /// Which machine.
-        vm: VmId,
-        /// Which migration.
-        migration: MigrationId,
-    },
-    /// The simultaneous migrations of a node are used up.
+    AlreadyMigrating { vm: VmId, migration: MigrationId },
+    /// A node has reached its limit of concurrent migrations.
     #[error("{}", text!(TooManyMigrations, node, running, max, direction))]
     TooManyMigrations {
-        /// Which node.
         node: NodeId,
         /// in or out.
         direction: String,
-        /// Under way.
         running: u32,
         /// The setting.
         max: u32,
@@ -201,82 +143,53 @@ pub enum Rejection {
     /// The migration is not in the state that the command needs.
     #[error("{}", text!(WrongMigrationState, migration, is, cannot))]
     MigrationState {
-        /// Which migration.
         migration: MigrationId,
-        /// How it stands.
+        /// The current state.
         is: String,
-        /// What cannot be done.
+        /// The refused action.
         cannot: String,
     },
-    /// The destination burnt its token too often.
+    /// The destination's token was renewed too often.
     #[error("{}", text!(RenewalsUsedUp, migration, tries))]
-    RenewalsUsedUp {
-        /// Which migration.
-        migration: MigrationId,
-        /// How many.
-        tries: u8,
-    },
-    /// The node lives another life than the caller believes.
+    RenewalsUsedUp { migration: MigrationId, tries: u8 },
+    /// The caller expected another incarnation of the node.
     #[error("{}", text!(OtherIncarnation, node))]
-    OtherIncarnation {
-        /// Which node.
-        node: NodeId,
-    },
+    OtherIncarnation { node: NodeId },
     /// The node is in use.
     #[error("{}", text!(NodeInUse, node, reason))]
     NodeInUse {
-        /// Which node.
         node: NodeId,
-        /// What is left, and what to do.
+        /// The remaining use and its remedy.
         reason: String,
     },
     /// The volume is in use.
     #[error("{}", text!(VolumeInUse, volume, vms))]
     VolumeInUse {
-        /// Which volume.
         volume: Name,
-        /// Whose disks.
+        /// The VMs with disks on the volume.
         vms: String,
     },
-    /// The drain is not as the command needs.
+    /// The drain is not in the state that the command needs.
     #[error("{}", text!(WrongDrainState, node, is, hint))]
     DrainState {
-        /// Which node.
         node: NodeId,
-        /// How it stands.
+        /// The current state.
         is: String,
-        /// What to try.
         hint: String,
     },
     /// A placement rule forbids it.
     #[error("{}", text!(RuleForbids, rule, vm, node))]
-    RuleForbids {
-        /// Which rule.
-        rule: Name,
-        /// Which machine.
-        vm: VmId,
-        /// Which node.
-        node: NodeId,
-    },
+    RuleForbids { rule: Name, vm: VmId, node: NodeId },
     /// The storage cannot fence the lost owner.
     #[error("{}", text!(NoFence, vm))]
-    NoFence {
-        /// Which machine.
-        vm: VmId,
-    },
-    /// Programs have its disks.
+    NoFence { vm: VmId },
+    /// The VM's disks are exported.
     #[error("{}", text!(DisksExported, vm))]
-    Exported {
-        /// Which machine.
-        vm: VmId,
-    },
-    /// Snapshots are of the disks that they were taken of.
+    Exported { vm: VmId },
+    /// Snapshots prevent the disks from moving.
     #[error("{}", text!(SnapshotsCannotMigrate, vm))]
-    HasSnapshots {
-        /// Which machine.
-        vm: VmId,
-    },
-    /// The counter's end.
+    HasSnapshots { vm: VmId },
+    /// The fencing token counter is exhausted.
     #[error("{}", text!(TokensUsedUp))]
     TokensUsedUp,
     /// Certificates and tokens.
@@ -285,43 +198,24 @@ pub enum Rejection {
     /// Older nodes could not read it.
     #[error("{}", text!(LevelTooLow, needs, level))]
     TooNew {
-        /// The level that brought it.
+        /// The command's level.
         needs: u32,
-        /// The cluster's.
+        /// The cluster's level.
         level: u32,
     },
     /// A node cannot work at the cluster's level.
     #[error("{}", text!(NodeTooOld, node, level))]
-    TooOld {
-        /// Which.
-        node: NodeId,
-        /// The level.
-        level: u32,
-    },
+    TooOld { node: NodeId, level: u32 },
     /// The id was used for something else.
     #[error("{}", text!(RequestTaken, request = request.0))]
-    RequestTaken {
-        /// Which.
-        request: RequestId,
-    },
+    RequestTaken { request: RequestId },
     /// A text or list is too long, or another bound was passed.
     #[error("{}", text!(LimitExceeded, max, what))]
-    TooLarge {
-        /// What.
-        what: String,
-        /// The bound.
-        max: u64,
-    },
+    TooLarge { what: String, max: u64 },
     /// A pairing, a shared volume or a move between clusters does not allow it.
     #[error("{}", text!(RemoteRefused, problem))]
-    Remote {
-        /// What is wrong.
-        problem: String,
-    },
+    Remote { problem: String },
     /// A move between clusters has to wait for something that passes by itself.
     #[error("{}", text!(RemoteRefused, problem))]
-    RemoteBusy {
-        /// What it waits for.
-        problem: String,
-    },
+    RemoteBusy { problem: String },
 }

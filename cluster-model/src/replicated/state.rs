@@ -84,10 +84,10 @@ use crate::replicated::trust::Trust;
 /// over some hundred moves, small enough for a snapshot.
 pub const EVENTS_MAX: usize = 2_000;
 
-/// Answers kept so that a repeated request is answered and not done twice.
+/// The number of replies kept, so that a repeated request is not applied twice.
 pub const REQUESTS_MAX: usize = 4_096;
 
-/// Files that belong to no machine, remembered at most.
+/// The limit on recorded files that belong to no VM.
 pub const LEFTOVERS_MAX: usize = 10_000;
 
 /// Ended migrations kept for `migration list`.
@@ -101,52 +101,48 @@ pub const LOSSES_MAX: usize = 16;
 pub struct ClusterState {
     /// The last entry applied.
     pub applied: LogIndex,
-    /// What its nodes can read of each other: see [`crate::replicated::level`].
+    /// The format level; see [`crate::replicated::level`].
     pub level: u32,
     /// The entry that raised the level to 3. VMs created before it count no memory overhead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overhead_since: Option<LogIndex>,
-    /// Absent until the cluster was made.
+    /// `None` until the cluster is created.
     pub cluster: Option<ClusterInfo>,
-    /// The last token granted to anybody: the one counter.
+    /// The last fencing token issued. All VMs share this counter.
     pub token_last: Token,
-    /// Every node that belongs to the cluster.
     pub nodes: BTreeMap<NodeId, Node>,
-    /// Every volume.
     pub volumes: BTreeMap<VolumeId, Volume>,
-    /// Every machine.
     pub vms: Vms,
     /// Migrations queued, under way, and the last ones that ended.
     pub migrations: BTreeMap<MigrationId, Migration>,
     /// Drains under way or done, by node; removed by `uncordon`.
     pub drains: BTreeMap<NodeId, Drain>,
-    /// Fail-backs under way, by the node that machines return to.
+    /// Active failbacks, by the node that VMs return to.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub failbacks: BTreeMap<NodeId, Failback>,
     /// Placement rules.
     pub rules: BTreeMap<Name, Rule>,
-    /// What can be set for the whole cluster.
     pub settings: Settings,
-    /// The longest `lost_ms` under which a lease may still run: a new leader does not know under which setting an earlier
-    /// one granted, so it gives every node this long at first. [`crate::Command::LongerLeasesEnded`] brings it back.
+    /// The longest `lost_ms` under which a lease may still be valid. A new leader does not know which setting its
+    /// predecessor used, so it initially waits this long for every node. [`crate::Command::LongerLeasesEnded`] lowers
+    /// it.
     pub lost_ms_longest: u32,
     /// The entry that set the present `lost_ms`.
     #[serde(default)]
     pub lost_ms_since: LogIndex,
-    /// Whom the cluster trusts, and what they did.
     #[serde(default)]
     pub trust: Trust,
     /// Answers by request id.
     pub answers: BTreeMap<RequestId, StoredReply>,
-    /// Ids of what nodes asked for by themselves, in the order of their entries, for forgetting the oldest.
+    /// The IDs of nodes' own requests, oldest first, for eviction.
     pub answer_order: VecDeque<RequestId>,
-    /// Those of people and their programs, which nodes at work do not push out.
+    /// The IDs of user requests, kept separately so that busy nodes cannot evict them.
     #[serde(default)]
     pub asked_order: VecDeque<RequestId>,
-    /// Who has a vote, as the leader wrote it down last.
+    /// The Raft voters, as last recorded by the leader.
     #[serde(default)]
     pub voters: BTreeSet<NodeId>,
-    /// Files on volumes that belong to no machine, by [`Leftover::key`].
+    /// Files that belong to no VM, by [`Leftover::key`].
     #[serde(default)]
     pub leftovers: BTreeMap<String, Leftover>,
     /// Volumes whose files may be larger than recorded, because the cluster was recovered from an older log.
@@ -155,7 +151,7 @@ pub struct ClusterState {
     /// Images, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub images: BTreeMap<Name, Image>,
-    /// Networks of machines, by name.
+    /// VM networks, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub networks: BTreeMap<Name, Network>,
     /// Server-side operations and backup schedules.
@@ -167,65 +163,60 @@ pub struct ClusterState {
     /// Paired clusters, shared volumes and unfinished moves between clusters.
     #[serde(default, skip_serializing_if = "qemu_config::is_default")]
     pub remotes: Remotes,
-    /// What an operator should look at, as the leader wrote it down.
+    /// The active alerts that the leader has recorded.
     #[serde(default)]
     pub alerts: Vec<Alert>,
-    /// What happened and why, oldest first.
+    /// The event history, oldest first.
     pub events: VecDeque<Arc<Event>>,
 }
 
-/// An answer, and to what: the same id for anything else is refused.
+/// A reply and the identity of its request. Reusing the ID for another request is rejected.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct StoredReply {
-    /// The answer.
     pub reply: Reply,
-    /// Who asked.
     pub actor: String,
-    /// A digest of what was asked; 0: whoever asked names what it asks for in its ids.
+    /// A digest of the request; 0 if the request ID already identifies the content.
     pub content: u64,
 }
 
-/// A file on a volume that belongs to no machine: of one that was deleted, or taken in by a person.
+/// A file that belongs to no VM, because its VM was deleted or a user registered it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Leftover {
-    /// On which volume.
     pub volume: VolumeId,
     /// File name within the volume.
     pub path: String,
-    /// Bytes.
     pub size_bytes: u64,
-    /// The machine whose it was, or who took it in.
+    /// The former VM, or the user who registered the file.
     pub of: String,
-    /// The oldest token that it may be under: under an older one it is another file.
+    /// The oldest token that the file can have. A file with an older token is a different file.
     pub since: Token,
-    /// The newest.
+    /// The newest token that the file can have.
     pub token: Token,
-    /// Since when it is nobody's, ms since the Unix epoch.
+    /// The time at which the file was released, in ms since the Unix epoch.
     pub at_ms: u64,
-    /// Whether it waits for a machine that takes it, or is to be deleted as soon as its volume allows.
+    /// Whether the file is kept for reuse. Otherwise it is deleted as soon as its volume allows.
     pub keep: bool,
 }
 
 impl Leftover {
-    /// What it is found by: a file has one name on one volume.
+    /// Returns the file's key in [`ClusterState::leftovers`].
     pub fn key(volume: VolumeId, path: &str) -> String {
         format!("{volume}/{path}")
     }
 }
 
-/// What makes this cluster this cluster.
+/// The cluster's identity.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ClusterInfo {
     /// A UUID; volumes carry it.
     pub id: String,
-    /// What people call it.
     pub name: Name,
     /// The uid that owns this cluster's disk files on every volume.
     pub broker_uid: u32,
 }
 
 impl Volume {
-    /// Whether the nodes that reach it have all left the cluster: a directory of a host that was let in anew.
+    /// Whether all nodes that reach the volume have left the cluster, as when a host with a local directory rejoins.
     pub fn is_orphan(&self, state: &ClusterState) -> bool {
         let mut nodes = self.nodes.iter();
         !self.nodes.is_empty() && !nodes.any(|node| state.nodes.contains_key(node))
@@ -233,41 +224,38 @@ impl Volume {
 }
 
 impl ClusterState {
-    /// The node of that name.
     pub fn node_named(&self, name: &Name) -> Option<&Node> {
         self.nodes.values().find(|node| &node.name == name)
     }
 
-    /// The machine of that name.
     pub fn vm_named(&self, name: &Name) -> Option<&Vm> {
         self.vms.named(name)
     }
 
-    /// The volume of that name.
     pub fn volume_named(&self, name: &Name) -> Option<&Volume> {
         self.volumes.values().find(|volume| &volume.name == name)
     }
 
-    /// The network that network interfaces mean by that name, unless they mean a bridge.
+    /// Looks up the network that a NIC names; `None` means that the name is a bridge.
     pub(crate) fn network_named(&self, name: &str) -> Option<&Network> {
         self.networks.get(&Name::new(name).ok()?)
     }
 
-    /// The migration of that machine that is queued or under way.
+    /// Returns the VM's queued or active migration.
     pub fn open_migration(&self, vm: VmId) -> Option<&Migration> {
         self.migrations
             .values()
             .find(|migration| migration.vm == vm && migration.is_open())
     }
 
-    /// The migration of that machine that is under way.
+    /// Returns the VM's active migration.
     pub fn active_migration(&self, vm: VmId) -> Option<&Migration> {
         self.migrations
             .values()
             .find(|migration| migration.vm == vm && migration.is_active())
     }
 
-    /// Every lease: one for each disk of each machine, held by the machine's owner.
+    /// Returns one lease for each disk of each VM, held by the VM's owner.
     pub fn leases(&self) -> impl Iterator<Item = Lease> + '_ {
         self.vms.values().flat_map(|vm| {
             vm.disks.iter().map(|disk| Lease {
@@ -280,7 +268,7 @@ impl ClusterState {
         })
     }
 
-    /// Machines that a node owns.
+    /// Returns the VMs that a node owns.
     pub fn owned_by(&self, node: NodeId) -> impl Iterator<Item = &Vm> + '_ {
         self.vms.owned_by(node)
     }
@@ -297,7 +285,7 @@ impl ClusterState {
         stopped.filter(move |vm| vm.disks.iter().any(is_local))
     }
 
-    /// Memory (MiB) and virtual processors spoken for on a node: its machines, and those on their way to it.
+    /// Returns the memory (MiB) and vCPUs committed on a node: its VMs, incoming VMs, and memory served for post-copy.
     pub fn committed(&self, node: NodeId) -> (u64, u64) {
         let coming = self
             .migrations
@@ -319,17 +307,16 @@ impl ClusterState {
         (memory_mib + served.sum::<u64>(), vcpus)
     }
 
-    /// Machines that run elsewhere and have memory left on a node.
+    /// Returns the VMs whose post-copy source is this node.
     pub fn served_by(&self, node: NodeId) -> impl Iterator<Item = &Vm> + '_ {
         self.vms.with(Key::ServedBy(node))
     }
 
-    /// Memory spoken for on a node, MiB.
     pub fn memory_committed_mib(&self, node: NodeId) -> u64 {
         self.committed(node).0
     }
 
-    /// Memory of a node that machines may still take, MiB, after the reserve.
+    /// Returns a node's uncommitted memory, less the reserve.
     pub fn memory_free_mib(&self, node: &Node) -> u64 {
         node.facts
             .memory_mib
@@ -337,13 +324,13 @@ impl ClusterState {
             .saturating_sub(self.memory_committed_mib(node.id))
     }
 
-    /// Whether every volume of a machine can fence its old owner without a person's help.
+    /// Whether every volume of a VM can fence its former owner automatically.
     pub fn fence_allows_failover(&self, vm: &Vm) -> bool {
         self.every_fence(vm, |fence| fence != FenceClass::None)
     }
 
-    /// Whether a machine may be started elsewhere while its host lives: its storage refuses what is still on its way from
-    /// there, and its spec lets it.
+    /// Whether a VM may restart elsewhere while its host is alive: failover is enabled, and its storage rejects that
+    /// host's late writes.
     pub fn may_leave(&self, vm: &Vm) -> bool {
         vm.spec.failover && self.every_fence(vm, |fence| fence == FenceClass::GidToken)
     }
@@ -371,7 +358,7 @@ mod tests {
     use crate::testing::{World, spec};
 
     #[test]
-    fn what_a_node_may_send_is_shared_by_the_machines_that_leave_it() {
+    fn outgoing_migrations_share_node_bandwidth() {
         let mut world = World::new(3, 1_024);
         world.settings(|settings| settings.migration_bandwidth_mib_s = 100);
         let mut leave = |label, to, asked_mib_s: u64| {
@@ -397,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn a_blackout_is_expected_to_cost_what_most_of_the_last_ones_did() {
+    fn expected_downtime_is_the_recent_median() {
         let mut world = World::new(2, 1_024);
         let vm = world.running("a", 64, NodeId(1));
         let mut seen = Vec::new();
@@ -422,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn an_option_of_a_move_is_what_was_asked_for_else_the_machines_else_the_clusters() {
+    fn options_fall_back_to_vm_then_cluster() {
         let mut world = World::new(1, 1_024);
         world.settings(|settings| {
             settings.downtime_max_ms = 200;
@@ -451,7 +438,7 @@ mod tests {
             };
             assert_eq!(given.in_force(world.vm(vm), &world.state), in_force);
         }
-        // Who may be stopped for longer may be so for as long as was foreseen, and some more.
+        // The `stop` policy allows the predicted downtime plus a margin.
         for (hot_guest, expected_ms, may_ms) in [
             (HotGuest::Slow, 9_000, 200),
             (HotGuest::Stop, 100, 200),
@@ -467,7 +454,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_gets_across_as_the_move_says_else_the_machine_else_its_node_else_the_cluster() {
+    fn transport_falls_back_to_vm_node_cluster() {
         let mut world = World::new(2, 1_024);
         let vm = world.running("a", 64, NodeId(1));
         let now = |world: &World, asked: &MigrationOptions| {

@@ -20,9 +20,9 @@ use serde::{Deserialize, Serialize};
 pub use self::refusal::TrustRefusal;
 use crate::ids::{LogIndex, Name, NodeId, NodeRole};
 
-/// Join tokens that stand at a time: a node is added in minutes.
+/// The limit on stored join tokens, which are needed only for minutes.
 pub const JOIN_TOKENS_MAX: usize = 1_024;
-/// Access tokens that stand at a time: people and their programs.
+/// The limit on stored access tokens.
 pub const ACCESS_TOKENS_MAX: usize = 4_096;
 /// Clusters trusted besides this one.
 pub const TRUSTED_CLUSTERS_MAX: usize = 64;
@@ -34,7 +34,7 @@ pub const SEALED_KEY_BYTES_MAX: usize = 4 * 1024;
 pub const TOKEN_ID_BYTES_MAX: usize = 64;
 /// Audit records kept in the state; older ones are in the nodes' own logs.
 pub const AUDIT_MAX: usize = 4_096;
-/// Tags that one access token or one machine may carry.
+/// Tags per access token or VM.
 pub const TAGS_MAX: usize = 32;
 
 /// A SHA-256 hash, of a token's secret or of a certificate.
@@ -42,13 +42,13 @@ pub const TAGS_MAX: usize = 32;
 #[serde(try_from = "String", into = "String")]
 pub struct Sha256(pub [u8; 32]);
 
-/// Why a text is not a [`Sha256`].
+/// A malformed [`Sha256`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a SHA-256 hash has 64 hexadecimal digits")]
 pub struct HashError;
 
 impl Sha256 {
-    /// Whether both are the same, in a time that does not depend on where they differ.
+    /// Compares two hashes in constant time.
     pub fn matches(&self, other: &Sha256) -> bool {
         let differing = self.0.iter().zip(&other.0);
         differing.fold(0, |seen, (a, b)| seen | (a ^ b)) == 0
@@ -89,41 +89,39 @@ impl TryFrom<String> for Sha256 {
     }
 }
 
-/// Whom the cluster trusts, and with what. Replicated.
+/// The replicated certificates, tokens and audit log.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Trust {
-    /// The certificate authority; absent until the cluster was founded.
+    /// `None` until the certificate authority is created.
     pub authority: Option<Authority>,
-    /// Tokens that each let one node in, by their id.
+    /// By token ID.
     pub join_tokens: BTreeMap<String, JoinToken>,
-    /// Tokens that people and programs show, by their id.
+    /// By token ID.
     pub access_tokens: BTreeMap<String, AccessToken>,
-    /// Other clusters whose machines may come here, by the name they were given.
+    /// The clusters that may send VMs, by local name.
     pub clusters: BTreeMap<Name, TrustedCluster>,
-    /// Who changed what, oldest first.
+    /// Oldest first.
     pub audit: VecDeque<Arc<AuditRecord>>,
 }
 
-/// The certificate authority as everybody knows it.
+/// The replicated part of the certificate authority.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Authority {
     /// Roots that certificates may lead to: one, or during a rotation the old and the new.
     pub roots: Vec<Root>,
-    /// What signs certificates now.
     pub issuing: Issuing,
 }
 
 /// A root CA.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Root {
-    /// Its certificate.
     pub certificate_pem: String,
-    /// Of the certificate's DER form: what tokens pin.
+    /// The hash of the DER certificate, which tokens pin.
     pub fingerprint: Sha256,
-    /// When it ends, ms since the Unix epoch. Shown, and warned of; nothing is decided by it here.
+    /// The expiry, in ms since the Unix epoch. The model uses it only for display and warnings.
     pub ends_at_ms: u64,
-    /// Its key, sealed with the recovery key (AES-256-GCM), in hex.
+    /// The private key, sealed with the recovery key (AES-256-GCM), in hex.
     pub sealed_key: String,
 }
 
@@ -132,52 +130,48 @@ pub struct Root {
 pub struct Issuing {
     /// Grows with each rotation; a node whose certificate is of an older one renews it at once.
     pub generation: u64,
-    /// Of its public key.
+    /// The hash of the public key.
     pub key: Sha256,
-    /// By then it is to be replaced, ms since the Unix epoch. Nothing is decided by it here.
+    /// The replacement deadline, in ms since the Unix epoch. `apply` does not enforce it.
     pub ends_at_ms: u64,
-    /// Where its key was made: where voters ask for it first.
+    /// The node that generated the key, which voters ask for it first.
     pub made_by: NodeId,
 }
 
-/// Lets one node in, once.
+/// A single-use token that admits a node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct JoinToken {
     /// The node's name.
     pub node: Name,
-    /// What it will be.
     pub role: NodeRole,
-    /// Of its secret.
     pub secret_hash: Sha256,
-    /// From then on it lets nobody in, ms since the Unix epoch.
+    /// Milliseconds since the Unix epoch.
     pub expires_at_ms: u64,
-    /// Who made it.
     pub made_by: String,
-    /// The node that came in by it; a node that lost the answer asks again with the same token and the
-    /// same address and key, and is who it is.
+    /// The node that used the token. If it missed the reply, it can retry with the same address and key, and keeps its
+    /// ID.
     pub used_by: Option<JoinedAs>,
 }
 
-/// Who came in by a join token.
+/// The node that used a join token.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct JoinedAs {
-    /// The node.
     pub node: NodeId,
-    /// Of its public key.
+    /// The hash of the node's public key.
     pub key: Sha256,
-    /// When, ms since the Unix epoch.
+    /// Milliseconds since the Unix epoch.
     pub at_ms: u64,
 }
 
-/// What a person or a program may do, least first.
+/// A user's role, least privileged first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Role {
-    /// Looks.
+    /// Has read-only access.
     Viewer,
-    /// Runs machines: creates, starts, stops, moves, drains, balances.
+    /// Creates, starts, stops and migrates VMs, drains nodes and balances load.
     Operator,
-    /// Everything, nodes, volumes, settings and tokens too.
+    /// Also manages nodes, volumes, settings and tokens.
     Admin,
 }
 
@@ -199,22 +193,18 @@ impl Role {
     }
 }
 
-/// What a person or a program shows to be let do something.
+/// An API credential.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct AccessToken {
-    /// Whose it is.
     pub user: Name,
-    /// What they may do.
     pub role: Role,
-    /// Machines they may do it to: those with one of these tags; empty: all, and the cluster too.
+    /// Restricts the token to VMs with one of these tags; empty: all VMs and the cluster itself.
     pub tags: BTreeSet<Name>,
-    /// Of its secret.
     pub secret_hash: Sha256,
-    /// From then on it is worth nothing, ms since the Unix epoch.
+    /// Milliseconds since the Unix epoch.
     pub expires_at_ms: u64,
-    /// Who made it.
     pub made_by: String,
-    /// When, ms since the Unix epoch.
+    /// Milliseconds since the Unix epoch.
     #[serde(default)]
     pub made_at_ms: u64,
 }
@@ -222,42 +212,36 @@ pub struct AccessToken {
 /// Another cluster.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TrustedCluster {
-    /// Its root's certificate.
     pub root_pem: String,
-    /// Of that certificate.
+    /// The hash of the root certificate.
     pub fingerprint: Sha256,
 }
 
-/// Who asked for a change, from where and why: carried by the entry that made it.
+/// The origin and reason of a user's request, carried in its log entry.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct AuditContext {
     /// The address that the request came from, or `local`.
     pub from: String,
-    /// The asker's words.
     pub reason: String,
-    /// What was called, e.g. `VmCreate`.
+    /// The API method, such as `VmCreate`.
     pub method: String,
-    /// A digest of all that was asked: a repeated request has the same.
+    /// A digest of the request, which is the same for a retry.
     #[serde(default)]
     pub content: u64,
 }
 
-/// One change that a person or a program asked for.
+/// A change that a user requested.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct AuditRecord {
-    /// Its entry.
     pub index: LogIndex,
-    /// When, ms since the Unix epoch.
+    /// Milliseconds since the Unix epoch.
     pub at_ms: u64,
-    /// Who.
     pub actor: String,
-    /// From where, why, by which call.
     pub asked: AuditContext,
-    /// Under which request id.
+    /// The request ID.
     pub request: String,
-    /// What it was about, e.g. `vm/web-1`; the cluster itself when empty.
+    /// The object, such as `vm/web-1`; empty for the cluster itself.
     pub object: String,
-    /// Why it was refused; empty when it was done.
-    /// Show it with [`crate::worded`].
+    /// The rejection; empty on success. Show it with [`crate::worded`].
     pub refused: String,
 }

@@ -7,9 +7,9 @@ use crate::replicated::event::Object;
 use crate::replicated::state::ClusterState;
 
 impl Command {
-    /// What this command is about, e.g. `vm/web-1`, `node/n2`, `migration/m-12`; empty: the cluster itself.
+    /// Names the command's object, such as `vm/web-1` or `migration/m-12`; empty for the cluster itself.
     ///
-    /// To be asked before the command is applied: afterwards what it removes has no name any more.
+    /// Call this before applying the command, which may remove the object.
     pub fn object(&self, state: &ClusterState) -> String {
         match self {
             Command::InitCluster { .. }

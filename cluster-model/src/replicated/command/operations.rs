@@ -13,7 +13,6 @@ use crate::replicated::trust::Sha256;
 pub enum OperationCommand {
     /// A user starts an operation.
     Start {
-        /// What it does.
         task: Box<Task>,
         /// If the same user has an open operation with this key, that one is returned or replaced.
         client_key: Option<String>,
@@ -21,32 +20,19 @@ pub enum OperationCommand {
         resume: bool,
     },
     /// A user cancels an operation.
-    Cancel {
-        /// The operation.
-        id: OperationId,
-    },
+    Cancel { id: OperationId },
     /// A user adds, replaces or removes a backup schedule.
     SetSchedule {
-        /// Its name.
         name: Name,
         /// `None` removes it.
         spec: Option<ScheduleSpec>,
     },
     /// The leader starts a scheduled backup. A refusal is recorded in the schedule.
-    RunSchedule {
-        /// The schedule.
-        name: Name,
-        /// The VM.
-        vm: VmId,
-    },
+    RunSchedule { name: Name, vm: VmId },
     /// The leader fixes the moment that an operation copies.
-    Prepare {
-        /// The operation.
-        id: OperationId,
-    },
+    Prepare { id: OperationId },
     /// The leader chooses a runner.
     Assign {
-        /// The operation.
         id: OperationId,
         /// The attempt that this one follows.
         after: u32,
@@ -54,34 +40,21 @@ pub enum OperationCommand {
         node: NodeId,
     },
     /// The leader powers off a VM whose shutdown has timed out.
-    PowerOff {
-        /// The operation.
-        id: OperationId,
-    },
+    PowerOff { id: OperationId },
     /// The leader ends an operation that has no work left, or cannot continue.
-    End {
-        /// The operation.
-        id: OperationId,
-        /// How it ends.
-        ending: Ending,
-    },
+    End { id: OperationId, ending: Ending },
     /// The runner reports.
     Report {
-        /// The operation.
         id: OperationId,
         /// The runner's attempt.
         attempt: u32,
-        /// What happened.
         report: Report,
     },
     /// The leader stops the test VM of a validation that has ended, or deletes it if it has stopped.
-    RemoveTestVm {
-        /// The operation.
-        id: OperationId,
-    },
+    RemoveTestVm { id: OperationId },
 }
 
-/// What a runner reports.
+/// A runner's report.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Report {
@@ -94,20 +67,14 @@ pub enum Report {
     },
     /// A target file is on stable storage up to an offset.
     Checkpoint {
-        /// Its index in [`crate::operations::Operation::files`].
+        /// The index in [`crate::operations::Operation::files`].
         file: u32,
-        /// The offset.
         offset: u64,
         /// Whether the file is complete.
         complete: bool,
     },
     /// One disk of a backup is on stable storage.
-    BackedUp {
-        /// Its number.
-        disk: u32,
-        /// Its file.
-        file: BackedUpDisk,
-    },
+    BackedUp { disk: u32, file: BackedUpDisk },
     /// A transient error: the leader assigns the operation again.
     Retry(String),
     /// A permanent error.
@@ -126,7 +93,7 @@ pub enum Report {
 }
 
 impl OperationCommand {
-    /// What the command is about, for the audit log.
+    /// Names the command's object, for the audit log.
     pub(crate) fn object(&self, state: &ClusterState) -> String {
         match self {
             OperationCommand::Start { task, .. } => match &**task {

@@ -129,7 +129,6 @@ pub enum RemoteCommand {
 /// A VM as its source describes it. IDs are the source's, and the destination trusts none of it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Offer {
-    /// The move.
     pub key: MoveKey,
     /// The source's format level.
     pub level: u32,
@@ -137,7 +136,6 @@ pub struct Offer {
     pub last_token: Token,
     /// The VM's token.
     pub token: Token,
-    /// What was requested.
     pub target: Target,
     /// The transport that the source will ask for.
     pub transport: Option<Transport>,
@@ -147,15 +145,13 @@ pub struct Offer {
     pub is_live: bool,
     /// The VM's name on the source.
     pub name: Name,
-    /// Where it was created.
     pub birth: Birth,
-    /// Its specification, including its UUID.
     pub spec: VmSpec,
-    /// Its specification from its next start on, if that differs.
+    /// The specification for the next start, if it differs.
     pub pending: Option<VmSpec>,
-    /// Its disks, including its NVRAM.
+    /// The disks, including the NVRAM.
     pub disks: Vec<Disk>,
-    /// Its snapshots, without change trackers.
+    /// The snapshots, without change trackers.
     pub snapshots: Vec<Snapshot>,
     /// The volumes that hold those files.
     pub volumes: BTreeMap<VolumeId, OfferedVolume>,
@@ -182,9 +178,8 @@ pub struct Offer {
 /// A volume of the source.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OfferedVolume {
-    /// Its name there.
     pub name: Name,
-    /// Its UUID, if it is a shared volume.
+    /// Set for a shared volume.
     pub shared_uuid: Option<String>,
 }
 
@@ -217,7 +212,7 @@ pub enum Decision {
     Unknown,
 }
 
-/// What a cluster has received from a recovered peer.
+/// The VMs that a cluster has received from a recovered peer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Received {
     /// The VMs that have not gone back, with their tokens on arrival.

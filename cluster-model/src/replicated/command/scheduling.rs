@@ -14,7 +14,6 @@ use crate::replicated::state::{DrainDeadline, Labels};
 pub enum SchedulingCommand {
     /// Starts to drain several nodes in one entry, so that none of them receives the VMs of another.
     StartDrains {
-        /// The nodes.
         nodes: BTreeSet<NodeId>,
         /// The administrator's reason.
         reason: String,
@@ -25,7 +24,6 @@ pub enum SchedulingCommand {
     },
     /// Changes a node's labels.
     SetLabels {
-        /// The node.
         node: NodeId,
         /// The labels to add or replace.
         set: Labels,
@@ -34,30 +32,16 @@ pub enum SchedulingCommand {
     },
     /// A node reports which of the bridges that VMs use it does not have.
     MissingBridges {
-        /// The node.
         node: NodeId,
         /// All that it lacks.
         bridges: BTreeSet<String>,
     },
     /// Shuts a VM down, after which it waits for a node like any VM that should run.
-    Restart {
-        /// The VM.
-        vm: VmId,
-        /// Its current token.
-        expects: Token,
-        /// The reason.
-        why: Why,
-    },
+    Restart { vm: VmId, expects: Token, why: Why },
     /// Exempts a VM's requested start from admission control.
-    Admit {
-        /// The VM.
-        vm: VmId,
-    },
+    Admit { vm: VmId },
     /// Ends a quarantine that has expired.
-    ReleaseQuarantine {
-        /// The node.
-        node: NodeId,
-    },
+    ReleaseQuarantine { node: NodeId },
     /// Disarms failover, or extends the period for which it is disarmed.
     Disarm {
         /// The time until it is armed again.

@@ -40,17 +40,17 @@ fn told(world: &World, vm: VmId) -> &CpuFeatures {
 }
 
 #[test]
-fn what_a_guest_was_told_of_and_a_host_cannot_do_is_named() {
+fn missing_features_are_named() {
     let (old, new) = (cpu(SSE3), cpu(SSE3 | AVX | OSXSAVE | 1 << 2));
     assert_eq!(new.missing_on(&old), ["CPUID 0x1.0 Ecx bit 2", "avx"]);
-    // The other way there is nothing that it would miss; and who has said nothing is not blamed.
+    // A newer host lacks nothing, and unknown sets are not compared.
     assert_eq!(old.missing_on(&new), [""; 0]);
     assert_eq!(new.missing_on(&CpuFeatures::default()), [""; 0]);
     assert_eq!(CpuFeatures::default().missing_on(&old), [""; 0]);
 }
 
 #[test]
-fn features_are_written_as_they_are_read_and_nonsense_is_refused() {
+fn only_valid_features_round_trip() {
     for features in [cpu(0xdead_beef), CpuFeatures::default()] {
         let text = serde_json::to_string(&features).unwrap();
         assert_eq!(
@@ -58,7 +58,7 @@ fn features_are_written_as_they_are_read_and_nonsense_is_refused() {
             features
         );
     }
-    // A newer level's have more words, an older one's fewer.
+    // Records of newer levels have more words, and those of older levels fewer.
     let longer = format!("{}00000001", cpu(AVX));
     let longer = CpuFeatures::try_from(longer).unwrap();
     assert_eq!(longer.missing_on(&cpu(0)), ["avx"]);
@@ -70,7 +70,7 @@ fn features_are_written_as_they_are_read_and_nonsense_is_refused() {
 }
 
 #[test]
-fn a_machine_is_told_what_all_nodes_can_do_that_it_may_run_on_and_moves_between_them() {
+fn common_cpu_fits_all_possible_owners() {
     let mut world = world(&[SSE3 | AVX, SSE3, SSE3 | AVX]);
     let vm = world.running("a", 64, NodeId(1));
     assert_eq!(*told(&world, vm), cpu(SSE3));
@@ -79,7 +79,7 @@ fn a_machine_is_told_what_all_nodes_can_do_that_it_may_run_on_and_moves_between_
         Ok(()),
         "to the older one"
     );
-    // One that never goes to the older one has it all.
+    // A VM that cannot run on the older node gets all features.
     let ruled = world.create("b", 64);
     world.done(Command::SetRule {
         name: name("new"),
@@ -93,7 +93,7 @@ fn a_machine_is_told_what_all_nodes_can_do_that_it_may_run_on_and_moves_between_
 }
 
 #[test]
-fn a_machine_that_was_told_of_more_stays_where_it_has_it_and_the_refusal_names_what_lacks() {
+fn host_cpu_cannot_migrate_to_older_node() {
     let mut world = world(&[SSE3 | AVX, SSE3, SSE3 | AVX]);
     let vm = world.create_with(
         "a",
@@ -119,7 +119,7 @@ fn a_machine_that_was_told_of_more_stays_where_it_has_it_and_the_refusal_names_w
 }
 
 #[test]
-fn the_built_in_vmm_hides_nested_virtualization_from_level_3_on() {
+fn built_in_vmm_hides_nesting_from_level_3() {
     for (level, expected) in [(2, SSE3 | VMX), (3, SSE3)] {
         let mut world = world(&[SSE3 | VMX]);
         world.state.level = level;
@@ -129,7 +129,7 @@ fn the_built_in_vmm_hides_nested_virtualization_from_level_3_on() {
 }
 
 #[test]
-fn the_baseline_has_the_immunities_of_all_hosts_and_the_weaknesses_of_any() {
+fn baseline_assumes_the_weakest_host() {
     let (rdcl_no, rsba, mds_no) = (1, 1 << 2, 1 << 5);
     let old = cpu(SSE3).with_arch_capabilities(Some(rdcl_no | rsba));
     let new = cpu(SSE3).with_arch_capabilities(Some(rdcl_no | mds_no));

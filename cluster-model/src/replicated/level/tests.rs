@@ -1,4 +1,4 @@
-//! What each released level wrote is read for ever, and nothing newer is written below its level.
+//! Checks that released formats stay readable, and that nothing is written below its level.
 
 use std::collections::BTreeSet;
 
@@ -13,14 +13,14 @@ use crate::replicated::state::Desired;
 use crate::replicated::state::operations::{NewVm, Task};
 use crate::testing::{World, name, pc};
 
-/// What each frozen level wrote, from the first on.
+/// The output of each frozen level, oldest first.
 const GOLDEN: [&str; 3] = [
     include_str!("../../../tests/levels/1.json"),
     include_str!("../../../tests/levels/2.json"),
     include_str!("../../../tests/levels/3.json"),
 ];
 
-/// What a level wrote: every command, and a state made of some.
+/// Serializes every command and a sample state.
 fn written() -> Value {
     let mut world = World::new(3, 1_024);
     let vm = world.running("a", 64, NodeId(1));
@@ -41,12 +41,12 @@ fn names(commands: &Value) -> BTreeSet<String> {
 #[test]
 #[ignore = "writes down the newest level, once, before it is released: docs/development/levels.md"]
 fn golden() {
-    // What a test may say of itself, in a module that prints nothing.
+    // The model may not print, so the panic carries the output.
     panic!("{}", written());
 }
 
 #[test]
-fn what_every_level_wrote_is_read_and_what_came_later_is_not_written_below_it() {
+fn frozen_levels_round_trip_unchanged() {
     let open = LEVELS.newest as usize - GOLDEN.len();
     assert!(open <= 1, "every level except the open one needs a file");
     for (level, text) in (FIRST..).zip(GOLDEN) {
@@ -55,7 +55,7 @@ fn what_every_level_wrote_is_read_and_what_came_later_is_not_written_below_it() 
             let read: Command = serde_json::from_value(command.clone())
                 .unwrap_or_else(|error| panic!("level {level}, {command}: {error}"));
             assert!(read.level() <= level, "{command}");
-            // A node of that level must find in it what it wrote itself.
+            // The output must match that of a node at this level.
             assert_eq!(
                 serde_json::to_value(&read).unwrap(),
                 *command,
@@ -81,7 +81,7 @@ fn what_every_level_wrote_is_read_and_what_came_later_is_not_written_below_it() 
 }
 
 #[test]
-fn a_level_is_raised_when_every_node_can_and_then_an_older_one_is_not_let_in() {
+fn raising_the_level_excludes_older_nodes() {
     let mut world = World::new(2, 1_024);
     let next = world.state.level + 1;
     let raise = Command::RaiseLevel { to: next };
@@ -111,7 +111,7 @@ fn a_level_is_raised_when_every_node_can_and_then_an_older_one_is_not_let_in() {
 }
 
 #[test]
-fn what_a_level_brought_is_refused_below_it() {
+fn features_are_refused_below_their_level() {
     let mut world = World::new(1, 1_024);
     let vm = world.create("a", 64);
     let change = |accept_disks| Command::ChangeVm {

@@ -1,4 +1,4 @@
-//! The table: what stands at a limit is let in, what is beyond it is refused by name.
+//! Tests values at and beyond each limit.
 
 use super::*;
 
@@ -28,7 +28,7 @@ fn linux(kernel: &str, cmdline: &str) -> Boot {
 }
 
 #[test]
-fn a_machine_at_a_limit_is_let_in_and_one_beyond_it_is_refused_by_name() {
+fn exceeded_limit_names_the_field() {
     let plain = linux("/k", "");
     let one = |memory_mib, vcpus, disks: usize, nics| {
         check(&VmDimensions {
@@ -58,7 +58,7 @@ fn a_machine_at_a_limit_is_let_in_and_one_beyond_it_is_refused_by_name() {
 }
 
 #[test]
-fn a_guest_that_its_machine_has_no_room_for_is_refused() {
+fn boot_options_must_fit_the_vm() {
     let guest = |working_set_mib| Boot::SelfCheck {
         working_set_mib,
         dirty_mib_s: 0,
@@ -109,7 +109,7 @@ fn a_disk_of_the_wrong_size_is_refused() {
 }
 
 #[test]
-fn a_refusal_says_what_would_be_right() {
+fn rejection_gives_the_valid_range() {
     let machine = VmDimensions {
         vcpus: 64,
         ..measures(&GUEST, &[])
@@ -121,7 +121,7 @@ fn a_refusal_says_what_would_be_right() {
 }
 
 #[test]
-fn a_mac_address_is_six_bytes_of_one_interface() {
+fn mac_must_be_six_bytes_and_unicast() {
     let mac = [0x52, 0x54, 0, 0x12, 0x34, 0xff];
     assert_eq!(parse_mac("52:54:00:12:34:ff"), Some(mac));
     for wrong in [
@@ -130,7 +130,7 @@ fn a_mac_address_is_six_bytes_of_one_interface() {
         "52:54:00:12:34:56:78",
         "5254:00:12:34:56",
         "+2:54:00:12:34:56",
-        // A group's address.
+        // Multicast addresses.
         "53:54:00:12:34:56",
         "ff:ff:ff:ff:ff:ff",
     ] {

@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 
 use crate::replicated::state::{ClusterState, Desired, Failback, Key, Vm};
 
-/// The machines that are to return to a node and are not back yet, the important ones first. One that stopped,
-/// is held, or that a person moved is not among them.
+/// Returns the VMs that have yet to return, highest priority first. Stopped, held and manually migrated VMs are
+/// excluded.
 pub fn away<'s>(state: &'s ClusterState, failback: &Failback) -> Vec<&'s Vm> {
     let mut away: Vec<&Vm> = state
         .vms

@@ -55,9 +55,9 @@ impl FromIterator<Device> for DeviceSet {
 pub struct MonitorDevices {
     /// The devices whose file or tap it has open.
     pub open: DeviceSet,
-    /// Of those, the ones that it has asked the guest to release.
+    /// The open devices that the guest was asked to release.
     pub unplugging: DeviceSet,
-    /// Of those, the ones that the guest does not have. Their writes are on stable storage.
+    /// The devices among those that the guest does not have. Their writes are on stable storage.
     pub unplugged: DeviceSet,
 }
 
@@ -73,7 +73,7 @@ pub struct DeviceChanges {
 }
 
 impl Vm {
-    /// Its disks and NICs.
+    /// Returns the VM's disks and NICs.
     pub fn devices(&self) -> impl Iterator<Item = Device> {
         let nics = self.spec.nics.iter().filter_map(NicSpec::device);
         self.disks.iter().filter_map(Disk::device).chain(nics)

@@ -3,13 +3,13 @@
 use crate::feature_levels::LARGE_MEMBERSHIP;
 use crate::replicated::state::ClusterState;
 
-/// Bytes that the list of the group's members may take in an entry of the log, which has under 64 KiB.
+/// The size limit of the member list, which must fit into a log entry of under 64 KiB.
 const MEMBERS_BYTES_MAX: usize = 60 * 1_024;
 
 /// The same at level 3, which compresses a larger list. Enough for 1,000 nodes with 80 bytes of name and address.
 const COMPRESSED_MEMBERS_BYTES_MAX: usize = 160 * 1_024;
 
-/// What one takes besides its name and address: numbers, punctuation, its vote in two configurations.
+/// A member's size without its name and address: IDs, punctuation and its vote in two configurations.
 const MEMBER_BYTES: usize = 80;
 
 /// Whether one more member of that name and address still fits into the list of all.

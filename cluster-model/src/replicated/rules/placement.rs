@@ -17,7 +17,7 @@ use crate::replicated::state::{
 };
 use crate::text::text;
 
-/// All that has to be so for a running machine to move, each thing only looked at when it is asked for.
+/// Returns the preconditions of a live migration. Expensive checks are evaluated lazily.
 pub fn preflight(
     state: &ClusterState,
     vm: &Vm,
@@ -26,7 +26,7 @@ pub fn preflight(
 ) -> impl Iterator<Item = Check> {
     let (id, to) = (vm.id, destination.id);
     let running = match vm.desired {
-        // Its disks may go to other volumes there.
+        // A migration within one node is valid only if disks move.
         _ if source.id == to && vm.disks_made() => Err(Rejection::SameNode { vm: id, node: to }),
         Desired::Running => Ok(()),
         Desired::Stopped => Err(Rejection::NotDesired { vm: id }),
@@ -69,7 +69,8 @@ pub fn applies(check: &str, storage: Option<&StorageMove>) -> bool {
     check != "room" || !storage.is_some_and(|storage| storage.in_place)
 }
 
-/// The nodes that may ever run a machine with these disks. Others' machines forbid a node for a time; its own rules do so for good.
+/// Returns the nodes that could ever run a VM with these disks. Rules that depend on other VMs exclude a node only
+/// temporarily, and are ignored.
 pub(crate) fn possible_owners<'s>(
     state: &'s ClusterState,
     vm: VmId,
@@ -95,7 +96,7 @@ pub(crate) fn possible_owners<'s>(
     })
 }
 
-/// What the guest of a machine that starts on `node` is told of its processor: [`Vm::cpu`] and [`Vm::qemu_cpu`].
+/// Chooses [`Vm::cpu`] and [`Vm::qemu_cpu`] for a VM that starts on `node`.
 pub(crate) fn guest_cpu_features(
     state: &ClusterState,
     vm: &Vm,
@@ -222,7 +223,7 @@ fn constraints_now(
         }))
 }
 
-/// Whether `vm` may run on `node`: duty, volumes, rules and room, counting what runs there now.
+/// Checks whether `vm` may run on `node` now: node state, requirements, rules and capacity.
 ///
 /// # Errors
 /// The first constraint that forbids it.

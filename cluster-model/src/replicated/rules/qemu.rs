@@ -15,17 +15,14 @@ use crate::replicated::state::{
 };
 use crate::text::text;
 
-/// Before it, a QEMU that emulates the processor loses pages of a guest that it sends (QEMU's commit 03bfc2188f).
+/// Earlier versions lose pages when they migrate an emulated guest (QEMU commit 03bfc2188f).
 const EMULATED_MOVES_FROM: QemuVersion = QemuVersion(9, 0);
 
 /// The first QEMU that emulates x2APIC.
 const EMULATED_X2APIC_FROM: QemuVersion = QemuVersion(9, 0);
 
 impl Qemu {
-    /// Whether a machine can leave it while it runs.
-    ///
-    /// # Errors
-    /// Says why not.
+    /// Checks that this QEMU can be the source of a live migration.
     pub fn lets_go(self) -> Result<(), String> {
         if self.kvm || self.version >= EMULATED_MOVES_FROM {
             return Ok(());
@@ -37,10 +34,8 @@ impl Qemu {
         ))
     }
 
-    /// Whether it can go on with what ran in `source`. A newer QEMU reads what an older one sends; nobody promises the other way.
-    ///
-    /// # Errors
-    /// Says why not.
+    /// Checks that this QEMU can load the state of `source`. Only migration to the same or a newer version is
+    /// supported.
     pub fn follows(self, source: Qemu) -> Result<(), String> {
         let how = |qemu: Qemu| {
             if qemu.kvm {
@@ -64,10 +59,9 @@ impl Qemu {
     }
 }
 
-/// Whether a node has all that such a machine is made of; answers what it has.
+/// Checks that a node can provide this virtual hardware, and returns its QEMU facts.
 ///
-/// # Errors
-/// What it lacks first, and how it gets that.
+/// The error names the first missing component and how to install it.
 pub fn offers<'n>(node: &'n Node, pc: &QemuConfig) -> Result<&'n QemuFacts, String> {
     let lacks = |what: &str, how: &str| Err(text!(NodeLacks, what, how));
     let lacks_package =
@@ -149,7 +143,7 @@ fn has(
     Err(text!(QemuLacks, version, what, missing, best))
 }
 
-/// Whether a node can start a machine, with the memory that it is to go on with.
+/// Checks that a node can start a VM, including any saved memory.
 pub(crate) fn starts(node: &Node, vm: &Vm) -> Result<(), String> {
     let Some(pc) = vm.pc() else { return Ok(()) };
     let facts = offers(node, pc)?;
@@ -185,14 +179,14 @@ pub(crate) fn starts(node: &Node, vm: &Vm) -> Result<(), String> {
     )
 }
 
-/// Whether a running machine can pass from one node's QEMU to another's.
+/// Checks that a running VM can migrate between two nodes' QEMUs.
 pub(crate) fn passes(vm: &Vm, source: &Node, destination: &Node) -> Result<(), String> {
     let Some(pc) = vm.pc() else { return Ok(()) };
     let there = offers(destination, pc)?;
     if pc.vsock && source.id == destination.id {
         return Err(text!(VsockInUse).into());
     }
-    // One that was taken from under its machines says nothing; the two monitors compare once more.
+    // A source whose QEMU was uninstalled reports no version. The two monitors compare versions again.
     let installed = source.facts.qemu.as_ref().map(|facts| facts.qemu);
     if let Some(running) = vm.replaced_qemu.or(installed) {
         running.lets_go()?;
@@ -231,7 +225,7 @@ pub(crate) fn meets_baseline(settings: &Settings, node: &Node, vm: &Vm) -> Resul
     }
 }
 
-/// The first of what the first one has that all others have too.
+/// Returns the first item of the first list that all other lists contain.
 fn best_common<'f>(mut each: impl Iterator<Item = &'f Vec<String>>) -> Option<String> {
     let mut common: Vec<&String> = each.next()?.iter().collect();
     for other in each {
@@ -246,8 +240,8 @@ pub(crate) fn newest_common_type<'n>(nodes: impl Iterator<Item = &'n Node>) -> O
     best_common(facts.map(|facts| &facts.machine_types))
 }
 
-/// The processor model of a machine that starts on `node` and may move to `others`: the one that it names, or the cluster's
-/// baseline. `None` is all that the node has, which an emulated processor has everywhere.
+/// Chooses the CPU model of a VM that starts on `node` and may migrate to `others`: the configured one, or the best
+/// common one. `None` selects all of the node's features, which are the same everywhere under emulation.
 pub(crate) fn cpu_of<'n>(
     vm: &Vm,
     node: &'n Node,
@@ -262,7 +256,7 @@ pub(crate) fn cpu_of<'n>(
     best_common(all.map(|facts| &facts.cpus))
 }
 
-/// What is added to the CPU model of a VM that starts on `node` and may migrate to `others`.
+/// Chooses the additions to the CPU model of a VM that starts on `node` and may migrate to `others`.
 pub(crate) fn cpu_extras_of<'n>(
     vm: &Vm,
     node: &Node,

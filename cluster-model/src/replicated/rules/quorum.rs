@@ -9,11 +9,9 @@ use crate::replicated::rejection::Rejection;
 use crate::replicated::state::{ClusterState, Liveness, MaintenanceState};
 use crate::text::text;
 
-/// Whether a node with a vote may leave: of the votes that are left most must be there, the one among them that takes its
-/// place.
+/// Checks that a voter may be removed: a majority of the remaining voters, including its replacement, must be up.
 ///
-/// # Errors
-/// Says who is missing.
+/// The error names the unavailable voters.
 pub fn may_go(state: &ClusterState, node: NodeId) -> Result<(), Rejection> {
     let is_there = |id: &NodeId| {
         state.nodes.get(id).is_some_and(|node| {
@@ -50,10 +48,9 @@ pub fn may_go(state: &ClusterState, node: NodeId) -> Result<(), Rejection> {
     })
 }
 
-/// Whether most votes are left when this node is switched off, beside those that are away.
+/// Checks that a quorum remains if this node is powered off, in addition to those that are down or in maintenance.
 ///
-/// # Errors
-/// Says what must not be, in words that follow "is drained; ".
+/// The error text is written to follow "is drained; ".
 pub fn may_power_off(state: &ClusterState, node: NodeId) -> Result<(), String> {
     may_power_off_without(state, node, &BTreeSet::new())
 }
@@ -115,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_vote_that_is_needed_does_not_go_and_the_dead_one_goes_first() {
+    fn dead_voter_must_be_removed_first() {
         let mut world = world(3, &[1, 2, 3]);
         world.lose(NodeId(3));
         let refused = world.refused(Command::RemoveNode { node: NodeId(2) });
@@ -123,7 +120,7 @@ mod tests {
         assert!(words.contains("n3 is down"), "{words}");
         assert_eq!(world.state.nodes[&NodeId(2)].duty, MaintenanceState::Active);
         world.done(Command::RemoveNode { node: NodeId(3) });
-        // It is gone when the group has let go of its vote, and not before.
+        // The node stays until Raft has removed its vote.
         assert_eq!(
             world.state.nodes[&NodeId(3)].duty,
             MaintenanceState::Leaving
@@ -135,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_node_is_replaced_where_another_can_take_its_vote() {
+    fn spare_node_allows_removing_a_voter() {
         let mut world = world(4, &[1, 2, 3]);
         world.lose(NodeId(3));
         world.done(Command::RemoveNode { node: NodeId(2) });
@@ -144,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_drained_nodes_one_is_to_stay_on() {
+    fn one_of_two_drained_voters_stays_on() {
         let mut world = world(3, &[1, 2, 3]);
         for node in [2, 3] {
             assert_eq!(may_power_off(&world.state, NodeId(node)), Ok(()));

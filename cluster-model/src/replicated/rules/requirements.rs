@@ -12,10 +12,7 @@ use crate::replicated::rules::qemu;
 use crate::replicated::state::{ClusterState, Liveness, MaintenanceState, Node, NodeRole, Vm};
 use crate::text::text;
 
-/// Whether a node takes machines at all.
-///
-/// # Errors
-/// [`Rejection::NodeUnfit`] with the reason.
+/// Checks that a node's role, liveness and maintenance state allow it to accept VMs.
 pub(crate) fn check_accepts_vms(node: &Node) -> Result<(), Rejection> {
     let unfit = |reason: &str| {
         Err(Rejection::NodeUnfit {
@@ -66,10 +63,10 @@ impl ClusterState {
     }
 }
 
-/// One thing that has to be so, and what is in the way.
+/// The name and result of a check.
 pub type Check = (&'static str, Result<(), Rejection>);
 
-/// Whether a running machine can pass from one node's hardware and software to another's.
+/// Returns the hardware and software compatibility checks of a live migration.
 pub(super) fn migration_checks(
     vm: &Vm,
     source: &Node,
@@ -128,11 +125,8 @@ fn cannot_run(vm: &Vm, node: &Node) -> impl FnOnce(String) -> Rejection {
     move |why| Rejection::Hypervisor { vm, node, why }
 }
 
-/// Whether memory can get from one node to the other, as far as was heard. That may be otherwise in a moment: it is for who asks for a
-/// move, and for who chooses between nodes, and nothing that lasts is decided by it.
-///
-/// # Errors
-/// [`Rejection::NodeUnfit`].
+/// Checks that no node is reported to be off the migration networks. This can change at any time, so it only guides
+/// requests and planning, and decides nothing permanent.
 pub fn on_networks(state: &ClusterState, nodes: &[NodeId]) -> Result<(), Rejection> {
     let off = nodes.iter().find(|node| state.is_off_networks(**node));
     off.map_or(Ok(()), |node| {
@@ -144,10 +138,7 @@ pub fn on_networks(state: &ClusterState, nodes: &[NodeId]) -> Result<(), Rejecti
     })
 }
 
-/// Whether a running machine can pass from one node's hardware and software to another's.
-///
-/// # Errors
-/// [`Rejection::CpuDiffers`], [`Rejection::CpuLacks`] or [`Rejection::VersionsDiffer`].
+/// Checks that two nodes' hardware and software allow a live migration of `vm`.
 pub fn compatible(vm: &Vm, source: &Node, destination: &Node) -> Result<(), Rejection> {
     migration_checks(vm, source, destination).try_for_each(|(_, result)| result)
 }

@@ -24,11 +24,10 @@ use crate::feature_levels::SNAPSHOT_MERGES;
 use crate::ids::{LogIndex, SnapshotId, Token, VmId};
 use crate::replicated::state::{ClusterState, Disk, MergeStage, Snapshot, SnapshotKind, Vm};
 
-/// What is kept at a time, bytes: a small write copies little, and the table of a disk of 1 TiB has 128 MiB, of which only the
-/// parts exist where something was written.
+/// The copy-on-write unit. A small write copies little, and a 1 TiB disk needs a sparse table of 128 MiB.
 pub const BLOCK_BYTES: u64 = 64 << 10;
 
-/// Of each block's entry in the table that a snapshot's file begins with.
+/// The size of a block's entry in the table at the start of a snapshot file.
 pub const ENTRY_BYTES: u64 = 8;
 
 /// All snapshots of a VM, including trackers and deleted ones. Each may cost a monitor one open file per disk.
@@ -47,13 +46,13 @@ pub const TRACKERS_MAX: usize = 31;
 const ABANDONED_AFTER_MS: u64 = 2 * 86_400_000;
 
 impl SnapshotKind {
-    /// Where the blocks begin in a snapshot's file of a disk of that size: behind the table.
+    /// Returns the offset of the blocks in a snapshot file, after the table.
     pub fn blocks_at(disk_bytes: u64) -> u64 {
         let table = disk_bytes.div_ceil(BLOCK_BYTES) * ENTRY_BYTES;
         table.next_multiple_of(BLOCK_BYTES)
     }
 
-    /// How large a snapshot's file is, holes and all, for a disk of that size.
+    /// Returns the size of a snapshot file, including holes.
     pub fn file_bytes(self, disk_bytes: u64) -> u64 {
         match self {
             SnapshotKind::Contents => SnapshotKind::blocks_at(disk_bytes) + disk_bytes,
@@ -62,10 +61,10 @@ impl SnapshotKind {
     }
 }
 
-/// The file of a snapshot of a disk that was asked for while the machine was under `token`. No other has its name: entries are
-/// numbered again after a recovery, tokens go on far above.
+/// Names the file of a snapshot that was requested under `token`. The token makes the name unique: a recovery can reuse
+/// log indices, but not tokens.
 pub fn snapshot_file(disk: &str, snapshot: SnapshotId, token: Token) -> String {
-    /// With what is added it is no longer than a name may be.
+    /// Leaves space for the suffix within the file name limit.
     const KEPT_BYTES_MAX: usize = 80;
     let stem = disk.strip_suffix(".raw").unwrap_or(disk);
     let kept: String = stem.chars().take(KEPT_BYTES_MAX).collect();
@@ -82,7 +81,6 @@ impl Snapshot {
 }
 
 impl Vm {
-    /// The snapshot of that number.
     pub fn snapshot(&self, id: SnapshotId) -> Option<&Snapshot> {
         self.snapshots.iter().find(|known| known.id == id)
     }
@@ -102,7 +100,7 @@ impl Vm {
             .collect()
     }
 
-    /// Whether it has a snapshot that its present disks are needed for.
+    /// Whether the VM has a snapshot with contents, which depends on its current disks.
     pub fn has_contents_kept(&self) -> bool {
         let mut snapshots = self.snapshots.iter();
         snapshots.any(|known| known.keeps == SnapshotKind::Contents)
@@ -113,7 +111,7 @@ impl Vm {
         self.snapshots.iter().all(Snapshot::is_made)
     }
 
-    /// Whether nobody needs that snapshot any more: neither people nor an older one that is read through it.
+    /// Whether a snapshot is deleted, and no older one is read through it.
     pub(crate) fn is_outlived(&self, snapshot: &Snapshot) -> bool {
         let older =
             |other: &&Snapshot| other.keeps == SnapshotKind::Contents && other.id < snapshot.id;
@@ -122,7 +120,8 @@ impl Vm {
         snapshot.deleted && (is_alone || snapshot.merge == Some(MergeStage::Merged))
     }
 
-    /// Those that its monitor is to keep up, once their files are there: the newest one with contents, and all that note changes.
+    /// Returns the snapshots that the monitor must write once their files exist: the newest with contents, and all
+    /// change trackers.
     pub fn kept_up(&self) -> Vec<SnapshotId> {
         self.kept_up_before(None)
     }
@@ -173,29 +172,29 @@ impl Vm {
         retired.chain(open.filter(|known| known.merge.is_none()))
     }
 
-    /// Every file that is written under the machine's token: its disks, then its snapshots'. They are claimed together.
+    /// Returns the files that are claimed together under the VM's token: its disks, then its snapshot files.
     pub fn written(&self) -> impl Iterator<Item = &Disk> {
         let snapshots = self.written_snapshots().flat_map(|known| &known.files);
-        // Memory that it goes on with is only read, and that takes its token as well.
+        // Saved memory is only read, but reading needs the token too.
         let is_older = |known: &&Snapshot| self.written_snapshots().all(|it| it.id != known.id);
         let memory = self.resumed().filter(is_older);
         let memory = memory.and_then(Snapshot::memory_file);
         self.disks.iter().chain(snapshots).chain(memory)
     }
 
-    /// The snapshot with whose memory its next start goes on.
+    /// Returns the snapshot whose memory the next start restores.
     pub fn resumed(&self) -> Option<&Snapshot> {
         self.snapshot(self.resumes_from?)
     }
 
-    /// The snapshot for which its memory is to be saved now.
+    /// Returns the snapshot for which memory must be saved now.
     pub fn saving(&self) -> Option<&Snapshot> {
         let mut snapshots = self.snapshots.iter();
         snapshots.find(|known| known.memory.is_some() && !known.taken)
     }
 
-    /// The snapshots whose files its disks are read through as they were at one of them, in the order in which they are asked; the
-    /// disk itself comes last. `None`: there is no such snapshot, it is deleted or not taken yet, or it keeps no contents.
+    /// Returns the snapshots to consult, in order and before the disk itself, to read a disk as of `snapshot`. Returns
+    /// `None` if it is unknown, deleted, not yet taken or a change tracker.
     pub fn read_through(&self, snapshot: SnapshotId) -> Option<Vec<&Snapshot>> {
         let known = self.snapshot(snapshot)?;
         let from = |other: &&Snapshot| other.id >= snapshot && other.holds_blocks();
@@ -206,8 +205,8 @@ impl Vm {
 }
 
 impl ClusterState {
-    /// Whether something is to be done about the snapshots of a machine whose monitor keeps up `kept`: files to be made, the
-    /// monitor to be told, or the log. Nothing while it moves: its new monitor was told of those that there were.
+    /// Whether files must be created, or the monitor or log updated, given that the monitor writes `kept`. False during
+    /// a migration, because the destination's monitor already has its list of snapshots.
     pub fn snapshots_due(&self, vm: &Vm, kept: &[SnapshotId]) -> bool {
         if vm.snapshots.is_empty() && kept.is_empty() || self.active_migration(vm.id).is_some() {
             return false;
@@ -220,8 +219,7 @@ impl ClusterState {
         !vm.snapshots_made() || vm.kept_up() != kept || vm.snapshots.iter().any(unsaid)
     }
 
-    /// What belongs to nobody any more of a machine's snapshots: those that are outlived and that its monitor, if it has one,
-    /// does not keep up.
+    /// Returns the unneeded snapshots that are not among `kept`, which the monitor still writes.
     pub(crate) fn outlived(&self, vm: VmId, kept: &[SnapshotId]) -> Vec<SnapshotId> {
         let Some(vm) = self.vms.get(&vm) else {
             return Vec::new();
@@ -236,7 +234,7 @@ impl ClusterState {
 }
 
 impl SnapshotId {
-    /// The one that an entry asks for.
+    /// Returns the ID of the snapshot that `entry` requests.
     pub fn of(entry: LogIndex) -> SnapshotId {
         SnapshotId(entry.0)
     }

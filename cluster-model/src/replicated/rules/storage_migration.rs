@@ -34,7 +34,7 @@ fn kind(volume: &Volume) -> &str {
 }
 
 impl ClusterState {
-    /// The volume that a disk goes to, if it goes.
+    /// Chooses a disk's destination volume; `None` if the disk stays.
     fn destination_volume(
         &self,
         disk: &Disk,
@@ -42,7 +42,7 @@ impl ClusterState {
         storage: &StorageMove,
     ) -> Option<&Volume> {
         let own = self.volumes.get(&disk.volume);
-        // A device stays what it is: its machine goes only where it is reached.
+        // A pass-through device is never copied, so the destination must reach it.
         if own.is_some_and(Volume::is_device) {
             return None;
         }
@@ -65,7 +65,7 @@ impl ClusterState {
         })
     }
 
-    /// A machine as it will be on `node` when `storage` has gone along; itself where nothing has to.
+    /// Returns the VM as it will be on `node` after the storage migration. Disks that move are marked as not `made`.
     pub fn along<'v>(
         &self,
         vm: &'v Vm,
@@ -150,7 +150,7 @@ impl ClusterState {
         files
     }
 
-    /// A machine as whoever receives it by that migration has it: on the disks that it will have there.
+    /// Returns the VM with the disks that it will have at the migration's destination.
     pub fn as_received(&self, vm: VmId, migration: Option<MigrationId>) -> Option<Cow<'_, Vm>> {
         let known = self.vms.get(&vm)?;
         if let Some(export) = migration.and_then(|id| self.remotes.exports.get(&id)) {
@@ -186,7 +186,7 @@ impl Vm {
     }
 }
 
-/// Bytes of the disks that a machine would not find where it goes: `along` is what [`ClusterState::along`] made of it.
+/// Returns the total size of the disks to copy. `along` is the result of [`ClusterState::along`].
 pub fn bytes_moved(along: &Vm) -> u64 {
     let moved = along.disks.iter().filter(|disk| !disk.made);
     moved.map(|disk| disk.size_bytes).sum()

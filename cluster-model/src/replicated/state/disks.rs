@@ -7,15 +7,15 @@ use serde::{Deserialize, Serialize};
 use super::qemu_config::{Bus, is_default};
 use crate::ids::{DiskId, MigrationId, Name, NodeId, Token, VolumeId};
 
-/// How a volume's server enforces the fence, strongest first.
+/// The mechanism that keeps a former owner from writing to a volume, strongest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum FenceClass {
-    /// The file's group is the token.
+    /// The file's group ID is the fencing token, so the server rejects other tokens.
     GidToken,
     /// Freeze, kill and hardware watchdog bound the old owner in time.
     Time,
-    /// Nothing: no automatic failover.
+    /// No fencing, and therefore no automatic failover.
     None,
 }
 
@@ -37,12 +37,9 @@ impl FenceClass {
     }
 }
 
-/// A volume.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Volume {
-    /// Number.
     pub id: VolumeId,
-    /// Name.
     pub name: Name,
     /// `nfs://…`, `dir:/…` or `dev:/…`.
     pub url: String,
@@ -50,29 +47,28 @@ pub struct Volume {
     pub uuid: String,
     /// Certified when it was added.
     pub fence: FenceClass,
-    /// What certification measured, milliseconds.
+    /// The wait after fencing for writes that the server had already accepted, as certified.
     pub settle_ms: u32,
     /// Nodes that reach it; empty means all (shared storage).
     pub nodes: BTreeSet<NodeId>,
     /// Bytes in all, when it was added.
     pub size_bytes: u64,
-    /// The certificates (PEM) that vouch for its server. With them every connection to it is under TLS, or
-    /// there is none; without, none is.
+    /// The server's CA certificates, as PEM. Connections use TLS if and only if this is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls_ca: Option<String>,
-    /// Nodes that have lost their way to its server, and through whom they reach it meanwhile.
+    /// The nodes that have lost their direct path to the server.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub redirected: BTreeMap<NodeId, Redirect>,
 }
 
-/// The way of a node to a volume's server, as long as it has none of its own.
+/// A temporary route to a volume's server through another node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Redirect {
-    /// Through whom.
+    /// The gateway.
     pub through: NodeId,
-    /// By which that one knows who may: 32 random bytes in hex, drawn by the proposer.
+    /// Authorizes the node at the gateway: 32 random bytes in hex, chosen by the proposer.
     pub ticket: String,
-    /// Since when, ms since the Unix epoch.
+    /// Milliseconds since the Unix epoch.
     pub since_ms: u64,
 }
 
@@ -87,18 +83,18 @@ impl Volume {
         self.url.starts_with("nfs:")
     }
 
-    /// Whether it is one whole block device of its nodes, and so the disk of one machine.
+    /// Whether the volume is a whole block device, which serves as one VM's disk.
     pub fn is_device(&self) -> bool {
         is_device(&self.url)
     }
 
-    /// Where its nodes have it, if it is a device.
+    /// Returns the host path, if the volume is a device.
     pub fn device_path(&self) -> Option<&str> {
         self.url.strip_prefix("dev:")?.split('?').next()
     }
 
-    /// Whether both are one device: what tells a device from others stands behind its path. Local devices that have nothing
-    /// but a size may be told the same on different nodes.
+    /// Whether both volumes are the same device, by the identity after `?` in their URLs. They must also share a node,
+    /// because local devices that are identified only by size can look alike.
     pub(crate) fn is_same_device(&self, other: &Volume) -> bool {
         fn told(volume: &Volume) -> &str {
             let told = volume.url.split_once('?');
@@ -116,37 +112,34 @@ pub(crate) fn is_device(url: &str) -> bool {
     url.starts_with("dev:")
 }
 
-/// What the one disk of a device is called.
+/// The name of a device volume's only disk.
 pub const DEVICE_DISK: &str = "device";
 
-/// Where a disk's first content comes from.
+/// The source of a disk's initial content.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum DiskSource {
-    /// It is new, and reads as zeroes.
+    /// A new disk that reads as zeros.
     #[default]
     Blank,
-    /// An image: the cluster's of that name ([`Image`](crate::replicated::state::Image)), or one (raw or qcow2) at that absolute path on the node that
-    /// starts the machine first.
+    /// The name of an [`Image`](crate::replicated::state::Image), or the absolute path of a raw or qcow2 file on the
+    /// node that first starts the VM.
     Image(String),
-    /// The file is there already: one that belongs to no machine.
+    /// An existing file that belongs to no VM.
     Existing,
 }
 
-/// A disk as it is asked for.
+/// A requested disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DiskSpec {
-    /// On which volume.
     pub volume: Name,
-    /// File name within the volume; empty: the cluster finds one. [`DEVICE_DISK`] on a device.
+    /// The file name within the volume; empty to generate one. [`DEVICE_DISK`] on a device.
     pub path: String,
     /// Bytes, a multiple of 512.
     pub size_bytes: u64,
-    /// What is on it at first.
     #[serde(default)]
     pub source: DiskSource,
-    /// How the guest reaches it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub bus: Bus,
     /// See [`Disk::slot`]; `None`: the slot that the disk has, or the lowest free one.
@@ -184,19 +177,19 @@ impl DiskSpec {
     }
 }
 
-/// The file name that the cluster finds for a machine's disk: another machine of the same name, later, has another.
+/// Generates a disk's file name, which differs from those of a later VM with the same name.
 pub fn own_file(name: &Name, disk: DiskId) -> String {
     format!("{name}{}", own_ending(disk))
 }
 
-/// What makes it the only one: the entry that asked for the disk, and which of that entry's it is.
+/// Returns the unique suffix: the entry that requested the disk, and the disk's position in it.
 pub(crate) fn own_ending(disk: DiskId) -> String {
     format!("-{}-{}.raw", disk.0 / DiskId::EACH, disk.0 % DiskId::EACH)
 }
 
-/// The file name of a disk that has moved to another volume by that migration: no other has had it.
+/// Generates a new file name for a disk that `migration` moves to another volume.
 pub fn moved_file(path: &str, migration: MigrationId) -> String {
-    /// With what is added it is no longer than a name may be.
+    /// Leaves space for the suffix within the file name limit.
     const KEPT_BYTES_MAX: usize = 96;
     let first = first_path(path);
     let stem = first.strip_suffix(".raw").unwrap_or(&first);
@@ -214,33 +207,29 @@ pub fn first_path(path: &str) -> String {
     moved.unwrap_or_else(|| path.to_owned())
 }
 
-/// A disk: a file on a volume that is a machine's block device.
+/// A file on a volume that serves as a VM's block device.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Disk {
-    /// Number.
     pub id: DiskId,
-    /// On which volume.
     pub volume: VolumeId,
     /// File name within the volume.
     pub path: String,
-    /// Bytes.
     pub size_bytes: u64,
-    /// Whether its file is there: the first owner's broker makes it before the first start.
+    /// Whether the file exists. The first owner's broker creates it before the first start.
     pub made: bool,
     /// The image to fill it from, until it is made: a name, or a path.
     pub image: Option<String>,
-    /// How large it is to be, until it is and its guest knows.
+    /// The requested size, until the file has grown and the guest is notified.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub grows_to: Option<u64>,
     /// The token under which it has grown last.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub grown_under: Option<Token>,
-    /// The oldest token that its file may be under: under an older one it is another's.
+    /// The oldest token that the file can have. A file with an older token belongs to another disk.
     pub since: Token,
-    /// How the guest reaches it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub bus: Bus,
-    /// Where a PC has it, whichever disks come and go beside it; `None`: by its place among them.
+    /// The stable device slot in a QEMU guest; `None`: the disk's position in the list.
     #[serde(default, skip_serializing_if = "is_default")]
     pub slot: Option<u8>,
     /// The serial number that the guest sees; `None`: `disk-SLOT`.

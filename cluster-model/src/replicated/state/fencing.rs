@@ -14,17 +14,15 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{Incarnation, NodeId};
 use crate::replicated::state::{ClusterState, Key, Liveness};
 
-/// The life of a host that may still run a machine, and write its disks.
+/// An incarnation (one boot) of a host that may still run a VM and write its disks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Unfenced {
-    /// Whose host.
     pub node: NodeId,
-    /// Which life.
     pub incarnation: Incarnation,
 }
 
 impl ClusterState {
-    /// Hosts that machines wait for to be off.
+    /// Returns the lost hosts that must be powered off before their VMs can fail over.
     pub fn to_switch_off(&self) -> BTreeSet<Unfenced> {
         let waits = self.vms.with(Key::Unfenced).filter_map(|vm| vm.unfenced);
         let is_lost = |unfenced: &Unfenced| {

@@ -98,7 +98,7 @@ impl CpuExtras {
 /// The facts about a node's QEMU that hardware revisions depend on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HardwareFacts {
-    /// What the host CPU can add to a named model.
+    /// The features that the host CPU can add to a named model.
     pub cpu: CpuExtras,
     /// Flash sizes of the installed UEFI builds in KiB, preferred build first.
     pub uefi_kib: Vec<u32>,

@@ -13,9 +13,7 @@ use crate::text::text;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Device {
-    /// A disk.
     Disk(u8),
-    /// A network interface.
     Nic(u8),
 }
 
@@ -42,7 +40,7 @@ pub struct Hotplug {
     /// The device that the VM's record has and its monitor may still lack, and the entry that added it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attaching: Option<(Device, LogIndex)>,
-    /// Why the last device could not be added. No other is tried until the VM is changed again.
+    /// The reason that the last device could not be added. No other is tried until the VM is changed again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
 }
@@ -55,7 +53,6 @@ pub enum HotplugStep {
     Prepare,
     /// Adds a pending device to the VM's record. A disk's file exists by now.
     Attach {
-        /// The device.
         device: Device,
         /// The [`crate::Vm::defined`] for which the file was created.
         defined: LogIndex,
@@ -63,13 +60,7 @@ pub enum HotplugStep {
     /// The guest has the device that was added.
     Attached,
     /// A device could not be added, and waits for the next start.
-    Failed {
-        /// The cause.
-        why: String,
-    },
+    Failed { why: String },
     /// The guest has released a device, which leaves the VM's record.
-    Detach {
-        /// The device.
-        device: Device,
-    },
+    Detach { device: Device },
 }

@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_derived_uuid_is_the_one_that_existing_guests_see() {
+    fn derived_uuid_is_stable() {
         let text = "00000000-0000-4000-8000-00000000002a";
         assert_eq!(VmUuid::derived(VmId(42)).to_string(), text);
         assert_eq!(

@@ -20,7 +20,7 @@ impl ClusterState {
         })
     }
 
-    /// What people call a node, or its number once it is gone.
+    /// Returns a node's name, or its ID if it was removed.
     pub fn node_label(&self, node: NodeId) -> String {
         if node == NodeId::REMOTE {
             return text!(AnotherCluster).to_owned();
@@ -30,14 +30,14 @@ impl ClusterState {
             .map_or_else(|| node.to_string(), |node| node.name.to_string())
     }
 
-    /// What people call a volume, or its number once it is gone.
+    /// Returns a volume's name, or its ID if it was removed.
     pub fn volume_label(&self, volume: VolumeId) -> String {
         self.volumes
             .get(&volume)
             .map_or_else(|| volume.to_string(), |volume| volume.name.to_string())
     }
 
-    /// What people call a machine, or its number once it is gone.
+    /// Returns a VM's name, or its ID if it was deleted.
     pub fn vm_label(&self, vm: VmId) -> String {
         self.vms
             .get(&vm)

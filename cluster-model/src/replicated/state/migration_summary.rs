@@ -4,7 +4,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::replicated::settings::Transport;
 
-/// A migration's figures.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MigrationSummary {
@@ -12,26 +11,24 @@ pub struct MigrationSummary {
     pub total_us: u64,
     /// From the last guest instruction on the source to the first on the destination, µs; 0: unknown.
     pub blackout_us: u64,
-    /// Whether both sides' clocks are one: on one host. Otherwise the way of *quiet* over the network is
-    /// missing from the figures.
+    /// Whether both sides share a host, and so a clock. Otherwise the figures omit the network latency of the source's
+    /// *quiet* message, which reports that it is quiesced.
     pub same_host: bool,
-    /// The blackout's parts in order; they add up to it.
+    /// The phases of the downtime, in order. They add up to `blackout_us`.
     pub parts: Vec<Part>,
-    /// The whole claim, part of which lies under the last copy, µs.
+    /// The duration of the storage claim, which partly overlaps the final copy.
     pub claim_us: u64,
     /// The cutover's entry from its proposal to its being applied at the destination, µs.
     pub commit_us: u64,
-    /// What the source predicted when it stopped copying, µs.
+    /// The source's prediction at the end of pre-copy.
     pub predicted_blackout_us: u64,
-    /// Why it stopped copying.
+    /// The reason that pre-copy ended.
     pub why_stopped_copying: String,
-    /// Guest memory, bytes.
     pub memory_total_bytes: u64,
-    /// Sent, bytes.
     pub sent_bytes: u64,
-    /// Pages sent or left out.
+    /// Pages sent or skipped.
     pub pages: u64,
-    /// Pages of zeroes, which were left out.
+    /// Zero pages, which were skipped.
     pub zero_pages: u64,
     /// The rounds of copying.
     pub rounds: Vec<Round>,
@@ -40,34 +37,31 @@ pub struct MigrationSummary {
     pub transport: Option<Transport>,
 }
 
-/// A part of the blackout.
+/// A phase of the downtime.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Part {
-    /// Its name.
     pub name: String,
-    /// How long, µs.
     pub us: u64,
 }
 
 /// A round of copying.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Round {
-    /// Its number, from 1.
+    /// Counted from 1.
     pub number: u32,
     /// Pages sent.
     pub pages: u64,
-    /// Of them pages of zeroes.
+    /// The zero pages among `pages`.
     pub zero_pages: u64,
     /// Bytes sent.
     pub bytes: u64,
-    /// How long, µs.
     pub duration_us: u64,
     /// Pages that the guest had dirtied by its end.
     pub dirty_pages_after: u64,
 }
 
 impl MigrationSummary {
-    /// What the blackout cost beyond copying the last memory, µs: it will be much the same next time. `None` where it is not known.
+    /// Returns the downtime that was not spent copying memory, if known. It varies little between migrations.
     pub fn fixed_us(&self) -> Option<u64> {
         let (last, before) = self.rounds.split_last()?;
         let rate = |round: &Round| {
@@ -80,7 +74,7 @@ impl MigrationSummary {
         (self.blackout_us > 0).then(|| self.blackout_us.saturating_sub(copy_us))
     }
 
-    /// Bytes that it takes in an entry.
+    /// Returns the serialized size.
     pub fn bytes(&self) -> usize {
         serde_json::to_string(self).map_or(usize::MAX, |json| json.len())
     }
@@ -91,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_blackout_cost_beyond_copying_is_told_from_its_rounds() {
+    fn fixed_downtime_excludes_the_final_copy() {
         let round = |bytes, duration_us| Round {
             bytes,
             duration_us,

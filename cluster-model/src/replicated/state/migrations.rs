@@ -1,4 +1,7 @@
-//! Defines the records of migrations, drains and failbacks.
+//! Defines the records of migrations, drains and failbacks, which `apply` writes and the leader and node agents act on.
+//!
+//! A migration is queued, becomes active, and ends in either a cutover or an abort. Only the cutover passes ownership
+//! to the destination, under a fencing token reserved for it. *Blackout* is the guest's downtime.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,22 +26,21 @@ pub struct MigrationOptions {
     pub channels: u32,
     /// Bytes a second; 0: no cap.
     pub bandwidth_max_bytes_s: u64,
-    /// Ceiling of the blackout, ms; 0: the machine's or the setting.
+    /// The downtime target; 0: the VM's or the cluster's.
     pub downtime_max_ms: u32,
-    /// What becomes of it while the guest writes faster than its memory gets across; `None`: as the machine or the setting says.
+    /// The convergence policy; `None`: the VM's or the cluster's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hot_guest: Option<HotGuest>,
-    /// How its memory gets across; `None`: as the machine, its node or the setting says.
+    /// `None`: the transport of the VM, its node or the cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub transport: Option<Transport>,
-    /// Whether disks go along, and where to.
+    /// Set for a storage migration.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage: Option<StorageMove>,
 }
 
 impl MigrationOptions {
-    /// Every option as it holds for that machine: what was asked for, else the machine's, else its node's, else the
-    /// cluster's.
+    /// Returns the effective options. Unset ones are inherited from the VM, then its node, then the cluster.
     #[must_use]
     pub fn in_force(&self, vm: &Vm, state: &ClusterState) -> MigrationOptions {
         let settings = &state.settings;
@@ -75,14 +77,14 @@ impl MigrationOptions {
         self.storage.as_ref().is_some_and(|it| it.in_place)
     }
 
-    /// The longest blackout that is accepted, ms; of options that are in force.
+    /// Returns the longest acceptable downtime. Requires effective options.
     pub fn blackout_max_ms(&self) -> u32 {
         let stopped_ms = self.hot_guest.unwrap_or_default().stop_max_ms();
         self.downtime_max_ms.max(stopped_ms)
     }
 
-    /// For how long the machine may stand still, ms, where `expected_ms` was predicted when it was stopped: as the ceiling
-    /// says, or where more was allowed half as long again as predicted. Of options that are in force.
+    /// Returns the allowed downtime, given the prediction at the pause: the target, plus 1.5 times any predicted excess
+    /// that the policy permits. Requires effective options.
     pub fn blackout_ms(&self, expected_ms: u32) -> u32 {
         let beyond_ms = expected_ms
             .min(self.blackout_max_ms())
@@ -118,24 +120,23 @@ impl ClusterState {
             .then_some(migration)
     }
 
-    /// The networks that memory moves over.
     pub fn migration_networks(&self) -> Networks {
-        // What is no network was refused when it was set.
+        // The setting was validated when it was set.
         let networks = self.settings.migration_networks.parse();
         networks.unwrap_or_default()
     }
 
-    /// Whether a node was found to have no address there.
+    /// Whether a node is reported to have no address on the migration networks.
     pub fn is_off_networks(&self, node: NodeId) -> bool {
         let off = AlertKind::OffNetworks(node);
         !self.settings.migration_networks.is_empty()
             && self.alerts.iter().any(|alert| alert.kind == off)
     }
 
-    /// What a machine's blackout is expected to cost beyond copying, µs, as its last moves went, or everybody's: the median, which no
-    /// single hiccup moves. `None` before there were a few.
+    /// Predicts the downtime apart from copying, from the VM's recent migrations or else the cluster's. Uses the median
+    /// to ignore outliers. Returns `None` with too few samples.
     pub fn expected_fixed_us(&self, vm: VmId) -> Option<u64> {
-        /// The latest say more of today's load.
+        /// Recent migrations reflect the current load best.
         const MOVES_MAX: usize = 7;
         const MOVES_MIN: usize = 3;
         let median = |own: bool| {
@@ -150,7 +151,7 @@ impl ClusterState {
         median(true).or_else(|| median(false))
     }
 
-    /// How many migrations at once may go out of a node, or come in.
+    /// Returns a node's limit on concurrent outgoing or incoming migrations.
     pub fn migrations_max(&self, node: NodeId, out: bool) -> u32 {
         let settings = &self.settings;
         let set = match out {
@@ -164,8 +165,8 @@ impl ClusterState {
         }
     }
 
-    /// What that migration may send, bytes a second; 0: as much as it can. A node's share is the same for each machine that leaves
-    /// it, and grows when another is through.
+    /// Returns a migration's limit in bytes per second; 0: unlimited. A node's active outgoing migrations share its
+    /// limit equally.
     pub fn bandwidth_of(&self, migration: &Migration) -> u64 {
         let asked = migration.options.bandwidth_max_bytes_s;
         let of_node = u64::from(self.settings.migration_bandwidth_mib_s) << 20;
@@ -179,68 +180,68 @@ impl ClusterState {
     }
 }
 
-/// Which disks of a machine go along with it.
+/// Selects the disks that migrate with a VM.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct StorageMove {
-    /// All, to this volume; `None`: those that the new node does not reach, each to the volume there that is most like its own.
+    /// The destination of all disks. With `None`, only disks that the new node cannot reach move, each to the most
+    /// similar volume there.
     pub volume: Option<VolumeId>,
     /// Whether the VM's monitor copies the disks itself and keeps running the guest.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub in_place: bool,
 }
 
-/// Why a migration was asked for.
+/// The reason for a migration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum MigrationCause {
-    /// A person asked for it.
+    /// A user's request.
     Asked,
     /// A drain of that node.
     Drain(NodeId),
     /// The balancer.
     Balance,
-    /// Going home after a drain.
+    /// A return to this node after a drain.
     Failback(NodeId),
-    /// It makes room for that VM.
+    /// Frees capacity for this VM.
     MakeRoom(VmId),
-    /// It repairs the violation of a hard rule.
+    /// Repairs the violation of a hard rule.
     Repair,
 }
 
-/// How a migration stands. Ended is for ever.
+/// The state of a migration. `CutOver` and `Aborted` are final.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "is")]
 pub enum MigrationState {
-    /// Waits for room among the simultaneous ones.
+    /// Waiting for a free migration slot.
     Queued,
-    /// Under way: the destination may claim under `reserved`.
+    /// In progress. The destination may claim the disks under `reserved`.
     Active {
-        /// The token that the source owns the machine under.
+        /// The source's fencing token.
         expects: Token,
-        /// The token that the destination will own it under.
+        /// The destination's fencing token after the cutover.
         reserved: Token,
         /// The entry that reserved it.
         reserved_at: LogIndex,
-        /// How often `reserved` was replaced because the destination burnt it.
+        /// The number of times that `reserved` was replaced after an unconfirmed claim.
         renewals: u8,
         /// Authorises the memory channels; single use.
         ticket: String,
     },
-    /// The destination owns the machine.
+    /// The destination owns the VM.
     CutOver {
         /// The entry that was the cutover.
         at: LogIndex,
-        /// The token that it took the place of: the source's.
+        /// The source's former token.
         expects: Token,
-        /// The token it took.
+        /// The destination's token.
         token: Token,
     },
     /// Ended without a change of owner.
     Aborted {
         /// The entry that ended it.
         at: LogIndex,
-        /// Why.
         reason: String,
     },
 }
@@ -248,35 +249,28 @@ pub enum MigrationState {
 /// A live migration.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Migration {
-    /// Number.
     pub id: MigrationId,
-    /// Which machine.
     pub vm: VmId,
     /// Source.
     pub from: NodeId,
     /// Destination.
     pub to: NodeId,
-    /// How it stands.
     pub state: MigrationState,
-    /// As asked.
     pub options: MigrationOptions,
-    /// Why it was asked for.
     pub cause: MigrationCause,
-    /// Who asked.
     pub actor: String,
-    /// When it was queued.
     pub queued_at_ms: u64,
-    /// When it was started; 0 before.
+    /// 0 until the migration starts.
     pub started_at_ms: u64,
-    /// When it ended; 0 before.
+    /// 0 until the migration ends.
     pub ended_at_ms: u64,
-    /// What both sides measured, reported by the destination after resume.
+    /// Both sides' statistics, which the destination reports after resuming.
     pub summary: Option<MigrationSummary>,
-    /// Where disks go along: all of the machine's as they will be, those that move not *made* yet. After an abort, until the
-    /// copies are given away to be deleted.
+    /// For a storage migration, all of the VM's future disks; those that move are not `made`. After an abort, the list
+    /// stays until the copies are released for deletion.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub disks: Vec<Disk>,
-    /// Its end in another cluster, if `from` or `to` is [`NodeId::REMOTE`].
+    /// The end in another cluster, if `from` or `to` is [`NodeId::REMOTE`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remote: Option<Box<RemoteEnd>>,
 }
@@ -328,31 +322,27 @@ impl Migration {
 /// A drain of one node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Drain {
-    /// Which node.
     pub node: NodeId,
-    /// Who asked, and their words.
     pub actor: String,
-    /// Their words.
     pub reason: String,
-    /// The entry that began it: its migrations are younger.
+    /// The entry that started the drain, which precedes all of its migrations.
     pub since: LogIndex,
-    /// When it began.
     pub started_at_ms: u64,
-    /// When it ended; 0 while it runs.
+    /// 0 until the drain ends.
     pub ended_at_ms: u64,
-    /// How often each machine's move failed; a machine that reaches the bound stays and is named.
+    /// Failed attempts per VM. A VM that reaches the limit stays and is reported.
     pub failures: BTreeMap<VmId, u8>,
-    /// The entry that counted the last of them: older tries are counted.
+    /// The entry that counted each VM's last failure. Earlier attempts are already counted.
     #[serde(default)]
     pub counted: BTreeMap<VmId, LogIndex>,
-    /// Machines that cannot move, and why.
+    /// The VMs that cannot migrate, with reasons.
     pub stuck: BTreeMap<VmId, String>,
-    /// Machines that were on it when the drain began, for fail-back.
+    /// The node's VMs at the start of the drain, for failback.
     pub machines: BTreeSet<VmId>,
-    /// Whether disks that no other node reaches go along.
+    /// Whether to migrate the disks that no other node reaches.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub with_storage: bool,
-    /// When it stops waiting for migrations.
+    /// The limit on waiting for migrations.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deadline: Option<DrainDeadline>,
 }
@@ -366,33 +356,31 @@ pub struct DrainDeadline {
     pub shutdown: bool,
 }
 
-/// Machines return to a node that a drain took them from: those whose [`Vm::home`] it is.
+/// The return of drained VMs to their [`Vm::home`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Failback {
-    /// Which node.
     pub node: NodeId,
-    /// Who asked.
     pub actor: String,
     /// The entry that began it.
     pub since: LogIndex,
-    /// How often each machine's move failed.
+    /// Failed attempts per VM.
     pub failures: BTreeMap<VmId, u8>,
-    /// Machines that do not return, and why.
+    /// The VMs that do not return, with reasons.
     pub stays: BTreeMap<VmId, String>,
-    /// Whether disks that the node does not reach go along: they did when it was drained.
+    /// Whether to migrate the disks that the node does not reach, as the drain did.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub with_storage: bool,
 }
 
 impl Failback {
-    /// What goes along with a machine.
+    /// Returns the storage option for the failback's migrations.
     pub fn storage(&self) -> Option<StorageMove> {
         self.with_storage.then(StorageMove::default)
     }
 }
 
 impl Drain {
-    /// What goes along with a machine.
+    /// Returns the storage option for the drain's migrations.
     pub fn storage(&self) -> Option<StorageMove> {
         self.with_storage.then(StorageMove::default)
     }

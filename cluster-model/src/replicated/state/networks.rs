@@ -9,11 +9,11 @@ use crate::ids::NodeId;
 /// A bridge of each node, or a VLAN on it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Network {
-    /// What the bridge is called.
+    /// The default bridge name.
     pub bridge: String,
-    /// Nodes on which it is called otherwise.
+    /// Per-node overrides of `bridge`.
     pub elsewhere: BTreeMap<NodeId, String>,
-    /// The VLAN (IEEE 802.1Q) that guests are in; `None`: their frames pass as they are.
+    /// The guests' VLAN (IEEE 802.1Q); `None` passes frames unchanged.
     pub vlan: Option<u16>,
 }
 
@@ -24,7 +24,7 @@ impl Network {
     }
 }
 
-/// The six bytes of one interface's MAC address, written with colons; nothing for a group's address.
+/// Parses a colon-separated MAC address. Rejects multicast addresses.
 pub fn parse_mac(text: &str) -> Option<[u8; 6]> {
     let mut mac = [0u8; 6];
     let mut parts = text.split(':');

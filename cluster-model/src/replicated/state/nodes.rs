@@ -12,40 +12,38 @@ use crate::replicated::cpu::CpuFeatures;
 use crate::replicated::settings::Transport;
 use crate::replicated::trust::Sha256;
 
-/// Whether the log counts a node among the living.
+/// A node's liveness, as recorded in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Liveness {
-    /// Added, but has not spoken yet.
+    /// Added, but not yet registered.
     Joining,
     /// Holds its lease as far as the log knows.
     Up,
-    /// Its lease ran out and its machines were taken from it.
+    /// The node's lease expired, and it lost the ownership of its VMs.
     Lost,
     /// Was lost too often; runs nothing until it is uncordoned.
     Quarantined,
 }
 
-/// Whether a node takes machines.
+/// Whether a node accepts VMs. Only an active one does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum MaintenanceState {
-    /// Takes machines.
     Active,
-    /// Takes none and is being emptied.
     Draining,
-    /// Takes none; it was empty when the drain ended.
+    /// The node was empty when its drain ended.
     Drained,
-    /// Takes none and is on its way out of the cluster: it goes as soon as it has no vote.
+    /// The node is removed as soon as it has no vote.
     Leaving,
 }
 
-/// What a node says of itself when it registers.
+/// The facts that a node reports when it registers.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct NodeFacts {
-    /// Logical processors offered to machines.
+    /// Logical CPUs offered to VMs.
     pub cpus: u32,
-    /// Memory offered to machines, MiB.
+    /// Memory offered to VMs.
     pub memory_mib: u64,
     /// CPUID vendor, e.g. `AuthenticAMD`.
     pub cpu_vendor: String,
@@ -61,19 +59,19 @@ pub struct NodeFacts {
     pub kvm: bool,
     /// The levels that it can work at.
     pub levels: Levels,
-    /// What its processor can do, as its monitors may tell their guests.
+    /// The CPU features available to guests.
     #[serde(default, skip_serializing_if = "CpuFeatures::is_unknown")]
     pub cpu_features: CpuFeatures,
-    /// How memory leaves it in migrations, where neither they nor their machines say it.
+    /// The default transport for outgoing migrations.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub migration_transport: Option<Transport>,
     /// Optional migration features of the node; `None`: not reported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub migration_support: Option<MigrationSupport>,
-    /// How much the fastest link carries that its memory may move over, Mbit/s; 0: not known.
+    /// The speed of the fastest link that migrations may use; 0 if unknown.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub link_mbit_s: u32,
-    /// What it has for machines that boot from their disks; `None`: no QEMU.
+    /// `None` if the node has no QEMU.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub qemu: Option<Box<QemuFacts>>,
 }
@@ -92,7 +90,7 @@ fn is_zero(number: &u32) -> bool {
 }
 
 impl NodeFacts {
-    /// As nodes of that level can read them.
+    /// Removes the facts that nodes at `level` cannot read.
     #[must_use]
     pub fn at_level(mut self, level: u32) -> NodeFacts {
         if level < CPU_FEATURES {
@@ -123,11 +121,11 @@ impl NodeFacts {
         self
     }
 
-    /// How many migrations at once its link and its processors are good for, each way.
+    /// Returns the number of concurrent migrations per direction that the link and CPUs support.
     pub fn migrations_at_once(&self) -> u32 {
-        /// What one migration gets through a link that carries more, Mbit/s: then a processor is busy with sealing it.
+        /// The throughput of one migration, at which encryption saturates a CPU.
         const ONE_MBIT_S: u32 = 10_000;
-        /// Two at least, so that a machine that does not converge holds up nobody.
+        /// One migration that does not converge must not block all others.
         const LEAST: u32 = 2;
         const MOST: u32 = 8;
         let (link, processors) = (self.link_mbit_s / ONE_MBIT_S, self.cpus / 2);
@@ -137,48 +135,40 @@ impl NodeFacts {
 
 /// A planned absence of a node's `clusterd`: its monitors may run on for that much longer than its lease.
 ///
-/// It does not end when the node registers again: monitors hold their deadlines themselves, and a node that
-/// is back may be gone again a moment later. It ends with [`crate::Command::Returned`], which the node
-/// proposes when each of its monitors has acknowledged a deadline within the lease; with the end of that
-/// life of the host; or when the leader has waited for as long as the monitors may run.
+/// Registering again does not end the absence: monitors keep their own deadlines, and the daemon may fail again
+/// immediately. The absence ends with [`crate::Command::Returned`], once every monitor has acknowledged a deadline
+/// within the lease; with the host's incarnation; or when the leader has waited as long as the monitors may run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Absence {
     /// The entry that announced it last.
     pub since: LogIndex,
-    /// How much longer.
+    /// The extension beyond the lease.
     pub duration_ms: u32,
 }
 
-/// A node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Node {
-    /// Number.
     pub id: NodeId,
-    /// Name.
     pub name: Name,
-    /// Where peers and `clusterctl` reach it, `host:port`.
+    /// The `host:port` for peers and `clusterctl`.
     pub address: String,
-    /// Its present life; 0 before it first registered.
+    /// Identifies the host's current boot; 0 before the first registration.
     pub incarnation: Incarnation,
-    /// Vote and duty.
     pub role: NodeRole,
-    /// Living or lost.
     pub liveness: Liveness,
     /// The entry by which it last came up.
     #[serde(default)]
     pub up_since: LogIndex,
-    /// Takes machines or not.
     pub duty: MaintenanceState,
-    /// What it said of itself.
     pub facts: NodeFacts,
     /// The AUTH_SYS uid of its data calls; never the broker's.
     pub uid: u32,
-    /// An announced absence, until the node says that none of its monitors goes by it any more.
+    /// An announced absence, until the node reports that no monitor relies on it.
     #[serde(default)]
     pub absence: Option<Absence>,
-    /// When it was lost, the last few times (`at_ms`).
+    /// The times of the latest losses (`at_ms`).
     pub losses: Vec<u64>,
-    /// Of the public key that its certificates carry; the first node has none until trust was founded.
+    /// The hash of the node's public key. The first node has none until the CA is created.
     #[serde(default)]
     pub key: Option<Sha256>,
 }

@@ -8,30 +8,28 @@ use super::hardware::{HardwareFacts, HardwareRevision};
 use crate::ids::Name;
 use crate::replicated::cpu_options::CpuFlags;
 
-/// Whether a field has its first value: then it is left out of the JSON, which an older node reads.
+/// Whether a field has its default, in which case it is omitted so that older nodes can read the JSON.
 pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// A machine on QEMU, its size, disks and network interfaces apart.
+/// The configuration of a QEMU guest, apart from its size, disks and NICs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct QemuConfig {
-    /// What it begins with.
     pub firmware: Firmware,
-    /// The image that is that firmware; `None`: its node's own.
+    /// A custom firmware image; `None`: the node's firmware.
     #[serde(skip_serializing_if = "is_default")]
     pub firmware_image: Option<Name>,
-    /// What its guest finds at its first boot, where that is a cloud image.
+    /// The first-boot configuration for a cloud image.
     #[serde(skip_serializing_if = "is_default")]
     pub cloud_init: Option<CloudInit>,
-    /// What it runs.
     #[serde(skip_serializing_if = "is_default")]
     pub os: Os,
     /// Whether it has a TPM 2.0.
     #[serde(skip_serializing_if = "is_default")]
     pub tpm: bool,
-    /// Whether its clock chip has its host's local time, and not UTC.
+    /// Whether the real-time clock uses the host's local time instead of UTC.
     #[serde(skip_serializing_if = "is_default")]
     pub local_time: bool,
     /// Whether it has a vsock device.
@@ -61,13 +59,14 @@ pub struct QemuConfig {
     /// The size of the UEFI flash that its NVRAM belongs to, KiB; `None`: the build at the distribution's traditional path.
     #[serde(skip_serializing_if = "is_default")]
     pub flash_kib: Option<u32>,
-    /// How long a stop waits for the guest to shut down; `None`: [`QemuConfig::SHUTDOWN_TIMEOUT_S`].
+    /// The time that a stop waits for the guest; `None`: [`QemuConfig::SHUTDOWN_TIMEOUT_S`].
     #[serde(skip_serializing_if = "is_default")]
     pub shutdown_timeout_s: Option<u32>,
-    /// How long a snapshot waits for the guest agent to freeze file systems; `None`: [`QemuConfig::FREEZE_TIMEOUT_S`].
+    /// The time that a snapshot waits for the guest agent to freeze file systems; `None`:
+    /// [`QemuConfig::FREEZE_TIMEOUT_S`].
     #[serde(skip_serializing_if = "is_default")]
     pub freeze_timeout_s: Option<u32>,
-    /// How long a running guest agent may be silent before the guest counts as crashed; `None`: forever.
+    /// The time that a running guest agent may be silent before the guest counts as crashed; `None`: forever.
     #[serde(skip_serializing_if = "is_default")]
     pub agent_timeout_s: Option<u32>,
     /// The system serial number in its SMBIOS tables.
@@ -95,7 +94,7 @@ impl QemuConfig {
         self.hardware_revision == HardwareRevision::V1 && !self.is_windows()
     }
 
-    /// Whether it remembers anything beside its disks: the variables of UEFI, or what its TPM has.
+    /// Whether the VM stores UEFI variables or TPM state.
     pub fn has_nvram(&self) -> bool {
         self.tpm || self.firmware != Firmware::Bios
     }
@@ -106,18 +105,17 @@ impl QemuConfig {
     }
 }
 
-/// What a guest's cloud-init is told, in its own words (the data source NoCloud).
+/// The data for cloud-init's NoCloud source.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CloudInit {
     /// `#cloud-config`, a script, or anything else that it takes.
     pub user_data: String,
-    /// How its network is set up; empty: as its image has it, mostly by DHCP.
+    /// If empty, the image's default applies, usually DHCP.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub network_config: String,
 }
 
-/// What a PC begins with.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Firmware {
@@ -126,18 +124,16 @@ pub enum Firmware {
     Bios,
     /// UEFI, which boots by a file of the disk's system partition.
     Uefi,
-    /// UEFI with Secure Boot, which begins with Microsoft's keys.
+    /// UEFI with Secure Boot and Microsoft's keys enrolled.
     UefiSecure,
 }
 
-/// What a PC runs: its processor and its CD drives are as that likes them.
+/// The guest operating system, which affects the CPU options and CD drives.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Os {
-    /// Linux.
     #[default]
     Linux,
-    /// Windows 11.
     #[serde(rename = "windows-11")]
     Windows11,
     /// Windows Server 2025.
@@ -147,7 +143,7 @@ pub enum Os {
     Other,
 }
 
-/// How a guest reaches a disk.
+/// The bus that attaches a disk to the guest.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Bus {
@@ -158,12 +154,12 @@ pub enum Bus {
     Scsi,
     /// AHCI, for which every installer has a driver.
     Sata,
-    /// It is no disk to the guest: the file holds the variables of UEFI and the state of the TPM. Being among the disks, it is
-    /// claimed, moved, copied and kept in snapshots with them.
+    /// A file with UEFI variables and TPM state, which the guest does not see as a disk. It is listed among the disks
+    /// so that claims, migrations, copies and snapshots include it.
     Nvram,
 }
 
-/// What a network interface is to its guest.
+/// The NIC hardware that the guest sees.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum NicModel {
@@ -184,12 +180,11 @@ impl fmt::Display for QemuVersion {
     }
 }
 
-/// What executes a guest: which QEMU, and how.
+/// A QEMU version and its accelerator.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Qemu {
-    /// Its release.
     pub version: QemuVersion,
-    /// Whether the processor is the host's, and not emulated (TCG).
+    /// Whether QEMU uses KVM instead of emulation (TCG).
     pub kvm: bool,
 }
 
@@ -204,14 +199,13 @@ impl fmt::Display for Qemu {
     }
 }
 
-/// What a node has for machines on QEMU.
+/// A node's QEMU capabilities.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QemuFacts {
-    /// Which QEMU.
     pub qemu: Qemu,
-    /// Its versioned q35 machine types, newest first.
+    /// The versioned q35 machine types, newest first.
     pub machine_types: Vec<String>,
-    /// The versioned 64-bit processor models that it can be, best first.
+    /// The usable versioned 64-bit CPU models, best first.
     pub cpus: Vec<String>,
     /// The firmwares that the host has files for.
     pub firmwares: Vec<Firmware>,
@@ -219,7 +213,7 @@ pub struct QemuFacts {
     pub tpm: bool,
     /// Whether the host has /dev/vhost-vsock.
     pub vsock: bool,
-    /// What hardware revisions depend on; empty below level 3.
+    /// Empty below level 3.
     #[serde(default, skip_serializing_if = "is_default")]
     pub hardware: HardwareFacts,
 }

@@ -5,19 +5,18 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{Name, Token};
 use crate::replicated::trust::{Issuing, Sha256};
 
-/// Tokens that a recovery leaves out, for those that were given by whoever is gone: a million changes of owner.
+/// The tokens that a recovery skips, because lost nodes may have issued them: a million ownership changes.
 pub const TOKENS_LEFT_OUT: u32 = 1 << 20;
 
 /// The node that replaces all others when a cluster is restored from a backup.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RecoveryNode {
-    /// Its name.
     pub name: Name,
-    /// Where it is reached, `host:port`.
+    /// `host:port`.
     pub address: String,
-    /// Of its public key.
+    /// The hash of the node's public key.
     pub key: Sha256,
-    /// What signs certificates from now on.
+    /// The new issuing CA.
     pub issuing: Issuing,
 }
 
@@ -26,14 +25,13 @@ pub struct RecoveryNode {
 /// be missing from the log too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnknownTokens {
-    /// They are above this one...
+    /// The exclusive lower bound.
     pub above: Token,
-    /// ...up to this one.
+    /// The inclusive upper bound.
     pub up_to: Token,
 }
 
 impl UnknownTokens {
-    /// Whether it is one of them.
     pub fn has(self, token: Token) -> bool {
         token > self.above && token <= self.up_to
     }

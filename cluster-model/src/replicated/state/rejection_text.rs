@@ -6,7 +6,7 @@ use crate::replicated::state::{ClusterState, Volume};
 use crate::text::text;
 
 impl Rejection {
-    /// The text with people's names where `Display`, which knows no state, has numbers.
+    /// Formats the rejection with names in place of the IDs that `Display` prints.
     pub fn in_words(&self, state: &ClusterState) -> String {
         let (vm, nodes) = self.objects();
         let mut text = self.to_string();
@@ -31,7 +31,7 @@ impl Rejection {
         text!(Rejected, message = text, vm, node)
     }
 
-    /// The machine and the nodes that it is about.
+    /// Returns the VM and nodes that the rejection mentions.
     fn objects(&self) -> (Option<VmId>, [Option<NodeId>; 2]) {
         match self {
             Rejection::Stale { vm, owner, .. } => (Some(*vm), [*owner, None]),
@@ -80,7 +80,7 @@ impl Rejection {
     }
 }
 
-/// Why a machine with a pass-through disk cannot be on a node.
+/// Explains that a node lacks a VM's pass-through device.
 fn no_such_device(state: &ClusterState, node: NodeId, device: &Volume) -> String {
     let of: Vec<String> = device
         .nodes
@@ -100,7 +100,7 @@ fn no_such_device(state: &ClusterState, node: NodeId, device: &Volume) -> String
     )
 }
 
-/// `text` with `number` (`vm-3`) as `name` wherever it stands as a word: not in `vm-31`, not in `my-vm-3`.
+/// Replaces whole-word occurrences of an ID: `vm-3` matches neither `vm-31` nor `my-vm-3`.
 fn renamed(text: &str, number: &str, name: &str) -> String {
     let part_of_name = |c: char| c.is_ascii_alphanumeric() || c == '-';
     let mut renamed = String::with_capacity(text.len());
@@ -124,7 +124,7 @@ mod tests {
     use crate::testing::World;
 
     #[test]
-    fn a_refusal_speaks_of_names_and_its_hint_names_the_object() {
+    fn messages_and_hints_use_names() {
         let mut world = World::new(2, 1_024);
         let vm = world.running("a", 64, NodeId(1));
         let here = Rejection::SameNode {
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_is_renamed_only_where_it_is_a_word() {
+    fn only_whole_ids_are_replaced() {
         assert_eq!(
             renamed("vm-1 vm-12 my-vm-1 vm-1;", "vm-1", "a"),
             "a vm-12 my-vm-1 a;"

@@ -71,7 +71,7 @@ impl Remotes {
         self.exports.contains_key(&migration) || self.imports.contains_key(&migration)
     }
 
-    /// Why an unfinished move cannot continue at present.
+    /// Returns the reason that an unfinished move is stalled.
     pub fn obstacle(&self, migration: MigrationId) -> Option<&str> {
         let export = self.exports.get(&migration).map(|it| &it.obstacle);
         let import = self.imports.get(&migration).map(|it| &it.obstacle);
@@ -82,9 +82,9 @@ impl Remotes {
 /// A paired cluster.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Peer {
-    /// Its latest description of itself.
+    /// The peer's latest description of itself.
     pub identity: ClusterIdentity,
-    /// What its VMs may use here.
+    /// The resources that the peer's VMs may use here.
     pub allowance: Allowance,
     /// The keys of nodes that it has removed, whose certificates may still be valid.
     pub revoked_keys: VecDeque<Sha256>,
@@ -101,16 +101,15 @@ impl Peer {
     }
 }
 
-/// How to reach and authenticate a cluster.
+/// The addresses and certificates of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterIdentity {
-    /// Its UUID.
+    /// A UUID.
     pub id: String,
     /// The name that it gave itself.
     pub name: Name,
-    /// Its root certificates, as PEM.
+    /// The root certificates, as PEM.
     pub roots: Vec<String>,
-    /// Its nodes.
     pub nodes: Vec<PeerNode>,
 }
 
@@ -134,11 +133,11 @@ pub struct Allowance {
     pub networks: BTreeSet<String>,
     /// Host directories with files that their specifications may name, such as kernels.
     pub directories: BTreeSet<String>,
-    /// Their total memory.
+    /// The limit on total memory.
     pub memory_mib: Option<u64>,
-    /// Their total number of vCPUs.
+    /// The limit on total vCPUs.
     pub vcpus: Option<u64>,
-    /// The total size of their disks.
+    /// The limit on total disk size.
     pub storage_bytes: Option<u64>,
 }
 
@@ -147,9 +146,8 @@ pub struct Allowance {
 pub struct Invitation {
     /// The hash of its secret.
     pub secret_hash: Sha256,
-    /// When it expires, in ms since the Unix epoch.
+    /// Milliseconds since the Unix epoch.
     pub expires_at_ms: u64,
-    /// What the new peer may use.
     pub allowance: Allowance,
     /// The cluster that has used it, and may repeat its request.
     pub used_by: Option<String>,
@@ -167,7 +165,6 @@ pub struct MoveKey {
 /// The outcome of an incoming move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Receipt {
-    /// The move.
     pub key: MoveKey,
     /// The VM and its token on arrival; `None` if it was discarded.
     pub arrived: Option<(VmUuid, Token)>,
@@ -175,7 +172,7 @@ pub struct Receipt {
     pub returned: bool,
 }
 
-/// Where a VM is to go, and how its resources map to those there.
+/// A VM's destination, and the mapping of its resources.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Target {
     /// The destination cluster.
@@ -199,17 +196,15 @@ pub struct Target {
 /// The source's record of a move.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Export {
-    /// The move.
     pub key: MoveKey,
-    /// What was requested.
     pub target: Target,
     /// The decision, if there is one.
     pub state: ExportState,
     /// The volumes whose files are copied. Files on the others change their owner in place.
     pub copied: BTreeSet<VolumeId>,
-    /// How far a stopped VM's copy has come.
+    /// The progress of a stopped VM's copy.
     pub copied_bytes: u64,
-    /// Why the decision cannot be delivered.
+    /// The reason that the decision cannot be delivered.
     pub obstacle: Option<String>,
 }
 
@@ -241,17 +236,17 @@ impl Export {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ExportState {
-    /// There is none yet.
+    /// Undecided.
     Open,
     /// The VM stays.
     Aborted,
     /// The VM belongs to the destination.
     Committed {
-        /// Its token there.
+        /// The VM's token on the destination.
         token: Token,
-        /// Its last record, for deleting its files, or for taking it back.
+        /// The VM's last record, for deleting its files or taking it back.
         vm: Box<Vm>,
-        /// Where it had come from.
+        /// Set if the VM had come from another cluster.
         origin: Option<Origin>,
     },
 }
@@ -261,11 +256,10 @@ pub enum ExportState {
 pub struct Import {
     /// The source cluster.
     pub cluster: String,
-    /// The move.
     pub key: MoveKey,
     /// The VM's token on the source.
     pub expects: Token,
-    /// Its token here.
+    /// The VM's token in this cluster.
     pub reserved: Token,
     /// The source's volumes whose files are copied.
     pub copied: BTreeSet<VolumeId>,
@@ -275,7 +269,7 @@ pub struct Import {
     pub is_complete: bool,
     /// Whether this record is from a recovered log, so that the VM may have run here since.
     pub is_recovered: bool,
-    /// Why the decision cannot be obtained.
+    /// The reason that the decision cannot be obtained.
     pub obstacle: Option<String>,
 }
 
@@ -284,7 +278,6 @@ pub struct Import {
 pub struct RemoteEnd {
     /// That cluster's ID.
     pub cluster: String,
-    /// The move.
     pub key: MoveKey,
     /// The node there; `None` until the destination has chosen it.
     pub node: Option<Name>,
@@ -307,14 +300,13 @@ pub struct Birth {
     pub vm: VmId,
 }
 
-/// Where a VM came from.
+/// The provenance of a VM that came from another cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Origin {
     /// The cluster that sent it, whose allowance it counts against.
     pub cluster: String,
-    /// Its token on arrival.
+    /// The VM's token on arrival.
     pub token: Token,
-    /// Where it was created.
     pub birth: Birth,
 }
 
@@ -322,16 +314,16 @@ pub struct Origin {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Share {
-    /// It is this cluster's, and these clusters may add it.
+    /// This cluster owns the volume, and the listed clusters may add it.
     Lent(BTreeSet<String>),
-    /// It is another cluster's.
+    /// Another cluster owns the volume.
     Borrowed(VolumeOwner),
 }
 
 /// The cluster that a volume is marked for.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeOwner {
-    /// Its ID.
+    /// The cluster's ID.
     pub cluster: String,
     /// The uid that owns every disk file on the volume.
     pub broker_uid: u32,
@@ -340,6 +332,5 @@ pub struct VolumeOwner {
 /// A drain's destination in another cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemoteDrain {
-    /// Where every VM goes.
     pub target: Target,
 }

@@ -15,59 +15,42 @@ pub type Labels = BTreeMap<String, String>;
 #[serde(rename_all = "kebab-case", tag = "kind")]
 pub enum Rule {
     /// The VMs run on one node.
-    Affinity {
-        /// The VMs.
-        vms: BTreeSet<VmId>,
-    },
+    Affinity { vms: BTreeSet<VmId> },
     /// No two of the VMs run on one node.
-    AntiAffinity {
-        /// The VMs.
-        vms: BTreeSet<VmId>,
-    },
+    AntiAffinity { vms: BTreeSet<VmId> },
     /// The VM runs only on these nodes.
-    PossibleOwners {
-        /// The VM.
-        vm: VmId,
-        /// The nodes.
-        nodes: BTreeSet<NodeId>,
-    },
+    PossibleOwners { vm: VmId, nodes: BTreeSet<NodeId> },
     /// The VM runs on these nodes if possible.
-    PreferredOwners {
-        /// The VM.
-        vm: VmId,
-        /// The nodes.
-        nodes: BTreeSet<NodeId>,
-    },
+    PreferredOwners { vm: VmId, nodes: BTreeSet<NodeId> },
     /// Any other rule. Needs level 3.
     General(Box<GeneralRule>),
 }
 
-/// What a rule asks of its VMs.
+/// The constraint that a rule puts on its VMs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RuleEffect {
-    /// They run on one node.
+    /// The VMs run on one node.
     Affinity,
     /// No two of them run on one node.
     AntiAffinity,
     /// No two of them run in one fault domain.
     DomainAntiAffinity,
-    /// They run on the selected nodes.
+    /// The VMs run on the selected nodes.
     Nodes,
 }
 
 /// A rule that can be soft, select VMs by tag, and select nodes by label.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GeneralRule {
-    /// What it asks.
     pub effect: RuleEffect,
     /// A soft rule is a preference, and never keeps a VM from starting or moving.
     #[serde(default, skip_serializing_if = "is_default")]
     pub soft: bool,
-    /// It applies to these VMs,
+    /// The rule applies to these VMs.
     #[serde(default, skip_serializing_if = "is_default")]
     pub vms: BTreeSet<VmId>,
-    /// and to every VM with one of these tags.
+    /// The rule also applies to every VM with one of these tags.
     #[serde(default, skip_serializing_if = "is_default")]
     pub tags: BTreeSet<Name>,
     /// [`RuleEffect::Nodes`] selects these nodes,
@@ -103,7 +86,6 @@ impl From<GeneralRule> for Rule {
 /// A borrowed view of any rule, with the fields of [`GeneralRule`].
 #[derive(Clone, Copy, Debug)]
 pub struct RuleTerms<'r> {
-    /// What the rule asks.
     pub effect: RuleEffect,
     /// Whether it is only a preference.
     pub soft: bool,

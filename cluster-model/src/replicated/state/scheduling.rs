@@ -52,12 +52,10 @@ impl Scheduling {
     }
 }
 
-/// When a VM was last started, in ms since the Unix epoch.
+/// The times of a VM's last start, in ms since the Unix epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BootTimes {
-    /// When it was assigned to its node.
     pub placed_at_ms: u64,
-    /// When it began to run.
     pub running_at_ms: Option<u64>,
 }
 
@@ -66,22 +64,20 @@ pub struct BootTimes {
 pub struct Disarmed {
     /// The entry that began it.
     pub since: LogIndex,
-    /// When it ends, in ms since the Unix epoch.
+    /// Milliseconds since the Unix epoch.
     pub until_ms: u64,
-    /// Its length, which bounds the absence that a node may announce.
+    /// The period's length, which bounds the absence that a node may announce.
     pub duration_ms: u32,
-    /// Who asked for it.
     pub actor: String,
 }
 
-/// What became of the VMs of a node that was lost or rebooted.
+/// The outcome for the VMs of a node that was lost or rebooted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailoverReport {
     /// The entry that took the VMs from the node.
     pub index: LogIndex,
-    /// The node.
     pub node: NodeId,
-    /// Its name, which outlasts its removal.
+    /// Kept because the node may be removed.
     pub node_name: Name,
     /// Whether it rebooted before it was declared lost.
     pub rebooted: bool,
@@ -96,13 +92,13 @@ pub struct FailoverReport {
 /// A VM's restart in a failover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restarted {
-    /// Its new node.
+    /// The new owner.
     pub node: NodeId,
     /// The time since the loss was recorded.
     pub after_ms: u64,
 }
 
-/// How a VM leaves a node that is drained.
+/// The method by which a VM leaves a draining node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum DrainStrategy {
@@ -111,28 +107,27 @@ pub enum DrainStrategy {
     Live,
     /// By live migration, with the disks that the destination cannot reach.
     WithStorage,
-    /// It is shut down, and starts again as soon as a node can run it.
+    /// The VM is shut down, and starts again as soon as a node can run it.
     Shutdown,
-    /// It stays, and the drain ends incomplete.
+    /// The VM stays, and the drain ends incomplete.
     Stay,
 }
 
-/// When a VM counts as ready, so that the VMs after it in the start order may start.
+/// The condition after which later VMs in the start order may start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Readiness {
-    /// When its vCPUs run.
+    /// The vCPUs run.
     #[default]
     Running,
-    /// When its guest agent answers.
+    /// The guest agent responds.
     Agent,
 }
 
-/// How the scheduler treats a VM.
+/// A VM's scheduling options.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct SchedulingPolicy {
-    /// How it leaves a node that is drained.
     #[serde(skip_serializing_if = "is_default")]
     pub drain: DrainStrategy,
     /// Whether it may be migrated to balance the load, repair a rule or make room.
@@ -140,13 +135,12 @@ pub struct SchedulingPolicy {
     /// Whether it may be shut down to make room for a VM of higher priority.
     #[serde(skip_serializing_if = "is_default")]
     pub preemptible: bool,
-    /// It starts after the starting VMs with a lower number are ready. 0: it takes no part in the order.
+    /// The VM starts after the starting VMs with a lower number are ready; 0: unordered.
     #[serde(skip_serializing_if = "is_default")]
     pub start_order: u16,
-    /// When it counts as ready.
     #[serde(skip_serializing_if = "is_default")]
     pub ready: Readiness,
-    /// It is not ready until it has run for this long.
+    /// The minimum running time before the VM is ready.
     #[serde(skip_serializing_if = "is_default")]
     pub ready_delay_s: u32,
     /// The longest that later VMs wait for it, counted from its placement.

@@ -14,8 +14,8 @@ impl ClusterState {
         (reach.count() > 1).then_some(directory)
     }
 
-    /// What keeps former owners from writing to a volume. In a shared directory that is time, if the host of every node that reaches it has a
-    /// watchdog.
+    /// Returns a volume's effective fence class. A shared directory has class `time` if every node that reaches it has
+    /// a watchdog.
     pub fn fence_of(&self, volume: &Volume) -> FenceClass {
         if self.level < WATCHDOGS || !volume.url.starts_with("dir:") {
             return volume.fence;
@@ -28,14 +28,14 @@ impl ClusterState {
         }
     }
 
-    /// Whether a host that is lost may be one that only its watchdog keeps from writing there: as long as any node has one, the time that it
-    /// takes is waited, whatever has become of the others since.
+    /// Whether a takeover must wait for a lost host's watchdog. This holds for a shared directory while any node has a
+    /// watchdog, even if others no longer do.
     pub fn has_watchdogs(&self, volume: &Volume) -> bool {
         let mut nodes = self.nodes.values();
         self.shared_directory(volume).is_some() && nodes.any(|node| node.facts.watchdog)
     }
 
-    /// The shared directories in which a machine has disks.
+    /// Returns the shared directories that hold a VM's disks.
     pub fn shared_directories<'a>(&'a self, vm: &'a Vm) -> impl Iterator<Item = &'a str> {
         let volumes = vm
             .disks

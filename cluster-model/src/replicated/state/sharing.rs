@@ -47,7 +47,7 @@ impl ClusterState {
         }
     }
 
-    /// Where a VM was created.
+    /// Returns the cluster that created a VM, and the VM's ID there.
     pub fn birth_of(&self, vm: VmId) -> Birth {
         match self.remotes.origins.get(&vm) {
             Some(origin) => origin.birth.clone(),
@@ -65,7 +65,7 @@ impl ClusterState {
         theirs.filter_map(|(vm, _)| self.vms.get(vm))
     }
 
-    /// Why a VM cannot be changed at present on account of another cluster.
+    /// Returns the reason that a move between clusters blocks changes to a VM.
     pub fn locked_by_remote(&self, vm: VmId) -> Option<String> {
         let remotes = &self.remotes;
         if let Some(import) = remotes.import_of(vm) {

@@ -8,41 +8,39 @@ use super::qemu_config::{Qemu, is_default};
 use crate::ids::{LogIndex, Name, SnapshotId, Token};
 use crate::replicated::cpu::CpuFeatures;
 
-/// What a snapshot keeps of a disk that goes on being written.
+/// The data that a snapshot records as its disk is written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum SnapshotKind {
-    /// What was there before.
+    /// The previous contents of overwritten blocks.
     #[default]
     Contents,
-    /// Only where something was written: what the next backup has to take.
+    /// Only the positions of written blocks: a change tracker for incremental backups.
     Changes,
 }
 
-/// What a machine's disks held at a moment.
+/// The state of a VM's disks at one point in time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Snapshot {
-    /// Number.
     pub id: SnapshotId,
-    /// Its name, among the machine's.
+    /// Unique within the VM.
     pub name: Name,
-    /// What it keeps.
     pub keeps: SnapshotKind,
     /// Whether it was created for one backup or clone. Only such snapshots are ever deleted automatically.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub temporary: bool,
-    /// When it was taken; until it is, when it was asked for. Ms since the Unix epoch.
+    /// The time taken, or until then the time requested, in ms since the Unix epoch.
     pub at_ms: u64,
-    /// A file for each of the machine's disks, in their order; then one for its memory, where that was asked for.
+    /// One file per disk, in order, followed by the memory file if requested.
     pub files: Vec<Disk>,
-    /// How large each disk was.
+    /// The size of each disk at the time.
     pub disk_bytes: Vec<u64>,
-    /// Whether its moment has come.
+    /// False while the snapshot is only requested.
     pub taken: bool,
-    /// Whether people want it no more.
+    /// Whether deletion was requested. Older snapshots may still need the files.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub deleted: bool,
-    /// What ran at that moment, where it is kept too; until the snapshot is taken, where it is to be.
+    /// Set if memory is saved, or will be when the snapshot is taken.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory: Option<Box<SavedMemory>>,
     /// Whether the guest's file systems were frozen; `None` if no freeze was attempted or recorded.
@@ -64,7 +62,7 @@ pub enum MergeStage {
     Retired,
     /// No monitor adds blocks to its files any more.
     Sealed,
-    /// Its blocks are being copied, starting at the end of each disk.
+    /// The blocks are being copied, starting at the end of each disk.
     Copying {
         /// For each disk, the offset from which the predecessor has all blocks on stable storage.
         remaining: Vec<u64>,
@@ -81,7 +79,6 @@ pub enum MergeChange {
     Retire {
         /// The VM's token.
         token: Token,
-        /// The snapshots.
         snapshots: Vec<SnapshotId>,
     },
     /// Records which files have no writer any more.
@@ -126,14 +123,14 @@ impl Quiesce {
     }
 }
 
-/// What a snapshot's memory can go on in.
+/// The requirements for restoring a snapshot's memory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedMemory {
-    /// What the machine was made of, in words: another that is made so has the same.
+    /// A description of the virtual hardware, which is equal for identical hardware.
     pub hardware: String,
-    /// What saved it.
+    /// The QEMU that saved the memory.
     pub qemu: Qemu,
-    /// What its guest was told of its processor: see [`crate::Vm::cpu`].
+    /// See [`crate::Vm::cpu`].
     pub cpu: CpuFeatures,
     /// See [`crate::Vm::qemu_cpu`].
     pub qemu_cpu: Option<String>,
@@ -148,79 +145,66 @@ impl Snapshot {
         self.files.get(self.disk_bytes.len())
     }
 
-    /// Whether its files are there.
+    /// Whether all of the snapshot's files exist.
     pub fn is_made(&self) -> bool {
         self.files.iter().all(|file| file.made)
     }
 }
 
-/// A change of a machine's snapshots.
+/// A change to a VM's snapshots.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum SnapshotChange {
-    /// One is to be taken.
+    /// Requests a snapshot.
     Take {
-        /// Its name.
         name: Name,
-        /// What it keeps.
         keeps: SnapshotKind,
     },
     /// Takes a snapshot for one backup or clone.
     TakeTemporary {
-        /// The snapshot's name.
         name: Name,
     },
-    /// One is to be taken of a machine that runs, with its memory.
+    /// Requests a snapshot of a running VM, including its memory.
     TakeWithMemory {
-        /// Its name.
         name: Name,
     },
-    /// As [`SnapshotChange::Revert`], and the machine goes on with the memory that it had then.
+    /// Like [`SnapshotChange::Revert`], but also restores the saved memory.
     Resume {
-        /// Which.
         snapshot: SnapshotId,
     },
-    /// The owner's monitor has the memory that the machine goes on with. From now on the disks may be otherwise than that
-    /// remembers them, so nobody goes on with it a second time.
+    /// Records that the monitor has loaded the saved memory. The disks may now diverge from it, so a later start must
+    /// not load it again.
     Resumed {
-        /// Under which token.
         token: Token,
     },
-    /// One is not wanted any more.
     Delete {
-        /// Which.
         snapshot: SnapshotId,
     },
-    /// The disks are to be as they were at one, when the machine starts next.
+    /// Reverts the disks to a snapshot at the next start.
     Revert {
-        /// Which.
         snapshot: SnapshotId,
     },
-    /// The disks stay as they are, after all.
+    /// Cancels a pending revert.
     Stay,
-    /// The owner has made the files of all that were asked for until then.
+    /// Records that the owner has created the files of all snapshots requested up to `until`.
     Made {
-        /// Under which token.
         token: Token,
-        /// The entry that it had seen.
+        /// The last entry that the owner had seen.
         until: LogIndex,
     },
-    /// The owner's monitor keeps these up, and no others.
+    /// Records that the monitor writes exactly these snapshots.
     Kept {
-        /// Under which token.
         token: Token,
-        /// Which.
         snapshots: Vec<SnapshotId>,
-        /// The one whose memory it has saved.
+        /// The snapshot whose memory the monitor has saved.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         saved: Option<SnapshotId>,
         /// The latest attempt to quiesce the guest.
         #[serde(default, skip_serializing_if = "is_default")]
         quiesce: Option<Quiesce>,
     },
-    /// The owner has put the disks back.
+    /// Records that the owner has reverted the disks.
     Reverted {
-        /// Under which token.
         token: Token,
     },
     /// Advances the merges of deleted snapshots.
@@ -228,7 +212,7 @@ pub enum SnapshotChange {
 }
 
 impl SnapshotChange {
-    /// Whether it is the owner that says so, and not a person who asks.
+    /// Whether a node reports this change, rather than a user requesting it.
     pub fn is_owners(&self) -> bool {
         match self {
             SnapshotChange::Made { .. }

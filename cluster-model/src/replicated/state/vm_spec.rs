@@ -21,21 +21,19 @@ use crate::replicated::state::fencing::Unfenced;
 use crate::replicated::state::recovery::UnknownTokens;
 use crate::text::text;
 
-/// A network interface of a machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NicSpec {
-    /// What it is plugged into: the cluster's network of that name, or else that bridge of each node.
+    /// The name of a cluster network, or else of a bridge on each node.
     pub bridge: String,
-    /// Its MAC address, `aa:bb:cc:dd:ee:ff`.
+    /// Formatted as `aa:bb:cc:dd:ee:ff`.
     pub mac: String,
-    /// The VLAN that it is in; `None`: as its network says.
+    /// `None`: the network's VLAN.
     #[serde(default, skip_serializing_if = "is_default")]
     pub vlan: Option<u16>,
-    /// What it is to the guest.
     #[serde(default, skip_serializing_if = "is_default")]
     pub model: NicModel,
-    /// Where a PC has it, as [`Disk::slot`]; the log finds it.
+    /// The device slot, like [`Disk::slot`]. `apply` assigns it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub slot: Option<u8>,
     /// The MTU that a virtio NIC advertises to the guest.
@@ -53,7 +51,7 @@ impl NicSpec {
     }
 }
 
-/// What a machine boots.
+/// A VM's boot method.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum Boot {
@@ -61,7 +59,7 @@ pub enum Boot {
     SelfCheck {
         /// Memory it dirties and checks, MiB.
         working_set_mib: u32,
-        /// How fast it dirties it, MiB/s; 0: it only checks.
+        /// The rate of dirtying; 0: the guest only checks.
         dirty_mib_s: u32,
     },
     /// A Linux kernel; the files lie at the same path on every node that may run it.
@@ -73,12 +71,12 @@ pub enum Boot {
         /// The kernel command line.
         cmdline: String,
     },
-    /// What its first disk has, as on a PC: it runs on QEMU.
+    /// Boots from disk through firmware, on QEMU.
     Disk(Box<QemuConfig>),
 }
 
 impl Boot {
-    /// What it is made of, where it runs on QEMU.
+    /// Returns the virtual hardware of a QEMU guest.
     pub fn pc(&self) -> Option<&QemuConfig> {
         match self {
             Boot::Disk(pc) => Some(pc),
@@ -87,7 +85,7 @@ impl Boot {
     }
 }
 
-/// What to do with a running machine whose node lost its lease.
+/// The policy for a running VM whose node has lost its lease.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum OnIsolation {
@@ -98,28 +96,23 @@ pub enum OnIsolation {
     RunUntilFenced,
 }
 
-/// What follows when a guest ends by itself otherwise than by switching itself off.
+/// The action after a guest reboots or crashes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum OnEnd {
-    /// It begins anew.
     #[default]
     Restart,
-    /// It stays off, as if it had switched itself off.
+    /// Leaves the VM stopped, as after a guest shutdown.
     Stop,
 }
 
-/// What a person asked a machine to be, its disks apart.
+/// A VM's requested configuration, without its disks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct VmSpec {
-    /// Virtual processors.
     pub vcpus: u32,
-    /// Memory, MiB.
     pub memory_mib: u64,
-    /// What it boots.
     pub boot: Boot,
-    /// Its network interfaces.
     #[serde(default)]
     pub nics: Vec<NicSpec>,
     /// Higher is started, moved and kept first; 0 to 1000.
@@ -128,37 +121,35 @@ pub struct VmSpec {
     /// Restarted elsewhere when its node is lost.
     #[serde(default = "default_true")]
     pub failover: bool,
-    /// What to do when its node is isolated.
     #[serde(default)]
     pub on_isolation: OnIsolation,
-    /// What to do when its guest resets itself.
+    /// The action when the guest resets itself.
     #[serde(default)]
     pub on_reboot: OnEnd,
-    /// What to do when its guest crashes, or its monitor does.
+    /// The action when the guest or its monitor crashes.
     #[serde(default)]
     pub on_crash: OnEnd,
-    /// The blackout that a migration of it may cost, ms.
+    /// The downtime target of migrations.
     #[serde(default)]
     pub downtime_max_ms: Option<u32>,
-    /// What becomes of a migration of it while it writes faster than its memory gets across.
+    /// The convergence policy of migrations.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hot_guest: Option<HotGuest>,
-    /// How its memory gets across in migrations; `None`: as its node or the setting says.
+    /// `None`: the node's or the cluster's transport.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub migration_transport: Option<Transport>,
-    /// What its guest is told of its processor.
     #[serde(default, skip_serializing_if = "CpuModel::is_usual")]
     pub cpu_model: CpuModel,
     /// A host file to which the self-checking guest's flushed numbers are appended (tests).
     #[serde(default)]
     pub witness: Option<String>,
-    /// What access tokens are narrowed by: who may only touch one of these tags may touch this machine.
+    /// An access token that is restricted to any of these tags may access the VM.
     #[serde(default)]
     pub tags: BTreeSet<Name>,
-    /// Its identity, which never changes. `None`: see [`Vm::uuid`].
+    /// The VM's permanent identity. `None`: see [`Vm::uuid`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub uuid: Option<VmUuid>,
-    /// How drains, the balancer and failover treat it.
+    /// The policy for drains, balancing and failover.
     #[serde(default, skip_serializing_if = "is_default")]
     pub scheduling: SchedulingPolicy,
 }
@@ -187,7 +178,7 @@ impl VmSpec {
         }
     }
 
-    /// The machine as it is when all of `wanted` holds that needs no new monitor.
+    /// Applies the parts of `wanted` that need no restart.
     #[must_use]
     pub fn at_once(&self, wanted: &VmSpec) -> VmSpec {
         let mut boot = self.boot.clone();
@@ -212,49 +203,38 @@ impl VmSpec {
     }
 }
 
-/// All that a machine is to be.
+/// A VM's complete requested configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Definition {
-    /// Its disks apart.
     pub spec: VmSpec,
-    /// Its disks. Of those that it has already only what the guest sees of the device counts here: they may move or grow meanwhile.
+    /// For existing disks, only the guest-visible device options count, because the files may move or grow meanwhile.
     pub disks: Vec<Disk>,
 }
 
-/// What of a machine is to be otherwise; `None`: it stays as it is.
+/// A partial update of a [`VmSpec`]. `None` leaves a field unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct VmChange {
-    /// Virtual processors.
     pub vcpus: Option<u32>,
-    /// Memory, MiB.
     pub memory_mib: Option<u64>,
-    /// Higher is started, moved and kept first.
     pub priority: Option<u16>,
-    /// Whether it is restarted elsewhere when its node is lost.
     pub failover: Option<bool>,
-    /// What to do when its guest resets itself.
     pub on_reboot: Option<OnEnd>,
-    /// What to do when its guest crashes, or its monitor does.
     pub on_crash: Option<OnEnd>,
-    /// The blackout that a migration of it may cost, ms.
     pub downtime_max_ms: Option<u32>,
-    /// What becomes of a migration of it while it writes faster than its memory gets across.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hot_guest: Option<HotGuest>,
-    /// How its memory gets across in migrations.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub migration_transport: Option<Transport>,
-    /// What its guest is told of its processor.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cpu_model: Option<CpuModel>,
-    /// A person says that the files of its disks' names are its own, after a recovery.
+    /// Confirms, after a recovery, that the disk files belong to this VM.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub accept_disks: bool,
 }
 
 impl VmChange {
-    /// The machine as it will be.
+    /// Returns `spec` with the change applied.
     #[must_use]
     pub fn of(&self, spec: &VmSpec) -> VmSpec {
         VmSpec {
@@ -272,7 +252,7 @@ impl VmChange {
         }
     }
 
-    /// What changes, as `vcpus 2, memory_mib 512`.
+    /// Formats the change, such as `vcpus 2, memory_mib 512`.
     pub fn in_words(&self) -> String {
         let fields = serde_json::to_value(self).unwrap_or_default();
         let fields = fields.as_object().into_iter().flatten();
@@ -285,7 +265,7 @@ impl VmChange {
         words.join(", ")
     }
 
-    /// Whether it takes a new monitor: what it says is told to the monitor when it starts.
+    /// Whether the change affects a value that the monitor receives at its start.
     pub(crate) fn requires_restart(&self) -> bool {
         self.vcpus.is_some()
             || self.memory_mib.is_some()
@@ -295,155 +275,144 @@ impl VmChange {
     }
 }
 
-/// Whether a machine should run.
+/// Whether a VM should run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Desired {
-    /// It should run.
     Running,
-    /// It should not.
     Stopped,
 }
 
-/// Which entry gave a machine its present owner and token.
+/// The event that gave a VM its current owner and token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum OwnershipCause {
-    /// The machine was created and has no owner yet.
+    /// The VM was created and has no owner yet.
     Created,
     /// A node was told to start it.
     Start,
-    /// It stopped, or its monitor ended.
+    /// The VM stopped, or its monitor exited.
     Release,
     /// A migration's cutover.
     Cutover,
     /// The same owner took a fresh token.
     Rekey,
-    /// Its node was lost.
+    /// The owner was lost.
     NodeLost,
-    /// Its node came back as another life of its host: the old guest is gone.
+    /// The owner's host rebooted, so the old guest is gone.
     NodeRebooted,
 }
 
-/// Who owns a machine: the record that every lease, credential and permit follows.
+/// The ownership of a VM, from which every lease, credential and permit derives.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Ownership {
     /// The owner, or nobody.
     pub owner: Option<NodeId>,
     /// The fencing token; grows with every change.
     pub token: Token,
-    /// The entry that made it so.
+    /// The entry that established this ownership.
     pub since: LogIndex,
-    /// Why.
     pub cause: OwnershipCause,
     /// Whether the next run must wait the settle time after its claim: an earlier owner may have
     /// writes inside the storage server.
     pub settle: bool,
-    /// Whether the owner said that the machine runs under this token.
+    /// Whether the owner has reported that the VM runs under this token.
     pub activated: bool,
-    /// The token of the start or cutover that began the present image of the guest's memory; a re-key
-    /// keeps it. A monitor that stands under an older one is void for ever.
+    /// The token of the start or cutover that created the current image of the guest's memory. A re-key keeps it. A
+    /// monitor with an older token must never run again.
     pub image: Token,
 }
 
-/// What of a machine's memory has not come along with it: the source of its last move serves it page by page (post-copy).
+/// The source of a post-copy migration, which serves the VM's remaining memory on demand.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PostCopySource {
-    /// By which migration it came.
     pub migration: MigrationId,
-    /// Who has the rest.
+    /// The node with the remaining memory.
     pub with: NodeId,
-    /// Why it will never come: the machine has to begin anew.
+    /// The reason that the memory is lost. The VM must then restart.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost: Option<String>,
 }
 
-/// A machine.
+/// A VM's record.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Vm {
-    /// Number.
     pub id: VmId,
-    /// Name.
     pub name: Name,
-    /// What was asked for.
     pub spec: VmSpec,
-    /// Its disks, in the order in which the guest sees them.
+    /// The disks, in the order in which the guest sees them.
     pub disks: Vec<Disk>,
-    /// Whether it should run.
     pub desired: Desired,
-    /// Who owns it.
     pub ownership: Ownership,
-    /// When its monitor ended by itself, the last few times (`at_ms`), for holding a machine that cannot live.
+    /// The times of the latest crashes (`at_ms`), for detecting a crash loop.
     pub crashes: Vec<u64>,
-    /// Why it is not started again although it should run.
-    /// Show it with [`crate::worded`].
+    /// The reason that restarts are blocked although the VM should run. Show it with [`crate::worded`].
     pub held: Option<String>,
-    /// It is held since its host may still run it: see [`crate::ownership::fencing`].
+    /// The lost host that may still run the VM; see [`crate::ownership::fencing`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unfenced: Option<Unfenced>,
-    /// When it last moved (`at_ms`), for the balancer's cooldown.
+    /// The time of the last migration, for the balancer's cooldown.
     pub moved_at_ms: u64,
-    /// The node that it belongs to: a drain took it from there, or a person wants it there. Until it is there, a person
-    /// moved it, or that node was taken back into duty without it.
+    /// The node that the VM was drained from, or that a user requested. Cleared when the VM gets there, a user migrates
+    /// it, or the node is uncordoned without it.
     pub home: Option<NodeId>,
     /// Nodes that could not start it since it last ran, or since a person last asked for it.
     #[serde(default)]
     pub failed_on: BTreeSet<NodeId>,
-    /// Whether it is to stop at once: writes that are not on disk yet are left behind.
+    /// Whether to stop immediately, without waiting for outstanding writes.
     #[serde(default)]
     pub stop_forced: bool,
-    /// Whether its disks are served to programs in place of its guest, until it has no owner any more.
+    /// Whether the disks are served to clients instead of the guest, until the VM has no owner.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub exported: bool,
     /// The entry that began the current export; not recorded below level 3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub export: Option<LogIndex>,
-    /// Whether its owner is to end it and let go of it: its storage is reached elsewhere, and not there.
+    /// Whether the owner must end and release the VM, because only other nodes reach its storage.
     #[serde(default)]
     pub leaves: bool,
-    /// How often its guest has rebooted in its present monitor, as far as its node has said.
+    /// The reported number of guest reboots in the current monitor.
     #[serde(default)]
     pub reboots: u32,
-    /// What its guest was told of its processor when it last started; unknown: all that there was.
+    /// The guest's CPU features at its last start; unknown means all of the host's.
     #[serde(default, skip_serializing_if = "CpuFeatures::is_unknown")]
     pub cpu: CpuFeatures,
-    /// Since the cluster was recovered it has not run, and a file of it that is under one of these may be another's by now.
+    /// Set from a recovery until the VM runs. A file with one of these tokens may now belong to another VM.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unheard: Option<UnknownTokens>,
-    /// What of its memory is not where it runs yet.
+    /// Set while a post-copy migration is incomplete.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remainder: Option<PostCopySource>,
-    /// Its disks as they were where it came from, with their disks along: to be deleted when it runs.
+    /// The source files of a storage migration, which are deleted once the VM runs.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub left_behind: Vec<Leftover>,
-    /// What its disks held at some moments, oldest first.
+    /// Oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub snapshots: Vec<Snapshot>,
-    /// Its disks are to be as they were then, before it runs again.
+    /// The snapshot to revert the disks to before the VM runs again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reverts_to: Option<SnapshotId>,
-    /// Its next start goes on with the memory of that snapshot, and boots nothing.
+    /// The snapshot whose memory the next start restores instead of booting.
     #[serde(default, skip_serializing_if = "is_default")]
     pub resumes_from: Option<SnapshotId>,
-    /// Of its events that left the cluster's history, the latest and the last few decisions, oldest first.
+    /// The latest event and last few decisions that have left the cluster's history, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub retained_events: Vec<Arc<Event>>,
-    /// What it is to be from its next start on, where that is otherwise.
+    /// The definition for the next start, if it differs.
     #[serde(default, skip_serializing_if = "is_default")]
     pub pending: Option<Box<Definition>>,
-    /// The entry that defined it anew last.
+    /// The entry that last redefined the VM.
     #[serde(default, skip_serializing_if = "is_default")]
     pub defined: LogIndex,
-    /// The entry that started it last, of a machine on QEMU: whoever has asked it to reboot sees by this that it has.
+    /// The entry that last started a QEMU guest, by which clients detect a completed reboot.
     #[serde(default, skip_serializing_if = "is_default")]
     pub started: LogIndex,
-    /// What is wanted of it while it runs.
     #[serde(default, skip_serializing_if = "is_default")]
     pub wishes: PowerRequests,
     /// QEMU's processor model that it last started with; `None`: all that its node had.
     #[serde(default, skip_serializing_if = "is_default")]
     pub qemu_cpu: Option<String>,
-    /// What was added to that model.
+    /// The differences from that model.
     #[serde(default, skip_serializing_if = "is_default")]
     pub qemu_cpu_extras: CpuExtras,
     /// The QEMU that runs the VM, if its node has installed another one since.
@@ -470,13 +439,13 @@ impl Vm {
         self.spec.uuid.unwrap_or(VmUuid::derived(self.id))
     }
 
-    /// Whether only this machine can have files of these names: the cluster found the names.
+    /// Whether all disk names were generated, so that no other VM can have files with them.
     pub(crate) fn has_generated_disk_names(&self) -> bool {
         let own = |disk: &Disk| first_path(&disk.path).ends_with(&own_ending(disk.id));
         self.disks.iter().all(own)
     }
 
-    /// What it is to be from its next start on.
+    /// Returns the definition for the next start.
     pub fn wanted(&self) -> Definition {
         let Some(pending) = &self.pending else {
             return Definition {
@@ -500,26 +469,26 @@ impl Vm {
         }
     }
 
-    /// Its disks, and those that it is to get at its next start.
+    /// Returns the current and pending disks.
     pub fn reserved_disks(&self) -> impl Iterator<Item = &Disk> {
         let wanted = self.pending.iter().flat_map(|pending| &pending.disks);
         let is_new = |disk: &&Disk| self.disks.iter().all(|known| known.id != disk.id);
         self.disks.iter().chain(wanted.filter(is_new))
     }
 
-    /// What it is, and what it is to be where that is otherwise.
+    /// Returns the current specification and any pending one.
     pub(crate) fn specs(&self) -> impl Iterator<Item = &VmSpec> {
         let pending = self.pending.iter().map(|pending| &pending.spec);
         std::iter::once(&self.spec).chain(pending)
     }
 
-    /// How long a stop waits for the guest; `None` if the VM has no power button.
+    /// Returns the effective shutdown timeout; `None` if the VM has no power button.
     pub fn shutdown_timeout_s(&self) -> Option<u32> {
         let chosen = self.stop_timeout_s.or(self.pc()?.shutdown_timeout_s);
         Some(chosen.unwrap_or(QemuConfig::SHUTDOWN_TIMEOUT_S))
     }
 
-    /// How long a snapshot waits for the guest agent; `None` if the VM cannot have one.
+    /// Returns the time that a snapshot waits for the guest agent; `None` if the VM cannot have one.
     pub fn freeze_timeout_s(&self) -> Option<u32> {
         Some(
             self.pc()?
@@ -528,20 +497,20 @@ impl Vm {
         )
     }
 
-    /// What QEMU is to be for it; nothing where its monitor needs no QEMU.
+    /// Returns the QEMU configuration; `None` if the monitor needs no QEMU, as during an export.
     pub fn pc(&self) -> Option<&QemuConfig> {
         self.spec.boot.pc().filter(|_| !self.exported)
     }
 }
 
 impl Vm {
-    /// Its disks, then the files of all its snapshots.
+    /// Returns the disks, then all snapshot files.
     pub fn files(&self) -> impl Iterator<Item = &Disk> {
         let snapshots = self.snapshots.iter().flat_map(|known| &known.files);
         self.disks.iter().chain(snapshots)
     }
 
-    /// Whether the file of each of its disks is there.
+    /// Whether all disk files exist.
     pub fn disks_made(&self) -> bool {
         self.disks.iter().all(|disk| disk.made)
     }
@@ -550,15 +519,11 @@ impl Vm {
 /// One lease: the right to use a disk under the owner's token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lease {
-    /// Whose disk.
     pub vm: VmId,
-    /// On which volume.
     pub volume: VolumeId,
-    /// Which file.
     pub path: String,
-    /// Who may use it; nobody while the machine has no owner.
+    /// The VM's owner, if any.
     pub holder: Option<NodeId>,
-    /// Under which token.
     pub token: Token,
 }
 

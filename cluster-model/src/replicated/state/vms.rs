@@ -13,7 +13,7 @@ pub(crate) use self::keys::Key;
 use super::{Ownership, Vm};
 use crate::ids::{Name, NodeId, VmId};
 
-/// Every machine by its number. In JSON and in comparisons it is that map alone.
+/// All VMs by ID. Serialization and comparison ignore the indexes.
 #[derive(Clone, Debug, Default)]
 pub struct Vms {
     all: BTreeMap<VmId, Vm>,
@@ -26,7 +26,6 @@ pub struct Vms {
 }
 
 impl Vms {
-    /// Adds a machine.
     pub fn insert(&mut self, id: VmId, vm: Vm) {
         self.remove(&id);
         if let Some(owner) = vm.ownership.owner {
@@ -37,7 +36,6 @@ impl Vms {
         self.all.insert(id, vm);
     }
 
-    /// Takes a machine out.
     pub fn remove(&mut self, id: &VmId) -> Option<Vm> {
         self.unindex(*id);
         self.borrowed.remove(id);
@@ -47,13 +45,13 @@ impl Vms {
         Some(vm)
     }
 
-    /// A machine, to change anything but its name and whose it is: that is [`Vms::give`]'s.
+    /// Borrows a VM mutably. The caller must not change its name or owner; use [`Vms::give`] for the owner.
     pub fn get_mut(&mut self, id: &VmId) -> Option<&mut Vm> {
         self.unindex(*id);
         self.all.get_mut(id)
     }
 
-    /// All of them, as [`Vms::get_mut`] gives one.
+    /// Borrows all VMs, with the restrictions of [`Vms::get_mut`].
     pub fn values_mut(&mut self) -> impl Iterator<Item = &mut Vm> {
         self.index.clear();
         self.borrowed = self.all.keys().copied().collect();
@@ -131,7 +129,7 @@ impl Vms {
         nics.map(|nic| nic.bridge.as_str()).collect()
     }
 
-    /// Writes down whose a machine is; says whether it is there.
+    /// Sets a VM's ownership, and returns whether the VM exists.
     pub fn give(&mut self, id: VmId, ownership: Ownership) -> bool {
         let Some(vm) = self.get_mut(&id) else {
             return false;
@@ -155,7 +153,7 @@ impl Vms {
         }
     }
 
-    /// Those that a node owns.
+    /// Returns the VMs that a node owns.
     pub fn owned_by(&self, node: NodeId) -> impl Iterator<Item = &Vm> + '_ {
         self.ids_owned_by(node).filter_map(|id| self.all.get(&id))
     }
@@ -165,7 +163,6 @@ impl Vms {
         self.owned.get(&node).into_iter().flatten().copied()
     }
 
-    /// The one of that name.
     pub fn named(&self, name: &Name) -> Option<&Vm> {
         self.all.get(self.named.get(name)?)
     }
@@ -207,7 +204,7 @@ mod tests {
     use crate::testing::{World, name};
 
     #[test]
-    fn the_index_says_what_looking_through_all_would() {
+    fn indexes_agree_with_a_full_scan() {
         let mut world = World::new(3, 1_024);
         let nodes: Vec<NodeId> = world.state.nodes.keys().copied().collect();
         let a = world.running("a", 64, nodes[0]);

@@ -9,40 +9,33 @@ use crate::ids::Name;
 use crate::replicated::trust::Sha256;
 use crate::text::text;
 
-/// Why a command about trust was refused.
+/// The reason that a certificate or token command was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 pub enum TrustRefusal {
     /// There is no certificate authority yet.
     #[error("{}", text!(NoAuthority))]
     NotFounded,
-    /// There is one already, and it is another.
+    /// A different certificate authority already exists.
     #[error("{}", text!(AuthorityExists))]
     AlreadyFounded,
-    /// A root or issuing CA that cannot be.
+    /// A root or issuing CA is invalid.
     #[error("{}", text!(InvalidAuthority, problem))]
-    BadAuthority {
-        /// What is wrong and what would be right.
-        problem: String,
-    },
-    /// Somebody rotated it meanwhile.
+    BadAuthority { problem: String },
+    /// The authority was rotated concurrently.
     #[error("{}", text!(AuthorityChanged, is, expected))]
     AuthorityMoved {
-        /// The generation that the caller believed in.
+        /// The generation that the caller expected.
         expected: u64,
-        /// The present one.
+        /// The current generation.
         is: u64,
     },
     /// No trusted root has that fingerprint.
     #[error("{}", text!(UnknownRoot, fingerprint))]
-    UnknownRoot {
-        /// As it was asked for.
-        fingerprint: Sha256,
-    },
-    /// Without it nobody would be trusted.
+    UnknownRoot { fingerprint: Sha256 },
+    /// The last root cannot be retired.
     #[error("{}", text!(OnlyRoot))]
     OnlyRoot,
-    /// A token's id that cannot be.
     #[error("{}", text!(InvalidTokenId, max))]
     BadTokenId {
         /// The bound, bytes.
@@ -50,43 +43,35 @@ pub enum TrustRefusal {
     },
     /// Another token has that id.
     #[error("{}", text!(TokenIdTaken, id))]
-    TokenIdTaken {
-        /// The id.
-        id: String,
-    },
-    /// A token that would never be good.
+    TokenIdTaken { id: String },
+    /// The token would already be expired.
     #[error("{}", text!(TokenExpiresAtOnce))]
     ExpiredAtOnce,
-    /// Another join token for that name stands.
+    /// Another join token exists for this node name.
     #[error("{}", text!(JoinTokenExists, node, id))]
     JoinTokenStands {
         /// The node's name.
         node: Name,
-        /// The token that stands.
         id: String,
     },
     /// No join token has that id.
     #[error("{}", text!(UnknownJoinToken, id))]
-    UnknownJoinToken {
-        /// As it was asked for.
-        id: String,
-    },
-    /// No such token, or not its secret: which of both is not said.
+    UnknownJoinToken { id: String },
+    /// The token is unknown or the secret is wrong. The error deliberately does not distinguish them.
     #[error("{}", text!(InvalidJoinToken))]
     JoinTokenWrong,
-    /// Its time is over.
     #[error("{}", text!(JoinTokenExpired, node))]
     JoinTokenExpired {
         /// The node's name.
         node: Name,
     },
-    /// Another has come in by it, or the same one has left the doorstep.
+    /// Another node has used the token, or this node has finished joining.
     #[error("{}", text!(JoinTokenUsed, node))]
     JoinTokenUsed {
         /// The node's name.
         node: Name,
     },
-    /// It was made for another name.
+    /// The token was issued for another node name.
     #[error("{}", text!(JoinTokenForOtherNode, node, name))]
     JoinTokenForOther {
         /// The token's node.
@@ -96,32 +81,17 @@ pub enum TrustRefusal {
     },
     /// Another node has that public key: the disk of one was copied to the other.
     #[error("{}", text!(NodeKeyTaken, node))]
-    KeyTaken {
-        /// Whose key it is.
-        node: Name,
-    },
+    KeyTaken { node: Name },
     /// No access token has that id.
     #[error("{}", text!(UnknownAccessToken, id))]
-    UnknownAccessToken {
-        /// As it was asked for.
-        id: String,
-    },
+    UnknownAccessToken { id: String },
     /// A trusted cluster of that name, with another root.
     #[error("{}", text!(ClusterNameTaken, name))]
-    ClusterNameTaken {
-        /// The name.
-        name: Name,
-    },
+    ClusterNameTaken { name: Name },
     /// The same root under another name.
     #[error("{}", text!(RootAlreadyTrusted, name))]
-    RootTrustedAs {
-        /// The name it has.
-        name: Name,
-    },
+    RootTrustedAs { name: Name },
     /// No cluster of that name is trusted.
     #[error("{}", text!(UnknownCluster, name))]
-    UnknownCluster {
-        /// As it was asked for.
-        name: Name,
-    },
+    UnknownCluster { name: Name },
 }

@@ -161,7 +161,7 @@ fn alerts(world: &World) -> Vec<&'static str> {
 }
 
 #[test]
-fn every_pair_of_generations_shares_a_cpu_in_both_directions() {
+fn all_generation_pairs_share_a_cpu() {
     let cpus = Cpus::load();
     for line in [[&XEONS[..], &ATOMS].concat(), ZENS.to_vec()] {
         let hosts: Vec<_> = line.iter().map(|host| (host, cpus.facts(host.0))).collect();
@@ -350,7 +350,7 @@ fn older_revisions_get_no_new_accelerations() {
 }
 
 #[test]
-fn a_host_below_the_baseline_takes_no_vms_and_raises_an_alert() {
+fn host_below_baseline_is_unfit_and_alerts() {
     let cpus = Cpus::load();
     let mut world = cpus.world(&["sapphire-rapids", "haswell"]);
     let check = |text: &str| {

@@ -9,7 +9,7 @@ fn why_not(world: &mut World, vm: VmId, to: u64) -> String {
 }
 
 #[test]
-fn a_machine_is_pinned_to_what_every_node_has_and_moves_to_newer_qemus_only() {
+fn pinned_vm_cannot_migrate_to_older_qemu() {
     let lesser = QemuFacts {
         cpus: vec!["Nehalem-v1".into()],
         ..qemu(7)
@@ -31,7 +31,7 @@ fn a_machine_is_pinned_to_what_every_node_has_and_moves_to_newer_qemus_only() {
 }
 
 #[test]
-fn no_machine_leaves_an_old_emulator_nor_passes_between_kvm_and_an_emulator() {
+fn unsafe_emulated_migrations_are_refused() {
     let emulates = |major| {
         let mut facts = qemu(major);
         facts.qemu.kvm = false;
@@ -46,7 +46,7 @@ fn no_machine_leaves_an_old_emulator_nor_passes_between_kvm_and_an_emulator() {
 }
 
 #[test]
-fn what_a_node_lacks_is_one_sentence_that_says_how_it_gets_it() {
+fn missing_components_name_their_remedy() {
     let world = World::with_qemus(&[Some(QemuFacts {
         tpm: false,
         ..qemu(7)
@@ -88,7 +88,7 @@ fn uefi(revision: HardwareRevision) -> VmSpec {
 }
 
 #[test]
-fn revision_2_records_the_common_flags_address_width_and_flash_size() {
+fn revision_2_records_common_hardware() {
     let lesser = host(&["ssbd"], 46, &[2048]);
     let better = host(&["md-clear", "ssbd"], 48, &[4096, 2048]);
     let mut world = World::with_qemus(&[Some(better), Some(lesser.clone())]);

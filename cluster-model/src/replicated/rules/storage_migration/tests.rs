@@ -46,7 +46,7 @@ fn volume(world: &World, label: &str) -> VolumeId {
     world.state.volume_named(&name(label)).expect(label).id
 }
 
-/// A machine that runs on the source, with a disk there and one that everybody reaches.
+/// Starts a VM on the source, with a local and a shared disk.
 fn running(world: &mut World) -> VmId {
     let local = DiskSpec {
         volume: name("local-1"),
@@ -79,7 +79,7 @@ fn queue(vm: VmId, to: NodeId, storage: Option<StorageMove>) -> Command {
     command
 }
 
-/// A migration under way to the destination with what it does not reach; the token that is reserved.
+/// Starts a storage migration, and returns it with its reserved token.
 fn begun(world: &mut World, vm: VmId) -> (MigrationId, Token) {
     let queued = world.done(queue(vm, D, Some(StorageMove::default())));
     let Outcome::Migration(migration) = queued else {
@@ -92,7 +92,7 @@ fn begun(world: &mut World, vm: VmId) -> (MigrationId, Token) {
 }
 
 #[test]
-fn a_machine_moves_where_its_disks_are_not_only_if_they_go_along() {
+fn local_disks_need_storage_migration() {
     let mut world = world();
     let vm = running(&mut world);
     let refused = world.refused(queue(vm, D, None));
@@ -104,7 +104,7 @@ fn a_machine_moves_where_its_disks_are_not_only_if_they_go_along() {
 }
 
 #[test]
-fn with_the_cutover_a_machine_has_the_disks_that_came_along_and_the_old_ones_go_when_it_runs() {
+fn old_disks_are_deleted_after_activation() {
     let mut world = world();
     let vm = running(&mut world);
     let old = world.vm(vm).disks.clone();
@@ -134,7 +134,7 @@ fn with_the_cutover_a_machine_has_the_disks_that_came_along_and_the_old_ones_go_
         (left[0].volume, &left[0].path, left[0].keep),
         (old[0].volume, &old[0].path, false)
     );
-    // And back again: its name is another one, though the first file may still be there.
+    // Migrating back uses a new name, because the first file may still exist.
     let queued = world.done(queue(vm, S, Some(StorageMove::default())));
     let Outcome::Migration(back) = queued else {
         panic!("{queued:?}");
@@ -146,7 +146,7 @@ fn with_the_cutover_a_machine_has_the_disks_that_came_along_and_the_old_ones_go_
 }
 
 #[test]
-fn a_machine_that_never_ran_on_its_new_disks_begins_anew_on_them() {
+fn loss_after_cutover_keeps_the_new_disks() {
     let mut world = world();
     let vm = running(&mut world);
     let (migration, _) = begun(&mut world, vm);
@@ -157,7 +157,7 @@ fn a_machine_that_never_ran_on_its_new_disks_begins_anew_on_them() {
 }
 
 #[test]
-fn what_a_destination_has_of_disks_after_an_abort_is_deleted_when_it_has_ended_its_part() {
+fn aborted_copies_wait_for_the_destination() {
     let mut world = world();
     let vm = running(&mut world);
     let old = world.vm(vm).disks.clone();
@@ -194,7 +194,7 @@ fn what_a_destination_has_of_disks_after_an_abort_is_deleted_when_it_has_ended_i
 }
 
 #[test]
-fn who_leaves_the_cluster_leaves_no_copy_that_nobody_deletes() {
+fn removing_a_node_releases_its_copies() {
     let mut world = world();
     let vm = running(&mut world);
     let (migration, _) = begun(&mut world, vm);
@@ -211,7 +211,7 @@ fn who_leaves_the_cluster_leaves_no_copy_that_nobody_deletes() {
 }
 
 #[test]
-fn disks_go_to_the_volume_that_is_most_like_their_own_or_to_the_one_that_was_named() {
+fn disks_go_to_named_or_most_similar_volume() {
     let mut world = world();
     let vm = running(&mut world);
     add_volume(&mut world, "larger", 1 << 41, D);
@@ -241,7 +241,7 @@ fn disks_go_to_the_volume_that_is_most_like_their_own_or_to_the_one_that_was_nam
 }
 
 #[test]
-fn a_drain_takes_disks_along_where_it_was_asked_to_and_prices_them() {
+fn drain_with_storage_counts_and_moves_disks() {
     let mut world = world();
     let vm = running(&mut world);
     let rate = 1 << 20;
@@ -279,7 +279,7 @@ fn a_drain_takes_disks_along_where_it_was_asked_to_and_prices_them() {
     world.cutover(migration);
     world.activate(vm);
     world.done(Command::EndDrain { node: S });
-    // It returns as it went.
+    // The failback also migrates the disks.
     world.done(Command::Uncordon {
         node: S,
         failback: true,
@@ -292,7 +292,7 @@ fn a_drain_takes_disks_along_where_it_was_asked_to_and_prices_them() {
 }
 
 #[test]
-fn disks_with_similar_names_never_share_a_file_after_a_move_or_in_a_snapshot() {
+fn similar_disk_names_never_share_a_file() {
     use crate::replicated::rules::file_names::shared_file;
     use crate::replicated::state::{SnapshotChange, SnapshotKind};
 
@@ -357,7 +357,7 @@ fn disks_with_similar_names_never_share_a_file_after_a_move_or_in_a_snapshot() {
 }
 
 #[test]
-fn snapshot_files_follow_their_disk_and_one_copy_of_each_is_left_over() {
+fn snapshot_files_follow_their_disk() {
     use crate::replicated::state::{SnapshotChange, SnapshotKind};
 
     let mut world = world();

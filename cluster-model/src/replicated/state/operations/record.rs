@@ -17,14 +17,10 @@ pub const ENDED_MAX: usize = 512;
 /// Change trackers per VM, one for each destination that it is backed up to. Each slows the first write to a block.
 pub const TRACKERS_MAX: usize = 4;
 
-/// One operation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Operation {
-    /// Its number.
     pub id: OperationId,
-    /// What it does.
     pub task: Task,
-    /// Who started it.
     pub actor: String,
     /// The name of the VM or image that it creates or works on.
     pub subject: Name,
@@ -34,11 +30,11 @@ pub struct Operation {
     pub client_key: Option<String>,
     /// The schedule that started it, and that schedule's retention.
     pub schedule: Option<(Name, Retention)>,
-    /// When it started, in milliseconds since the Unix epoch.
+    /// Milliseconds since the Unix epoch.
     pub started_at_ms: u64,
-    /// When it ended; 0 while it is open.
+    /// 0 while the operation is open.
     pub ended_at_ms: u64,
-    /// How it ended; `None` while it is open.
+    /// `None` while the operation is open.
     pub ending: Option<Ending>,
     /// The node that works on it.
     pub runner: Option<NodeId>,
@@ -76,19 +72,18 @@ pub struct Operation {
     pub heartbeat: Option<LogIndex>,
 }
 
-/// How an operation ended.
+/// The result of an operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Ending {
-    /// It succeeded, with this summary.
+    /// Success, with a summary.
     Succeeded(String),
-    /// It failed.
     Failed(Failure),
-    /// It was cancelled, for this reason.
+    /// Cancellation, with a reason.
     Cancelled(String),
 }
 
-/// Why an operation failed.
+/// The error of a failed operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failure {
     /// The API's error code, such as `E-STORAGE`.
@@ -99,7 +94,6 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// A failure with that code.
     pub fn new(code: &str, message: impl Into<String>) -> Failure {
         Failure {
             code: code.to_owned(),
@@ -111,11 +105,8 @@ impl Failure {
 /// A file that an operation fills. No VM has its token, and it becomes a disk or an image only when it is complete.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TargetFile {
-    /// Its volume.
     pub volume: VolumeId,
-    /// Its name.
     pub path: String,
-    /// Its size.
     pub size_bytes: u64,
     /// The fencing token that it is created with.
     pub token: Token,
@@ -128,15 +119,12 @@ pub struct TargetFile {
 /// A completed file of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackedUpDisk {
-    /// Its name.
     pub file: String,
-    /// Its length.
     pub file_bytes: u64,
-    /// How much data it holds.
+    /// The amount of disk data in the file.
     pub copied_bytes: u64,
-    /// Its checksum.
     pub checksum: String,
-    /// Its backing file, unless it is a full backup.
+    /// The backing file; `None` for a full backup.
     pub based_on: Option<String>,
 }
 

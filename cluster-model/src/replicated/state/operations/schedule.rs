@@ -13,16 +13,12 @@ const RETRY_MS: u64 = 15 * 60_000;
 /// A backup is overdue this long after its scheduled time, or at the next one if that is sooner.
 const OVERDUE_MS: u64 = 12 * 3_600_000;
 
-/// How many backups to keep: the newest ones, and the newest of each day, week and month.
+/// The numbers of backups to keep: the newest ones, and the newest of each day, week and month.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Retention {
-    /// Backups.
     pub last: u32,
-    /// Days.
     pub daily: u32,
-    /// Weeks.
     pub weekly: u32,
-    /// Months.
     pub monthly: u32,
 }
 
@@ -39,16 +35,14 @@ pub struct ScheduleSpec {
     pub every_s: u32,
     /// Backups are due at this offset from the Unix epoch, plus any number of intervals.
     pub offset_s: u32,
-    /// What to keep of this schedule's backups.
     pub retention: Retention,
 }
 
 /// A schedule and its results.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Schedule {
-    /// Its definition.
     pub spec: ScheduleSpec,
-    /// When it was defined. The first backups are due at the next scheduled time.
+    /// The time of the definition. The first backups are due at the next scheduled time.
     pub since_ms: u64,
     /// The latest results.
     pub runs: BTreeMap<VmId, ScheduleRun>,
@@ -57,14 +51,13 @@ pub struct Schedule {
 /// The latest results of a schedule for one VM.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScheduleRun {
-    /// When the last attempt started.
+    /// The start of the last attempt.
     pub started_at_ms: u64,
-    /// When the last successful backup started; 0 if there is none.
+    /// The start of the last successful backup; 0 if there is none.
     pub succeeded_at_ms: u64,
-    /// When the first attempt after that started; 0 if there is none.
+    /// The start of the first attempt after that; 0 if there is none.
     pub pending_since_ms: u64,
-    /// Why the last attempt that ended failed.
-    /// Show it with [`crate::worded`].
+    /// The error of the last finished attempt. Show it with [`crate::worded`].
     pub error: Option<String>,
 }
 

@@ -1,4 +1,4 @@
-//! What an operation can be asked to do.
+//! Defines the tasks that operations perform.
 
 use serde::{Deserialize, Serialize};
 
@@ -19,7 +19,6 @@ pub enum Task {
     },
     /// Backs a VM up.
     Backup {
-        /// The VM.
         vm: VmId,
         /// The volume that receives the backup; `None` if the client does.
         to: Option<VolumeId>,
@@ -30,61 +29,48 @@ pub enum Task {
     Restore {
         /// The backup's name.
         backup: String,
-        /// Where it is; `None` if the client uploads the disks.
+        /// `None` if the client uploads the disks.
         from: Option<Repository>,
         /// The new VM.
         target: NewVm,
     },
     /// Reads a backup and checks its checksums.
     Verify {
-        /// The name of the VM that it is of.
         vm: Name,
         /// The backup's name.
         backup: String,
-        /// Where it is.
         from: Repository,
     },
     /// Removes expired backups.
     Prune {
-        /// The name of the VM that they are of.
         vm: Name,
-        /// Where they are.
         volume: VolumeId,
-        /// What to keep.
         retention: Retention,
     },
     /// Creates an image from data that the client uploads.
     ImportImage {
-        /// The image's name.
         name: Name,
-        /// Its purpose.
         kind: ImageKind,
-        /// Its volume.
         volume: VolumeId,
-        /// Its size.
         size_bytes: u64,
     },
     /// Moves the disks and snapshots of a stopped VM.
     MoveDisks {
-        /// The VM.
         vm: VmId,
         /// The destination.
         to: VolumeId,
     },
     /// Asks a guest to shut down, and waits for it.
     Shutdown {
-        /// The VM.
         vm: VmId,
-        /// How long to wait.
         timeout_s: u32,
-        /// Whether to power the VM off after that.
+        /// Whether to power the VM off after the timeout.
         force: bool,
     },
     /// Creates or updates a VM and resizes its disks in one entry, then waits until the disks have grown.
     Apply {
         /// The VM to update, and the revision that the caller saw; `None` creates one.
         existing: Option<(VmId, LogIndex)>,
-        /// What it should be.
         target: NewVm,
         /// The disks to grow: volume, file and new size.
         sizes: Vec<(VolumeId, String, u64)>,
@@ -101,17 +87,15 @@ pub enum Task {
 /// A VM that an operation creates.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NewVm {
-    /// Its name.
     pub name: Name,
-    /// Its specification.
     pub spec: VmSpec,
-    /// Its disks. Those of a clone or restore are given as blank ones.
+    /// A clone or restore specifies blank disks.
     pub disks: Vec<DiskSpec>,
     /// Whether it starts at once.
     pub desired: Desired,
 }
 
-/// Where backups are read from.
+/// A location that backups are read from.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Repository {
@@ -119,7 +103,6 @@ pub enum Repository {
     Volume(VolumeId),
     /// A volume of another cluster.
     Foreign {
-        /// Its URL.
         url: String,
         /// A node that is known to reach it.
         node: NodeId,

@@ -6,17 +6,16 @@ use crate::replicated::state::VmUuid;
 /// A property of a VM that can be looked up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Key {
-    /// It should run and has no owner.
+    /// The VM should run and has no owner.
     Unowned,
-    /// It is held.
     Held,
-    /// It waits for its former host to be fenced.
+    /// The VM waits for its former host to be fenced.
     Unfenced,
     /// One of its snapshots is being merged.
     Merging,
     /// This node still serves its memory after a post-copy migration.
     ServedBy(NodeId),
-    /// It should return to this node.
+    /// The VM should return to this node.
     Home(NodeId),
     Mac([u8; 6]),
     Uuid(u64),

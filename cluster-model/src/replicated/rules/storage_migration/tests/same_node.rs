@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn whose_disks_move_within_its_node_runs_there_before_its_predecessor_is_ended() {
+fn new_monitor_runs_before_old_is_killed() {
     let mut world = world();
     let vm = running(&mut world);
     let expects = world.token(vm);
@@ -57,7 +57,7 @@ fn whose_disks_move_within_its_node_runs_there_before_its_predecessor_is_ended()
         matches!(acts[..], [Act::RunAfterCutover { nonce: 2, .. }]),
         "{acts:?}"
     );
-    // Nobody is there to run in its place: it goes first, as any other.
+    // Without a successor, the old monitor is killed first.
     let acts = decide(&world.state, &view(vec![source.clone()]));
     assert!(matches!(acts[..], [Act::Kill { nonce: 1, .. }]), "{acts:?}");
     world.activate(vm);
@@ -119,7 +119,7 @@ fn quiet_in_place(world: &mut World, vm: VmId) -> (MigrationId, NodeView) {
 }
 
 #[test]
-fn a_move_in_place_keeps_its_monitor_which_takes_a_new_token() {
+fn in_place_move_rekeys_the_same_monitor() {
     let mut world = world();
     let vm = running(&mut world);
     let (migration, view) = quiet_in_place(&mut world, vm);
@@ -139,7 +139,7 @@ fn a_move_in_place_keeps_its_monitor_which_takes_a_new_token() {
 }
 
 #[test]
-fn a_move_in_place_ends_with_its_monitor_and_cannot_switch_after_that() {
+fn in_place_move_aborts_without_its_monitor() {
     let mut world = world();
     let vm = running(&mut world);
     let (migration, mut view) = quiet_in_place(&mut world, vm);
@@ -153,7 +153,7 @@ fn a_move_in_place_ends_with_its_monitor_and_cannot_switch_after_that() {
 }
 
 #[test]
-fn disks_move_to_another_volume_while_their_machine_stays_where_it_is() {
+fn disks_change_volume_on_the_same_node() {
     let mut world = world();
     let vm = running(&mut world);
     let shared = Some(StorageMove {
@@ -189,7 +189,7 @@ fn disks_move_to_another_volume_while_their_machine_stays_where_it_is() {
     );
     world.cutover(migration);
     world.activate(vm);
-    // One that was asked for meanwhile has nothing to move any more.
+    // A queued migration with nothing left to move is aborted.
     let other = world.done(queue(
         vm,
         S,
