@@ -9,7 +9,8 @@
 //! Disks use their own connection to the same listener, so that late writes do not queue behind memory. After a reconnect, the
 //! source resends unacknowledged data. A disk's blocks arrive in the order in which they were read, so the last read wins.
 //!
-//! The source's monitor calls [`copy_disks`], and the destination's calls [`take_disks`].
+//! The source's monitor calls [`copy_disks`], and the destination's calls [`take_disks`]. The source waits for
+//! *whole* before it hands the VM over, so the destination never runs on an incomplete copy.
 
 mod local;
 mod receive;

@@ -18,7 +18,7 @@ use xxhash_rust::xxh3::xxh3_64;
 /// A read timeout that in-memory input never reaches.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
-/// The channels of one migration, all admitted.
+/// The channels of one migration, as if each had already presented a valid ticket.
 pub struct Receiver<S> {
     channels: Vec<Intake<S>>,
 }

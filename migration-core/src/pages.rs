@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// The unit of memory that the engine counts in, bytes.
 pub const PAGE_SIZE: usize = 4096;
 
-/// Pages per chunk (2 MiB): the unit of `clear_dirty`, and of assigning memory to channels.
+/// Pages per chunk (2 MiB): the unit of clearing the dirty log, and of assigning memory to channels.
 ///
 /// A page always travels on the channel of its chunk, so that a newer copy cannot be overtaken by
 /// an older one and rounds need no barrier between channels.

@@ -9,8 +9,8 @@ const BURST_NS: u64 = 20_000_000;
 
 /// A token bucket of bytes.
 ///
-/// A send takes its bytes at once, even into debt, and then waits until the debt is paid. A frame may
-/// therefore be larger than the bucket, and the rate over any period longer than one frame is exact.
+/// A send waits only for the debt of earlier sends, and its own bytes delay the next one. A frame may therefore be
+/// larger than the bucket. The sender is never more than one burst and one frame ahead of the rate.
 #[derive(Debug)]
 pub struct RateLimiter {
     cap: BandwidthCap,

@@ -4,6 +4,9 @@
 //! while the guest runs. The source then pauses the guest and sends *Quiet*, its promise not to resume unless the Raft
 //! log aborts the migration. This module never resumes a guest, and always reports whether the promise was made.
 //!
+//! *Final* follows, with totals for the destination to verify. With *post-copy*, the guest resumes there before all its
+//! memory has arrived.
+//!
 //! ```text
 //!  prepare ─► copy_rounds ─(verdict: stop)─► pause_and_drain ─► hand_over ──► Sent
 //!    │            │ give up, error, cancel        │                 │
@@ -119,7 +122,7 @@ pub struct Sent {
 ///
 /// The engine has not resumed the VM. `said_quiet` determines whether the monitor may:
 /// - `false`: no promise was made. If `machine_stopped`, the VM may resume under its current permit.
-/// - `true`: the VM stays paused until the Raft log aborts the migration and the monitor is re-keyed.
+/// - `true`: the VM stays paused until the Raft log aborts the migration and the monitor gets a new fencing token.
 #[derive(Debug, thiserror::Error)]
 #[error("could not send the VM{}: {cause}", if *said_quiet { " (after quiet)" } else { "" })]
 pub struct SendFailed {

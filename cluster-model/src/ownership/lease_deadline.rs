@@ -1,16 +1,16 @@
 //! Tracks one VM's lease deadline inside its monitor, the process that runs the VM. All drivers (through
 //! `monitor-core`'s gate) and the simulation use it. The guest must pause at the deadline even if `clusterd` has died,
-//! because another node may then take over.
+//! because another node may then take over. This type only keeps the state: the gate pauses the guest when
+//! [`LeaseDeadline::is_due`]. A *permit* is the authorization from `clusterd` to run the guest until a deadline.
 //!
 //! A *session* identifies a run of `clusterd` by the log index of its registration. Once a session has shortened the
 //! deadline, delayed calls from earlier sessions cannot extend it again.
 //!
 //! ```text
-//!              admit (fresh permit)            stop
-//!   idle ─────────────────────────► open ─────────────► draining ── rest ──► idle
-//!    ▲  ▲                            ▲  │ close             │ close
-//!    │  └────────────────────────────┼──┴───────────────────┘
-//!    └─ admit (the permit that the stop gave back, if the lease has not run out since)
+//!   idle ── admit ──► open ── stop ──► draining ── rest ──► idle
+//!
+//!   admit   any phase ──► open, with a fresh permit or the one that the last stop returned
+//!   close   any phase ──► idle, and voids the returned permit
 //! ```
 //!
 //! A permit that a stop returned stays valid only while the lease has no gap. It follows the current deadline,
@@ -123,7 +123,7 @@ impl LeaseDeadline {
     }
 
     /// Extends the deadline. A lease that expired while in use stays expired, even if the extension arrives before the
-    /// monitor notices, unless the guest may run without a lease (`outlasts`).
+    /// monitor notices, unless the guest may run until the storage server fences it (`outlasts`).
     ///
     /// # Errors
     /// Fails if a later session has shortened the deadline.

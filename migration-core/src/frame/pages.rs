@@ -181,7 +181,8 @@ impl BatchBuilder {
         &mut self.bytes[start..start + count * PAGE_SIZE]
     }
 
-    /// Adds the page at index `from` of the tail to the batch.
+    /// Adds the page at index `from` of the tail to the batch. The tail then starts one page later, so the indexes of
+    /// the following pages decrease by one.
     pub fn keep(&mut self, from: usize, region: u32, page: u64) {
         if from != 0 {
             let start = HEADER_BYTES + self.pages * PAGE_SIZE;

@@ -3,6 +3,8 @@
 //! The source's driver starts one such *channel* per connection. The writer sends queued frames in order within the
 //! bandwidth limit, and heartbeats while idle. It counts every memory frame in totals that the destination verifies at
 //! the end. The reader passes replies and errors to the driver.
+//!
+//! The *driver* is the task that runs the migration. A *scan thread* reads dirty pages into frames for one channel.
 
 use crate::clock::monotonic_ns;
 use crate::compression::{BatchCompressor, Link};

@@ -1,6 +1,8 @@
 //! Sets up TLS for the monitor's migration connections.
 //!
 //! The monitor uses its own key, and recognizes the peer's certificate by the fingerprint that `clusterd` passes on from the other node.
+//! A destination admits nobody until a source is announced. Once that source has authenticated, it cannot be replaced,
+//! because a second one would mix the memory of two VMs.
 
 use std::sync::Arc;
 

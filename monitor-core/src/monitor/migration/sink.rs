@@ -85,6 +85,7 @@ impl<M: Send + Sync + 'static> MachineSink for Sink<M> {
         passage: TransferTimes,
     ) -> Result<(), HostError> {
         failpoint::reach("sink.before_complete").await?;
+        // The source has finished any disk copy. From now on, only the VM may write to the disks.
         self.monitor.stop_disk_receiver().await;
         let monitor = self.monitor.clone();
         blocking(move || monitor.machine.restore(&state, &passage)).await?;
