@@ -2,16 +2,14 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The levels that a build can work at.
+/// An inclusive range of format levels that a build supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Levels {
-    /// The oldest.
     pub oldest: u32,
-    /// The newest: which it was made for.
     pub newest: u32,
 }
 
-/// The first level there was.
+/// The first numbered format level.
 pub const FIRST: u32 = 1;
 
 /// An operation can own a test VM.
@@ -83,81 +81,80 @@ pub const HOTPLUG: u32 = 3;
 /// A storage move on one node copies no memory.
 pub const IN_PLACE_MOVES: u32 = 3;
 
-/// From here on the log knows of machines whose disks may be another's since a recovery ([`crate::cluster::recovery::UnknownTokens`]).
+/// The log tracks disks that may belong to another VM after a recovery ([`crate::cluster::recovery::UnknownTokens`]).
 pub const ASKS_FOR_DISKS: u32 = 2;
 
-/// From here on it says what becomes of guests that write faster than they can be moved ([`crate::HotGuest`]).
+/// Migrations have a policy for guests that dirty memory faster than it can be sent ([`crate::HotGuest`]).
 pub const HOT_GUESTS: u32 = 2;
 
-/// From here on it says what processors can do, and what guests were told of theirs ([`crate::scheduling::cpu`]).
+/// The log records the CPU features of hosts and guests ([`crate::scheduling::cpu`]).
 pub const CPU_FEATURES: u32 = 2;
 
-/// From here on it says how memory gets across in migrations ([`crate::Transport`]).
+/// Migrations have a selectable transport ([`crate::Transport`]).
 pub const TRANSPORTS: u32 = 2;
 
-/// From here on every monitor can ask guests to announce themselves; to one that cannot such a guest could not move.
+/// Guests can be asked to announce themselves on the network. Such a guest cannot migrate to an older monitor.
 pub const GUEST_ANNOUNCES: u32 = 2;
 
-/// From here on every monitor has a balloon for guests to report free memory to; to one that has none such a guest could not move.
+/// Guests can report free pages to a balloon device. Such a guest cannot migrate to an older monitor.
 pub const FREE_PAGES: u32 = 2;
 
-/// From here on a machine may run before all of its memory has come ([`crate::replicated::state::PostCopySource`]).
+/// A VM can resume before all of its memory has arrived ([`crate::replicated::state::PostCopySource`]).
 pub const POST_COPY: u32 = 2;
 
-/// From here on a machine's disks can go along with it ([`crate::storage::migration`]).
+/// A VM's disks can migrate with it ([`crate::storage::migration`]).
 pub const STORAGE_MOVES: u32 = 2;
 
-/// From here on a volume may be a device ([`crate::Volume::is_device`]): its disk has rules of its own.
+/// A volume can be a block device, whose disk has special rules ([`crate::Volume::is_device`]).
 pub const DEVICES: u32 = 2;
 
-/// From here on a node can reach a volume through another ([`crate::replicated::state::Redirect`]).
+/// A node can reach a volume through another node ([`crate::replicated::state::Redirect`]).
 pub const REDIRECTS: u32 = 2;
 
-/// From here on it is known which hosts are off ([`crate::ownership::fencing`]).
+/// The log records which hosts are powered off ([`crate::ownership::fencing`]).
 pub const FENCING: u32 = 2;
 
-/// From here on machines have snapshots ([`crate::storage::snapshots`]).
+/// VMs can have snapshots ([`crate::storage::snapshots`]).
 pub const SNAPSHOTS: u32 = 2;
 
-/// From here on the cluster has images of its own ([`crate::replicated::state::Image`]).
+/// The cluster stores images ([`crate::replicated::state::Image`]).
 pub const IMAGES: u32 = 2;
 
-/// From here on disks grow ([`crate::replicated::state::Disk::grows_to`]).
+/// Disks can grow ([`crate::replicated::state::Disk::grows_to`]).
 pub const GROWTH: u32 = 2;
 
-/// From here on machines boot from their disks ([`crate::Boot::Disk`]).
+/// VMs can boot from their disks ([`crate::Boot::Disk`]).
 pub const DISK_BOOTS: u32 = 2;
 
-/// From here on VMs have hardware revisions ([`crate::replicated::state::HardwareRevision`]), and the built-in VMM hides nested
+/// VMs have hardware revisions ([`crate::replicated::state::HardwareRevision`]). The built-in VMM hides nested
 /// virtualization and is placed only on nodes with KVM.
 pub const HARDWARE_REVISIONS: u32 = 3;
 
 /// A silent guest agent can count as a crash.
 pub(crate) const AGENT_TIMEOUT: u32 = 4;
 
-/// From here on VMs have shutdown and freeze timeouts, and the log records when they expire.
+/// VMs have shutdown and freeze timeouts, and the log records when they expire.
 pub const GUEST_TIMEOUTS: u32 = 3;
 
-/// From here on a machine's disks can be served in place of its guest ([`crate::Vm::exported`]).
+/// A VM's disks can be exported instead of running its guest ([`crate::Vm::exported`]).
 pub const EXPORTS: u32 = 2;
 
-/// From here on guests can give back what they do not need of their disks; to a monitor that takes nothing back such a guest could
-/// not move.
+/// Guests can discard unused disk blocks. Such a guest cannot migrate to an older monitor.
 pub const DISCARDS: u32 = 2;
 
-/// From here on hosts protect shared directories by their watchdogs ([`crate::ownership::watchdog`]).
+/// Host watchdogs protect shared directories ([`crate::ownership::watchdog`]).
 pub const WATCHDOGS: u32 = 2;
 
-/// From here on machines are defined anew while they run, are paused and reset, and are in named networks and VLANs.
+/// Running VMs can be redefined, paused and reset, and VMs can use named networks and VLANs.
 pub const DAILY_VERBS: u32 = 2;
 
-/// What this build can work at.
+/// The levels that this build supports.
 pub const LEVELS: Levels = Levels {
     oldest: FIRST,
     newest: 4,
 };
 
-/// What is assumed of a node that has not said it.
+/// The range assumed for a node that has not reported one.
 impl Default for Levels {
     fn default() -> Levels {
         Levels {
@@ -168,7 +165,7 @@ impl Default for Levels {
 }
 
 impl Levels {
-    /// Whether a build of these can work at that level.
+    /// Whether `level` is in the range.
     pub fn include(self, level: u32) -> bool {
         (self.oldest..=self.newest).contains(&level)
     }

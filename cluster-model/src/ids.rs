@@ -24,31 +24,31 @@ macro_rules! number {
 }
 
 number!(
-    /// A node's number: the log index of the entry that added it, never used again.
+    /// A node's ID: the log index of the entry that added it. Never reused.
     NodeId, "node-"
 );
 number!(
-    /// A machine's number: the log index of the entry that created it, never used again.
+    /// A VM's ID: the log index of the entry that created it. Never reused.
     VmId, "vm-"
 );
 number!(
-    /// A migration's number: the log index of the entry that started it.
+    /// A migration's ID: the log index of the entry that created it.
     MigrationId, "m-"
 );
 number!(
-    /// A volume's number: the log index of the entry that added it.
+    /// A volume's ID: the log index of the entry that added it.
     VolumeId, "vol-"
 );
 number!(
-    /// A disk's number: that of the entry that recorded it times [`DiskId::EACH`], and its place among the entry's.
+    /// A disk's ID: the index of the entry that recorded it times [`DiskId::EACH`], plus its position in that entry.
     DiskId, "disk-"
 );
 number!(
-    /// A snapshot's number: the log index of the entry that asked for it.
+    /// A snapshot's ID: the log index of the entry that requested it.
     SnapshotId, "snapshot-"
 );
 number!(
-    /// An operation's number: the log index of the entry that started it.
+    /// An operation's ID: the log index of the entry that started it.
     OperationId, "op-"
 );
 number!(
@@ -56,8 +56,7 @@ number!(
     LogIndex, "#"
 );
 number!(
-    /// Which life of a host a node speaks from: drawn anew at every boot of the host
-    /// (a restart of `clusterd` alone keeps it).
+    /// Identifies one boot of a node's host. Restarting only `clusterd` does not change it.
     Incarnation, "i"
 );
 
@@ -67,10 +66,10 @@ impl NodeId {
 }
 
 impl DiskId {
-    /// More disks than one entry records.
+    /// The number of IDs reserved per log entry, which exceeds the disks that an entry can record.
     pub const EACH: u64 = 64;
 
-    /// Of the disk that an entry records as its `number`th.
+    /// Returns the ID of the disk at position `number` in an entry.
     pub const fn of(entry: LogIndex, number: usize) -> DiskId {
         DiskId(entry.0 * DiskId::EACH + number as u64)
     }
@@ -78,8 +77,8 @@ impl DiskId {
 
 /// The fencing token: the value of one cluster-wide counter at a change of owner.
 ///
-/// Tokens only grow; whoever presents an older one is refused. Token 0 was never
-/// granted to anybody and means "no token yet".
+/// Tokens only increase, and a request with an older one is rejected. Token 0 is never granted and means "no token
+/// yet".
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -100,7 +99,7 @@ impl Token {
         Self::GID_BASE + self.0
     }
 
-    /// The token that a file's group says, if the group is a token at all.
+    /// Decodes a file's group ID, or returns `None` for an ordinary group.
     pub const fn from_gid(gid: u32) -> Option<Token> {
         match gid.checked_sub(Self::GID_BASE) {
             Some(token) if token < Self::LIMIT => Some(Token(token)),
@@ -124,25 +123,25 @@ impl fmt::Display for Token {
     }
 }
 
-/// The longest name of a node, machine, volume or rule, in bytes.
+/// The longest name of a node, VM, volume or rule, in bytes.
 pub const NAME_BYTES_MAX: usize = 63;
 
-/// A name that a person gave to a node, machine, volume or rule: 1 to 63 characters of
-/// `a-z`, `0-9` and `-`, beginning and ending with a letter or digit (an RFC 1123 label).
+/// A user-chosen name of a node, VM, volume or rule: 1 to 63 characters of `a-z`, `0-9` and `-`, beginning and ending
+/// with a letter or digit (an RFC 1123 label).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Name(String);
 
-/// Why a text is not a [`Name`].
+/// A string that is not a valid [`Name`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}", text!(InvalidName, text))]
 pub struct NameError {
-    /// The text as given, cut to a printable length.
+    /// The input, truncated for display.
     pub text: String,
 }
 
 impl Name {
-    /// Checks a text and makes it a name.
+    /// Validates a name.
     pub fn new(text: impl Into<String>) -> Result<Name, NameError> {
         let text = text.into();
         let plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
@@ -161,7 +160,6 @@ impl Name {
         }
     }
 
-    /// The name as text.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -193,26 +191,25 @@ impl fmt::Display for Name {
     }
 }
 
-/// A request's own id, chosen by whoever asks: a command with an id that was applied
-/// already answers what it answered then.
+/// An idempotency key that the requester chooses. Repeating an applied request returns the original reply.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct RequestId(pub String);
 
-/// Votes and runs machines, runs machines only, or votes only.
+/// Determines whether a node votes, runs VMs, or both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum NodeRole {
-    /// Has a Raft vote and runs machines.
+    /// Can vote, and runs VMs.
     Voter,
-    /// No vote; runs machines.
+    /// Runs VMs, and never votes.
     Learner,
-    /// Has a vote; runs no machines.
+    /// Can vote, and runs no VMs.
     Witness,
 }
 
 impl NodeRole {
-    /// The role of that name.
+    /// Parses the result of [`NodeRole::as_str`].
     pub fn parse(text: &str) -> Option<NodeRole> {
         [NodeRole::Voter, NodeRole::Learner, NodeRole::Witness]
             .into_iter()
@@ -228,7 +225,7 @@ impl NodeRole {
         }
     }
 
-    /// Whether such a node may have a vote, and so may lead.
+    /// Whether a node with this role may vote, and therefore lead.
     pub fn may_lead(self) -> bool {
         match self {
             NodeRole::Voter | NodeRole::Witness => true,
@@ -242,7 +239,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_survives_the_way_over_the_group_id() {
+    fn token_round_trips_through_group_id() {
         for token in [Token(0), Token(1), Token(Token::LIMIT - 1)] {
             assert_eq!(Token::from_gid(token.gid()), Some(token));
         }

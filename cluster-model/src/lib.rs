@@ -88,12 +88,12 @@ pub use scheduling::fleet::{Fleet, NodeLoad, Observed};
 pub use scheduling::placement::{Choice, PlacementError, Score};
 pub use text::worded;
 
-/// The node that makes the cluster; every later one is numbered by the entry that added it.
+/// The node that creates the cluster. Each later node's ID is the index of the entry that added it.
 pub const FIRST_NODE: NodeId = NodeId(1);
-/// The longest announced absence of a `clusterd`, ms: a restart or an upgrade, not a way to switch
-/// failover off.
+/// The longest announced absence of a `clusterd`: enough for a restart or an upgrade, but too short to disable
+/// failover.
 pub const ABSENT_MS_MAX: u32 = 60_000;
-/// The largest migration summary, bytes: the log's entries stay small.
+/// The size limit of a migration summary, which keeps log entries small.
 pub const SUMMARY_BYTES_MAX: usize = 16 * 1024;
-/// A burnt migration token is replaced this often before the migration aborts.
+/// The number of times that a migration replaces its token after an unacknowledged claim before it aborts.
 pub const RENEWALS_MAX: u8 = 2;

@@ -1,9 +1,9 @@
 //! Names each safety mechanism, so that a test can disable one and observe the damage.
 //!
-//! Production code uses only [`Safeguards::ALL`], which `tests/safeguards.rs` checks. Each mutant in the simulation
-//! is the production code with one safeguard disabled.
+//! Production code uses only [`Safeguards::ALL`], which `tests/sources/safeguards.rs` checks. Each mutant in the
+//! simulation is the production code with one safeguard disabled.
 
-/// One of the safeguards.
+/// A safety mechanism that a test can disable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Safeguard {
     /// A permit needs a linearizable read begun after the claim was acknowledged.
@@ -12,61 +12,61 @@ pub enum Safeguard {
     LeaseOfTheConfirm,
     /// The broker writes a VM's files only until the end of the lease that was held before the log was read.
     BrokerWritesExpire,
-    /// A takeover waits for what is under way in the storage server.
+    /// A takeover waits for writes that the storage server has already accepted.
     SettleOnTakeover,
-    /// A takeover has the server write down what the last owner left in it.
+    /// A takeover flushes the previous owner's writes to stable storage.
     CommitOnTakeover,
     /// A guest runs only when every file has acknowledged its token.
     ClaimBeforeRun,
-    /// A claim without a good answer burns its token.
+    /// A token is never used again after an unacknowledged claim.
     ClaimOnce,
     /// A cutover is proposed only when every file has acknowledged the token that it names.
     ClaimBeforeCutover,
-    /// A source that said quiet runs again only under a token granted after the abort.
+    /// A source that has paused for a cutover resumes only under a token granted after the abort.
     QuietBinds,
-    /// A monitor whose machine moved away is ended.
+    /// A monitor is terminated once its VM has moved away.
     VoidMonitorsEnd,
-    /// A source that still has memory of a machine that runs elsewhere is kept until all of it is there.
+    /// A post-copy source is kept until all memory has reached the destination.
     ServesToTheEnd,
-    /// A re-key of a machine with writes under way settles.
+    /// A re-key waits for the VM's unanswered writes to settle.
     RekeySettles,
-    /// A machine that was told to stop did not shut itself down.
+    /// A requested stop is not recorded as a shutdown by the guest.
     StopIsNoShutDown,
-    /// A frozen machine whose token has not moved is let run again, and not ended.
+    /// A frozen VM whose token is unchanged resumes instead of being terminated.
     FrozenThaws,
-    /// The log refuses a cutover that names another token than it has, or whose migration was aborted.
+    /// The log rejects a cutover if its tokens do not match or its migration was aborted.
     CutoverCompares,
-    /// A cutover makes the destination the owner, and every lease goes with the owner.
+    /// A cutover transfers ownership and all storage leases to the destination.
     LeasesMove,
     /// An abort ends its migration.
     AbortsEnd,
-    /// What was cut over can be aborted no more.
+    /// A migration cannot be aborted after its cutover.
     OpenAloneAborts,
-    /// A node counts as drained when nothing is left on it.
+    /// A node counts as drained only when it is empty.
     DrainedIsEmpty,
-    /// An announced absence outlives the registration of the next life.
+    /// An announced absence continues after the restarted daemon registers.
     AbsenceOutlivesRegistration,
-    /// A lease is granted on a quorum's word that was asked for after the heartbeat came.
+    /// A lease grant needs a quorum confirmation that began after the heartbeat arrived.
     ConfirmAfterHeartbeat,
-    /// A lease counts from the sending of the heartbeat that it answers, and of no later one.
+    /// A lease counts from the time that its own heartbeat was sent, not a later one.
     LeaseFromSending,
-    /// A node's lost-time counts from the last reply to it.
+    /// A node's loss timeout counts from the leader's last reply to it.
     RepliesRenew,
     /// A node that shows no sign of using its grants is given none.
     GrantsAreUsed,
-    /// A request that took effect takes none again.
+    /// A repeated request takes effect only once.
     RequestsOnce,
-    /// A machine that a node owns is not deleted.
+    /// A VM that has an owner cannot be deleted.
     OwnedStay,
-    /// Who goes on without the majority leaves out the tokens that it may have given.
+    /// A recovery skips the tokens that the lost majority may have issued.
     RecoveryLeavesTokensOut,
-    /// After a recovery a machine's disk that may be another's by now is not touched before somebody has said whose it is.
+    /// After a recovery, a disk that may belong to another VM is not used until an administrator accepts it.
     RecoveryAsksForDisks,
-    /// What a planner decided is recorded with its rule.
+    /// A planner's decision is recorded with its rule.
     EventsSayWhy,
 }
 
-/// The safeguards that hold: all of them, but for a test's one.
+/// The enabled safeguards: all of them, or all but one in a test.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Safeguards {
     without: Option<Safeguard>,
@@ -76,14 +76,14 @@ impl Safeguards {
     /// Every safeguard.
     pub const ALL: Safeguards = Safeguards { without: None };
 
-    /// Every safeguard but one: for tests and the simulation's mutants alone.
+    /// Disables one safeguard. Only for tests and the simulation's mutants.
     pub const fn without(safeguard: Safeguard) -> Safeguards {
         Safeguards {
             without: Some(safeguard),
         }
     }
 
-    /// Whether that safeguard holds.
+    /// Whether the safeguard is enabled.
     pub fn hold(self, safeguard: Safeguard) -> bool {
         self.without != Some(safeguard)
     }

@@ -1,4 +1,4 @@
-//! A small cluster to test decisions on: it is built by commands alone, as a real one is.
+//! Provides a small test cluster that is built only from commands, like a real one.
 
 use std::collections::BTreeSet;
 
@@ -27,17 +27,16 @@ pub(crate) struct World {
     pub(crate) now_ms: u64,
 }
 
-/// A name that is known to be one.
 pub(crate) fn name(text: &str) -> Name {
     Name::new(text).expect("a name")
 }
 
-/// A disk on volume `shared`, in a file called after it.
+/// Returns a disk in the file `<label>.raw` on the volume `shared`.
 pub(crate) fn disk(label: &str) -> DiskSpec {
     DiskSpec::new(name("shared"), format!("{label}.raw"), 1 << 20)
 }
 
-/// A machine of that size.
+/// Returns the specification of a self-check guest with one vCPU.
 pub(crate) fn spec(memory_mib: u64) -> VmSpec {
     VmSpec::new(
         1,
@@ -49,7 +48,7 @@ pub(crate) fn spec(memory_mib: u64) -> VmSpec {
     )
 }
 
-/// A machine on QEMU.
+/// Returns the specification of a QEMU guest.
 pub(crate) fn pc(change: impl FnOnce(&mut QemuConfig)) -> VmSpec {
     let mut pc = Box::<QemuConfig>::default();
     change(&mut pc);
@@ -59,7 +58,7 @@ pub(crate) fn pc(change: impl FnOnce(&mut QemuConfig)) -> VmSpec {
     }
 }
 
-/// What a node has whose QEMU is of that release, under KVM.
+/// Returns the facts of a node with KVM and this major QEMU version.
 pub(crate) fn qemu(major: u32) -> QemuFacts {
     QemuFacts {
         qemu: Qemu {
@@ -78,7 +77,7 @@ pub(crate) fn qemu(major: u32) -> QemuFacts {
     }
 }
 
-/// A network on the bridge `br0`.
+/// Returns a network on the bridge `br0`.
 pub(crate) fn network(vlan: Option<u16>) -> Network {
     Network {
         bridge: "br0".into(),
@@ -87,7 +86,7 @@ pub(crate) fn network(vlan: Option<u16>) -> Network {
     }
 }
 
-/// The hash of a text's bytes, as far as tests tell texts apart.
+/// Returns a non-cryptographic stand-in for a SHA-256 hash.
 pub(crate) fn hash(text: &str) -> Sha256 {
     let mut hash = [0x5a_u8; 32];
     for (at, byte) in text.bytes().enumerate() {
@@ -96,7 +95,7 @@ pub(crate) fn hash(text: &str) -> Sha256 {
     Sha256(hash)
 }
 
-/// Makes the join token `join-<name>` with the secret `secret-<name>`, which never expires.
+/// Creates the join token `join-<label>` with the secret `secret-<label>`, which never expires.
 pub(crate) fn join_token(label: &str, role: NodeRole) -> Command {
     Command::CreateJoinToken {
         id: format!("join-{label}"),
@@ -107,7 +106,7 @@ pub(crate) fn join_token(label: &str, role: NodeRole) -> Command {
     }
 }
 
-/// Joins by that token with the key `key-<name>`.
+/// Joins with the token from [`join_token`] and the key `key-<label>`.
 pub(crate) fn join(label: &str) -> Command {
     Command::JoinNode {
         token: format!("join-{label}"),
@@ -118,7 +117,7 @@ pub(crate) fn join(label: &str) -> Command {
     }
 }
 
-/// What a node of that memory says of itself.
+/// Returns the facts of a node with eight CPUs and KVM.
 pub(crate) fn facts(memory_mib: u64) -> NodeFacts {
     NodeFacts {
         cpus: 8,
@@ -135,12 +134,12 @@ pub(crate) fn facts(memory_mib: u64) -> NodeFacts {
 }
 
 impl World {
-    /// A cluster of `nodes` nodes (1, 2, 3, …) with `memory_mib` each and a volume `shared`.
+    /// Creates a cluster of `nodes` nodes (1, 2, 3, …) with `memory_mib` each, and the volume `shared`.
     pub(crate) fn new(nodes: u64, memory_mib: u64) -> World {
         World::with_fence(nodes, memory_mib, FenceClass::GidToken)
     }
 
-    /// A cluster with a node for each of these.
+    /// Creates a cluster with one node per element.
     pub(crate) fn with_qemus(qemus: &[Option<QemuFacts>]) -> World {
         let mut world = World::new(qemus.len() as u64, 4_096);
         for (qemu, number) in qemus.iter().zip(1..) {
@@ -158,7 +157,7 @@ impl World {
         world
     }
 
-    /// As [`World::new`], with a volume of that fence class.
+    /// Like [`World::new`], with a volume of the given fence class.
     pub(crate) fn with_fence(nodes: u64, memory_mib: u64, fence: FenceClass) -> World {
         let mut world = World {
             now_ms: 1_000_000,
@@ -206,7 +205,7 @@ impl World {
         self.apply_at(index, envelope)
     }
 
-    /// A command as the next entry would carry it.
+    /// Wraps a command as the next log entry.
     pub(crate) fn envelope(&self, command: Command) -> Envelope {
         Envelope {
             request: RequestId(format!("r{}", self.state.applied.0 + 1)),
@@ -217,7 +216,7 @@ impl World {
         }
     }
 
-    /// Applies an entry at that index.
+    /// Applies an entry at the given index.
     pub(crate) fn apply_at(&mut self, index: LogIndex, envelope: Envelope) -> Reply {
         assert_eq!(
             envelope.clone().sanitized(),
@@ -229,10 +228,10 @@ impl World {
         reply
     }
 
-    /// Lets a node in: its join token, then itself by it.
+    /// Creates a join token and joins a node with it.
     ///
-    /// The token's entry stands at the number of the one before it, so that the nodes of a new world are
-    /// numbered 1, 2, 3, …: nothing but the order of entries matters to what is made of them.
+    /// The token's entry reuses the previous index, so that a new cluster's nodes are numbered 1, 2, 3, … This is safe
+    /// because only the order of the entries matters.
     pub(crate) fn let_in(&mut self, label: &str, role: NodeRole) -> NodeId {
         let (index, number) = (self.state.applied, self.state.applied.0 + 1);
         let made = self.ask_at(index, format!("r{number}/token"), join_token(label, role));
@@ -243,7 +242,7 @@ impl World {
         }
     }
 
-    /// Applies a command that must be done.
+    /// Applies a command that must succeed.
     pub(crate) fn done(&mut self, command: Command) -> Outcome {
         let text = format!("{command:?}");
         match self.ask(command) {
@@ -252,7 +251,7 @@ impl World {
         }
     }
 
-    /// Applies a command that must be refused.
+    /// Applies a command that must be rejected.
     pub(crate) fn refused(&mut self, command: Command) -> Rejection {
         let text = format!("{command:?}");
         match self.ask(command) {
@@ -272,12 +271,12 @@ impl World {
         });
     }
 
-    /// Creates a machine that should run.
+    /// Creates a VM that should run.
     pub(crate) fn create(&mut self, label: &str, memory_mib: u64) -> VmId {
         self.create_with(label, spec(memory_mib))
     }
 
-    /// The volume of a new world.
+    /// Returns the cluster's first volume.
     pub(crate) fn volume(&self) -> VolumeId {
         let volumes = self.state.volumes.keys();
         volumes.copied().next().expect("a volume")
@@ -316,7 +315,7 @@ impl World {
         migration
     }
 
-    /// A machine with one disk.
+    /// Creates a VM with one disk.
     pub(crate) fn create_with(&mut self, label: &str, spec: VmSpec) -> VmId {
         match self.done(Command::CreateVm {
             name: name(label),
@@ -337,7 +336,7 @@ impl World {
         self.vm(vm).ownership.token
     }
 
-    /// Gives a machine to a node.
+    /// Assigns a VM to a node.
     pub(crate) fn start(&mut self, vm: VmId, node: NodeId) -> Token {
         let expects = self.token(vm);
         match self.done(Command::StartVm {
@@ -357,7 +356,7 @@ impl World {
         self.done(Command::Activated { vm, node, token });
     }
 
-    /// A machine that runs on a node.
+    /// Creates, assigns and activates a VM.
     pub(crate) fn running(&mut self, label: &str, memory_mib: u64, node: NodeId) -> VmId {
         self.running_with(label, spec(memory_mib), node)
     }
@@ -410,7 +409,7 @@ impl World {
         }
     }
 
-    /// A migration under way, and the token it reserved.
+    /// Starts a migration, and returns its ID and reserved token.
     pub(crate) fn migrate(&mut self, vm: VmId, to: NodeId) -> (MigrationId, Token) {
         let migration = self.queue(vm, to, MigrationCause::Asked);
         match self.done(self.start_command(migration)) {
@@ -419,7 +418,7 @@ impl World {
         }
     }
 
-    /// The cutover of a migration under way.
+    /// Applies the cutover of an active migration.
     pub(crate) fn cutover(&mut self, migration: MigrationId) {
         let command = self.cutover_command(migration).expect("under way");
         self.done(command);

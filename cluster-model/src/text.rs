@@ -111,7 +111,7 @@ pub(crate) fn clip(mut text: String, bytes_max: usize) -> String {
     text
 }
 
-/// The wording that [`text!`] uses now, or `None` if it stores the kind.
+/// Returns the wording that [`text!`] uses now, or `None` if it stores the kind.
 pub(crate) fn template(kind: &str) -> Option<&'static str> {
     match LEVEL.get() {
         None => catalog::wording(kind),

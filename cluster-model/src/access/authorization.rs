@@ -12,41 +12,38 @@ use crate::ids::{Name, NodeId};
 use crate::replicated::state::{ClusterState, DiskSource, DiskSpec, Vm, VmSpec};
 use crate::replicated::trust::{Role, Sha256};
 
-/// Who asks, as the edge that took the request has proved it.
+/// The caller's identity, as authenticated by the listener that accepted the request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CallerIdentity {
-    /// Over the node's own socket, which only its service and root can open: may do everything.
+    /// A client of the node's Unix socket, which only the service user and root can open. Has full access.
     Local {
-        /// The kernel's word for it.
+        /// The user ID that the kernel reports.
         uid: u32,
     },
-    /// A node, by its certificate, for itself: it only looks. With a person's call it passes on what the person
-    /// showed, and then it is the person who asks; what it may hand to the leader says
-    /// [`ClusterState::may_propose`].
+    /// A node acting for itself, identified by its certificate. Has read-only access. A node that forwards a user's
+    /// call sends that user's credential instead. [`ClusterState::may_propose`] governs its proposals.
     Node(NodeId),
-    /// Whoever showed an access token.
+    /// The holder of an access token.
     Bearer(Bearer),
-    /// A trusted cluster, by a certificate that leads to its root: its machines may come, it may call nothing.
+    /// A trusted cluster, identified by a certificate under its root. May send VMs, but make no API call.
     Foreign(Name),
-    /// Whoever showed nothing that holds.
+    /// A caller without valid credentials.
     Nobody,
 }
 
-/// What an access token says of whoever shows it.
+/// The identity and permissions of an access token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bearer {
     /// The token's id.
     pub token: String,
-    /// Whose it is.
     pub user: Name,
-    /// What they may do.
     pub role: Role,
-    /// To machines with one of these tags; empty: to all, and to the cluster.
+    /// Limits the token to VMs with one of these tags. If empty, the token covers all VMs and the cluster.
     pub tags: BTreeSet<Name>,
 }
 
 impl CallerIdentity {
-    /// What they may do at most, if anything.
+    /// Returns the caller's role, or `None` if the caller has no access.
     pub fn role(&self) -> Option<Role> {
         match self {
             CallerIdentity::Local { .. } => Some(Role::Admin),
@@ -56,7 +53,7 @@ impl CallerIdentity {
         }
     }
 
-    /// The tags that they are narrowed to, if they are.
+    /// Returns the tags that the caller is limited to, if any.
     pub fn narrowed_to(&self) -> Option<&BTreeSet<Name>> {
         match self {
             CallerIdentity::Bearer(bearer) if !bearer.tags.is_empty() => Some(&bearer.tags),
@@ -68,7 +65,7 @@ impl CallerIdentity {
         }
     }
 
-    /// Whether a list shows them this machine, and what is about it.
+    /// Whether lists show this VM and its related records to the caller.
     pub fn sees(&self, vm: &Vm) -> bool {
         self.role().is_some()
             && self
@@ -91,15 +88,14 @@ impl fmt::Display for CallerIdentity {
     }
 }
 
-/// What would let a refused caller do it.
+/// The permission that a denied caller lacks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Needs {
-    /// A token of that role, or of a higher one.
+    /// A token with at least this role.
     Role(Role),
-    /// The caller's token is narrowed to these tags, and the machine has none of them (or there is none:
-    /// which of both is not said).
+    /// A VM with one of the token's tags. Does not reveal whether the requested VM exists.
     Tags(BTreeSet<Name>),
-    /// A token that is not narrowed.
+    /// A token that is not limited to tags.
     Unnarrowed(BTreeSet<Name>),
 }
 
@@ -129,34 +125,28 @@ impl fmt::Display for Needs {
     }
 }
 
-/// Who may not do what, and what would let them. Says nothing about what exists.
+/// A denied call and the permission that it needs. Does not reveal which objects exist.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{who} may not call {call}: {needs}")]
 pub struct Denied {
-    /// Who asked, in words.
+    /// A description of the caller.
     pub who: String,
-    /// For what.
     pub call: Call,
-    /// What would let them.
     pub needs: Needs,
 }
 
-/// Whether somebody may make a call, on that machine if it is about one.
+/// Checks that the caller may make a call, on the VM `on` if the call concerns one.
 ///
-/// A list is asked for with no machine and shows what [`CallerIdentity::sees`]. A machine that is to be created is none
-/// yet: [`authorise_new`].
-///
-/// # Errors
-/// Who may not do what, and what role or tag would do.
+/// For a list, pass no VM and filter with [`CallerIdentity::sees`]. For a new VM, use [`authorise_new`].
 pub fn authorise(who: &CallerIdentity, call: Call, on: Option<&Vm>) -> Result<(), Denied> {
     authorise_tagged(who, call, on.map(|vm| &vm.spec.tags))
 }
 
-/// Whether somebody may create such a machine.
+/// Checks that the caller may create this VM.
 ///
 /// # Errors
-/// As [`authorise`]: whose token is narrowed to tags may only create machines that carry one of them, and none of a kept
-/// file, which may be anybody's.
+/// A token that is limited to tags may create only VMs with one of those tags, and may not attach a kept file, which
+/// can hold anyone's data.
 pub fn authorise_new(
     who: &CallerIdentity,
     spec: &VmSpec,
@@ -202,22 +192,21 @@ pub(crate) fn authorise_tagged(
     }
 }
 
-/// Why an access token is worth nothing.
+/// The reason for rejecting an access token.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TokenRefusal {
-    /// There is no such token, or that is not its secret: which of both is not said.
+    /// The token does not exist or the secret is wrong. The caller cannot tell which.
     #[error(
         "this access token is unknown or was revoked; ask an admin for another one: clusterctl token create"
     )]
     Unknown,
-    /// Its time is over.
     #[error("this access token has expired; ask an admin for another one: clusterctl token create")]
     Expired,
 }
 
 impl ClusterState {
-    /// Whether the caller may create a VM with this specification, or change one that had `before`.
-    /// The node that takes a request asks this, and so does the leader for a request from a learner.
+    /// Checks that the caller may create a VM with `spec`, or change a VM from `before` to `spec`. The node that
+    /// receives a request checks this, and so does the leader for a request from a learner.
     ///
     /// # Errors
     /// A token that is limited to tags may not attach a kept file or a device, which can hold anyone's data,
@@ -250,12 +239,12 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Who it is that shows an access token, given the hash of the secret they showed.
+    /// Authenticates an access token by the hash of the presented secret.
     ///
-    /// A hash is no proof: it stands in every replica. Whoever asks this has hashed the secret itself.
+    /// Always compute the hash from the secret. A presented hash proves nothing, because every replica stores it.
     ///
     /// # Errors
-    /// [`TokenRefusal`]; that a token has expired is said to those alone who know its secret.
+    /// If the token is unknown or expired. Expiry is reported only if the secret is correct.
     pub fn bearer(
         &self,
         token: &str,

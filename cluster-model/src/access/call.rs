@@ -6,18 +6,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::replicated::trust::Role;
 
-/// How far a call reaches: what an access token that is narrowed to tags may do of it.
+/// The scope of a call, which decides whether a token that is limited to tags may make it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Scope {
-    /// It only looks at what every viewer may see; a narrowed token sees its own machines.
+    /// Reads data that every viewer may see. A limited token sees only its own VMs.
     Look,
-    /// It does something to one machine.
+    /// Acts on one VM.
     Machine,
-    /// It concerns nodes, the cluster, or what only admins see: not for a narrowed token.
+    /// Concerns nodes, the whole cluster or data for administrators. Denied to a limited token.
     Cluster,
 }
 
-/// Whether a call may put something into a log.
+/// Whether a call may write to the Raft log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Effect {
     Reads,
@@ -33,32 +33,29 @@ macro_rules! calls {
         }
 
         impl Call {
-            /// Every call.
             pub const ALL: &[Call] = &[$(Call::$call),*];
 
-            /// The call's name, as the API has it.
+            /// Returns the gRPC method name.
             pub fn as_str(self) -> &'static str {
                 match self {
                     $(Call::$call => stringify!($call),)*
                 }
             }
 
-            /// The least role that may make it.
+            /// Returns the lowest role that may make the call.
             pub fn role(self) -> Role {
                 match self {
                     $(Call::$call => Role::$role,)*
                 }
             }
 
-            /// How far it reaches.
             pub(super) fn scope(self) -> Scope {
                 match self {
                     $(Call::$call => Scope::$reach,)*
                 }
             }
 
-            /// Whether it may put something into the log: such a call is recorded in the audit. What
-            /// goes through a machine's console is not in the log.
+            /// Whether the call may write to the Raft log, and is therefore audited. Console traffic is not logged.
             pub fn changes(self) -> bool {
                 match self {
                     $(Call::$call => matches!(Effect::$effect, Effect::Changes),)*
@@ -198,13 +195,12 @@ calls! {
 }
 
 impl Call {
-    /// Whether it does something to one machine: what a narrowed token may do is looked at where the machine
-    /// is known.
+    /// Whether the call acts on one VM. A limited token is then checked once the VM is known.
     pub fn concerns_vm(self) -> bool {
         self.scope() == Scope::Machine
     }
 
-    /// The call of that name, alone (`VmCreate`) or at the end of a gRPC path (`/baton.admin.v1.Admin/VmCreate`).
+    /// Parses a method name (`VmCreate`) or a gRPC path (`/baton.admin.v1.Admin/VmCreate`).
     pub fn parse(text: &str) -> Option<Call> {
         let name = text.rsplit('/').next().unwrap_or(text);
         Call::ALL.iter().copied().find(|call| call.as_str() == name)

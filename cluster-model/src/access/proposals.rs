@@ -25,109 +25,96 @@ use crate::replicated::state::{
     ClusterState, Desired, ImageChange, MigrationCause, Node, SnapshotChange,
 };
 
-/// The largest entry that a learner hands on of its own, bytes of JSON: a migration's summary, the largest of
-/// them, has up to 16 KiB.
+/// The size limit, as JSON, of an entry that a learner proposes for itself. The largest legitimate one is a migration
+/// summary of up to 16 KiB.
 pub const OWN_ENTRY_BYTES_MAX: usize = 32 * 1024;
-/// The longest request id of such an entry, bytes: a node's number and a UUID have under 60.
+/// The length limit of such an entry's request ID. A node ID and a UUID take under 60 bytes.
 pub const OWN_REQUEST_BYTES_MAX: usize = 256;
 
-/// How the ids of what people and programs ask for begin.
+/// The prefix of the request IDs of API calls.
 pub const ASKED: &str = "api";
 
 /// Whether a node belongs to the cluster, according to this replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberStatus {
-    /// It belongs to it.
     Member {
-        /// Whether it may have a vote, and so may lead.
+        /// Whether the node may vote, and therefore lead.
         may_lead: bool,
     },
-    /// It was let in once and is not any more: refuse it, whatever its certificate says.
+    /// The node was removed, and must be rejected even if its certificate is valid.
     Removed,
-    /// This replica has not applied the entry that lets it in: look again later.
+    /// This replica may not have applied the node's join yet. Check again later.
     NotYetKnown,
 }
 
-/// Why the leader rejects a node's proposal.
+/// The leader's reason for rejecting a node's proposal.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposalDenied {
-    /// It does not belong to the cluster.
+    /// The proposer is not a member of the cluster.
     #[error(
         "{node} is not a member of this cluster, so its proposals are rejected; to add it: clusterctl node add"
     )]
-    NotAMember {
-        /// Who.
-        node: NodeId,
-    },
-    /// It declares a node lost, which only who leads may: it led when it saw so, and its successor may have renewed
-    /// that node's lease since.
+    NotAMember { node: NodeId },
+    /// A former leader declares a node lost. The current leader may have renewed that node's lease since.
     #[error(
         "{node} is no longer the leader and may not declare {object} lost; no action is needed, because the new leader tracks that node's lease"
     )]
     LeadsNoMore {
-        /// Who.
         node: Name,
-        /// Who would be lost, in words.
+        /// A description of the node that would be lost.
         object: String,
     },
-    /// A learner asked for what is neither its own nor asked for by a person.
+    /// A learner proposed a change that is neither its own nor requested by a user.
     #[error(
         "{node} is a learner and may not change {object}: a learner may propose only its own changes, or those that an access token allows; try a voter: clusterctl node list"
     )]
     NotItsOwn {
-        /// Who.
         node: Name,
-        /// What it is about, in words.
+        /// A description of the command's target.
         object: String,
     },
-    /// The token that a learner showed does not allow it.
+    /// The access token that the learner presented does not allow the change.
     #[error(transparent)]
     Denied(Denied),
-    /// It wanted it done in the name of somebody else.
+    /// The entry's actor is not the token's user.
     #[error(
         "{node} presented the token of {user}, so it may not act as `{actor}`; do not set another actor"
     )]
     OtherActor {
-        /// Who.
         node: Name,
-        /// Whose token.
+        /// The token's user.
         user: Name,
-        /// In whose name.
+        /// The actor named in the entry.
         actor: String,
     },
-    /// A learner's own entry is larger than any that it has reason for.
+    /// A learner's own entry exceeds the size limits.
     #[error(
         "{node} proposed an entry of more than {OWN_ENTRY_BYTES_MAX} bytes, or a request id of more than {OWN_REQUEST_BYTES_MAX}; shorten it"
     )]
-    TooLarge {
-        /// Who.
-        node: Name,
-    },
-    /// It used an id that is another's to use.
+    TooLarge { node: Name },
+    /// The request ID has another proposer's prefix.
     #[error(
         "{node} may only use request ids that begin with `{beginning}`; upgrade clusterd there"
     )]
     OtherRequest {
-        /// Who.
         node: Name,
-        /// How its own begin.
+        /// The required prefix.
         beginning: String,
     },
-    /// A person's change that would leave no trace in the audit.
+    /// A user's change lacks its audit context.
     #[error(
         "{node} presented the token of {user} without the request's origin and method; upgrade clusterd on that node"
     )]
     Unrecorded {
-        /// Who.
         node: Name,
-        /// Whose token.
+        /// The token's user.
         user: Name,
     },
 }
 
 impl ClusterState {
-    /// What a node is to the cluster, as far as this replica knows: ids are log indices, so one that
-    /// lies ahead of what is applied here may be a newcomer's.
+    /// Returns a node's membership according to this replica. Node IDs are log indices, so an ID beyond the applied
+    /// index may belong to a new node.
     pub fn peer_standing(&self, id: NodeId) -> MemberStatus {
         match self.nodes.get(&id) {
             Some(node) => MemberStatus::Member {
@@ -138,13 +125,10 @@ impl ClusterState {
         }
     }
 
-    /// Whether the leader takes an entry that `from` (by its certificate) hands to it, with the access
-    /// token that came along, if one did and it holds.
+    /// Checks that the leader may accept an entry from the authenticated node `from`. `credential` identifies the valid
+    /// access token that accompanied the entry, if any.
     ///
-    /// A repeated request is no exception: by the time that it is applied its answer may be forgotten.
-    ///
-    /// # Errors
-    /// [`ProposalDenied`]: who may not change what, and what to try.
+    /// A repeated request is checked too, because its stored reply may be gone by the time it is applied.
     pub fn may_propose(
         &self,
         from: NodeId,
@@ -155,7 +139,7 @@ impl ClusterState {
             return Err(ProposalDenied::NotAMember { node: from });
         };
         if node.role.may_lead() {
-            // Whoever may lead may write what it wants, but a loss is for the present leader alone to see.
+            // A node that may lead can propose anything, but only the current leader may declare a node lost.
             if matches!(envelope.command, Command::NodeLost { .. }) {
                 return Err(ProposalDenied::LeadsNoMore {
                     node: node.name.clone(),
@@ -164,7 +148,7 @@ impl ClusterState {
             }
             return Ok(());
         }
-        // Its own acts bear its own name, and are nobody's wish: they forge neither event nor audit.
+        // A learner's own entries carry its name and no audit context, so they cannot impersonate another actor.
         let speaks_for_itself =
             envelope.asked.is_none() && envelope.actor == format!("node/{}", node.name);
         if speaks_for_itself && self.concerns_node(node, &envelope.command) {
@@ -213,7 +197,7 @@ impl ClusterState {
         id_of(node, envelope, format!("{ASKED}/"))
     }
 
-    /// Whether a command is about the node itself, a machine that it owns, or a migration that it is a side of.
+    /// Whether a command concerns the node itself, a VM that it owns, or a migration that it takes part in.
     fn concerns_node(&self, node: &Node, command: &Command) -> bool {
         let me = node.id;
         let owns = |vm: &VmId| {
@@ -337,7 +321,7 @@ impl ClusterState {
         }
     }
 
-    /// The tags of the machine that a call by a person touches with this command.
+    /// Returns the tags of the VM that a user's command affects.
     fn tags_touched<'s>(&'s self, command: &'s Command) -> Option<&'s BTreeSet<Name>> {
         let of_vm = |vm: &VmId| self.vms.get(vm).map(|vm| &vm.spec.tags);
         match command {
@@ -421,7 +405,7 @@ impl ClusterState {
     }
 }
 
-/// Answers are kept by id for all alike: whoever took another's id would be answered in its place.
+/// Checks the request ID's prefix. Replies are stored by ID, so using another proposer's ID could preempt its request.
 fn id_of(node: &Node, envelope: &Envelope, beginning: String) -> Result<(), ProposalDenied> {
     if envelope.request.0.starts_with(&beginning) {
         Ok(())
@@ -433,7 +417,8 @@ fn id_of(node: &Node, envelope: &Envelope, beginning: String) -> Result<(), Prop
     }
 }
 
-/// The state keeps thousands of requests and events: one learner's entries must not fill every node's memory.
+/// Limits an entry's size. The state keeps thousands of requests and events, so a learner could otherwise fill every
+/// node's memory.
 fn small_enough(node: &Node, envelope: &Envelope) -> Result<(), ProposalDenied> {
     let bytes = serde_json::to_vec(envelope).map_or(usize::MAX, |json| json.len());
     if envelope.request.0.len() <= OWN_REQUEST_BYTES_MAX && bytes <= OWN_ENTRY_BYTES_MAX {
@@ -445,7 +430,7 @@ fn small_enough(node: &Node, envelope: &Envelope) -> Result<(), ProposalDenied> 
     }
 }
 
-/// The call by which a person asks for a command; none for what only nodes and controllers ask for.
+/// Returns the API call that proposes a command, or `None` if only nodes and controllers do.
 fn call_of(command: &Command) -> Option<Call> {
     match command {
         Command::Operation(command) => command.call(),
@@ -454,7 +439,7 @@ fn call_of(command: &Command) -> Option<Call> {
             SchedulingCommand::StartDrains { .. } => Some(Call::NodeDrain),
             SchedulingCommand::SetLabels { .. } => Some(Call::NodeLabel),
             SchedulingCommand::Disarm { .. } => Some(Call::HaDisarm),
-            // It takes the same role as changing the admission policy.
+            // Overriding admission needs the same role as changing its policy.
             SchedulingCommand::Admit { .. } => Some(Call::SettingsSet),
             SchedulingCommand::Arm { .. } => Some(Call::HaArm),
             SchedulingCommand::MissingBridges { .. }
@@ -513,8 +498,8 @@ fn call_of(command: &Command) -> Option<Call> {
         Command::RotateAuthority { .. } | Command::RetireRoot { .. } => Some(Call::CaRotate),
         Command::TrustCluster { .. } => Some(Call::TrustAdd),
         Command::DistrustCluster { .. } => Some(Call::TrustRemove),
-        // A newcomer's proof is a secret, and what a learner could hand on of it is the hash, which it
-        // knows of every token: newcomers knock at a voter.
+        // New nodes must join through a voter. The command carries only the hash of the join secret, and a learner
+        // knows the hash of every token.
         Command::JoinNode { .. }
         | Command::Voters { .. }
         | Command::GiveUp { .. }

@@ -56,7 +56,7 @@ impl Repository {
     /// Checks that the caller may make a node open this repository.
     ///
     /// # Errors
-    /// If it is foreign, and the caller could not add a volume either.
+    /// If the repository is foreign and the caller may not add volumes.
     pub fn authorize(&self, who: &CallerIdentity) -> Result<(), Denied> {
         match self {
             Repository::Volume(_) => Ok(()),
@@ -66,7 +66,7 @@ impl Repository {
 }
 
 impl OperationCommand {
-    /// Whether it is a report of that node about an operation assigned to it.
+    /// Whether this is a report about an operation that is assigned to `node`.
     pub(crate) fn is_report_from_runner(&self, state: &ClusterState, node: NodeId) -> bool {
         let OperationCommand::Report { id, .. } = self else {
             return false;
@@ -75,7 +75,7 @@ impl OperationCommand {
         operation.is_some_and(|operation| operation.runner == Some(node))
     }
 
-    /// The API call that proposes it; `None` if only the cluster does.
+    /// Returns the API call that proposes this command, or `None` if only the cluster does.
     pub(crate) fn call(&self) -> Option<Call> {
         match self {
             OperationCommand::Start { task, .. } => Some(task.call()),
@@ -91,10 +91,7 @@ impl OperationCommand {
         }
     }
 
-    /// Checks that a user may propose it.
-    ///
-    /// # Errors
-    /// The role or tag that the user lacks.
+    /// Checks that a user may propose this command.
     pub fn authorize(&self, state: &ClusterState, who: &CallerIdentity) -> Result<(), Denied> {
         match self {
             OperationCommand::Start { task, .. } => task.authorize(state, who),

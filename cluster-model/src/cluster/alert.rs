@@ -20,25 +20,25 @@ use crate::replicated::state::{
 use crate::scheduling::fleet::Observed;
 use crate::text::worded;
 
-/// Those that one look begins or ends.
+/// The maximum number of alerts raised or cleared in one pass.
 const AT_ONCE: usize = 32;
-/// An end that nothing puts off is told this long ahead, ms.
+/// The advance warning for a credential that is not renewed automatically.
 const AHEAD_MS: u64 = 30 * 24 * 3_600 * 1_000;
-/// A node's disk is told of from here on, thousandths...
+/// The disk usage that raises a node's alert.
 const DISK_FULL_PERMILLE: u16 = 900;
-/// ...until it is below this again.
+/// The disk usage below which that alert is cleared.
 const DISK_ROOM_PERMILLE: u16 = 850;
-/// Backups may fail for so long before anybody is told, ms: servers are restarted.
+/// Backups may fail for this long without an alert, which allows for a server restart.
 const BACKUPS_PATIENCE_MS: u64 = 3_600_000;
 
-/// One as people read it.
+/// An alert as shown to users.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AlertDescription {
-    /// A stable name of its kind.
+    /// The stable name of the alert's kind.
     pub kind: &'static str,
-    /// Since when, ms since the Unix epoch; 0 where nobody wrote it down.
+    /// The start time in ms since the Unix epoch, or 0 if it was not recorded.
     pub since_ms: u64,
-    /// In words.
+    /// The message.
     pub says: String,
 }
 
@@ -48,8 +48,7 @@ struct AlertEvaluator<'s> {
     now_ms: u64,
 }
 
-/// The commands that write down what has begun and what has ended. `now_ms` is the wall clock's: it decides what
-/// people are told and nothing else.
+/// Returns the commands that raise and clear alerts. `now_ms` is wall-clock time, and affects only alerts.
 pub fn due(state: &ClusterState, observed: &Observed, now_ms: u64) -> Vec<Command> {
     let look = AlertEvaluator {
         state,
@@ -70,8 +69,8 @@ pub fn due(state: &ClusterState, observed: &Observed, now_ms: u64) -> Vec<Comman
     changes.take(AT_ONCE).collect()
 }
 
-/// What to write down when backups onto the volume have failed for `failing_ms`, or 0 when the last one went well. Only who
-/// writes them knows, so [`due`] leaves that alone.
+/// Returns the command, if any, that raises or clears the alert for cluster backups. `failing_ms` is 0 after a success.
+/// Only the task that writes the backups knows it, so [`due`] cannot raise this alert.
 pub fn of_backups(state: &ClusterState, failing_ms: u64) -> Option<Command> {
     let kind = AlertKind::BackupsFail;
     let stood = state.alerts.iter().any(|alert| alert.kind == kind);
@@ -88,7 +87,7 @@ pub fn of_backups(state: &ClusterState, failing_ms: u64) -> Option<Command> {
 }
 
 impl AlertEvaluator<'_> {
-    /// Everything that might be told of.
+    /// Lists the alerts that could be raised.
     fn candidates(&self) -> BTreeSet<AlertKind> {
         let state = self.state;
         let mut kinds = BTreeSet::from([AlertKind::RootEnds]);
@@ -112,7 +111,7 @@ impl AlertEvaluator<'_> {
         kinds
     }
 
-    /// Whether that is so; `None`: nobody has said anything of it, and what was said before holds.
+    /// Whether the alert's condition holds. `None` means that there is no data, and the alert keeps its state.
     fn is_active(&self, kind: &AlertKind, stood: bool) -> Option<bool> {
         let state = self.state;
         match kind {
@@ -166,7 +165,7 @@ impl AlertEvaluator<'_> {
             AlertKind::TokenEnds(id) => {
                 let token = state.trust.access_tokens.get(id);
                 Some(token.is_some_and(|token| {
-                    // A short-lived one is made anew as a matter of course, and told of late.
+                    // Short-lived tokens are replaced routinely, so warn only in the last third of the lifetime.
                     let life_ms = token.expires_at_ms.saturating_sub(token.made_at_ms);
                     let ahead_ms = AHEAD_MS.min(life_ms / 3);
                     let told_from = token.expires_at_ms.saturating_sub(ahead_ms);
@@ -187,7 +186,7 @@ impl AlertEvaluator<'_> {
         }
     }
 
-    /// Which of the nodes that should reach a volume do, as far as they have said.
+    /// Lists the reporting nodes that should reach a volume, and whether each does.
     fn reachability<'a>(&'a self, volume: &'a Volume) -> impl Iterator<Item = (NodeId, bool)> + 'a {
         let should = |id: &NodeId| {
             self.state.nodes.get(id).is_some_and(|node| {
@@ -259,7 +258,7 @@ impl AlertEvaluator<'_> {
     }
 }
 
-/// Everything that an operator should look at, worst first: what follows from the state, then what was written down.
+/// Lists all derived and recorded alerts, the most serious first.
 pub fn of_state(state: &ClusterState) -> Vec<AlertDescription> {
     let mut shown = Vec::new();
     let mut say = |kind: &'static str, says: String| {
@@ -292,7 +291,7 @@ pub fn of_state(state: &ClusterState) -> Vec<AlertDescription> {
         );
         say("ha-disarmed", says);
     }
-    // Each drained voter may be off; more of them together may be too many.
+    // Powering off one drained voter may be safe, while powering off several loses the quorum.
     let drained = |node: &&crate::replicated::state::Node| {
         node.duty == MaintenanceState::Drained
             && node.liveness == Liveness::Up
@@ -333,7 +332,7 @@ pub fn of_state(state: &ClusterState) -> Vec<AlertDescription> {
             );
         }
     }
-    // Before the machines: a silent volume is why they wait.
+    // Recorded alerts precede the VM alerts, because an unresponsive volume explains why VMs wait.
     let written = state.alerts.iter().map(|alert| AlertDescription {
         kind: alert.kind.as_str(),
         since_ms: alert.since_ms,
@@ -389,13 +388,13 @@ fn of_hardware(state: &ClusterState) -> Vec<(&'static str, String)> {
     alerts
 }
 
-/// Through whom a node reaches a volume.
+/// Returns the name of the node that relays `node`'s I/O to a volume.
 fn gateway_name(state: &ClusterState, node: NodeId, volume: VolumeId) -> Option<String> {
     let way = state.volumes.get(&volume)?.redirected.get(&node)?;
     Some(state.node_label(way.through))
 }
 
-/// Machines that should run and have a disk on a volume.
+/// Counts the VMs that should run and have a disk on a volume.
 fn waiting(state: &ClusterState, volume: VolumeId) -> usize {
     let wait = state.vms.values().filter(|vm| {
         vm.desired == Desired::Running && vm.disks.iter().any(|disk| disk.volume == volume)

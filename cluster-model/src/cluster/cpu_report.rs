@@ -37,7 +37,6 @@ pub struct CpuGroup {
     pub pin: String,
     /// The models that all hosts can provide.
     pub models: Vec<String>,
-    /// The hosts.
     pub hosts: Vec<HostReport>,
 }
 

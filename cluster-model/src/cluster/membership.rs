@@ -16,36 +16,35 @@ use crate::replicated::event::Why;
 pub use crate::replicated::rules::membership::list_has_room;
 use crate::replicated::state::{ClusterState, Liveness, MaintenanceState, Node};
 
-/// Votes at most: more make every commit slower and protect little more.
+/// The maximum number of voters. More would slow every commit and add little protection.
 pub const VOTERS_MAX: usize = 5;
 
-/// What the leader sees of Raft.
+/// The leader's view of the Raft group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RaftView {
-    /// The leader: always among the voters.
+    /// Always one of the voters.
     pub leader: NodeId,
-    /// Who has a vote now.
     pub voters: BTreeSet<NodeId>,
-    /// Who answers the leader and is close enough behind it to vote without delay. The leader counts.
+    /// The nodes that respond and are caught up enough to vote without delay, including the leader.
     pub following: BTreeSet<NodeId>,
 }
 
-/// A change of who is in the group.
+/// A change of the Raft group's members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum MemberChange {
-    /// It belongs to the cluster: let it in without a vote, at the address that the log has for it.
+    /// Adds a cluster node without a vote, at the address in the state.
     LetIn(NodeId),
-    /// It left the cluster.
+    /// Removes a node that has left the cluster.
     TakeOut(NodeId),
-    /// It is reached elsewhere: the group is to say so too. It keeps its vote.
+    /// Updates a member's address. The member keeps its vote.
     Readdress(NodeId),
-    /// The leader itself is to leave: this voter leads next.
+    /// Transfers leadership to this voter, because the leader is leaving.
     HandOver(NodeId),
 }
 
-/// The next change of who is in the group, if one is due and safe. `addresses`: where the group reaches each of its
-/// members; a node that was started at another address has registered that in the log, where its peers look first.
+/// Returns the next membership change, if one is due and safe. `addresses` has each member's address in the Raft group.
+/// A node that restarts at another address registers it in the log, which its peers consult first.
 pub fn members(
     state: &ClusterState,
     raft: &RaftView,
@@ -74,8 +73,8 @@ pub fn members(
     let change = changes.chain(gone).find(|change| match change {
         MemberChange::LetIn(_) | MemberChange::Readdress(_) | MemberChange::HandOver(_) => true,
         MemberChange::TakeOut(id) => {
-            // Not if the votes that are left could commit nothing, the change among it; nor before another has its vote, where
-            // one can: of an even number that is left, the next loss may stop all.
+            // The remaining voters must be able to commit, including this change. If a replacement can get the vote,
+            // wait for that: with an even number of voters, the next loss could cost the quorum.
             let mut left = raft.voters.clone();
             let is_replaced = left.remove(id)
                 && plan(state, raft).is_some_and(|change| !change.voters.is_subset(&raft.voters));
@@ -85,13 +84,13 @@ pub fn members(
     change.or_else(successor)
 }
 
-/// Whether a node is on its way out, or out already.
+/// Whether a node is being removed or has been removed.
 fn is_leaving(state: &ClusterState, node: NodeId) -> bool {
     let known = state.nodes.get(&node);
     known.is_none_or(|node| node.duty == MaintenanceState::Leaving)
 }
 
-/// What the log is to be told of the votes, if it says something else.
+/// Returns the command that records the current voters, if the state is out of date.
 pub fn record(state: &ClusterState, raft: &RaftView) -> Option<Command> {
     let leaves =
         |node: &Node| node.duty == MaintenanceState::Leaving && !raft.voters.contains(&node.id);
@@ -111,23 +110,20 @@ fn majority_follows(raft: &RaftView, voters: &BTreeSet<NodeId>) -> bool {
 pub struct VoterChange {
     /// The whole new set.
     pub voters: BTreeSet<NodeId>,
-    /// The way there, a vote at a time: most of the voters are well after each step, so that each can be agreed on.
+    /// Changes of one vote each. A majority is healthy after every step, so each can commit.
     pub steps: Vec<VoteStep>,
-    /// Why.
     pub why: Why,
 }
 
-/// One vote more, or one less.
+/// The addition or removal of one vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum VoteStep {
-    /// This node gets one.
     Give(NodeId),
-    /// This node's goes.
     Take(NodeId),
 }
 
-/// Whether a node answers the leader, as a voter has to.
+/// Whether a node is up and follows the leader, as a voter must.
 fn is_healthy(state: &ClusterState, raft: &RaftView, id: NodeId) -> bool {
     let is_up = || {
         let known = state.nodes.get(&id);
@@ -136,8 +132,8 @@ fn is_healthy(state: &ClusterState, raft: &RaftView, id: NodeId) -> bool {
     id == raft.leader || raft.following.contains(&id) && is_up()
 }
 
-/// New votes first, then those of nodes that are away: the other way round, two voters could be left of whom one is dead,
-/// and nothing would ever be agreed on again.
+/// Adds the new voters first, then removes unhealthy voters before healthy ones. Another order could leave two voters
+/// of which one is dead, and nothing could ever commit again.
 fn steps(state: &ClusterState, raft: &RaftView, voters: &BTreeSet<NodeId>) -> Vec<VoteStep> {
     let given = voters.difference(&raft.voters).copied();
     let mut taken: Vec<NodeId> = raft.voters.difference(voters).copied().collect();
@@ -146,10 +142,10 @@ fn steps(state: &ClusterState, raft: &RaftView, voters: &BTreeSet<NodeId>) -> Ve
     given.map(VoteStep::Give).chain(taken).collect()
 }
 
-/// The next change of the voters, if one is due and safe.
+/// Returns the next change of the voters, if one is due and safe.
 ///
-/// It is safe when most of the present voters follow (or nothing could be committed) and most of the new
-/// ones do (or nothing could be committed after it).
+/// A majority of the current voters must be healthy to commit the change, and a majority of the new voters to commit
+/// anything after it.
 pub fn plan(state: &ClusterState, raft: &RaftView) -> Option<VoterChange> {
     let healthy = |id: &NodeId| is_healthy(state, raft, *id);
     let eligible: BTreeSet<NodeId> = state
@@ -161,9 +157,8 @@ pub fn plan(state: &ClusterState, raft: &RaftView) -> Option<VoterChange> {
     let leader_leaves = !eligible.is_empty() && is_leaving(state, raft.leader);
     let target = odd_at_most(eligible.len().min(VOTERS_MAX)).max(1);
 
-    // Kept in this order: the leader, voters that are well, others that are well, then those that are drained, since they
-    // are about to be switched off; voters that are not well (a vote that is only missing for a while is better than none),
-    // never one that is gone or may not vote.
+    // Order of preference: the leader, healthy voters, other healthy nodes, drained nodes (which may be powered off
+    // soon), and unhealthy voters (which may return). Nodes that are leaving or may not vote are never chosen.
     let drained = |id: &NodeId| {
         let known = state.nodes.get(id);
         known.is_some_and(|node| node.duty == MaintenanceState::Drained)
@@ -189,13 +184,12 @@ pub fn plan(state: &ClusterState, raft: &RaftView) -> Option<VoterChange> {
     let wanted = odd_at_most(ranked.len().min(target)).max(1);
     let mut voters = spread(state, ranked, wanted);
     if leader_leaves {
-        // Those who stay have their votes before it hands over; its successor sees to the rest.
+        // Add the new voters before the leadership transfer. The next leader removes the old ones.
         voters.extend(&raft.voters);
     }
 
     let most = |set: &BTreeSet<NodeId>| set.iter().filter(|id| healthy(id)).count() * 2 > set.len();
-    // A set that only shrinks because nobody healthy is there to fill it keeps its size: a vote that may
-    // come back still protects the log.
+    // Do not shrink the set merely for lack of healthy candidates. A voter that may return still protects the log.
     let only_waits = voters.len() < raft.voters.len()
         && raft.voters.iter().all(|id| eligible.contains(id))
         && raft.voters.len() <= target;

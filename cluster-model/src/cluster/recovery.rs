@@ -14,11 +14,11 @@ use crate::ids::NodeId;
 use crate::replicated::state::ClusterState;
 pub use crate::replicated::state::recovery::{RecoveryNode, TOKENS_LEFT_OUT, UnknownTokens};
 
-/// Clocks may be slower than they should be by so much: what was promised for a time is waited for longer.
+/// Scales the wait for leases, because the clocks of other hosts may run slow.
 const SLOW_PERCENT: u64 = 130;
 
-/// How long guests may still run on hosts that are out of reach, ms: until the leases end that their monitors hold. An absence
-/// may have been announced, and agreed on, without this log's knowledge.
+/// Returns the longest time that guests can keep running on unreachable hosts before their leases expire. It allows for
+/// an absence that was committed but is missing from this log.
 pub fn leases_end_ms(state: &ClusterState) -> u64 {
     let lost_ms = state.settings.lost_ms.max(state.lost_ms_longest);
     let announced = state
@@ -30,26 +30,26 @@ pub fn leases_end_ms(state: &ClusterState) -> u64 {
     (u64::from(lost_ms) + u64::from(absent_ms)) * SLOW_PERCENT / 100
 }
 
-/// How far a node's copy of the log goes. Of two the greater knows more.
+/// The end of a node's Raft log. A greater value is more recent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LogEnd {
     /// The term of the last entry.
     pub term: u64,
-    /// Its index.
+    /// The index of the last entry.
     pub index: u64,
 }
 
-/// What a node that was asked says.
+/// The report of a node that responds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Survivor {
-    /// How far its log goes; `None`: it is there, and does not say.
+    /// The end of the node's log, or `None` if it was not reported.
     pub end: Option<LogEnd>,
-    /// Whom it follows: then a majority is there.
+    /// The leader that the node follows, which implies a quorum.
     pub leader: Option<NodeId>,
 }
 
-/// What counts when the others are asked once more, after the leases have ended. Whoever answered the first time has had nobody's
-/// agreement since: what a leader without a majority went on writing down does not make it know more.
+/// Caps the reports collected after the leases expired at each node's earlier log position. Nothing can have committed
+/// in between, so entries that a leader without a quorum appended do not make its log more recent.
 pub fn asked_again(
     before: &BTreeMap<NodeId, Survivor>,
     mut now: BTreeMap<NodeId, Survivor>,
@@ -62,51 +62,48 @@ pub fn asked_again(
     now
 }
 
-/// Why a node may not recover the cluster.
+/// The reason why a node may not recover the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecoveryRefusal {
-    /// It is in the list itself, or has no vote.
+    /// This node is listed as gone, or may not vote.
     #[error("cannot recover on {0}: {1}")]
     NotThisOne(String, &'static str),
-    /// There is no such node.
+    /// A listed node does not exist.
     #[error("there is no node {0} in this cluster")]
     Unknown(String),
-    /// Somebody leads.
+    /// The cluster still has a leader.
     #[error(
         "{0} follows the leader {1}, so the cluster has a quorum; restore this node's connection to it instead"
     )]
     Led(String, String),
-    /// It is there.
+    /// A node that is listed as gone responds.
     #[error("{0} still responds; remove it from --gone, or power it off permanently and try again")]
     Answers(String),
-    /// Nobody said what has become of it.
+    /// An unresponsive node is not listed as gone.
     #[error(
         "{0} does not respond and is not listed in --gone; bring it back, or add it to the list"
     )]
     Silent(String),
-    /// It is there, and knows who knows what.
+    /// A node responds without its log position.
     #[error(
         "{0} responds but does not report its log position; this node may have been removed, or runs another version. Run the recovery on that node"
     )]
     SaysNothing(String),
-    /// A majority is left.
+    /// The survivors form a quorum.
     #[error(
         "{0} are reachable and form a quorum, so no recovery is needed; start clusterd on each and wait"
     )]
     Majority(String),
-    /// Another one knows more.
+    /// Another survivor has a more recent log.
     #[error(
         "{0} has a more recent Raft log (entry {1}; this node has {2}); run the recovery there. If it was removed from the cluster, power it off permanently and list it in --gone"
     )]
     KnowsMore(String, u64, u64),
 }
 
-/// Whether `me`, whose log ends at `end`, may go on without `gone`. `voters` are those of its log's last membership: one set, or
-/// two where one was taking the place of the other, and then each has to have a majority (Raft, section 6). `answers` is what
-/// those say that answer.
-///
-/// # Errors
-/// See [`RecoveryRefusal`].
+/// Checks that `me`, whose log ends at `end`, may recover the cluster without `gone`. `voters` is the last membership
+/// in its log: one set, or two during joint consensus, when a quorum needs a majority of each (Raft, section 6).
+/// `answers` has the reports of the nodes that respond.
 pub fn check_recovery(
     state: &ClusterState,
     (me, end): (NodeId, LogEnd),
@@ -154,7 +151,8 @@ pub fn check_recovery(
     {
         return Err(RecoveryRefusal::Silent(label(*node)));
     }
-    // Before the votes are counted: one that was taken out, and alone knows it, neither leads nor lets another lead that knows less.
+    // Compare logs before counting votes. If only a removed voter has the entry that removed it, that node neither
+    // leads nor votes for a node with an older log.
     let best = answers.iter().max_by_key(|(_, said)| said.end);
     if let Some((node, said)) = best
         && said.end > Some(end)
@@ -197,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn only_who_knows_most_goes_on_and_only_without_those_that_are_gone() {
+    fn recovery_needs_newest_log_and_no_quorum() {
         let world = World::new(5, 1_024);
         let nodes: Vec<NodeId> = world.state.nodes.keys().copied().collect();
         let voters = [nodes.iter().copied().collect()];
@@ -245,7 +243,7 @@ mod tests {
             matches!(most, Err(RecoveryRefusal::Majority(_))),
             "{most:?}"
         );
-        // While one set of voters takes the place of another, each has to agree: here most of the first are left alone.
+        // Joint consensus needs a majority of both sets, and only the first set has one here.
         let both = [
             BTreeSet::from([nodes[0], nodes[1], nodes[2]]),
             BTreeSet::from([nodes[0], nodes[3], nodes[4]]),
@@ -272,7 +270,7 @@ mod tests {
         };
         let led = ask(end(3, 9), &gone, &[(other, led)]);
         assert!(matches!(led, Err(RecoveryRefusal::Led(..))), "{led:?}");
-        // While it waited, a leader without a majority wrote on, and one that had been silent came back.
+        // During the wait, a leader without a quorum appends entries, or an unresponsive node returns.
         let before = BTreeMap::from([(other, said(3, 9))]);
         let again =
             |now: &[(NodeId, Survivor)]| asked_again(&before, now.iter().copied().collect());

@@ -140,14 +140,9 @@ pub enum PermitError {
     Log(#[from] PermitRefusal),
     /// The confirmation started before the claim was acknowledged, so ownership may have changed in between.
     #[error("the confirmation for {vm} started before its claim was acknowledged; confirm again")]
-    ConfirmTooEarly {
-        vm: VmId,
-    },
+    ConfirmTooEarly { vm: VmId },
     #[error("the claim is for {claimed}, but the monitor runs {monitor}")]
-    OtherMachine {
-        claimed: VmId,
-        monitor: VmId,
-    },
+    OtherMachine { claimed: VmId, monitor: VmId },
     /// The monitor has not taken up the claimed token.
     #[error(
         "{vm}: fencing token {claimed} was claimed, but its monitor uses {monitor}; re-key the monitor first"
@@ -161,15 +156,10 @@ pub enum PermitError {
     #[error(
         "{vm} is paused for a cutover; it can resume only with a fencing token issued after the migration's abort"
     )]
-    SaidQuiet {
-        vm: VmId,
-    },
+    SaidQuiet { vm: VmId },
     /// This node does not hold its lease.
     #[error("{vm} may not run: this node's lease expired {} ms ago", late_ns / 1_000_000)]
-    LeasePassed {
-        vm: VmId,
-        late_ns: u64,
-    },
+    LeasePassed { vm: VmId, late_ns: u64 },
 }
 
 impl RunPermit {

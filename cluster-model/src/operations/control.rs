@@ -1,4 +1,4 @@
-//! The leader's decisions about operations: what to start, who runs it, and when to give up.
+//! Decides, on the leader, which operations start, which nodes run them, and when they time out.
 
 use std::collections::BTreeMap;
 
@@ -28,19 +28,19 @@ const ATTEMPTS_MAX: u32 = 200;
 /// counts from zero.
 #[derive(Debug, Default)]
 pub struct Controller {
-    /// Each open operation's progress, and since when it has been that.
+    /// Each open operation's progress, and the time at which it last changed.
     seen: BTreeMap<OperationId, (u64, u64)>,
 }
 
-/// What an operation needs now.
+/// The next step for an operation.
 enum Next {
     Do(OperationCommand),
     End(Ending),
-    /// It should be making progress; the text says what it waits for.
+    /// The operation should be making progress. The text explains a stall.
     Progress(&'static str),
-    /// It has a timeout of its own.
+    /// The operation has its own timeout.
     Wait,
-    /// Other operations occupy the nodes that could run it.
+    /// The operation waits for a free runner or a merge, and does not time out.
     Turn,
 }
 
@@ -134,7 +134,7 @@ fn stalled(operation: &Operation, waits: &str) -> OperationCommand {
     }
 }
 
-/// The scheduled backups to start, those that have waited longest first.
+/// Returns the scheduled backups to start, the longest waiting first.
 fn scheduled(state: &ClusterState, wall_ms: u64) -> Vec<OperationCommand> {
     let mut due = Vec::new();
     for (name, schedule) in &state.operations.schedules {
@@ -169,7 +169,7 @@ fn scheduled(state: &ClusterState, wall_ms: u64) -> Vec<OperationCommand> {
 struct ControlPass<'s> {
     state: &'s ClusterState,
     observed: &'s Observed,
-    /// Copies by runner, including those assigned in this look.
+    /// The number of copies per runner, including those assigned in this pass.
     copies: BTreeMap<NodeId, usize>,
 }
 

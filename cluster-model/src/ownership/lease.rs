@@ -44,14 +44,10 @@ pub struct Grant {
 #[serde(rename_all = "kebab-case")]
 pub enum LeaseRefusal {
     #[error("{node} does not belong to this cluster")]
-    Unknown {
-        node: NodeId,
-    },
+    Unknown { node: NodeId },
     /// The log records a different incarnation of the node.
     #[error("{node} has not registered its current incarnation yet")]
-    OtherIncarnation {
-        node: NodeId,
-    },
+    OtherIncarnation { node: NodeId },
     /// The node is joining, lost or quarantined.
     #[error("{node} is {is}; it must register first")]
     NotUp {
@@ -61,14 +57,10 @@ pub enum LeaseRefusal {
     },
     /// The quorum was asked before the heartbeat came: the leader may have been deposed in between.
     #[error("the quorum has not confirmed the leader since the heartbeat of {node} arrived")]
-    Unconfirmed {
-        node: NodeId,
-    },
+    Unconfirmed { node: NodeId },
     /// The node's loss has been proposed and may be applied at any moment.
     #[error("{node} is being declared lost")]
-    Condemned {
-        node: NodeId,
-    },
+    Condemned { node: NodeId },
     /// The node cannot use its grants, because its replica lacks the log entries that they require.
     #[error(
         "{node} is not receiving the Raft log: it has applied entry {applied}, and could not use the lease granted at entry {owed}"

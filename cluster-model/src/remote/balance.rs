@@ -29,7 +29,6 @@ pub struct Balancer {
 /// A possible move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Candidate {
-    /// The VM.
     pub vm: VmId,
     /// The destination, as an index into [`Balancer::peers`].
     pub peer: usize,
@@ -66,7 +65,7 @@ impl Balancer {
         }
     }
 
-    /// The most useful move that has not been proposed before.
+    /// Returns the most useful move that has not been proposed before.
     pub fn propose(&mut self) -> Option<Candidate> {
         let gains = self.untried.iter().map(|it| (self.gain(it), *it));
         let useful = gains.filter(|(gain, _)| *gain >= GAIN_PERMILLE_MIN);

@@ -83,7 +83,7 @@ pub struct Status {
     pub allowance: Allowance,
     /// The volumes that the peer may add.
     pub lent: Vec<SharedVolume>,
-    /// The UUIDs of the peer's volumes that it has added.
+    /// The UUIDs of the peer's volumes that this cluster has added.
     pub borrowed: BTreeSet<String>,
 }
 
@@ -96,11 +96,11 @@ pub struct Load {
     pub vms: u32,
     /// The memory for VMs.
     pub memory_mib: u64,
-    /// The memory that VMs have.
+    /// The memory allocated to VMs.
     pub used_memory_mib: u64,
     /// The vCPUs that the nodes offer.
     pub vcpus: u64,
-    /// The vCPUs that VMs have.
+    /// The vCPUs allocated to VMs.
     pub used_vcpus: u64,
     /// The free memory that the asking peer may use.
     pub spare_memory_mib: u64,
@@ -125,7 +125,6 @@ pub struct SharedVolume {
 /// The planned placement of an offered VM.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Placement {
-    /// The node.
     pub node: Name,
     /// The size of the disks that are copied.
     pub copied_bytes: u64,

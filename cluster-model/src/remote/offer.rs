@@ -1,4 +1,6 @@
-//! Describes a VM for another cluster, and lists what stays behind.
+//! Builds the *offer* that describes a VM to the destination of a move between clusters, and lists what stays behind.
+//!
+//! The offer includes the source's newest fencing token, so that the destination can reserve a higher one.
 
 use super::{MoveKey, Offer, OfferedVolume, Target};
 use crate::ids::{NodeId, VmId};
@@ -7,10 +9,10 @@ use crate::replicated::settings::HotGuest;
 use crate::replicated::state::{ClusterState, MigrationOptions, Node, SnapshotKind, Vm, VmSpec};
 
 impl ClusterState {
-    /// Describes a VM as it is now.
+    /// Builds an offer from the VM's current record.
     ///
     /// # Errors
-    /// If it cannot leave the cluster at present.
+    /// If the VM cannot leave the cluster now.
     pub fn offer(
         &self,
         vm: VmId,

@@ -1,7 +1,12 @@
 //! Decides what a cluster asks of its peers, how it answers them, and what it records of both.
 //!
-//! The asking side sends each of [`requests`], and proposes the [`outcome`]. The answering side proposes the [`effect`] of a
-//! request, and then sends the [`answer`] that follows from its log.
+//! The requesting cluster sends each of [`requests`], and proposes the [`outcome`]. The responding cluster proposes the
+//! [`effect`] of a request, and then sends the [`answer`] that follows from its log. Any request may be lost, repeated
+//! or delayed.
+//!
+//! A VM's move is an *export* in the source's log and an *import* in the destination's. Only the source's log decides
+//! whether it commits or aborts, so the VM never runs in both clusters. The destination keeps a *receipt* of the
+//! decision.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,7 +37,7 @@ pub struct Outgoing {
     pub request: Request,
 }
 
-/// The leader's requests, which it repeats until their outcomes change the state.
+/// Returns the leader's due requests, which it repeats until their outcomes change the state.
 pub fn requests(state: &ClusterState) -> Vec<Outgoing> {
     let remotes = &state.remotes;
     let mut due = Vec::new();
@@ -93,7 +98,7 @@ fn slots_of(state: &ClusterState, node: NodeId) -> u32 {
     max.saturating_sub(u32::try_from(active).unwrap_or(max))
 }
 
-/// The command that records a peer's response, or the error that replaced it.
+/// Returns the command that records a peer's response or a transport error.
 pub fn outcome(
     state: &ClusterState,
     asked: &Outgoing,
@@ -120,7 +125,7 @@ pub fn outcome(
             _ => None,
         };
     };
-    // The first obstacle stands, because the text of a connection error changes from one attempt to the next.
+    // Keep the first obstacle, because the text of a connection error changes from one attempt to the next.
     let stall = |why: String, replaces: bool| {
         let known = state.remotes.obstacle(migration);
         let is_news = known.is_none_or(|known| replaces && known != why);
@@ -182,7 +187,7 @@ pub fn outcome(
     }
 }
 
-/// The command that a peer's request calls for, if any. `ticket` is 32 random bytes in hex.
+/// Returns the command that a peer's request requires, if any. `ticket` is 32 random bytes in hex.
 ///
 /// # Errors
 /// The response, if the request is refused.
@@ -210,7 +215,7 @@ pub fn effect(
         }
         Request::Decided { key, decision } => {
             let is_prepared = remotes.import(&cluster, *key).is_some();
-            // The receipt of an abort refuses an offer that is still on its way.
+            // Record even an unknown move's abort, so that a delayed offer is refused.
             let is_new = matches!(decision, Decision::Aborted(_)) && peer.receipt(*key).is_none();
             let (key, decision) = (*key, decision.clone());
             let decide = RemoteCommand::Decide {
@@ -256,7 +261,7 @@ pub fn effect(
     })
 }
 
-/// The response to a request. The state must be no older than the request, and must include its effect.
+/// Returns the response to a request. The state must be no older than the request, and must include its effect.
 pub fn answer(state: &ClusterState, cluster: &str, request: &Request) -> Response {
     let Some((_, peer)) = state.remotes.peer(cluster) else {
         return Response::Refused("the clusters are not paired".into());
@@ -328,7 +333,7 @@ pub fn answer(state: &ClusterState, cluster: &str, request: &Request) -> Respons
     }
 }
 
-/// The response to a request whose effect was rejected.
+/// Returns the response to a request whose effect was rejected.
 pub fn refusal(state: &ClusterState, rejection: &Rejection) -> Response {
     let why = rejection.in_words(state);
     match rejection {
@@ -337,7 +342,8 @@ pub fn refusal(state: &ClusterState, rejection: &Rejection) -> Response {
     }
 }
 
-/// The source's decision. A recovered source knows only its commits: its lost entries may hold others.
+/// Returns the source's decision. Until it has asked the peer, a recovered source reports only commits, because its
+/// lost entries may contain more.
 fn decision(state: &ClusterState, cluster: &str, key: MoveKey) -> Option<Decision> {
     let must_ask = state.remotes.peer(cluster)?.1.must_ask;
     match state.remotes.export(cluster, key).map(|it| &it.state) {
@@ -414,7 +420,7 @@ fn place(
     Ok((prepare, placement))
 }
 
-/// Reviews the cluster as it will be when this VM, and every other one that is on its way, has arrived.
+/// Reviews failover capacity as if this VM and all other incoming VMs had arrived.
 fn loses_reserve(state: &ClusterState, prepare: &Command) -> Option<String> {
     let mut after = state.clone();
     after.suppose(prepare).ok()?;
@@ -447,7 +453,7 @@ pub fn own_identity(state: &ClusterState) -> Option<ClusterIdentity> {
     })
 }
 
-/// This cluster's load, with all of its free memory as spare.
+/// Returns this cluster's load, counting all free memory as spare.
 pub fn own_load(state: &ClusterState) -> Load {
     let (settings, mut load) = (&state.settings, Load::default());
     for node in state.nodes.values() {

@@ -44,7 +44,7 @@ fn scene() -> Scene {
     let mut db = spec(64);
     db.nics.push(nic("br0"));
     b.running_with("db", db, NodeId(1));
-    // `b` has numbered its VM differently, as its random UUID would be.
+    // Give the two clusters' VMs different UUIDs, as random generation would.
     a.state.vms.get_mut(&web).unwrap().spec.uuid = Some(crate::VmUuid(7));
     a.state.vms.get_mut(&web).unwrap().disks[0].made = true;
     a.state
@@ -121,7 +121,7 @@ impl Scene {
 }
 
 #[test]
-fn an_offer_is_refused_with_its_reason_and_changes_nothing() {
+fn invalid_offer_is_refused_without_effect() {
     fn linux(kernel: &str) -> Boot {
         Boot::Linux {
             kernel: kernel.into(),
@@ -257,7 +257,7 @@ fn prepared_import_only_reserves_memory() {
 }
 
 #[test]
-fn a_pairing_token_works_once_and_a_removed_node_loses_its_key() {
+fn used_tokens_and_removed_keys_are_invalid() {
     let Scene { mut a, b, .. } = scene();
     let secret_hash = hash("secret");
     a.done(
@@ -293,7 +293,7 @@ fn a_pairing_token_works_once_and_a_removed_node_loses_its_key() {
 }
 
 #[test]
-fn clusters_never_generate_the_same_name_on_a_shared_volume() {
+fn shared_volume_file_names_never_collide() {
     let Scene { a, b, .. } = scene();
     let names =
         |generated: &str| [&a, &b].map(|it| it.state.file_name(it.volume(), generated.into()));

@@ -27,9 +27,9 @@ use crate::text::worded;
 pub const STARTS_MAX: usize = 256;
 /// The notes that one pass writes at most, so that they do not push all other events out of the history.
 pub const NOTES_MAX: usize = 256;
-/// The kind of the event that says why a VM cannot be started.
+/// The event kind that explains why a VM cannot start.
 pub const HELD_KIND: &str = "failover.held";
-/// The kind of the event that says why a VM that has a place is not started yet.
+/// The event kind that explains why a placed VM has not started yet.
 const DEFERRED_KIND: &str = "failover.deferred";
 /// A failover's summary is logged after this long, even if VMs are still starting or waiting for a fence.
 const REPORT_MS_MAX: u64 = 900_000;
@@ -37,8 +37,8 @@ const REPORT_MS_MAX: u64 = 900_000;
 /// The node that the last pass chose for each VM that it could not start yet.
 pub(crate) type PlannedHosts = BTreeMap<VmId, NodeId>;
 
-/// The commands that start what should run, the most important VM first, and a note for each VM that has to wait,
-/// unless its last note says the same.
+/// Returns the commands that start waiting VMs, the most important first. Each VM that must keep waiting gets a note,
+/// unless that would repeat its last one.
 pub fn plan(state: &ClusterState, observed: &Observed) -> Vec<Command> {
     next(state, observed, &mut PlannedHosts::new())
 }

@@ -21,7 +21,7 @@ const ASSUMED_BYTES_S: u64 = 800 << 20;
 const ASSUMED_SETUP_MS: u64 = 300;
 /// Throttling keeps a guest's dirty rate below about this share of the copy rate, in percent.
 const DIRTY_PERCENT_MAX: u64 = 75;
-/// A smaller copy says nothing about the throughput, and counts as setup time.
+/// A smaller copy is too short to measure throughput, and counts as setup time.
 const SAMPLE_BYTES_MIN: u64 = 8 << 20;
 /// In a shorter time, a guest's dirty pages show its hot set rather than a rate.
 const DIRTY_WINDOW_US_MIN: u64 = 1_000_000;

@@ -100,7 +100,7 @@ fn the_frozen_wording_is_unchanged() {
 }
 
 #[test]
-fn every_wording_uses_only_the_facts_of_its_kind() {
+fn wordings_use_only_declared_facts() {
     let all = catalog::all();
     let frozen = frozen::WORDINGS.iter().flatten();
     let frozen = frozen.map(|(kind, wording)| (kind.as_str(), wording.as_str()));
@@ -161,13 +161,13 @@ fn own_phrases(level: u32) -> Vec<String> {
 }
 
 #[test]
-fn level_4_stores_no_phrase_of_its_own_and_replies_in_words() {
+fn level_4_stores_facts_and_replies_in_words() {
     assert!(own_phrases(3).len() > 100);
     assert_eq!(own_phrases(STORED_FACTS), Vec::<String>::new());
 }
 
 #[test]
-fn the_text_of_a_user_cannot_form_a_message() {
+fn user_text_cannot_form_a_message() {
     let reason = stored("{name}|name=n1><Armed>");
     for level in [3, 4] {
         let mut world = World::new(2, 1_024);

@@ -1,10 +1,10 @@
-//! Every public function of the model has a production caller: a rule that only tests call has a twin that runs
-//! instead of it.
+//! Checks that every public function of the model has a production caller. A rule that only tests call suggests that
+//! production runs a duplicate.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// What production runs: not tests, not the simulation, not fuzzing.
+/// The production sources, which exclude tests, the simulation and fuzzing.
 const PRODUCTION: &[&str] = &[
     "cluster-model/src",
     "clusterd/raft/src",
@@ -67,7 +67,7 @@ fn sources(folder: &Path, found: &mut Vec<PathBuf>) {
     }
 }
 
-/// A source without its tests at the end, its comments and its attributes.
+/// Strips trailing tests, comments and attributes from a source file.
 fn code(text: &str) -> String {
     let tests = text.find("#[cfg(test)]\nmod tests {").unwrap_or(text.len());
     text[..tests]
@@ -80,7 +80,7 @@ fn code(text: &str) -> String {
         .join("\n")
 }
 
-/// The public functions that a source defines.
+/// Lists the public functions that `code` defines.
 fn public_functions(code: &str) -> Vec<String> {
     code.lines()
         .filter_map(|line| {
@@ -94,14 +94,14 @@ fn public_functions(code: &str) -> Vec<String> {
         .collect()
 }
 
-/// Whether a source names that function otherwise than where it is defined.
+/// Whether `code` uses the function outside its definition.
 fn calls(code: &str, function: &str) -> bool {
     code.match_indices(function).any(|(at, _)| {
         let part = |c: char| c.is_alphanumeric() || c == '_';
         let before = &code[..at];
         let after = &code[at + function.len()..];
         let whole = !before.ends_with(part) && !after.starts_with(part);
-        // A call, a path handed on as a value, or the end of one; `use` alone is none.
+        // Count a call or a path passed as a value, but not an import.
         let used = after.trim_start().starts_with(['(', ')', ','])
             && (before.ends_with('.')
                 || before.ends_with("::")
@@ -111,7 +111,7 @@ fn calls(code: &str, function: &str) -> bool {
 }
 
 #[test]
-fn every_pure_decision_has_a_production_caller() {
+fn public_functions_have_production_callers() {
     let mut found = Vec::new();
     for folder in PRODUCTION {
         sources(&root().join(folder), &mut found);
@@ -152,7 +152,7 @@ fn every_pure_decision_has_a_production_caller() {
 }
 
 #[test]
-fn the_check_sees_what_it_is_for() {
+fn only_real_calls_are_detected() {
     let source = "/// decide(x)\npub fn decide(x: u8) {}\nuse other::{decide};\n#[doc = \"decide(1)\"]\n#[cfg(test)]\nmod tests {\n    decide(2);\n}\n";
     let text = code(source);
     assert_eq!(public_functions(&text), ["decide"]);

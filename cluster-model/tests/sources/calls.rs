@@ -1,4 +1,4 @@
-//! Every method of the admin API has a place in the table of calls: none is served without a role.
+//! Checks that the call table assigns a role to every method of the admin API.
 
 use std::fs;
 use std::path::Path;
@@ -6,7 +6,7 @@ use std::path::Path;
 use cluster_model::Call;
 
 #[test]
-fn every_method_of_the_admin_service_is_in_the_table_of_calls() {
+fn every_admin_method_has_a_role() {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../proto/proto");
     let read = |file| fs::read_to_string(directory.join(file)).expect("the admin API's contract");
     let files = [

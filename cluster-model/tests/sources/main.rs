@@ -21,7 +21,7 @@ fn sources(folder: &Path, found: &mut Vec<PathBuf>) {
     }
 }
 
-/// What `complain` says of the sources.
+/// Runs `complain` on each file, and prefixes its findings with the path.
 fn complaints(sources: Vec<PathBuf>, complain: fn(&str) -> Vec<String>) -> Vec<String> {
     let mut complaints = Vec::new();
     for path in sources {

@@ -1,11 +1,11 @@
-//! The pure sources read no clock, file, socket, environment or random number, and start no task; and what is replicated
-//! is computed without floating point, whose results are the compiler's and the processor's own.
+//! Checks that pure code uses no clock, file, socket, environment, randomness or task. The model must also avoid
+//! floating point, whose results can differ between compilers and processors.
 
 use std::path::{Path, PathBuf};
 
 use super::{complaints, sources, sources_of_the_model};
 
-/// What a pure source does not say. Split so that this file does not say it either.
+/// The identifiers that pure code must not contain, split so that this file does not match them.
 const BANNED: &[(&str, &str)] = &[
     ("System", "Time"),
     ("Instant::", "now"),
@@ -24,7 +24,7 @@ const BANNED: &[(&str, &str)] = &[
     ("println", "!"),
 ];
 
-/// The lines of a source that break the rule.
+/// Returns the lines that contain a banned identifier.
 fn impure_lines(text: &str) -> Vec<String> {
     text.lines()
         .enumerate()
@@ -38,7 +38,7 @@ fn impure_lines(text: &str) -> Vec<String> {
         .collect()
 }
 
-/// The lines of a source that compute with floating point.
+/// Returns the lines that use floating point.
 fn floating_lines(text: &str) -> Vec<String> {
     let is_float = |word: &str| {
         let ends = ["f32", "f64"].iter().any(|float| word.ends_with(float));
@@ -56,7 +56,7 @@ fn floating_lines(text: &str) -> Vec<String> {
         .collect()
 }
 
-/// The half of `migration-core` that decides, below its `src`: what it is told, and what it makes of it.
+/// The files in `migration-core/src` that contain the migration policy and its inputs.
 const POLICY: [&str; 4] = ["policy.rs", "rate_limit.rs", "pages.rs", "stats.rs"];
 
 fn sources_of_the_policy() -> Vec<PathBuf> {
@@ -70,25 +70,25 @@ fn sources_of_the_policy() -> Vec<PathBuf> {
 }
 
 #[test]
-fn no_source_of_the_model_is_impure() {
+fn model_is_pure() {
     let complaints = complaints(sources_of_the_model(), impure_lines);
     assert!(complaints.is_empty(), "{}", complaints.join("\n"));
 }
 
 #[test]
-fn no_source_of_the_migrations_policy_is_impure() {
+fn migration_policy_is_pure() {
     let complaints = complaints(sources_of_the_policy(), impure_lines);
     assert!(complaints.is_empty(), "{}", complaints.join("\n"));
 }
 
 #[test]
-fn no_source_of_the_model_computes_with_floating_point() {
+fn model_uses_no_floating_point() {
     let complaints = complaints(sources_of_the_model(), floating_lines);
     assert!(complaints.is_empty(), "{}", complaints.join("\n"));
 }
 
 #[test]
-fn the_check_sees_what_it_is_for() {
+fn impurity_and_floats_are_detected() {
     let clock = format!("let now = std::time::{}::now();", "Instant");
     let random = format!("let x = {}::random();", "rand");
     let comment = format!("// {clock}");

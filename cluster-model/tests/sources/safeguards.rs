@@ -1,8 +1,8 @@
-//! A daemon has every safeguard: to leave one out is the simulation's alone.
+//! Checks that production code never disables a safeguard.
 
 use std::path::Path;
 
-/// Product code: whatever a host runs.
+/// The sources of the programs that run on hosts.
 const PRODUCT: [&str; 11] = [
     "clusterd/raft/src",
     "clusterd/src",
@@ -30,7 +30,7 @@ fn sources(folder: &Path, found: &mut Vec<(String, String)>) {
 }
 
 #[test]
-fn product_code_leaves_no_safeguard_out() {
+fn production_disables_no_safeguard() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let mut found = Vec::new();
     for folder in PRODUCT {

@@ -1,4 +1,4 @@
-//! The table of calls by role, what a token narrowed to tags may touch, and what a refusal gives away.
+//! Tests the role of each call, tokens that are limited to tags, and the information that a denial reveals.
 
 use super::*;
 use crate::ids::VmId;
@@ -15,7 +15,7 @@ fn bearer(role: Role, tags: &[&str]) -> CallerIdentity {
     })
 }
 
-/// A world with a machine that carries these tags.
+/// Returns a cluster with a VM that has these tags.
 fn tagged(tags: &[&str]) -> (World, VmId) {
     let mut world = World::new(1, 1_024);
     let mut spec = spec(64);
@@ -24,7 +24,7 @@ fn tagged(tags: &[&str]) -> (World, VmId) {
     (world, vm)
 }
 
-/// What each role may do that the one below may not, in the API's own words.
+/// The calls that a viewer may make. Each following list has the calls that its role adds.
 const VIEWER: &[&str] = &[
     "SessionGet",
     "SignInLinkCreate",
@@ -141,7 +141,7 @@ const ADMIN: &[&str] = &[
     "TrustRemove",
     "NetworkSet",
 ];
-/// Calls that leave nothing in the log although they take more than a viewer.
+/// Read-only calls that need more than the viewer role.
 const READS: &[&str] = &[
     "VmScreen",
     "VmConsole",
@@ -159,7 +159,7 @@ const READS: &[&str] = &[
 ];
 
 #[test]
-fn every_call_takes_the_role_of_its_table_and_no_other() {
+fn every_call_requires_its_listed_role() {
     let tables = [
         (Role::Viewer, VIEWER),
         (Role::Operator, OPERATOR),
@@ -185,7 +185,7 @@ fn every_call_takes_the_role_of_its_table_and_no_other() {
 }
 
 #[test]
-fn a_call_has_one_name_alone_or_at_the_end_of_its_path() {
+fn call_parses_from_name_or_grpc_path() {
     for &call in Call::ALL {
         assert_eq!(Call::parse(call.as_str()), Some(call));
         let path = format!("/baton.admin.v1.Admin/{call}");
@@ -197,7 +197,7 @@ fn a_call_has_one_name_alone_or_at_the_end_of_its_path() {
 }
 
 #[test]
-fn the_local_socket_may_all_a_node_looks_and_a_stranger_may_nothing() {
+fn callers_without_tokens_have_fixed_roles() {
     let local = CallerIdentity::Local { uid: 0 };
     let node = CallerIdentity::Node(NodeId(2));
     let foreign = CallerIdentity::Foreign(name("b"));
@@ -214,7 +214,7 @@ fn the_local_socket_may_all_a_node_looks_and_a_stranger_may_nothing() {
 }
 
 #[test]
-fn a_narrowed_token_touches_its_own_machines_and_only_looks_at_the_rest() {
+fn scoped_token_reaches_only_tagged_vms() {
     let (world, vm) = tagged(&["web", "eu"]);
     let vm = world.vm(vm);
     for role in [Role::Viewer, Role::Operator, Role::Admin] {
@@ -251,7 +251,7 @@ fn a_narrowed_token_touches_its_own_machines_and_only_looks_at_the_rest() {
 }
 
 #[test]
-fn a_narrowed_token_creates_machines_that_carry_one_of_its_tags() {
+fn scoped_token_creates_only_tagged_vms() {
     let who = bearer(Role::Operator, &["web", "eu"]);
     let mut new = spec(64);
     assert!(authorise_new(&who, &new, &[]).is_err());
@@ -270,7 +270,7 @@ fn a_narrowed_token_creates_machines_that_carry_one_of_its_tags() {
 }
 
 #[test]
-fn a_refusal_says_what_would_do_and_not_what_exists() {
+fn denial_does_not_reveal_existing_vms() {
     let (world, vm) = tagged(&["hidden"]);
     let who = bearer(Role::Operator, &["web"]);
     let there = authorise(&who, Call::VmStop, Some(world.vm(vm))).expect_err("another's");
@@ -290,7 +290,7 @@ fn a_refusal_says_what_would_do_and_not_what_exists() {
 }
 
 #[test]
-fn an_access_token_speaks_for_its_user_until_it_expires_or_is_revoked() {
+fn token_works_until_expired_or_revoked() {
     let mut world = World::new(1, 64);
     let end = world.now_ms + 1_000;
     world.done(Command::CreateAccessToken {
@@ -319,7 +319,7 @@ fn an_access_token_speaks_for_its_user_until_it_expires_or_is_revoked() {
 }
 
 #[test]
-fn hashes_match_only_themselves_and_are_read_back() {
+fn hashes_compare_exactly_and_round_trip() {
     let one = hash("one");
     assert!(one.matches(&one));
     for byte in 0..32 {
@@ -343,7 +343,7 @@ fn hashes_match_only_themselves_and_are_read_back() {
 }
 
 #[test]
-fn a_scoped_operator_may_not_attach_a_device_or_remove_another_tag() {
+fn scoped_token_cannot_add_device_or_untag() {
     use crate::testing::{World, disk, name, spec};
     let mut world = World::new(1, 1_024);
     let red = CallerIdentity::Bearer(Bearer {

@@ -1,4 +1,4 @@
-//! Every command, from every kind of node: what is taken and what is not.
+//! Tests which commands the leader accepts from each kind of node.
 
 pub(crate) mod commands;
 
@@ -16,10 +16,10 @@ use crate::replicated::state::{ImageChange, NodeRole, SnapshotChange};
 use crate::replicated::trust::{AuditContext, Role};
 use crate::testing::{World, name, spec};
 
-/// Two learners with a machine each, tagged with their names, and a migration towards each.
+/// Two learners, each with a VM tagged with its ID and an incoming migration.
 struct Scene {
     world: World,
-    /// Learner, its machine, the migration that it is the destination of.
+    /// Each learner, its VM and its incoming migration.
     sides: [(NodeId, VmId, MigrationId); 2],
     witness: NodeId,
     removed: NodeId,
@@ -69,18 +69,18 @@ fn scene() -> Scene {
     }
 }
 
-/// What a learner needs to hand a command on: that it is its own, a person's role, or nothing will do.
+/// The condition under which a learner may propose a command.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Rule {
     Own,
-    /// Its own, or that role, also narrowed to the machine's tag.
+    /// The learner's own command, or a token with this role, which may be limited to the VM's tag.
     OwnOrMachine(Role),
     Machine(Role),
     Cluster(Role),
     Never,
 }
 
-/// The rules as the design has them: a second account of them, with no common part with the first.
+/// Restates the rules independently of the production code.
 fn rule(command: &Command) -> Rule {
     match command {
         Command::RegisterNode { .. }
@@ -248,7 +248,7 @@ fn the_list_of_commands_is_complete() {
                 (kind.expect("a kind"), discriminant(command))
             })
             .collect();
-    // An unknown kind is answered with the list of those that are known.
+    // The error for an unknown variant lists all known variants.
     let error = serde_json::from_str::<Command>(r#"{"no-such-command":{}}"#)
         .expect_err("no such command")
         .to_string();
@@ -259,14 +259,14 @@ fn the_list_of_commands_is_complete() {
 }
 
 #[test]
-fn a_learner_hands_on_what_is_its_own_and_nothing_else() {
+fn learner_proposes_only_its_own_changes() {
     let scene = scene();
     let me = scene.sides[0].0;
     for command in scene.about(0) {
         let own = matches!(rule(&command), Rule::Own | Rule::OwnOrMachine(_));
         let taken = scene.hands(me, "node/l1", None, &command);
         assert_eq!(taken.is_ok(), own, "{command:?}: {taken:?}");
-        // Nobody else's name, and no person's wish.
+        // The learner may neither name another actor nor add an audit context.
         for actor in ["node/l2", "l1", "ann", "controller/failover", ""] {
             assert!(
                 scene.hands(me, actor, None, &command).is_err(),
@@ -281,7 +281,7 @@ fn a_learner_hands_on_what_is_its_own_and_nothing_else() {
         assert!(scene.world.state.may_propose(me, None, &wish).is_err());
     }
     for command in scene.about(1) {
-        // A note is about nobody, it only says who says it; and whoever reaches a volume deletes what is left there.
+        // Any node may add a note under its own name, or report on a volume that it reaches.
         let own = matches!(
             command,
             Command::Note { .. } | Command::FileGone { .. } | Command::VolumeMeasured { .. }
@@ -292,7 +292,7 @@ fn a_learner_hands_on_what_is_its_own_and_nothing_else() {
 }
 
 #[test]
-fn the_source_of_a_migration_may_end_it_and_no_more() {
+fn source_may_only_end_its_migration() {
     let mut scene = scene();
     let (me, vm, _) = scene.sides[0];
     let (migration, _) = scene.world.migrate(vm, NodeId(1));
@@ -307,7 +307,7 @@ fn the_source_of_a_migration_may_end_it_and_no_more() {
             );
         }
     }
-    // That the destination has everything it cannot know, that nothing more will come it does.
+    // The source cannot know that all memory has arrived, but it can report the rest as lost.
     let lost = Command::EndPostCopy {
         migration,
         lost: Some("its monitor is gone".into()),
@@ -316,7 +316,7 @@ fn the_source_of_a_migration_may_end_it_and_no_more() {
 }
 
 #[test]
-fn what_a_learner_lost_is_its_own_no_more() {
+fn lost_learner_cannot_change_former_vms() {
     let mut scene = scene();
     let (me, vm, migration) = scene.sides[0];
     scene.world.lose(me);
@@ -328,13 +328,13 @@ fn what_a_learner_lost_is_its_own_no_more() {
 }
 
 #[test]
-fn a_voter_and_a_witness_hand_on_anything_but_a_loss_and_who_is_no_member_nothing() {
+fn voters_propose_anything_but_node_loss() {
     let scene = scene();
     let admin = bearer(Role::Admin, &[]);
     let unknown = NodeId(scene.world.state.applied.0 + 7);
     for command in scene.about(0) {
         for voter in [NodeId(1), scene.witness] {
-            // A loss was seen by who led then; the leader that it is handed to may have renewed that lease since.
+            // A forwarded loss comes from a former leader, and the current one may have renewed that lease since.
             let of_a_leader = matches!(command, Command::NodeLost { .. });
             let handed = scene.hands(voter, "anybody", None, &command);
             assert_eq!(handed.is_err(), of_a_leader, "{command:?}: {handed:?}");
@@ -350,10 +350,10 @@ fn a_voter_and_a_witness_hand_on_anything_but_a_loss_and_who_is_no_member_nothin
 }
 
 #[test]
-fn with_a_persons_token_a_learner_hands_on_what_that_person_may_in_their_name() {
+fn learner_has_the_rights_of_a_users_token() {
     let scene = scene();
     let me = scene.sides[0].0;
-    // Each side's machines carry a tag of their own.
+    // Each learner's VMs have a different tag.
     let (own_tag, other_tag) = (format!("of-{me}"), format!("of-{}", scene.sides[1].0));
     for command in scene.about(0) {
         for role in [Role::Viewer, Role::Operator, Role::Admin] {
@@ -371,7 +371,7 @@ fn with_a_persons_token_a_learner_hands_on_what_that_person_may_in_their_name() 
             );
             assert!(!hands(&bearer(role, &[&other_tag])), "{role:?} {command:?}");
         }
-        // What is not proved by a token is proved by nothing.
+        // Only an access token counts as a credential.
         for who in [
             CallerIdentity::Local { uid: 0 },
             CallerIdentity::Node(NodeId(1)),
@@ -384,7 +384,7 @@ fn with_a_persons_token_a_learner_hands_on_what_that_person_may_in_their_name() 
 }
 
 #[test]
-fn a_learner_is_told_what_would_do() {
+fn denial_explains_the_requirement() {
     let scene = scene();
     let (me, vm, _) = scene.sides[0];
     let command = Command::DeleteVm {
@@ -426,7 +426,7 @@ fn a_learner_is_told_what_would_do() {
 }
 
 #[test]
-fn a_removed_node_is_told_from_one_that_this_replica_does_not_know_yet() {
+fn removed_node_differs_from_unknown_node() {
     let scene = scene();
     let state = &scene.world.state;
     let member = |may_lead| MemberStatus::Member { may_lead };
@@ -443,7 +443,7 @@ fn a_removed_node_is_told_from_one_that_this_replica_does_not_know_yet() {
 }
 
 #[test]
-fn a_persons_change_that_would_leave_no_trace_is_not_taken() {
+fn user_change_needs_audit_context() {
     let scene = scene();
     let (me, vm, _) = scene.sides[0];
     let admin = bearer(Role::Admin, &[]);
@@ -463,7 +463,7 @@ fn a_persons_change_that_would_leave_no_trace_is_not_taken() {
         })
     );
     envelope.asked = Some(AuditContext::default());
-    // Nor what would be answered in the place of something else.
+    // The request ID must also have the API's prefix.
     assert!(matches!(
         propose(&envelope),
         Err(ProposalDenied::OtherRequest { .. })
@@ -502,7 +502,7 @@ fn a_learners_own_entries_are_small() {
 }
 
 #[test]
-fn a_learner_reports_the_merges_of_a_stopped_vm_only_if_no_voter_reaches_its_disks() {
+fn learner_merges_stopped_vm_as_last_resort() {
     let mut scene = scene();
     let (me, vm, _) = scene.sides[0];
     let mut ownership = scene.world.vm(vm).ownership.clone();

@@ -1,4 +1,4 @@
-//! Each alert begins and ends once, and none ends because nothing is heard.
+//! Tests that each alert is raised and cleared once, and that missing reports never clear one.
 
 use std::collections::BTreeMap;
 
@@ -10,12 +10,12 @@ use crate::testing::{World, hash, name};
 
 const DAY_MS: u64 = 24 * 3_600 * 1_000;
 
-/// The volume of a new world of three.
+/// Returns the volume of a new three-node cluster.
 fn shared() -> VolumeId {
     World::new(3, 64).volume()
 }
 
-/// What nodes say: whether each reaches the volume `shared`.
+/// Builds the nodes' reports of whether they reach the volume `shared`.
 fn heard(reaches: &[(u64, bool)]) -> Observed {
     let load = |reaches: bool| NodeLoad {
         volumes_down: (!reaches).then(shared).into_iter().collect(),
@@ -30,7 +30,7 @@ fn heard(reaches: &[(u64, bool)]) -> Observed {
     }
 }
 
-/// Looks until nothing is left to be written down; says what stands.
+/// Applies all due changes and returns the active alerts.
 fn look(world: &mut World, observed: &Observed, now_ms: u64) -> Vec<&'static str> {
     for _ in 0..3 {
         for command in due(&world.state, observed, now_ms) {
@@ -43,7 +43,7 @@ fn look(world: &mut World, observed: &Observed, now_ms: u64) -> Vec<&'static str
 }
 
 #[test]
-fn a_silent_volume_is_told_with_who_waits_and_ends_when_a_node_hears_it() {
+fn volume_alert_lasts_until_a_node_reaches_it() {
     let mut world = World::new(3, 1_024);
     let vm = world.running("a", 64, NodeId(1));
     let silent = heard(&[(1, false), (2, false), (3, false)]);
@@ -51,7 +51,7 @@ fn a_silent_volume_is_told_with_who_waits_and_ends_when_a_node_hears_it() {
     let shown = of_state(&world.state);
     assert!(shown[0].says.contains("1 running VM"), "{shown:?}");
     assert!(shown[0].since_ms > 0);
-    // A new leader has heard nobody yet.
+    // A new leader has no reports yet.
     assert_eq!(look(&mut world, &heard(&[]), 0), ["volume-silent"]);
     let one = heard(&[(1, false), (2, true), (3, true)]);
     assert_eq!(look(&mut world, &one, 0), ["path-lost"]);
@@ -62,7 +62,7 @@ fn a_silent_volume_is_told_with_who_waits_and_ends_when_a_node_hears_it() {
 }
 
 #[test]
-fn a_nodes_disk_is_told_of_once_while_it_wavers() {
+fn disk_alert_has_hysteresis() {
     let mut world = World::new(1, 1_024);
     let full = |permille| {
         let load = NodeLoad {
@@ -82,7 +82,7 @@ fn a_nodes_disk_is_told_of_once_while_it_wavers() {
 }
 
 #[test]
-fn a_node_that_is_not_on_the_migration_networks_is_told_of_and_no_machine_moves_there() {
+fn off_network_alert_blocks_migrations() {
     let mut world = World::new(2, 1_024);
     let off = |off_networks| {
         let load = NodeLoad {
@@ -110,7 +110,7 @@ fn a_node_that_is_not_on_the_migration_networks_is_told_of_and_no_machine_moves_
 }
 
 #[test]
-fn a_token_is_told_of_before_it_ends_and_not_after() {
+fn token_alert_ends_at_expiry() {
     let mut world = World::new(1, 1_024);
     let made_ms = world.now_ms;
     for (id, days) in [("long", 90), ("short", 30)] {
@@ -140,7 +140,7 @@ fn a_token_is_told_of_before_it_ends_and_not_after() {
 }
 
 #[test]
-fn backups_that_fail_are_told_of_after_an_hour_until_one_arrives_or_none_is_wanted() {
+fn backup_alert_starts_after_an_hour() {
     let mut world = World::new(1, 1_024);
     let onto = |world: &mut World, volume: &str| {
         let mut settings = world.state.settings.clone();
@@ -153,7 +153,7 @@ fn backups_that_fail_are_told_of_after_an_hour_until_one_arrives_or_none_is_want
     let fails = of_backups(&world.state, 3_600_000).unwrap();
     world.done(fails);
     assert!(of_state(&world.state)[0].says.contains(&shared));
-    // Another leader has not seen it fail for as long.
+    // A new leader has seen the failure only briefly.
     assert_eq!(of_backups(&world.state, 1), None);
     assert_eq!(look(&mut world, &Observed::default(), 0), ["backups-fail"]);
     let over = of_backups(&world.state, 0).unwrap();
@@ -166,7 +166,7 @@ fn backups_that_fail_are_told_of_after_an_hour_until_one_arrives_or_none_is_want
 }
 
 #[test]
-fn two_drained_voters_are_told_of_together() {
+fn two_drained_voters_raise_one_alert() {
     let mut world = World::new(3, 1_024);
     let voters = [1, 2, 3].map(NodeId).into();
     world.done(Command::Voters { voters });

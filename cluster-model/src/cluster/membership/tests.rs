@@ -1,4 +1,4 @@
-//! Voters by number of nodes, replacement, and what is never done.
+//! Tests the number of voters, their replacement, and the safety of each change.
 
 use super::*;
 use crate::replicated::command::Command;
@@ -20,7 +20,7 @@ fn planned(world: &World, voters: &[u64], following: &[u64]) -> Option<Vec<u64>>
 
 #[test]
 fn voters_are_an_odd_number_up_to_five() {
-    /// Nodes, voters, who follows, and the voters that are planned.
+    /// The node count, voters, followers and expected new voters.
     type Case = (u64, &'static [u64], &'static [u64], Option<&'static [u64]>);
     let table: &[Case] = &[
         (1, &[1], &[1], None),
@@ -48,7 +48,7 @@ fn voters_are_an_odd_number_up_to_five() {
 }
 
 #[test]
-fn a_lost_voter_is_replaced_where_another_follows_and_kept_where_none_does() {
+fn lost_voter_stays_until_replaceable() {
     let mut world = World::new(4, 64);
     world.lose(NodeId(3));
     assert_eq!(planned(&world, &[1, 2, 3], &[1, 2, 4]), Some(vec![1, 2, 4]));
@@ -56,7 +56,7 @@ fn a_lost_voter_is_replaced_where_another_follows_and_kept_where_none_does() {
 }
 
 #[test]
-fn nothing_is_changed_without_a_majority_before_and_after() {
+fn voter_change_needs_a_majority() {
     let mut world = World::new(5, 64);
     for node in [2, 3] {
         world.lose(NodeId(node));
@@ -65,7 +65,7 @@ fn nothing_is_changed_without_a_majority_before_and_after() {
 }
 
 #[test]
-fn a_node_that_left_loses_its_vote_and_a_learner_never_gets_one() {
+fn removed_nodes_and_learners_get_no_vote() {
     let mut world = World::new(3, 64);
     world.done(Command::RemoveNode { node: NodeId(3) });
     assert_eq!(planned(&world, &[1, 2, 3], &[1, 2]), Some(vec![1]));
@@ -81,7 +81,7 @@ fn a_node_that_left_loses_its_vote_and_a_learner_never_gets_one() {
 }
 
 #[test]
-fn a_dead_voters_vote_goes_before_that_of_one_who_is_needed_to_agree_on_it() {
+fn dead_voter_is_removed_first() {
     let mut world = World::new(3, 64);
     world.lose(NodeId(3));
     world.done(Command::RemoveNode { node: NodeId(3) });
@@ -99,10 +99,10 @@ fn a_dead_voters_vote_goes_before_that_of_one_who_is_needed_to_agree_on_it() {
 }
 
 #[test]
-fn every_step_of_every_change_leaves_most_voters_well() {
+fn every_step_keeps_a_healthy_majority() {
     let ids = |bits: u64| set(&Vec::from_iter((1..=5).filter(|id| bits >> id & 1 != 0)));
     let mut changes = 0;
-    // Who is lost, who leaves, who votes, who follows; the leader is the first.
+    // Try every combination of lost, leaving and voting nodes. Node 1 leads.
     for lost in (0..64).step_by(4) {
         for leaves in (0..64).step_by(4) {
             let mut world = World::new(5, 64);
@@ -141,8 +141,8 @@ fn every_step_of_every_change_leaves_most_voters_well() {
 }
 
 #[test]
-fn a_change_is_followed_by_rest() {
-    // Whatever it starts from, the plan is its own fixed point.
+fn plan_converges_after_one_change() {
+    // From any start, the planned set is a fixed point.
     for nodes in 1..=8u64 {
         let world = World::new(nodes, 64);
         let all: Vec<u64> = (1..=nodes).collect();
@@ -155,7 +155,7 @@ fn a_change_is_followed_by_rest() {
     }
 }
 
-/// The group as it is, each member where the log has it but for those that moved.
+/// Returns the next change for a group in which the members in `moved` have outdated addresses.
 fn due(world: &World, members: &[u64], following: &[u64], moved: &[u64]) -> Option<MemberChange> {
     let raft = RaftView {
         leader: NodeId(1),
@@ -176,7 +176,7 @@ fn due(world: &World, members: &[u64], following: &[u64], moved: &[u64]) -> Opti
 }
 
 #[test]
-fn members_follow_the_nodes_of_the_log_and_their_addresses() {
+fn members_and_addresses_follow_the_log() {
     use MemberChange::{LetIn, Readdress, TakeOut};
     let world = World::new(3, 64);
     let all: &[u64] = &[1, 2, 3];
@@ -186,24 +186,24 @@ fn members_follow_the_nodes_of_the_log_and_their_addresses() {
         due(&world, &[1, 2, 3, 4], all, &[]),
         Some(TakeOut(NodeId(4)))
     );
-    // One that is reached elsewhere keeps its vote, leader or not.
+    // A member with a new address keeps its vote, whether or not it leads.
     for id in [1, 3] {
         assert_eq!(due(&world, all, all, &[id]), Some(Readdress(NodeId(id))));
     }
 }
 
 #[test]
-fn a_member_stays_in_while_the_votes_that_are_left_could_commit_nothing() {
+fn removal_waits_for_a_remaining_quorum() {
     let mut world = World::new(3, 64);
     let all: &[u64] = &[1, 2, 3];
     world.done(Command::RemoveNode { node: NodeId(3) });
     assert_eq!(due(&world, all, &[1], &[]), None);
-    // The other one of the two that follow: without it nobody would be left to agree.
+    // The removed node is one of only two that respond, so the quorum needs it.
     assert_eq!(due(&world, all, &[1, 3], &[]), None);
 }
 
 #[test]
-fn a_vote_goes_to_another_node_before_its_own_is_taken_out() {
+fn voter_is_replaced_before_removal() {
     use MemberChange::TakeOut;
     let mut world = World::new(4, 64);
     let addresses: BTreeMap<NodeId, String> = world
@@ -218,7 +218,7 @@ fn a_vote_goes_to_another_node_before_its_own_is_taken_out() {
         voters: set(&[1, 2, 3]),
         following: set(&[1, 2, 3, 4]),
     };
-    // Were its vote gone first, two would be left, and either's death in that moment would stop all.
+    // Removing the vote first would leave two voters, and losing either would cost the quorum.
     assert_eq!(super::members(&world.state, &raft, &addresses), None);
     assert_eq!(
         planned(&world, &[1, 2, 3], &[1, 2, 3, 4]),
@@ -229,7 +229,7 @@ fn a_vote_goes_to_another_node_before_its_own_is_taken_out() {
         super::members(&world.state, &raft, &addresses),
         Some(TakeOut(NodeId(3)))
     );
-    // Nobody is there to take it over.
+    // No replacement is available.
     (raft.voters, raft.following) = (set(&[1, 2, 3]), set(&[1, 2]));
     assert_eq!(
         super::members(&world.state, &raft, &addresses),

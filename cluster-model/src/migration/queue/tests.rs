@@ -1,4 +1,4 @@
-//! Slots, priority, room, and what can never start.
+//! Tests the migration queue's slots, priorities, capacity checks and aborts.
 
 use super::*;
 use crate::ids::NodeId;
@@ -26,7 +26,7 @@ fn queued(world: &mut World, label: &str, priority: u16, from: u64, to: u64) -> 
 }
 
 #[test]
-fn two_leave_a_node_at_once_the_important_ones_first() {
+fn outgoing_slots_fill_by_priority() {
     let mut world = World::new(3, 1_024);
     let low = queued(&mut world, "low", 1, 1, 2);
     let middle = queued(&mut world, "middle", 2, 1, 3);
@@ -87,7 +87,7 @@ fn full_destination_does_not_block_others() {
 }
 
 #[test]
-fn waits_for_capacity_but_not_for_a_drain() {
+fn waits_for_capacity_but_aborts_on_a_rule() {
     let mut world = World::new(3, 100);
     let waits = queued(&mut world, "a", 5, 1, 2);
     let filler = world.running("filler", 90, NodeId(2));
@@ -118,7 +118,7 @@ fn waits_for_capacity_but_not_for_a_drain() {
 }
 
 #[test]
-fn every_start_that_is_planned_is_accepted() {
+fn every_planned_start_is_accepted() {
     let mut world = World::new(4, 200);
     for number in 0..12u64 {
         queued(

@@ -1,4 +1,4 @@
-//! Migrations that take too long, and sides that are gone.
+//! Tests the aborts after a timeout or the loss of a node.
 
 use super::*;
 use crate::replicated::state::MigrationCause;
@@ -9,7 +9,7 @@ fn aborts(state: &ClusterState, wall_ms: u64) -> Vec<Command> {
 }
 
 #[test]
-fn a_migration_may_take_any_time_while_it_makes_progress() {
+fn progress_resets_the_timeout() {
     let mut world = World::new(2, 1 << 20);
     let vm = world.running("a", 256 << 10, NodeId(1));
     let (migration, _) = world.migrate(vm, NodeId(2));
@@ -38,7 +38,7 @@ fn a_migration_may_take_any_time_while_it_makes_progress() {
 }
 
 #[test]
-fn the_queue_is_patient_but_not_for_ever() {
+fn queued_migration_has_a_longer_timeout() {
     let mut world = World::new(2, 1_024);
     let vm = world.running("a", 64, NodeId(1));
     let migration = world.queue(vm, NodeId(2), MigrationCause::Asked);
@@ -56,7 +56,7 @@ fn a_lost_side_ends_a_migration() {
     let mut world = World::new(2, 1_024);
     let vm = world.running("a", 64, NodeId(1));
     world.queue(vm, NodeId(2), MigrationCause::Asked);
-    // As if the entry that lost the node had not ended it.
+    // Simulate a node loss that did not abort the migration.
     world
         .state
         .nodes

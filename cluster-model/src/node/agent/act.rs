@@ -38,11 +38,7 @@ pub enum Act {
     },
     /// Grow disks or create requested snapshot files, and record that. Then pass the new sizes or the snapshots to
     /// maintain to the monitor.
-    KeepSnapshots {
-        vm: VmId,
-        token: Token,
-        nonce: u64,
-    },
+    KeepSnapshots { vm: VmId, token: Token, nonce: u64 },
     /// Have the monitor stop writing retired snapshots and close unneeded ones, and record that.
     ReleaseSnapshots {
         vm: VmId,
@@ -52,10 +48,7 @@ pub enum Act {
         before: Option<SnapshotId>,
     },
     /// Propose a step of a merge that needs no I/O.
-    AdvanceMerge {
-        vm: VmId,
-        change: MergeChange,
-    },
+    AdvanceMerge { vm: VmId, change: MergeChange },
     /// Lock a stopped VM's last owner out of its retired snapshots, and seal them. Runs beside the VM's flow.
     SealSnapshots {
         vm: VmId,
@@ -63,20 +56,11 @@ pub enum Act {
         token: Token,
     },
     /// Copy the next part of a deleted snapshot into its predecessor. Runs beside the VM's flow.
-    MergeSnapshot {
-        vm: VmId,
-    },
+    MergeSnapshot { vm: VmId },
     /// Send the requested power actions to a monitor.
-    TellWishes {
-        vm: VmId,
-        nonce: u64,
-    },
+    TellWishes { vm: VmId, nonce: u64 },
     /// Make a monitor's disks and NICs match the record, and have it ask the guest for those to be removed.
-    SetDevices {
-        vm: VmId,
-        token: Token,
-        nonce: u64,
-    },
+    SetDevices { vm: VmId, token: Token, nonce: u64 },
     /// Propose [`crate::Command::Hotplug`]. A new disk's file is created first.
     Hotplug {
         vm: VmId,
@@ -142,10 +126,7 @@ pub enum Act {
         reason: ReleaseReason,
     },
     /// Propose `Activated`: the monitor runs under the record's token.
-    Activated {
-        vm: VmId,
-        token: Token,
-    },
+    Activated { vm: VmId, token: Token },
     /// Propose [`crate::Command::Rebooted`] for a guest reboot that the log has not recorded.
     Rebooted {
         vm: VmId,
@@ -168,10 +149,7 @@ pub enum Act {
         expects: Token,
     },
     /// Source: the migration is aborted and the guest never stopped; end the sending.
-    CancelSend {
-        vm: VmId,
-        migration: MigrationId,
-    },
+    CancelSend { vm: VmId, migration: MigrationId },
     /// Destination: the source has paused and flushed; claim each of the VM's files once under `reserved`.
     ClaimForCutover {
         vm: VmId,
@@ -220,10 +198,7 @@ pub enum Act {
         nonce: u64,
     },
     /// Destination: nothing of an aborted migration is under way here any more; propose [`crate::Command::LeaveCopies`].
-    LeaveCopies {
-        vm: VmId,
-        migration: MigrationId,
-    },
+    LeaveCopies { vm: VmId, migration: MigrationId },
     /// Destination: the abort is applied; end the incoming monitor.
     DiscardIncoming {
         vm: VmId,
@@ -231,10 +206,7 @@ pub enum Act {
         nonce: u64,
     },
     /// Destination: propose [`crate::Command::ReportMigration`] with what both sides measured.
-    ReportMigration {
-        vm: VmId,
-        migration: MigrationId,
-    },
+    ReportMigration { vm: VmId, migration: MigrationId },
 }
 
 impl Act {

@@ -1,6 +1,8 @@
 //! Schedules the steps of snapshot merges on one node.
 //!
-//! They run beside each VM's flow, so that a slow volume never delays a start, a thaw or a migration.
+//! A merge reclaims the space of a deleted snapshot. Its steps run alongside the agent's other actions for the VM, so
+//! that a slow volume never delays a start, a thaw or a migration. A step starts only on the node that the log assigns,
+//! and only while that node holds a valid lease.
 
 use std::collections::BTreeMap;
 

@@ -11,9 +11,7 @@ use crate::replicated::state::ClusterState;
 #[serde(rename_all = "kebab-case")]
 pub enum PermitRefusal {
     #[error("{vm} may not run: the VM is not in the cluster state")]
-    Unknown {
-        vm: VmId,
-    },
+    Unknown { vm: VmId },
     /// The VM has another owner, or none.
     #[error("{vm} may not run on {node}: its owner is {}", owner.map_or("nobody".to_owned(), |owner| owner.to_string()))]
     NotOwner {

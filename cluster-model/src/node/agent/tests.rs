@@ -1,4 +1,4 @@
-//! One test for each rule of the agent.
+//! Tests each rule of the node agent.
 
 mod migration;
 mod stops;
@@ -17,7 +17,7 @@ fn view(world: &World, me: NodeId, monitors: Vec<MonitorView>) -> NodeView {
     NodeView {
         me,
         incarnation: Incarnation(1),
-        // By default this life is as old as the cluster.
+        // By default, the daemon has been running since the cluster was created.
         session_since: Some(LogIndex(6).min(world.state.applied)),
         lease_valid: true,
         monitors,
@@ -69,7 +69,7 @@ fn world() -> World {
 }
 
 #[test]
-fn a_fresh_grant_is_started_and_settles_as_its_record_says() {
+fn fresh_grant_starts_and_takeover_settles() {
     let mut world = world();
     let vm = world.create("a", 64);
     let token = world.start(vm, S);
@@ -88,7 +88,7 @@ fn a_fresh_grant_is_started_and_settles_as_its_record_says() {
 }
 
 #[test]
-fn a_grant_that_an_earlier_life_or_flow_may_have_begun_is_rekeyed_before_any_start() {
+fn possibly_used_token_is_rekeyed_first() {
     let mut world = world();
     let vm = world.create("a", 64);
     let token = world.start(vm, S);
@@ -120,7 +120,7 @@ fn a_grant_that_an_earlier_life_or_flow_may_have_begun_is_rekeyed_before_any_sta
 }
 
 #[test]
-fn a_machine_with_work_under_way_gets_no_second_flow() {
+fn busy_vm_gets_no_second_flow() {
     let mut world = world();
     let vm = world.create("a", 64);
     world.start(vm, S);
@@ -130,7 +130,7 @@ fn a_machine_with_work_under_way_gets_no_second_flow() {
 }
 
 #[test]
-fn a_start_that_failed_gives_the_machine_up_with_the_reason() {
+fn failed_start_releases_with_its_reason() {
     let mut world = world();
     let vm = world.create("a", 64);
     let token = world.start(vm, S);
@@ -149,7 +149,7 @@ fn a_start_that_failed_gives_the_machine_up_with_the_reason() {
 }
 
 #[test]
-fn an_activated_machine_without_monitor_is_given_up() {
+fn active_vm_without_monitor_is_released() {
     let mut world = world();
     let vm = world.running("a", 64, S);
     let acts = decide(&world.state, &view(&world, S, vec![]));
@@ -163,13 +163,13 @@ fn an_activated_machine_without_monitor_is_given_up() {
         ),
         "{acts:?}"
     );
-    // It is asked to stop: no difference, it did not stop cleanly.
+    // A stop request changes nothing, because the VM did not stop cleanly.
     world.desire(vm, Desired::Stopped);
     assert_eq!(decide(&world.state, &view(&world, S, vec![])), acts);
 }
 
 #[test]
-fn a_monitor_that_is_not_the_owners_or_began_before_the_record_is_killed() {
+fn stale_monitor_is_killed() {
     let mut world = world();
     let vm = world.running("a", 64, S);
     let old = world.token(vm);
@@ -180,20 +180,20 @@ fn a_monitor_that_is_not_the_owners_or_began_before_the_record_is_killed() {
         &world.state,
         &view(&world, S, vec![frozen.clone()])
     )));
-    // Back on the same node: the old image is void all the same, and goes before the fresh boot.
+    // The VM returns to the same node. The old monitor is still stale, and is killed before the new boot.
     world.register(S, Incarnation(1), 4_096);
     world.start(vm, S);
     assert!(killed(&decide(
         &world.state,
         &view(&world, S, vec![frozen.clone()])
     )));
-    // Even where the fresh grant was re-keyed since.
+    // The same holds after a re-key of the new grant.
     world.rekey(vm, true);
     assert!(killed(&decide(
         &world.state,
         &view(&world, S, vec![frozen.clone()])
     )));
-    // And with no registration yet, and no lease.
+    // Killing needs neither a registration nor a lease.
     let mut unregistered = view(&world, S, vec![frozen]);
     unregistered.session_since = None;
     unregistered.lease_valid = false;
@@ -201,7 +201,7 @@ fn a_monitor_that_is_not_the_owners_or_began_before_the_record_is_killed() {
 }
 
 #[test]
-fn what_this_replica_has_not_applied_is_left_alone() {
+fn monitor_ahead_of_the_log_is_left_alone() {
     let mut world = world();
     let vm = world.running("a", 64, S);
     let ahead_of = |change: &dyn Fn(&mut MonitorView)| {
@@ -228,7 +228,7 @@ fn what_this_replica_has_not_applied_is_left_alone() {
 }
 
 #[test]
-fn a_monitor_of_a_deleted_machine_is_killed() {
+fn monitor_of_deleted_vm_is_killed() {
     let mut world = world();
     let vm = world.running("a", 64, S);
     let stray = monitor(vm, world.token(vm), MonitorPhase::Stopped);
@@ -248,7 +248,7 @@ fn a_monitor_of_a_deleted_machine_is_killed() {
 }
 
 #[test]
-fn a_frozen_monitor_thaws_under_an_unmoved_token_and_a_valid_lease() {
+fn thaw_needs_same_token_and_valid_lease() {
     let mut world = world();
     let vm = world.running("a", 64, S);
     let token = world.token(vm);
@@ -266,7 +266,7 @@ fn a_frozen_monitor_thaws_under_an_unmoved_token_and_a_valid_lease() {
 }
 
 #[test]
-fn a_refused_monitor_is_rekeyed_and_settles_only_if_a_write_has_no_answer() {
+fn rekey_settles_only_unanswered_writes() {
     for unanswered in [false, true] {
         let mut world = world();
         let vm = world.running("a", 64, S);
@@ -288,7 +288,7 @@ fn a_refused_monitor_is_rekeyed_and_settles_only_if_a_write_has_no_answer() {
                 nonce: 77
             }]
         );
-        // The claim of the fresh token got no good answer: it is burnt.
+        // The claim of the new token was not acknowledged, so the token is burnt.
         let mut burnt = view(&world, S, vec![refused]);
         burnt.begun.insert((vm, fresh));
         let acts = decide(&world.state, &burnt);
@@ -300,7 +300,7 @@ fn a_refused_monitor_is_rekeyed_and_settles_only_if_a_write_has_no_answer() {
 }
 
 #[test]
-fn a_monitor_left_by_a_start_that_ended_is_killed_and_one_that_runs_is_reported() {
+fn leftover_monitor_is_killed_unless_running() {
     let mut world = world();
     let vm = world.create("a", 64);
     let token = world.start(vm, S);
@@ -319,7 +319,7 @@ fn a_monitor_left_by_a_start_that_ended_is_killed_and_one_that_runs_is_reported(
 }
 
 #[test]
-fn claims_that_fail_are_tried_ever_more_slowly_though_the_re_keys_between_them_succeed() {
+fn rekey_does_not_reset_claim_backoff() {
     let mut world = world();
     let vm = world.create("a", 64);
     world.start(vm, S);
@@ -354,7 +354,7 @@ fn claims_that_fail_are_tried_ever_more_slowly_though_the_re_keys_between_them_s
 }
 
 #[test]
-fn before_its_registration_is_applied_a_life_begins_nothing() {
+fn nothing_starts_before_registration() {
     let mut world = world();
     let vm = world.create("a", 64);
     world.start(vm, S);
@@ -367,7 +367,7 @@ fn before_its_registration_is_applied_a_life_begins_nothing() {
 }
 
 #[test]
-fn nothing_that_lets_a_guest_run_is_decided_without_a_lease() {
+fn no_guest_runs_without_a_lease() {
     let mut world = world();
     let fresh = world.create("fresh", 64);
     world.start(fresh, S);
@@ -389,7 +389,7 @@ fn nothing_that_lets_a_guest_run_is_decided_without_a_lease() {
 }
 
 #[test]
-fn a_permit_needs_the_owner_and_its_present_token() {
+fn permit_needs_owner_and_current_token() {
     let mut world = world();
     let vm = world.running("a", 64, S);
     let old = world.token(vm);

@@ -1,4 +1,11 @@
 //! Handles the executor's answers, including failures, and computes the result of a flow.
+//!
+//! A *flow* carries out the node agent's actions for one VM, and [`Flow::next`] passes the answer to each step here.
+//! Only a successful answer becomes a proof for the run permit. A failure normally drops the action's remaining
+//! operations, and the agent decides again after a delay.
+//!
+//! A *claim* sets a fencing token on the VM's disk files, and is never repeated: an unanswered request may still reach
+//! the storage later. Its token is then *burnt*, and the agent asks the log for a new one.
 
 use super::program::Op;
 use super::{Answer, Failure, FailureKind, Flow, FlowContext, Next, READY_PATIENCE_NS, program};
@@ -17,7 +24,8 @@ const PAUSE_MAX_NS: u64 = 2_000_000_000;
 const BURNT_PAUSE_MAX_NS: u64 = 30_000_000_000;
 
 impl Flow {
-    /// A file is under that token, and none is under a newer one.
+    /// Checks the newest token on the VM's files. If it is ahead of this log, the next token must skip `apart` beyond
+    /// it. A start fails if the token was lost in a recovery, because the disk may now belong to another VM.
     fn check_disk_tokens(&mut self, newest: Token, apart: u32) {
         if newest > self.state.token_last {
             self.proofs.above = Some(Token(newest.0.saturating_add(apart)));
@@ -34,7 +42,7 @@ impl Flow {
         }
     }
 
-    /// Takes in what came of an operation.
+    /// Records the result of an operation, and queues any follow-up operations.
     pub(super) fn handle_answer(&mut self, op: Op, answer: Answer, seen: &FlowContext) {
         match (op, answer) {
             (op, Answer::Failed(failure)) => self.step_failed(op, failure),
@@ -87,7 +95,7 @@ impl Flow {
             )
             | (op, Answer::RevertFrom(_) | Answer::Remaining(_))
             | (op, Answer::Ready(_) | Answer::NotReady { .. }) => {
-                // An executor's mistake; nothing may be built on it.
+                // A mismatched answer is a bug in the executor, and must not count as a proof.
                 let why = format!("unexpected answer to {op:?}");
                 self.fail(Failure::new(FailureKind::Host, why));
             }
@@ -95,7 +103,7 @@ impl Flow {
         }
     }
 
-    /// What follows from a step that was not done.
+    /// Handles a failed step: ignores it, reports it to the log, or fails the action.
     fn step_failed(&mut self, op: Op, failure: Failure) {
         if matches!(op, Op::Built) {
             self.proofs.building = false;
@@ -109,11 +117,11 @@ impl Flow {
             return self.ops.push_front(op);
         }
         match (&self.act, claim_failed) {
-            // One that does not answer is ended all the same.
+            // An unresponsive monitor is terminated anyway.
             _ if matches!(op, Op::LookAgain(_)) => {}
             // The next decision renews the token.
             (Some(Act::ClaimForCutover { .. }), Some(false)) => self.ops.clear(),
-            // No later token would help: the source runs on after the abort and a re-key.
+            // A new token would be refused too. The VM resumes on the source after the abort, with a new token.
             (Some(Act::ClaimForCutover { migration, .. }), Some(true)) => {
                 self.ops = [program::abort(*migration, &failure.why)].into();
             }
@@ -146,7 +154,7 @@ impl Flow {
         }
     }
 
-    /// The act is given up; a monitor that it has begun and not waited for goes first.
+    /// Fails the current action. A monitor that is still starting is awaited and then terminated.
     pub(super) fn fail(&mut self, failure: Failure) {
         self.ops.clear();
         if std::mem::take(&mut self.proofs.building) {
@@ -157,7 +165,7 @@ impl Flow {
         self.failure.get_or_insert(failure);
     }
 
-    /// The act is over.
+    /// Ends the current action and records its failure, if any.
     pub(super) fn conclude(&mut self) {
         let Some(act) = self.act.take() else {
             return;
@@ -179,7 +187,7 @@ impl Flow {
             self.learnt
                 .push(FlowObservation::StartFailed(vm, token, reason));
         }
-        // What follows an end takes the monitor for gone.
+        // Later actions assume that the monitor has exited, so drop them if terminating it failed.
         if act.ends().is_some() {
             self.acts.clear();
         }
@@ -208,8 +216,8 @@ impl Flow {
     }
 }
 
-/// What a machine is let go of for after a failed start. A burnt token is answered with a fresh one instead, and who did not
-/// answer is asked again.
+/// Returns the reason to release a VM after a failed start, or `None` to retry on this node: a burnt token is replaced,
+/// and the storage or the log may respond again.
 fn release_after(failure: &Failure) -> Option<ReleaseReason> {
     let why = failure.why.clone();
     match failure.kind {

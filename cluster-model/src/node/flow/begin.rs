@@ -1,4 +1,14 @@
-//! Turns each operation of a flow's program into a step for the executor.
+//! Turns each operation of a flow into a step for the executor, which performs the I/O.
+//!
+//! A *flow* carries out the node agent's actions for one VM, and [`Flow::next`] calls this module for each operation.
+//! Operations without I/O complete here, and may insert further operations or end the action.
+//!
+//! `self.state` is the state in which the action was decided. It may be stale, so checks that must be current use
+//! `seen`, or the state that a quorum confirmed. The lease deadline is recorded *before* that confirmation: the node
+//! could lose the VM during the read and then get a new lease, which must not let the guest run.
+//!
+//! A `nonce` identifies a monitor, the process that runs the VM. A `token` is a fencing token, and to *claim* a disk is
+//! to set the token on its file, which locks out older tokens.
 
 use super::program::Op;
 use super::{Flow, FlowContext, OpStart, Remark, STOP_PATIENCE_NS, Step, WaitReason};
@@ -8,13 +18,13 @@ use crate::node::permit::Confirm;
 use crate::ownership::settle::Settle;
 use crate::replicated::command::Command;
 
-/// How often a stopping monitor is looked at, ns.
+/// The polling interval for a stopping monitor.
 const STOP_LOOK_NS: u64 = 50_000_000;
-/// A destination that is not ready is asked again after this pause, ns.
+/// The polling interval for a destination that is not ready.
 const READY_PAUSE_NS: u64 = 10_000_000;
 
 impl Flow {
-    /// Begins an operation: it is a step, or it needs nobody.
+    /// Starts an operation: returns its step, or completes it at once if it needs no I/O.
     pub(super) fn begin(&mut self, op: Op, seen: &FlowContext) -> OpStart {
         let vm = self.work.vm;
         let step = match &op {
@@ -113,7 +123,7 @@ impl Flow {
                 Step::Confirm
             }
             Op::ConfirmByDecision => {
-                // The mutant's: what was decided in is taken for what the log says now.
+                // Without the safeguard, treat the state of the decision as confirmed.
                 let (state, now) = (self.state.clone(), seen.now_ns);
                 self.proofs.confirm = Some(Confirm::read(state, now, seen.lease_deadline_ns));
                 return OpStart::Done;
@@ -192,7 +202,7 @@ impl Flow {
             },
             Op::RefreshOne(nonce) => Step::Refresh { nonce: *nonce },
             Op::UnlessRunning(token, command) => {
-                // What was decided rests on an older status.
+                // The decision used an older status, and the guest may have resumed since.
                 let runs = seen.under(*token).map(|monitor| monitor.phase);
                 if runs == Some(MonitorPhase::Running) {
                     return OpStart::Done;
@@ -252,7 +262,8 @@ impl Flow {
         matches!(self.act, Some(Act::RunAfterCutover { .. }))
     }
 
-    /// How long the takeover waits: see [`crate::ownership::settle`].
+    /// Returns the time to wait for writes that the storage accepted before the claim; see
+    /// [`crate::ownership::settle`].
     fn settle_time(&self) -> Option<Settle> {
         let vm = self.vm_record()?;
         let latency_us = self
@@ -268,7 +279,7 @@ impl Flow {
         })
     }
 
-    /// Looks until the guest has stopped, and stops it when its patience is over.
+    /// Polls until the guest has stopped, and forces the stop after [`STOP_PATIENCE_NS`].
     fn await_stop(&mut self, token: Token, seen: &FlowContext) -> OpStart {
         let Some(monitor) = seen.under(token) else {
             return OpStart::Done;
@@ -294,7 +305,7 @@ impl Flow {
         })
     }
 
-    /// Asks the destination until it is ready, the migration has ended, or it took too long.
+    /// Polls the destination until it is ready, the migration ends or the wait times out.
     fn ask_ready(&mut self, id: MigrationId, seen: &FlowContext) -> OpStart {
         let running = |monitor: &&MonitorView| monitor.phase == MonitorPhase::Running;
         let Some(migration) = self.state.migrations.get(&id) else {
@@ -302,7 +313,7 @@ impl Flow {
             return OpStart::Done;
         };
         if self.proofs.monitor.is_none() {
-            // Gone or stopped meanwhile: the next look knows what to do.
+            // If the monitor has exited or is no longer running, leave the VM to the agent's next decision.
             let Some(monitor) = seen.monitors.iter().find(running) else {
                 self.ops.clear();
                 return OpStart::Done;

@@ -1,7 +1,17 @@
-//! Lists the steps of each action.
+//! Lists the operations that carry out each action of the node agent. [`Flow::next`] runs them in order.
 //!
-//! Safety depends on their order: claim, settle, confirm, run. A step takes the results of earlier steps (a claim, a
-//! confirmation, a monitor) from the flow's proofs.
+//! The order ensures that two hosts never run a VM or write to its disks at the same time:
+//!
+//! 1. *Claim*: set the new fencing token on every disk file, so that the storage rejects older tokens.
+//! 2. *Settle*: after a takeover, wait for writes that the storage had already accepted, then flush them.
+//! 3. *Confirm*: check with a quorum that the token is still current, because ownership may have changed meanwhile.
+//! 4. *Run*: give the VM's monitor process a run permit.
+//!
+//! In a live migration, the destination claims the disks before it proposes the *cutover*, the log entry that transfers
+//! ownership. The applied entry then serves as the confirmation. A *re-key* gives the same owner a new token.
+//!
+//! Each operation takes earlier results (the claim, the confirmation, the selected monitor) from the flow's proofs.
+//! Branches for disabled safeguards run only in tests and the simulation.
 
 use super::{DiskPosition, Flow};
 use crate::feature_levels::{GUEST_TIMEOUTS, SNAPSHOT_MERGES};
@@ -15,29 +25,30 @@ use crate::replicated::state::{
 };
 use crate::safeguards::Safeguard;
 
-/// One operation of an act; see the [`super::Step`] of the same name.
+/// One operation of an action. Most become the [`super::Step`] of the same name. A `u64` is the nonce that identifies a
+/// monitor process.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Op {
     EnsureBroker,
     MakeDisks(Token, Option<MigrationId>),
     Propose(Box<Command>),
-    /// By the destination of a migration: of the disks that the machine will have.
+    /// Claims the VM's disks or, on a migration's destination, the disks that the VM will have there.
     Claim(Token, Option<MigrationId>),
     Settle,
     VerifyAndCommit(Token),
     LookAtDisks,
-    /// The disks are as they were at the snapshot that the machine goes back to.
+    /// Reverts the next part of the disks to the requested snapshot.
     Revert(Token, DiskPosition),
-    /// Ends the act unless the confirmed log still has this node merge this snapshot.
+    /// Ends the action unless the confirmed state still assigns this merge to this node.
     StillMerging(SnapshotId),
     Merge(SnapshotId),
     ClaimRetired(Token),
     CommitRetired(Token),
-    /// The found monitor keeps these up, and no others.
+    /// Makes the selected monitor maintain exactly these snapshots as the guest writes.
     KeepSnapshots(Vec<SnapshotId>),
-    /// The same, unless it keeps all of them up.
+    /// Runs `KeepSnapshots`, unless the monitor already maintains all of these snapshots.
     KeepMore(Vec<SnapshotId>),
-    /// The log hears that this monitor keeps these up, unless it is still saving memory for one.
+    /// Records in the log that the monitor maintains these snapshots, unless it is still saving memory for one.
     SayKept(u64, Token, Vec<SnapshotId>),
     TellWishes(u64),
     MakeNewDisk(Token, Device),
@@ -48,43 +59,43 @@ pub(super) enum Op {
     Build(Token, Option<MigrationId>),
     Built,
     Confirm,
-    /// The mutant's confirm.
+    /// Replaces `Confirm` with the possibly stale state of the decision. Used only with a disabled safeguard.
     ConfirmByDecision,
-    /// The confirmed log gives the machine to this node under that token.
+    /// Checks that the confirmed state assigns the VM to this node under this token.
     Allowed(Token),
-    /// The monitor that the act is about, as it last described itself.
+    /// Selects the action's monitor, with its last reported status.
     FindMonitor(u64),
     ClaimOfOneThatRan,
     ClaimByCutover(Token),
-    /// The found monitor takes up that token.
+    /// Passes the token to the selected monitor.
     Rekey(Token),
-    /// The permit is made and handed over.
+    /// Builds the run permit and sends it to the monitor.
     Run,
-    /// A monitor that is taken for one that never ran is asked once more: the last call may have reached it late.
+    /// Refreshes the status of a monitor that seems never to have run, because its permit may have arrived late.
     LookAgain(u64),
-    /// The act is over if that monitor runs by now, as the log lets it.
+    /// Ends the action if the monitor is now running under this node's current token.
     UnlessItRuns(u64),
     End(u64, String),
-    /// Ends the monitor that this act has built.
+    /// Terminates the monitor that this action started.
     EndBuilt(&'static str),
     Stop(Token, bool),
     AwaitStop(Token),
     Refresh(Token),
     RefreshOne(u64),
-    /// Proposes, unless the monitor under that token runs by now.
+    /// Proposes the command, unless the monitor with this token is now running.
     UnlessRunning(Token, Box<Command>),
     AskReady(MigrationId),
-    /// A moment before the destination is asked again.
+    /// Waits briefly before polling the destination again.
     Pause,
     Send(MigrationId),
     CancelSend(MigrationId),
     LearnClaimed(Token),
     Report(MigrationId),
-    /// A wait that another operation goes on after.
+    /// Consumes the answer to a wait that another operation issued.
     Waited,
 }
 
-/// Proposes the end of a migration.
+/// Proposes to abort a migration.
 pub(super) fn abort(migration: MigrationId, reason: &str) -> Op {
     propose(Command::AbortMigration {
         migration,
@@ -129,8 +140,9 @@ impl Flow {
                     ops.push(Op::LookAtDisks);
                 }
                 ops.extend(self.make_files(machine, token));
-                // A monitor only looks its disks up before its first permit, so it may be built meanwhile: unless it is built out of
-                // what they hold, which it may read when they are claimed and nothing more comes of their last owner.
+                // Before its first permit a monitor only looks up its disks, so it can start in parallel with the
+                // claim. A monitor that loads NVRAM or saved memory must wait until the disks are claimed and settled,
+                // because the previous owner could still change that data.
                 let resumes = machine.resumes_from.is_some();
                 let reads = resumes || machine.pc().is_some_and(QemuConfig::has_nvram);
                 let claims = self.safeguards.hold(Safeguard::ClaimBeforeRun);
@@ -151,7 +163,7 @@ impl Flow {
             }
             Act::Revert { vm, token, settle } => {
                 let mut ops = vec![Op::EnsureBroker];
-                // What the disks hold now is kept first, where a snapshot was taken of it.
+                // Create the files of pending snapshots first, so that they preserve the current disk contents.
                 let machine = self.vm_record().into_iter();
                 ops.extend(machine.flat_map(|machine| self.make_files(machine, token)));
                 ops.push(Op::Claim(token, None));
@@ -165,7 +177,7 @@ impl Flow {
                     return Vec::new();
                 };
                 if let Some(Growth { sizes, is_made }) = machine.growth() {
-                    // The log has it before the guest does: whoever receives the machine opens what the guest knows of.
+                    // Record the new size before the guest sees it, so that the next owner opens disks of that size.
                     let grown = propose(Command::DisksGrown {
                         vm,
                         token,
@@ -328,7 +340,7 @@ impl Flow {
                     Op::Refresh(expects),
                     Op::UnlessRunning(expects, Box::new(command)),
                 ];
-                // No token is spent on a server that does not answer: its claim would burn it.
+                // Check that the storage responds first. An unanswered claim would make the new token unusable.
                 let made = self.vm_record().is_some_and(Vm::disks_made);
                 if made && (settle || self.work.failures > 0) {
                     ops.insert(0, Op::LookAtDisks);
@@ -446,9 +458,9 @@ impl Flow {
                 vec![
                     Op::FindMonitor(nonce),
                     Op::ClaimByCutover(token),
-                    // Where its token was renewed since it was built.
+                    // The token may have been renewed since the monitor started.
                     Op::Rekey(token),
-                    // Where a snapshot was taken since: nothing is written before it is kept up here too.
+                    // Any snapshot taken since then must be active here before the guest writes.
                     Op::KeepMore(kept),
                     Op::Run,
                     activated(vm, token),
@@ -458,14 +470,14 @@ impl Flow {
         }
     }
 
-    /// One part of a revert. Each part confirms the token again, and gets its deadline from that.
+    /// Returns one part of a revert. Each part confirms the token again, which sets its write deadline.
     pub(super) fn revert_from(&self, token: Token, from: DiskPosition) -> [Op; 3] {
         [self.confirm(), Op::Allowed(token), Op::Revert(token, from)]
     }
 
-    /// Whether a running VM's missing snapshot files are created before its monitor is told anything.
+    /// Whether to create a running VM's missing snapshot files before updating its monitor.
     fn creates_files_first(&self, machine: &Vm) -> bool {
-        // Creating files fails on a full volume, so whatever leads to freeing space goes first.
+        // Creating files fails on a full volume, so steps that free space go first.
         let must_wait = match self.state.level >= SNAPSHOT_MERGES {
             true => machine.first_pending_snapshot().is_some() || machine.must_merge_first(),
             false => !machine.unneeded().is_empty() && machine.saving().is_none(),
@@ -473,7 +485,7 @@ impl Flow {
         !machine.snapshots_made() && !must_wait
     }
 
-    /// The files that a machine is to have and has not, of its disks and of its snapshots; and the log's word of them.
+    /// Returns the operations that create missing disk and snapshot files and record them in the log.
     fn make_files(&self, machine: &Vm, token: Token) -> Vec<Op> {
         let vm = machine.id;
         let mut ops = Vec::new();
@@ -524,8 +536,8 @@ impl Flow {
         }
     }
 
-    /// After a takeover: until nothing of the old owner is under way in the storage server, and what it left there
-    /// is on its disk.
+    /// Returns the operations that, after a takeover, wait for the previous owner's in-flight writes and flush them to
+    /// stable storage.
     fn settle(&self, token: Token, settle: bool) -> Vec<Op> {
         let has_disks = self.vm_record().is_some_and(|vm| !vm.disks.is_empty());
         if !settle || !has_disks {

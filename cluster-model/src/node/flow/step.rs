@@ -56,20 +56,12 @@ pub enum Step {
         incoming: Option<MigrationId>,
     },
     /// Wait. Answer: [`Answer::Done`].
-    Wait {
-        ns: u64,
-        why: WaitReason,
-    },
+    Wait { ns: u64, why: WaitReason },
     /// Check that the storage responds for every file, without changing any. Answer: [`Answer::Done`] or
     /// [`Answer::Newest`].
-    LookAtDisks {
-        vm: VmId,
-    },
+    LookAtDisks { vm: VmId },
     /// Verify that every file still has `token`, and flush the server's cache. Answer: [`Answer::Done`].
-    VerifyAndCommit {
-        vm: VmId,
-        token: Token,
-    },
+    VerifyAndCommit { vm: VmId, token: Token },
     /// Revert the next part of the disks to the snapshot. Answer: [`Answer::Done`] when finished, otherwise
     /// [`Answer::RevertFrom`].
     Revert {
@@ -104,9 +96,7 @@ pub enum Step {
         snapshots: Vec<SnapshotId>,
     },
     /// Send a monitor the power actions requested at the time of the decision. Answer: [`Answer::Done`].
-    TellWishes {
-        nonce: u64,
-    },
+    TellWishes { nonce: u64 },
     /// Create the file of a disk that is being hot-added. Answer: [`Answer::Done`].
     MakeNewDisk {
         vm: VmId,
@@ -115,18 +105,11 @@ pub enum Step {
     },
     /// Tell a monitor its VM's devices. Answer: [`Answer::Done`], or [`FailureKind::RefusedForGood`] if the monitor will
     /// never add the device that is being attached.
-    SetDevices {
-        nonce: u64,
-    },
+    SetDevices { nonce: u64 },
     /// Have a monitor copy its disks for a move in place. Answer: [`Answer::Done`] when it has begun.
-    CopyDisks {
-        nonce: u64,
-        migration: MigrationId,
-    },
+    CopyDisks { nonce: u64, migration: MigrationId },
     /// Copies a stopped VM's files from another cluster, until they are on stable storage or the migration ends.
-    FetchFiles {
-        migration: MigrationId,
-    },
+    FetchFiles { migration: MigrationId },
     /// Asks the source cluster to commit a move, and records its decision.
     AskCommit {
         migration: MigrationId,
@@ -145,17 +128,11 @@ pub enum Step {
     /// A linearizable read of the log, begun after this step was given. Answer: [`Answer::Confirmed`].
     Confirm,
     /// Give a monitor a token that is claimed and confirmed. Answer: [`Answer::Monitor`], as it then describes itself.
-    Rekey {
-        nonce: u64,
-        token: Token,
-    },
+    Rekey { nonce: u64, token: Token },
     /// Hand the permit to its monitor. Answer: [`Answer::Done`] when the guest runs.
     Run(RunPermit),
     /// End a monitor, whatever it does. Answer: [`Answer::Done`] when its process is gone.
-    End {
-        nonce: u64,
-        why: String,
-    },
+    End { nonce: u64, why: String },
     /// Ask a monitor to stop its guest. Answer: [`Answer::Done`] once the request is delivered.
     Stop {
         nonce: u64,
@@ -164,9 +141,7 @@ pub enum Step {
         forced: bool,
     },
     /// Refresh the status of a monitor, if it responds. Answer: [`Answer::Done`] in any case.
-    Refresh {
-        nonce: u64,
-    },
+    Refresh { nonce: u64 },
     /// Ask the destination whether its monitor is ready for this source. Answer: [`Answer::Ready`] or
     /// [`Answer::NotReady`].
     AskReady {
@@ -183,15 +158,9 @@ pub enum Step {
         options: MigrationOptions,
     },
     /// Have a monitor end its sending. Answer: [`Answer::Done`].
-    CancelSend {
-        nonce: u64,
-        migration: MigrationId,
-    },
+    CancelSend { nonce: u64, migration: MigrationId },
     /// Put both sides' measurements together and propose them. Answer: [`Answer::Done`].
-    Report {
-        vm: VmId,
-        migration: MigrationId,
-    },
+    Report { vm: VmId, migration: MigrationId },
 }
 
 /// A position on one of a VM's disks.
@@ -291,10 +260,7 @@ impl Failure {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Remark {
     /// A guest was asked to stop, did not, and is stopped: what it had not written is lost.
-    DidNotStop {
-        vm: VmId,
-        waited_ns: u64,
-    },
+    DidNotStop { vm: VmId, waited_ns: u64 },
 }
 
 /// A flow's next request.

@@ -1,4 +1,4 @@
-//! One test for each order of steps, and for what follows when a step fails.
+//! Tests the order of each flow's steps and the handling of failures.
 
 mod migration;
 mod stops;
@@ -15,7 +15,7 @@ const S: NodeId = NodeId(1);
 const D: NodeId = NodeId(2);
 const MS: u64 = 1_000_000;
 
-/// An executor that does what the test says, and notes the steps.
+/// A scripted executor that records the steps.
 struct Bench {
     flow: Flow,
     seen: FlowContext,
@@ -90,7 +90,7 @@ impl Bench {
         }
     }
 
-    /// Answers every step as `say` says, up to the end.
+    /// Runs the flow to its end, answering each step with `say`.
     fn run(&mut self, mut say: impl FnMut(&str, &Step, &mut FlowContext) -> Answer) -> Ended {
         let mut answer = Answer::Begin;
         for _ in 0..5_000 {
@@ -154,7 +154,7 @@ fn name(step: &Step) -> String {
     }
 }
 
-/// A machine with a disk that node `S` was granted after `D` was lost with it, so that it settles.
+/// Returns a VM with a disk that failed over from `D` to `S`, and must therefore settle.
 fn taken_over() -> (World, VmId, Token) {
     let mut world = World::new(3, 4_096);
     let vm = world.create("a", 64);
@@ -189,7 +189,7 @@ fn good(
 }
 
 #[test]
-fn what_a_monitor_is_built_of_is_read_after_the_claim_and_memory_is_used_up_before_it_runs() {
+fn nvram_and_saved_memory_load_after_claim() {
     let steps_when = |change: fn(&mut crate::Vm)| {
         let (mut world, vm, token) = taken_over();
         change(world.state.vms.get_mut(&vm).expect("it is there"));
@@ -211,7 +211,7 @@ fn what_a_monitor_is_built_of_is_read_after_the_claim_and_memory_is_used_up_befo
 }
 
 #[test]
-fn a_silent_storage_costs_no_token_and_is_not_the_machines_fault() {
+fn silent_storage_costs_no_token_or_release() {
     let (world, vm, token) = taken_over();
     let silent = || Answer::Failed(Failure::new(FailureKind::Storage, "no answer"));
     let mut state = world.state.clone();
@@ -240,7 +240,7 @@ fn a_silent_storage_costs_no_token_and_is_not_the_machines_fault() {
 }
 
 #[test]
-fn a_disk_that_may_be_anothers_since_a_recovery_is_left_alone_until_somebody_says_whose_it_is() {
+fn unknown_disk_token_holds_vm_until_accepted() {
     let mut world = World::new(1, 4_096);
     let vm = world.create("a", 64);
     let last = world.state.token_last;
@@ -290,7 +290,7 @@ fn a_disk_that_may_be_anothers_since_a_recovery_is_left_alone_until_somebody_say
 }
 
 #[test]
-fn a_takeover_claims_settles_verifies_and_confirms_before_it_runs() {
+fn takeover_claims_settles_confirms_then_runs() {
     let (world, vm, token) = taken_over();
     let settle = true;
     let mut bench = Bench::new(&world, S, Act::Start { vm, token, settle });
@@ -327,7 +327,7 @@ fn a_takeover_claims_settles_verifies_and_confirms_before_it_runs() {
 }
 
 #[test]
-fn a_permit_lasts_no_longer_than_the_lease_that_was_held_before_the_log_was_read() {
+fn permit_uses_lease_held_before_confirm() {
     let (world, vm, token) = taken_over();
     let start = Act::Start {
         vm,
@@ -338,7 +338,7 @@ fn a_permit_lasts_no_longer_than_the_lease_that_was_held_before_the_log_was_read
         let mut bench = Bench::under(&world, S, work(start.clone()), safeguards);
         let mut inner = good(&world, vm, token);
         let ended = bench.run(|last, step, seen| {
-            // The answer takes long: by then the old lease is over, and a later one is held.
+            // The answer arrives after the old lease has expired and a new one was granted.
             if matches!(step, Step::Confirm) {
                 seen.now_ns = 6_000 * MS;
                 seen.lease_deadline_ns = 11_000 * MS;
@@ -353,7 +353,7 @@ fn a_permit_lasts_no_longer_than_the_lease_that_was_held_before_the_log_was_read
 }
 
 #[test]
-fn a_claim_without_a_good_answer_ends_the_start_and_the_monitor_that_was_begun() {
+fn failed_claim_ends_start_and_monitor() {
     let (world, vm, token) = taken_over();
     let start = Act::Start {
         vm,
@@ -380,7 +380,7 @@ fn a_claim_without_a_good_answer_ends_the_start_and_the_monitor_that_was_begun()
 }
 
 #[test]
-fn a_log_that_does_not_answer_is_not_the_machines_fault_and_a_host_that_cannot_is() {
+fn host_failure_counts_but_log_failure_does_not() {
     let (world, vm, token) = taken_over();
     let start = Act::Start {
         vm,
@@ -412,7 +412,7 @@ fn a_log_that_does_not_answer_is_not_the_machines_fault_and_a_host_that_cannot_i
 }
 
 #[test]
-fn a_token_is_told_to_a_monitor_only_after_the_log_says_that_it_is_current() {
+fn monitor_gets_only_a_confirmed_token() {
     let (mut world, vm, token) = taken_over();
     let act = Act::TakeUpToken {
         vm,
@@ -422,7 +422,7 @@ fn a_token_is_told_to_a_monitor_only_after_the_log_says_that_it_is_current() {
     };
     let mut bench = Bench::new(&world, S, act);
     bench.seen.monitors = vec![monitor(vm, Token(1), MonitorPhase::Frozen)];
-    // Meanwhile the node was lost, and the machine was given to another.
+    // Meanwhile the node is declared lost, and no longer owns the VM.
     world.lose(S);
     let ended = bench.run(good(&world, vm, token));
     assert!(ended.failed && bench.permit.is_none());
@@ -434,7 +434,7 @@ fn a_token_is_told_to_a_monitor_only_after_the_log_says_that_it_is_current() {
 }
 
 #[test]
-fn the_settle_time_covers_ten_times_the_slowest_writes_of_the_machine() {
+fn settle_time_is_ten_times_write_latency() {
     let (world, vm, token) = taken_over();
     let act = Act::TakeUpToken {
         vm,
@@ -452,7 +452,7 @@ fn the_settle_time_covers_ten_times_the_slowest_writes_of_the_machine() {
 }
 
 #[test]
-fn a_frozen_machine_thaws_under_the_claim_that_it_ran_under_and_a_ready_one_does_not() {
+fn frozen_monitor_thaws_but_ready_does_not() {
     let (world, vm, token) = taken_over();
     let thaw = Act::Thaw {
         vm,
@@ -468,7 +468,7 @@ fn a_frozen_machine_thaws_under_the_claim_that_it_ran_under_and_a_ready_one_does
 }
 
 #[test]
-fn a_re_key_is_not_asked_for_a_machine_that_runs_again_by_now() {
+fn running_vm_is_not_rekeyed() {
     let (world, vm, token) = taken_over();
     let rekey = Act::Rekey {
         vm,
@@ -494,7 +494,7 @@ fn a_re_key_is_not_asked_for_a_machine_that_runs_again_by_now() {
     }
 }
 
-/// A migration of a running machine from `S` to `D`, started.
+/// Starts migrating a running VM from `S` to `D`.
 fn migrating() -> (World, VmId, MigrationId, Token) {
     let mut world = World::new(3, 4_096);
     let vm = world.running("a", 64, S);
@@ -503,7 +503,7 @@ fn migrating() -> (World, VmId, MigrationId, Token) {
 }
 
 #[test]
-fn the_pause_after_a_failure_doubles_up_to_its_bound() {
+fn failure_backoff_doubles_up_to_limit() {
     let (world, vm, token) = taken_over();
     let pause = |failures| {
         let work = Work {

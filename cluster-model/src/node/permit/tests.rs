@@ -1,4 +1,4 @@
-//! Each missing proof is a refusal.
+//! Tests that a run permit is refused if any proof is missing.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ const VM: VmId = VmId(12);
 const TOKEN: Token = Token(34);
 const DEADLINE_NS: u64 = 5_000;
 
-/// A log in which this node owns the machine under `TOKEN` since entry 40.
+/// Returns a state in which this node has owned the VM under `TOKEN` since entry 40.
 fn state(cause: OwnershipCause) -> ClusterState {
     let mut state = ClusterState::default();
     let vm = serde_json::json!({
@@ -70,7 +70,7 @@ fn claim() -> ClaimAck {
 }
 
 #[test]
-fn three_proofs_that_agree_make_a_permit() {
+fn matching_proofs_make_a_permit() {
     let confirm = confirm(state(OwnershipCause::Start), 600);
     let permit = permit(claim(), &confirm, &monitor()).unwrap();
     assert_eq!(
@@ -86,7 +86,7 @@ fn three_proofs_that_agree_make_a_permit() {
 }
 
 #[test]
-fn a_confirm_from_before_the_claim_is_refused() {
+fn confirm_before_claim_is_refused() {
     let confirm = confirm(state(OwnershipCause::Start), 499);
     assert_eq!(
         permit(claim(), &confirm, &monitor()),
@@ -95,7 +95,7 @@ fn a_confirm_from_before_the_claim_is_refused() {
 }
 
 #[test]
-fn a_token_that_moved_is_refused() {
+fn stale_token_is_refused() {
     let mut moved = state(OwnershipCause::Start);
     moved.vms.get_mut(&VM).unwrap().ownership.token = Token(35);
     assert_eq!(
@@ -119,7 +119,7 @@ fn another_owner_is_refused() {
 }
 
 #[test]
-fn a_claim_of_another_machine_or_token_is_refused() {
+fn claim_for_other_vm_or_token_is_refused() {
     let confirm = confirm(state(OwnershipCause::Start), 600);
     let other = ClaimAck::acknowledged(VmId(13), TOKEN, 500);
     assert!(matches!(
@@ -134,7 +134,7 @@ fn a_claim_of_another_machine_or_token_is_refused() {
 }
 
 #[test]
-fn a_lease_that_ran_out_is_refused() {
+fn expired_lease_is_refused() {
     let confirm = confirm(state(OwnershipCause::Start), 600);
     for now_ns in [DEADLINE_NS, DEADLINE_NS + 1] {
         let refused = RunPermit::new(ME, claim(), &confirm, &monitor(), now_ns, Safeguards::ALL);
@@ -165,7 +165,7 @@ fn a_monitor_that_never_ran_proves_no_claim() {
 }
 
 #[test]
-fn only_a_cutover_to_this_node_stands_for_claim_and_confirm() {
+fn only_own_cutover_proves_claim_and_confirm() {
     let cut_over = Arc::new(state(OwnershipCause::Cutover));
     let (claim, confirm) = Confirm::by_cutover(&cut_over, VM, ME, DEADLINE_NS).unwrap();
     assert!(permit(claim, &confirm, &monitor()).is_ok());
@@ -175,7 +175,7 @@ fn only_a_cutover_to_this_node_stands_for_claim_and_confirm() {
 }
 
 #[test]
-fn a_source_that_said_quiet_runs_only_under_a_token_from_after_the_abort() {
+fn quiet_source_needs_rekey_after_abort() {
     let mut status = monitor();
     status.said_quiet = true;
     status.phase = MonitorPhase::Quiet;
@@ -213,7 +213,7 @@ fn a_source_that_said_quiet_runs_only_under_a_token_from_after_the_abort() {
         reason: "cancelled".into(),
     };
     let refused = Err(PermitError::SaidQuiet { vm: VM });
-    // The token is of entry 40.
+    // Entry 40 issued the token.
     let after = with(OwnershipCause::Rekey, aborted(39));
     assert!(permit(claim(), &after, &status).is_ok());
     let before = with(OwnershipCause::Rekey, aborted(41));

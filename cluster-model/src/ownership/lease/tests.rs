@@ -1,4 +1,4 @@
-//! The two deadlines and everything that moves them.
+//! Tests the node's lease deadline and the leader's deadline for declaring the node lost.
 
 mod absence;
 mod losses;
@@ -14,8 +14,8 @@ const N2: NodeId = NodeId(2);
 const LIFE: Incarnation = Incarnation(1);
 const MS: u64 = NS_IN_MS;
 
-/// A heartbeat at that moment, which the quorum confirmed at once, of a node that has applied everything and hears
-/// every reply at once.
+/// Returns a heartbeat that the quorum confirmed at once, from a node that has applied every entry and received every
+/// reply.
 fn heartbeat(world: &World, node: NodeId, at_ms: u64) -> Heartbeat {
     Heartbeat {
         node,
@@ -29,19 +29,19 @@ fn heartbeat(world: &World, node: NodeId, at_ms: u64) -> Heartbeat {
     }
 }
 
-/// The quorum confirms the leader: a heartbeat came, if only from a stranger.
+/// Records a quorum confirmation without granting a lease, by using a heartbeat from an unknown node.
 fn confirm(term: &mut Term, world: &World, at_ms: u64) {
     let stranger = heartbeat(world, NodeId(999), at_ms);
     assert!(term.grant(&world.state, &stranger, at_ms * MS).is_err());
 }
 
-/// Whom a term's look finds lost, while the leader has looked all the time.
+/// Returns the nodes that a confirmed leader, which has not stalled, finds lost.
 fn lost_nodes(term: &mut Term, world: &World, now_ms: u64) -> Vec<NodeId> {
     confirm(term, world, now_ms);
     lost_now(term, world, now_ms)
 }
 
-/// The same, with a quorum that may be silent; every loss is forgotten at once, so that the next look finds it again.
+/// Like `lost_nodes`, but without a new confirmation. Losses are not recorded, so the next call finds them again.
 fn lost_now(term: &mut Term, world: &World, now_ms: u64) -> Vec<NodeId> {
     let table = &mut term.table;
     if table.quorum_is_absent(&world.state, now_ms * MS) {
@@ -74,7 +74,7 @@ fn return_from(world: &mut World, node: NodeId, absence: LogIndex) {
 }
 
 #[test]
-fn a_new_leader_gives_everyone_the_full_time_itself_included() {
+fn new_leader_gives_all_the_full_timeout() {
     let world = World::new(2, 64);
     let mut term = Term::new(1, 1_000 * MS);
     assert_eq!(lost_nodes(&mut term, &world, 7_499), vec![]);
@@ -83,7 +83,7 @@ fn a_new_leader_gives_everyone_the_full_time_itself_included() {
 }
 
 #[test]
-fn the_lost_time_counts_from_the_last_reply() {
+fn loss_timeout_counts_from_last_reply() {
     let world = World::new(2, 64);
     let mut term = Term::new(1, 0);
     grant(&mut term, &world, N1, 6_000);
@@ -94,7 +94,7 @@ fn the_lost_time_counts_from_the_last_reply() {
 }
 
 #[test]
-fn no_lease_is_granted_on_an_older_confirm_or_to_the_wrong_life() {
+fn grant_needs_fresh_confirm_and_incarnation() {
     let mut world = World::new(2, 64);
     let mut term = Term::new(1, 0);
     let ask = |term: &mut Term, world: &World, node, incarnation, confirmed_ns| {
@@ -127,7 +127,7 @@ fn no_lease_is_granted_on_an_older_confirm_or_to_the_wrong_life() {
 }
 
 #[test]
-fn a_shorter_setting_does_not_cut_a_lease_that_runs() {
+fn shorter_setting_keeps_existing_leases() {
     let mut world = World::new(2, 64);
     world.settings(|settings| {
         settings.freeze_ms = 60_000;
@@ -138,7 +138,7 @@ fn a_shorter_setting_does_not_cut_a_lease_that_runs() {
     world.settings(|settings| *settings = Settings::fast());
     assert_eq!(lost_nodes(&mut term, &world, 89_999), vec![]);
     assert_eq!(lost_nodes(&mut term, &world, 90_000), vec![N1, N2]);
-    // Nor does a lease under the shorter one: the monitors go by the later deadline.
+    // A new, shorter lease does not cut the old one either, because monitors keep the later deadline.
     grant(&mut term, &world, N1, 1_000);
     assert_eq!(lost_nodes(&mut term, &world, 89_999), vec![]);
     // The next leader does not know which setting the leases were granted under, even when it has granted some itself.
@@ -151,7 +151,7 @@ fn a_shorter_setting_does_not_cut_a_lease_that_runs() {
 }
 
 #[test]
-fn a_longer_setting_is_forgotten_when_no_lease_can_rest_on_it() {
+fn longer_setting_expires_with_its_leases() {
     let mut world = World::new(2, 64);
     let lost = |world: &mut World, lost_ms| {
         world.settings(|settings| settings.lost_ms = lost_ms);
@@ -166,7 +166,7 @@ fn a_longer_setting_is_forgotten_when_no_lease_can_rest_on_it() {
     };
     for at_ms in (0..90_000).step_by(500) {
         if at_ms == 10_000 {
-            // It was longer again for a moment: the time begins anew.
+            // Raising the setting briefly restarts the wait.
             lost(&mut world, 60_000);
             since = lost(&mut world, 6_500);
         }
@@ -178,7 +178,7 @@ fn a_longer_setting_is_forgotten_when_no_lease_can_rest_on_it() {
     let end = Command::LongerLeasesEnded { since };
     assert_eq!(ended(&world, 100_000), Some(end.clone()));
     assert_eq!(ended(&world, 100_500), None, "not asked for at once again");
-    // One that comes late, after another setting, ends nothing.
+    // The command has no effect if it arrives after another change of the setting.
     let mut later = world.clone();
     lost(&mut later, 30_000);
     later.done(end.clone());
@@ -189,14 +189,14 @@ fn a_longer_setting_is_forgotten_when_no_lease_can_rest_on_it() {
 }
 
 #[test]
-fn a_node_counts_from_when_it_sent_however_late_the_reply() {
+fn lease_counts_from_sending() {
     let mut lease = HeldLease::default();
     assert!(!lease.valid(0));
     let first = lease.sending(1_000 * MS);
     let second = lease.sending(2_000 * MS);
     let given = Grant { lease_ms: 5_000 };
     assert_eq!(lease.granted(second, given), Some(7_000 * MS));
-    // The first reply, overtaken: it neither shortens nor lengthens.
+    // A reordered reply does not change the deadline.
     assert_eq!(lease.granted(first, given), None);
     assert_eq!(lease.granted(second, given), None, "answered once");
     assert_eq!(lease.granted(99, given), None, "never sent");
@@ -224,9 +224,8 @@ fn heartbeats_without_replies_are_bounded() {
 }
 
 #[test]
-fn a_node_is_frozen_before_it_is_lost_whatever_the_delays() {
-    // Every delay of request and reply, clocks that differ in rate by 10 %: the deadline on the node comes
-    // before the loss on the leader.
+fn node_freezes_before_it_is_declared_lost() {
+    // For any request and reply delay, and clock rates 10 % apart, the node's deadline precedes the leader's.
     let world = World::new(2, 64);
     for sent in [0u64, 333] {
         for there in [0u64, 1, 400, 4_000] {
@@ -261,7 +260,7 @@ fn a_node_is_frozen_before_it_is_lost_whatever_the_delays() {
 }
 
 #[test]
-fn a_node_that_comes_back_has_the_full_time_again() {
+fn returning_node_gets_the_full_timeout() {
     let mut world = World::new(2, 64);
     let mut term = Term::new(1, 0);
     grant(&mut term, &world, N1, 1_000);
@@ -280,18 +279,18 @@ fn a_node_that_comes_back_has_the_full_time_again() {
 }
 
 #[test]
-fn without_a_quorum_no_time_counts_against_anybody() {
+fn no_node_times_out_without_a_quorum() {
     let world = World::new(2, 64);
     let mut term = Term::new(1, 0);
     grant(&mut term, &world, N1, 1_000);
     grant(&mut term, &world, N2, 1_000);
     assert_eq!(lost_nodes(&mut term, &world, 1_100), vec![]);
-    // The quorum is silent until 20 s: nobody is lost meanwhile, nor when it is back...
+    // The quorum is unavailable until 20 s. No node is lost during the outage or right after it.
     for now_ms in (3_600..20_000).step_by(100) {
         assert_eq!(lost_now(&mut term, &world, now_ms), vec![]);
     }
     assert_eq!(lost_nodes(&mut term, &world, 20_000), vec![]);
-    // ...but all who do not ask within the full time from then on.
+    // From then on, a node is lost if it sends no heartbeat for the full timeout.
     grant(&mut term, &world, N1, 20_500);
     assert_eq!(lost_nodes(&mut term, &world, 26_499), vec![]);
     assert_eq!(lost_nodes(&mut term, &world, 26_500), vec![N2]);

@@ -47,10 +47,7 @@ pub struct RunPermit {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PermitRefused {
     #[error("the permit is for {permit}, but this monitor runs {here}")]
-    OtherMachine {
-        permit: VmId,
-        here: VmId,
-    },
+    OtherMachine { permit: VmId, here: VmId },
     /// The permit is for another monitor process of the same VM.
     #[error("the permit has another monitor's nonce; get this monitor's nonce with Describe")]
     OtherMonitor,
@@ -58,21 +55,13 @@ pub enum PermitRefused {
     #[error(
         "the permit is for {permit}, but this monitor has seen the newer fencing token {highest}"
     )]
-    OlderToken {
-        permit: Token,
-        highest: Token,
-    },
+    OlderToken { permit: Token, highest: Token },
     /// The disks have not been switched to the permit's token.
     #[error("the permit is for {permit}, but the disks use {disks}; re-key first")]
-    NotRekeyed {
-        permit: Token,
-        disks: Token,
-    },
+    NotRekeyed { permit: Token, disks: Token },
     /// The permit's lease has expired.
     #[error("the permit's lease expired {late_ns} ns ago; renew it first")]
-    DeadlinePassed {
-        late_ns: u64,
-    },
+    DeadlinePassed { late_ns: u64 },
 }
 
 impl RunPermit {

@@ -4,7 +4,7 @@ use crate::replicated::rejection::Rejection;
 use crate::testing::{World, name};
 
 #[test]
-fn the_largest_of_what_is_known_is_waited() {
+fn longest_settle_time_applies() {
     let mut world = World::new(1, 1024);
     let vm = world.create("a", 64);
     let settle = |world: &World, us| world.state.settle(world.vm(vm), us);
@@ -50,7 +50,7 @@ fn measured_time_is_capped_at_two_minutes() {
 }
 
 #[test]
-fn a_certificate_above_the_maximum_is_none() {
+fn excessive_settle_time_is_not_certified() {
     assert_eq!(certified_ms(0), Ok(1_000));
     assert_eq!(certified_ms(108_000), Ok(1_080));
     assert_eq!(certified_ms(60_000_000), Ok(600_000));
@@ -59,7 +59,7 @@ fn a_certificate_above_the_maximum_is_none() {
 }
 
 #[test]
-fn setting_and_volume_are_bound_to_the_same_maximum() {
+fn setting_and_volume_share_one_maximum() {
     let mut world = World::new(1, 1024);
     let add = |settle_ms| Command::AddVolume {
         name: name("slow"),

@@ -1,8 +1,8 @@
 //! Applies changes to a VM's definition, immediately or at its next start.
 //!
 //! ```text
-//!  defined anew ─► name, policies, tags, CDs, balloon: at once
-//!              └─► all else: Vm::pending ─► it is released, or a device is hot-plugged ─► Vm::spec, Vm::disks
+//!  redefinition ─► name, policies, tags, CDs, balloon: applied immediately
+//!              └─► other changes: Vm::pending ─► VM released or device hot-plugged ─► Vm::spec, Vm::disks
 //! ```
 //!
 //! [`Vm::spec`] therefore always describes the running VM, and a migration's destination matches its source. A

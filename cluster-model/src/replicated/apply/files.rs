@@ -1,9 +1,9 @@
 //! Tracks files that belong to no VM: those left by a deleted VM, and those that an administrator adopted.
 //!
 //! ```text
-//!  machine deleted ──► to be deleted ──► a node that reaches the volume deletes it ──► FileGone
-//!        └ disks kept ──► kept ──► a new machine takes it
-//!  found by a person ──► kept, or to be deleted
+//!  VM deleted ──► awaiting deletion ──► deleted by a node that reaches the volume ──► FileGone
+//!        └ with keep_disks ──► kept ──► attached to another VM
+//!  adopted by an administrator ──► kept, or awaiting deletion
 //! ```
 
 use super::snapshots::left_files;
@@ -352,7 +352,7 @@ mod tests {
         let mut world = World::new(2, 1_024);
         let left = deleted(&mut world, "web-1", false);
         assert!(!left.keep);
-        // The new one has files of its own.
+        // The new VM gets different file names.
         let vm = made(&mut world, create("web-1", "", DiskSource::Blank));
         assert_ne!(world.vm(vm).disks[0].path, left.path);
         let gone = |token| Command::FileGone {
@@ -408,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn the_leader_deletes_first_where_it_reaches_the_volume() {
+    fn leader_deletes_first_if_it_can() {
         let mut world = World::new(3, 1_024);
         let left = deleted(&mut world, "a", false);
         let turn = |world: &World, me, leader| {

@@ -1,9 +1,9 @@
 //! Applies the commands that import and delete images.
 //!
 //! ```text
-//!  asked for ─► its file is filled ─► whole ─► disks are made from it ─► deleted, once none is yet to be
-//!                     └ given up, or whoever filled it is gone ─► to be deleted
-//!                     └ meant as a disk ─► kept, for the VM that takes it
+//!  Begin ─► importing ─► complete ─► deleted, if no VM still needs the image
+//!               ├ cancelled, or the importing node is lost ─► file awaits deletion
+//!               └ imported as a disk ─► file kept until a VM attaches it
 //! ```
 
 use super::{Applied, Entry, name_taken};

@@ -85,7 +85,7 @@ impl ClusterState {
                 Err(name_taken("volume", name))
             }
             Command::SetSettings { settings } => self.set_settings_level0(entry, settings),
-            // The API server deleted the disk files itself, and the entry does not say whether it kept them.
+            // The API server deleted the disk files itself, and the entry does not record whether it kept them.
             Command::DeleteVm { vm, .. } => {
                 let name = self.vm_label(*vm);
                 let outcome = self.dispatch(entry, command)?;

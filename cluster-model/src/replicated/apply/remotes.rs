@@ -1,4 +1,8 @@
-//! Applies the commands that concern other clusters; see [`crate::remote`].
+//! Dispatches the log entries that concern paired clusters (*peers*); see [`crate::remote`] for the protocol.
+//!
+//! A VM's move is an *export* in the source's log and an *import* in the destination's. Only the source's log decides
+//! whether it commits or aborts, so the VM never runs in both clusters. If that decision cannot be delivered, the move
+//! waits until the peer responds or an administrator resolves it.
 
 mod arrival;
 mod exports;
@@ -135,7 +139,7 @@ impl ClusterState {
         }
     }
 
-    /// Refuses to change a VM that another cluster has been told about, or may own.
+    /// Refuses to change a VM that has been offered to another cluster, or that another cluster may own.
     pub(super) fn check_not_locked(&self, command: &Command) -> Result<(), Rejection> {
         let vm = match command {
             Command::Snapshot { vm, change } if !change.is_owners() => vm,

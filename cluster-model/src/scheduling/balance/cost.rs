@@ -25,11 +25,11 @@ pub(super) type Amounts = [i64; 3];
 /// The conditions for a move at one level.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Stage {
-    /// A move must relieve a host above this load,
+    /// The source load above which a move is considered.
     pub(super) threshold_permille: u16,
-    /// or one that is this far above the destination.
+    /// A move is also considered if the source's load exceeds the destination's by this much.
     gap_permille: u16,
-    /// Its gain must be as if the source stayed this far above the destination, which prevents oscillation.
+    /// A move must gain as much as one that leaves the source this far above the destination. Prevents oscillation.
     hysteresis_permille: u16,
 }
 

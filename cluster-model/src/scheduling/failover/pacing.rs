@@ -11,7 +11,7 @@ use crate::scheduling::fleet::Observed;
 const SLOT_MS_MAX: u64 = 10_000;
 
 pub(super) struct Pacing<'s> {
-    /// Of the VMs that are not ready yet, the first in the start order.
+    /// The first VM in the start order that is not ready yet.
     first: Option<&'s Vm>,
     starting: BTreeMap<NodeId, u32>,
     starts_max: u32,

@@ -132,7 +132,7 @@ impl DisplacementPlanner {
         self.taken
             .extend(displaced.chain(&attempt.leaving).map(|item| item.id));
         self.vacated.insert(host);
-        // Admission control goes on to remove each host's VMs from the fleet, so the lists must match the allocations.
+        // Admission control later removes each host's VMs from the fleet, so the lists must match the allocations.
         fleet.hosts[host].owned.retain(|vm| !attempt.removes(vm.id));
         for displacement in &attempt.displacements {
             if let Some(to) = displacement.to {

@@ -1,4 +1,4 @@
-//! Who leaves a node that lost its way to the storage, and who stays.
+//! Tests which VMs leave a node whose storage path has failed.
 
 use super::*;
 use crate::ids::{Incarnation, LogIndex, VmId};
@@ -11,7 +11,7 @@ use crate::testing::World;
 
 const S: NodeId = NodeId(1);
 
-/// The volume of a new world of three.
+/// Returns the volume of a new three-node cluster.
 fn shared() -> VolumeId {
     World::new(3, 64).volume()
 }
@@ -46,7 +46,7 @@ fn vms_leave_a_cut_off_node_after_a_delay() {
     assert_eq!(paths.look(&world.state, &heard(&[1]), almost), Vec::new());
     let now = paths.look(&world.state, &heard(&[1]), PATIENCE_MS);
     assert_eq!(left(&now), [vm]);
-    // Back for a moment: it begins anew.
+    // A brief recovery restarts the delay.
     assert_eq!(
         paths.look(&world.state, &heard(&[]), PATIENCE_MS),
         Vec::new()
@@ -126,7 +126,7 @@ fn served_or_unfenced_vm_stays() {
     for (fence, served, leaves) in [
         (FenceClass::GidToken, false, true),
         (FenceClass::GidToken, true, false),
-        // Nothing would refuse what its host still has to send.
+        // These fence classes would not reject the old host's pending writes.
         (FenceClass::Time, false, false),
         (FenceClass::None, false, false),
     ] {

@@ -1,7 +1,7 @@
 //! Messages about nodes, settings, trust and recovery.
 
 messages! {
-    // cluster/quorum.rs
+    // rules/quorum.rs
     OnlyVoter "is the only voter; add another node first: clusterctl node add"
     NeededForQuorum(down)
         "is needed for quorum while {down} is down, and without quorum all VMs freeze; bring {down} back, or remove it first"
@@ -12,7 +12,7 @@ messages! {
     KeepOtherVoterOn(drained)
         "power it off only while {drained} stays on: with both off the cluster loses quorum and all VMs freeze"
 
-    // migration/networks.rs
+    // migration_networks.rs
     InvalidCidr(word) "`{word}` is not a network; use CIDR notation, such as 10.0.1.0/24 or fd00:1::/64"
     TooManyNetworks(count, networks_max) "{count} networks; use at most {networks_max}"
 

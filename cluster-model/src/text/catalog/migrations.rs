@@ -49,7 +49,7 @@ messages! {
     CopiesInUse "its disk copies are in use"
     CopiesDeleted(disks, of, node) "deleting the partial copies of {disks} of {of} on {node}"
 
-    // storage/migration.rs
+    // rules/storage_migration.rs
     SnapshotBeingDeleted "is still being deleted; try again when `clusterctl vm snapshot list` no longer shows it"
     SnapshotBeingTaken "is still being taken; try again afterwards"
     SnapshotIncludesMemory "includes memory, which cannot move while the VM runs; stop the VM, or delete the snapshot"

@@ -1,7 +1,7 @@
 //! Messages about rejected commands.
 
 messages! {
-    // access/refusal.rs
+    // trust/refusal.rs
     NoAuthority "the cluster has no certificate authority; try: clusterctl cluster init"
     AuthorityExists "the cluster already has a certificate authority; to change it: clusterctl cluster ca rotate"
     InvalidAuthority(problem) "invalid certificate authority: {problem}"
@@ -92,7 +92,7 @@ messages! {
     LimitExceeded(max, what) "limit of {max} exceeded: {what}"
     RemoteRefused(problem) "{problem}"
 
-    // rejection/display.rs
+    // state/rejection_text.rs
     OfNodes(nodes) " of {nodes}"
     DeviceUnreachable(volume, path, of, node)
         "`{volume}` is the device {path}{of}, which {node} cannot reach; a pass-through disk can migrate only between nodes that both reach it"

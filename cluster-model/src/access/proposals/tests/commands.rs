@@ -1,4 +1,4 @@
-//! One of every command, to try a rule on all of them.
+//! Provides an example of every command, for exhaustive tests.
 
 use std::collections::BTreeSet;
 
@@ -14,12 +14,12 @@ use crate::replicated::state::{
 use crate::replicated::trust::{Authority, Issuing, Role, Root, TrustedCluster};
 use crate::testing::{facts, hash, join, join_token, name, spec};
 
-/// The image that comes through a node.
+/// Returns the name of the image that a node imports.
 pub(crate) fn image_of(node: NodeId) -> Name {
     name(&format!("image-{}", node.0))
 }
 
-/// Every command there is, about that node, that machine and that migration.
+/// Returns every command, for the given node, VM and migration.
 pub(crate) fn every_command(node: NodeId, vm: VmId, migration: MigrationId) -> Vec<Command> {
     let authority = Authority {
         roots: vec![Root {
@@ -189,7 +189,7 @@ pub(crate) fn every_command(node: NodeId, vm: VmId, migration: MigrationId) -> V
             vm,
             keep_disks: false,
         },
-        // The volume of a new world.
+        // The volume of a new `World`.
         Command::LeaveFile {
             volume: VolumeId(3),
             path: "f.raw".into(),

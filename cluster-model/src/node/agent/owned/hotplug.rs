@@ -85,7 +85,7 @@ impl Owned<'_> {
         Some(self.record_step(HotplugStep::Attach { device, defined }))
     }
 
-    /// A change tracker has a file for each disk. `None` while deleted ones are being closed.
+    /// Deletes the change trackers, because each has a file per disk. Returns `None` if all are already being deleted.
     fn delete_trackers(&self) -> Option<Act> {
         let has_trackers = self.vm.snapshots.iter().any(|tracker| !tracker.deleted);
         has_trackers.then(|| self.record_step(HotplugStep::Prepare))

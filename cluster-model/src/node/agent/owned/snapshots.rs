@@ -23,7 +23,7 @@ impl Owned<'_> {
         })
     }
 
-    /// The next step towards freeing deleted snapshots. It goes before new snapshots, which may need that space.
+    /// Returns the next step in freeing deleted snapshots. This precedes new snapshots, which may need the space.
     fn free_snapshots(&self, monitor: &MonitorView) -> Option<Act> {
         if self.vm.snapshots.is_empty() || monitor.attends.saving || !self.may_change_merges() {
             return None;

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_source_whose_cutover_is_applied_is_void_for_ever_even_when_the_machine_comes_back() {
+fn source_never_resumes_after_cutover() {
     let mut world = world();
     let vm = world.running("a", 64, S);
     let old = world.token(vm);
@@ -20,7 +20,7 @@ fn a_source_whose_cutover_is_applied_is_void_for_ever_even_when_the_machine_come
     };
     killed(&world, vec![quiet.clone()]);
     world.activate(vm);
-    // On its way back: the incoming monitor is not made beside it.
+    // The VM migrates back. No incoming monitor starts while the old one exists.
     let (back, _) = world.migrate(vm, S);
     killed(&world, vec![quiet.clone()]);
     world.cutover(back);
@@ -31,7 +31,7 @@ fn a_source_whose_cutover_is_applied_is_void_for_ever_even_when_the_machine_come
 }
 
 #[test]
-fn the_source_sends_once_and_reports_its_failure() {
+fn source_sends_once_and_reports_failure() {
     let mut world = world();
     let vm = world.running("a", 64, S);
     let token = world.token(vm);
@@ -59,7 +59,7 @@ fn the_source_sends_once_and_reports_its_failure() {
 }
 
 #[test]
-fn an_abort_before_quiet_only_ends_the_sending() {
+fn abort_before_quiet_only_cancels_sending() {
     let mut world = world();
     let vm = world.running("a", 64, S);
     let (migration, _) = world.migrate(vm, D);
@@ -78,7 +78,7 @@ fn an_abort_before_quiet_only_ends_the_sending() {
 }
 
 #[test]
-fn a_quiet_source_waits_for_the_log_and_never_thaws_under_the_token_it_had() {
+fn quiet_source_needs_abort_and_new_token() {
     let mut world = world();
     let vm = world.running("a", 64, S);
     let token = world.token(vm);
@@ -113,7 +113,7 @@ fn a_quiet_source_waits_for_the_log_and_never_thaws_under_the_token_it_had() {
                 nonce: 77
             }]
         );
-        // Taken up, but the permit did not come through: confirm and permit again.
+        // The monitor has the new token but received no permit, so the agent confirms and permits again.
         quiet.token = fresh;
         let acts = with(&world, &quiet);
         match phase {
@@ -131,7 +131,7 @@ fn a_quiet_source_waits_for_the_log_and_never_thaws_under_the_token_it_had() {
 }
 
 #[test]
-fn a_rekey_from_before_the_abort_does_not_free_a_quiet_source() {
+fn rekey_before_abort_does_not_free_source() {
     let mut world = world();
     let vm = world.running("a", 64, S);
     let token = world.token(vm);
@@ -151,7 +151,7 @@ fn a_rekey_from_before_the_abort_does_not_free_a_quiet_source() {
 }
 
 #[test]
-fn the_destination_prepares_claims_at_quiet_and_cuts_over_when_complete_and_acknowledged() {
+fn cutover_needs_claim_and_complete_state() {
     let mut world = world();
     let vm = world.running("a", 64, S);
     let expects = world.token(vm);
@@ -201,7 +201,7 @@ fn the_destination_prepares_claims_at_quiet_and_cuts_over_when_complete_and_ackn
 }
 
 #[test]
-fn a_burnt_claim_is_renewed_twice_and_then_the_migration_aborts() {
+fn burnt_token_is_renewed_twice_at_most() {
     let mut world = world();
     let vm = world.running("a", 64, S);
     let (migration, mut reserved) = world.migrate(vm, D);
@@ -243,7 +243,7 @@ fn a_burnt_claim_is_renewed_twice_and_then_the_migration_aborts() {
     seen.begun.insert((vm, reserved));
     let acts = decide(&world.state, &seen);
     assert!(matches!(acts[..], [Act::ProposeAbort { .. }]), "{acts:?}");
-    // Another life of the destination's clusterd cannot know what the one before sent.
+    // A restarted daemon cannot know which claims its predecessor sent.
     seen.begun.clear();
     seen.session_since = Some(world.state.applied);
     let acts = decide(&world.state, &seen);
@@ -251,7 +251,7 @@ fn a_burnt_claim_is_renewed_twice_and_then_the_migration_aborts() {
 }
 
 #[test]
-fn a_destination_without_its_monitor_proposes_the_abort_and_an_abort_discards_the_image() {
+fn failed_destination_aborts_and_discards() {
     let mut world = world();
     let vm = world.running("a", 64, S);
     let (migration, reserved) = world.migrate(vm, D);
@@ -278,7 +278,7 @@ fn a_destination_without_its_monitor_proposes_the_abort_and_an_abort_discards_th
             nonce: 77
         }]
     );
-    // One that never heard from its source does not know its migration, but bears its token.
+    // A monitor that the source never contacted has the reserved token, but no migration ID.
     cut.migration = None;
     cut.phase = MonitorPhase::Ready;
     let acts = decide(&world.state, &view(&world, D, vec![cut]));
@@ -286,13 +286,13 @@ fn a_destination_without_its_monitor_proposes_the_abort_and_an_abort_discards_th
 }
 
 #[test]
-fn after_the_cutover_a_complete_image_runs_and_a_lost_one_boots_anew_with_settle() {
+fn cutover_resumes_vm_or_restarts_it() {
     let mut world = world();
     let vm = world.running("a", 64, S);
     let (migration, reserved) = world.migrate(vm, D);
     let mut complete = monitor(vm, reserved, MonitorPhase::Complete);
     complete.migration = part(migration, Side::Destination);
-    // Made for a token that was replaced since: the monitor learns the newer one from its permit.
+    // The reserved token is replaced after the monitor has started.
     world.rekey(vm, false);
     world.cutover(migration);
     let token = world.token(vm);
@@ -318,7 +318,7 @@ fn after_the_cutover_a_complete_image_runs_and_a_lost_one_boots_anew_with_settle
         matches!(acts[..], [Act::Rekey { settle: true, .. }]),
         "{acts:?}"
     );
-    // Re-keyed with the image still there: it is taken up, not booted anew.
+    // After a re-key, the existing monitor takes the new token and the guest does not reboot.
     let fresh = world.rekey(vm, false);
     assert_eq!(
         decide(&world.state, &view(&world, D, vec![complete.clone()])),
@@ -339,8 +339,7 @@ fn after_the_cutover_a_complete_image_runs_and_a_lost_one_boots_anew_with_settle
 }
 
 #[test]
-fn a_source_that_stands_still_longer_than_the_machine_may_be_down_and_two_seconds_asks_for_an_abort()
- {
+fn source_aborts_after_excessive_downtime() {
     let mut world = world();
     let vm = world.running("a", 64, S);
     let (migration, _) = world.migrate(vm, D);
@@ -383,7 +382,7 @@ fn a_source_that_stands_still_longer_than_the_machine_may_be_down_and_two_second
 }
 
 #[test]
-fn a_machine_whose_quiet_source_died_waits_for_its_destination() {
+fn dead_quiet_source_awaits_destination() {
     let mut world = world();
     let vm = world.running("a", 64, S);
     let (migration, _) = world.migrate(vm, D);
@@ -396,11 +395,11 @@ fn a_machine_whose_quiet_source_died_waits_for_its_destination() {
 }
 
 #[test]
-fn a_source_whose_monitor_is_gone_starts_nothing_while_its_migration_is_open() {
+fn no_restart_while_migration_is_open() {
     let mut world = world();
     let vm = world.running("a", 64, S);
     let (migration, _) = world.migrate(vm, D);
-    // Re-keyed on the way; the entry that it runs under the fresh token was never committed.
+    // The VM is re-keyed during the migration, and its activation under the new token never commits.
     world.rekey(vm, false);
     let acts = decide(&world.state, &view(&world, S, vec![]));
     assert!(
@@ -416,7 +415,7 @@ fn a_source_whose_monitor_is_gone_starts_nothing_while_its_migration_is_open() {
 }
 
 #[test]
-fn a_machine_runs_before_its_memory_has_come_and_its_source_serves_it_until_all_has() {
+fn post_copy_source_serves_until_complete() {
     let mut world = world();
     let vm = world.running("a", 64, S);
     let expects = world.token(vm);
@@ -500,7 +499,7 @@ fn a_machine_runs_before_its_memory_has_come_and_its_source_serves_it_until_all_
         assert!(reason, "{acts:?}");
     };
     begins_anew(decided(&without, frozen, Arrival::CutOff, true));
-    // Only its disks moved: the node that it runs on had the rest, in a monitor that has died.
+    // In a storage move on one node, the remaining memory was in a local monitor, which has died.
     let mut stayed = world.clone();
     let known = stayed.state.vms.get_mut(&vm).unwrap();
     known.remainder.as_mut().unwrap().with = D;
@@ -510,7 +509,7 @@ fn a_machine_runs_before_its_memory_has_come_and_its_source_serves_it_until_all_
         "{told:?}"
     );
     assert_eq!(decided(&stayed, running, Arrival::Follows, false), vec![]);
-    // Who has everything needs nobody.
+    // A destination with all of the memory no longer needs the source.
     let whole = decided(&without, running, Arrival::Whole, false);
     let told = matches!(
         whole[..],

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_machine_that_is_to_stop_is_stopped_then_given_up_by_how_it_ended() {
+fn release_records_how_the_vm_stopped() {
     let mut world = world();
     let vm = world.running("a", 64, S);
     let token = world.token(vm);
@@ -72,7 +72,7 @@ fn a_machine_that_is_to_stop_is_stopped_then_given_up_by_how_it_ended() {
 }
 
 #[test]
-fn a_stop_that_has_begun_is_finished_and_a_start_asked_for_meanwhile_stands() {
+fn start_request_survives_ongoing_stop() {
     let mut world = world();
     let vm = world.running("a", 64, S);
     let token = world.vm(vm).ownership.token;
@@ -81,7 +81,7 @@ fn a_stop_that_has_begun_is_finished_and_a_start_asked_for_meanwhile_stands() {
         undrained,
         ..monitor(vm, token, phase)
     };
-    // Stop, and start again before the disks were drained: the record says that it should run.
+    // A start request arrives before the stop has drained the disks.
     world.desire(vm, Desired::Stopped);
     world.desire(vm, Desired::Running);
     let seen = view(&world, S, vec![told(MonitorPhase::Running, false)]);
@@ -105,7 +105,7 @@ fn a_stop_that_has_begun_is_finished_and_a_start_asked_for_meanwhile_stands() {
 }
 
 #[test]
-fn a_stop_by_force_settles_whatever_was_asked_for_before_it_was_released() {
+fn forced_stop_settles_despite_later_requests() {
     let run = (Desired::Running, false);
     let gently = (Desired::Stopped, false);
     for since in [vec![], vec![run], vec![run, gently], vec![gently]] {
@@ -141,7 +141,7 @@ fn a_stop_by_force_settles_whatever_was_asked_for_before_it_was_released() {
 }
 
 #[test]
-fn a_machine_that_stopped_with_writes_under_way_has_its_next_owner_settle() {
+fn undrained_stop_is_no_clean_release() {
     let mut world = world();
     let vm = world.running("a", 64, S);
     let token = world.vm(vm).ownership.token;
@@ -161,7 +161,7 @@ fn a_machine_that_stopped_with_writes_under_way_has_its_next_owner_settle() {
 }
 
 #[test]
-fn a_monitor_that_is_being_ended_is_not_let_run_on_though_the_log_thinks_better_of_it() {
+fn monitor_being_killed_is_not_thawed() {
     let mut world = world();
     let vm = world.running("a", 64, S);
     let token = world.vm(vm).ownership.token;
@@ -205,7 +205,7 @@ fn a_monitor_that_is_being_ended_is_not_let_run_on_though_the_log_thinks_better_
 }
 
 #[test]
-fn a_forced_stop_ends_a_machine_whose_disks_do_not_let_it() {
+fn forced_stop_kills_a_blocked_monitor() {
     for phase in [
         MonitorPhase::Frozen,
         MonitorPhase::Refused,
@@ -243,7 +243,7 @@ fn a_forced_stop_ends_a_machine_whose_disks_do_not_let_it() {
 }
 
 #[test]
-fn a_forced_stop_ends_a_machine_that_was_rekeyed_and_did_not_run_since() {
+fn forced_stop_kills_a_rekeyed_monitor() {
     let mut world = world();
     let vm = world.running("a", 64, S);
     let old = world.token(vm);
@@ -272,7 +272,7 @@ fn a_forced_stop_ends_a_machine_that_was_rekeyed_and_did_not_run_since() {
 }
 
 #[test]
-fn no_guest_starts_under_a_token_whose_release_may_still_commit() {
+fn no_start_while_release_may_commit() {
     let mut world = world();
     let vm = world.create("a", 64);
     world.start(vm, S);

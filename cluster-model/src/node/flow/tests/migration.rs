@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_destination_that_does_not_get_ready_ends_the_migration() {
+fn unready_destination_aborts_migration() {
     let (world, vm, migration, _) = migrating();
     let token = world.state.vms[&vm].ownership.token;
     let send = Act::Send {
@@ -33,7 +33,7 @@ fn a_destination_that_does_not_get_ready_ends_the_migration() {
 }
 
 #[test]
-fn a_destination_that_cannot_be_reached_for_a_moment_is_asked_again_and_sent_to() {
+fn unreachable_destination_is_retried() {
     let (world, vm, migration, _) = migrating();
     let token = world.state.vms[&vm].ownership.token;
     let send = Act::Send {
@@ -47,7 +47,7 @@ fn a_destination_that_cannot_be_reached_for_a_moment_is_asked_again_and_sent_to(
     let ended = bench.run(|_, step, seen| match step {
         Step::AskReady { .. } => {
             asked += 1;
-            // Each question takes its three seconds, until the link is whole.
+            // Each request takes three seconds, and fails until the link recovers.
             seen.now_ns += 3_000 * MS;
             match asked {
                 0..=5 => Answer::NotReady {
@@ -64,7 +64,7 @@ fn a_destination_that_cannot_be_reached_for_a_moment_is_asked_again_and_sent_to(
 }
 
 #[test]
-fn a_claim_for_a_cutover_is_learnt_when_it_is_acknowledged_and_aborts_where_the_storage_refuses() {
+fn cutover_claim_counts_only_if_acknowledged() {
     let (world, vm, migration, reserved) = migrating();
     let claim = Act::ClaimForCutover {
         vm,
@@ -90,7 +90,7 @@ fn a_claim_for_a_cutover_is_learnt_when_it_is_acknowledged_and_aborts_where_the_
 }
 
 #[test]
-fn a_destination_runs_by_the_applied_cutover_alone() {
+fn applied_cutover_suffices_to_run() {
     let (mut world, vm, migration, reserved) = migrating();
     let act = Act::RunAfterCutover {
         vm,

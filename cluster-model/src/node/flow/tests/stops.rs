@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_guest_that_does_not_stop_is_stopped_when_its_patience_is_over() {
+fn stop_is_forced_after_timeout() {
     let (world, vm, token) = taken_over();
     let stop = Act::StopGuest {
         vm,
@@ -32,7 +32,7 @@ fn a_guest_that_does_not_stop_is_stopped_when_its_patience_is_over() {
 }
 
 #[test]
-fn a_guest_that_stops_when_asked_is_not_remarked_on() {
+fn timely_stop_logs_no_remark() {
     let (world, vm, token) = taken_over();
     let stop = Act::StopGuest {
         vm,
@@ -52,7 +52,7 @@ fn a_guest_that_stops_when_asked_is_not_remarked_on() {
 }
 
 #[test]
-fn a_monitor_that_was_let_run_late_is_not_ended_as_left_over() {
+fn late_permit_saves_monitor_from_kill() {
     let (mut world, vm, token) = taken_over();
     let kill = Act::Kill {
         vm,
@@ -79,13 +79,13 @@ fn a_monitor_that_was_let_run_late_is_not_ended_as_left_over() {
     assert!(!ends(&world, Some(MonitorPhase::Running)));
     assert!(ends(&world, Some(MonitorPhase::Ready)));
     assert!(ends(&world, None), "one that does not answer");
-    // Another owner's by now: that it runs is one more reason.
+    // Once the node has lost ownership, even a running monitor is killed.
     world.lose(S);
     assert!(ends(&world, Some(MonitorPhase::Running)));
 }
 
 #[test]
-fn what_follows_an_end_that_failed_is_not_done() {
+fn failed_kill_cancels_later_actions() {
     let (world, vm, token) = taken_over();
     let acts = vec![
         Act::Kill {

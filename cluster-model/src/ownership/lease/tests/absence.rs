@@ -1,4 +1,4 @@
-//! A planned absence: who waits for how long, and what ends it.
+//! Tests how an announced absence of the daemon extends its lease, and how the absence ends.
 
 use super::*;
 
@@ -10,7 +10,7 @@ fn an_announced_absence_adds_its_time() {
     grant(&mut term, &world, N2, 1_000);
     absent(&mut world, N2, 60_000);
     assert_eq!(lost_nodes(&mut term, &world, 7_500), vec![N1]);
-    // The node counts 60 s and this clock 78: over so long a time the margin between two clocks is wider.
+    // The node counts 60 s and the leader 78 s, because the margin for clock drift grows with the duration.
     assert_eq!(lost_nodes(&mut term, &world, 85_499), vec![N1]);
     assert_eq!(lost_nodes(&mut term, &world, 85_500), vec![N1, N2]);
     // A leader that takes over in the middle adds it, too.
@@ -26,14 +26,14 @@ fn registration_does_not_end_an_absence() {
     grant(&mut term, &world, N2, 1_000);
     let absence = absent(&mut world, N2, 60_000);
     assert!(!lost_nodes(&mut term, &world, 1_100).contains(&N2));
-    // It is back after longer than the lost-time, and has its lease.
+    // The daemon returns after more than the loss timeout, and gets a lease.
     world.register(N2, LIFE, 64);
     assert!(!lost_nodes(&mut term, &world, 20_000).contains(&N2));
     grant(&mut term, &world, N2, 20_000);
-    // It is gone again: what the monitors were given before counts, and not from that reply.
+    // The daemon disappears again. The monitors' extended deadline still applies, and that reply did not move it.
     assert!(!lost_nodes(&mut term, &world, 85_499).contains(&N2));
     assert!(lost_nodes(&mut term, &world, 85_500).contains(&N2));
-    // Had it had its monitors come back, its lease alone would count.
+    // Once the monitors have shortened their deadlines, only the ordinary lease counts.
     return_from(&mut world, N2, absence);
     assert!(!lost_nodes(&mut term, &world, 26_499).contains(&N2));
     assert!(lost_nodes(&mut term, &world, 26_500).contains(&N2));
@@ -59,7 +59,7 @@ fn the_end_of_one_absence_leaves_a_newer_one() {
     let first = absent(&mut world, N2, 60_000);
     let second = absent(&mut world, N2, 1_000);
     return_from(&mut world, N2, first);
-    // Monitors that did not hear of the second go by the first.
+    // Monitors that missed the second absence still use the first one's deadline.
     let absence = world.state.nodes[&N2].absence.expect("announced");
     assert_eq!((absence.since, absence.duration_ms), (second, 60_000));
     return_from(&mut world, N2, second);
@@ -67,7 +67,7 @@ fn the_end_of_one_absence_leaves_a_newer_one() {
 }
 
 #[test]
-fn a_reboot_and_a_loss_end_an_absence_and_a_restart_does_not() {
+fn absence_survives_only_a_daemon_restart() {
     let mut world = World::new(2, 64);
     absent(&mut world, N1, 60_000);
     absent(&mut world, N2, 60_000);
@@ -88,7 +88,7 @@ fn absence_ends_when_all_monitors_confirm() {
     let monitors = [7u64, 8];
     let returned =
         |lease: &HeldLease, now_ms: u64| lease.returned(&me, monitors.iter().copied(), now_ms * MS);
-    // Nothing to come back to before the first grant: a guest that may run on would freeze.
+    // Shortening the deadline before the first grant would freeze a guest that may keep running.
     assert_eq!(lease.shorten_to(&me, 1_000 * MS), None);
     let sequence = lease.sending(1_000 * MS);
     lease.granted(sequence, Grant { lease_ms: 5_000 });
@@ -103,10 +103,10 @@ fn absence_ends_when_all_monitors_confirm() {
     };
     assert_eq!(returned(&lease, 1_300), Some(end));
     assert_eq!(returned(&lease, 6_000), None, "the lease has run out");
-    // A second absence is come back from anew.
+    // After a second absence, every monitor must confirm again.
     lease.absence_committed(1_400 * MS, 60_000);
     assert_eq!(returned(&lease, 1_500), None);
-    // Nothing is due once the log knows of no absence.
+    // Nothing is due once the log has ended the absence.
     return_from(&mut world, N2, since);
     let me = &world.state.nodes[&N2];
     assert_eq!(lease.shorten_to(me, 1_500 * MS), None);

@@ -1,4 +1,4 @@
-//! Losses on their way into the log: none holds up another, and a condemned node is granted nothing.
+//! Tests pending node losses: none delays another, and a node whose loss is pending gets no lease.
 
 use super::*;
 
@@ -22,7 +22,7 @@ fn look(term: &mut Term, world: &World, at_ms: u64) -> Vec<Loss> {
     look.losses
 }
 
-/// Looks every 100 ms, with a quorum that confirms, and finds nothing.
+/// Asserts every 100 ms that a confirmed leader proposes no loss.
 fn look_until(term: &mut Term, world: &World, from_ms: u64, to_ms: u64) {
     for at_ms in (from_ms..to_ms).step_by(100) {
         confirm(term, world, at_ms);
@@ -49,7 +49,7 @@ fn pending_loss_neither_blocks_nor_repeats() {
     confirm(&mut term, &world, 7_500);
     let first = look(&mut term, &world, 7_500);
     assert_eq!(of(&first), vec![N1]);
-    // Nobody has answered, and the second node's time goes on.
+    // The first proposal is unanswered, and the second node's timeout keeps running.
     look_until(&mut term, &world, 7_600, 8_500);
     confirm(&mut term, &world, 8_500);
     assert_eq!(of(&look(&mut term, &world, 8_500)), vec![N2]);
@@ -64,7 +64,7 @@ fn condemned_node_gets_no_lease() {
     assert_eq!(asks(&mut term, &world, N2, 7_600), refused);
     term.loss_answered(&losses[1], LossOutcome::Recorded, 7_610 * MS);
     assert_eq!(asks(&mut term, &world, N2, 7_620), refused);
-    // The log shows it, and then that the node has come up again: what is left of the loss is forgotten.
+    // The pending loss is cleared once it is applied and the node has registered again.
     world.done(losses[1].command.clone());
     world.register(N2, LIFE, 64);
     assert!(asks(&mut term, &world, N2, 7_700).is_ok());
@@ -77,7 +77,7 @@ fn unknown_loss_is_retried_with_same_id() {
     look_until(&mut term, &world, 7_600, 8_500);
     confirm(&mut term, &world, 8_500);
     assert_eq!(look(&mut term, &world, 8_500), vec![losses[0].clone()]);
-    // Under way again.
+    // The retry is in flight, and is not repeated.
     look_until(&mut term, &world, 8_600, 10_000);
 }
 
@@ -88,9 +88,9 @@ fn unanswered_loss_is_retried_with_same_id() {
     look_until(&mut term, &world, 7_600, late_ms);
     confirm(&mut term, &world, late_ms);
     assert_eq!(look(&mut term, &world, late_ms), losses);
-    // It may be in the log: its node is granted nothing.
+    // The loss may have committed, so the node gets no lease.
     assert!(asks(&mut term, &world, N1, late_ms).is_err());
-    // Recorded is as good as no answer while the log does not show it.
+    // A loss that is reported as recorded is still retried until the state shows it.
     let recorded_ms = late_ms + 50;
     for loss in &losses {
         term.loss_answered(loss, LossOutcome::Recorded, recorded_ms * MS);
@@ -112,31 +112,31 @@ fn refused_loss_is_retried_with_new_id() {
     for loss in &losses {
         term.loss_answered(loss, LossOutcome::Refused, 7_500 * MS);
     }
-    // One node asks again; the other one stays silent.
+    // Only one node sends another heartbeat.
     assert!(asks(&mut term, &world, N1, 7_550).is_ok());
     look_until(&mut term, &world, 7_600, 8_500);
     confirm(&mut term, &world, 8_500);
     let again = look(&mut term, &world, 8_500);
     assert_eq!(of(&again), vec![N2]);
     assert_ne!(again[0].request, losses[1].request);
-    // An answer to the old one says nothing of the new one.
+    // An answer to the old proposal does not affect the new one.
     term.loss_answered(&losses[1], LossOutcome::Refused, 8_550 * MS);
     assert!(asks(&mut term, &world, N2, 8_600).is_err());
 }
 
 #[test]
-fn a_silent_quorum_is_noticed_while_a_loss_is_in_flight() {
+fn quorum_loss_is_noticed_during_a_proposal() {
     let (world, mut term, losses) = two_lost();
     term.loss_answered(&losses[0], LossOutcome::Unknown, 7_500 * MS);
-    // Nobody confirms anything until 20 s. N2's loss was refused: it would be lost at the next look.
+    // The quorum is unavailable until 20 s. N2's loss was refused, so N2 could be declared lost again.
     term.loss_answered(&losses[1], LossOutcome::Refused, 7_500 * MS);
     assert!(asks(&mut term, &world, N2, 7_600).is_ok());
     for at_ms in (7_700..20_000).step_by(100) {
-        // Up to the point where the silence counts, the unknown one may be asked for.
+        // N1's loss may be retried until the leader notices that the quorum is missing.
         let found = look(&mut term, &world, at_ms);
         assert!(!of(&found).contains(&N2), "at {at_ms} ms");
     }
-    // The quorum is back: N2 has the full time again, and the unknown loss is settled.
+    // The quorum is back, and N2 gets the full timeout again.
     confirm(&mut term, &world, 20_000);
     assert!(!of(&look(&mut term, &world, 20_000)).contains(&N2));
     for at_ms in (20_100..26_400).step_by(100) {
@@ -165,7 +165,7 @@ fn node_cut_off_from_the_log_is_lost() {
     let stuck = world.state.applied;
     let mut granted_ms = 0;
     for at_ms in (1_000..30_000u64).step_by(1_000) {
-        // The log goes on, N1 with it.
+        // The log advances, and only N1 follows it.
         world.settings(|settings| settings.crashes_max = 1 + u8::try_from(at_ms / 1_000).unwrap());
         grant(&mut term, &world, N1, at_ms);
         let asked = Heartbeat {
@@ -180,18 +180,18 @@ fn node_cut_off_from_the_log_is_lost() {
         let due = granted_ms + u64::from(world.state.settings.lost_ms);
         assert_eq!(lost.contains(&N2), at_ms >= due, "at {at_ms} ms");
     }
-    // One lease's length after the first grant that it did not use.
+    // Grants stop one lease duration after the first unused one.
     assert_eq!(granted_ms, 6_000);
 }
 
 #[test]
-fn a_node_that_no_reply_reaches_is_lost_though_the_log_rests() {
+fn node_without_replies_is_lost_on_idle_log() {
     let world = World::new(2, 64);
     let mut term = Term::new(3, 0);
     let mut granted_ms = 0;
     for at_ms in (1_000..30_000u64).step_by(1_000) {
         grant(&mut term, &world, N1, at_ms);
-        // Replies after the third do not come.
+        // Replies after the third are dropped.
         let asked = Heartbeat {
             sequence: at_ms / 1_000,
             heard: (at_ms / 1_000 - 1).min(3),
@@ -205,7 +205,7 @@ fn a_node_that_no_reply_reaches_is_lost_though_the_log_rests() {
         let due = granted_ms + u64::from(world.state.settings.lost_ms);
         assert_eq!(lost.contains(&N2), at_ms >= due, "at {at_ms} ms");
     }
-    // One lease's length after the first grant that it did not hear of, at 4 s.
+    // Grants stop one lease duration after the first unacknowledged one, at 4 s.
     assert_eq!(granted_ms, 9_000);
 }
 
@@ -224,7 +224,7 @@ fn reconnected_node_regains_its_lease() {
     assert!(ask(&mut term, 1, 0, 1_000).is_ok());
     assert!(ask(&mut term, 2, 0, 6_000).is_ok());
     assert!(ask(&mut term, 3, 0, 6_100).is_err());
-    // The refusal came through, and that is enough.
+    // Acknowledging the refusal is enough.
     assert!(ask(&mut term, 4, 3, 7_000).is_ok());
 }
 
@@ -241,7 +241,7 @@ fn restart_clears_unacknowledged_grants() {
         term.grant(&world.state, &asked, at_ms * MS)
     };
     assert!(ask(&mut term, 40, 39, 1_000).is_ok());
-    // It dies before that reply, and its next life asks when the lease has run out, but is not lost yet.
+    // The daemon dies before that reply. It restarts after its lease has expired, but before it is declared lost.
     assert!(ask(&mut term, 1, 0, 6_400).is_ok());
     assert!(ask(&mut term, 2, 1, 7_400).is_ok());
 }
@@ -275,7 +275,7 @@ fn initial_refusal_does_not_cost_the_lease() {
 }
 
 #[test]
-fn a_node_that_follows_a_busy_log_at_a_distance_keeps_its_lease() {
+fn lagging_follower_keeps_its_lease() {
     let mut world = World::new(2, 64);
     let mut term = Term::new(3, 0);
     let mut behind = world.state.applied;
@@ -287,7 +287,7 @@ fn a_node_that_follows_a_busy_log_at_a_distance_keeps_its_lease() {
         };
         let granted = term.grant(&world.state, &asked, at_ms * MS);
         assert!(granted.is_ok(), "at {at_ms} ms: {granted:?}");
-        // It has applied what was there three seconds ago.
+        // The node lags three seconds behind the log.
         if at_ms > 3_000 {
             behind = LogIndex(behind.0 + 1);
         }

@@ -1,4 +1,9 @@
-//! Turns an offered VM into a record of this cluster, within what its sender may use.
+//! Validates a VM that another cluster offers, chooses its node, and builds its local record.
+//!
+//! The offer is untrusted. It must stay within the sender's *allowance*: the volumes, networks, directories and quotas
+//! that an administrator granted. The record gets a fencing token above those of both clusters.
+//!
+//! Planning changes no state. The protocol uses it to answer a peer, and `apply` repeats it to prepare the import.
 
 mod files;
 mod spec;
@@ -23,7 +28,7 @@ use crate::text::text;
 /// The refusals of this many nodes are reported.
 const REFUSALS_MAX: usize = 4;
 
-/// An offered VM as it will be here.
+/// The plan for importing an offered VM.
 pub(crate) struct Arrival {
     pub(crate) node: NodeId,
     /// The VM's record. Files to be copied do not exist yet.
@@ -117,7 +122,7 @@ impl ClusterState {
 }
 
 impl Importer<'_> {
-    /// The VM's record without its files, with the mappings and warnings that are the same on every node.
+    /// Builds the VM's record without its files, and the mappings and warnings that are the same on every node.
     fn record(&self) -> Result<(Vm, Vec<String>, Vec<String>), Rejection> {
         let (state, offer, id) = (self.state, self.offer, VmId(self.index.0));
         let name = offer.target.name.as_ref().unwrap_or(&offer.name);

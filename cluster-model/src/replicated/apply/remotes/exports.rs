@@ -1,4 +1,15 @@
-//! Applies the source's part of a move between clusters.
+//! Applies the log entries of an *export*: the source's part of a VM's move to another cluster.
+//!
+//! This log alone decides the move, so the VM never runs in both clusters:
+//!
+//! 1. `open_export` queues the move, and the leader offers the VM to the destination.
+//! 2. `reserve_export` records the destination's fencing token. Every later token of this cluster is higher, so the
+//!    source can lock the destination out of shared disks after an abort.
+//! 3. `commit_export` gives up the VM, unless the move was aborted or the tokens have changed.
+//! 4. `forget_export` schedules the old files for deletion once the destination has acknowledged the decision.
+//!
+//! Until the last step, the export keeps the VM's record, so that `take_back` can restore a VM that the destination
+//! will never run.
 
 use super::super::migrations::{is_ticket, wrong_state};
 use super::super::{Applied, Entry, name_taken};
@@ -19,16 +30,16 @@ use crate::replicated::state::{
 };
 use crate::text::text;
 
-/// Moves that are queued, active or unacknowledged. A committed one holds its VM's record.
+/// The limit on queued, active and unacknowledged moves. Each committed one stores its VM's record.
 const EXPORTS_MAX: usize = 4_096;
-/// The volume and network mappings of one move.
+/// The limit on one move's volume mappings, and on its network mappings.
 const MAPPINGS_MAX: usize = 256;
 
 impl ClusterState {
     /// Checks that a VM can leave the cluster now, and returns the node that sends it.
     ///
     /// # Errors
-    /// [`Rejection::RemoteBusy`] for an obstacle that passes by itself, and other rejections otherwise.
+    /// [`Rejection::RemoteBusy`] for a temporary obstacle, and another rejection otherwise.
     pub fn may_export(&self, vm: &Vm, target: &Target) -> Result<NodeId, Rejection> {
         let name = &vm.name;
         if self.paired(&target.cluster)?.must_ask || self.remotes.unconfirmed.contains_key(&vm.id) {
@@ -267,7 +278,7 @@ impl ClusterState {
         }
     }
 
-    /// The cutover. A request that comes too late changes nothing, and its sender then learns the decision.
+    /// Transfers the VM to the destination. A late request changes nothing, and its sender then learns the decision.
     pub(super) fn commit_export(
         &mut self,
         entry: &mut Entry<'_>,
@@ -406,7 +417,8 @@ impl ClusterState {
         Ok(Outcome::Nothing)
     }
 
-    /// The VMs that a drain to another cluster moves: those of the node, and stopped ones that no other node could start.
+    /// Lists the VMs that a drain to another cluster moves: the node's own, and stopped ones that no other node could
+    /// start.
     pub fn leaving_with(&self, node: NodeId) -> impl Iterator<Item = &Vm> + '_ {
         let can_start = move |vm: &Vm, other: &crate::Node| {
             let mut volumes = vm

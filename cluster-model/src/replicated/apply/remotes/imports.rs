@@ -1,4 +1,11 @@
-//! Applies the destination's part of a move between clusters.
+//! Applies the log entries of an *import*: the destination's part of a VM's move from another cluster.
+//!
+//! `prepare_import` records the offered VM without an owner, and reserves a fencing token above those of both clusters.
+//! The VM must not run until the source has committed the move with that token. `decide_import` records the source's
+//! decision, and adopts or discards the VM. A local failure never removes the import, because the source may already
+//! have committed.
+//!
+//! Each decision leaves a *receipt*, so that a delayed offer cannot start the same move again.
 
 use super::super::migrations::is_ticket;
 use super::super::{Applied, Entry};
@@ -156,7 +163,8 @@ impl ClusterState {
         Ok(Outcome::Nothing)
     }
 
-    /// Makes an imported VM this cluster's. It resumes if its monitor still waits, and otherwise restarts from its disks.
+    /// Takes ownership of an imported VM. A running VM resumes if its migration is still active, and otherwise restarts
+    /// from its disks.
     fn adopt(&mut self, entry: &mut Entry<'_>, id: MigrationId, token: Token) -> Applied {
         let migration = self.migration(id)?;
         let (vm, node, [name, from, to]) =

@@ -1,4 +1,8 @@
-//! Pairs clusters, and records what each peer may use.
+//! Applies the log entries that pair this cluster with another (a *peer*), update the pairing and end it.
+//!
+//! One cluster issues a single-use pairing token, and the other presents it. Each records the other's root certificates
+//! and nodes, and an *allowance*: the resources that the peer's VMs may use. Unless forced, a pairing cannot end while
+//! a move, a shared volume or a recovery depends on it.
 
 use std::collections::VecDeque;
 
@@ -15,13 +19,13 @@ use crate::replicated::state::remotes::{
 use crate::replicated::trust::Sha256;
 use crate::text::text;
 
-/// Peers, and also pairing tokens. The leader polls every peer.
+/// The limit on peers, and on pairing tokens. The leader polls every peer.
 const PEERS_MAX: usize = 256;
-/// The entries of each list in an allowance.
+/// The length limit of each list in an allowance.
 const ALLOWED_MAX: usize = 256;
 /// The longest address, path or network name.
 const TEXT_BYTES_MAX: usize = 256;
-/// A peer's nodes, and also the keys of its removed nodes.
+/// The limit on a peer's nodes, and on the revoked keys of its removed nodes.
 const NODES_MAX: usize = 2_048;
 /// A cluster has two roots during a rotation.
 const ROOTS_MAX: usize = 4;

@@ -1,4 +1,10 @@
-//! Reconciles a recovered cluster with its peers, which know of moves that its log has lost.
+//! Reconciles a recovered cluster with its paired clusters (*peers*), which know of moves that its log has lost.
+//!
+//! After a disaster recovery, the state may list a VM that now runs in a peer. So every VM is *held*, which blocks its
+//! start, until all peers have reported the VMs that they received. A VM that arrived there under a newer fencing token
+//! than the recovered one is removed here.
+//!
+//! Each recovery begins a new *epoch*, which distinguishes new moves and reports from those of the lost log.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +27,7 @@ fn awaits_confirmation(held: &str) -> bool {
 }
 
 impl ClusterState {
-    /// The first step of a recovery, while the VMs still have their old tokens.
+    /// Marks every VM as unconfirmed. Runs first in a recovery, while the VMs still have their old tokens.
     pub(in super::super) fn distrust_ownership(&mut self, entry: &Entry<'_>) {
         if self.remotes == Default::default() {
             return;
@@ -43,7 +49,7 @@ impl ClusterState {
         }
     }
 
-    /// The last step of a recovery.
+    /// Holds the unconfirmed VMs. Runs last in a recovery.
     pub(in super::super) fn hold_unconfirmed(&mut self) {
         for id in self.remotes.unconfirmed.keys() {
             if let Some(vm) = self.vms.get_mut(id) {
@@ -51,7 +57,7 @@ impl ClusterState {
                     .get_or_insert_with(|| text!(HeldUntilConfirmed).to_owned());
             }
         }
-        // Such a file may belong to a VM that is in another cluster by now.
+        // A leftover file on a shared volume may now belong to a VM in another cluster.
         let shares = &self.remotes.shares;
         self.leftovers
             .retain(|_, file| !shares.contains_key(&file.volume));

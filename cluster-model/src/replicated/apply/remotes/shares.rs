@@ -1,4 +1,7 @@
-//! Shares volumes between clusters.
+//! Applies the log entries that share a volume between paired clusters, so that VMs can move without copying disks.
+//!
+//! The owning cluster *lends* the volume, and its peer *borrows* it. Only a volume whose server enforces fencing tokens
+//! can be lent, because the server must reject the former cluster's writes after a move.
 
 use std::collections::BTreeSet;
 

@@ -1,9 +1,9 @@
 //! Applies the commands for snapshots that include the VM's memory.
 //!
 //! ```text
-//!  asked for ─► files made ─► the guest stands still, its memory is saved, its disks are kept from then on ─► taken, with memory
-//!                                  └─ it cannot be saved, or the machine ends ─────────────────────────────► taken, disks alone
-//!  to go on with ─► disks put back ─► claim ─► a monitor has the memory ─► in the log: used up ─► confirm ─► run
+//!  take:    create files ─► pause guest, save memory, snapshot disks ─► snapshot with memory
+//!                               └─ saving fails, or the VM stops ─────► disk-only snapshot
+//!  resume:  revert disks ─► claim disks ─► load memory ─► log it as used ─► confirm ownership ─► run
 //! ```
 //!
 //! Saved memory contains the guest's view of its disks, so it can be resumed only once per revert. The log marks it

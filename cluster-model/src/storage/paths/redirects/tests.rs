@@ -1,4 +1,4 @@
-//! Whose way leads through whom, and for how long.
+//! Tests the choice of a relay node and the duration of a redirect.
 
 use super::*;
 use crate::replicated::rejection::Rejection;
@@ -27,7 +27,7 @@ fn heard(world: &World, down_on: &[u64]) -> Observed {
     }
 }
 
-/// What one look changes, done.
+/// Runs the controller once and applies its changes.
 fn look(world: &mut World, redirects: &mut Redirects, down_on: &[u64], at_ms: u64) -> Vec<Change> {
     let heard = heard(world, down_on);
     let changes = redirects.look(&world.state, &heard, at_ms);
@@ -37,7 +37,7 @@ fn look(world: &mut World, redirects: &mut Redirects, down_on: &[u64], at_ms: u6
     changes
 }
 
-/// A way is cut, and stays so until another is taken.
+/// Fails the storage paths of `down_on` for long enough to trigger a redirect.
 fn lose(world: &mut World, redirects: &mut Redirects, down_on: &[u64], at_ms: u64) {
     assert_eq!(look(world, redirects, down_on, at_ms), []);
     let almost = at_ms + ALONE_MS - 1;
@@ -108,7 +108,7 @@ fn drained_or_cut_coordinator_is_replaced() {
     });
     look(&mut world, &mut redirects, &[1, 4], 3_000);
     assert_eq!(ways(&world), [Some(NodeId(3)); 2]);
-    // Who is drained serves where nobody else can.
+    // A draining node relays if no other node can.
     look(&mut world, &mut redirects, &[1, 3, 4], 3_001);
     assert_eq!(ways(&world), [Some(NodeId(2)); 2]);
 }
@@ -119,7 +119,7 @@ fn dead_or_unused_server_is_not_redirected() {
     let mut redirects = Redirects::default();
     assert_eq!(look(&mut world, &mut redirects, &[1], 0), []);
     let vm = world.running("a", 64, LOST);
-    // A server that stands still: its nodes notice one after the other, and find it again so.
+    // The server stalls. The nodes notice the outage and the recovery at different times.
     for (down_on, at_ms) in [
         (&[1][..], 1),
         (&[1, 2, 3], 2_000),
@@ -161,7 +161,7 @@ fn long_redirection_migrates_the_vm() {
 }
 
 #[test]
-fn the_log_takes_no_way_that_leads_nowhere() {
+fn invalid_redirect_is_rejected() {
     let mut world = World::new(3, 1_024);
     let volume = world.volume();
     let way = |node, through, ticket: &str| Command::Redirect {
@@ -183,7 +183,7 @@ fn the_log_takes_no_way_that_leads_nowhere() {
     }
     let unknown = world.refused(way(1, 99, &ticket));
     assert!(!matches!(unknown, Rejection::BadSpec { .. }), "{unknown}");
-    // A directory is its host's: nobody could pass it on.
+    // A directory volume has no server to relay to.
     world.done(Command::AddVolume {
         name: name("dir"),
         url: "dir:/srv".into(),

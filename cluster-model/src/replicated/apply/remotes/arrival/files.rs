@@ -1,4 +1,7 @@
-//! Decides for each file of an offered VM whether it stays on a shared volume or is copied, and names the copies.
+//! Maps the disk and snapshot files of a VM that another cluster offers to this cluster's volumes.
+//!
+//! A file either stays on a volume that both clusters share, or is copied under a new name. The offer is untrusted:
+//! each file must be inside a volume that the sender may use, and must not already be in use here.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -183,7 +186,7 @@ impl Importer<'_> {
         Ok(snapshot)
     }
 
-    /// The record of one file. A copy, or a file that the source never created, gets the new name.
+    /// Builds the record of one file. A copy, or a file that the source never created, gets the new name.
     fn map_file(
         &self,
         arrival: &mut Arrival,

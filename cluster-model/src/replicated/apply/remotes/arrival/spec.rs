@@ -1,4 +1,7 @@
-//! Maps the networks, images and host files that an offered specification names.
+//! Maps the networks, images and host files of a VM that another cluster offers to those of this cluster.
+//!
+//! The offer is untrusted, and may name only the networks and directories that its sender is allowed to use. Images are
+//! matched by content, because the same name can mean different data in two clusters.
 
 use super::super::{printable, refuse};
 use super::Importer;
@@ -77,7 +80,7 @@ impl Importer<'_> {
         Ok(text!(NetworkMapped, from, to))
     }
 
-    /// An image with the same contents, preferably of the same name.
+    /// Finds an image with the same contents, preferably of the same name.
     fn find_image(&self, name: &Name, kind: ImageKind) -> Option<&Name> {
         let content = Some(*self.offer.images.get(name)?);
         let images = self.state.images.iter();
