@@ -41,7 +41,10 @@ const RULES: &str = "\
 - `spec.boot` must have exactly one of `disk`, `linux` and `self-check`.
 - An omitted field gets its default, even in an existing VM. Unless the table gives one, that is empty, 0 or `false`.
 - Fields that end in `_mib`, `_bytes`, `_s` or `_ms` also accept [values with a unit](input.md), such as `4GiB` or `5m`.
-- Disks without a `path` and NICs without a `mac` match the VM's existing ones, in order. Disks can only grow. A disk
+- NICs without a `mac` match the VM's existing ones by `nic_slots`, then by network if NICs are only added or only
+  removed, then in order.
+- Disks without a `path` match by `serial`, then by `slot`, then in order. If a disk's slot, serial number or size
+  makes it unclear which disk to detach, the file is refused. Disks can only grow. A disk
   that the file omits is detached, and its file is kept. The NVRAM is added when it is needed, and stays even if omitted.
 ";
 

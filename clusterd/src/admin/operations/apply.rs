@@ -5,7 +5,7 @@ use cluster_model::replicated::level::OPERATIONS;
 use cluster_model::{
     ClusterState, Command, Desired, Leftover, LogIndex, Name, Vm, VmChange, VolumeId,
 };
-use proto::admin::{Bus, DiskGrowth, VmApplyReply, VmApplyRequest, VmSpec, VmView};
+use proto::admin::{Bus, DiskGrowth, DiskSpec, VmApplyReply, VmApplyRequest, VmSpec, VmView};
 use tonic::{Code, Status};
 
 use super::OperationsService;
@@ -15,27 +15,113 @@ use crate::admin::service::{ChangeRequest, name, parse_change};
 use crate::admin::vm::spec;
 use crate::admin::{Principal, views};
 
-/// Gives disks without a file and NICs without an address those of the VM, in order. Any beyond them are new.
-fn match_existing(spec: &mut VmSpec, existing: &VmSpec) -> Result<(), Status> {
-    let written = spec.clone();
-    let is_unnamed = |nic: &&proto::admin::NicSpec| written.nics.iter().all(|it| it.mac != nic.mac);
-    let open = spec.nics.iter_mut().filter(|nic| nic.mac.is_empty());
-    for (nic, known) in open.zip(existing.nics.iter().filter(is_unnamed)) {
-        nic.mac.clone_from(&known.mac);
+/// Pairs the devices of a specification with those of the VM, by their indexes.
+#[derive(Clone)]
+struct Matching {
+    /// The specification's devices that have no match yet.
+    open: Vec<usize>,
+    /// The VM's devices that have no match yet.
+    free: Vec<usize>,
+    pairs: Vec<(usize, usize)>,
+}
+
+impl Matching {
+    /// Gives each open device the first free one that fits.
+    fn pair(&mut self, fits: impl Fn(usize, usize) -> bool) {
+        for new in std::mem::take(&mut self.open) {
+            match self.free.iter().position(|old| fits(new, *old)) {
+                Some(at) => self.pairs.push((new, self.free.remove(at))),
+                None => self.open.push(new),
+            }
+        }
     }
-    let mut free: Vec<_> = existing.disks.iter().collect();
-    free.retain(|disk| {
-        let mut named = written.disks.iter();
-        named.all(|it| (&it.volume, &it.path) != (&disk.volume, &disk.path))
+}
+
+fn indexes<T>(items: &[T], keep: impl Fn(&T) -> bool) -> Vec<usize> {
+    (0..items.len()).filter(|at| keep(&items[*at])).collect()
+}
+
+/// Matches NICs without an address by slot, then by network if NICs were only added or only removed, then in order.
+fn match_nics(spec: &VmSpec, existing: &VmSpec) -> Vec<(usize, usize)> {
+    let (written, known) = (&spec.nics, &existing.nics);
+    let mut matching = Matching {
+        open: indexes(written, |nic| nic.mac.is_empty()),
+        free: indexes(known, |nic| written.iter().all(|it| it.mac != nic.mac)),
+        pairs: Vec::new(),
+    };
+    matching.pair(|new, old| {
+        let slot = existing.nic_slots.get(old).copied().unwrap_or(old as u32);
+        spec.nic_slots.get(new) == Some(&slot)
     });
-    for disk in spec.disks.iter_mut().filter(|disk| disk.path.is_empty()) {
-        let is_nvram = disk.bus() == Bus::Nvram;
-        let alike = free
+    let mut by_network = matching.clone();
+    by_network.pair(|new, old| {
+        written[new].bridge == known[old].bridge && written[new].vlan == known[old].vlan
+    });
+    if by_network.open.is_empty() != by_network.free.is_empty() {
+        return by_network.pairs;
+    }
+    matching.pair(|_, _| true);
+    matching.pairs
+}
+
+/// Matches disks without a file by serial number, then by slot, then in order. Refuses to guess which disk to detach.
+fn match_disks(written: &[DiskSpec], known: &[DiskSpec]) -> Result<Vec<(usize, usize)>, Status> {
+    let mut matching = Matching {
+        open: indexes(written, |disk| disk.path.is_empty()),
+        free: indexes(known, |disk| {
+            written
+                .iter()
+                .all(|it| (&it.volume, &it.path) != (&disk.volume, &disk.path))
+        }),
+        pairs: Vec::new(),
+    };
+    let alike = |new: usize, old: usize| {
+        (written[new].bus() == Bus::Nvram) == (known[old].bus() == Bus::Nvram)
+    };
+    // Whether the serial numbers and the slots are equal; `None` unless both disks have one.
+    let compare = |new: usize, old: usize| {
+        let (new, old) = (&written[new], &known[old]);
+        let serials = new
+            .serial
+            .as_deref()
+            .filter(|it| !it.is_empty())
+            .zip(old.serial.as_deref());
+        [
+            serials.map(|(a, b)| a == b),
+            new.slot.zip(old.slot).map(|(a, b)| a == b),
+        ]
+    };
+    matching.pair(|new, old| alike(new, old) && compare(new, old) == [Some(true); 2]);
+    matching.pair(|new, old| alike(new, old) && compare(new, old)[0] == Some(true));
+    matching.pair(|new, old| alike(new, old) && compare(new, old)[1] == Some(true));
+    let identified = matching.pairs.len();
+    matching.pair(|new, old| alike(new, old) && !compare(new, old).contains(&Some(false)));
+    let same_size = |new: usize, old: usize| {
+        written[new].volume == known[old].volume && written[new].size_bytes == known[old].size_bytes
+    };
+    for &omitted in &matching.free {
+        let fits_better = matching.pairs[identified..]
             .iter()
-            .position(|known| (known.bus() == Bus::Nvram) == is_nvram);
-        let Some(known) = alike.map(|at| free.remove(at)) else {
-            continue;
-        };
+            .filter(|&&(new, old)| same_size(new, omitted) && !same_size(new, old))
+            .map(|&(new, _)| new);
+        let mut doubtful = matching.open.iter().copied().chain(fits_better);
+        if let Some(new) = doubtful.find(|new| alike(*new, omitted)) {
+            return Err(invalid(format!(
+                "cannot tell whether disks[{new}] is the existing disk {}; specify its `path`, or remove the unwanted disk first (clusterctl vm set --remove-disk)",
+                known[omitted].path
+            )));
+        }
+    }
+    Ok(matching.pairs)
+}
+
+/// Gives disks without a file and NICs without an address those of the VM. Any without a match are new.
+fn match_existing(spec: &mut VmSpec, existing: &VmSpec) -> Result<(), Status> {
+    for (new, old) in match_nics(spec, existing) {
+        spec.nics[new].mac.clone_from(&existing.nics[old].mac);
+    }
+    for (new, old) in match_disks(&spec.disks, &existing.disks)? {
+        let (disk, known) = (&mut spec.disks[new], &existing.disks[old]);
         if known.volume != disk.volume {
             return Err(invalid(format!(
                 "disk {} is on {}, but the file specifies {}; move it (clusterctl vm move-storage), or remove it first (clusterctl vm set --remove-disk)",
@@ -49,7 +135,7 @@ fn match_existing(spec: &mut VmSpec, existing: &VmSpec) -> Result<(), Status> {
 
 /// Refuses a specification that was saved before the VM's disks were moved or restored.
 fn check_files_exist(state: &ClusterState, vm: &Vm, spec: &VmSpec) -> Result<(), Status> {
-    let is_gone = |disk: &&proto::admin::DiskSpec| {
+    let is_gone = |disk: &&DiskSpec| {
         let volume = state
             .volumes
             .values()
@@ -275,7 +361,7 @@ impl OperationsService {
 
 #[cfg(test)]
 mod tests {
-    use proto::admin::{DiskSpec, NicSpec};
+    use proto::admin::NicSpec;
 
     use super::*;
 
@@ -303,5 +389,53 @@ mod tests {
             moved.is_err(),
             "a blank disk must not replace one that has moved"
         );
+    }
+
+    #[test]
+    fn omitting_a_middle_disk_never_detaches_another() {
+        let disk =
+            |path: &str, slot: Option<u32>, serial: Option<&str>, size_bytes: u64| DiskSpec {
+                path: path.into(),
+                slot,
+                serial: serial.map(str::to_owned),
+                size_bytes,
+                ..DiskSpec::default()
+            };
+        let known = [
+            disk("boot", Some(0), None, 1),
+            disk("logs", Some(1), Some("LOGS"), 2),
+            disk("data", Some(2), Some("DATA"), 3),
+        ];
+        for (slot, serial, size, expected) in [
+            (Some(2), Some("DATA"), 3, Some(vec![(1, 2), (0, 0)])),
+            (Some(1), Some("DATA"), 3, Some(vec![(1, 2), (0, 0)])),
+            (Some(2), None, 3, Some(vec![(1, 2), (0, 0)])),
+            (None, None, 2, Some(vec![(0, 0), (1, 1)])),
+            (None, None, 3, None),
+            (Some(3), Some("NEW"), 2, None),
+        ] {
+            let written = [disk("", None, None, 1), disk("", slot, serial, size)];
+            assert_eq!(match_disks(&written, &known).ok(), expected, "{written:?}");
+        }
+    }
+
+    #[test]
+    fn omitting_a_middle_nic_keeps_the_other_addresses() {
+        let spec = |bridges: &str, mac: &str, nic_slots: Vec<u32>| {
+            let nic = |bridge: char| NicSpec {
+                bridge: bridge.to_string(),
+                mac: mac.into(),
+                ..NicSpec::default()
+            };
+            VmSpec {
+                nics: bridges.chars().map(nic).collect(),
+                nic_slots,
+                ..VmSpec::default()
+            }
+        };
+        let existing = spec("abc", "52:54:00:00:00:01", vec![]);
+        for written in [spec("ac", "", vec![]), spec("ax", "", vec![0, 2])] {
+            assert_eq!(match_nics(&written, &existing), [(0, 0), (1, 2)]);
+        }
     }
 }

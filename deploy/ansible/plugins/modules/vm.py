@@ -29,7 +29,7 @@ options:
   spec:
     description:
       - The complete specification, as for C(clusterctl vm apply). An omitted field gets its default.
-      - Disks without a C(path) and NICs without a C(mac) match the VM's existing ones, in order.
+      - Disks without a C(path) and NICs without a C(mac) match existing ones by serial, slot, network or order.
       - C(memory_mib) and C(size_bytes) accept the units KiB, MiB, GiB and TiB. C(os_defaults) is not supported.
       - Required to create a VM. Without it, only the power state changes.
     type: dict
