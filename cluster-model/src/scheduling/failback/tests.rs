@@ -318,3 +318,27 @@ fn a_record_of_an_earlier_version_has_no_fail_backs() {
         }
     );
 }
+
+#[test]
+fn failback_waits_for_a_vm_that_is_still_leaving() {
+    for (level, succeeds, returns) in [(4, true, true), (4, false, true), (3, true, false)] {
+        let (mut world, observed) = (World::new(2, 4_096), Observed::default());
+        let vm = world.running("a", 128, NODE);
+        world.done(Command::StartDrain {
+            node: NODE,
+            reason: String::new(),
+            with_storage: false,
+        });
+        for command in crate::scheduling::drain::next(&world.state, &observed) {
+            world.done(command);
+        }
+        let migration = world.state.open_migration(vm).expect("a migration").id;
+        let start = world.start_command(migration);
+        world.done(start);
+        world.state.level = level;
+        uncordon(&mut world, true);
+        run(&mut world, &observed, |_, _| succeeds);
+        assert_eq!(world.vm(vm).ownership.owner == Some(NODE), returns);
+        assert!(world.state.failbacks.is_empty());
+    }
+}
