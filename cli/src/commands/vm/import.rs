@@ -9,6 +9,7 @@ mod args;
 mod cluster;
 mod detect;
 mod disk_files;
+mod encoding;
 mod error;
 mod hyperv;
 mod libvirt;
@@ -69,6 +70,9 @@ fn decode(bytes: &[u8]) -> Result<String, ImportError> {
     let padding = bytes.iter().rev().take_while(|byte| **byte == 0).count();
     let is_utf16 = bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff");
     let bytes = &bytes[..bytes.len() - if is_utf16 { 0 } else { padding }];
+    if let Some(decoded) = encoding::decode_declared(bytes) {
+        return decoded;
+    }
     crate::text_file::decode(bytes).map_err(|error| ImportError::Malformed(error.to_string()))
 }
 
@@ -78,9 +82,11 @@ impl System {
             System::Libvirt => libvirt::parse(&decode(bytes)?),
             System::Proxmox => proxmox::parse(&decode(bytes)?),
             System::Ova => ovf::parse(&decode(bytes)?),
-            // VMware on Windows writes its code page, which is usually close to Latin-1.
+            // VMware on Windows writes its code page, and old versions do not declare it.
             System::Vmx => vmx::parse(&match decode(bytes) {
-                Err(_) if !bytes.contains(&0) => bytes.iter().copied().map(char::from).collect(),
+                Err(ImportError::Malformed(_)) if !bytes.contains(&0) => {
+                    encoding::windows_1252(bytes)
+                }
                 decoded => decoded?,
             }),
             System::Hyperv => hyperv::parse(&decode(bytes)?),

@@ -8,6 +8,10 @@ pub(super) enum ImportError {
     /// The file does not have the syntax or structure of its format.
     #[error("{0}")]
     Malformed(String),
+    #[error(
+        "cannot decode the file as {0}, its declared encoding; check that iconv is installed, or convert the file to UTF-8 and declare that"
+    )]
+    Encoding(String),
     #[error("the definition has no {0}")]
     Missing(&'static str),
     #[error("invalid {what} `{value}`")]

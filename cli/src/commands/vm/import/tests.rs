@@ -182,3 +182,15 @@ fn a_disk_with_large_sectors_is_refused() {
     let large = libvirt::DESK.replace("</disk>", "<blockio logical_block_size='4096'/></disk>");
     Source::new("libvirt", large).refuses("", "512-byte sectors");
 }
+
+#[test]
+fn a_declared_encoding_is_used() {
+    for (bytes, end) in [
+        (&b"<?xml version='1.0' encoding='ISO-8859-1'?>\xfc"[..], "ü"),
+        (b".encoding = \"windows-1252\"\n\x80\x9f", "€Ÿ"),
+        (b".encoding = \"Shift_JIS\"\n\x95\x5c\\", "表\\"),
+    ] {
+        assert!(decode(bytes).unwrap().ends_with(end), "{end}");
+    }
+    Source::new("vmx", b".encoding = \"other\"\n\xfc").refuses("", "declared encoding");
+}
