@@ -91,7 +91,10 @@ pub(super) fn parse(text: &str) -> Result<SourceVm, ImportError> {
             ETHERNET if machine.is_some() => item.take(),
             ETHERNET => interface(&mut vm, item, is_ovirt)?,
             CD_DRIVE | DVD_DRIVE => {
-                vm.add_cd_drive(item.peek("HostResource"));
+                let resource = item.peek("HostResource");
+                let file =
+                    resource.and_then(|it| disks::resource_file(&envelope, it)?.text("@href"));
+                vm.add_cd_drive(file.or(resource));
                 item.take();
             }
             DISK_DRIVE | LOGICAL_DISK => drives.push(item),

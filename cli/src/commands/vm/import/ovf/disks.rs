@@ -36,8 +36,12 @@ pub(super) fn read(
     for item in drives {
         let resource = item.text("HostResource").unwrap_or_default();
         let id = resource.rsplit('/').next().unwrap_or_default();
-        let entry = entries.iter().find(|it| it.peek("@diskId") == Some(id));
-        let entry = *entry.ok_or_else(|| unlisted(id, "DiskSection"))?;
+        let entry_with = |key: &str| entries.iter().copied().find(|it| it.peek(key) == Some(id));
+        // An item may refer to a file directly, which then needs no entry in the DiskSection.
+        let entry = match resource_file(envelope, resource) {
+            Some(file) => entry_with("@fileRef").unwrap_or(file),
+            None => entry_with("@diskId").ok_or_else(|| unlisted(id, "DiskSection"))?,
+        };
         let listed = order
             .iter()
             .position(|it| Some(it.value.as_str()) == item.peek("InstanceID"));
@@ -64,17 +68,21 @@ pub(super) fn read(
             .or(descriptor.controller(item));
         vm.add_disk(disk, controller.unwrap_or("an unnamed controller"))?;
     }
-    let unattached = entries.iter().filter(|entry| {
+    let without_item = entries.iter().filter(|entry| {
         disks
             .iter()
             .all(|(_, _, used)| !std::ptr::eq(**entry, *used))
     });
-    let unattached: Vec<&str> = unattached
-        .map(|entry| {
-            entry.take();
-            entry.peek("@diskId").unwrap_or_default()
-        })
-        .collect();
+    let mut unattached = Vec::new();
+    for entry in without_item {
+        match descriptor.virtualbox_controller(entry) {
+            Some(controller) => vm.add_disk(descriptor.disk(entry)?, controller)?,
+            None => {
+                entry.take();
+                unattached.push(entry.peek("@diskId").unwrap_or_default());
+            }
+        }
+    }
     if !unattached.is_empty() {
         vm.dropped.push(format!(
             "disks that are not attached to the VM: {}",
@@ -83,6 +91,21 @@ pub(super) fn read(
     }
     envelope.ignore("References/File/@id References/File/@size References/File/@description");
     Ok(())
+}
+
+/// The file that a resource such as `ovf:/file/ID` refers to.
+pub(super) fn resource_file<'a>(envelope: &'a Setting, resource: &str) -> Option<&'a Setting> {
+    file_named(
+        envelope,
+        resource.trim_start_matches("ovf:").strip_prefix("/file/")?,
+    )
+}
+
+/// Finds a file by its ID, or else by its path, as oVirt refers to it.
+fn file_named<'a>(envelope: &'a Setting, id: &str) -> Option<&'a Setting> {
+    let files = envelope.all("References/File");
+    let with = |key: &str| files.iter().copied().find(|it| it.peek(key) == Some(id));
+    with("@id").or_else(|| with("@href"))
 }
 
 fn unlisted(id: &str, section: &str) -> ImportError {
@@ -102,6 +125,20 @@ impl Descriptor<'_> {
             IDE => Some("IDE"),
             _ => controller.peek("ResourceSubType"),
         }
+    }
+
+    /// The type of the controller to which VirtualBox's own settings attach a disk.
+    fn virtualbox_controller(&self, entry: &Setting) -> Option<&str> {
+        let uuid = entry.peek("@uuid")?;
+        let mut controllers = self.system.all("Machine/StorageControllers/*");
+        controllers.extend(self.system.all("Machine/Hardware/StorageControllers/*"));
+        let controller = controllers.into_iter().find(|controller| {
+            let images = controller.all("AttachedDevice/Image/@uuid");
+            images
+                .iter()
+                .any(|it| it.value.trim_matches(['{', '}']) == uuid)
+        });
+        controller?.peek("@type")
     }
 
     /// A disk's size, which may be the default value of a property: `${name}`.
@@ -127,29 +164,33 @@ impl Descriptor<'_> {
     }
 
     fn disk(&self, entry: &Setting) -> Result<Disk, ImportError> {
-        let size_bytes = self.capacity(entry)?;
+        // A file without an entry in the DiskSection states no capacity.
+        let is_file = entry.is("File");
+        let (id_key, file_key, size_bytes) = match is_file {
+            true => ("@id", "@id", 0),
+            false => ("@diskId", "@fileRef", self.capacity(entry)?),
+        };
         // oVirt states the VMDK format for raw volumes.
         let vmdk = entry
             .text("@format")
             .is_some_and(|format| format.contains("vmdk") && !self.is_ovirt);
         let mut disk = Disk {
-            id: entry.text("@diskId").unwrap_or_default().to_owned(),
+            id: entry.text(id_key).unwrap_or_default().to_owned(),
             content: Content::Empty { size_bytes },
-            size_bytes: Some(size_bytes),
+            size_bytes: (!is_file).then_some(size_bytes),
             format: vmdk.then_some(ImageFormat::Vmdk),
             obstacle: entry.text("@parentRef").map(|_| "is based on another disk; delete the VM's snapshots, and export it with complete disks"),
             ..Disk::default()
         };
         entry.label(format!("disk {}", disk.id));
         entry.ignore("@populatedSize @uuid");
-        let Some(id) = entry.text("@fileRef") else {
+        let Some(id) = entry.text(file_key) else {
             return Ok(disk);
         };
-        let files = self.envelope.all("References/File");
-        let file = files
-            .iter()
-            .find(|it| it.peek("@id") == Some(id) || it.peek("@href") == Some(id));
-        let file = file.ok_or_else(|| unlisted(id, "References"))?;
+        let file = file_named(self.envelope, id).ok_or_else(|| unlisted(id, "References"))?;
+        if is_file && file.peek("@compression") == Some("gzip") {
+            disk.obstacle = Some("is compressed and has no stated capacity; decompress it first");
+        }
         disk.location = file.text("@href").unwrap_or_default().to_owned();
         disk.content = Content::Packed(Packed {
             name: disk.location.clone(),

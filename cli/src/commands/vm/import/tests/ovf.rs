@@ -160,3 +160,18 @@ fn incomplete_descriptors_are_refused() {
         vmware_with(right, wrong).refuses("", words);
     }
 }
+
+#[test]
+fn references_to_files_and_virtualbox_images_are_followed() {
+    let text = "<Envelope><References><File id='a' href='a.img'/><File id='b' href='b.img'/><File id='c' href='c.img'/><File id='d' href='d.iso'/></References>
+        <DiskSection><Disk diskId='x' fileRef='a' capacity='1048576'/><Disk diskId='y' fileRef='c' capacity='1048576' uuid='1'/></DiskSection>
+        <VirtualSystem id='vm'><VirtualHardwareSection>
+        <Item><ResourceType>4</ResourceType><VirtualQuantity>128</VirtualQuantity></Item>
+        <Item><ResourceType>17</ResourceType><HostResource>ovf:/file/a</HostResource></Item>
+        <Item><ResourceType>17</ResourceType><HostResource>ovf:/file/b</HostResource></Item>
+        <Item><ResourceType>15</ResourceType><HostResource>ovf:/file/d</HostResource></Item>
+        </VirtualHardwareSection><Machine><Hardware><StorageControllers><StorageController type='NVMe'>
+        <AttachedDevice><Image uuid='{1}'/></AttachedDevice>
+        </StorageController></StorageControllers></Hardware></Machine></VirtualSystem></Envelope>";
+    Source::new("ova", text).reports("", &["x: a.img", "b: b.img", "y: c.img", "CD drive: d.iso"]);
+}
