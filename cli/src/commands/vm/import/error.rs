@@ -12,6 +12,10 @@ pub(super) enum ImportError {
         "cannot decode the file as {0}, its declared encoding; check that iconv is installed, or convert the file to UTF-8 and declare that"
     )]
     Encoding(String),
+    #[error(
+        "the VM is suspended, so its disks lack the data that is still in its saved memory; resume it, shut it down, and copy it again"
+    )]
+    Suspended,
     #[error("the definition has no {0}")]
     Missing(&'static str),
     #[error("invalid {what} `{value}`")]

@@ -67,6 +67,10 @@ pub(super) fn parse(text: &str) -> Result<SourceVm, ImportError> {
         vm.changed
             .push("dynamic memory becomes a fixed size, the startup memory".into());
     }
+    // 6 is the number of VMState.Saved.
+    if config.accept("State", "Saved 6 FastSaved Hibernated") {
+        return Err(ImportError::Suspended);
+    }
     // 3 is the number of VMState.Off.
     if config
         .text("State")

@@ -43,6 +43,11 @@ pub(super) fn parse(text: &str) -> Result<SourceVm, ImportError> {
     if let Some(architecture) = config.text("arch").filter(|it| *it != "x86_64") {
         return Err(ImportError::Architecture(architecture.into()));
     }
+    if config.peek("vmstate").is_some()
+        || matches!(config.peek("lock"), Some("suspended" | "suspending"))
+    {
+        return Err(ImportError::Suspended);
+    }
     let memory = if config.find("memory/current").is_some() {
         "memory/current"
     } else {

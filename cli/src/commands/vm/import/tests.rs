@@ -194,3 +194,19 @@ fn a_declared_encoding_is_used() {
     }
     Source::new("vmx", b".encoding = \"other\"\n\xfc").refuses("", "declared encoding");
 }
+
+#[test]
+fn a_suspended_vm_is_refused() {
+    let saved = hyperv::APP.replace("\"State\": \"Off\"", "\"State\": \"Saved\"");
+    let exported = ovf::VIRTUALBOX.replace("<vbox:Machine", "<vbox:Machine stateFile='a.sav'");
+    for (system, definition) in [
+        ("vmx", "memsize = 64\ncheckpoint.vmState = \"a.vmss\""),
+        ("proxmox", "memory: 64\nvmstate: local:state"),
+        ("hyperv", saved.as_str()),
+        ("ova", exported.as_str()),
+    ] {
+        Source::new(system, definition).refuses("", "is suspended");
+    }
+    Source::new("vmx", "memsize = 64\ncheckpoint.vmState = \"\"").vm("");
+    Source::new("proxmox", "memory: 64\n[old]\nvmstate: local:state").vm("");
+}

@@ -26,6 +26,9 @@ pub(super) fn parse(text: &str) -> Result<SourceVm, ImportError> {
             None => ImportError::Missing("memory size (memsize)"),
         });
     };
+    if config.peek("checkpoint/vmState").is_some() {
+        return Err(ImportError::Suspended);
+    }
     let mut vm = SourceVm {
         name: config.text("displayName").unwrap_or_default().to_owned(),
         vcpus: config

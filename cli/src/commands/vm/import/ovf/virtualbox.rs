@@ -16,6 +16,9 @@ pub(super) fn read(vm: &mut SourceVm, machine: &Setting) -> Result<(), ImportErr
     {
         return Err(ImportError::Architecture(architecture.into()));
     }
+    if machine.peek("@stateFile").is_some() {
+        return Err(ImportError::Suspended);
+    }
     vm.uefi = machine
         .text("Hardware/Firmware/@type")
         .is_some_and(|kind| kind.starts_with("EFI"));
