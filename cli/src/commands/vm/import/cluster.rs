@@ -47,6 +47,12 @@ pub(super) async fn validate(
             vm.name
         )));
     }
+    if vm.disks.is_empty() {
+        return Err(CliError::Local(format!(
+            "{} has no disk to boot from; import at least one disk, or use: clusterctl vm create NAME --image FILE",
+            vm.name
+        )));
+    }
     if !operations::are_available(connection).await? {
         drop_level_3_settings(vm)?;
     }

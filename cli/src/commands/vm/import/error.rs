@@ -16,6 +16,10 @@ pub(super) enum ImportError {
         "the VM is suspended, so its disks lack the data that is still in its saved memory; resume it, shut it down, and copy it again"
     )]
     Suspended,
+    #[error(
+        "the VM has no disk, and boots from the host device {0}; copy that drive with `qemu-img convert -O qcow2 DEVICE FILE`, and use: clusterctl vm create NAME --image FILE"
+    )]
+    BootsFromHost(String),
     #[error("the definition has no {0}")]
     Missing(&'static str),
     #[error("invalid {what} `{value}`")]

@@ -257,6 +257,11 @@ fn drives(vm: &mut SourceVm, config: &Setting) -> Result<bool, ImportError> {
         };
         vm.add_disk(disk(drive, volume)?, controller)?;
     }
+    for device in order.split(';') {
+        if device.starts_with("hostpci") || device.starts_with("usb") {
+            vm.drop_boot_device(device)?;
+        }
+    }
     Ok(has_cloud_init)
 }
 

@@ -321,6 +321,15 @@ impl SourceVm {
         nic.take();
     }
 
+    /// Reports a passed-through boot device. Call this after adding the disks.
+    pub(super) fn drop_boot_device(&mut self, device: &str) -> Result<(), ImportError> {
+        if self.disks.is_empty() {
+            return Err(ImportError::BootsFromHost(device.to_owned()));
+        }
+        self.dropped.push(format!("booting from the host device {device}: if it holds the guest OS, copy it with qemu-img convert"));
+        Ok(())
+    }
+
     pub fn add_cd_drive(&mut self, medium: Option<&str>) {
         if std::mem::replace(&mut self.cd_drive, true) {
             self.dropped.push("an additional CD drive".into());

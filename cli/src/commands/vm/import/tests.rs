@@ -210,3 +210,11 @@ fn a_suspended_vm_is_refused() {
     Source::new("vmx", "memsize = 64\ncheckpoint.vmState = \"\"").vm("");
     Source::new("proxmox", "memory: 64\n[old]\nvmstate: local:state").vm("");
 }
+
+#[test]
+fn booting_from_a_host_device_is_explained() {
+    let direct = "bios: ovmf\nboot: order=hostpci0\nhostpci0: 0000:05:00.0\n";
+    Source::new("proxmox", direct).refuses("", "boots from the host device hostpci0");
+    Source::new("proxmox", format!("{direct}scsi0: tank:data"))
+        .reports("", &["booting from the host device hostpci0"]);
+}

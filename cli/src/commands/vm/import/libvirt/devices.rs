@@ -35,6 +35,9 @@ pub(super) fn read(vm: &mut SourceVm, devices: &Setting) -> Result<(), ImportErr
             _ => {}
         }
     }
+    if devices.find("hostdev/boot").is_some() {
+        vm.drop_boot_device("in <hostdev>")?;
+    }
     for device in devices.all("interface") {
         interface(vm, device)?;
     }
