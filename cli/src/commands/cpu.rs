@@ -43,7 +43,10 @@ pub(crate) async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
     };
     let mut connection = c.connect().await?;
     require_level(&mut connection).await?;
-    let reply = connection.api.cpu_report(request).await?.into_inner();
+    let reply = connection.api.cpu_report(request).await;
+    let reply = reply
+        .map_err(|status| name_files(status.into(), &args.with))?
+        .into_inner();
     let mut sections: Vec<String> = reply
         .groups
         .iter()
@@ -61,6 +64,17 @@ pub(crate) async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
         ));
     }
     c.print(&reply, sections.join("\n\n"))
+}
+
+/// Adds the file's name to an error about a new host, which the server knows only by number.
+fn name_files(mut error: CliError, files: &[PathBuf]) -> CliError {
+    if let CliError::Refused { message, .. } = &mut error {
+        for (file, number) in files.iter().zip(1_usize..) {
+            let host = format!("new host {number} ");
+            *message = message.replace(&host, &format!("{host}({}) ", file.display()));
+        }
+    }
+    error
 }
 
 /// Refuses an older cluster, whose nodes would ignore the CPU options.

@@ -50,7 +50,7 @@ async fn guest_keeps_its_cpu_until_restart() -> anyhow::Result<()> {
         ("vm set pc --cpu-flags=-avx3", "unknown CPU feature avx3"),
         ("vm set pc --cpu-flags=+invtsc", "cannot provide invtsc"),
         (&baseline("Z80"), "cannot provide Z80"),
-        ("cpu --with /dev/null", "new host 1 is invalid"),
+        ("cpu --with /dev/null", "new host 1 (/dev/null) is invalid"),
     ] {
         cluster.refuses(command, words).await?;
     }
