@@ -50,7 +50,7 @@ pub const STOP_TIMEOUT_S: RangeInclusive<u32> = 1..=86_400;
 pub const FREEZE_TIMEOUT_S: RangeInclusive<u32> = 1..=300;
 
 /// The agent timeout of a VM, seconds. The minimum spans several pings.
-const AGENT_TIMEOUT_S: RangeInclusive<u32> = 30..=3_600;
+pub const AGENT_TIMEOUT_S: RangeInclusive<u32> = 30..=3_600;
 
 /// NICs per VM.
 pub const NICS_MAX: usize = 8;

@@ -1,5 +1,6 @@
 //! Parses and formats the disk, NIC and virtual hardware options of `vm create` and `vm set`.
 
+use cluster_model::replicated::limits::AGENT_TIMEOUT_S;
 use proto::admin::vm_spec::Boot;
 use proto::admin::{
     Bus, CpuModel, DiskBoot, DiskSpec, Firmware, ImageKind, NicModel, NicSpec, Os, VmSpec,
@@ -84,7 +85,9 @@ fn seconds_or_off(text: &str) -> Result<u32, ValueError> {
     match text {
         "off" | "0" => Ok(0),
         _ => span::timeout_s(text)
-            .map_err(|_| ValueError::Expected("a duration from 30s to 1h, or off")),
+            .ok()
+            .filter(|seconds| AGENT_TIMEOUT_S.contains(seconds))
+            .ok_or(ValueError::Expected("a duration from 30s to 1h, or off")),
     }
 }
 

@@ -26,7 +26,7 @@ async fn a_panic_or_an_expired_watchdog_applies_on_crash() -> anyhow::Result<()>
     };
     cluster.does("cluster set crashes_max=5").await?;
     cluster
-        .refuses("vm set pc --agent-timeout 5s", "30 to 3600")
+        .refuses("vm set pc --agent-timeout 5s", "30s to 1h, or off")
         .await?;
     cluster.does("vm set pc --agent-timeout 30s").await?;
     let warns = async || {
