@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
 use proto::admin::{
-    DrainPlan, DrainState, DrainStatus, NodeDrainRemoteRequest, NodeDrainRequest,
+    CpuReportRequest, DrainPlan, DrainState, DrainStatus, NodeDrainRemoteRequest, NodeDrainRequest,
     NodeDrainStatusRequest, NodeState, NodeUncordonRequest,
 };
 
@@ -340,8 +340,12 @@ pub async fn uncordon(c: &Context, mut args: UncordonArgs) -> Result<ExitCode, C
     match c.output {
         Format::Json => output::json(&reply)?,
         Format::Table => {
-            output::text(format!("✔ {} accepts VMs again", args.node))?;
             // The change is made, so a failed lookup must not fail the command.
+            let cpus = connection.api.cpu_report(CpuReportRequest::default()).await;
+            let without_kvm = cpus
+                .map(|it| it.into_inner().nodes_without_kvm)
+                .unwrap_or_default();
+            output::text(uncordoned_line(&args.node, &without_kvm))?;
             let nodes = super::list(&mut connection).await.unwrap_or_default();
             if let Some(node) = nodes.iter().find(|node| node.name == args.node)
                 && matches!(node.state(), NodeState::Suspect | NodeState::Lost)
@@ -366,4 +370,25 @@ pub async fn uncordon(c: &Context, mut args: UncordonArgs) -> Result<ExitCode, C
     } else {
         ExitCode::SUCCESS
     })
+}
+
+fn uncordoned_line(node: &str, without_kvm: &[String]) -> String {
+    match without_kvm.iter().any(|it| it == node) {
+        true => format!(
+            "{node} is uncordoned, but accepts no VMs because it lacks KVM; see: clusterctl node check {node}"
+        ),
+        false => format!("✔ {node} accepts VMs again"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn uncordon_reports_a_node_without_kvm() {
+        let without_kvm = ["n1".to_owned()];
+        assert!(uncordoned_line("n1", &without_kvm).contains("lacks KVM"));
+        assert!(uncordoned_line("n2", &without_kvm).contains("accepts VMs again"));
+    }
 }
