@@ -7,9 +7,9 @@ mod lifecycle;
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use cluster_model::ids::Token;
-use host_util::atomic_file;
 use nix::fcntl::{FallocateFlags, OFlag, fallocate};
 use nix::sys::stat::Mode;
 use serde::{Deserialize, Serialize};
@@ -28,6 +28,8 @@ pub(crate) struct Record {
 
 /// The largest record that is read.
 const RECORD_BYTES_MAX: u64 = 4096;
+/// The attempts to write a record among concurrent writers. The random pauses add up to about 2 s.
+const RECORD_ATTEMPTS_MAX: u32 = 10;
 
 #[derive(Clone, Debug)]
 pub(super) struct DirVolume {
@@ -197,13 +199,65 @@ impl DirVolume {
             .map_err(|error| failed(io::Error::new(io::ErrorKind::InvalidData, error)))
     }
 
+    /// Replaces a disk's record, unless the disk has a newer token.
+    ///
+    /// A hung host could hold a lock for ever, so writers cancel each other instead. Each writes a draft, removes all other
+    /// drafts, checks the token, and renames its draft. Of two writers, the later one therefore either reads the earlier
+    /// one's record or makes its rename fail.
     fn set_record(&self, path: &DiskPath, record: Record) -> Result<()> {
         let failed = self.failed("write a disk's token record");
         let place = self.directory.join(sidecar_path(path, "json"));
-        let temporary = place.with_extension("json.new");
         let content = serde_json::to_vec(&record).unwrap_or_default();
-        atomic_file::write_through(&temporary, &place, &content, atomic_file::DEFAULT)
-            .map_err(failed)
+        for attempt in 0..RECORD_ATTEMPTS_MAX {
+            let name = format!("claim-{:016x}", rand::random::<u64>());
+            let draft = self.directory.join(sidecar_path(path, &name));
+            let mut written = write_synced(&draft, &content)
+                .and_then(|()| self.remove_drafts(path, Some(draft.as_path())));
+            if written.is_ok() {
+                self.check_replacement(path, record.token)
+                    .inspect_err(|_| drop(remove(&draft)))?;
+                written = std::fs::rename(&draft, &place);
+            }
+            let Err(error) = written else {
+                return sync_directory(parent(&place)).map_err(&failed);
+            };
+            let _ = remove(&draft);
+            if !matches!(
+                error.kind(),
+                io::ErrorKind::NotFound | io::ErrorKind::StaleNetworkFileHandle
+            ) {
+                return Err(failed(error));
+            }
+            let pause_ms_max: u64 = 4 << attempt;
+            std::thread::sleep(Duration::from_millis(rand::random_range(0..pause_ms_max)));
+        }
+        Err(failed(io::ErrorKind::ResourceBusy.into()))
+    }
+
+    /// Checks the token if the disk exists. A record that an interrupted deletion left behind must not block the name.
+    fn check_replacement(&self, path: &DiskPath, offered: Token) -> Result<()> {
+        if self.disk_size(path)?.is_some() {
+            self.check_token(path, offered)?;
+        }
+        Ok(())
+    }
+
+    /// Removes the drafts of a disk's record, except `own`.
+    fn remove_drafts(&self, path: &DiskPath, own: Option<&Path>) -> io::Result<()> {
+        let prefix = sidecar_name(path.parts().1, "claim-");
+        let place = self.directory.join(path.as_str());
+        for entry in parent(&place).read_dir()? {
+            let entry = entry?;
+            let name = entry.file_name();
+            let id = name
+                .to_str()
+                .and_then(|name| name.strip_prefix(prefix.as_str()));
+            let is_draft = id.is_some_and(|id| u64::from_str_radix(id, 16).is_ok());
+            if is_draft && own.and_then(Path::file_name) != Some(name.as_os_str()) {
+                remove(&entry.path())?;
+            }
+        }
+        Ok(())
     }
 
     fn disk_size(&self, path: &DiskPath) -> Result<Option<u64>> {
@@ -360,6 +414,10 @@ impl DirVolume {
         })
         .await
     }
+}
+
+fn parent(place: &Path) -> &Path {
+    place.parent().unwrap_or(place)
 }
 
 fn file_mode(flags: OFlag) -> Mode {

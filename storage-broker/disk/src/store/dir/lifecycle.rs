@@ -7,7 +7,9 @@ use std::path::Path;
 
 use nix::fcntl::{AT_FDCWD, AtFlags, OFlag};
 
-use super::{DirVolume, Record, Result, file_identity, remove, sidecar_path, sync_directory};
+use super::{
+    DirVolume, Record, Result, file_identity, parent, remove, sidecar_path, sync_directory,
+};
 use crate::store::image::{BLOCK_BYTES, Image};
 use crate::store::{DiskToDelete, NewDisk, VolumeError, check_existing};
 
@@ -160,13 +162,10 @@ impl DirVolume {
         remove(&tombstone).map_err(&failed)?;
         if verdict? {
             remove(&self.directory.join(sidecar_path(&disk.path, "json"))).map_err(&failed)?;
+            self.remove_drafts(&disk.path, None).map_err(&failed)?;
         }
         Ok(())
     }
-}
-
-fn parent(place: &Path) -> &Path {
-    place.parent().unwrap_or(place)
 }
 
 /// Links an open file to a new name. Uses the descriptor, because another creator may have reused the temporary path.
@@ -231,5 +230,32 @@ mod tests {
         assert_eq!(std::fs::read(&place).unwrap(), [7; 4096]);
         remove(&file, 14, SINCE).unwrap();
         assert!(!place.exists());
+    }
+
+    #[tokio::test]
+    async fn concurrent_claims_never_lower_the_token() {
+        let directory = tempfile::tempdir().unwrap();
+        let url = format!("dir:{}", directory.path().display());
+        let reference = VolumeRef::parse(&url, "", "cluster-one", 50_000).unwrap();
+        let volume = DirVolume::new(directory.path().into(), reference);
+        volume.adopt("1111").await.unwrap();
+        volume.create_disk(&disk(10)).await.unwrap();
+        let path = disk(10).path;
+        // One host hangs just before its rename.
+        let stalled = directory.path().join(sidecar_path(&path, "claim-01"));
+        std::fs::write(&stalled, "").unwrap();
+
+        let claims = [15, 14, 13, 12].map(|token| volume.claim(&path, Token(token)));
+        for result in futures::future::join_all(claims).await {
+            assert!(
+                matches!(result, Ok(()) | Err(VolumeError::NewerToken { .. })),
+                "{result:?}"
+            );
+        }
+        assert!(!stalled.exists());
+        // Another resumes after its first check.
+        let late = Record { token: Token(11) };
+        volume.set_record(&path, late).unwrap_err();
+        assert_eq!(volume.record(&path).unwrap().unwrap().token, Token(15));
     }
 }
