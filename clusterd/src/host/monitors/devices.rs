@@ -77,21 +77,7 @@ impl Monitors {
         (token, entry): (Token, u64),
         mut wanted: MachineDevices,
     ) -> Result<Option<String>, MonitorError> {
-        let open = monitor.devices().into_iter().flatten();
-        let open: Vec<Device> = open.map(|(device, _)| device).collect();
-        let is_new = |device: Option<Device>| device.is_some_and(|it| !open.contains(&it));
-        for disk in wanted.disks.iter().filter(|disk| is_new(disk.device())) {
-            let passed = monitor.hand_over(&disk.volume, &disk.path).await;
-            wanted.problem = wanted
-                .problem
-                .or(passed.err().map(|error| error.to_string()));
-        }
-        for nic in wanted.nics.iter_mut().filter(|nic| is_new(nic.device())) {
-            // An earlier attempt may have created a tap that is in use by now.
-            nic.tap = format!("bt{:08x}h", rand::random::<u32>());
-            let error = self.pass_tap(monitor, nic).await.err();
-            wanted.problem = error.map(|it| it.to_string().trim_start_matches("vmm: ").to_owned());
-        }
+        self.pass_devices(monitor, &mut wanted).await;
         let request = wire::SetDevicesRequest {
             nonce: monitor.nonce(),
             token: token.0,
@@ -109,6 +95,27 @@ impl Monitors {
         }
     }
 
+    /// Passes the files and taps of new devices to a monitor. `wanted.problem` keeps the first error.
+    async fn pass_devices(&self, monitor: &Monitor, wanted: &mut MachineDevices) {
+        let open = monitor.devices().into_iter().flatten();
+        let open: Vec<Device> = open.map(|(device, _)| device).collect();
+        let is_new = |device: Option<Device>| device.is_some_and(|it| !open.contains(&it));
+        for disk in wanted.disks.iter().filter(|disk| is_new(disk.device())) {
+            let passed = monitor.hand_over(&disk.volume, &disk.path).await;
+            wanted.problem = wanted
+                .problem
+                .take()
+                .or(passed.err().map(|error| error.to_string()));
+        }
+        for nic in wanted.nics.iter_mut().filter(|nic| is_new(nic.device())) {
+            // An earlier attempt may have created a tap that is in use by now.
+            nic.tap = format!("bt{:08x}h", rand::random::<u32>());
+            let error = self.pass_tap(monitor, nic).await.err();
+            let problem = error.map(|it| it.to_string().trim_start_matches("vmm: ").to_owned());
+            wanted.problem = wanted.problem.take().or(problem);
+        }
+    }
+
     async fn pass_tap(&self, monitor: &Monitor, nic: &MachineNic) -> Result<(), HelperError> {
         let nic = serde_json::to_string(nic)?;
         let (config, control) = (monitor.folder.join("config.json"), socket(&monitor.folder));
@@ -120,5 +127,37 @@ impl Monitors {
         ];
         let passed = super::spawn::ask(&self.inner.program, &arguments).await;
         passed.map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::confine::Confiner;
+    use crate::host::monitors::directory::client;
+    use crate::option_types::MONITOR_UIDS;
+
+    #[tokio::test]
+    async fn a_new_nic_keeps_an_earlier_error() {
+        let data = tempfile::tempdir().unwrap();
+        let confiner = Confiner::of_host(MONITOR_UIDS, data.path());
+        let monitors = Monitors::recover("true".into(), data.path(), confiner)
+            .await
+            .unwrap();
+        let monitor = Monitor {
+            folder: data.path().into(),
+            pid: 0,
+            status: Default::default(),
+            incoming: None,
+            client: client(data.path()),
+        };
+        let nic = r#"{"tap": "", "bridge": "br0", "mac": "02:00:00:00:00:01", "slot": 0}"#;
+        let mut wanted = MachineDevices {
+            nics: vec![serde_json::from_str(nic).unwrap()],
+            problem: Some("no watchdog".to_owned()),
+            ..Default::default()
+        };
+        monitors.pass_devices(&monitor, &mut wanted).await;
+        assert_eq!(wanted.problem.as_deref(), Some("no watchdog"));
     }
 }
