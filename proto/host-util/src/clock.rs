@@ -5,6 +5,7 @@
 //! and is read at every reading. Without the variable there is no file and nothing is shifted.
 
 use std::fs::File;
+use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::OnceLock;
@@ -84,12 +85,15 @@ fn shifts_in(file: &File) -> (i64, i64) {
     )
 }
 
+/// Aborts the process if the clock cannot be read, as under a system call filter. With any substitute value a lease might
+/// never expire, and a panic could end only the thread that enforces the lease.
 fn read(clock: ClockId) -> u64 {
-    // The call does not fail, because every Linux kernel has these clocks.
-    clock_gettime(clock).map_or(0, |time| {
-        let seconds = u64::try_from(time.tv_sec()).unwrap_or(0);
-        seconds * 1_000_000_000 + u64::try_from(time.tv_nsec()).unwrap_or(0)
-    })
+    let time = clock_gettime(clock).unwrap_or_else(|error| {
+        let _ = writeln!(std::io::stderr(), "cannot read clock {clock}: {error}");
+        std::process::abort()
+    });
+    let seconds = u64::try_from(time.tv_sec()).unwrap_or(0);
+    seconds * 1_000_000_000 + u64::try_from(time.tv_nsec()).unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -120,5 +124,25 @@ mod tests {
         assert_eq!(shifts(), (0, 0));
         assert!(!may_step());
         assert_eq!(kernel_boottime_ns(5), 5);
+    }
+
+    #[test]
+    fn unreadable_clock_aborts() {
+        use std::os::unix::process::ExitStatusExt;
+
+        const CHILD: &str = "BATON_TEST_BAD_CLOCK";
+        if std::env::var_os(CHILD).is_some() {
+            read(ClockId::from_raw(i32::MAX));
+            return;
+        }
+        // The child may leave a core file.
+        let directory = tempfile::tempdir().unwrap();
+        let child = std::process::Command::new(std::env::current_exe().unwrap())
+            .args(["--exact", "clock::tests::unreadable_clock_aborts"])
+            .env(CHILD, "1")
+            .current_dir(directory.path())
+            .output()
+            .unwrap();
+        assert_eq!(child.status.signal(), Some(nix::libc::SIGABRT));
     }
 }
