@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use super::{LogStore, LogThread};
 use crate::disk::{Change, Contents, Key, LogDisk, SledDisk, StoreError};
 use crate::files::OsFiles;
+use crate::journal::JOURNAL_BYTES;
 use crate::machine::Machine;
 use crate::snapshot::SnapshotDir;
 use crate::state::StateMachine;
@@ -320,6 +321,10 @@ fn last_of(dir: &Path) -> Option<LogId> {
 
 /// The directory that a child of the next test writes to until it is killed.
 const CHILD_DIR: &str = "BATON_TEST_LOG_DIR";
+/// The number of the child's entries that fill the journal.
+const ENTRIES_PER_JOURNAL: usize = 256;
+/// Leaves room for the headers in each record's last block.
+const ENTRY_BYTES: usize = JOURNAL_BYTES as usize / ENTRIES_PER_JOURNAL - 2_048;
 
 /// Appends forever, and prints each acknowledged index.
 async fn append_until_killed(dir: &Path) {
@@ -327,7 +332,7 @@ async fn append_until_killed(dir: &Path) {
     let (mut log, _thread) = LogStore::open(dir, NodeId(1), None, disk).unwrap();
     let mut index = log.bounds().0.map_or(0, |last| last.index + 1);
     loop {
-        append(&mut log, vec![entry(1, index, 30_000)])
+        append(&mut log, vec![entry(1, index, ENTRY_BYTES)])
             .await
             .unwrap();
         println!("\nacknowledged {index}");
@@ -344,8 +349,8 @@ async fn acknowledged_data_survives_a_kill() {
     let dir = base.path().join("store");
     let name = "log::tests::acknowledged_data_survives_a_kill";
     let mut acknowledged = 0;
-    // The entries have 30 KB each, so the runs leave different amounts in the journal.
-    for stop_after in [3, 300, 251, 1, 400] {
+    // Each run starts with an empty journal, and is killed before, after or about when it wraps.
+    for stop_after in [3, ENTRIES_PER_JOURNAL + 20, ENTRIES_PER_JOURNAL, 1] {
         let mut child = std::process::Command::new(std::env::current_exe().unwrap())
             .args(["--exact", name, "--nocapture"])
             .env(CHILD_DIR, &dir)
