@@ -69,11 +69,17 @@ impl Principal {
             },
             warning: Arc::default(),
         };
-        // A token that is limited to tags is checked later, when the VM is known.
-        if !(principal.who.narrowed_to().is_some() && call.concerns_vm()) {
-            allowed(&principal, None)?;
-        }
+        principal.may_call()?;
         Ok(principal)
+    }
+
+    /// Authorizes the call before its handler runs. Only the check of tags waits until the VM is known.
+    pub(super) fn may_call(&self) -> Result<(), Status> {
+        let has_role = self.who.role() >= Some(self.call.role());
+        if has_role && self.narrowed_to().is_some() && self.call.concerns_vm() {
+            return Ok(());
+        }
+        allowed(self, None)
     }
 
     #[cfg(test)]

@@ -490,3 +490,43 @@ async fn export_waits_for_volume_measurement() {
         .send_modify(|state| Arc::make_mut(state).unmeasured_volumes.clear());
     assert!(futures::poll!(&mut export).is_ready());
 }
+
+fn creator(role: Role, tags: &[&str]) -> Principal {
+    let who = CallerIdentity::Bearer(Bearer {
+        token: "t".into(),
+        user: name("ann"),
+        role,
+        tags: tags.iter().copied().map(name).collect(),
+    });
+    Principal::of(who, cluster_model::Call::VmCreate)
+}
+
+#[test]
+fn tags_do_not_defer_the_role_check() {
+    let refused = creator(Role::Viewer, &["web"]).may_call().unwrap_err();
+    assert_eq!(code(&refused), (Code::PermissionDenied, "E-DENIED"));
+    creator(Role::Operator, &["web"]).may_call().unwrap();
+}
+
+#[tokio::test]
+async fn nics_are_checked_before_addresses_are_replaced() {
+    let service = api(cluster(), Ok(Observed::default()));
+    for (count, mac, words) in [(2, ":", "nics[0]"), (9, "", "too many devices")] {
+        let nic = proto::admin::NicSpec {
+            mac: mac.into(),
+            mac_generated: true,
+            ..Default::default()
+        };
+        let request = local(proto::admin::VmCreateRequest {
+            change: change(),
+            name: "x".into(),
+            spec: Some(proto::admin::VmSpec {
+                nics: vec![nic; count],
+                ..Default::default()
+            }),
+            start: false,
+        });
+        let refused = Admin::vm_create(&service, request).await.unwrap_err();
+        assert!(refused.message().contains(words), "{refused}");
+    }
+}

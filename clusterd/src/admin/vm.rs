@@ -43,6 +43,7 @@ impl AdminService {
         principal: &Principal,
         request: VmCreateRequest,
     ) -> Result<VmReply, Status> {
+        request.spec.iter().try_for_each(spec::check_bounds)?;
         let principal = &principal
             .clone()
             .with_content(&mac_addresses::without_generated(&request));
@@ -87,6 +88,7 @@ impl AdminService {
         start: bool,
     ) -> Result<(VmSpec, Vec<DiskSpec>), Status> {
         let state = self.cluster_state()?;
+        spec::check_bounds(&spec)?;
         proto::os_profile::apply(&mut spec).map_err(|error| invalid(error.to_string()))?;
         mac_addresses::assign(&state, &mut spec);
         spec::generate_cloud_init(&mut spec)?;

@@ -213,6 +213,7 @@ impl OperationsService {
             return Ok(reply);
         }
         let mut spec = request.spec.ok_or_else(|| invalid("`spec` is missing"))?;
+        spec::check_bounds(&spec)?;
         let (definition, mut sizes) = match existing {
             None if request.defined.is_some() => {
                 return Err(crate::admin::error::changed_meanwhile(&name));

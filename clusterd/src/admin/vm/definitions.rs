@@ -47,6 +47,7 @@ impl AdminService {
             LogIndex(request.if_defined.unwrap_or(request.defined))
         });
         let name = rename.map_or(Ok(vm.name.clone()), name)?;
+        request.spec.iter().try_for_each(spec::check_bounds)?;
         let mut written = request.spec;
         if let Some(spec) = written.as_mut().filter(|spec| spec.scheduling.is_none()) {
             // An older client drops the policy, which it does not know.

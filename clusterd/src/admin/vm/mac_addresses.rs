@@ -7,6 +7,8 @@ use proto::admin::vm_spec::Boot;
 use proto::admin::{VmCreateRequest, VmSpec};
 
 /// Writes addresses with colons, fills in missing ones and replaces generated ones that are in use.
+///
+/// A client's specification must have passed [`super::spec::check_bounds`].
 pub(in crate::admin) fn assign(state: &ClusterState, spec: &mut VmSpec) {
     for nic in &mut spec.nics {
         nic.mac = user_text::mac::with_colons(&nic.mac);

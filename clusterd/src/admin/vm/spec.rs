@@ -3,15 +3,16 @@
 use std::collections::BTreeSet;
 
 use cluster_model::replicated::level::{HARDWARE_REVISIONS, IDENTITY};
+use cluster_model::replicated::limits::{NICS_MAX, QEMU_DISKS_MAX, parse_mac};
 use cluster_model::replicated::state::HardwareRevision;
 use cluster_model::{
     Boot, Bus, CloudInit, ClusterState, CpuModel, Disk, DiskSource, DiskSpec, HotGuest, Name,
     NicSpec, OnEnd, OnIsolation, QemuConfig, Transport, Vm, VmChange, VmId, VmSpec, VmUuid,
 };
 use proto::admin as wire;
-use tonic::Status;
+use tonic::{Code, Status};
 
-use crate::admin::error::{invalid, name};
+use crate::admin::error::{invalid, name, status};
 
 /// The default priority.
 const PRIORITY: u32 = 500;
@@ -85,6 +86,29 @@ pub fn parse(spec: wire::VmSpec) -> Result<(VmSpec, Vec<DiskSpec>), Status> {
         scheduling: super::scheduling_policy::parse(spec.scheduling)?,
     };
     Ok((spec, disks?))
+}
+
+/// Bounds the work on a request, and so must precede it. The log checks the exact limits later.
+pub(in crate::admin) fn check_bounds(spec: &wire::VmSpec) -> Result<(), Status> {
+    let refuse = |problem: String| Err(status(Code::InvalidArgument, "E-SPEC", problem));
+    // The list of disks may include the NVRAM.
+    if spec.nics.len() > NICS_MAX || spec.disks.len() > QEMU_DISKS_MAX + 1 {
+        return refuse(format!(
+            "the VM has too many devices; use at most {QEMU_DISKS_MAX} disks and {NICS_MAX} network interfaces"
+        ));
+    }
+    // A generated address is replaced in the network configuration, which would grow if the address were shorter.
+    let is_malformed = |nic: &wire::NicSpec| {
+        nic.mac_generated
+            && !nic.mac.is_empty()
+            && parse_mac(&user_text::mac::with_colons(&nic.mac)).is_none()
+    };
+    match spec.nics.iter().position(is_malformed) {
+        Some(number) => refuse(format!(
+            "nics[{number}]: use a unicast MAC address like 52:54:00:12:34:56"
+        )),
+        None => Ok(()),
+    }
 }
 
 /// Fills in the hardware revision if the request omits it: the VM's `current` one, or the newest that the cluster can run.
