@@ -18,7 +18,7 @@ use crate::net::{Caller, Credential};
 
 /// The metadata key in which a forwarding node names the local user.
 const FOR_LOCAL: &str = "baton-for-local";
-/// The only host directory from which non-admins may use images and kernels.
+/// The only host directory from which non-admins and tokens with tags may use images and kernels.
 const IMAGE_FOLDER: &str = "/var/lib/baton/images/";
 
 /// From this format level, a request's digest covers its call, because a start and a stop have the same encoding. Below
@@ -198,7 +198,8 @@ impl Principal {
         vm.map_or(Ok(()), |vm| self.may_touch(state.vms.get(&vm)))
     }
 
-    /// Refuses a specification that lacks the caller's tags, or names host files that only an admin may use.
+    /// Refuses a specification that lacks the caller's tags, or names host files that only an admin without tags may
+    /// use: such a file can be the disk of any VM.
     pub(super) fn may_create<'p>(
         &self,
         state: &ClusterState,
@@ -209,14 +210,14 @@ impl Principal {
         state
             .authorize_spec(&self.who, before, spec, disks)
             .map_err(|denied| refuse(self, &denied))?;
-        if self.who.role() >= Some(trust::Role::Admin) {
+        if self.who.role() >= Some(trust::Role::Admin) && self.narrowed_to().is_none() {
             return Ok(());
         }
         if spec.witness.is_some() {
             return Err(status(
                 Code::PermissionDenied,
                 "E-DENIED",
-                "only an admin may specify a witness file, because it is written on the hosts",
+                "only an admin without tags may specify a witness file, because it is written on the hosts",
             ));
         }
         for path in files {
@@ -227,7 +228,7 @@ impl Principal {
                     Code::PermissionDenied,
                     "E-DENIED",
                     format!(
-                        "{path}: only an admin may use images and kernels outside {IMAGE_FOLDER}"
+                        "{path}: only an admin without tags may use images and kernels outside {IMAGE_FOLDER}"
                     ),
                 ));
             }

@@ -530,3 +530,24 @@ async fn nics_are_checked_before_addresses_are_replaced() {
         assert!(refused.message().contains(words), "{refused}");
     }
 }
+
+#[test]
+fn only_an_admin_without_tags_names_host_files() {
+    let state = cluster();
+    let mut spec = state.vm_named(&name("web-1")).unwrap().spec.clone();
+    spec.tags.insert(name("web"));
+    for (witness, file, is_public) in [
+        (None, Some("/var/lib/baton/images/a.raw"), true),
+        (None, Some("/disks/other.raw"), false),
+        (Some("/w".to_owned()), None, false),
+    ] {
+        spec.witness = witness;
+        let may = |tags: &[&str]| {
+            creator(Role::Admin, tags)
+                .may_create(&state, None, (&spec, &[]), file.into_iter())
+                .is_ok()
+        };
+        assert!(may(&[]), "{file:?}");
+        assert_eq!(may(&["web"]), is_public, "{file:?}");
+    }
+}
