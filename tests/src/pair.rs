@@ -29,7 +29,6 @@ impl Pair {
 
     /// Pairs the clusters as an administrator does: by pasting the line that one of them prints.
     pub async fn connect(&self, allowance: &str) -> anyhow::Result<()> {
-        // The test guest records its flushes in a temporary directory.
         let options = format!(
             "--volume vol-a --directory {} {allowance}",
             std::env::temp_dir().display()

@@ -386,8 +386,20 @@ fn place(
     ticket: &str,
 ) -> Result<(Command, Placement), Response> {
     let index = LogIndex(state.applied.0 + 1);
-    let arrival = state.plan_arrival(index, cluster, offer, None);
+    // A monitor writes to the witness file, but a remote may only read host files. Removing the path before the
+    // proposal also protects clusters at levels whose `apply` is frozen.
+    let mut offer = offer.clone();
+    let mut had_witness = false;
+    for spec in std::iter::once(&mut offer.spec).chain(&mut offer.pending) {
+        had_witness |= spec.witness.take().is_some();
+    }
+    let arrival = state.plan_arrival(index, cluster, &offer, None);
     let mut arrival = arrival.map_err(|rejection| refusal(state, &rejection))?;
+    if had_witness {
+        let warning =
+            "the VM loses its `witness` setting, because a remote may not write host files";
+        arrival.warnings.push(warning.to_owned());
+    }
     let prepare: Command = RemoteCommand::Prepare {
         cluster: cluster.to_owned(),
         offer: Box::new(offer.clone()),

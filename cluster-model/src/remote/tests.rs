@@ -139,10 +139,7 @@ fn invalid_offer_is_refused_without_effect() {
             |it| it.spec.boot = linux("/boot/guests/../vmlinuz"),
             "host file",
         ),
-        (
-            |it| it.spec.witness = Some("/boot/guests-2/x".into()),
-            "host file",
-        ),
+        (|it| it.spec.boot = linux("/boot/guests-2/x"), "host file"),
         (|it| it.disks[0].path = "db.raw".into(), "already in use"),
         (
             |it| it.disks[0].path = "../db.raw".into(),
@@ -195,6 +192,18 @@ fn invalid_offer_is_refused_without_effect() {
     let stranger = serve(&mut scene.b, "c", &Request::Offer(Box::new(offer)));
     assert!(matches!(stranger, Response::Refused(why) if why.contains("not paired")));
     assert_eq!(scene.b.state, before);
+}
+
+#[test]
+fn an_arriving_vm_loses_its_witness_file() {
+    let mut scene = scene();
+    let (_, mut offer) = scene.export();
+    offer.spec.witness = Some("/boot/guests/vmlinux".into());
+    offer.pending = Some(offer.spec.clone());
+    let answer = serve(&mut scene.b, "a", &Request::Offer(Box::new(offer)));
+    assert!(matches!(answer, Response::Prepared(_)), "{answer:?}");
+    let arrived = scene.b.state.vm_named(&name("web")).unwrap();
+    assert!(arrived.specs().all(|spec| spec.witness.is_none()));
 }
 
 #[test]

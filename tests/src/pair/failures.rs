@@ -89,6 +89,7 @@ async fn play_all(pair: &mut Pair, is_shared: bool, rows: &[(usize, Fault)]) -> 
     let mut owner = 0;
     for &(step, fault) in rows {
         let title = format!("{fault:?} at {}", STEPS[step].1);
+        let before = pair.0[owner].wait_progress(VM).await?;
         let now = play_row(pair, owner, step, fault)
             .await
             .context(title.clone())?;
@@ -100,6 +101,14 @@ async fn play_all(pair: &mut Pair, is_shared: bool, rows: &[(usize, Fault)]) -> 
         let disk = if is_shared { 0 } else { now };
         let files = [usize::from(disk == 0), usize::from(disk == 1)];
         pair.has_files(files).await.context(title.clone())?;
+        // The witness file ends at the first move, so also compare the guest's own reports.
+        let after = pair.0[now].wait_progress(VM).await?;
+        let has_continued =
+            after.found_at_boot == before.found_at_boot && after.flushed >= before.flushed;
+        crate::ensure_data!(
+            has_continued || after.found_at_boot >= before.flushed,
+            "{title}: flushed blocks were lost"
+        );
         pair.0[0].no_loss(VM).context(title)?;
         owner = now;
     }

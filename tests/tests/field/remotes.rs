@@ -67,8 +67,8 @@ async fn vm_moves_with_its_disks_and_snapshots() -> anyhow::Result<()> {
         pair.has_files([0, 2]).await?;
 
         west.does("vm snapshot create www second").await?;
+        let flushed = west.wait_progress("www").await?.flushed;
         west.stop("www").await?;
-        let flushed = east.witness("web")?;
         ensure!(pair.send(1, "www", "--with-storage").await?.stopped);
         ensure!(pair.owner("www", VmState::Stopped).await? == 0);
         pair.has_files([3, 0]).await?;
