@@ -36,7 +36,7 @@ pub struct TestArgs {
 }
 
 /// The nextest filter for the security tests.
-const ATTACKS: &str = "test(/^attack::/) | test(trust::) | test(/tls/) | test(/confine/)";
+const ATTACKS: &str = "test(/^attack::/) | test(trust::) | test(certificates::) | test(uid_range::) | test(/tls/) | test(/confine/)";
 
 /// Runs the security tests. As root, none may be skipped.
 pub fn attack() -> anyhow::Result<()> {

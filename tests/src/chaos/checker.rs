@@ -64,7 +64,7 @@ impl Checker {
         self.logs.check(&world.cluster.local.plan.folder)?;
         for vm in vms {
             if let Some(guest) = &vm.guest {
-                ensure!(
+                crate::ensure_data!(
                     guest.errors == 0,
                     "{}'s guest reports: {}",
                     vm.name,

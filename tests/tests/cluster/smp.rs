@@ -50,7 +50,7 @@ async fn vm_with_four_vcpus_migrates_intact() -> anyhow::Result<()> {
         vm = cluster.vm("vm-a").await?;
     }
     let output = cluster.ctl(&["vm", "show", "vm-a"]).await?;
-    ensure!(
+    tests::ensure_data!(
         output.out.contains("4 vCPUs") && output.out.contains(" 0 errors,"),
         "{}",
         output.out

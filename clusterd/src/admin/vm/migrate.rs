@@ -61,6 +61,10 @@ impl AdminService {
                 )
             })
             .await?;
+        let monitor = match vm.pc().is_some() || storage.is_some() {
+            true => self.source_monitor(from, vm.id).await,
+            false => SourceMonitor::default(),
+        };
         let migration = MigrationRequest {
             vm: &vm,
             from,
@@ -73,7 +77,7 @@ impl AdminService {
                 transport: spec::transport(request.transport),
                 storage,
             },
-            monitor: self.source_monitor(from, vm.id).await,
+            monitor,
         };
         let plan = plan_migration(&state, &observed, migration, group).map_err(|error| {
             let message = format!(
