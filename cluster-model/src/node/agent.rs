@@ -19,7 +19,7 @@
 //!                                                     Refused  Rekey, then TakeUpToken
 //!                                                     Quiet    waits; aborted: Rekey, then TakeUpToken
 //!                                                     Complete RunAfterCutover
-//!                                                     Stopped  Release
+//!                                                     Stopped  Release; with unfenced writes: Kill and Release
 //!                                                     to stop at once, or to leave: Kill, then Release
 //!                                                     Failed   Kill and Release
 //! ```

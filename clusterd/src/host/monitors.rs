@@ -98,6 +98,10 @@ impl Monitors {
     }
 
     async fn reconnect(&self, folder: Arc<Path>, pid: u32) {
+        if process::is_exiting(pid).unwrap_or(false) {
+            // It cannot answer, and waiting would delay the lease renewals of the other VMs.
+            return self.watch_blocked(folder, pid);
+        }
         let client = client(&folder);
         let is_alive = || process::belongs(pid, &folder);
         match first_status(&client, is_alive, FOUND_TIMEOUT).await {
@@ -108,7 +112,9 @@ impl Monitors {
             Err(why) => {
                 tracing::warn!(pid, folder = %folder.display(), why = why.to_string(), "stopping a monitor that does not answer");
                 process::kill(pid, &folder);
-                process::wait_gone(pid, &folder, KILL_TIMEOUT).await;
+                if !process::wait_gone(pid, &folder, KILL_TIMEOUT).await {
+                    self.watch_blocked(folder, pid);
+                }
             }
         }
     }

@@ -1,6 +1,9 @@
 //! Finds and signals the processes whose command line names a path in a given directory.
 //!
 //! PIDs are reused, so every lookup and signal checks the command line first.
+//!
+//! A killed process can still write: a thread that waits for storage outlives the main thread, and its request completes
+//! when the storage returns. A process is therefore gone only when its last thread has exited.
 
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
@@ -10,16 +13,23 @@ use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// The flag in `/proc/PID/stat` of a thread that has begun to exit.
+const PF_EXITING: u64 = 4;
 
 /// Whether `pid` is certainly alive and its command line names a path inside `folder`.
 pub fn belongs(pid: u32, folder: &Path) -> bool {
     command_line(pid).is_ok_and(|line| names(&line, folder))
 }
 
-/// Whether `pid` has certainly exited or been reused. An unreadable process counts as alive, and a zombie as gone.
+/// Whether every thread of `pid` has certainly exited, or the PID was reused. An unreadable process counts as alive.
 pub fn is_gone(pid: u32, folder: &Path) -> bool {
-    match command_line(pid) {
-        Ok(line) => !names(&line, folder),
+    let is_alive = command_line(pid).and_then(|line| match line.is_empty() {
+        // The last thread loses its command line before it closes its files, which can flush them.
+        true => is_exiting(pid),
+        false => Ok(names(&line, folder)),
+    });
+    match is_alive {
+        Ok(is_alive) => !is_alive,
         Err(error) => {
             // ESRCH means that the process exited during the read.
             error.kind() == std::io::ErrorKind::NotFound
@@ -28,8 +38,32 @@ pub fn is_gone(pid: u32, folder: &Path) -> bool {
     }
 }
 
-fn command_line(pid: u32) -> std::io::Result<Vec<u8>> {
-    std::fs::read(format!("/proc/{pid}/cmdline"))
+/// Whether the main thread of `pid` has begun to exit, and some thread has not finished.
+pub(crate) fn is_exiting(pid: u32) -> std::io::Result<bool> {
+    let stat = std::fs::read(format!("/proc/{pid}/stat"))?;
+    let exiting = shows_exiting(&String::from_utf8_lossy(&stat));
+    exiting.ok_or_else(|| std::io::ErrorKind::InvalidData.into())
+}
+
+fn shows_exiting(stat: &str) -> Option<bool> {
+    let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
+    let flags: u64 = fields.get(6)?.parse().ok()?;
+    let threads: u64 = fields.get(17)?.parse().ok()?;
+    Some(match fields[0] {
+        "Z" | "X" => threads > 1,
+        _ => flags & PF_EXITING != 0,
+    })
+}
+
+/// Reads the command line, from another thread if the main thread has exited.
+pub(crate) fn command_line(pid: u32) -> std::io::Result<Vec<u8>> {
+    let line = std::fs::read(format!("/proc/{pid}/cmdline"))?;
+    if !line.is_empty() || !is_exiting(pid)? {
+        return Ok(line);
+    }
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task"))?.flatten();
+    let mut lines = threads.filter_map(|thread| std::fs::read(thread.path().join("cmdline")).ok());
+    Ok(lines.find(|line| !line.is_empty()).unwrap_or_default())
 }
 
 fn names(command_line: &[u8], folder: &Path) -> bool {
@@ -85,7 +119,7 @@ pub fn kill(pid: u32, folder: &Path) {
     }
 }
 
-/// Waits until `pid` no longer belongs to `folder`; `false` when it still does after `within`.
+/// Waits until `pid` is gone; `false` if it still exists after `within`.
 pub async fn wait_gone(pid: u32, folder: &Path, within: Duration) -> bool {
     let deadline = tokio::time::Instant::now() + within;
     while !is_gone(pid, folder) {
@@ -121,6 +155,49 @@ mod tests {
         let other = folder.path().join("log2");
         kill(pid, &other);
         assert!(belongs(pid, folder.path()));
+        assert_eq!(of_folder(folder.path()), [pid]);
+        kill(pid, folder.path());
+        assert!(wait_gone(pid, folder.path(), Duration::from_secs(5)).await);
+        child.wait().await.unwrap();
+    }
+
+    #[test]
+    fn exit_lasts_until_the_last_thread_ends() {
+        for (state, flags, threads, expected) in [
+            ("S", 0, 3, false),
+            ("D", 4, 1, true),
+            ("Z", 4, 2, true),
+            ("Z", 4, 1, false),
+        ] {
+            let stat =
+                format!("7 (a) b) {state} 1 7 7 0 -1 {flags} 0 0 0 0 0 0 0 0 20 0 {threads} 0");
+            assert_eq!(shows_exiting(&stat), Some(expected), "{stat}");
+        }
+    }
+
+    #[tokio::test]
+    async fn process_outlives_its_main_thread() {
+        let folder = tempfile::tempdir().unwrap();
+        let script = "import ctypes, signal, threading; \
+            threading.Thread(target=signal.pause).start(); ctypes.CDLL(None).pthread_exit(None)";
+        let spawned = tokio::process::Command::new("python3")
+            .args(["-c", script])
+            .arg(folder.path().join("log"))
+            .kill_on_drop(true)
+            .spawn();
+        let Ok(mut child) = spawned else {
+            host_util::skip!(
+                "process_outlives_its_main_thread",
+                "python3 is not installed"
+            );
+            return;
+        };
+        let pid = child.id().unwrap();
+        let stat = format!("/proc/{pid}/stat");
+        while !std::fs::read_to_string(&stat).unwrap().contains(") Z ") {
+            tokio::task::yield_now().await;
+        }
+        assert!(!is_gone(pid, folder.path()));
         assert_eq!(of_folder(folder.path()), [pid]);
         kill(pid, folder.path());
         assert!(wait_gone(pid, folder.path(), Duration::from_secs(5)).await);

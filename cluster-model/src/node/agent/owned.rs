@@ -65,6 +65,18 @@ impl Owned<'_> {
         }
     }
 
+    /// Releases a stopped VM. No token stops a write that this host's kernel has queued for a device or directory, so a
+    /// monitor that may have one must exit first.
+    fn release_stopped(&self, monitor: &MonitorView, reason: ReleaseReason) -> Vec<Act> {
+        let is_fenced = self.vm.disks.iter().all(|disk| {
+            let volume = self.state.volumes.get(&disk.volume);
+            volume.is_some_and(|volume| volume.url.starts_with("nfs:"))
+        });
+        let may_write = !is_fenced && (monitor.undrained || monitor.writes_unanswered);
+        let end = may_write.then(|| kill(monitor, "it stopped without draining its disks"));
+        end.into_iter().chain([self.release(reason)]).collect()
+    }
+
     fn thaw(&self, monitor: &MonitorView) -> Act {
         Act::Thaw {
             vm: self.vm.id,
@@ -229,33 +241,37 @@ impl Owned<'_> {
             MonitorPhase::Stopped
                 if monitor.attends.shutdown_timed_out && self.state.level >= GUEST_TIMEOUTS =>
             {
-                vec![self.release(ReleaseReason::ShutdownTimedOut)]
+                self.release_stopped(monitor, ReleaseReason::ShutdownTimedOut)
             }
             // Only the monitor knows whether I/O was left in flight. Since the forced stop, the record may have changed
             // to running and then to a graceful stop (seed 20,759).
             MonitorPhase::Stopped if monitor.undrained => {
-                vec![self.release(if monitor.stop_asked {
+                let reason = if monitor.stop_asked {
                     ReleaseReason::StoppedUndrained
                 } else {
                     ReleaseReason::MonitorEnded(
                         "it stopped before its disk I/O had completed".to_owned(),
                     )
-                })]
+                };
+                self.release_stopped(monitor, reason)
             }
             MonitorPhase::Stopped if monitor.to_restart => {
-                vec![self.release(ReleaseReason::GuestReset)]
+                self.release_stopped(monitor, ReleaseReason::GuestReset)
             }
-            // A requested stop is not a guest shutdown, so the VM restarts if it should be running by now.
-            MonitorPhase::Stopped => vec![self.release(match self.vm.desired {
-                Desired::Running
-                    if !monitor.stop_asked
-                        || !self.safeguards.hold(Safeguard::StopIsNoShutDown) =>
-                {
-                    ReleaseReason::GuestShutDown
-                }
-                Desired::Running | Desired::Stopped => ReleaseReason::Stopped,
-            })],
-            // The monitor's status lags the log or is wrong. Wait in either case.
+            // One that was told to stop did not do so of its own will: if it is to run again by now, it will.
+            MonitorPhase::Stopped => {
+                let reason = match self.vm.desired {
+                    Desired::Running
+                        if !monitor.stop_asked
+                            || !self.safeguards.hold(Safeguard::StopIsNoShutDown) =>
+                    {
+                        ReleaseReason::GuestShutDown
+                    }
+                    Desired::Running | Desired::Stopped => ReleaseReason::Stopped,
+                };
+                self.release_stopped(monitor, reason)
+            }
+            // Its status is behind the log by a moment, or it lies about it; both wait.
             MonitorPhase::Incoming => Vec::new(),
             MonitorPhase::Complete => match &monitor.migration {
                 Some(part) if current && !record.activated => vec![Act::RunAfterCutover {

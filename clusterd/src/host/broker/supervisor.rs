@@ -141,7 +141,7 @@ impl Broker {
 fn runs_on(socket: &Path) -> bool {
     let processes = process::of_folder(socket.parent().unwrap_or(socket));
     processes.into_iter().any(|pid| {
-        let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        let line = process::command_line(pid).unwrap_or_default();
         let mut arguments = line.split(|byte| *byte == 0);
         arguments.any(|argument| argument == socket.as_os_str().as_encoded_bytes())
     })

@@ -55,6 +55,12 @@ pub fn name_of_incoming(vm: VmId, migration: MigrationId) -> String {
     format!("{vm}-{migration}")
 }
 
+pub(super) fn vm_of(folder: &Path) -> Option<VmId> {
+    let name = folder.file_name()?.to_str()?;
+    let (number, _) = name.strip_prefix("vm-")?.split_once('-')?;
+    number.parse().ok().map(VmId)
+}
+
 pub(super) fn incoming_of(folder: &Path) -> Option<MigrationId> {
     let (_, number) = folder.file_name()?.to_str()?.rsplit_once("-m-")?;
     number.parse().ok().map(MigrationId)

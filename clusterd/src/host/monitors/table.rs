@@ -12,7 +12,7 @@ use proto::monitor::monitor_client::MonitorClient;
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
-use super::directory::{incoming_of, socket};
+use super::directory::{client, incoming_of, socket, vm_of};
 use super::monitor::CALL_TIMEOUT;
 use super::{KILL_TIMEOUT, Monitor, MonitorError, Monitors};
 use crate::host::process;
@@ -65,12 +65,30 @@ impl Monitors {
         watches.spawn(async move {
             while !monitor.is_gone() {
                 monitors.follow(&monitor).await;
+                if process::is_exiting(pid).unwrap_or(false)
+                    && !process::wait_gone(pid, &monitor.folder, QUIT_TIMEOUT).await
+                    && let Ok(last) = monitors.get(nonce)
+                {
+                    monitors.update_status(blocked(Arc::unwrap_or_clone(last.status)), nonce);
+                }
                 if !monitor.is_gone() {
                     tokio::time::sleep(WATCH_PAUSE).await;
                 }
             }
             monitors.remove(&monitor);
         });
+    }
+
+    /// Tracks a killed monitor that never reported to this daemon, so that its VM is not released before it exits.
+    pub(super) fn watch_blocked(&self, folder: Arc<Path>, pid: u32) {
+        let Some(vm) = vm_of(&folder) else { return };
+        let status = wire::MonitorStatus {
+            vm_id: vm.0,
+            nonce: rand::random(),
+            ..Default::default()
+        };
+        let client = client(&folder);
+        self.watch(folder, pid, blocked(status), client);
     }
 
     fn watches(&self) -> std::sync::MutexGuard<'_, JoinSet<()>> {
@@ -186,4 +204,14 @@ impl Monitors {
         self.remove(&monitor);
         Ok(())
     }
+}
+
+/// Returns the status of a monitor that cannot finish exiting. The agent then waits for the exit and reports the delay.
+fn blocked(mut status: wire::MonitorStatus) -> wire::MonitorStatus {
+    status.writes_unanswered = true;
+    if !matches!(status.phase(), wire::Phase::Stopped | wire::Phase::Failed) {
+        status.set_phase(wire::Phase::Failed);
+        status.failure = "its monitor process ended while blocked in the kernel".to_owned();
+    }
+    status
 }

@@ -304,3 +304,22 @@ fn no_start_while_release_may_commit() {
         "{works:?}"
     );
 }
+
+#[test]
+fn a_monitor_with_unfenced_writes_exits_before_the_release() {
+    for url in ["dev:/dev/lun", "dir:/shared"] {
+        let mut world = world();
+        let vm = world.running("a", 64, S);
+        let (token, volume) = (world.vm(vm).ownership.token, world.volume());
+        world.state.volumes.get_mut(&volume).unwrap().url = url.into();
+        let stopped = MonitorView {
+            undrained: true,
+            ..monitor(vm, token, MonitorPhase::Stopped)
+        };
+        let acts = decide(&world.state, &view(&world, S, vec![stopped]));
+        assert!(
+            matches!(acts[..], [Act::Kill { .. }, Act::Release { .. }]),
+            "{acts:?}"
+        );
+    }
+}
