@@ -10,7 +10,7 @@
 //!  Work ─► Flow::next ─► Step ─► executor ─► broker, monitor, log
 //!             │   ▲
 //!             │   └─ FlowContext: state, lease, monitors, clock, as they are at that moment
-//!             └─► Over: what the agent takes in
+//!             └─► Over: the outcome, which the agent records
 //! ```
 //!
 //! `flow/program.rs` lists the steps of each action. Only a flow can collect the proofs for a [`RunPermit`] and
@@ -36,7 +36,7 @@ use crate::node::permit::{ClaimAck, Confirm};
 use crate::replicated::state::{ClusterState, Vm};
 use crate::safeguards::Safeguards;
 
-/// A guest that was asked to stop may take this long before it is stopped, ns.
+/// The time limit for a graceful stop, after which the guest is stopped by force.
 pub const STOP_PATIENCE_NS: u64 = 20_000_000_000;
 /// The time limit for the destination to prepare its monitor, which includes reserving the VM's memory.
 pub const READY_PATIENCE_NS: u64 = 30_000_000_000;
@@ -47,7 +47,7 @@ pub struct Flow {
     me: NodeId,
     safeguards: Safeguards,
     work: Work,
-    /// The state that the acts were decided in.
+    /// The state on which the actions were based.
     state: Arc<ClusterState>,
     acts: VecDeque<Act>,
     act: Option<Act>,
@@ -60,7 +60,7 @@ pub struct Flow {
     remarks: Vec<Remark>,
     proofs: Proofs,
     failed: bool,
-    /// A token was spent for nothing.
+    /// Whether a failure made the token unusable.
     burnt: bool,
     learnt: Vec<FlowObservation>,
 }
@@ -75,7 +75,7 @@ struct Proofs {
     /// A token that the next one must exceed.
     above: Option<Token>,
     monitor: Option<MonitorView>,
-    /// A monitor was begun and not waited for.
+    /// Whether a monitor is starting and has not been awaited.
     building: bool,
     ready: Option<Ready>,
     /// The start of the current wait.
@@ -108,17 +108,17 @@ impl Flow {
         self.work.vm
     }
 
-    /// The act under way.
+    /// The current action.
     pub fn act(&self) -> Option<&Act> {
         self.act.as_ref()
     }
 
-    /// The state that the acts were decided in.
+    /// The state on which the actions were based.
     pub fn state(&self) -> &Arc<ClusterState> {
         &self.state
     }
 
-    /// The failures of acts since it was last asked, for the executor's log.
+    /// Takes the failures since the last call, for the executor's log.
     pub fn take_failures(&mut self) -> Vec<(Act, Failure)> {
         std::mem::take(&mut self.failures)
     }

@@ -258,7 +258,7 @@ impl Owned<'_> {
             MonitorPhase::Stopped if monitor.to_restart => {
                 self.release_stopped(monitor, ReleaseReason::GuestReset)
             }
-            // One that was told to stop did not do so of its own will: if it is to run again by now, it will.
+            // A requested stop is not a guest shutdown, so the VM restarts if it should be running by now.
             MonitorPhase::Stopped => {
                 let reason = match self.vm.desired {
                     Desired::Running
@@ -271,7 +271,7 @@ impl Owned<'_> {
                 };
                 self.release_stopped(monitor, reason)
             }
-            // Its status is behind the log by a moment, or it lies about it; both wait.
+            // The monitor's status lags the log or is wrong. Wait in either case.
             MonitorPhase::Incoming => Vec::new(),
             MonitorPhase::Complete => match &monitor.migration {
                 Some(part) if current && !record.activated => vec![Act::RunAfterCutover {

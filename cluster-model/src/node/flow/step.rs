@@ -37,7 +37,7 @@ impl FlowContext {
 /// A request to the executor, which answers it exactly once.
 #[derive(Debug, PartialEq)]
 pub enum Step {
-    /// Have the storage broker run. Answer: [`Answer::Done`].
+    /// Ensure that the storage broker is running. Answer: [`Answer::Done`].
     EnsureBroker,
     /// Create the VM's disk files under `token`. Answer: [`Answer::Done`].
     MakeDisks {
@@ -106,7 +106,7 @@ pub enum Step {
     /// Tell a monitor its VM's devices. Answer: [`Answer::Done`], or [`FailureKind::RefusedForGood`] if the monitor will
     /// never add the device that is being attached.
     SetDevices { nonce: u64 },
-    /// Have a monitor copy its disks for a move in place. Answer: [`Answer::Done`] when it has begun.
+    /// Start copying the disks in a monitor, for a move in place. Answer: [`Answer::Done`] when it has begun.
     CopyDisks { nonce: u64, migration: MigrationId },
     /// Copies a stopped VM's files from another cluster, until they are on stable storage or the migration ends.
     FetchFiles { migration: MigrationId },
@@ -116,28 +116,28 @@ pub enum Step {
         /// The token that the files were claimed with. [`Token::NONE`] asks for an abort instead.
         token: Token,
     },
-    /// Begin to make a monitor; it is waited for later. Answer: [`Answer::Done`] at once.
+    /// Start a monitor without waiting for it. Answer: [`Answer::Done`] at once.
     Build {
         vm: VmId,
         token: Token,
         /// The migration that it receives.
         incoming: Option<MigrationId>,
     },
-    /// Wait for the monitor that was begun. Answer: [`Answer::Monitor`].
+    /// Wait for the monitor that is starting. Answer: [`Answer::Monitor`].
     Built,
     /// A linearizable read of the log, begun after this step was given. Answer: [`Answer::Confirmed`].
     Confirm,
-    /// Give a monitor a token that is claimed and confirmed. Answer: [`Answer::Monitor`], as it then describes itself.
+    /// Give a monitor a token that is claimed and confirmed. Answer: [`Answer::Monitor`] with its new status.
     Rekey { nonce: u64, token: Token },
     /// Hand the permit to its monitor. Answer: [`Answer::Done`] when the guest runs.
     Run(RunPermit),
-    /// End a monitor, whatever it does. Answer: [`Answer::Done`] when its process is gone.
+    /// Kill a monitor. Answer: [`Answer::Done`] when its process is gone.
     End { nonce: u64, why: String },
     /// Ask a monitor to stop its guest. Answer: [`Answer::Done`] once the request is delivered.
     Stop {
         nonce: u64,
         token: Token,
-        /// Leave behind what is not on disk yet.
+        /// Whether to abandon unwritten data.
         forced: bool,
     },
     /// Refresh the status of a monitor, if it responds. Answer: [`Answer::Done`] in any case.
@@ -150,16 +150,16 @@ pub enum Step {
         /// The monitor that will send.
         nonce: u64,
     },
-    /// Have a monitor send its VM. Answer: [`Answer::Done`] when it has begun.
+    /// Start the outgoing migration. Answer: [`Answer::Done`] when it has begun.
     Send {
         nonce: u64,
         migration: MigrationId,
         ready: Ready,
         options: MigrationOptions,
     },
-    /// Have a monitor end its sending. Answer: [`Answer::Done`].
+    /// Cancel the outgoing migration. Answer: [`Answer::Done`].
     CancelSend { nonce: u64, migration: MigrationId },
-    /// Put both sides' measurements together and propose them. Answer: [`Answer::Done`].
+    /// Combine both sides' measurements and propose them. Answer: [`Answer::Done`].
     Report { vm: VmId, migration: MigrationId },
 }
 
@@ -175,11 +175,11 @@ pub struct DiskPosition {
 /// The reason for a [`Step::Wait`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WaitReason {
-    /// Writes of the last owner that the storage server has let in already.
+    /// Writes of the last owner that the storage server has already accepted.
     Settle(Settle),
-    /// A guest that stops.
+    /// A guest is shutting down.
     Stop,
-    /// A destination that is being built.
+    /// The destination is preparing its monitor.
     Destination,
 }
 
@@ -197,7 +197,7 @@ pub enum Answer {
     /// No step has been issued yet.
     Begin,
     Done,
-    /// A monitor, as it describes itself.
+    /// A monitor's status.
     Monitor(MonitorView),
     /// The newest token on any of the VM's files.
     Newest {
@@ -233,15 +233,15 @@ pub struct Failure {
 /// The class of a failure, which determines the flow's reaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailureKind {
-    /// A claim has no acknowledgement by every file, or a verified group was not the claimed one: the token is burnt.
+    /// A file did not acknowledge the claim, or has another token. This token must not be used again.
     Burnt,
-    /// The storage server refuses for good.
+    /// The storage server refused permanently.
     RefusedForGood,
     /// The storage is unresponsive or temporarily unavailable. The VM is not known to be at fault.
     Storage,
     /// The log did not give the required answer. The VM is not known to be at fault.
     Log,
-    /// A monitor, the broker or the host could not do it.
+    /// A monitor, the broker or the host failed.
     Host,
     /// A file may now belong to another VM, which an administrator must resolve.
     NotItsDisks,
@@ -259,7 +259,7 @@ impl Failure {
 /// A notice for the operator that is not a failure.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Remark {
-    /// A guest was asked to stop, did not, and is stopped: what it had not written is lost.
+    /// A guest ignored a stop request and was stopped by force, losing its unwritten data.
     DidNotStop { vm: VmId, waited_ns: u64 },
 }
 
