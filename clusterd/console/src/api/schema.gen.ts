@@ -3161,144 +3161,144 @@ export interface components {
         };
         /** @description The cluster settings. `clusterctl explain NAME` and docs/settings.md give each one's default and allowed values. */
         Settings: {
-            /** @description Whether to keep capacity for the loss of a fault domain too. */
+            /** @description Whether to keep capacity for the loss of a whole fault domain too. */
             admission_domain: boolean | null;
-            /** @description The number of simultaneous node failures to keep capacity for. */
+            /** @description The number of simultaneous node failures to keep capacity for. Allowed values: 1 to 4. */
             admission_nodes: number | null;
-            /** @description What happens when a change would leave too little capacity for failover: off, warn or enforce. */
+            /** @description What happens when a change would leave too little capacity for failover. Allowed values: `off`, `warn`, `enforce`. */
             admission_policy: string | null;
             /** @description Whether nodes without KVM take VMs in a cluster that uses KVM. */
             allow_emulation: boolean | null;
-            /** @description The interval between cluster backups. 0: only on request. */
+            /** @description The interval, in hours, at which every node backs up the cluster state. Allowed values: 0 to 8760. 0: only on request. */
             backup_every_h: number | null;
-            /** @description A volume that also receives the cluster backups. Empty: none. */
+            /** @description A volume that also receives the backups of the cluster state. Allowed values: a volume's name, or empty. Empty: none. */
             backup_volume: string | null;
-            /** @description The number of cluster backups to keep. */
+            /** @description The number of cluster state backups that each node and `backup_volume` keep. Allowed values: 1 to 1000. */
             backups_kept: number | null;
             /** @description Whether the load balancer runs automatically. */
             balance_auto: boolean | null;
-            /** @description How long the balancer skips a VM that has migrated. */
+            /** @description How long the balancer skips a VM after that VM has migrated. Allowed values: 0 or more. */
             balance_cooldown_s: number | null;
-            /** @description How long demand is averaged, and an overload or a new node must last, before the balancer reacts. */
+            /** @description How long an overload or a new node must last before the balancer reacts. Allowed values: 1 to 86400. */
             balance_hold_s: number | null;
-            /** @description The interval between automatic balancer runs. */
+            /** @description The interval between automatic balancer runs. Allowed values: 1 to 86400. */
             balance_interval_s: number | null;
-            /** @description How aggressively the balancer moves VMs: low, medium or high. */
+            /** @description The load above which the balancer moves VMs off a node. Allowed values: `low`, `medium`, `high`. */
             balance_level: string | null;
-            /** @description The same for AMD hosts. */
+            /** @description The CPU of QEMU guests on AMD hosts, unless they set `--cpu-model`. Allowed values: `auto` or a QEMU model, then any of `,+FEATURE`, `,-FEATURE` and `,phys-bits=N`. */
             cpu_baseline_amd: string | null;
-            /** @description The CPU of VMs on Intel hosts: `auto` or a QEMU model, followed by flags, as in `Icelake-Server-v6,-la57`. */
+            /** @description The CPU of QEMU guests on Intel hosts, unless they set `--cpu-model`. Allowed values: `auto` or a QEMU model, then any of `,+FEATURE`, `,-FEATURE` and `,phys-bits=N`. */
             cpu_baseline_intel: string | null;
-            /** @description The maximum number of vCPUs per logical CPU. */
+            /** @description The maximum number of vCPUs per logical CPU of a node. Allowed values: 1 to 64. */
             cpu_overcommit: number | null;
-            /** @description The number of crashes within ten minutes after which a VM is held. */
+            /** @description The number of crashes or failed starts within ten minutes after which a VM is held. Allowed values: 1 to 255. */
             crashes_max: number | null;
-            /** @description The downtime target of live migrations. */
+            /** @description The downtime target of live migrations. Allowed values: 1 to 60000. */
             downtime_max_ms: number | null;
-            /** @description How many times a drain or failback tries to migrate each VM. */
+            /** @description How many times a drain or failback tries to migrate each VM. Allowed values: 1 to 20. */
             drain_tries_max: number | null;
-            /** @description How long after its last successful renewal a node pauses its VMs. */
+            /** @description How long after its last successful lease renewal a node pauses its VMs. Allowed values: 3 × `heartbeat_ms` to 600000. */
             freeze_ms: number | null;
-            /** @description The interval at which a node renews its lease. */
+            /** @description The interval at which each node renews its lease. Allowed values: 100 to 60000. */
             heartbeat_ms: number | null;
-            /** @description The convergence policy: slow, leave, stop or post-copy. See HotGuest. */
+            /** @description The convergence policy, for guests that write memory faster than it is copied. Allowed values: `slow`, `leave`, `stop`, `post-copy`. */
             hot_guest: string | null;
-            /** @description The number of losses within an hour after which a node is quarantined. */
+            /** @description The number of losses within an hour after which a node is quarantined. Allowed values: 1 to 255. */
             losses_max: number | null;
-            /** @description How long after its last reply to a node the leader declares it lost. */
+            /** @description How long after its last reply to a node the leader declares it lost. Allowed values: `freeze_ms` plus 20% (at least 500 more) to 900000. */
             lost_ms: number | null;
-            /** @description Memory that placement leaves free on every node. */
+            /** @description Memory that placement leaves free on every node. Allowed values: 0 or more. */
             memory_reserve_mib: number | null;
-            /** @description The limit for all migrations that leave one node. 0: unlimited. */
+            /** @description The bandwidth limit, in MiB/s, shared by all migrations that leave a node. Allowed values: 0 or more. 0: unlimited. */
             migration_bandwidth_mib_s: number | null;
-            /** @description The number of connections per migration. */
+            /** @description The number of connections per migration. Allowed values: 1 to 16. */
             migration_channels: number | null;
-            /** @description Comma-separated subnets for migration traffic. Empty: each node's configured addresses. */
+            /** @description The subnets that carry migration traffic. Allowed values: up to 16 comma-separated subnets, such as `10.0.1.0/24,fd00:1::/64`, or empty. Empty: as configured on each node. */
             migration_networks: string | null;
-            /** @description How long a migration may make no progress before it is aborted. */
+            /** @description How long a migration may make no progress before it is aborted. Allowed values: 10 to 86400. */
             migration_timeout_s: number | null;
-            /** @description tcp, compression, multichannel or rdma. See Transport. */
+            /** @description How migrations transfer memory. Allowed values: `tcp`, `compression`, `multichannel`, `rdma`. */
             migration_transport: string | null;
-            /** @description The limit on concurrent migrations to a node. 0: automatic. */
+            /** @description The maximum number of concurrent migrations to one node. Allowed values: 0 to 64. 0: automatic. */
             migrations_in_max: number | null;
-            /** @description The limit on concurrent migrations from a node. 0: automatic. */
+            /** @description The maximum number of concurrent migrations from one node. Allowed values: 0 to 64. 0: automatic. */
             migrations_out_max: number | null;
-            /** @description How long a quarantine lasts. 0: until the node is uncordoned. */
+            /** @description How long a quarantine lasts after the node's last loss. Allowed values: 0 to 2592000. 0: until uncordoned. */
             quarantine_s: number | null;
-            /** @description The minimum wait between fencing a lost owner and starting its VM elsewhere. */
+            /** @description The minimum wait between fencing a lost node's disks and restarting its VM. Allowed values: 1000 to 600000. */
             settle_ms_min: number | null;
-            /** @description The number of VMs that start at once on a node. 0: unlimited. */
+            /** @description The number of VMs that start at once on a node. Allowed values: 0 to 1000. 0: unlimited. */
             starts_max: number | null;
         };
         /** @description The cluster settings. `clusterctl explain NAME` and docs/settings.md give each one's default and allowed values. */
         SettingsInput: {
-            /** @description Whether to keep capacity for the loss of a fault domain too. */
+            /** @description Whether to keep capacity for the loss of a whole fault domain too. */
             admission_domain?: boolean | null;
-            /** @description The number of simultaneous node failures to keep capacity for. */
+            /** @description The number of simultaneous node failures to keep capacity for. Allowed values: 1 to 4. */
             admission_nodes?: number | null;
-            /** @description What happens when a change would leave too little capacity for failover: off, warn or enforce. */
+            /** @description What happens when a change would leave too little capacity for failover. Allowed values: `off`, `warn`, `enforce`. */
             admission_policy?: string | null;
             /** @description Whether nodes without KVM take VMs in a cluster that uses KVM. */
             allow_emulation?: boolean | null;
-            /** @description The interval between cluster backups. 0: only on request. */
+            /** @description The interval, in hours, at which every node backs up the cluster state. Allowed values: 0 to 8760. 0: only on request. */
             backup_every_h?: number | null;
-            /** @description A volume that also receives the cluster backups. Empty: none. */
+            /** @description A volume that also receives the backups of the cluster state. Allowed values: a volume's name, or empty. Empty: none. */
             backup_volume?: string | null;
-            /** @description The number of cluster backups to keep. */
+            /** @description The number of cluster state backups that each node and `backup_volume` keep. Allowed values: 1 to 1000. */
             backups_kept?: number | null;
             /** @description Whether the load balancer runs automatically. */
             balance_auto?: boolean | null;
-            /** @description How long the balancer skips a VM that has migrated. */
+            /** @description How long the balancer skips a VM after that VM has migrated. Allowed values: 0 or more. */
             balance_cooldown_s?: number | null;
-            /** @description How long demand is averaged, and an overload or a new node must last, before the balancer reacts. */
+            /** @description How long an overload or a new node must last before the balancer reacts. Allowed values: 1 to 86400. */
             balance_hold_s?: number | null;
-            /** @description The interval between automatic balancer runs. */
+            /** @description The interval between automatic balancer runs. Allowed values: 1 to 86400. */
             balance_interval_s?: number | null;
-            /** @description How aggressively the balancer moves VMs: low, medium or high. */
+            /** @description The load above which the balancer moves VMs off a node. Allowed values: `low`, `medium`, `high`. */
             balance_level?: string | null;
-            /** @description The same for AMD hosts. */
+            /** @description The CPU of QEMU guests on AMD hosts, unless they set `--cpu-model`. Allowed values: `auto` or a QEMU model, then any of `,+FEATURE`, `,-FEATURE` and `,phys-bits=N`. */
             cpu_baseline_amd?: string | null;
-            /** @description The CPU of VMs on Intel hosts: `auto` or a QEMU model, followed by flags, as in `Icelake-Server-v6,-la57`. */
+            /** @description The CPU of QEMU guests on Intel hosts, unless they set `--cpu-model`. Allowed values: `auto` or a QEMU model, then any of `,+FEATURE`, `,-FEATURE` and `,phys-bits=N`. */
             cpu_baseline_intel?: string | null;
-            /** @description The maximum number of vCPUs per logical CPU. */
+            /** @description The maximum number of vCPUs per logical CPU of a node. Allowed values: 1 to 64. */
             cpu_overcommit?: number | null;
-            /** @description The number of crashes within ten minutes after which a VM is held. */
+            /** @description The number of crashes or failed starts within ten minutes after which a VM is held. Allowed values: 1 to 255. */
             crashes_max?: number | null;
-            /** @description The downtime target of live migrations. */
+            /** @description The downtime target of live migrations. Allowed values: 1 to 60000. */
             downtime_max_ms?: number | null;
-            /** @description How many times a drain or failback tries to migrate each VM. */
+            /** @description How many times a drain or failback tries to migrate each VM. Allowed values: 1 to 20. */
             drain_tries_max?: number | null;
-            /** @description How long after its last successful renewal a node pauses its VMs. */
+            /** @description How long after its last successful lease renewal a node pauses its VMs. Allowed values: 3 × `heartbeat_ms` to 600000. */
             freeze_ms?: number | null;
-            /** @description The interval at which a node renews its lease. */
+            /** @description The interval at which each node renews its lease. Allowed values: 100 to 60000. */
             heartbeat_ms?: number | null;
-            /** @description The convergence policy: slow, leave, stop or post-copy. See HotGuest. */
+            /** @description The convergence policy, for guests that write memory faster than it is copied. Allowed values: `slow`, `leave`, `stop`, `post-copy`. */
             hot_guest?: string | null;
-            /** @description The number of losses within an hour after which a node is quarantined. */
+            /** @description The number of losses within an hour after which a node is quarantined. Allowed values: 1 to 255. */
             losses_max?: number | null;
-            /** @description How long after its last reply to a node the leader declares it lost. */
+            /** @description How long after its last reply to a node the leader declares it lost. Allowed values: `freeze_ms` plus 20% (at least 500 more) to 900000. */
             lost_ms?: number | null;
-            /** @description Memory that placement leaves free on every node. */
+            /** @description Memory that placement leaves free on every node. Allowed values: 0 or more. */
             memory_reserve_mib?: number | null;
-            /** @description The limit for all migrations that leave one node. 0: unlimited. */
+            /** @description The bandwidth limit, in MiB/s, shared by all migrations that leave a node. Allowed values: 0 or more. 0: unlimited. */
             migration_bandwidth_mib_s?: number | null;
-            /** @description The number of connections per migration. */
+            /** @description The number of connections per migration. Allowed values: 1 to 16. */
             migration_channels?: number | null;
-            /** @description Comma-separated subnets for migration traffic. Empty: each node's configured addresses. */
+            /** @description The subnets that carry migration traffic. Allowed values: up to 16 comma-separated subnets, such as `10.0.1.0/24,fd00:1::/64`, or empty. Empty: as configured on each node. */
             migration_networks?: string | null;
-            /** @description How long a migration may make no progress before it is aborted. */
+            /** @description How long a migration may make no progress before it is aborted. Allowed values: 10 to 86400. */
             migration_timeout_s?: number | null;
-            /** @description tcp, compression, multichannel or rdma. See Transport. */
+            /** @description How migrations transfer memory. Allowed values: `tcp`, `compression`, `multichannel`, `rdma`. */
             migration_transport?: string | null;
-            /** @description The limit on concurrent migrations to a node. 0: automatic. */
+            /** @description The maximum number of concurrent migrations to one node. Allowed values: 0 to 64. 0: automatic. */
             migrations_in_max?: number | null;
-            /** @description The limit on concurrent migrations from a node. 0: automatic. */
+            /** @description The maximum number of concurrent migrations from one node. Allowed values: 0 to 64. 0: automatic. */
             migrations_out_max?: number | null;
-            /** @description How long a quarantine lasts. 0: until the node is uncordoned. */
+            /** @description How long a quarantine lasts after the node's last loss. Allowed values: 0 to 2592000. 0: until uncordoned. */
             quarantine_s?: number | null;
-            /** @description The minimum wait between fencing a lost owner and starting its VM elsewhere. */
+            /** @description The minimum wait between fencing a lost node's disks and restarting its VM. Allowed values: 1000 to 600000. */
             settle_ms_min?: number | null;
-            /** @description The number of VMs that start at once on a node. 0: unlimited. */
+            /** @description The number of VMs that start at once on a node. Allowed values: 0 to 1000. 0: unlimited. */
             starts_max?: number | null;
         };
         /** @description A snapshot of all disks of a VM. */
@@ -6487,7 +6487,7 @@ export interface operations {
                     defined?: number | null;
                     /** @description Only return the result. */
                     dry_run?: boolean;
-                    /** @description Disks without a path and NICs without a MAC address match the VM's existing ones, in order. */
+                    /** @description Disks without a path and NICs without a MAC address match existing ones by serial, slot, network or order. */
                     spec?: components["schemas"]["VmSpecInput"] | null;
                     /** @description Whether a new VM starts. */
                     start?: boolean;
