@@ -242,9 +242,11 @@ mod tests {
     fn only_a_missing_destination_gives_no_plan() {
         let mut world = World::new(1, 4_096);
         let vm = world.running("web", 64, SOURCE);
+        let token = world.vm(vm).ownership.token;
+        world.done(Command::DisksMade { vm, token });
         assert!(plan(&world, vm, |_| {}).is_err());
         let named = plan(&world, vm, |it| it.to = Some(SOURCE)).unwrap();
-        assert!(named.command.is_err());
+        assert!(fails(&named, "running"), "{named:?}");
     }
 
     #[test]

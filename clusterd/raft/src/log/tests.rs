@@ -321,8 +321,8 @@ fn last_of(dir: &Path) -> Option<LogId> {
 
 /// The directory that a child of the next test writes to until it is killed.
 const CHILD_DIR: &str = "BATON_TEST_LOG_DIR";
-/// The number of the child's entries that fill the journal.
-const ENTRIES_PER_JOURNAL: usize = 256;
+/// The number of the child's entries that fill the journal. Fewer would exceed the size limit of an entry.
+const ENTRIES_PER_JOURNAL: usize = 1_024;
 /// Leaves room for the headers in each record's last block.
 const ENTRY_BYTES: usize = JOURNAL_BYTES as usize / ENTRIES_PER_JOURNAL - 2_048;
 
