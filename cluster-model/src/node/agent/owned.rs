@@ -77,6 +77,15 @@ impl Owned<'_> {
         end.into_iter().chain([self.release(reason)]).collect()
     }
 
+    /// Whether the monitor is the source of the VM's active migration to another monitor.
+    fn is_sending(&self, monitor: &MonitorView) -> bool {
+        let active = self.state.active_migration(self.vm.id);
+        let both = active.zip(monitor.migration.as_ref());
+        both.is_some_and(|(active, part)| {
+            part.id == active.id && part.side == Side::Source && !active.options.is_in_place()
+        })
+    }
+
     fn thaw(&self, monitor: &MonitorView) -> Act {
         Act::Thaw {
             vm: self.vm.id,
@@ -229,6 +238,11 @@ impl Owned<'_> {
         }
         match monitor.phase {
             MonitorPhase::Ready => vec![kill(monitor, "left over from an interrupted start")],
+            // A source that is slow to exit may have sent everything. A release would abort the migration, so the
+            // destination decides first, as for a source that is already gone.
+            MonitorPhase::Failed if monitor.writes_unanswered && self.is_sending(monitor) => {
+                vec![kill(monitor, "the monitor failed")]
+            }
             MonitorPhase::Failed => vec![
                 kill(monitor, "the monitor failed"),
                 self.release(ReleaseReason::MonitorEnded(

@@ -395,6 +395,18 @@ fn dead_quiet_source_awaits_destination() {
 }
 
 #[test]
+fn slowly_exiting_source_awaits_destination() {
+    let mut world = world();
+    let vm = world.running("a", 64, S);
+    let mut exiting = monitor(vm, world.token(vm), MonitorPhase::Failed);
+    let (migration, _) = world.migrate(vm, D);
+    exiting.migration = part(migration, Side::Source);
+    exiting.writes_unanswered = true;
+    let acts = decide(&world.state, &view(&world, S, vec![exiting]));
+    assert!(matches!(acts[..], [Act::Kill { .. }]), "{acts:?}");
+}
+
+#[test]
 fn no_restart_while_migration_is_open() {
     let mut world = world();
     let vm = world.running("a", 64, S);
