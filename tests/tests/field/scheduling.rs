@@ -165,6 +165,16 @@ async fn placement_rules_are_checked_and_repaired() -> anyhow::Result<()> {
         .refuses("rule set apart anti-affinity --vm app,db", "together")
         .await?;
 
+    // A preview does not name a member of the group that is outside the token's tags.
+    cluster.does("vm set app --add-tag web").await?;
+    let created = cluster
+        .does("token create ann --role operator --tag web")
+        .await?;
+    let token = created.split_whitespace().find(|it| it.starts_with("BT1."));
+    let token = token.ok_or_else(|| anyhow::anyhow!("no token in {created}"))?;
+    let preview = format!("--token {token} migrate app --dry-run");
+    cluster.refuses(&preview, "E-DENIED").await?;
+
     let drained = json(&cluster, "drain n1 n2 --deadline 5m").await?;
     ensure!(
         drained[0]["gone"] == 2 && drained[1]["shut_down"] == 1,

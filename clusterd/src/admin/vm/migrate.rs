@@ -87,6 +87,10 @@ impl AdminService {
             );
             status(Code::FailedPrecondition, "E-NOPLACE", message)
         })?;
+        // A preview names the followers too.
+        for (follower, _) in &plan.followers {
+            principal.may_touch(state.vms.get(follower))?;
+        }
         let nic_warnings = self.nic_warnings(&state, &vm, plan.to).await;
         let mut reply = preview(&state, &plan, nic_warnings);
         if request.dry_run {
@@ -102,7 +106,6 @@ impl AdminService {
         })?;
         let (mut commands, mut followers) = (vec![command], Vec::new());
         for (follower, command) in plan.followers {
-            principal.may_touch(state.vms.get(&follower))?;
             commands.push(command.map_err(|rejection| rejected(&state, &rejection))?);
             followers.push(follower);
         }
