@@ -130,7 +130,7 @@ impl GuestServices {
     async fn poll(&self) -> Result<(), HostError> {
         let status = self.guest.call("query-status", Value::Null).await?;
         if status["status"] == "internal-error" {
-            self.guest.reporter.fail("KVM cannot continue running this guest; if KVM is nested or emulated, try qemu-accel = \"tcg\"".into());
+            self.guest.reporter.fail("KVM cannot continue running this guest; if KVM is nested or emulated, try qemu-accel = \"tcg\", with the cluster setting allow_emulation=true".into());
         }
         // QEMU may have refused `cont` after the wait for its reply had ended.
         if matches!(status["status"].as_str(), Some("paused" | "postmigrate")) {
