@@ -175,7 +175,7 @@ pub struct ReceiveStatus {
     pub rest: PostCopyStatus,
     /// The memory that post-copy has yet to fetch.
     pub missing_bytes: u64,
-    /// The source's timestamps from *Final*, on its own clock. `complete_ns` stays 0.
+    /// The source's timestamps from *Final*, on its own clock. Their `complete_ns` stays 0.
     pub source_timings: SendTimings,
     /// The error message; empty unless `stage` is `Failed`.
     pub failure: String,

@@ -1,4 +1,7 @@
 //! The host's clocks: boot time for leases, monotonic for timings, real time for the guest's clock over a migration.
+//!
+//! Leases use [`boottime_ns`]. Tests can shift that clock: [`may_step`] tells whether one does, and
+//! [`kernel_boottime_ns`] converts a deadline to the unshifted clock that kernel timers use.
 
 use nix::time::{ClockId, clock_gettime};
 

@@ -11,9 +11,13 @@
 //!     │ arrived         │  │ stopping for the cutover
 //!     ▼                 │  ▼
 //!   COMPLETE ── permit ─┤ STOPPING ── said quiet ──► QUIET ── re-key, permit ──► RUNNING
-//!                       └──┘ given up: FROZEN, or RUNNING by the permit it had
-//!   any ── shut down ──► STOPPED      any ── failed ──► FAILED
+//!                       │  │ given up
+//!                       │  ▼
+//!              permit   └ FROZEN
 //! ```
+//!
+//! A shutdown leads to STOPPED, but is refused in QUIET, INCOMING, COMPLETE and FAILED. A failure leads to FAILED, except
+//! from STOPPED.
 //!
 //! A lease that expires during STOPPING leads to FROZEN, because draining disks are still being written. QUIET is
 //! binding: lease expiry, a lease extension or a permit without a re-key does not leave it. Both phases retain a
@@ -432,7 +436,7 @@ mod tests {
                 _ => GuestEnd::Now,
             };
             assert_eq!(phase.guest_end(), expected, "{phase}");
-            // No transition loses the deferred request: the guest either resumes with a permit or ends.
+            // From these phases, only a permit leads to RUNNING, and nothing leads to READY.
             if expected == GuestEnd::WhereItRunsNext {
                 for event in EVENTS {
                     let next = phase.after(event).unwrap_or(phase);

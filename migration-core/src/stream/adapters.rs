@@ -71,6 +71,7 @@ impl StreamSource for OwnStreamSource {
         self.stream.stop_now().await
     }
 
+    /// Releases the final state, which the paused hypervisor holds back until its disks are flushed.
     fn send_rest(&self) {
         self.stream.let_rest_go();
     }

@@ -134,7 +134,7 @@ impl Flow {
         (self.window_bytes() / 4).clamp(CHUNK_BYTES_MIN, CHUNK_BYTES_MAX as u64) as usize
     }
 
-    /// Whether compressors with a combined speed of `bytes_s` can keep the link busy.
+    /// Whether the link is clearly slower than compressors with a combined speed of `bytes_s`. False until it is measured.
     pub fn is_slower_than(&self, bytes_s: u64) -> bool {
         let needed = scaled(self.link_bytes_s, COMPRESSION_MARGIN_PERCENT, 100);
         self.link_bytes_s != 0 && bytes_s > needed

@@ -1,7 +1,11 @@
 //! Maps the monitor's errors to gRPC status codes.
 //!
 //! A stale fencing token or daemon incarnation is `PermissionDenied`. A call that does not fit the monitor's current
-//! state is `FailedPrecondition`, and a step that began but could not finish is `Aborted`.
+//! state is `FailedPrecondition`, and a step that began but could not finish is `Aborted`. A failed pause is `Aborted`
+//! for a stop, and `FailedPrecondition` for a re-key or an action.
+//!
+//! Among the variants, `EarlierLife` is a stale incarnation, `Tripped` a failure that a test injected, `StorageWaits`
+//! unresponsive storage, and `AlreadyProved` a migration whose source has already authenticated.
 
 use tonic::Status;
 

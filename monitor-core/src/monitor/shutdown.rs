@@ -5,6 +5,9 @@
 //!                       └─ the timeout expires ────────────────────────────► TimedOut
 //! ```
 //! The wait runs in the monitor, so it survives a restart of `clusterd`. It holds no lock: the guest can still be thawed and re-keyed.
+//!
+//! The *gate* allows or blocks the VM's execution and I/O. *Holding* it blocks disk I/O, and *closing* it also stops the
+//! vCPUs. `check_call` rejects a caller whose fencing token is stale.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,8 +57,8 @@ impl Shutdown {
 }
 
 impl Monitor {
-    /// Stops the VM and waits until it has stopped. Unless `force` is set, the guest gets the default time to shut down and the
-    /// disks are drained.
+    /// Stops the VM and waits until it has stopped. Unless `force` is set, a running guest gets the timeout in force,
+    /// or else the default, to shut down, and its disks are drained.
     pub async fn stop(&self, token: Option<Token>, force: bool) -> Result<(), StopError> {
         if self.prepare_stop(token, force).await? {
             let in_force = self.lock().shutdown.timeout_s();
@@ -103,7 +106,7 @@ impl Monitor {
         };
         self.notify();
         if asks {
-            // A paused guest would not notice the request.
+            // Resume a paused guest, which would not notice the request.
             self.set_standstill(PauseReason::Paused, false).await?;
         }
         Ok(asks)
@@ -157,7 +160,7 @@ impl Monitor {
         let phase = self.lock().phase;
         phase.after(Event::ShutDown)?;
         if phase == Phase::Stopped && !force {
-            // The guest has shut down, and its disks were drained then.
+            // Already stopped; any draining was done then.
             return Ok(());
         }
         self.shut_down(phase, force).await?;
