@@ -212,7 +212,7 @@ impl BatchCompressor {
     }
 
     /// Records the last batch's measurements, and decides whether to compress the next one.
-    pub fn record_outcome(&mut self, outcome: BatchOutcome, link: &Link) {
+    pub(crate) fn record_outcome(&mut self, outcome: BatchOutcome, link: &Link) {
         update_average(
             &mut self.costs.read,
             picoseconds_per_byte(outcome.read_ns, outcome.bytes),
@@ -263,7 +263,7 @@ impl BatchDecompressor {
     }
 
     /// Decompresses a *Changes* payload. Also returns the bitmap of delta pages, and the checksum after applying them.
-    pub fn decompress_changes(
+    pub(crate) fn decompress_changes(
         &mut self,
         payload: &[u8],
     ) -> Result<(&mut [u8], Changed, u64), FrameError> {

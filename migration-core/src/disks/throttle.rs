@@ -7,7 +7,7 @@
 const FLOOR_BYTES: (u64, u64) = (1 << 20, 16 << 20);
 
 /// Returns a backlog that is small enough to send while the guest is paused: 10 ms of data at this rate.
-pub fn target_backlog(rate_bytes_s: u64) -> u64 {
+pub(crate) fn target_backlog(rate_bytes_s: u64) -> u64 {
     (rate_bytes_s / 100).clamp(FLOOR_BYTES.0, FLOOR_BYTES.1)
 }
 

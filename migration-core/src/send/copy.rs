@@ -24,7 +24,7 @@ use tokio::time::Instant;
 /// The interval for reporting zero pages, well below the stall timeout.
 const ZEROS_EVERY: Duration = Duration::from_millis(500);
 
-pub const ALL_CHUNKS: Range<ChunkPosition> = ChunkPosition {
+pub(crate) const ALL_CHUNKS: Range<ChunkPosition> = ChunkPosition {
     region: 0,
     chunk: 0,
 }..ChunkPosition::END;

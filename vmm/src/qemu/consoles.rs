@@ -159,7 +159,7 @@ impl StderrLog {
     }
 
     /// Returns the child's last lines, if it has exited and printed any.
-    pub fn last_lines(&self) -> Option<String> {
+    pub(crate) fn last_lines(&self) -> Option<String> {
         let state = self.state.lock().ok()?;
         let (state, _) = self
             .ended

@@ -320,7 +320,7 @@ impl QemuGuest {
     }
 
     /// Sends `cont` again if the guest may run. The next poll checks the result.
-    pub fn retry_resume(&self) {
+    pub(crate) fn retry_resume(&self) {
         if let Some(permitted) = &*self.permitted() {
             let _ = permitted.send_cont(&self.qmp);
         }
@@ -337,7 +337,7 @@ impl QemuGuest {
     }
 
     /// Returns whether the guest has been paused for so long that its clock must be set.
-    pub fn has_paused_long(&self) -> bool {
+    pub(crate) fn has_paused_long(&self) -> bool {
         let since = self.stopped_ns.load(Ordering::SeqCst);
         since != 0 && clock::monotonic_ns().saturating_sub(since) > CLOCK_BEHIND_NS
     }

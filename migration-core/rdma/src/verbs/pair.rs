@@ -369,7 +369,7 @@ impl QueuePair {
     ///
     /// # Errors
     /// If the connection has broken, which is permanent. Earlier completions are still appended.
-    pub fn poll_completions(&mut self, done: &mut Vec<WorkCompletion>) -> io::Result<()> {
+    pub(crate) fn poll_completions(&mut self, done: &mut Vec<WorkCompletion>) -> io::Result<()> {
         let mut batch = [Completion::default(); BATCH];
         // SAFETY: this object owns the queue, and `batch` has `BATCH` entries.
         let count = unsafe {
