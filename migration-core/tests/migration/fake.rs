@@ -26,6 +26,8 @@ pub struct Fake {
     pub logging: AtomicBool,
     running: Mutex<bool>,
     run_again: Condvar,
+    /// While this is locked, the VM does not pause, so its migration cannot end.
+    pub pause_gate: Arc<tokio::sync::Mutex<()>>,
     pub quiet: AtomicBool,
     pub loaded: Mutex<Option<Vec<u8>>>,
     pub refuse_to_load: AtomicBool,
@@ -75,6 +77,7 @@ impl Fake {
             logging: AtomicBool::new(false),
             running: Mutex::new(true),
             run_again: Condvar::new(),
+            pause_gate: Arc::default(),
             quiet: AtomicBool::new(false),
             loaded: Mutex::new(None),
             refuse_to_load: AtomicBool::new(false),
@@ -309,6 +312,7 @@ impl MachineSource for Fake {
     }
 
     async fn pause(&self) -> Result<u64, HostError> {
+        drop(self.pause_gate.lock().await);
         *self.running.lock().unwrap() = false;
         Ok(monotonic_ns())
     }

@@ -329,7 +329,8 @@ async fn slow_link_gets_compressed_pages() {
     for capabilities in [Capabilities::NONE, Capabilities::OURS] {
         let (source, sink) = (Fake::filled(7), Fake::new());
         let mut attempt = in_process(1);
-        attempt.send_options.cap = BandwidthCap::new(20 << 20);
+        // Slow enough to remain the bottleneck on a loaded host.
+        attempt.send_options.cap = BandwidthCap::new(2 << 20);
         attempt.send_options.capabilities = capabilities;
         let outcome = attempt.run(&source, &sink).await;
         assert_moved(&outcome, &source, &sink);

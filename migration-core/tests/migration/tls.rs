@@ -220,10 +220,13 @@ async fn rejected_tls_clients_do_not_disturb() {
     let _guest = Guest::start(&source, 100, Duration::from_micros(500));
     let mut attempt = scene.attempt(2);
     attempt.send_options.cap = BandwidthCap::new(16 << 20);
+    attempt.send_options.stop_timeout = Duration::from_secs(60);
     let mut status = attempt.source_status.subscribe();
     let asked = Arc::clone(&scene);
+    // The destination stops answering when the migration ends, so that must wait for the last stranger.
+    let unfinished = Arc::clone(&source.pause_gate).lock_owned().await;
     let strangers = tokio::spawn(async move {
-        let scene = asked;
+        let (scene, _unfinished) = (asked, unfinished);
         // Before, at the beginning, and in the middle of the copy.
         let mut half_open = Vec::new();
         for pages in [0, 1, 1000] {

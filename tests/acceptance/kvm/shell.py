@@ -5,8 +5,8 @@ import socket
 import time
 
 PORT = 23
-TIMEOUT_S = 900
-"""The real time after which a machine counts as hung."""
+TIMEOUT_S = 1500
+"""The real time after which a machine counts as hung. It exceeds clusterctl's timeout in the emulated host."""
 
 _END = re.compile(rb"\n== exit (\d+)\n\Z")
 

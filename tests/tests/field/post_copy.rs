@@ -11,12 +11,14 @@ use tests::ensure_data;
 use super::{migrations, setup};
 
 /// At this limit the first round takes seconds, during which the guest dirties nearly all its working set again.
-const BANDWIDTH: &str = "30MiB";
+const BANDWIDTH: &str = "3MiB";
 
+/// The guest needs three seconds to touch its working set, so post-copy lasts long enough to inject a fault. The rate is
+/// low enough for a user-mode guest on a loaded host.
 fn hot() -> TestVm {
     TestVm {
-        working_set_mib: 64,
-        dirty_mib_s: 80,
+        working_set_mib: 24,
+        dirty_mib_s: 8,
         ..TestVm::small("hot")
     }
 }
