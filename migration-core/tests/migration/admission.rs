@@ -41,9 +41,13 @@ async fn rejected_clients_do_not_disturb_the_source() {
     let (caller, port, _) = network(0, Cut::Never);
     let mut attempt = Attempt::new(Arc::clone(&caller) as Arc<dyn Connector>, port, 2);
     attempt.send_options.cap = BandwidthCap::new(16 << 20);
+    attempt.send_options.stop_timeout = Duration::from_secs(60);
     let mut status = attempt.source_status.subscribe();
+    // The destination stops answering when the migration ends, so that must wait for the last stranger.
+    let unfinished = Arc::clone(&source.pause_gate).lock_owned().await;
 
     let strangers = tokio::spawn(async move {
+        let _unfinished = unfinished;
         // Before, at the beginning, and in the middle of the copy.
         for pages in [0, 1, 1000] {
             status

@@ -346,7 +346,7 @@ async fn small_changes_are_sent_as_deltas() {
         let (source, sink) = (Fake::filled(36), Fake::new());
         let _guest = Guest::within(16, &source, 400, Duration::from_micros(100));
         let mut attempt = in_process(2);
-        attempt.send_options.cap = BandwidthCap::new(8 << 20);
+        attempt.send_options.cap = BandwidthCap::new(3 << 20);
         attempt.send_options.capabilities = capabilities;
         // Neither case converges before the last round.
         attempt.send_options.policy = Policy {
