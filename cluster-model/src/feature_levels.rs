@@ -133,6 +133,9 @@ pub const HARDWARE_REVISIONS: u32 = 3;
 /// A failback waits for VMs that are still migrating away from its node.
 pub(crate) const FAILBACK_IN_FLIGHT: u32 = 4;
 
+/// A VM can be protected from deletion.
+pub(crate) const DELETION_PROTECTION: u32 = 4;
+
 /// A silent guest agent can count as a crash.
 pub(crate) const AGENT_TIMEOUT: u32 = 4;
 

@@ -48,6 +48,7 @@ const WRITTEN: [&str; 12] = [
 /// Fields of those messages that JSON omits when unset, so that older releases can read the file.
 const OMITTED_IF_UNSET: &[&str] = &[
     "VmSpec.scheduling",
+    "VmSpec.protected",
     "SchedulingPolicy.drain",
     "SchedulingPolicy.auto_migrate",
     "SchedulingPolicy.preemptible",

@@ -340,9 +340,10 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             let mut connection = c.connect().await?;
             // Leave a missing VM to the server: this may be a retry of the request that deleted it.
             let known = find(&mut connection, &name).await.ok();
-            let is_stopping = known
-                .as_ref()
-                .is_some_and(|vm| vm.state() == VmState::Stopping);
+            // The server refuses a protected VM, so it must not be powered off for its deletion.
+            let is_stopping = known.as_ref().is_some_and(|vm| {
+                vm.state() == VmState::Stopping && !changes::desired_spec(vm).protected()
+            });
             let has_snapshots = known
                 .iter()
                 .flat_map(|vm| &vm.snapshots)

@@ -267,6 +267,9 @@ impl AdminService {
         }
         let state = self.cluster_state()?;
         let vm = vm_named(principal, &state, &request.name)?.clone();
+        // This comes first, so that nobody is advised to stop a VM that cannot be deleted.
+        vm.check_unprotected()
+            .map_err(|rejection| rejected(&state, &rejection))?;
         let runs = vm.desired == Desired::Running && vm.held.is_none();
         if runs || vm.ownership.owner.is_some() {
             return Err(status(

@@ -108,6 +108,34 @@ async fn test_guest_and_empty_names_destroy_nothing() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn protected_vm_is_not_deleted() -> anyhow::Result<()> {
+    let cluster = one_node().await?;
+    cluster
+        .does("vm create db --memory 64 --disk vol-a:8MiB --protected")
+        .await?;
+    let advice = "vm set db --protected=false";
+    cluster.refuses("-y vm delete db", advice).await?;
+    cluster.stop("db").await?;
+
+    // A definition that does not mention the protection keeps it.
+    let file = cluster.vm("db").await?.disks[0].path.clone();
+    let disk = format!("{{volume: vol-a, path: {file}, size_bytes: 8MiB}}");
+    cluster
+        .does(&format!("{} --no-start", apply(&cluster, "db", &disk)?))
+        .await?;
+    cluster.refuses("-y vm delete db", advice).await?;
+    ensure_data!(
+        cluster.local.nfs_root().join(&file).exists(),
+        "{file} is gone"
+    );
+
+    cluster.does("vm clone db copy --no-start").await?;
+    cluster.does("-y vm delete copy").await?;
+    cluster.does(advice).await?;
+    cluster.does("-y vm delete db").await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn backup_deletes_only_abandoned_snapshots() -> anyhow::Result<()> {
     let cluster = one_node().await?;
     cluster.create(&TestVm::small("db")).await?;

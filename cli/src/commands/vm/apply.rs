@@ -122,7 +122,7 @@ async fn plan(
     Document { name, spec }: Document,
     is_single: bool,
 ) -> Result<Plan, CliError> {
-    super::devices::require_agent_timeout(connection, &spec).await?;
+    super::devices::require_level_4_options(connection, &spec).await?;
     let mut request = VmApplyRequest {
         change: c.change_of("diff"),
         name,

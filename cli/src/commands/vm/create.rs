@@ -94,6 +94,9 @@ pub struct CreateArgs {
     /// Disable high availability: do not restart the VM on another node when its node is lost.
     #[arg(long)]
     no_failover: bool,
+    /// Protect the VM from deletion.
+    #[arg(long)]
+    protected: bool,
     /// Keep the VM running without a lease until the storage server rejects its I/O.
     #[arg(long)]
     run_until_fenced: bool,
@@ -225,6 +228,7 @@ fn spec(args: &CreateArgs, on_device: bool) -> Result<VmSpec, CliError> {
         migration_transport: args.migration_transport.unwrap_or_default().into(),
         witness: args.witness.clone(),
         tags: args.tag.clone(),
+        protected: args.protected.then_some(true),
         ..VmSpec::default()
     };
     devices::set_cpu_model(&mut spec, &args.cpu_model)?;

@@ -223,7 +223,7 @@ pub(super) async fn require_device_options(
     if matches!(&spec.boot, Some(Boot::Disk(pc)) if pc.nested() || !pc.cpu_flags().is_empty()) {
         crate::commands::cpu::require_level(connection).await?;
     }
-    require_agent_timeout(connection, spec).await?;
+    require_level_4_options(connection, spec).await?;
     let has_options = matches!(&spec.boot, Some(Boot::Disk(pc)) if !pc.smbios_serial().is_empty())
         || spec
             .disks
@@ -238,20 +238,23 @@ pub(super) async fn require_device_options(
     Ok(())
 }
 
-/// Refuses an agent timeout that an older node would silently drop.
-pub(super) async fn require_agent_timeout(
+/// Refuses the options of format level 4 that an older node would silently drop.
+pub(super) async fn require_level_4_options(
     connection: &mut Connection,
     spec: &VmSpec,
 ) -> Result<(), CliError> {
     const LEVEL: u32 = 4;
-    if matches!(&spec.boot, Some(Boot::Disk(pc)) if pc.agent_timeout_s() != 0) {
-        let request = proto::admin::UpgradeStatusRequest {};
-        let status = connection.api.upgrade_status(request).await?;
-        if status.into_inner().level < LEVEL {
-            return Err(CliError::Local(format!(
-                "the agent timeout needs format level {LEVEL}; see: clusterctl explain E-LEVEL"
-            )));
-        }
+    let option = match &spec.boot {
+        Some(Boot::Disk(pc)) if pc.agent_timeout_s() != 0 => "the agent timeout",
+        _ if spec.protected() => "deletion protection",
+        _ => return Ok(()),
+    };
+    let request = proto::admin::UpgradeStatusRequest {};
+    let status = connection.api.upgrade_status(request).await?;
+    if status.into_inner().level < LEVEL {
+        return Err(CliError::Local(format!(
+            "{option} needs format level {LEVEL}; see: clusterctl explain E-LEVEL"
+        )));
     }
     Ok(())
 }

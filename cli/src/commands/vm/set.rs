@@ -30,6 +30,9 @@ pub struct SetArgs {
     /// Restart the VM on another node when its node is lost (high availability): true or false.
     #[arg(long, value_name = "BOOL")]
     failover: Option<bool>,
+    /// Protect the VM from deletion. Use --protected=false to allow it again.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    protected: Option<bool>,
     /// Action when the guest reboots: restart or stop.
     #[arg(long, value_name = "ACTION", value_parser = on_end)]
     on_reboot: Option<OnEnd>,
@@ -180,6 +183,7 @@ impl SetArgs {
             devices::set_cpu_model(spec, word)?;
         }
         spec.on_isolation = self.on_isolation.map_or(spec.on_isolation, i32::from);
+        spec.protected = self.protected.or(spec.protected);
         spec.tags.retain(|tag| !self.remove_tag.contains(tag));
         spec.tags.extend(self.add_tag.iter().cloned());
         if self.scheduling.are_given() {

@@ -62,6 +62,9 @@ pub(super) fn describe(vm: &VmView) -> String {
             super::scheduling::describe(policy)
         ));
     }
+    if vm.spec.as_ref().is_some_and(|spec| spec.protected()) {
+        lines.push("protected    from deletion".to_owned());
+    }
     if !vm.held.is_empty() {
         lines.push(format!("held         {}", vm.held));
     }

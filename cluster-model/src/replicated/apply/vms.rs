@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::specs::check_policy;
+use super::specs::{bad, check_policy};
 use super::{Applied, Entry, name_taken};
 use crate::ids::{LogIndex, Name, NodeId, Token, VmId};
 use crate::replicated::event::{Object, Severity, counted};
@@ -72,6 +72,14 @@ impl Vm {
             qemu_cpu_extras: Default::default(),
             stop_timeout_s: None,
             shutdown_timed_out: false,
+        }
+    }
+
+    /// Rejects the deletion of a protected VM.
+    pub fn check_unprotected(&self) -> Result<(), Rejection> {
+        match self.spec.protected {
+            true => bad(text!(FieldVm), text!(VmProtected, vm = self.name)),
+            false => Ok(()),
         }
     }
 
@@ -184,6 +192,7 @@ impl ClusterState {
         keep_disks: bool,
     ) -> Applied {
         let known = self.vm(vm)?;
+        known.check_unprotected()?;
         if let Some(owner) = known.ownership.owner
             && entry.safeguards.hold(Safeguard::OwnedStay)
         {

@@ -21,6 +21,7 @@ levels! {
         cpu_model = CPU_FEATURES,
         uuid = IDENTITY,
         scheduling = SCHEDULER,
+        protected = DELETION_PROTECTION,
     }
     struct DiskSpec = FIRST {
         volume, path, size_bytes, source,

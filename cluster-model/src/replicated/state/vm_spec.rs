@@ -152,6 +152,9 @@ pub struct VmSpec {
     /// The policy for drains, balancing and failover.
     #[serde(default, skip_serializing_if = "is_default")]
     pub scheduling: SchedulingPolicy,
+    /// Whether the VM is protected from deletion.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub protected: bool,
 }
 
 impl VmSpec {
@@ -175,6 +178,7 @@ impl VmSpec {
             tags: BTreeSet::new(),
             uuid: None,
             scheduling: SchedulingPolicy::default(),
+            protected: false,
         }
     }
 
@@ -198,6 +202,7 @@ impl VmSpec {
             migration_transport: wanted.migration_transport,
             tags: wanted.tags.clone(),
             scheduling: wanted.scheduling,
+            protected: wanted.protected,
             ..self.clone()
         }
     }

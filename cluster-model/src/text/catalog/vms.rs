@@ -86,6 +86,8 @@ messages! {
     InvalidVlan(min, max) "VLANs go from {min} to {max}"
 
     // apply/vms.rs
+    VmProtected(vm)
+        "{vm} is protected from deletion; to allow it, run: clusterctl vm set {vm} --protected=false"
     LimitVms "VMs"
     VmCreated(name, vcpus, memory_mib, disks) "{name}: {vcpus}, {memory_mib} MiB, {disks}"
     VmChanged(name, changes) "{name}: {changes}"

@@ -84,6 +84,7 @@ pub fn parse(spec: wire::VmSpec) -> Result<(VmSpec, Vec<DiskSpec>), Status> {
         tags: tags?,
         uuid,
         scheduling: super::scheduling_policy::parse(spec.scheduling)?,
+        protected: spec.protected.unwrap_or_default(),
     };
     Ok((spec, disks?))
 }
@@ -462,6 +463,7 @@ pub(in crate::admin) fn describe(
         tags: spec.tags.iter().map(Name::to_string).collect(),
         uuid: spec.uuid.map(String::from),
         scheduling: super::scheduling_policy::of(&spec.scheduling),
+        protected: spec.protected.then_some(true),
         nic_slots,
         os_defaults: None,
     }
@@ -482,9 +484,10 @@ pub(in crate::admin) fn infer_uuid(spec: &mut wire::VmSpec) {
     }
 }
 
-/// Fills in the device options that a request leaves unset, as an older client does because it does not know them.
+/// Fills in the options that a request leaves unset, as an older client does because it does not know them.
 pub(in crate::admin) fn keep_device_options(spec: &mut wire::VmSpec, current: &wire::VmSpec) {
     use wire::vm_spec::Boot::Disk;
+    spec.protected = spec.protected.or(current.protected);
     if let (Some(Disk(boot)), Some(Disk(current))) = (&mut spec.boot, &current.boot) {
         boot.cpu_flags = boot.cpu_flags.take().or(current.cpu_flags.clone());
         boot.nested = boot.nested.or(current.nested);
@@ -519,6 +522,7 @@ pub(in crate::admin) fn forget_identity(spec: &mut wire::VmSpec) {
         boot.smbios_serial = None;
     }
     spec.witness = None;
+    spec.protected = None;
     spec.uuid = None;
 }
 

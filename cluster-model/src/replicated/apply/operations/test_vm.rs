@@ -37,7 +37,8 @@ impl ClusterState {
         let Some(test_vm) = operation.test_vm.filter(|_| !operation.is_open()) else {
             return Ok(());
         };
-        if let Some(vm) = self.vms.get(&test_vm) {
+        // A user who protects the test VM takes it over.
+        if let Some(vm) = self.vms.get(&test_vm).filter(|vm| !vm.spec.protected) {
             self.check_unlocked(test_vm)?;
             if vm.ownership.owner.is_some() {
                 return self

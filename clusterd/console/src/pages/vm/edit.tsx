@@ -26,6 +26,7 @@ function valuesOf(spec: Spec) {
     tags: spec.tags.join(", "),
     priority: String(spec.priority ?? ""),
     failover: spec.failover ?? true,
+    protected: spec.protected ?? false,
     "on-crash": spec.on_crash,
     "on-reboot": spec.on_reboot,
     "start-order": String(spec.scheduling?.start_order ?? 0),
@@ -54,6 +55,7 @@ function specOf(spec: Spec, values: Values, changed: (key: keyof Values) => bool
     tags: parseList(values.tags),
     priority: Number(values.priority),
     failover: values.failover,
+    protected: values.protected,
     on_crash: values["on-crash"],
     on_reboot: values["on-reboot"],
     downtime_max_ms: Number(values["downtime-max-ms"]) || null,
@@ -68,12 +70,13 @@ function specOf(spec: Spec, values: Values, changed: (key: keyof Values) => bool
 
 function commandOf(name: string, spec: Spec, values: Values, changed: (key: keyof Values) => boolean): string {
   const keys = (Object.keys(values) as (keyof Values)[]).filter(
-    (key) => changed(key) && key !== "tags" && key !== "tpm",
+    (key) => changed(key) && key !== "tags" && key !== "tpm" && key !== "protected",
   );
   const tags = parseList(values.tags);
   return clusterctl("vm set", [name], {
     ...Object.fromEntries(keys.map((key) => [key, String(values[key])])),
     [`tpm=${String(values.tpm)}`]: changed("tpm"),
+    [`protected=${String(values.protected)}`]: changed("protected"),
     "add-tag": tags.filter((tag) => !spec.tags.includes(tag)),
     "remove-tag": spec.tags.filter((tag) => !tags.includes(tag)),
   });
@@ -117,6 +120,7 @@ export function EditDialog({ vm }: { vm: Vm }) {
         hint="Restart the VM on another node if its node is lost."
         {...field("failover")}
       />
+      <CheckField label="Deletion protection" hint="Refuse to delete the VM." {...field("protected")} />
       <Advanced title="Starts and restarts">
         <FieldRow>
           <NumberField required label="Priority" max={1000} hint="Higher goes first." {...field("priority")} />
