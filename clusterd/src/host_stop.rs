@@ -98,8 +98,12 @@ pub async fn before(config: &Config, stop: Option<Stop>) -> Result<String, HostS
     });
     let mut migrated = None;
     if moves {
-        record.drained = true;
-        save(config, &record)?;
+        // Whoever began a drain ends it, so a host that was drained for a repair stays drained after its boot.
+        let is_drained = retry(async || is_drained(&mut api, &node).await).await;
+        if !is_drained.unwrap_or(false) {
+            record.drained = true;
+            save(config, &record)?;
+        }
         match drain(&mut api, &node).await {
             Ok(count) => migrated = Some(count),
             Err(error) => eprintln!("cannot drain {node}: {error}"),
@@ -151,6 +155,15 @@ fn stale_ok<T>(message: T) -> tonic::Request<T> {
         .metadata_mut()
         .insert(proto::confirm::STALE_OK, 1.into());
     request
+}
+
+/// Whether the node is being drained, or was drained and has not been uncordoned.
+async fn is_drained(api: &mut AdminClient<Channel>, node: &str) -> Result<bool, Status> {
+    let request = NodeDrainStatusRequest {
+        node: node.to_owned(),
+    };
+    let status = api.node_drain_status(stale_ok(request)).await?;
+    Ok(status.into_inner().state() != DrainState::NotDraining)
 }
 
 /// Drains the node and returns the number of VMs that have left it.
@@ -312,6 +325,11 @@ async fn undo(config: &Config, record: &mut Record) -> Result<(), HostStopError>
         record.drained = false;
         save(config, record)?;
     }
+    // A node that an administrator drained takes no VMs, so the cluster chooses one.
+    let node = match is_drained(&mut api, node).await? {
+        true => "",
+        false => node,
+    };
     let mut result = Ok(());
     for name in record.stopped.clone() {
         match start(&mut api, &name, node, BACK).await {

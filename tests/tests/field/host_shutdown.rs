@@ -1,7 +1,7 @@
 //! The handling of VMs by `baton-host.service` when their host shuts down.
 
 use anyhow::ensure;
-use proto::admin::VmState;
+use proto::admin::{NodeState, VmState};
 use tests::cluster::{TestCluster, TestVm};
 
 use super::recovery::clusterd_on;
@@ -45,6 +45,19 @@ async fn pinned_vms_stop_and_start_with_their_host() -> anyhow::Result<()> {
     ensure!(cluster.seen_by("pinned", "n2").await?.state() == VmState::Waiting);
     ensure!(cluster.wait_running("mobile").await?.node != "n2");
     on_n2(&["host-started"]).await?;
+    cluster.wait_progress("pinned").await?;
+
+    // The host does not end an administrator's drain, and the VM that it stopped starts when that drain ends.
+    cluster.ctl(&["-y", "drain", "node", "n2"]).await?;
+    on_n2(&["host-stops", "--by", "power-off"]).await?;
+    on_n2(&["host-started"]).await?;
+    let nodes = cluster.nodes().await?;
+    let n2 = nodes.iter().find(|node| node.name == "n2");
+    ensure!(
+        n2.is_some_and(|node| node.state() != NodeState::Up),
+        "{n2:?}"
+    );
+    cluster.does("uncordon n2").await?;
     cluster.wait_progress("pinned").await?;
     cluster.no_loss("pinned")
 }
