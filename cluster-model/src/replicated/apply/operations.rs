@@ -16,13 +16,10 @@ use crate::replicated::event::{Object, Severity};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::rules::file_names::copy_file;
-use crate::replicated::rules::snapshots::snapshot_file;
 use crate::replicated::state::operations::{
     ENDED_MAX, Ending, Failure, Operation, SourceFiles, TargetFile, Task,
 };
-use crate::replicated::state::{
-    ClusterState, Desired, FenceClass, Leftover, SnapshotChange, moved_file,
-};
+use crate::replicated::state::{ClusterState, Desired, FenceClass, Leftover, SnapshotChange};
 use crate::text::text;
 
 fn refuse<T>(problem: impl Into<String>) -> Result<T, Rejection> {
@@ -245,10 +242,7 @@ impl ClusterState {
             Task::MoveDisks { vm, to } => {
                 let vm = self.vm(*vm)?;
                 for source in operation.source.iter().flat_map(|it| it.to_copy(*to)) {
-                    let path = match vm.disks.iter().any(|disk| disk.id == source.id) {
-                        true => moved_file(&self.base_name(source), MigrationId(entry.index.0)),
-                        false => moved_snapshot_file(&vm.name, source.id.0, token),
-                    };
+                    let path = self.moved_file_name(vm, source, MigrationId(entry.index.0), token);
                     files.push(file(*to, path, source.size_bytes));
                 }
             }
@@ -480,9 +474,4 @@ impl ClusterState {
             self.end_operation(entry, operation.id, Ending::Failed(failure));
         }
     }
-}
-
-/// The name of a snapshot's file after a move.
-fn moved_snapshot_file(vm: &Name, file: u64, token: Token) -> String {
-    snapshot_file(vm.as_str(), SnapshotId(file), token)
 }

@@ -5,12 +5,12 @@
 
 use std::collections::BTreeSet;
 
-use crate::feature_levels::UNIQUE_FILE_NAMES;
+use crate::feature_levels::{MOVED_SNAPSHOT_NAMES, UNIQUE_FILE_NAMES};
 use crate::ids::{MigrationId, Name, OperationId, SnapshotId, Token};
 use crate::replicated::command::Command;
 use crate::replicated::rules::snapshots::snapshot_file;
 use crate::replicated::state::{
-    ClusterState, Disk, MigrationCause, SnapshotChange, first_path, own_ending,
+    ClusterState, Disk, MigrationCause, SnapshotChange, Vm, first_path, moved_file, own_ending,
 };
 
 /// The part of a name that every derived name keeps.
@@ -40,7 +40,18 @@ pub fn is_snapshot_file_of(file: &str, disk: &str) -> bool {
         let room = STEM_BYTES_MAX.saturating_sub(".d".len() + id.len());
         id.parse::<u64>().is_ok() && name == shortened(&first_path(disk), room)
     };
-    stem == shortened(disk, STEM_BYTES_MAX) || stem.rsplit_once(".d").is_some_and(with_id)
+    // Below level 4, a stopped VM's storage move named these files after the VM, as the cluster names its disks.
+    let is_named_after_vm = first_path(disk) != disk
+        && disk.strip_prefix(stem).is_some_and(|rest| {
+            let ids = rest.strip_prefix('-').and_then(|it| it.split_once('.'));
+            let ids = ids.and_then(|(ids, _)| ids.split_once('-'));
+            ids.is_some_and(|(vm, number)| {
+                vm.parse::<u64>().is_ok() && number.parse::<u8>().is_ok()
+            })
+        });
+    stem == shortened(disk, STEM_BYTES_MAX)
+        || stem.rsplit_once(".d").is_some_and(with_id)
+        || is_named_after_vm
 }
 
 /// The file of a disk that a clone or a restore creates.
@@ -74,6 +85,33 @@ impl ClusterState {
         }
         let kept: String = stem.chars().take(STEM_BYTES_MAX - id.len()).collect();
         format!("{kept}{id}.raw")
+    }
+
+    /// The name of a disk or snapshot file of a stopped VM after a storage move.
+    pub(crate) fn moved_file_name(
+        &self,
+        vm: &Vm,
+        file: &Disk,
+        migration: MigrationId,
+        token: Token,
+    ) -> String {
+        let moved = |disk| moved_file(&self.base_name(disk), migration);
+        if vm.disks.iter().any(|disk| disk.id == file.id) {
+            return moved(file);
+        }
+        let mut pairs = vm
+            .snapshots
+            .iter()
+            .flat_map(|it| it.files.iter().zip(&vm.disks));
+        let stem = match pairs.find(|(known, _)| known.id == file.id) {
+            Some((_, disk)) if self.level >= MOVED_SNAPSHOT_NAMES => self.base_name(&Disk {
+                path: moved(disk),
+                ..disk.clone()
+            }),
+            // Saved memory belongs to no disk.
+            _ => vm.name.to_string(),
+        };
+        snapshot_file(&stem, SnapshotId(file.id.0), token)
     }
 
     /// Whether a user's command would give two disks one file. A drain's moves are stopped by their source node instead,
@@ -121,6 +159,9 @@ mod tests {
             ("db-8-0.m20.s22-7.snap", "db-8-0.m20.raw", true),
             ("db.d512.s12-3.snap", "db.raw", true),
             ("db.d512.s12-3.snap", "db.m20.raw", true),
+            ("db.s1024-t6.snap", "db-8-0.m20.raw", true),
+            ("db.s1024-t6.snap", "db-2-8-0.m20.raw", false),
+            ("db.s1024-t6.snap", "db-8-0.raw", false),
             ("db-8-1.s12-3.snap", "db-8-0.raw", false),
             ("db.data.s12-3.snap", "db.raw", false),
             ("db.s1.raw", "db.raw", false),

@@ -376,6 +376,12 @@ fn disk_move_needs_an_unchanged_vm() {
         [to, to]
     );
     assert!(scene.is_doomed("db.raw") && !scene.is_doomed(&moved.disks[0].path));
+    // A tool without the log finds a disk's snapshot files by their names.
+    let (file, disk) = (&moved.snapshots[0].files[0].path, &moved.disks[0].path);
+    assert!(
+        crate::replicated::rules::file_names::is_snapshot_file_of(file, disk),
+        "{file} {disk}"
+    );
 
     let back = scene.start(Task::MoveDisks {
         vm,
