@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{Applied, Entry};
-use crate::feature_levels::FENCING;
+use crate::feature_levels::{FENCING, STORED_FACTS};
 use crate::ids::{Incarnation, LogIndex, Name, NodeId, VmId};
 use crate::replicated::event::{Object, Severity, Why, counted};
 use crate::replicated::rejection::Rejection;
@@ -357,7 +357,7 @@ impl ClusterState {
         self.level = to;
         let _storing = store_at(to);
         // Lower levels stored users' text unchecked.
-        if to == crate::feature_levels::STORED_FACTS
+        if to == STORED_FACTS
             && let Some(state) = encoding::sanitized(self)
         {
             *self = state;
@@ -538,7 +538,9 @@ impl ClusterState {
     ) -> Result<(), Rejection> {
         let known = self.vm(vm)?;
         let unfenced = !self.fence_allows_failover(known);
-        let reason = if unfenced {
+        let reason = if unfenced && self.level >= STORED_FACTS {
+            text!(HeldUnfenced, vm = known.name, node = self.node_label(node))
+        } else if unfenced {
             Rejection::NoFence { vm }.to_string()
         } else if !known.spec.failover {
             text!(FailoverDisabled).to_owned()

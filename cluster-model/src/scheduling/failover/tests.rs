@@ -89,7 +89,9 @@ fn unfenced_vm_needs_a_manual_start() {
     let observed = Observed::default();
     assert_eq!(plan(&world.state, &observed), vec![]);
     let words = why_not_running(&world.state, world.vm(vm)).expect("it is held");
-    assert!(words.contains("fence class none"), "{words:?}");
+    for part in ["a is on a volume of fence class none", "confirm-off n1"] {
+        assert!(words.contains(part), "{words:?}");
+    }
     world.desire(vm, Desired::Running);
     assert_eq!(
         starts(&plan(&world.state, &observed)),

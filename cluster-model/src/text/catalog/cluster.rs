@@ -49,6 +49,8 @@ messages! {
     NodeQuarantined(name, recent)
         "{name} was lost {recent} times within an hour and is quarantined; to release it: clusterctl node uncordon {name}"
     NodeWasLost(name) "{name} was lost"
+    HeldUnfenced(vm, node)
+        "{vm} is on a volume of fence class none, so {node} may still write to it; make sure that {node} is powered off, then run: clusterctl node confirm-off {node} (or, for this VM only: clusterctl vm start {vm})"
     FailoverDisabled
         "its node was lost and failover is disabled for this VM; to start it on another node: clusterctl vm start"
     HeldAfterLoss(name, reason) "{name} is not restarted: {reason}"
