@@ -12,7 +12,7 @@
 use std::sync::Arc;
 
 use cluster_model::access::{Authority, Issuing, Root, Sha256};
-use cluster_model::{ClusterState, Command, Liveness, NodeId};
+use cluster_model::{ClusterState, Command, NodeId};
 
 use crate::certificates::authority::{ISSUING_LIFE, IssuingKey, RootKey};
 use crate::certificates::{CertificateStore, CertificateStoreError, RecoveryKey};
@@ -99,11 +99,8 @@ pub fn next_step(
         return None;
     };
     let all = |ready: &dyn Fn(&TrustReport) -> bool| {
-        let mut living = state
-            .nodes
-            .values()
-            .filter(|node| node.liveness == Liveness::Up);
-        living.all(|node| {
+        // Nodes that are off count too. One that had never seen the new root would refuse all the others on its return.
+        state.nodes.values().all(|node| {
             reports
                 .get(&node.id)
                 .is_some_and(|report| ready(&report.trust))
@@ -126,12 +123,7 @@ pub fn next_step(
     let signs_under_new = keeper.issuing().is_some_and(|held| {
         held.issuing == authority.issuing && held.root_pem() == new.certificate_pem
     });
-    let done = signs_under_new
-        && state.nodes.values().all(|node| {
-            reports
-                .get(&node.id)
-                .is_some_and(|report| report.trust.generation == authority.issuing.generation)
-        });
+    let done = signs_under_new && all(&|trust| trust.generation == authority.issuing.generation);
     done.then_some(Command::RetireRoot {
         fingerprint: old.fingerprint,
     })

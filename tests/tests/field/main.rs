@@ -30,6 +30,7 @@ mod redirection;
 mod remotes;
 mod requests;
 mod scheduling;
+mod site_changes;
 mod snapshot_merges;
 mod snapshots;
 mod storage;

@@ -4,11 +4,13 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Subcommand;
-use proto::admin::{CaRotateReply, CaRotateRequest, CaShowReply, CaShowRequest};
+use proto::admin::{
+    CaRotateReply, CaRotateRequest, CaShowReply, CaShowRequest, NodeListRequest, NodeState,
+};
 use proto::token::Secret;
 
 use crate::Context;
-use crate::client::CliError;
+use crate::client::{CliError, Connection};
 use crate::output::{self, Format};
 use crate::{private_file, prompt};
 
@@ -38,16 +40,14 @@ pub enum Command {
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     match command {
         Command::Show => {
-            let reply = c
-                .connect()
-                .await?
-                .api
-                .ca_show(CaShowRequest {})
-                .await?
-                .into_inner();
+            let mut connection = c.connect().await?;
+            let reply = connection.api.ca_show(CaShowRequest {}).await?.into_inner();
             match c.output {
                 Format::Json => output::json(&reply)?,
                 Format::Table => output::text(summary_text(&reply))?,
+            }
+            if reply.roots.len() > 1 {
+                warn_about_absent_nodes(&mut connection).await;
             }
         }
         Command::Rotate {
@@ -74,9 +74,31 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 Format::Json => output::json(&reply)?,
                 Format::Table => output::text(rotated(&reply))?,
             }
+            if root {
+                warn_about_absent_nodes(&mut connection).await;
+            }
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Names the nodes that a root rotation waits for. The rotation has succeeded so far, so a failed lookup is no error.
+async fn warn_about_absent_nodes(connection: &mut Connection) {
+    let Ok(reply) = connection.api.node_list(NodeListRequest::default()).await else {
+        return;
+    };
+    for node in reply.into_inner().nodes {
+        if matches!(
+            node.state(),
+            NodeState::Joining | NodeState::Suspect | NodeState::Lost
+        ) {
+            eprintln!(
+                "warning: the rotation waits for {0}, which is {1}, and the old root stays trusted until then; start it, or if it is gone for good, run: clusterctl node remove {0}",
+                node.name,
+                node.state()
+            );
+        }
+    }
 }
 
 /// Reads the key from the file, the environment or a prompt. Other users could read an argument.

@@ -1,0 +1,60 @@
+//! Changes to a site that VMs must survive: a new root certificate.
+
+use anyhow::{Context, ensure};
+use proto::admin::NodeState;
+use tests::cluster::TestCluster;
+
+use super::{followers, setup, wait_state};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn root_rotation_waits_for_a_host_that_is_off() -> anyhow::Result<()> {
+    let mut cluster = TestCluster::start(setup()).await?;
+    let (leader, followers) = followers(&cluster).await?;
+    let (off, at) = (&followers[0], cluster.local.index_of(&followers[0])?);
+    cluster.local.kill_node(at);
+    wait_state(&cluster, off, NodeState::Lost).await?;
+
+    let key = cluster
+        .local
+        .recovery_key
+        .as_ref()
+        .context("recovery key")?;
+    let file = cluster.local.plan.folder.join("recovery-key");
+    clusterctl::private_file::write(&file, key.expose().as_bytes())?;
+    // The access token pins the old root, so only the socket works throughout.
+    let socket = cluster
+        .local
+        .plan
+        .folder
+        .join(&leader)
+        .join("clusterd.sock");
+    let socket = socket.to_str().context("socket path")?.to_owned();
+    let ctl = async |line: &str| {
+        let arguments: Vec<&str> = ["-y", "-s", &socket]
+            .into_iter()
+            .chain(line.split(' '))
+            .collect();
+        tests::ctl::run("clusterctl", &arguments).await?.ended(0)
+    };
+    let rotate = format!(
+        "cluster ca rotate --root --recovery-key-file {}",
+        file.display()
+    );
+    let rotated = ctl(&rotate).await?;
+    ensure!(
+        rotated.err.contains(&format!("waits for {off}")),
+        "{rotated:?}"
+    );
+    // A VM's start takes longer than the rotation's next step would.
+    ctl("vm create db --memory 64 --disk vol-a:8MiB").await?;
+
+    cluster.local.start_node(at)?;
+    cluster
+        .wait("the end of the rotation", async || {
+            let shown = ctl("cluster ca show -o json").await?.json()?;
+            let roots = shown["roots"].as_array().context("roots")?;
+            Ok((roots.len() == 1).then_some(()))
+        })
+        .await?;
+    ctl(&format!("migrate db --to {off}")).await.map(drop)
+}
