@@ -192,7 +192,7 @@ enum Command {
     Vm(vm::Command),
     /// Manage storage volumes and their disk files.
     #[command(subcommand)]
-    Volume(volume::Command),
+    Volume(volume::AllCommands),
     /// Manage VM networks.
     #[command(subcommand)]
     Network(network::Command),
@@ -430,7 +430,7 @@ async fn run(args: Args, output: Format, version: &str) -> Result<ExitCode, CliE
         Command::Uncordon(args) => node::uncordon(c, args).await,
         Command::Vm(command) => vm::run(c, command).await,
         Command::Migrate(args) => vm::migrate(c, args).await,
-        Command::Volume(command) => volume::run(c, command).await,
+        Command::Volume(command) => command.run(c).await,
         Command::Network(command) => network::run(c, command).await,
         Command::Image(command) => image::run(c, command).await,
         Command::Backup(command) => backup::run(c, command).await,

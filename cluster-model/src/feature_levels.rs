@@ -139,6 +139,9 @@ pub(crate) const DELETION_PROTECTION: u32 = 4;
 /// A stopped VM's storage move names snapshot files after their disks.
 pub(crate) const MOVED_SNAPSHOT_NAMES: u32 = 4;
 
+/// A volume's address can change.
+pub(crate) const VOLUME_ADDRESSES: u32 = 4;
+
 /// A silent guest agent can count as a crash.
 pub(crate) const AGENT_TIMEOUT: u32 = 4;
 

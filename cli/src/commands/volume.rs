@@ -1,5 +1,7 @@
 //! `clusterctl volume`: manages storage volumes and their files.
 
+mod set;
+
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -13,6 +15,24 @@ use proto::admin::{
 use crate::Context;
 use crate::client::{CliError, Connection};
 use crate::output::{self, Format};
+
+// `Command` is public, so a new variant there would break programs that match on it.
+#[derive(Debug, Subcommand)]
+pub(crate) enum AllCommands {
+    #[command(flatten)]
+    Released(Command),
+    /// Change a volume's address, after its server was renumbered or replaced by a copy.
+    Set(set::Args),
+}
+
+impl AllCommands {
+    pub(crate) async fn run(self, c: &Context) -> Result<ExitCode, CliError> {
+        match self {
+            AllCommands::Released(command) => run(c, command).await,
+            AllCommands::Set(args) => set::run(c, args).await,
+        }
+    }
+}
 
 /// Subcommands of `volume`.
 #[derive(Debug, Subcommand)]

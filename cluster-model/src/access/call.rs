@@ -136,6 +136,7 @@ calls! {
     VolumeAdd:       Admin,    Cluster, Changes;
     VolumeList:      Viewer,   Look,    Reads;
     VolumeCheck:     Operator, Cluster, Changes;
+    VolumeSet:       Admin,    Cluster, Changes;
     VolumeRemove:    Admin,    Cluster, Changes;
     VolumeFiles:     Operator, Cluster, Reads;
     VolumeFileLeave: Admin,    Cluster, Changes;

@@ -290,6 +290,7 @@ impl ClusterState {
             | Command::StayAway { .. }
             | Command::EndFailback { .. }
             | Command::AddVolume { .. }
+            | Command::RelocateVolume { .. }
             | Command::RemoveVolume { .. }
             | Command::CertifyVolume { .. }
             | Command::CreateVm { .. }
@@ -364,6 +365,7 @@ impl ClusterState {
             | Command::StayAway { .. }
             | Command::EndFailback { .. }
             | Command::AddVolume { .. }
+            | Command::RelocateVolume { .. }
             | Command::RemoveVolume { .. }
             | Command::CertifyVolume { .. }
             | Command::LeaveFile { .. }
@@ -454,6 +456,7 @@ fn call_of(command: &Command) -> Option<Call> {
         Command::StartDrain { .. } => Some(Call::NodeDrain),
         Command::Uncordon { .. } => Some(Call::NodeUncordon),
         Command::AddVolume { .. } => Some(Call::VolumeAdd),
+        Command::RelocateVolume { .. } => Some(Call::VolumeSet),
         Command::RemoveVolume { .. } => Some(Call::VolumeRemove),
         Command::CertifyVolume { .. } => Some(Call::VolumeCheck),
         Command::CreateVm { .. } => Some(Call::VmCreate),

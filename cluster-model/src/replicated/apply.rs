@@ -39,6 +39,7 @@ mod storage_migration;
 mod tests;
 mod trust;
 mod vms;
+mod volume_addresses;
 mod volumes;
 
 use std::sync::Arc;

@@ -226,6 +226,14 @@ pub enum Command {
         fence: FenceClass,
         settle_ms: u32,
     },
+    /// Gives an idle volume a new address, with the result of its certification there.
+    RelocateVolume {
+        volume: VolumeId,
+        url: String,
+        tls_ca: Option<String>,
+        fence: FenceClass,
+        settle_ms: u32,
+    },
     /// Removes a volume that no VM uses.
     RemoveVolume {
         volume: VolumeId,

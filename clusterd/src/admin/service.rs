@@ -458,6 +458,7 @@ delegate_rpcs! {
     volume_add(VolumeAddRequest) -> VolumeView;
     volume_list(VolumeListRequest) -> VolumeListReply;
     volume_check(VolumeCheckRequest) -> VolumeView;
+    volume_set(VolumeSetRequest) -> VolumeView;
     volume_remove(VolumeRemoveRequest) -> Done;
     volume_files(VolumeFilesRequest) -> VolumeFilesReply;
     volume_file_leave(VolumeFileLeaveRequest) -> Done;

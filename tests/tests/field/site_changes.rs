@@ -1,8 +1,8 @@
-//! Changes to a site that VMs must survive: a new root certificate.
+//! Changes to a site that VMs must survive: a new root certificate, and storage at a new address.
 
 use anyhow::{Context, ensure};
 use proto::admin::NodeState;
-use tests::cluster::TestCluster;
+use tests::cluster::{Setup, TestCluster, TestVm};
 
 use super::{followers, setup, wait_state};
 
@@ -57,4 +57,47 @@ async fn root_rotation_waits_for_a_host_that_is_off() -> anyhow::Result<()> {
         })
         .await?;
     ctl(&format!("migrate db --to {off}")).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn volume_follows_its_files_to_a_new_address() -> anyhow::Result<()> {
+    let cluster = TestCluster::start(Setup {
+        nodes: 1,
+        ..setup()
+    })
+    .await?;
+    let folder = tempfile::tempdir()?;
+    let [old, new, empty] = ["old", "new", "empty"].map(|name| folder.path().join(name));
+    for directory in [&old, &empty] {
+        std::fs::create_dir(directory)?;
+    }
+    let set = |to: &std::path::Path| format!("volume set local --url dir:{}", to.display());
+    let add = format!("volume add local dir:{} --nodes n1", old.display());
+    cluster.does(&add).await?;
+    let vm = TestVm {
+        volume: "local".into(),
+        ..TestVm::small("db")
+    };
+    cluster.create(&vm).await?;
+    cluster.wait_progress("db").await?;
+    cluster.does("vm backup db --to-volume vol-a").await?;
+    cluster.refuses(&set(&old), "in use by db").await?;
+    cluster.stop("db").await?;
+
+    std::fs::rename(&old, &new)?;
+    cluster.refuses(&set(&empty), "is not volume local").await?;
+    let nfs = format!("volume set local --url {}", cluster.local.volume_url());
+    cluster.refuses(&nfs, "another kind of storage").await?;
+    let disk = new.join(&cluster.vm("db").await?.disks[0].path);
+    let aside = folder.path().join("aside");
+    std::fs::rename(&disk, &aside)?;
+    cluster.refuses(&set(&new), "finish the copy").await?;
+    std::fs::rename(&aside, &disk)?;
+    cluster.does(&set(&new)).await?;
+
+    cluster.start_vm("db").await?;
+    cluster.wait_progress("db").await?;
+    let backup = cluster.does("vm backup db --to-volume vol-a").await?;
+    ensure!(backup.contains("full"), "{backup}");
+    cluster.no_loss("db")
 }

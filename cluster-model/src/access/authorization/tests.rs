@@ -122,6 +122,7 @@ const ADMIN: &[&str] = &[
     "NodeJoin",
     "NodeRemove",
     "VolumeAdd",
+    "VolumeSet",
     "VolumeRemove",
     "VolumeFileLeave",
     "JoinTokenList",

@@ -168,6 +168,7 @@ fn rule(command: &Command) -> Rule {
         Command::InitCluster { .. }
         | Command::RemoveNode { .. }
         | Command::AddVolume { .. }
+        | Command::RelocateVolume { .. }
         | Command::RemoveVolume { .. }
         | Command::LeaveFile { .. }
         | Command::SetSettings { .. }

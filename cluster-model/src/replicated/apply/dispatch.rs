@@ -107,6 +107,13 @@ impl ClusterState {
                 fence,
                 settle_ms,
             } => self.certify_volume(entry, *volume, *fence, *settle_ms),
+            Command::RelocateVolume {
+                volume,
+                url,
+                tls_ca,
+                fence,
+                settle_ms,
+            } => self.relocate_volume(entry, *volume, (url, tls_ca), (*fence, *settle_ms)),
             Command::RemoveVolume { volume } => self.remove_volume(entry, *volume),
             Command::CreateVm {
                 name,

@@ -17,6 +17,32 @@ const URL_BYTES_MAX: usize = 2_048;
 /// volume.
 const TLS_CA_BYTES_MAX: usize = 16 << 10;
 
+pub(super) fn check_limits(volume: &Volume) -> Result<(), Rejection> {
+    if volume.url.len() > URL_BYTES_MAX || volume.uuid.len() > URL_BYTES_MAX {
+        return Err(Rejection::TooLarge {
+            what: text!(LimitVolumeUrl).into(),
+            max: URL_BYTES_MAX as u64,
+        });
+    }
+    if volume
+        .tls_ca
+        .as_ref()
+        .is_some_and(|authority| authority.len() > TLS_CA_BYTES_MAX)
+    {
+        return Err(Rejection::TooLarge {
+            what: text!(LimitVolumeCa).into(),
+            max: TLS_CA_BYTES_MAX as u64,
+        });
+    }
+    if volume.settle_ms > SETTLE_MS_MAX {
+        return Err(Rejection::TooLarge {
+            what: text!(LimitSettleTime).into(),
+            max: u64::from(SETTLE_MS_MAX),
+        });
+    }
+    Ok(())
+}
+
 impl ClusterState {
     /// Reattaches a volume whose nodes were all removed, keeping its disks.
     fn attach_again(&mut self, entry: &mut Entry<'_>, id: VolumeId, found: Volume) -> Applied {
@@ -60,28 +86,7 @@ impl ClusterState {
                 });
             }
         }
-        if volume.url.len() > URL_BYTES_MAX || volume.uuid.len() > URL_BYTES_MAX {
-            return Err(Rejection::TooLarge {
-                what: text!(LimitVolumeUrl).into(),
-                max: URL_BYTES_MAX as u64,
-            });
-        }
-        if volume
-            .tls_ca
-            .as_ref()
-            .is_some_and(|authority| authority.len() > TLS_CA_BYTES_MAX)
-        {
-            return Err(Rejection::TooLarge {
-                what: text!(LimitVolumeCa).into(),
-                max: TLS_CA_BYTES_MAX as u64,
-            });
-        }
-        if volume.settle_ms > SETTLE_MS_MAX {
-            return Err(Rejection::TooLarge {
-                what: text!(LimitSettleTime).into(),
-                max: u64::from(SETTLE_MS_MAX),
-            });
-        }
+        check_limits(&volume)?;
         if let Some(id) = again {
             return self.attach_again(entry, id, volume);
         }

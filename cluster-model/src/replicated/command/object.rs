@@ -46,6 +46,7 @@ impl Command {
             Command::AddVolume { name, .. } => format!("volume/{name}"),
             Command::RemoveVolume { volume }
             | Command::CertifyVolume { volume, .. }
+            | Command::RelocateVolume { volume, .. }
             | Command::Redirect { volume, .. } => named_volume(state, *volume),
             Command::LeaveFile { volume, path, .. } | Command::FileGone { volume, path, .. } => {
                 format!("{}/{path}", named_volume(state, *volume))

@@ -27,6 +27,7 @@ levels! {
             url = DEVICES if is_device(url),
         } = FIRST,
         CertifyVolume { volume, fence, settle_ms } = FENCING,
+        RelocateVolume { volume, url, tls_ca, fence, settle_ms } = VOLUME_ADDRESSES,
         RemoveVolume { volume } = FIRST,
         Redirect { volume, node, through, ticket, why } = REDIRECTS,
         CreateVm { name, spec, disks, desired } = FIRST,

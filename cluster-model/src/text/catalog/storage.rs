@@ -104,6 +104,17 @@ messages! {
     // apply/snapshots/merge.rs
     RekeyedForMerge(name, new) "{name} takes token {new} to merge a deleted snapshot"
 
+    // apply/volume_addresses.rs
+    FieldVolume "volume"
+    DeviceHasNoAddress(name) "{name} is a device, whose address cannot change"
+    SharedVolumeKeepsAddress(name)
+        "{name} is shared with another cluster, which would keep using the old address; end the share first: clusterctl volume unshare {name} --with REMOTE"
+    VolumeHasActiveVms(name, vms)
+        "{name} is in use by {vms}; stop them first: clusterctl vm stop VM (add --force if the server is gone)"
+    VolumeAwaitsOperation(name, operation)
+        "the address of {name} cannot change during an operation; wait for it, or run: clusterctl operation cancel {operation}"
+    VolumeRelocated(name, from, url, class) "{name} moved from {from} to {url}; fence class {class}"
+
     // apply/volumes.rs
     VolumeReattached(volume) "{volume} was reattached with its disks"
     StorageTaken(name, url) "volume `{name}` already uses this storage ({url})"

@@ -86,7 +86,7 @@ impl Security {
             ),
             (false, true) => notices.extend([
                 "WARNING: the server offers TLS, but this volume does not use it, because no CA is configured to verify the server",
-                "         to use TLS: clusterctl volume remove, then volume add with --tls-ca FILE, the CA that signed the server's certificate (PEM)",
+                "         to use TLS: clusterctl volume set NAME --url URL --tls-ca FILE, the CA that signed the server's certificate (PEM)",
             ]),
             (false, false) => {}
         }

@@ -1,5 +1,6 @@
 //! API calls for volumes and storage leases.
 
+mod address;
 mod definition_files;
 pub(in crate::admin) mod maintenance;
 
@@ -65,7 +66,7 @@ impl AdminService {
                 Code::AlreadyExists,
                 "E-EXISTS",
                 format!(
-                    "a volume named `{volume_name}` already exists ({}); choose another name",
+                    "a volume named `{volume_name}` already exists ({}); choose another name, or change its address: clusterctl volume set {volume_name} --url URL",
                     known.url
                 ),
             ));

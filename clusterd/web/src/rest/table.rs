@@ -139,6 +139,7 @@ pub fn routes() -> Vec<Route> {
         get("/v1/volumes", "VolumeList"),
         post("/v1/volumes", "VolumeAdd"),
         get("/v1/volumes/{volume}", "VolumeList").replies(Found("volumes")).named("VolumeGet", "Returns a volume."),
+        patch("/v1/volumes/{volume:name}", "VolumeSet"),
         delete("/v1/volumes/{volume:name}", "VolumeRemove"),
         post("/v1/volumes/{volume:name}/check", "VolumeCheck"),
         post("/v1/volumes/{volume}/share", "VolumeShare"),

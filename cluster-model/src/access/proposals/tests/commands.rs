@@ -332,6 +332,13 @@ pub(crate) fn every_command(node: NodeId, vm: VmId, migration: MigrationId) -> V
         }),
         image(ImageChange::Leave { token, keep: true }),
         image(ImageChange::Delete),
+        Command::RelocateVolume {
+            volume: VolumeId(1),
+            url: "nfs://10.0.0.2/baton".into(),
+            tls_ca: None,
+            fence: FenceClass::GidToken,
+            settle_ms: 1_000,
+        },
         Command::CertifyVolume {
             volume: VolumeId(1),
             fence: FenceClass::None,

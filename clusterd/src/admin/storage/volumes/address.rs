@@ -1,0 +1,136 @@
+//! The API call that changes a volume's address.
+
+use cluster_model::{ClusterState, Command, Outcome, Volume};
+use proto::admin::{VolumeSetRequest, VolumeView};
+use proto::broker::ProbeVolumeRequest;
+use storage_disk::volume::{NfsTls, VolumeUrl};
+use tonic::{Code, Status};
+
+use super::definition_files::{FileSizes, file_sizes};
+use super::{broker_failed, check_probe};
+use crate::admin::error::{invalid, rejected, status};
+use crate::admin::principal::Principal;
+use crate::admin::service::{AdminService, parse_change, volume_named};
+use crate::admin::storage::volume_security::Security;
+use crate::admin::views;
+use crate::host::certify::{USUAL, certify};
+
+fn refuse(message: String) -> Status {
+    status(Code::FailedPrecondition, "E-VOLUME", message)
+}
+
+impl AdminService {
+    /// Checks that the new address leads to the whole volume, tests its fence there, and records it.
+    pub(in crate::admin) async fn volume_set(
+        &self,
+        principal: &Principal,
+        request: VolumeSetRequest,
+    ) -> Result<VolumeView, Status> {
+        let change = parse_change(principal, request.change.clone())?;
+        let state = self.cluster_state()?;
+        let known = volume_named(&state, &request.name)?;
+        if let Some((_, Outcome::Volume(_))) = self.answered(&change)? {
+            return Ok(views::volume(&state, known));
+        }
+        let relocatable = state.check_relocatable(known);
+        relocatable.map_err(|rejection| rejected(&state, &rejection))?;
+        let security = new_security(known, &request)?;
+
+        let (broker, owner) = (self.backend.broker()?, state.volume_owner(known.id));
+        let probe = ProbeVolumeRequest {
+            url: security.url.clone(),
+            cluster_id: owner.cluster.clone(),
+            broker_uid: owner.broker_uid,
+            tls_ca: security.authority.clone().unwrap_or_default(),
+            ask_tls: false,
+            root_in_clear: request.mount_in_clear,
+        };
+        let probe = broker.probe_volume(probe).await;
+        let probe = probe.map_err(|error| broker_failed(&error))?;
+        if probe.reachable && probe.volume_uuid != known.uuid {
+            return Err(refuse(format!(
+                "{} is not volume {}: its .baton-volume.json is missing or belongs to another volume; check the address, and copy hidden files too",
+                security.url, known.name
+            )));
+        }
+        check_probe(&security.url, &owner.cluster, owner.broker_uid, &probe)?;
+        let moved = Volume {
+            url: match request.mount_in_clear {
+                true => probe.url,
+                false => security.url,
+            },
+            tls_ca: security.authority,
+            redirected: Default::default(),
+            ..known.clone()
+        };
+        let files = file_sizes(&broker, &state, &moved).await;
+        let files = files.map_err(|error| refuse(format!("cannot list {}: {error}", moved.url)))?;
+        check_complete(&state, &moved, &files)?;
+
+        let tried = certify(&broker, &state, &moved, USUAL).await;
+        let tried = tried.map_err(|error| broker_failed(&error))?;
+        let settle_ms = match tried.command {
+            Some(Command::CertifyVolume { settle_ms, .. }) => settle_ms,
+            _ => moved.settle_ms,
+        };
+        let command = Command::RelocateVolume {
+            volume: moved.id,
+            url: moved.url,
+            tls_ca: moved.tls_ca,
+            fence: tried.fence,
+            settle_ms,
+        };
+        self.propose(&change, command).await?;
+        let state = self.cluster_state()?;
+        Ok(VolumeView {
+            report: tried.report,
+            ..views::volume(&state, volume_named(&state, &request.name)?)
+        })
+    }
+}
+
+/// Parses the new address. A volume that requires TLS keeps its CA, unless the request replaces it or turns TLS off.
+fn new_security(known: &Volume, request: &VolumeSetRequest) -> Result<Security, Status> {
+    let url = user_text::volume::url(&request.url);
+    let parsed = url.parse::<VolumeUrl>();
+    let parsed = parsed.map_err(|error| invalid(error.to_string()))?;
+    // Each kind of volume stores fencing tokens in its own way.
+    let kind = |url: VolumeUrl| std::mem::discriminant(&url);
+    if known.url.parse().ok().map(kind) != Some(kind(parsed.clone())) {
+        return Err(invalid(format!(
+            "{url} is another kind of storage than {}; add it as a new volume, then run: clusterctl vm move-storage",
+            known.url
+        )));
+    }
+    let is_off = matches!(&parsed, VolumeUrl::Nfs(nfs) if nfs.tls == Some(NfsTls::Off));
+    let authority = match &known.tls_ca {
+        Some(current) if request.tls_ca.is_empty() && !is_off => current,
+        _ => &request.tls_ca,
+    };
+    let security = Security::settle(url, authority).map_err(|error| invalid(error.to_string()))?;
+    if request.mount_in_clear && security.authority.is_none() {
+        return Err(invalid("mount-in-clear requires TLS (`--tls-ca`)"));
+    }
+    Ok(security)
+}
+
+/// Refuses an unfinished copy, in which a disk is missing or short, or a snapshot's file is missing.
+fn check_complete(state: &ClusterState, volume: &Volume, files: &FileSizes) -> Result<(), Status> {
+    for vm in state.vms.values() {
+        let disks = vm.disks.iter().map(|disk| (disk, disk.size_bytes));
+        let snapshots = vm.snapshots.iter().filter(|it| !it.deleted);
+        let snapshots = snapshots.flat_map(|it| &it.files).map(|file| (file, 0));
+        for (file, bytes_min) in disks.chain(snapshots) {
+            let is_whole = files
+                .get(&file.path)
+                .is_some_and(|bytes| *bytes >= bytes_min);
+            if file.volume == volume.id && file.made && !is_whole {
+                return Err(refuse(format!(
+                    "{} of {} is missing or incomplete at {}; finish the copy, keeping each file's owner and group",
+                    file.path, vm.name, volume.url
+                )));
+            }
+        }
+    }
+    Ok(())
+}
