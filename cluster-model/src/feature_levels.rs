@@ -27,6 +27,9 @@ pub(crate) const HARDWARE_REVISION_5: u32 = 4;
 /// Events, rejections and reasons are stored as a kind with its facts.
 pub(crate) const STORED_FACTS: u32 = 4;
 
+/// A record that may be older than its files is compared with the storage before it is used.
+pub(crate) const COMPARED_RECORDS: u32 = 4;
+
 /// Snapshots of backups and clones are marked as temporary.
 pub const TEMPORARY_SNAPSHOTS: u32 = 3;
 

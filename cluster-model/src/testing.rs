@@ -276,6 +276,24 @@ impl World {
         self.create_with(label, spec(memory_mib))
     }
 
+    /// Recovers the cluster with all its nodes.
+    pub(crate) fn recover(&mut self) {
+        self.done(Command::Recover {
+            gone: BTreeSet::new(),
+            heir: None,
+            leaves_out: 0,
+            says: String::new(),
+        });
+    }
+
+    pub(crate) fn accept_disks(&mut self, vm: VmId) {
+        let change = crate::VmChange {
+            accept_disks: true,
+            ..Default::default()
+        };
+        self.done(Command::ChangeVm { vm, change });
+    }
+
     /// Returns the cluster's first volume.
     pub(crate) fn volume(&self) -> VolumeId {
         let volumes = self.state.volumes.keys();

@@ -317,10 +317,15 @@ pub fn of_state(state: &ClusterState) -> Vec<AlertDescription> {
     let vms = state.vms.with(Key::Held).chain(state.vms.unowned());
     let vms: BTreeMap<_, _> = vms.map(|vm| (vm.id, vm)).collect();
     for vm in vms.values() {
-        if let Some(reason) = &vm.held {
+        if let Some(reason) = &vm.hold() {
             say(
                 "machine-held",
                 format!("VM {} is held: {}", vm.name, worded(reason)),
+            );
+        } else if let Some(reason) = state.comparison_wait(vm) {
+            say(
+                "machine-waits",
+                format!("VM {} is waiting: {reason}", vm.name),
             );
         } else if vm.desired == Desired::Running && vm.ownership.owner.is_none() {
             say(

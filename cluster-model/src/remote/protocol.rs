@@ -14,6 +14,7 @@ use super::{
     ClusterIdentity, Decision, ExportState, Load, MoveKey, Offer, PeerNode, Placement, Prepared,
     Receipt, Received, RemoteCommand, Request, Response, Share, SharedVolume, Status,
 };
+use crate::feature_levels::COMPARED_RECORDS;
 use crate::ids::{LogIndex, MigrationId, NodeId};
 use crate::replicated::apply::remotes::printable;
 use crate::replicated::command::Command;
@@ -144,8 +145,12 @@ pub fn outcome(
         (Request::Offer(_), Ok(Response::Busy(_))) => None,
         (Request::Offer(_), Ok(Response::Refused(why))) => abort(format!("{label} refused: {why}")),
         (Request::Offer(_), Err(why)) => abort(why),
-        (Request::Decided { .. }, Ok(Response::Acknowledged)) => {
-            Some(RemoteCommand::Forget { migration }.into())
+        (Request::Decided { .. }, Ok(Response::Acknowledged)) => Some(end_export(state, migration)),
+        // The destination has the only copy.
+        (Request::Decided { .. }, Ok(Response::Refused(why)))
+            if why.starts_with(HAS_COPY) && !has_vm_of(state, migration) =>
+        {
+            Some(end_export(state, migration))
         }
         (Request::Decided { .. }, Ok(Response::Discarded)) => {
             Some(RemoteCommand::TakeBack { migration }.into())
@@ -185,6 +190,27 @@ pub fn outcome(
         (_, Err(why) | Ok(Response::Busy(why) | Response::Refused(why))) => stall(why, false),
         (_, Ok(_)) => stall(format!("{label} sent an unexpected response"), false),
     }
+}
+
+fn has_vm_of(state: &ClusterState, migration: MigrationId) -> bool {
+    let known = state.migrations.get(&migration);
+    known.is_none_or(|known| state.vms.contains_key(&known.vm))
+}
+
+/// Below level 4, `Forget` deletes the disks even of an export that a recovery has revived. `Resolve` keeps them.
+fn end_export(state: &ClusterState, migration: MigrationId) -> Command {
+    let export = state.remotes.exports.get(&migration);
+    let is_revived =
+        export.is_some_and(|it| state.remotes.is_recovered(it) && it.record().is_some());
+    match is_revived && state.level < COMPARED_RECORDS {
+        true => RemoteCommand::Resolve {
+            migration,
+            keep: false,
+            force: false,
+        },
+        false => RemoteCommand::Forget { migration },
+    }
+    .into()
 }
 
 /// Returns the command that a peer's request requires, if any. `ticket` is 32 random bytes in hex.

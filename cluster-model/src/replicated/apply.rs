@@ -34,6 +34,7 @@ mod scheduling;
 mod settings;
 mod snapshots;
 mod specs;
+mod stale_records;
 mod storage_migration;
 #[cfg(test)]
 mod tests;

@@ -24,8 +24,9 @@ use crate::replicated::settings::Settings;
 use crate::replicated::state::migration_summary::MigrationSummary;
 use crate::replicated::state::recovery::RecoveryNode;
 use crate::replicated::state::{
-    Desired, DiskSpec, FenceClass, HotplugStep, ImageChange, MigrationCause, MigrationOptions,
-    Network, NodeFacts, NodeRole, PowerAction, Rule, SnapshotChange, VmChange, VmSpec,
+    Comparison, Desired, DiskSpec, FenceClass, HotplugStep, ImageChange, MigrationCause,
+    MigrationOptions, Network, NodeFacts, NodeRole, PowerAction, Rule, SnapshotChange, VmChange,
+    VmSpec,
 };
 use crate::replicated::trust::{
     AuditContext, Authority, Issuing, Role, Root, Sha256, TrustedCluster,
@@ -305,11 +306,13 @@ pub enum Command {
         /// The newest token that the file could have had, which distinguishes it from a later file of the same name.
         token: Token,
     },
-    /// Reports the real sizes of a volume's files after a recovery.
+    /// Reports how a volume's files differ from records that may be older.
     VolumeMeasured {
         volume: VolumeId,
         /// The files that are larger than recorded, and their sizes in bytes.
         larger: BTreeMap<String, u64>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        comparison: Option<Comparison>,
     },
     /// Sets a VM's desired state. Requesting `running` lifts a hold.
     SetDesired {

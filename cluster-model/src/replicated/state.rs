@@ -26,6 +26,7 @@ mod scheduling;
 mod shared_directories;
 mod sharing;
 mod snapshots;
+mod stale_records;
 mod vm_spec;
 mod vms;
 
@@ -66,6 +67,7 @@ pub use self::scheduling::{
 pub use self::snapshots::{
     MergeChange, MergeStage, Quiesce, SavedMemory, Snapshot, SnapshotChange, SnapshotKind,
 };
+pub use self::stale_records::{Comparison, DefinedDisk, DiskChanges, StaleRecord, VolumeListing};
 pub use self::vm_spec::{
     Boot, Definition, Desired, Lease, NicSpec, OnEnd, OnIsolation, Ownership, OwnershipCause,
     PostCopySource, Vm, VmChange, VmSpec,
@@ -145,7 +147,7 @@ pub struct ClusterState {
     /// Files that belong to no VM, by [`Leftover::key`].
     #[serde(default)]
     pub leftovers: BTreeMap<String, Leftover>,
-    /// Volumes whose files may be larger than recorded, because the cluster was recovered from an older log.
+    /// Volumes whose files may differ from their records, until a node has listed them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub unmeasured_volumes: BTreeSet<VolumeId>,
     /// Images, by name.

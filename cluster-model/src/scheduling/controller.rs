@@ -45,7 +45,7 @@ pub struct Scheduler {
 impl Scheduler {
     /// Whether a pass would place VMs. Otherwise it is cheap, and needs no observations of single VMs.
     pub fn has_placements(state: &ClusterState) -> bool {
-        state.vms.unowned().any(|vm| vm.held.is_none())
+        state.vms.unowned().any(|vm| !vm.is_held())
             || state.drains.values().any(|drain| drain.ended_at_ms == 0)
             || !state.failbacks.is_empty()
     }

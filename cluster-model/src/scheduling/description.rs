@@ -122,7 +122,7 @@ impl Description {
     pub fn of(state: &ClusterState, observed: &Observed) -> Description {
         let fleet = Fleet::new(state, observed, Count::Active);
         let node_name = |node: &NodeId| Some(state.nodes.get(node)?.name.clone());
-        let runs = |vm: &&Vm| vm.desired == Desired::Running && vm.held.is_none();
+        let runs = |vm: &&Vm| vm.desired == Desired::Running && !vm.is_held();
         let names: BTreeMap<_, _> = state
             .vms
             .values()

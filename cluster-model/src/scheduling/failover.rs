@@ -87,7 +87,10 @@ pub(crate) fn next(
             continue;
         };
         let (item, node) = (present.item(vm), present.node_id(at));
-        if let Some(earlier) = pacing.predecessor(vm) {
+        if let Some(reason) = state.comparison_wait(vm) {
+            let why = Why::rule("a VM starts after its record has been compared with its files");
+            notes.add(vm, DEFERRED_KIND, &reason, why);
+        } else if let Some(earlier) = pacing.predecessor(vm) {
             let reason = format!("{} comes before it in the start order", earlier.name);
             notes.add(
                 vm,
@@ -246,8 +249,11 @@ pub fn why_not_running(state: &ClusterState, vm: &Vm) -> Option<String> {
     if vm.desired == Desired::Stopped {
         return Some("it is set to be stopped".into());
     }
-    if let Some(reason) = &vm.held {
+    if let Some(reason) = &vm.hold() {
         return Some(format!("it is held: {}", worded(reason)));
+    }
+    if let Some(reason) = state.comparison_wait(vm) {
+        return Some(reason);
     }
     Some(
         Notes::new(state)

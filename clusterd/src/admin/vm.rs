@@ -270,7 +270,7 @@ impl AdminService {
         // This comes first, so that nobody is advised to stop a VM that cannot be deleted.
         vm.check_unprotected()
             .map_err(|rejection| rejected(&state, &rejection))?;
-        let runs = vm.desired == Desired::Running && vm.held.is_none();
+        let runs = vm.desired == Desired::Running && !vm.is_held();
         if runs || vm.ownership.owner.is_some() {
             return Err(status(
                 Code::FailedPrecondition,

@@ -72,7 +72,7 @@ fn nodes(page: &mut Page, state: &ClusterState, soft: &SoftState) {
 
 fn vms(page: &mut Page, state: &ClusterState) {
     let state_of = |vm: &Vm| match vm.ownership.owner {
-        _ if vm.held.is_some() => "held",
+        _ if vm.is_held() => "held",
         Some(_) if vm.ownership.activated => "running",
         Some(_) => "starting",
         None if vm.desired == Desired::Running => "waiting",

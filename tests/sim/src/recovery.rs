@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use cluster_model::cluster::recovery::{self, LogEnd, RecoveryRefusal, Survivor, TOKENS_LEFT_OUT};
+use cluster_model::replicated::state::VolumeListing;
 use cluster_model::{ClusterState, Command, Envelope, NodeId, RequestId, Vm, VmChange};
 use rand::Rng;
 
@@ -269,6 +270,7 @@ impl World {
     /// deletions, and accepts the disks of the other VMs.
     pub fn confirm_disks(&mut self) {
         self.find_disks_that_moved();
+        self.compare_volumes();
         let asks = |vm: &&Vm| vm.unheard.is_some() && vm.held.is_some();
         let asked = self.truth.state.vms.values().filter(asks);
         for vm in asked.map(|vm| vm.id).collect::<Vec<_>>() {
@@ -285,6 +287,23 @@ impl World {
         }
         if self.now + BETWEEN < self.end_at {
             self.at(self.now + BETWEEN, Event::ConfirmDisks);
+        }
+    }
+
+    /// Reports the files of each unmeasured volume, as a node does. Sizes and stored definitions are not simulated.
+    fn compare_volumes(&mut self) {
+        let state = self.truth.state.clone();
+        for &volume in &state.unmeasured_volumes {
+            let mut listing = VolumeListing::default();
+            let disks = state.vms.values().flat_map(|vm| &vm.disks);
+            for disk in disks.filter(|disk| disk.volume == volume) {
+                let file = self.file(disk);
+                if let Some(found) = self.servers[file.server].disks.get(&file.name) {
+                    let listed = (disk.size_bytes, found.token);
+                    listing.files.insert(disk.path.clone(), listed);
+                }
+            }
+            self.ask_for(state.compare_volume(volume, &listing));
         }
     }
 

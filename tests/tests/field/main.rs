@@ -33,6 +33,7 @@ mod scheduling;
 mod site_changes;
 mod snapshot_merges;
 mod snapshots;
+mod stale_records;
 mod storage;
 mod storage_moves;
 mod typed_input;

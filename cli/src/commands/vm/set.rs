@@ -107,8 +107,8 @@ pub struct SetArgs {
     /// Only show the changes and when each would apply.
     #[arg(long)]
     dry_run: bool,
-    /// Confirm, after a cluster recovery, that the VM's disk files belong to this VM and to no
-    /// other.
+    /// Confirm, after a recovery, that the VM has the right disks, and that their files belong to
+    /// no other VM.
     #[arg(long)]
     accept_disks: bool,
     #[command(flatten)]

@@ -365,6 +365,9 @@ impl ClusterState {
         if to == crate::feature_levels::LOSSLESS_RECOVERY && self.last_recovery().is_some() {
             self.distrust_disk_sizes();
         }
+        if to == crate::feature_levels::COMPARED_RECORDS {
+            self.mark_recovered_records(entry);
+        }
         if to == crate::replicated::rules::memory::OVERHEAD_LEVEL {
             self.overhead_since = Some(entry.index);
         }

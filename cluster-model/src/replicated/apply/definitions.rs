@@ -61,11 +61,13 @@ impl ClusterState {
             .snapshots
             .iter()
             .all(|it| it.deleted || it.keeps != SnapshotKind::Contents);
+        // The administrator has to correct a list of disks that differs from the stored one before the VM can run.
+        let must_run_first = (was_lost || vm.unheard.is_some()) && vm.disk_mismatch().is_none();
         if vm.has_contents_kept() && is_deleting && self.level >= SNAPSHOT_MERGES {
             Some(text!(SnapshotsBeingRemoved))
         } else if vm.has_contents_kept() {
             Some(text!(SnapshotsFixDisks))
-        } else if was_lost || vm.unfenced.is_some() || vm.unheard.is_some() {
+        } else if must_run_first || vm.unfenced.is_some() {
             Some(text!(DisksMayBeInUse))
         } else if placement::possible_owners(self, vm.id, others)
             .next()
@@ -119,6 +121,7 @@ impl ClusterState {
         if !are_same_disks(&wanted.disks, &before.disks)
             && !are_same_disks(&wanted.disks, &known.disks)
         {
+            self.check_disk_change(known, &wanted.disks)?;
             if let Some(why) = self.keeps_its_disks(known, &wanted.disks) {
                 return bad("disks", why);
             }
@@ -269,8 +272,9 @@ impl ClusterState {
             for snapshot in &mut known.snapshots {
                 snapshot.deleted = true;
             }
-            let known = known.clone();
-            self.keep_disks(entry, &known, &gone);
+            let before = known.clone();
+            known.review_staleness();
+            self.keep_disks(entry, &before, &gone);
             self.take_snapshots_at_rest(entry.at_ms, vm);
         }
     }

@@ -4,19 +4,21 @@
 //!  recovered ─► every volume is unmeasured ─► a node lists its files ─► larger sizes are adopted
 //! ```
 //! Until then a monitor refuses a file that is larger than recorded, and a VM that has not run cannot be copied.
+//! From level 4 this is one part of the comparison in [`super::stale_records`].
 //! Below level 3 the state cannot record a measurement, so the restriction lasts until the VM has run.
 
 use std::collections::BTreeMap;
 
 use super::specs::bad;
 use super::{Applied, Entry};
-use crate::feature_levels::LOSSLESS_RECOVERY;
+use crate::feature_levels::{COMPARED_RECORDS, LOSSLESS_RECOVERY};
 use crate::ids::{LogIndex, VolumeId};
 use crate::replicated::command::Command;
 use crate::replicated::event::{Object, Severity};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
-use crate::replicated::state::{ClusterState, Disk, Leftover, SnapshotChange, Vm};
+use crate::replicated::state::remotes::Export;
+use crate::replicated::state::{ClusterState, Comparison, Disk, Leftover, SnapshotChange, Vm};
 use crate::text::text;
 
 impl ClusterState {
@@ -36,6 +38,9 @@ impl ClusterState {
     pub fn may_be_larger(&self, vm: &Vm, disk: &Disk) -> bool {
         if vm.ownership.activated || !disk.made {
             return false;
+        }
+        if self.level >= COMPARED_RECORDS {
+            return vm.unchecked_volumes().any(|volume| volume == disk.volume);
         }
         if self.level >= LOSSLESS_RECOVERY {
             return self.unmeasured_volumes.contains(&disk.volume);
@@ -58,7 +63,7 @@ impl ClusterState {
     }
 
     /// Refuses to snapshot or copy a VM whose recorded disk sizes may be too small.
-    pub(crate) fn check_sizes(&self, vm: &Vm) -> Result<(), Rejection> {
+    pub(super) fn check_sizes(&self, vm: &Vm) -> Result<(), Rejection> {
         let Some(disk) = vm.disks.iter().find(|disk| self.may_be_larger(vm, disk)) else {
             return Ok(());
         };
@@ -82,14 +87,20 @@ impl ClusterState {
             Command::Snapshot {
                 vm,
                 change: SnapshotChange::Take { .. } | SnapshotChange::TakeTemporary { .. },
-            } => self.vms.get(vm).map_or(Ok(()), |vm| self.check_sizes(vm)),
+            } => self.vms.get(vm).map_or(Ok(()), |vm| self.check_record(vm)),
             _ => Ok(()),
         }
     }
 
     /// The command that reports a listing of an unmeasured volume: file names and their sizes in bytes.
     pub fn measurement(&self, volume: VolumeId, mut files: BTreeMap<String, u64>) -> Command {
-        let disks = self.vms.values().flat_map(Vm::reserved_disks);
+        // The disks of an export may become kept files before this command is applied.
+        let exported = self.remotes.exports.values().filter_map(Export::record);
+        let disks = self
+            .vms
+            .values()
+            .chain(exported)
+            .flat_map(Vm::reserved_disks);
         let disks = disks.map(|disk| (disk.volume, &disk.path, disk.size_bytes));
         let kept = self.leftovers.values();
         let kept = kept.map(|file| (file.volume, &file.path, file.size_bytes));
@@ -102,6 +113,7 @@ impl ClusterState {
         Command::VolumeMeasured {
             volume,
             larger: larger.collect(),
+            comparison: None,
         }
     }
 
@@ -110,6 +122,7 @@ impl ClusterState {
         entry: &mut Entry<'_>,
         volume: VolumeId,
         larger: &BTreeMap<String, u64>,
+        comparison: Option<&Comparison>,
     ) -> Applied {
         if !self.unmeasured_volumes.remove(&volume) {
             return Ok(Outcome::Nothing);
@@ -119,11 +132,15 @@ impl ClusterState {
                 kept.size_bytes = kept.size_bytes.max(*size_bytes);
             }
         }
+        let compared = (self.level >= COMPARED_RECORDS)
+            .then(|| self.compare_records(entry, volume, comparison));
         let crashes_max = usize::from(self.settings.crashes_max);
         let mut adopted = Vec::new();
         // A running VM has opened its files at their recorded sizes, and snapshot files are made for one size.
         let can_adopt = |vm: &&mut Vm| {
-            !vm.ownership.activated && vm.snapshots.iter().all(|snapshot| snapshot.deleted)
+            !vm.ownership.activated
+                && vm.snapshots.iter().all(|snapshot| snapshot.deleted)
+                && compared.as_ref().is_none_or(|vms| vms.contains(&vm.id))
         };
         for vm in self.vms.values_mut().filter(can_adopt) {
             let count = adopted.len();

@@ -17,6 +17,7 @@ impl ClusterState {
             self.check_sizes_for(command)?;
         }
         self.check_not_locked(command)?;
+        self.check_record_for(command)?;
         match command {
             Command::InitCluster {
                 id,
@@ -153,9 +154,11 @@ impl ClusterState {
                 on,
             } => self.set_desired(entry, *vm, *desired, *forced, *on),
             Command::StopVm { vm, timeout_s } => self.stop_vm(entry, *vm, *timeout_s),
-            Command::VolumeMeasured { volume, larger } => {
-                self.volume_measured(entry, *volume, larger)
-            }
+            Command::VolumeMeasured {
+                volume,
+                larger,
+                comparison,
+            } => self.volume_measured(entry, *volume, larger, comparison.as_ref()),
             Command::EndExport { vm, export } => match self.vm(*vm)?.export == Some(*export) {
                 true => self.end_export(entry, *vm),
                 false => Ok(Outcome::Nothing),

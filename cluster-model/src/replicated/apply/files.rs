@@ -33,8 +33,7 @@ impl ClusterState {
     }
 
     fn leave_files_of(&mut self, entry: &Entry<'_>, vm: &Vm, disks: &[Disk], keep: bool) {
-        // After a recovery the files may belong to another VM, so they are kept.
-        let anothers = vm.unheard.is_some();
+        let anothers = vm.has_unverified_files();
         for disk in disks {
             // A device has no file to delete or keep.
             if self
@@ -75,7 +74,7 @@ impl ClusterState {
             .collect();
         self.leave_files_of(entry, vm, &disks, keep);
         self.keep_disks(entry, vm, &kept);
-        let anothers = vm.unheard.is_some();
+        let anothers = vm.has_unverified_files();
         let (of, token) = (vm.name.to_string(), self.token_last);
         for snapshot in &vm.snapshots {
             for mut left in left_files(snapshot, &of, token, entry.at_ms) {

@@ -157,7 +157,7 @@ impl ClusterState {
         vm: crate::VmId,
         id: OperationId,
     ) -> Result<SnapshotId, Rejection> {
-        self.check_sizes(self.vm(vm)?)?;
+        self.check_record(self.vm(vm)?)?;
         let name = Name::new(id.to_string()).or_else(|error| refuse(error.to_string()))?;
         self.change_snapshots(entry, vm, &SnapshotChange::TakeTemporary { name })?;
         Ok(SnapshotId::of(entry.index))

@@ -201,6 +201,7 @@ impl ClusterState {
         known.ownership.settle = false;
         known.failed_on.clear();
         known.unheard = None;
+        known.stale = None;
         let cause = known.ownership.cause;
         let runs = match known.exported {
             true => text!(DisksExportedOn, vm = known.name),

@@ -72,9 +72,7 @@ impl ClusterState {
             left.keep = true;
         }
         let vms: Vec<VmId> = self.vms.keys().copied().collect();
-        let void = vms
-            .into_iter()
-            .map(|vm| self.invalidate_snapshots(entry.at_ms, vm));
+        let void = vms.into_iter().map(|vm| self.distrust_record(entry, vm));
         let void = match void.sum::<usize>() {
             0 => String::new(),
             count => text!(SnapshotsDiscarded, snapshots = counted(count, "snapshot")),

@@ -57,6 +57,7 @@ impl Vm {
             leaves: false,
             cpu: Default::default(),
             unheard: None,
+            stale: None,
             remainder: None,
             left_behind: Vec::new(),
             snapshots: Vec::new(),
@@ -166,6 +167,7 @@ impl ClusterState {
             if known.unheard.take().is_some() {
                 known.held = None;
             }
+            known.accept_disk_list();
         }
         if spec != self.vm(vm)?.spec || change.accept_disks {
             let known = self.vm_mut(vm)?;
@@ -206,7 +208,7 @@ impl ClusterState {
                 max: LEFTOVERS_MAX as u64,
             });
         }
-        let keep_disks = keep_disks || known.unheard.is_some();
+        let keep_disks = keep_disks || known.has_unverified_files();
         let volumes = known.disks.iter().map(|disk| &disk.volume);
         let devices =
             volumes.filter_map(|volume| self.volumes.get(volume).filter(|it| it.is_device()));

@@ -3,7 +3,7 @@
 use super::table::levels;
 use crate::feature_levels::*;
 use crate::replicated::command::{Command, ReleaseReason};
-use crate::replicated::state::is_device;
+use crate::replicated::state::{Comparison, DiskChanges, is_device};
 
 levels! {
     enum Command {
@@ -38,7 +38,7 @@ levels! {
         DeleteVm { vm, keep_disks } = FIRST,
         LeaveFile { volume, path, size_bytes, token, keep } = FIRST,
         FileGone { volume, path, token } = FIRST,
-        VolumeMeasured { volume, larger } = LOSSLESS_RECOVERY,
+        VolumeMeasured { volume, larger, comparison = COMPARED_RECORDS } = LOSSLESS_RECOVERY,
         SetDesired { vm, desired, forced, on } = FIRST,
         StopVm { vm, timeout_s } = GUEST_TIMEOUTS,
         ExportDisks { vm, on, ends } = EXPORTS,
@@ -85,6 +85,8 @@ levels! {
         RaiseLevel { to } = FIRST,
         Note { objects, severity, kind, detail, why } = FIRST,
     }
+    struct Comparison = COMPARED_RECORDS { as_of, created, changed }
+    struct DiskChanges = COMPARED_RECORDS { added, removed }
     enum ReleaseReason {
         Stopped = FIRST,
         StoppedUndrained = FIRST,

@@ -54,6 +54,11 @@ impl Remotes {
         export.filter(|export| export.key == key && export.target.cluster == cluster)
     }
 
+    /// Whether an export began before the latest recovery, so that lost entries may have continued it.
+    pub(crate) fn is_recovered(&self, export: &Export) -> bool {
+        export.key.epoch != self.epoch
+    }
+
     /// The import that `cluster` knows as `key`.
     pub fn import(&self, cluster: &str, key: MoveKey) -> Option<(MigrationId, &Import)> {
         let mut imports = self.imports.iter();
@@ -209,6 +214,14 @@ pub struct Export {
 }
 
 impl Export {
+    /// The VM's last record, if the move is committed.
+    pub(crate) fn record(&self) -> Option<&Vm> {
+        match &self.state {
+            ExportState::Committed { vm, .. } => Some(vm),
+            ExportState::Open | ExportState::Aborted => None,
+        }
+    }
+
     /// The VM as its source's monitor sends it: the disks that are copied count as not made, and change trackers stay behind.
     pub(crate) fn as_sent(&self, vm: &Vm) -> Vm {
         let mut sent = vm.clone();

@@ -385,6 +385,9 @@ pub struct Vm {
     /// Set from a recovery until the VM runs. A file with one of these tokens may now belong to another VM.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unheard: Option<UnknownTokens>,
+    /// Set while the record may be older than the VM's files.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stale: Option<Box<super::StaleRecord>>,
     /// Set while a post-copy migration is incomplete.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remainder: Option<PostCopySource>,

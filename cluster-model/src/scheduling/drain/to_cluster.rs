@@ -66,7 +66,11 @@ fn step(state: &ClusterState, drain: &Drain, target: &Target, vm: &Vm) -> Option
                 options: MigrationOptions::default(),
                 cause,
             };
-            Some(export.into())
+            let export = export.into();
+            match state.may_write(&export) {
+                Ok(()) => Some(export),
+                Err(rejection) => Some(trouble(rejection.in_words(state), true)),
+            }
         }
     }
 }

@@ -30,7 +30,7 @@ const GUARDED_HOSTS_MAX: usize = 8;
 
 /// The VMs that should run and are neither owned nor held, most important first.
 pub(crate) fn waiting(state: &ClusterState) -> Vec<&Vm> {
-    let mut waiting: Vec<&Vm> = state.vms.unowned().filter(|vm| vm.held.is_none()).collect();
+    let mut waiting: Vec<&Vm> = state.vms.unowned().filter(|vm| !vm.is_held()).collect();
     waiting.sort_by_key(|vm| (Reverse(vm.spec.priority), vm.id));
     waiting
 }

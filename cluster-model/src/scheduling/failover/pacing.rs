@@ -41,8 +41,13 @@ impl<'s> Pacing<'s> {
             .iter()
             .filter(|(vm, times)| !is_ready(vm, times, observed))
             .map(|(vm, _)| *vm);
+        // A volume that cannot be listed must not delay the VMs on other volumes for ever.
+        let is_late = |vm: &Vm| {
+            let timeout_ms = u64::from(vm.spec.scheduling.ready_timeout_s) * 1_000;
+            (vm.stale.as_ref()).is_some_and(|it| observed.elapsed_ms(it.at_ms) >= timeout_ms)
+        };
         let ordered = unready
-            .chain(planned)
+            .chain(planned.filter(|vm| !is_late(vm)))
             .filter(|vm| vm.spec.scheduling.start_order > 0);
         Pacing {
             first: ordered.min_by_key(|vm| (vm.spec.scheduling.start_order, vm.id)),

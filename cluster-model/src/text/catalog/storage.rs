@@ -91,7 +91,7 @@ messages! {
     SnapshotFilesDeferred "the VM is migrating; its snapshot files are created afterwards"
     Reverted(vm, name) "the disks of {vm} were reverted to {name}"
     HeldAfterPartialRevert(vm)
-        "a snapshot revert was pending when the cluster was recovered, so the disks may be partly reverted; restore the VM from a backup, or start it anyway (clusterctl vm start {vm})"
+        "a snapshot revert was pending in the record from which the VM was recovered, so the disks may be partly reverted; restore the VM from a backup, or start it anyway (clusterctl vm start {vm})"
 
     // apply/snapshots/memory.rs
     MemorySnapshotNeedsFirmware "only VMs with firmware support memory snapshots; omit --memory"
@@ -114,6 +114,18 @@ messages! {
     VolumeAwaitsOperation(name, operation)
         "the address of {name} cannot change during an operation; wait for it, or run: clusterctl operation cancel {operation}"
     VolumeRelocated(name, from, url, class) "{name} moved from {from} to {url}; fence class {class}"
+
+    // apply/stale_records.rs
+    RecordUnchecked(vm, volume)
+        "the record of {vm} may be older than its files, and no node has compared it with volume {volume} yet; check that a node reaches the volume: clusterctl volume list"
+    StoredDisksDiffer(vm, found)
+        "its definition on the storage lists other disks than the cluster's record, which may be older. {found}When the disks are right, run: clusterctl vm set {vm} --accept-disks"
+    DisksAddedLater(vm, disks)
+        "The record lacks {disks}; attach each with `clusterctl volume adopt VOLUME FILE` and `clusterctl vm set {vm} --add-disk VOLUME:existing:FILE`. "
+    DisksRemovedLater(vm, disks)
+        "Only the record has {disks}; detach each with `clusterctl vm set {vm} --remove-disk NUMBER`, which keeps the file. "
+    DiskMayExist(path, volume)
+        "{path} on {volume} may have been created after the state from which the cluster was recovered; start the VM once, or run: clusterctl cluster upgrade finalize"
 
     // apply/volumes.rs
     VolumeReattached(volume) "{volume} was reattached with its disks"

@@ -128,6 +128,7 @@ impl AdminService {
         let (backup, off) = (Path::new(&request.path), request.hosts_are_off);
         let restored = self.backend.restore(backup, &recovery, &change.reason, off);
         let state = restored.await?;
+        self.wait_for_comparisons().await;
         Ok(summary(&state))
     }
 }

@@ -337,6 +337,9 @@ fn next_of(state: &ClusterState, vm: &cluster_model::Vm) -> String {
             migration.id
         );
     }
+    if let Some(mismatch) = vm.disk_mismatch() {
+        return format!("nothing until an administrator acts: {mismatch}");
+    }
     if vm.held.is_some() {
         return format!(
             "nothing until an administrator starts it: clusterctl vm start {}",

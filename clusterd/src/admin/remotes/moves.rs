@@ -359,6 +359,14 @@ impl RemotesService {
             force: request.force,
         };
         self.admin.propose(&change, resolve.into()).await?;
+        if request.keep {
+            let deletions = state.deletions_after_take_back(migration).into_iter();
+            for (number, deletion) in deletions.enumerate() {
+                let part = format!("snapshot-{number}");
+                self.admin.propose_part(&change, &part, deletion).await?;
+            }
+            self.admin.wait_for_comparisons().await;
+        }
         let view = self.admin.migration_view(migration).await;
         view.ok_or_else(|| not_found(&self.admin.state(), "migration", &request.migration))
     }

@@ -37,7 +37,7 @@ pub fn vm(state: &ClusterState, soft: &SoftState, vm: &Vm) -> VmView {
             Desired::Stopped => "stopped",
         }
         .into(),
-        held: vm.held.as_deref().map(worded).unwrap_or_default(),
+        held: vm.hold().as_deref().map(worded).unwrap_or_default(),
         disks: leases(state, soft, vm),
         priority: u32::from(vm.spec.priority),
         failover: vm.spec.failover,
@@ -211,10 +211,10 @@ fn hotplugging(state: &ClusterState, vm: &Vm) -> Vec<String> {
 /// Derives a VM's state from its desired state, its ownership and its monitor's report.
 fn vm_state(state: &ClusterState, vm: &Vm, monitor: Option<&MonitorStatus>) -> VmState {
     let Some(owner) = vm.ownership.owner else {
-        return match (vm.desired, &vm.held, vm.ownership.cause) {
+        return match (vm.desired, vm.is_held(), vm.ownership.cause) {
             _ if state.remotes.import_of(vm.id).is_some() => VmState::Migrating,
             (Desired::Stopped, _, _) => VmState::Stopped,
-            (_, Some(_), _) => VmState::Held,
+            (_, true, _) => VmState::Held,
             (_, _, OwnershipCause::NodeLost | OwnershipCause::NodeRebooted) => VmState::Lost,
             _ => VmState::Waiting,
         };

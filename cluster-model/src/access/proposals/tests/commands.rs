@@ -200,6 +200,7 @@ pub(crate) fn every_command(node: NodeId, vm: VmId, migration: MigrationId) -> V
         Command::VolumeMeasured {
             volume: VolumeId(3),
             larger: [("f.raw".to_owned(), 1 << 20)].into(),
+            comparison: None,
         },
         Command::EndExport {
             vm,

@@ -102,7 +102,7 @@ impl ClusterState {
                 if let Some(volume) = to {
                     self.check_backup_writer(&operation.subject, *volume)?;
                 }
-                self.check_sizes(self.vm(*vm)?)?;
+                self.check_record(self.vm(*vm)?)?;
                 let name = Name::new(operation.tracker_name());
                 let name = name.or_else(|error| refuse(error.to_string()))?;
                 let keeps = SnapshotKind::Changes;
@@ -319,7 +319,7 @@ impl ClusterState {
         if vm.unfenced.is_some() || vm.unheard.is_some() {
             return refuse(text!(MoveUnverifiedDisks, name));
         }
-        self.check_sizes(vm)?;
+        self.check_record(vm)?;
         for disk in &vm.disks {
             self.file_volume(disk.volume)?;
         }

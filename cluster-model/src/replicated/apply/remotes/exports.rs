@@ -9,15 +9,16 @@
 //! 4. `forget_export` schedules the old files for deletion once the destination has acknowledged the decision.
 //!
 //! Until the last step, the export keeps the VM's record, so that `take_back` can restore a VM that the destination
-//! will never run.
+//! will never run. That record may be older than its files; see [`super::super::stale_records`].
 
 use super::super::migrations::{is_ticket, wrong_state};
 use super::super::{Applied, Entry, name_taken};
 use super::pairing::is_plain;
 use super::{busy, refuse};
+use crate::feature_levels::COMPARED_RECORDS;
 use crate::ids::{MigrationId, NodeId, Token, VmId};
 use crate::replicated::command::remote::Prepared;
-use crate::replicated::event::Severity;
+use crate::replicated::event::{Severity, counted};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::settings::HotGuest;
@@ -71,7 +72,7 @@ impl ClusterState {
         if wanted.disks != vm.disks || wanted.spec.nics != vm.spec.nics {
             return refuse(text!(DeviceChangesPending, name));
         }
-        self.check_sizes(vm)?;
+        self.check_record(vm)?;
         self.check_at_rest(vm)?;
         let reaches = |node: NodeId| {
             let mut volumes = vm.files().map(|file| self.volumes.get(&file.volume));
@@ -338,7 +339,12 @@ impl ClusterState {
             && let Some(export) = exports.remove(&id)
             && let ExportState::Committed { vm, .. } = &export.state
         {
-            for file in export.files_left(vm) {
+            let mut files: Vec<_> = export.files_left(vm).cloned().collect();
+            // The lost log may have taken the VM back, and the destination's copy may be gone.
+            if self.level >= COMPARED_RECORDS && self.remotes.is_recovered(&export) {
+                self.keep_unverified_files(entry, vm, &std::mem::take(&mut files));
+            }
+            for file in &files {
                 let leftover = Leftover {
                     volume: file.volume,
                     path: file.path.clone(),
@@ -357,6 +363,12 @@ impl ClusterState {
         }
         self.forget_old_migrations();
         Ok(Outcome::Nothing)
+    }
+
+    /// Whether a committed export's record may be older than its files: the destination or a lost log could use them.
+    pub(in super::super) fn is_outdated(&self, export: &Export) -> bool {
+        let mut disks = export.record().into_iter().flat_map(|vm| &vm.disks);
+        self.remotes.is_recovered(export) || disks.any(|it| !export.copied.contains(&it.volume))
     }
 
     /// Reverses a commit that the destination will never act on. The VM restarts from its disks.
@@ -384,13 +396,19 @@ impl ClusterState {
             return refuse(text!(VolumeWasRemoved, vm = vm.name));
         }
         self.tokens_left(1)?;
-        let (vm_id, detail) = (vm.id, text!(TakenBack, vm = vm.name, reason));
-        self.remotes.exports.remove(&id);
+        let (vm_id, mut detail) = (vm.id, text!(TakenBack, vm = vm.name, reason));
+        let export = self.remotes.exports.remove(&id);
         self.remotes
             .origins
             .extend(origin.map(|origin| (vm_id, origin)));
         self.vms.insert(vm_id, *vm);
         self.change_owner(entry, vm_id, None, OwnershipCause::Release, true)?;
+        if self.level >= COMPARED_RECORDS && export.is_some_and(|it| self.is_outdated(&it)) {
+            let count = self.distrust_record(entry, vm_id);
+            if count > 0 {
+                detail += &text!(SnapshotsDiscarded, snapshots = counted(count, "snapshot"));
+            }
+        }
         if let Some(migration) = self.migrations.get_mut(&id) {
             let (at, reason) = (entry.index, reason.to_owned());
             migration.state = MigrationState::Aborted { at, reason };

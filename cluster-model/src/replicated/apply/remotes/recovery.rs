@@ -9,12 +9,12 @@
 use std::collections::BTreeSet;
 
 use super::super::{Applied, Entry};
-use crate::feature_levels::{REMOTES, STORED_FACTS};
-use crate::ids::VmId;
+use crate::feature_levels::{COMPARED_RECORDS, REMOTES, STORED_FACTS};
+use crate::ids::{MigrationId, VmId};
 use crate::replicated::command::remote::{Decision, Received};
 use crate::replicated::event::{Object, Severity};
 use crate::replicated::reply::Outcome;
-use crate::replicated::state::remotes::MoveKey;
+use crate::replicated::state::remotes::{ExportState, MoveKey};
 use crate::replicated::state::{ClusterState, Key};
 use crate::text::{store_at, text};
 
@@ -103,6 +103,13 @@ impl ClusterState {
         let own = vm.disks.iter().filter(|disk| !self.is_shared(disk.volume));
         let own: Vec<_> = own.cloned().collect();
         self.keep_disks(entry, &vm, &own);
+        if self.level >= COMPARED_RECORDS {
+            // The recovery has aborted the VM's open move, which may be the one that completed.
+            let is_its =
+                |export: &MigrationId| self.migrations.get(export).is_some_and(|it| it.vm == id);
+            (self.remotes.exports)
+                .retain(|key, it| it.state != ExportState::Aborted || !is_its(key));
+        }
         let detail = text!(
             MovedBeforeRecovery,
             vm = vm.name,

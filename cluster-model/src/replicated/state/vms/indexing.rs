@@ -8,7 +8,7 @@ pub(super) fn keys_of(vm: &Vm) -> impl Iterator<Item = Key> + '_ {
     let is_merging = vm.snapshots.iter().any(|known| known.merge.is_some());
     let single = [
         is_unowned.then_some(Key::Unowned),
-        vm.held.is_some().then_some(Key::Held),
+        vm.is_held().then_some(Key::Held),
         vm.unfenced.map(|_| Key::Unfenced),
         is_merging.then_some(Key::Merging),
         vm.remainder.as_ref().map(|left| Key::ServedBy(left.with)),

@@ -1,16 +1,18 @@
 //! Keeps each VM's definition on every volume that holds one of its disks, for `cluster recover --scan`.
 //!
 //! A definition is the private file `.baton-vms/UUID.json`. One that names a disk file unknown to this cluster is never
-//! removed: after a restore from an older backup, or in a new cluster, it is all that is left of its VM.
+//! removed: after a restore from an older backup, or in a new cluster, it is all that is left of its VM. Nor is one
+//! replaced while its VM's record may be older.
 
 use std::collections::BTreeMap;
 use std::io;
 
 use cluster_model::replicated::level::IDENTITY;
-use cluster_model::{ClusterState, Leftover, Name, Vm, Volume};
+use cluster_model::replicated::state::{DefinedDisk, VolumeListing};
+use cluster_model::{ClusterState, Leftover, Name, Token, Vm, Volume};
 use proto::admin::vm_spec::Boot;
 use proto::admin::{VmDefinition, VmSpec};
-use proto::broker::ListDisksRequest;
+use proto::broker::{ListDisksRequest, ListedDisk};
 use serde::{Deserialize, Serialize};
 
 use crate::admin::vm::spec;
@@ -59,6 +61,16 @@ impl Stored {
     fn volume<'s>(&self, state: &'s ClusterState, name: &str) -> Option<&'s Volume> {
         let uuid = self.volumes.get(name)?;
         state.volumes.values().find(|volume| volume.uuid == *uuid)
+    }
+
+    fn disks(&self) -> Vec<DefinedDisk> {
+        let disks = self.spec.disks.iter().map(|disk| DefinedDisk {
+            volume_name: disk.volume.clone(),
+            volume_uuid: self.volumes.get(&disk.volume).cloned().unwrap_or_default(),
+            path: disk.path.clone(),
+            made: disk.existing,
+        });
+        disks.collect()
     }
 
     /// Whether the volume has one of its disk files that this cluster does not account for.
@@ -148,6 +160,36 @@ pub fn wanted(state: &ClusterState, volume: &Volume) -> Definitions {
         .collect()
 }
 
+/// Replaces the wanted definitions of stale records with the stored ones, which may be newer.
+pub fn preserve_newer(state: &ClusterState, stored: &Definitions, wanted: &mut Definitions) {
+    for vm in state.vms.values().filter(|vm| vm.stale.is_some()) {
+        let name = format!("{}.json", vm.uuid());
+        match stored.get(&name) {
+            Some(definition) => wanted.insert(name, definition.clone()),
+            None => wanted.remove(&name),
+        };
+    }
+}
+
+/// Reads a volume's disk files and definitions, for the comparison with stale records.
+pub async fn listing(
+    broker: &Broker,
+    state: &ClusterState,
+    volume: &Volume,
+) -> io::Result<VolumeListing> {
+    let files = disk_files(broker, state, volume).await?.into_iter();
+    let files = files.map(|file| (file.path, (file.size_bytes, Token(file.token))));
+    let stored = read(&VolumeFiles::new(broker, state, volume)).await?;
+    let definitions = stored.iter().filter_map(|(name, definition)| {
+        let uuid = name.strip_suffix(".json")?.parse().ok()?;
+        Some((uuid, definition.disks()))
+    });
+    Ok(VolumeListing {
+        files: files.collect(),
+        definitions: definitions.collect(),
+    })
+}
+
 /// Reads the definitions on a volume, and skips those that are damaged or of a later release.
 pub async fn read(files: &VolumeFiles) -> io::Result<Definitions> {
     let mut found = Definitions::new();
@@ -219,11 +261,16 @@ pub async fn file_sizes(
     state: &ClusterState,
     volume: &Volume,
 ) -> io::Result<FileSizes> {
+    let files = disk_files(broker, state, volume).await?.into_iter();
+    Ok(files.map(|file| (file.path, file.size_bytes)).collect())
+}
+
+async fn disk_files(
+    broker: &Broker,
+    state: &ClusterState,
+    volume: &Volume,
+) -> io::Result<Vec<ListedDisk>> {
     let volume = Some(broker::volume(state, volume, broker.relays()));
     let files = broker.list_disks(ListDisksRequest { volume }).await;
-    let files = files.map_err(|error| io::Error::other(error.to_string()))?;
-    Ok(files
-        .into_iter()
-        .map(|file| (file.path, file.size_bytes))
-        .collect())
+    files.map_err(|error| io::Error::other(error.to_string()))
 }

@@ -1,28 +1,45 @@
-//! Background work on volumes: measures their files after a recovery, and stores VM definitions on them.
+//! Background work on volumes: compares them with stale records, and stores VM definitions on them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::{Duration, Instant};
 
 use cluster_model::{ClusterState, Liveness, LogIndex, NodeId, NodeRole, Volume, VolumeId};
 use futures::future::join_all;
 
-use super::definition_files::{self, Definitions, file_sizes};
+use super::definition_files::{self, Definitions};
+use crate::admin::service::AdminService;
 use crate::member::{Member, NodeHandle};
 use crate::volume_files::VolumeFiles;
 
 /// The released name, which users' log filters match.
 const LOG_TARGET: &str = "clusterd::admin::volumes::maintenance";
 
-/// Short, because VMs whose disks have grown cannot start before their volume is measured.
+/// Short, because a VM with a stale record cannot start before its volumes are measured.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(250);
+/// A request waits this long for the comparisons that it has caused. They continue afterwards.
+const COMPARISON_TIMEOUT: Duration = Duration::from_secs(5);
 const DEFINITION_INTERVAL: Duration = Duration::from_millis(500);
 const RETRY: Duration = Duration::from_secs(5);
 /// Definitions are reread periodically, in case a former writer's last write arrived late.
 const REREAD: Duration = Duration::from_secs(600);
 
-/// Records the real file sizes of each unmeasured volume that this node reaches.
+impl AdminService {
+    /// Waits for the comparison of stale records, so that the client's next command is not refused because of them.
+    pub(in crate::admin) async fn wait_for_comparisons(&self) {
+        let mut states = self.backend.state();
+        let compared = states.wait_for(|state| {
+            let unmeasured = state.unmeasured_volumes.iter();
+            let mut volumes = unmeasured.filter_map(|id| state.volumes.get(id));
+            volumes.all(|volume| volume.is_orphan(state))
+        });
+        let _ = tokio::time::timeout(COMPARISON_TIMEOUT, compared).await;
+    }
+}
+
+/// Compares the records with each unmeasured volume that this node reaches.
 pub async fn measure(node: NodeHandle) {
+    let mut failing = BTreeSet::new();
     loop {
         tokio::time::sleep(MEASURE_INTERVAL).await;
         let Some(member) = node.member() else {
@@ -34,23 +51,34 @@ pub async fn measure(node: NodeHandle) {
             .iter()
             .filter_map(|id| state.volumes.get(id));
         let reached = volumes.filter(|volume| volume.reaches(member.me.node));
-        join_all(reached.map(|volume| measure_volume(&member, &state, volume))).await;
+        let (member, state) = (&*member, &*state);
+        let results =
+            join_all(reached.map(|volume| async move {
+                (volume, measure_volume(member, state, volume).await)
+            }));
+        let logged = std::mem::take(&mut failing);
+        for (volume, result) in results.await {
+            let Err(error) = result else { continue };
+            failing.insert(volume.id);
+            match logged.contains(&volume.id) {
+                false => {
+                    tracing::warn!(target: LOG_TARGET, volume = %volume.name, %error, "cannot measure the volume's files yet")
+                }
+                true => {
+                    tracing::debug!(target: LOG_TARGET, volume = %volume.name, %error, "cannot measure the volume's files yet")
+                }
+            }
+        }
     }
 }
 
-async fn measure_volume(member: &Member, state: &ClusterState, volume: &Volume) {
-    let error = match file_sizes(&member.host.broker, state, volume).await {
-        Ok(files) => match member
-            .log
-            .propose_own(state.measurement(volume.id, files))
-            .await
-        {
-            Ok(_) => return,
-            Err(error) => error.to_string(),
-        },
-        Err(error) => error.to_string(),
-    };
-    tracing::debug!(target: LOG_TARGET, volume = %volume.name, error, "cannot measure the volume's files yet");
+async fn measure_volume(member: &Member, state: &ClusterState, volume: &Volume) -> io::Result<()> {
+    let listing = definition_files::listing(&member.host.broker, state, volume).await?;
+    let report = state.compare_volume(volume.id, &listing);
+    let proposed = member.log.propose_own(report).await;
+    proposed
+        .map(drop)
+        .map_err(|error| io::Error::other(error.to_string()))
 }
 
 /// A cache of the definitions on one volume.
@@ -130,13 +158,18 @@ async fn update_mirror(
         None => definition_files::read(&VolumeFiles::new(broker, state, volume)).await?,
     };
     let stored = mirror.stored.insert(stored);
-    if *stored == definition_files::wanted(state, volume) {
+    let wanted_in = |state: &ClusterState| {
+        let mut wanted = definition_files::wanted(state, volume);
+        definition_files::preserve_newer(state, stored, &mut wanted);
+        wanted
+    };
+    if *stored == wanted_in(state) {
         return Ok(());
     }
     // A node that lags or is cut off must not replace newer definitions.
     let confirmed = member.log.raft.read_index().await;
     confirmed.map_err(|error| io::Error::other(error.to_string()))?;
     let state = member.state();
-    let wanted = definition_files::wanted(&state, volume);
+    let wanted = wanted_in(&state);
     definition_files::update(broker, &state, volume, (stored, wanted)).await
 }

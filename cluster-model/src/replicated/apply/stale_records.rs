@@ -1,0 +1,206 @@
+//! Handles a VM's record that may be older than its files: after a recovery, or when a move is reversed.
+//!
+//! ```text
+//!  distrust_record ─► unchecked ─► a node has listed each volume ─┬► current
+//!                                                                 └► other disks: held ─► --accept-disks ─► current
+//! ```
+//!
+//! Snapshots and change trackers are discarded at once, because no listing shows whether they were kept up to date.
+//! The comparison adopts the files that were created or have grown. Until the record is current, the VM is neither
+//! started nor copied, none of its files is deleted, and its definition on the storage is not replaced.
+
+mod comparison;
+mod older_levels;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+
+use super::Entry;
+use super::specs::bad;
+use crate::feature_levels::COMPARED_RECORDS;
+use crate::ids::{VmId, VolumeId};
+use crate::replicated::command::Command;
+use crate::replicated::event::{Object, Severity};
+use crate::replicated::rejection::Rejection;
+use crate::replicated::state::{
+    ClusterState, Comparison, Desired, Disk, Leftover, SnapshotKind, StaleRecord, Vm,
+};
+use crate::text::text;
+
+impl Vm {
+    /// Whether its files may hold unknown data or belong to another VM, so that none of them may be deleted.
+    pub(super) fn has_unverified_files(&self) -> bool {
+        self.unheard.is_some() || self.stale.is_some()
+    }
+
+    /// Removes the mark once nothing is left to compare or to accept.
+    pub(super) fn review_staleness(&mut self) {
+        let disks = &self.disks;
+        self.stale.take_if(|stale| {
+            let is_used = |volume: &VolumeId| disks.iter().any(|disk| disk.volume == *volume);
+            stale.unchecked.retain(is_used);
+            stale.unchecked.is_empty() && stale.changes.is_empty()
+        });
+    }
+
+    /// Records an administrator's confirmation that the list of disks is right. It replaces no comparison.
+    pub(super) fn accept_disk_list(&mut self) {
+        if let Some(stale) = &mut self.stale {
+            stale.changes = Default::default();
+        }
+        self.review_staleness();
+    }
+}
+
+impl ClusterState {
+    /// Stops trusting the record of a VM that has no owner, and returns the number of discarded snapshots.
+    pub(super) fn distrust_record(&mut self, entry: &Entry<'_>, id: VmId) -> usize {
+        let snapshots = self.vms.get(&id).into_iter().flat_map(|vm| &vm.snapshots);
+        let files: Vec<String> = snapshots
+            .filter(|snapshot| snapshot.keeps == SnapshotKind::Contents)
+            .flat_map(|snapshot| &snapshot.files)
+            .map(|file| Leftover::key(file.volume, &file.path))
+            .collect();
+        let discarded = self.invalidate_snapshots(entry.at_ms, id);
+        if self.level >= COMPARED_RECORDS {
+            for key in files {
+                self.leftovers.entry(key).and_modify(|it| it.keep = true);
+            }
+            self.require_comparison(entry, id);
+        }
+        discarded
+    }
+
+    fn require_comparison(&mut self, entry: &Entry<'_>, id: VmId) {
+        let Some(vm) = self.vms.get_mut(&id) else {
+            return;
+        };
+        let has_files = |id: &VolumeId| self.volumes.get(id).is_some_and(|it| !it.is_device());
+        let volumes = vm.disks.iter().map(|disk| disk.volume);
+        let unchecked: BTreeSet<VolumeId> = volumes.filter(has_files).collect();
+        self.unmeasured_volumes.extend(&unchecked);
+        vm.stale = Some(Box::new(StaleRecord {
+            since: entry.index,
+            at_ms: entry.at_ms,
+            unchecked,
+            changes: Default::default(),
+        }));
+        vm.review_staleness();
+    }
+
+    /// Keeps files that only a stale record describes. Those on shared volumes may belong to another cluster, and are
+    /// forgotten.
+    pub(super) fn keep_unverified_files(&mut self, entry: &Entry<'_>, vm: &Vm, files: &[Disk]) {
+        for file in files {
+            if self.is_shared(file.volume) || !self.volumes.contains_key(&file.volume) {
+                continue;
+            }
+            let kept = Leftover {
+                volume: file.volume,
+                path: file.path.clone(),
+                size_bytes: file.size_bytes,
+                of: vm.name.to_string(),
+                since: file.since,
+                token: self.token_last,
+                at_ms: entry.at_ms,
+                keep: true,
+            };
+            self.leftovers
+                .insert(Leftover::key(file.volume, &file.path), kept);
+            self.unmeasured_volumes.insert(file.volume);
+        }
+    }
+
+    /// Applies a volume's comparison to the records that waited for it, and returns their VMs.
+    pub(super) fn compare_records(
+        &mut self,
+        entry: &mut Entry<'_>,
+        volume: VolumeId,
+        comparison: Option<&Comparison>,
+    ) -> BTreeSet<VmId> {
+        let (mut compared, mut held) = (BTreeSet::new(), Vec::new());
+        for vm in self.vms.values_mut() {
+            let Some(stale) = (vm.stale.as_mut()).filter(|it| it.unchecked.contains(&volume))
+            else {
+                continue;
+            };
+            let Some(comparison) = comparison.filter(|it| it.as_of >= stale.since) else {
+                self.unmeasured_volumes.insert(volume);
+                continue;
+            };
+            stale.unchecked.remove(&volume);
+            let before = stale.changes.clone();
+            if let Some(changes) = comparison.changed.get(&vm.id) {
+                stale.changes.added.extend(changes.added.clone());
+                stale.changes.removed.extend(changes.removed.clone());
+            }
+            if stale.changes != before {
+                let reason = vm.disk_mismatch().unwrap_or_default();
+                held.push((vm.id, text!(VmNotStarted, name = vm.name, how = reason)));
+            }
+            for disk in &mut vm.disks {
+                if disk.volume == volume && comparison.created.contains(&disk.path) {
+                    (disk.made, disk.image) = (true, None);
+                }
+            }
+            vm.review_staleness();
+            compared.insert(vm.id);
+        }
+        for (vm, detail) in held {
+            let objects = vec![Object::Vm(vm)];
+            self.note(entry, Severity::Error, objects, "vm.held", detail, None);
+        }
+        compared
+    }
+
+    /// Returns the reason that a VM waits for a comparison, if it does.
+    pub(crate) fn comparison_wait(&self, vm: &Vm) -> Option<String> {
+        let volume = self.volume_label(vm.unchecked_volumes().next()?);
+        Some(text!(RecordUnchecked, vm = vm.name, volume))
+    }
+
+    fn check_compared(&self, vm: &Vm) -> Result<(), Rejection> {
+        self.comparison_wait(vm)
+            .map_or(Ok(()), |why| bad("disks", why))
+    }
+
+    /// Refuses to snapshot, copy or move a VM whose record may not describe its files.
+    pub(super) fn check_record(&self, vm: &Vm) -> Result<(), Rejection> {
+        self.check_compared(vm)?;
+        check_disk_list(vm)?;
+        self.check_sizes(vm)
+    }
+
+    /// Refuses other disks before the comparison, unless they are all on other volumes: the unchecked one may be lost.
+    pub(super) fn check_disk_change(&self, vm: &Vm, disks: &[Disk]) -> Result<(), Rejection> {
+        let is_used = |volume| disks.iter().any(|disk| disk.volume == volume);
+        match vm.unchecked_volumes().any(is_used) {
+            true => self.check_compared(vm),
+            false => Ok(()),
+        }
+    }
+
+    /// Refuses the commands that act on a stale record without copying its disks.
+    pub(super) fn check_record_for(&self, command: &Command) -> Result<(), Rejection> {
+        match command {
+            Command::DeleteVm {
+                vm,
+                keep_disks: true,
+            } => (self.vms.get(vm)).map_or(Ok(()), |vm| self.check_compared(vm)),
+            Command::ExportDisks {
+                vm, ends: false, ..
+            }
+            | Command::SetDesired {
+                vm,
+                desired: Desired::Running,
+                ..
+            } => self.vms.get(vm).map_or(Ok(()), check_disk_list),
+            _ => Ok(()),
+        }
+    }
+}
+
+fn check_disk_list(vm: &Vm) -> Result<(), Rejection> {
+    vm.disk_mismatch().map_or(Ok(()), |why| bad("disks", why))
+}

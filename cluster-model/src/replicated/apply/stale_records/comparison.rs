@@ -1,0 +1,80 @@
+//! Compares the listing of a volume with the records that wait for it.
+
+use crate::feature_levels::COMPARED_RECORDS;
+use crate::ids::VolumeId;
+use crate::replicated::command::Command;
+use crate::replicated::state::{
+    ClusterState, Comparison, DefinedDisk, Disk, DiskChanges, Vm, VolumeListing,
+};
+
+impl ClusterState {
+    /// The command that reports an unmeasured volume's listing, which must have been read after this state.
+    pub fn compare_volume(&self, volume: VolumeId, listing: &VolumeListing) -> Command {
+        let sizes = listing.files.iter();
+        let sizes = sizes.map(|(path, (size_bytes, _))| (path.clone(), *size_bytes));
+        let mut command = self.measurement(volume, sizes.collect());
+        if self.level >= COMPARED_RECORDS
+            && let Command::VolumeMeasured { comparison, .. } = &mut command
+        {
+            *comparison = Some(self.comparison(volume, listing));
+        }
+        command
+    }
+
+    fn comparison(&self, volume: VolumeId, listing: &VolumeListing) -> Comparison {
+        let waits = |vm: &&Vm| vm.unchecked_volumes().any(|other| other == volume);
+        let vms = self.vms.values().filter(waits);
+        // The files of an unfinished import exist before they are complete.
+        let arrived = (vms.clone()).filter(|vm| self.remotes.import_of(vm.id).is_none());
+        let created = arrived
+            .flat_map(|vm| &vm.disks)
+            .filter(|disk| !disk.made && is_listed(disk, volume, listing));
+        let changed = vms.map(|vm| (vm.id, self.disk_changes(vm, volume, listing)));
+        Comparison {
+            as_of: self.applied,
+            created: created.map(|disk| disk.path.clone()).collect(),
+            changed: changed.filter(|(_, it)| !it.is_empty()).collect(),
+        }
+    }
+
+    /// Compares a VM's disks with its stored definition. A disk that has no file holds no data, and is ignored.
+    fn disk_changes(&self, vm: &Vm, volume: VolumeId, listing: &VolumeListing) -> DiskChanges {
+        let Some(defined) = listing.definitions.get(&vm.uuid()) else {
+            return DiskChanges::default();
+        };
+        let volume_of = |disk: &DefinedDisk| {
+            let mut volumes = self.volumes.values();
+            volumes.find(|it| it.uuid == disk.volume_uuid)
+        };
+        let is_on = |disk: &DefinedDisk, id| volume_of(disk).is_some_and(|it| it.id == id);
+        let is_same =
+            |one: &DefinedDisk, other: &Disk| one.path == other.path && is_on(one, other.volume);
+        let added = defined.iter().filter(|disk| {
+            let has_file = match is_on(disk, volume) {
+                true => listing.files.contains_key(&disk.path),
+                false => disk.made,
+            };
+            has_file && !vm.reserved_disks().any(|known| is_same(disk, known))
+        });
+        let added = added.map(|disk| {
+            let name = volume_of(disk).map_or(disk.volume_name.as_str(), |it| it.name.as_str());
+            format!("{name}:{}", disk.path)
+        });
+        let wanted = vm.wanted().disks;
+        let removed = wanted.iter().filter(|known| {
+            (known.made || is_listed(known, volume, listing))
+                && !defined.iter().any(|disk| is_same(disk, known))
+        });
+        let removed = removed.map(|it| format!("{}:{}", self.volume_label(it.volume), it.path));
+        DiskChanges {
+            added: added.collect(),
+            removed: removed.collect(),
+        }
+    }
+}
+
+/// Whether the volume has this disk's file. A file with an older token is another disk of the same name.
+fn is_listed(disk: &Disk, volume: VolumeId, listing: &VolumeListing) -> bool {
+    let file = listing.files.get(&disk.path);
+    disk.volume == volume && file.is_some_and(|(_, token)| *token >= disk.since)
+}

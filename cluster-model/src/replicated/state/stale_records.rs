@@ -1,0 +1,99 @@
+//! Defines the mark on a VM's record that may be older than its files, and the evidence that removes it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::{Vm, VmUuid};
+use crate::ids::{LogIndex, Token, VmId, VolumeId};
+use crate::text::text;
+
+/// The state of a record that is not yet known to describe the VM's files.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StaleRecord {
+    /// The entry that marked the record. An earlier listing proves nothing.
+    pub(crate) since: LogIndex,
+    /// The time of that entry, in ms since the Unix epoch.
+    pub(crate) at_ms: u64,
+    /// The volumes that the record has yet to be compared with.
+    pub(crate) unchecked: BTreeSet<VolumeId>,
+    /// The differences found so far, until an administrator accepts the disks.
+    pub(crate) changes: DiskChanges,
+}
+
+/// The differences between a record's disks and the definition on the storage. Each disk is named `VOLUME:FILE`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskChanges {
+    /// The disks that only the stored definition has.
+    pub(crate) added: BTreeSet<String>,
+    /// The disks that only the record has.
+    pub(crate) removed: BTreeSet<String>,
+}
+
+impl DiskChanges {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.added.is_empty() && self.removed.is_empty()
+    }
+}
+
+/// The result of comparing the stale records with one volume.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Comparison {
+    /// The last entry that the node had applied before it read the volume.
+    pub(crate) as_of: LogIndex,
+    /// The disk files that exist although their records say otherwise.
+    pub(crate) created: BTreeSet<String>,
+    pub(crate) changed: BTreeMap<VmId, DiskChanges>,
+}
+
+/// The contents of a volume, as a node has read them.
+#[derive(Clone, Debug, Default)]
+pub struct VolumeListing {
+    /// The disk files by name, with their sizes in bytes and their fencing tokens.
+    pub files: BTreeMap<String, (u64, Token)>,
+    /// The disks of each VM definition that the volume stores.
+    pub definitions: BTreeMap<VmUuid, Vec<DefinedDisk>>,
+}
+
+/// A disk in a stored definition.
+#[derive(Clone, Debug)]
+pub struct DefinedDisk {
+    /// The volume's name in the cluster that wrote the definition.
+    pub volume_name: String,
+    pub volume_uuid: String,
+    pub path: String,
+    /// Whether its file had been created.
+    pub made: bool,
+}
+
+impl Vm {
+    /// Returns the reason that the VM cannot start without an administrator. Show it with [`crate::worded`].
+    pub fn hold(&self) -> Option<String> {
+        self.held.clone().or_else(|| self.disk_mismatch())
+    }
+
+    /// Whether [`Vm::hold`] has a reason.
+    pub fn is_held(&self) -> bool {
+        let stale = self.stale.as_ref();
+        self.held.is_some() || stale.is_some_and(|stale| !stale.changes.is_empty())
+    }
+
+    /// Describes how the disks in the definition on the storage differ from the record's, and what to do about it.
+    pub fn disk_mismatch(&self) -> Option<String> {
+        let (changes, vm) = (&self.stale.as_ref()?.changes, &self.name);
+        let list = |disks: &BTreeSet<String>| Vec::from_iter(disks.iter().cloned()).join(", ");
+        let mut found = String::new();
+        if !changes.added.is_empty() {
+            found += &text!(DisksAddedLater, vm, disks = list(&changes.added));
+        }
+        if !changes.removed.is_empty() {
+            found += &text!(DisksRemovedLater, vm, disks = list(&changes.removed));
+        }
+        (!changes.is_empty()).then(|| text!(StoredDisksDiffer, vm, found))
+    }
+
+    /// The volumes that the record has yet to be compared with.
+    pub(crate) fn unchecked_volumes(&self) -> impl Iterator<Item = VolumeId> + '_ {
+        self.stale.iter().flat_map(|it| &it.unchecked).copied()
+    }
+}

@@ -1,0 +1,126 @@
+//! Records that are older than their files, after a restore or a take-back.
+
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+
+use anyhow::ensure;
+use proto::admin::{MigrationView, VmState};
+use tests::cluster::{Setup, TestCluster};
+use tests::ensure_data;
+use tests::pair::Pair;
+
+use super::alert;
+use super::recovery::restore;
+
+const TWO_DISKS: &str = "--memory 32 --disk vol-a:4MiB --disk vol-a:4MiB";
+const DATA: [u8; 4_096] = [0x44; 4_096];
+
+fn standalone() -> Setup {
+    Setup {
+        nodes: 1,
+        ..Setup::default()
+    }
+}
+
+/// The file of a VM's second disk, which the test guest does not write.
+async fn second_disk(cluster: &TestCluster, vm: &str) -> anyhow::Result<PathBuf> {
+    let path = &cluster.vm(vm).await?.disks[1].path;
+    Ok(cluster.local.nfs_root().join(path))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restore_keeps_disks_that_were_created_or_added_later() -> anyhow::Result<()> {
+    let mut cluster = TestCluster::start(standalone()).await?;
+    let folder = tempfile::tempdir()?;
+    let backup = folder.path().join("lab.backup").display().to_string();
+    for vm in ["moved", "deleted"] {
+        let create = format!("vm create {vm} {TWO_DISKS} --no-start");
+        cluster.does(&create).await?;
+    }
+    let create = "vm create extended --memory 32 --disk vol-a:4MiB";
+    cluster.does(create).await?;
+    let create = format!("cluster backup create --to {backup}");
+    cluster.does(&create).await?;
+    cluster.stop("extended").await?;
+    let add = "vm set extended --add-disk vol-a:4MiB";
+    cluster.does(add).await?;
+    let mut files = Vec::new();
+    for vm in ["moved", "deleted", "extended"] {
+        cluster.start_vm(vm).await?;
+        cluster.stop(vm).await?;
+        let path = second_disk(&cluster, vm).await?;
+        let file = std::fs::File::options().write(true).open(&path)?;
+        file.write_all_at(&DATA, 0)?;
+        files.push(path);
+    }
+    let added = cluster.vm("extended").await?.disks[1].path.clone();
+    let definitions = cluster.local.nfs_root().join(".baton-vms");
+    let is_defined = || {
+        let files = std::fs::read_dir(&definitions)?.flatten();
+        let mut texts = files.filter_map(|file| std::fs::read_to_string(file.path()).ok());
+        anyhow::Ok(texts.any(|text| text.contains(&added)))
+    };
+    let stored = async || Ok(is_defined()?.then_some(()));
+    cluster.wait("the definition", stored).await?;
+    restore(&mut cluster, &backup).await?;
+
+    cluster.does("-y vm delete deleted --keep-disks").await?;
+    let other = cluster.local.plan.folder.join("other");
+    std::fs::create_dir(&other)?;
+    let add = format!("-y volume add other dir:{}", other.display());
+    cluster.does(&add).await?;
+    let move_storage = "vm move-storage moved --to-volume other";
+    cluster.does(move_storage).await?;
+    let copy = other.join(&cluster.vm("moved").await?.disks[1].path);
+    let originals_gone = async || Ok((!files[0].exists()).then_some(()));
+    cluster.wait("the deletion", originals_gone).await?;
+    for file in [&copy, &files[1]] {
+        ensure_data!(std::fs::read(file)?.starts_with(&DATA));
+    }
+
+    let held = alert(&cluster, "machine-held").await?;
+    ensure!(held.contains(&format!("lacks vol-a:{added}")), "{held}");
+    ensure!(cluster.vm("extended").await?.state() == VmState::Held && is_defined()?);
+    cluster.refuses("vm start extended", &added).await?;
+    for advice in [
+        format!("volume adopt vol-a {added}"),
+        format!("vm set extended --add-disk vol-a:existing:{added}"),
+        "vm set extended --accept-disks".to_owned(),
+    ] {
+        cluster.does(&advice).await?;
+    }
+    ensure!(cluster.wait_running("extended").await?.disks[1].path == added);
+    ensure_data!(std::fs::read(&files[2])?.starts_with(&DATA));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn take_back_discards_snapshots_and_starts_a_full_backup() -> anyhow::Result<()> {
+    let mut pair = Pair::start(standalone(), "").await?;
+    let outcome = async {
+        pair.share().await?;
+        let [east, west] = &mut pair.0;
+        let folder = tempfile::tempdir()?;
+        let backup = format!("vm backup db --to {}", folder.path().display());
+        east.does(&format!("vm create db {TWO_DISKS}")).await?;
+        east.does("vm snapshot create db first").await?;
+        east.stop("db").await?;
+        east.does(&backup).await?;
+        east.start_vm("db").await?;
+        east.arm("n1", "remote.before_tell=error")?;
+        let send = "-o json --no-wait migrate db --to-cluster west";
+        let id = serde_json::from_str::<MigrationView>(&east.does(send).await?)?.id;
+        west.wait_running("db").await?;
+        west.local.kill_node(0);
+
+        let resolve = format!("-y migration resolve {id} --keep");
+        east.does(&resolve).await?;
+        east.does("-y remote remove west --force").await?;
+        ensure!(east.wait_running("db").await?.snapshots.is_empty());
+        let summary = east.does(&backup).await?;
+        ensure!(summary.contains("full"), "{summary}");
+        Ok(())
+    };
+    let outcome = outcome.await;
+    pair.finish(outcome)
+}
