@@ -30,6 +30,9 @@ pub(crate) const STORED_FACTS: u32 = 4;
 /// A record that may be older than its files is compared with the storage before it is used.
 pub(crate) const COMPARED_RECORDS: u32 = 4;
 
+/// A snapshot revert that has begun cannot be cancelled.
+pub(crate) const BEGUN_REVERTS: u32 = 4;
+
 /// Snapshots of backups and clones are marked as temporary.
 pub const TEMPORARY_SNAPSHOTS: u32 = 3;
 

@@ -6,7 +6,7 @@
 //! of the guest's memory. A *held* VM does not restart automatically.
 
 use super::{Applied, Entry};
-use crate::feature_levels::IDENTITY;
+use crate::feature_levels::{BEGUN_REVERTS, IDENTITY};
 use crate::ids::{NodeId, Token, VmId};
 use crate::replicated::command::ReleaseReason;
 use crate::replicated::event::{Object, Severity, Why};
@@ -80,7 +80,9 @@ impl ClusterState {
         let token = self.change_owner(entry, vm, Some(node), OwnershipCause::Start, settle)?;
         self.record_placement(entry, vm);
         let has_generations = self.level >= IDENTITY;
+        let records_reverts = self.level >= BEGUN_REVERTS;
         let known = self.vm_mut(vm)?;
+        known.revert_begun = records_reverts && known.reverts_to.is_some();
         if has_generations && known.reverts_to.or(known.resumes_from).is_some() {
             known.generation = Some(token);
         }

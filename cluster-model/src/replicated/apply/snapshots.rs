@@ -25,6 +25,15 @@ fn bad<T>(problem: impl Into<String>) -> Result<T, Rejection> {
     })
 }
 
+impl Vm {
+    pub(super) fn check_not_partly_reverted(&self) -> Result<(), Rejection> {
+        match self.revert_begun {
+            true => bad(text!(RevertBegun, vm = self.name)),
+            false => Ok(()),
+        }
+    }
+}
+
 impl ClusterState {
     pub(super) fn change_snapshots(
         &mut self,
@@ -242,6 +251,7 @@ impl ClusterState {
         let through = known.read_through(id);
         let differs = through.is_some_and(|files| !files.is_empty());
         known.reverts_to = differs.then_some(id);
+        known.revert_begun &= differs;
         known.resumes_from = None;
         let when = match differs {
             true => text!(RevertsAtNextStart),
@@ -264,6 +274,7 @@ impl ClusterState {
         if let Some(owner) = known.ownership.owner {
             return Err(Rejection::Owned { vm, owner });
         }
+        known.check_not_partly_reverted()?;
         known.resumes_from = None;
         if known.reverts_to.take().is_some() {
             let detail = text!(RevertCancelled, vm = known.name);
@@ -339,6 +350,7 @@ impl ClusterState {
 
     fn reverted(&mut self, entry: &mut Entry<'_>, vm: VmId, token: Token) -> Applied {
         let known = self.under(vm, token)?;
+        known.revert_begun = false;
         let Some(id) = known.reverts_to.take() else {
             return Ok(Outcome::Nothing);
         };
@@ -378,6 +390,7 @@ impl ClusterState {
             return 0;
         };
         known.resumes_from = None;
+        known.revert_begun = false;
         if known.reverts_to.take().is_some() {
             known.held = Some(text!(HeldAfterPartialRevert, vm = known.name));
         }

@@ -62,6 +62,7 @@ impl Vm {
             left_behind: Vec::new(),
             snapshots: Vec::new(),
             reverts_to: None,
+            revert_begun: false,
             resumes_from: None,
             retained_events: Vec::new(),
             pending: None,
@@ -168,6 +169,7 @@ impl ClusterState {
                 known.held = None;
             }
             known.accept_disk_list();
+            known.revert_begun &= known.ownership.owner.is_some();
         }
         if spec != self.vm(vm)?.spec || change.accept_disks {
             let known = self.vm_mut(vm)?;

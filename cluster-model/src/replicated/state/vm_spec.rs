@@ -400,6 +400,9 @@ pub struct Vm {
     /// The snapshot to revert the disks to before the VM runs again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reverts_to: Option<SnapshotId>,
+    /// Whether an owner may have carried out part of that revert.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub revert_begun: bool,
     /// The snapshot whose memory the next start restores instead of booting.
     #[serde(default, skip_serializing_if = "is_default")]
     pub resumes_from: Option<SnapshotId>,

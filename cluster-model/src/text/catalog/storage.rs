@@ -87,6 +87,8 @@ messages! {
     RevertUnneeded "has not changed since it was taken"
     RevertRequested(name, vm, when) "snapshot {name}: {vm} {when}"
     RevertCancelled(vm) "the pending revert of {vm} was cancelled"
+    RevertBegun(vm)
+        "the revert of {vm} has begun, so its disks may be partly reverted; start the VM to finish the revert. If it cannot finish, accept the mixed contents with `clusterctl vm set {vm} --accept-disks`, and try again"
     TokenLabel(token) "token {token}"
     SnapshotFilesDeferred "the VM is migrating; its snapshot files are created afterwards"
     Reverted(vm, name) "the disks of {vm} were reverted to {name}"

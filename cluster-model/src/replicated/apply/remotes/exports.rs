@@ -74,6 +74,8 @@ impl ClusterState {
         }
         self.check_record(vm)?;
         self.check_at_rest(vm)?;
+        // An offer does not say that the revert has begun, so the destination could cancel it.
+        vm.check_not_partly_reverted()?;
         let reaches = |node: NodeId| {
             let mut volumes = vm.files().map(|file| self.volumes.get(&file.volume));
             volumes.all(|volume| volume.is_some_and(|volume| volume.reaches(node)))

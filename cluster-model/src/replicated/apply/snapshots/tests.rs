@@ -47,6 +47,34 @@ fn kept(world: &mut World, vm: VmId) -> Vec<SnapshotId> {
     said
 }
 
+#[test]
+fn a_revert_that_has_begun_is_finished_or_accepted() {
+    let mut world = World::new(3, 1_024);
+    let vm = running(&mut world);
+    let snapshot = taken(&mut world, vm, "s", SnapshotKind::Contents);
+    made(&mut world, vm);
+    kept(&mut world, vm);
+    world.lose(NodeId(1));
+    let revert = change(vm, SnapshotChange::Revert { snapshot });
+    world.done(revert.clone());
+    world.start(vm, NodeId(2));
+    world.lose(NodeId(2));
+    // A repeated request does not undo the copying.
+    world.done(revert);
+    let cancel = change(vm, SnapshotChange::Stay);
+    let refusal = world.refused(cancel.clone()).to_string();
+    assert!(refusal.contains("partly reverted"), "{refusal}");
+
+    let mut finished = world.clone();
+    let token = finished.start(vm, NodeId(3));
+    finished.done(change(vm, SnapshotChange::Reverted { token }));
+    assert!(!finished.vm(vm).revert_begun);
+
+    world.accept_disks(vm);
+    world.done(cancel);
+    assert_eq!(world.vm(vm).reverts_to, None);
+}
+
 fn running(world: &mut World) -> VmId {
     let vm = world.running("db", 64, NodeId(1));
     made(world, vm);
