@@ -179,11 +179,15 @@ fn spare(mut all: Vec<Listed>, now_ms: u64, kept: usize) -> Vec<Listed> {
     all
 }
 
-/// Whether a backup is due. Backups dated in the future come from a wrong clock and do not count.
+/// The time of the newest backup. Backups dated in the future come from a wrong clock and do not count.
+pub(crate) fn newest_at_ms(all: &[Listed], now_ms: u64) -> Option<u64> {
+    let times = all.iter().map(|one| one.at_ms);
+    times.filter(|at_ms| *at_ms <= now_ms).max()
+}
+
 fn due(all: &[Listed], now_ms: u64, settings: &Settings) -> bool {
     let every_ms = u64::from(settings.backup_every_h) * 3_600_000;
-    let last = all.iter().map(|one| one.at_ms).filter(|at| *at <= now_ms);
-    every_ms > 0 && last.max().is_none_or(|last| now_ms - last >= every_ms)
+    every_ms > 0 && newest_at_ms(all, now_ms).is_none_or(|last| now_ms - last >= every_ms)
 }
 
 /// Reads a backup and checks it.
@@ -251,6 +255,16 @@ mod tests {
             ..settings
         };
         assert!(!due(&[], 30 * hour, &never));
+    }
+
+    #[test]
+    fn future_backups_neither_displace_nor_hide_a_new_one() {
+        let folder = tempfile::tempdir().unwrap();
+        let backups = Backups::of(folder.path());
+        for now_ms in [90, 91, 10] {
+            backups.write(&ClusterState::default(), now_ms, 2).unwrap();
+        }
+        assert_eq!(newest_at_ms(&backups.list().unwrap(), 11), Some(10));
     }
 
     #[test]

@@ -4,7 +4,7 @@ use cluster_model::{ClusterState, NodeRole};
 
 use super::catalogue::*;
 use super::page::Page;
-use crate::backup::Backups;
+use crate::backup::{Backups, newest_at_ms};
 use crate::host::taps;
 use crate::member::Member;
 
@@ -70,7 +70,8 @@ fn certificates(page: &mut Page, member: &Member, state: &ClusterState) {
 
 fn backups(page: &mut Page, member: &Member, state: &ClusterState) {
     let backups = Backups::of(&member.me.config.data_dir).list();
-    let newest_ms = backups.iter().flatten().last().map_or(0, |it| it.at_ms);
+    let now_ms = member.host.clock.wall_ms();
+    let newest_ms = newest_at_ms(&backups.unwrap_or_default(), now_ms).unwrap_or(0);
     page.set(CLUSTER_BACKUP_TIME, &[], newest_ms as f64 / 1e3);
     let interval_s = f64::from(state.settings.backup_every_h) * 3_600.0;
     page.set(CLUSTER_BACKUP_INTERVAL, &[], interval_s);

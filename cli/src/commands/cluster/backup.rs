@@ -97,6 +97,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                         ]
                     });
                     output::table(&["NAME", "CREATED", "SIZE", "NODE"], rows.collect())?;
+                    warn_of_future_dates(&listed.backups);
                 }
             }
         }
@@ -144,6 +145,18 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// The list is sorted by date, so such a backup looks like the newest one.
+fn warn_of_future_dates(backups: &[proto::admin::BackupView]) {
+    const CLOCK_SKEW_MS: u64 = 5 * 60_000;
+    let latest_ms = crate::span::now_ms() + CLOCK_SKEW_MS;
+    for backup in backups.iter().filter(|it| it.at_ms > latest_ms) {
+        eprintln!(
+            "warning: {} is dated in the future, and may be older than the others; check the clocks",
+            backup.name
+        );
+    }
 }
 
 fn print_summary(
