@@ -63,9 +63,10 @@ pub(super) async fn create(
         changes: operation.tracker_name(),
         spec: describe(&state, vm),
         disks,
+        sequence: None,
+        checksum: None,
     };
-    repository.publish(&manifest).await?;
-    let mut summary = manifest.summary();
+    let mut summary = repository.append(manifest).await?.summary();
     if let Some((schedule, retention)) = &operation.schedule {
         // The backup is good even if older ones cannot be removed.
         let pruned = prune(attempt, volume, *retention, Some(schedule)).await;

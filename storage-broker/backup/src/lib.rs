@@ -5,6 +5,7 @@
 //!  db-20261223020000123-disk0.qcow2   a full backup of disk 0
 //!  db-20261224020000456-disk0.qcow2   the blocks written since, with the previous file as its backing file
 //!  .db-20261225020000789.incomplete   marks a backup that is being written or removed
+//!  .db-20261222020000012.deleted      marks a deleted backup whose files other backups still need
 //! ```
 //!
 //! A backup exists once its manifest does. The manifest is written last and removed first, so a crash leaves only marked
@@ -37,7 +38,7 @@ use bytes::Bytes;
 pub use chain::Chain;
 pub use directory::{Directory, LocalDirectory};
 pub use manifest::{DiskBackup, Layer, Manifest, split_name};
-pub use repository::{DiskPlan, Listing, Plan, Repository};
+pub use repository::{DeleteError, DiskPlan, Listing, Plan, Repository};
 pub use retention::{Retention, Verdict};
 
 /// The most files that a restore of one disk needs. The next backup after that is a full one.

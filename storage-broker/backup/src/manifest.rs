@@ -3,8 +3,13 @@
 use std::time::UNIX_EPOCH;
 
 use serde::{Deserialize, Serialize};
+use serde_json::json;
+use xxhash_rust::xxh3::xxh3_128;
 
 use crate::BackupError;
+
+/// The clocks of two hosts may differ by this much before a backup counts as dated in the future.
+const CLOCK_SKEW_MS: u64 = 5 * 60_000;
 
 /// Describes one backup of one VM. Manifests of release 3007003 lack names, lengths and checksums.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -30,6 +35,13 @@ pub struct Manifest {
     pub spec: serde_json::Value,
     /// The disks, in the order of the specification.
     pub disks: Vec<DiskBackup>,
+    /// Orders the backups of a VM. It is the time in milliseconds, raised above the position of every earlier backup, so
+    /// it compares with the time of a backup from a release that recorded none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sequence: Option<u64>,
+    /// XXH3-128, in hex, of the other fields except the name. Absent before release 0.2.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checksum: Option<String>,
 }
 
 /// The backup of one disk.
@@ -83,7 +95,7 @@ impl Manifest {
     /// Parses the contents of the file with that name.
     ///
     /// # Errors
-    /// [`BackupError::Manifest`].
+    /// [`BackupError::Manifest`], or [`BackupError::Damaged`] if the checksum does not match.
     pub fn parse(file: &str, text: &[u8]) -> Result<Manifest, BackupError> {
         let invalid = |problem: String| BackupError::Manifest {
             file: file.to_owned(),
@@ -99,8 +111,44 @@ impl Manifest {
         if !manifest.files().all(is_plain) {
             return Err(invalid("it names a file outside its directory".into()));
         }
+        let recorded = manifest.checksum.as_ref();
+        if recorded.is_some_and(|it| *it != manifest.computed_checksum()) {
+            return Err(BackupError::damaged(file, "its checksum does not match"));
+        }
         manifest.name = file.strip_suffix(".json").unwrap_or(file).to_owned();
         Ok(manifest)
+    }
+
+    /// Covers values instead of bytes, so a manifest may be reformatted. The list of fields is part of the format: a
+    /// release must compute the same result as its successors.
+    pub(crate) fn computed_checksum(&self) -> String {
+        let disks = self.disks.iter().map(|disk| {
+            let layers = disk.layers();
+            let layers = layers.map(|it| json!([it.file, it.file_bytes, it.checksum]));
+            let place = json!([disk.from, disk.size_bytes, disk.copied_bytes]);
+            json!([place, disk.based_on, layers.collect::<Vec<_>>()])
+        });
+        let origin = json!([self.vm, self.taken_at, self.sequence, self.schedule]);
+        let disks: Vec<_> = disks.collect();
+        let mut covered = json!([origin, self.quiesced, self.changes, self.spec, disks]);
+        covered.sort_all_objects();
+        format!("{:032x}", xxh3_128(covered.to_string().as_bytes()))
+    }
+
+    /// The backup's place among those of its VM: a later backup has a higher one, whatever the clock said.
+    pub(crate) fn position(&self) -> u64 {
+        self.sequence.unwrap_or_else(|| self.taken_at_ms())
+    }
+
+    /// Whether a clock was wrong when the backup was made, or is wrong now.
+    pub fn is_dated_after(&self, now_ms: u64) -> bool {
+        self.taken_at_ms() > now_ms.saturating_add(CLOCK_SKEW_MS)
+    }
+
+    /// Returns a warning about a backup that can nevertheless be restored.
+    pub fn warning(&self, now_ms: u64) -> Option<&'static str> {
+        let warning = "dated in the future; check the clocks";
+        self.is_dated_after(now_ms).then_some(warning)
     }
 
     /// The files that the manifest names: its own and their bases.

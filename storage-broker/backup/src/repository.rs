@@ -1,11 +1,14 @@
 //! Writes, lists, checks and removes the backups in a directory.
 
+mod removal;
+
 use std::collections::BTreeMap;
 use std::io;
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
+pub use self::removal::DeleteError;
 use crate::qcow2::LayerWriter;
 use crate::{
     BackupError, CHAIN_MAX, Chain, Directory, DiskBackup, Extent, Layer, Manifest, Retention,
@@ -20,7 +23,7 @@ const QUEUED_WRITES_MAX: usize = 8;
 
 type Result<T> = std::result::Result<T, BackupError>;
 
-/// The backups in one directory. At most one backup or prune of a VM may run in it at a time.
+/// The backups in one directory. At most one backup, prune or deletion for a VM may run in it at a time.
 pub struct Repository {
     directory: Box<dyn Directory>,
 }
@@ -28,7 +31,7 @@ pub struct Repository {
 /// The contents of a repository.
 #[derive(Debug, Default)]
 pub struct Listing {
-    /// By VM, then oldest first.
+    /// By VM, then in the order in which they were made.
     pub backups: Vec<Manifest>,
     /// The manifests that cannot be parsed, by backup name.
     pub unreadable: Vec<(String, BackupError)>,
@@ -131,7 +134,18 @@ impl Listing {
         retention: Retention,
         may_expire: impl Fn(&Manifest) -> bool,
     ) -> Vec<Verdict> {
-        retention.judge(&self.backups, |it| self.problem(it).is_none(), may_expire)
+        self.judge_at(u64::MAX, retention, may_expire)
+    }
+
+    /// Judges like [`Listing::judge`], and lets no backup that is dated after `now_ms` displace another.
+    pub fn judge_at(
+        &self,
+        now_ms: u64,
+        retention: Retention,
+        may_expire: impl Fn(&Manifest) -> bool,
+    ) -> Vec<Verdict> {
+        let is_intact = |backup: &Manifest| self.problem(backup).is_none();
+        retention.judge(&self.backups, now_ms, is_intact, may_expire)
     }
 
     fn failed_verification(&self, manifest: &Manifest) -> bool {
@@ -175,7 +189,7 @@ impl Repository {
                 Err(error) => listing.unreadable.push((name.to_owned(), error)),
             }
         }
-        let order = |it: &Manifest| (it.vm.clone(), it.taken_at_ms(), it.name.clone());
+        let order = |it: &Manifest| (it.vm.clone(), it.position(), it.name.clone());
         listing.backups.sort_by_cached_key(order);
         Ok(listing)
     }
@@ -313,6 +327,17 @@ impl Repository {
         Ok(plan.written(layer, written.copied_bytes))
     }
 
+    /// Gives a manifest its sequence number and checksum, and publishes it as the newest backup of its VM.
+    pub async fn append(&self, mut manifest: Manifest) -> Result<Manifest> {
+        let listing = self.list(Some(&manifest.vm)).await?;
+        let earlier = listing.backups.iter().filter(|it| it.name != manifest.name);
+        let after = earlier.map(|it| it.position().saturating_add(1));
+        manifest.sequence = Some(after.fold(manifest.taken_at_ms(), u64::max));
+        manifest.checksum = Some(manifest.computed_checksum());
+        self.publish(&manifest).await?;
+        Ok(manifest)
+    }
+
     /// Completes a backup by writing its manifest, unless one of its files has disappeared meanwhile.
     pub async fn publish(&self, manifest: &Manifest) -> Result<()> {
         self.files().await?.check_files(manifest)?;
@@ -324,49 +349,6 @@ impl Repository {
         let renamed = self.directory.rename(&temporary, &file).await;
         renamed.map_err(BackupError::io("write", &file))?;
         self.clean_up(&manifest.name).await
-    }
-
-    /// Removes the files that were written for a backup and that its manifest, if it has one, does not name.
-    pub async fn clean_up(&self, name: &str) -> Result<()> {
-        let published = match self.manifest(name).await {
-            Err(BackupError::NotFound { .. }) => None,
-            manifest => Some(manifest?),
-        };
-        let is_used = |file: &str| {
-            published
-                .iter()
-                .flat_map(Manifest::files)
-                .any(|it| it == file)
-        };
-        let prefix = format!("{name}-disk");
-        for file in self.files().await?.sizes.keys() {
-            // The digits exclude the files of a VM whose name begins with this backup's.
-            let number = file
-                .strip_prefix(&prefix)
-                .and_then(|it| it.strip_suffix(".qcow2"));
-            let is_ours =
-                number.is_some_and(|it| it.bytes().all(|b| b == b'-' || b.is_ascii_digit()));
-            if is_ours && !is_used(file) {
-                self.remove(&damage_marker(file)).await?;
-                self.remove(file).await?;
-            }
-        }
-        self.remove(&format!(".{name}.json.new")).await?;
-        self.remove(&incomplete_marker(name)).await
-    }
-
-    async fn remove_incomplete(&self, vm: &str, except: Option<&str>) -> Result<()> {
-        for file in self.files().await?.sizes.keys() {
-            let name = file
-                .strip_prefix('.')
-                .and_then(|it| it.strip_suffix(".incomplete"));
-            if let Some(name) = name.filter(|name| Some(*name) != except)
-                && split_name(name).is_some_and(|(of, _)| of == vm)
-            {
-                self.clean_up(name).await?;
-            }
-        }
-        Ok(())
     }
 
     /// Reads all files of a backup and checks their lengths and checksums. Damage is recorded, so that no later backup is
@@ -403,9 +385,10 @@ impl Repository {
             .disks
             .iter()
             .all(|disk| disk.layer.checksum.is_some());
-        verified.map(|()| match has_checksums {
-            true => "all lengths and checksums match",
-            false => "all files are readable and complete; this older backup has no checksums",
+        verified.map(|()| match (has_checksums, &manifest.checksum) {
+            (true, Some(_)) => "all lengths and checksums match",
+            (true, None) => "all lengths and checksums match; the VM's definition has no checksum",
+            (false, _) => "all files are readable and complete; this older backup has no checksums",
         })
     }
 
@@ -415,40 +398,6 @@ impl Repository {
             // The storage may be read-only, and the error matters more than its record.
             let _ = self.write_small(&damage_marker(file), Bytes::new()).await;
         }
-    }
-
-    /// Removes the backups of a VM that were judged [`Verdict::Remove`], and returns their names. No backup outlives its
-    /// bases, even if this is interrupted.
-    pub async fn prune(
-        &self,
-        vm: &str,
-        listing: &Listing,
-        verdicts: &[Verdict],
-    ) -> Result<Vec<String>> {
-        if let Some((name, error)) = listing.unreadable.first() {
-            return Err(BackupError::Manifest {
-                file: format!("{name}.json"),
-                problem: format!(
-                    "it may depend on other backups, so none was pruned; repair or remove it ({error})"
-                ),
-            });
-        }
-        self.remove_incomplete(vm, None).await?;
-        let judged = listing.backups.iter().zip(verdicts);
-        let expired = judged.filter(|(_, verdict)| **verdict == Verdict::Remove);
-        let mut expired: Vec<&Manifest> = expired.map(|(backup, _)| backup).collect();
-        expired.sort_by_key(|backup| backup.disks.iter().map(|disk| disk.bases.len()).max());
-        let mut removed = Vec::new();
-        for backup in expired.into_iter().rev() {
-            let name = &backup.name;
-            self.write_small(&incomplete_marker(name), Bytes::new())
-                .await?;
-            self.remove(&format!("{name}.json")).await?;
-            self.clean_up(name).await?;
-            removed.push(name.clone());
-        }
-        removed.sort();
-        Ok(removed)
     }
 
     async fn write_small(&self, file: &str, data: Bytes) -> Result<()> {

@@ -44,9 +44,13 @@ impl Verdict {
 impl Retention {
     /// Judges the backups of one VM name, given oldest first. Those that `may_expire` rejects are kept and not counted.
     /// Damaged ones do not count either, and expire only when they are older than all that are kept.
+    ///
+    /// Either the backups that are dated after `now_ms` or the clock may be wrong. The rules are therefore applied with
+    /// and without those backups, and what either pass keeps stays.
     pub(crate) fn judge(
         &self,
         backups: &[Manifest],
+        now_ms: u64,
         is_intact: impl Fn(&Manifest) -> bool,
         may_expire: impl Fn(&Manifest) -> bool,
     ) -> Vec<Verdict> {
@@ -64,7 +68,10 @@ impl Retention {
             let (intact, damaged): (Vec<usize>, Vec<usize>) = newest_first
                 .iter()
                 .partition(|it| is_intact(&backups[**it]));
-            let retained = self.retained(backups, &intact);
+            let mut past = intact.clone();
+            past.retain(|index| !backups[*index].is_dated_after(now_ms));
+            let mut retained = self.retained(backups, &intact);
+            retained.extend(self.retained(backups, &past));
             let oldest = retained.iter().min().copied();
             let recent = damaged.into_iter().filter(|it| Some(*it) > oldest);
             for index in retained.into_iter().chain(recent) {

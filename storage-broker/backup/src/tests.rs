@@ -1,3 +1,6 @@
+mod order;
+mod removal;
+
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::Path;
 use std::process::Command;
@@ -33,6 +36,8 @@ fn manifest(day: u64, disks: Vec<DiskBackup>) -> Manifest {
         changes: format!("changes-{day:05}"),
         spec: serde_json::json!({}),
         disks,
+        sequence: None,
+        checksum: None,
     }
 }
 
@@ -55,8 +60,19 @@ async fn back_up(
         .for_each(|it| send.try_send(it).unwrap());
     drop(send);
     manifest.disks = vec![repository.write_disk(&plan, receive).await.unwrap()];
-    repository.publish(&manifest).await.unwrap();
-    manifest
+    repository.append(manifest).await.unwrap()
+}
+
+/// Backs up a disk of four blocks, of which one changes.
+async fn small(repository: &Repository, day: u64, base: Option<&Manifest>) -> Manifest {
+    let extents = vec![extent(day % 4 * BLOCK_BYTES, BLOCK, day as u8 + 1)];
+    back_up(repository, (day, 4 * BLOCK_BYTES), base, extents).await
+}
+
+/// Rewrites a manifest as release 1996265 wrote it.
+async fn make_unnumbered(repository: &Repository, backup: &mut Manifest) {
+    (backup.sequence, backup.checksum) = (None, None);
+    repository.publish(backup).await.unwrap();
 }
 
 async fn extents_of(
@@ -251,7 +267,7 @@ fn retention_keeps_newest_per_period_and_vm() {
         weekly: 3,
         monthly: 3,
     };
-    let verdicts = retention.judge(&backups, |_| true, |backup| backup.schedule.is_none());
+    let verdicts = retention.judge(&backups, u64::MAX, |_| true, |it| it.schedule.is_none());
     let kept = (0..=90).filter(|day| verdicts[*day] == Verdict::Keep);
     assert_eq!(kept.collect::<Vec<_>>(), [5, 6, 58, 80, 87, 89, 90]);
 }
@@ -276,4 +292,54 @@ async fn damaged_backup_does_not_expire_a_good_one() {
     let listing = repository.list(None).await.unwrap();
     let verdicts = listing.judge(Retention::default(), |_| true);
     assert_eq!(verdicts, [Verdict::Remove, Verdict::Keep, Verdict::Keep]);
+}
+
+#[tokio::test]
+async fn a_changed_definition_is_detected() {
+    let directory = tempfile::tempdir().unwrap();
+    let repository = repository(directory.path());
+    let mut backup = small(&repository, 1, None).await;
+    backup.spec = serde_json::json!({"memory_mib": 64, "disks": [{"volume": "vol"}]});
+    let mut backup = repository.append(backup).await.unwrap();
+    let text = serde_json::to_string(&backup).unwrap();
+    assert!(Manifest::parse("renamed.json", text.as_bytes()).is_ok());
+    for (old, new) in [
+        ("\"memory_mib\":64", "\"memory_mib\":65"),
+        ("\"size_bytes\":262144", "\"size_bytes\":262145"),
+        ("\"sequence\":8", "\"sequence\":9"),
+        ("\"vm\":\"db\"", "\"vm\":\"dc\""),
+    ] {
+        let error = Manifest::parse("db.json", text.replace(old, new).as_bytes()).unwrap_err();
+        assert!(error.to_string().contains("checksum"), "{error}");
+    }
+
+    make_unnumbered(&repository, &mut backup).await;
+    let old = repository.manifest(&backup.name).await.unwrap();
+    let summary = repository.verify(&old, drop).await.unwrap();
+    assert!(summary.contains("definition has no checksum"), "{summary}");
+}
+
+#[test]
+fn the_checksum_of_a_manifest_never_changes() {
+    let layer = |file: &str| Layer {
+        file: file.into(),
+        file_bytes: Some(1),
+        checksum: Some("2".into()),
+    };
+    let disk = DiskBackup {
+        layer: layer("new"),
+        size_bytes: 3,
+        from: "vol:db.raw".into(),
+        copied_bytes: 4,
+        based_on: Some("old".into()),
+        bases: vec![layer("old")],
+    };
+    let mut backup = manifest(1, vec![disk]);
+    backup.spec = serde_json::json!({"b": 1, "a": "é"});
+    let covered = concat!(
+        r#"[["db","1970-01-02T00:00:00Z",null,null],null,"changes-00001",{"a":"é","b":1},"#,
+        r#"[[["vol:db.raw",3,4],"old",[["new",1,"2"],["old",1,"2"]]]]]"#
+    );
+    let expected = xxhash_rust::xxh3::xxh3_128(covered.as_bytes());
+    assert_eq!(backup.computed_checksum(), format!("{expected:032x}"));
 }

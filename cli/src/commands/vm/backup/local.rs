@@ -147,9 +147,10 @@ impl Job<'_> {
             changes: transfer.tracker.clone(),
             spec: serde_json::to_value(vm.spec.unwrap_or_default())?,
             disks,
+            sequence: None,
+            checksum: None,
         };
-        self.repository.publish(&manifest).await?;
-        Ok((manifest, plan.replaces))
+        Ok((self.repository.append(manifest).await?, plan.replaces))
     }
 
     async fn find_snapshot(
