@@ -201,7 +201,7 @@ enum Command {
     Image(image::Command),
     /// Manage VM backups and backup schedules.
     #[command(subcommand)]
-    Backup(backup::Command),
+    Backup(backup::AllCommands),
     /// Track and cancel long-running operations, such as clones, backups and drains.
     #[command(subcommand)]
     Operation(operation::Command),
@@ -433,7 +433,7 @@ async fn run(args: Args, output: Format, version: &str) -> Result<ExitCode, CliE
         Command::Volume(command) => command.run(c).await,
         Command::Network(command) => network::run(c, command).await,
         Command::Image(command) => image::run(c, command).await,
-        Command::Backup(command) => backup::run(c, command).await,
+        Command::Backup(command) => command.run(c).await,
         Command::Operation(command) => operation::run(c, command).await,
         Command::Lease(command) => lease::run(c, command).await,
         Command::Migration(command) => migration::run(c, command).await,

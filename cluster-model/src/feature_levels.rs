@@ -33,6 +33,9 @@ pub(crate) const COMPARED_RECORDS: u32 = 4;
 /// A snapshot revert that has begun cannot be cancelled.
 pub(crate) const BEGUN_REVERTS: u32 = 4;
 
+/// Schedules follow VMs by UUID and record the state of their backups, and a single backup can be deleted.
+pub(crate) const BACKUP_HEALTH: u32 = 4;
+
 /// Snapshots of backups and clones are marked as temporary.
 pub const TEMPORARY_SNAPSHOTS: u32 = 3;
 

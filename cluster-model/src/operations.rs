@@ -11,6 +11,7 @@
 //! the entry that ends it either hands them over or deletes them.
 
 pub mod control;
+pub mod health;
 
 pub use crate::replicated::command::operations::{OperationCommand, Report};
 pub use crate::replicated::state::operations::{

@@ -6,6 +6,7 @@ mod attempt;
 mod backup;
 mod fault;
 mod fill;
+pub(crate) mod inspection;
 pub(crate) mod repository;
 pub(crate) mod snapshot_reader;
 pub(crate) mod source;
@@ -138,6 +139,9 @@ async fn perform(attempt: &Attempt, describe: Describe) -> Result<Report, Fault>
         } => backup::prune(attempt, *volume, *retention, None)
             .await
             .map(finished),
+        Task::DeleteBackup { volume, backup, .. } => {
+            backup::delete(attempt, *volume, backup).await.map(finished)
+        }
         // The client or the leader ends these.
         Task::Backup { to: None, .. }
         | Task::Shutdown { .. }

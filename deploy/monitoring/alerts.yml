@@ -89,7 +89,7 @@ groups:
 
       - alert: BatonNeedsAttention
         expr: |
-          max by (job, kind) (clusterd_alerts{kind=~"ha-disarmed|kvm-missing|vhost-net-missing|cpu-baseline|votes-needed|failover-capacity|rule-violated|off-migration-networks|move-unfinished|operation-failing|token-ends"}) > 0
+          max by (job, kind) (clusterd_alerts{kind=~"ha-disarmed|kvm-missing|vhost-net-missing|cpu-baseline|votes-needed|failover-capacity|rule-violated|off-migration-networks|move-unfinished|scheduled-vm-absent|backup-prune-failed|operation-failing|token-ends"}) > 0
         for: 30m
         labels: { severity: warning }
         annotations:

@@ -1,5 +1,6 @@
-//! `clusterctl backup`: lists, verifies and prunes VM backups on a volume or in a local directory.
+//! `clusterctl backup`: lists, verifies, prunes and deletes VM backups on a volume or in a local directory.
 
+mod delete;
 mod schedule;
 
 use std::path::{Path, PathBuf};
@@ -14,7 +15,26 @@ use vm_backup::{BackupError, Listing, Verdict};
 use crate::backup_directory::{self, Lock};
 use crate::client::CliError;
 use crate::output::{self, Format};
-use crate::{Context, operations};
+use crate::{Context, operations, span};
+
+// `Command` is public, so a new variant there would break programs that match on it.
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum AllCommands {
+    #[command(flatten)]
+    Released(Command),
+    /// Delete one backup, even a damaged one. All other backups stay restorable.
+    #[command(alias = "rm")]
+    Delete(delete::Args),
+}
+
+impl AllCommands {
+    pub(crate) async fn run(self, c: &Context) -> Result<ExitCode, CliError> {
+        match self {
+            AllCommands::Released(command) => run(c, command).await,
+            AllCommands::Delete(args) => delete::run(c, args).await,
+        }
+    }
+}
 
 /// `backup`.
 #[derive(Debug, clap::Subcommand)]
@@ -198,6 +218,10 @@ fn views(listing: &Listing, verdicts: &[Verdict]) -> Vec<VmBackupView> {
             problem: listing.problem(backup).unwrap_or_default(),
             verdict: verdicts.get(index).map_or("", |it| it.as_str()).to_owned(),
             manifest_json: String::new(),
+            warning: backup
+                .warning(span::now_ms())
+                .unwrap_or_default()
+                .to_owned(),
         });
     let unreadable = listing.unreadable.iter().map(|(name, error)| VmBackupView {
         name: name.clone(),
@@ -239,6 +263,11 @@ fn row(backup: &VmBackupView) -> Vec<String> {
 }
 
 fn print(c: &Context, backups: &[VmBackupView]) -> Result<ExitCode, CliError> {
+    if c.output == Format::Table {
+        for backup in backups.iter().filter(|it| !it.warning.is_empty()) {
+            eprintln!("warning: {}: {}", backup.name, backup.warning);
+        }
+    }
     match c.output {
         Format::Json => output::json(&backups)?,
         Format::Table if backups.is_empty() => output::text("no backups")?,
@@ -253,9 +282,23 @@ fn print(c: &Context, backups: &[VmBackupView]) -> Result<ExitCode, CliError> {
     Ok(ExitCode::SUCCESS)
 }
 
+/// A backup's name, which may be given as the path of its manifest.
+fn backup_name(text: &str) -> &str {
+    let file = text.rsplit('/').next().unwrap_or(text);
+    file.strip_suffix(".json").unwrap_or(file)
+}
+
+fn not_found(backup: &str) -> CliError {
+    let name = backup.to_owned();
+    let error = BackupError::NotFound { name };
+    CliError::Refused {
+        code: error.code().into(),
+        message: error.to_string(),
+    }
+}
+
 async fn verify(c: &Context, backup: &str, place: LocationArgs) -> Result<ExitCode, CliError> {
-    let backup = backup.rsplit('/').next().unwrap_or(backup);
-    let backup = backup.strip_suffix(".json").unwrap_or(backup);
+    let backup = backup_name(backup);
     let Some(directory) = place.dir else {
         let mut connection = c.connect().await?;
         let request = VmBackupVerifyRequest {
@@ -276,10 +319,7 @@ async fn verify(c: &Context, backup: &str, place: LocationArgs) -> Result<ExitCo
         .manifest(backup)
         .await
         .map_err(|error| match error {
-            BackupError::NotFound { .. } => CliError::Refused {
-                code: error.code().into(),
-                message: error.to_string(),
-            },
+            BackupError::NotFound { .. } => not_found(backup),
             error => error.into(),
         })?;
     let sizes = manifest.disks.iter().map(|disk| disk.size_bytes);
@@ -327,7 +367,7 @@ async fn prune(
                 weekly,
                 monthly,
             };
-            let verdicts = listing.judge(retention, |_| true);
+            let verdicts = listing.judge_at(span::now_ms(), retention, |_| true);
             let backups = views(&listing, &verdicts);
             local = Some((repository, listing, verdicts, lock));
             backups

@@ -107,6 +107,7 @@ calls! {
     VmBackupList:    Viewer,   Look,    Reads;
     VmBackupVerify:  Operator, Cluster, Changes;
     VmBackupPrune:   Operator, Cluster, Changes;
+    VmBackupDelete:  Operator, Cluster, Changes;
     ImageImport:     Operator, Cluster, Changes;
     ValidationStart: Operator, Cluster, Changes;
     ScheduleSet:     Operator, Cluster, Changes;

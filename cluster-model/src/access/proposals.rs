@@ -255,7 +255,7 @@ impl ClusterState {
                 let known = self.images.get(name);
                 change.is_carriers() && known.is_some_and(|image| image.through == me)
             }
-            Command::Operation(command) => command.is_report_from_runner(self, me),
+            Command::Operation(command) => command.is_report_from(self, me),
             Command::Scheduling(command) => {
                 matches!(command, SchedulingCommand::MissingBridges { node, .. } if *node == me)
             }

@@ -16,6 +16,7 @@ impl Task {
             Task::Restore { .. } => Call::VmRestore,
             Task::Verify { .. } => Call::VmBackupVerify,
             Task::Prune { .. } => Call::VmBackupPrune,
+            Task::DeleteBackup { .. } => Call::VmBackupDelete,
             Task::ImportImage { .. } => Call::ImageImport,
             Task::MoveDisks { .. } => Call::VmMoveDisks,
             Task::Shutdown { .. } => Call::VmShutdown,
@@ -66,13 +67,19 @@ impl Repository {
 }
 
 impl OperationCommand {
-    /// Whether this is a report about an operation that is assigned to `node`.
-    pub(crate) fn is_report_from_runner(&self, state: &ClusterState, node: NodeId) -> bool {
-        let OperationCommand::Report { id, .. } = self else {
-            return false;
-        };
-        let operation = state.operations.records.get(id);
-        operation.is_some_and(|operation| operation.runner == Some(node))
+    /// Whether this is a report about an operation that is assigned to `node`, or a schedule that it inspects.
+    pub(crate) fn is_report_from(&self, state: &ClusterState, node: NodeId) -> bool {
+        match self {
+            OperationCommand::Report { id, .. } => {
+                let operation = state.operations.records.get(id);
+                operation.is_some_and(|operation| operation.runner == Some(node))
+            }
+            OperationCommand::BackupLost { name, .. } => {
+                let schedule = state.operations.schedules.get(name);
+                schedule.and_then(|it| it.inspector(state)) == Some(node)
+            }
+            _ => false,
+        }
     }
 
     /// Returns the API call that proposes this command, or `None` if only the cluster does.
@@ -86,6 +93,7 @@ impl OperationCommand {
             | OperationCommand::Assign { .. }
             | OperationCommand::PowerOff { .. }
             | OperationCommand::RemoveTestVm { .. }
+            | OperationCommand::BackupLost { .. }
             | OperationCommand::End { .. }
             | OperationCommand::Report { .. } => None,
         }

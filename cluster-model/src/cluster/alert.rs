@@ -281,7 +281,7 @@ pub fn of_state(state: &ClusterState) -> Vec<AlertDescription> {
             Liveness::Joining | Liveness::Up => {}
         }
     }
-    for (kind, says) in of_hardware(state) {
+    for (kind, says) in of_hardware(state).into_iter().chain(of_schedules(state)) {
         say(kind, says);
     }
     if let Some(disarmed) = &state.scheduling.disarmed {
@@ -390,6 +390,36 @@ fn of_hardware(state: &ClusterState) -> Vec<(&'static str, String)> {
         let (name, lacks) = (&node.name, lacks.join(", "));
         ("cpu-baseline", format!("node {name} accepts no VMs that use the CPU baseline, because it lacks {lacks}; see: clusterctl cpu"))
     }));
+    alerts
+}
+
+/// The alerts for schedules that lack a VM or cannot remove expired backups.
+fn of_schedules(state: &ClusterState) -> Vec<(&'static str, String)> {
+    let first_of = |first: &str, others: usize| match others {
+        0 => first.to_owned(),
+        _ => format!("{first} and {others} more"),
+    };
+    let mut alerts = Vec::new();
+    for (name, schedule) in &state.operations.schedules {
+        if let [first, others @ ..] = &schedule.absent(state)[..] {
+            let vms = first_of(first, others.len());
+            alerts.push(("scheduled-vm-absent", format!(
+                "schedule {name} cannot back up {vms}: deleted or moved away; restore the VM, define the schedule again (clusterctl backup schedule set {name}), or remove it (clusterctl backup schedule remove {name})"
+            )));
+        }
+        let mut unpruned = schedule.unpruned(state);
+        if let Some((vm, error)) = unpruned.next() {
+            let vms = first_of(vm.name.as_str(), unpruned.count());
+            let volume = state.volume_label(schedule.spec.volume);
+            alerts.push((
+                "backup-prune-failed",
+                format!(
+                    "schedule {name} cannot remove the expired backups of {vms} on {volume}: {}",
+                    worded(error)
+                ),
+            ));
+        }
+    }
     alerts
 }
 

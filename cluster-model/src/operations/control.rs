@@ -324,6 +324,7 @@ impl ControlPass<'_> {
                 ..
             }
             | Task::Prune { volume, .. }
+            | Task::DeleteBackup { volume, .. }
             | Task::ImportImage { volume, .. }
             | Task::MoveDisks { to: volume, .. } => vec![*volume],
             Task::Verify { .. } | Task::Shutdown { .. } | Task::Apply { .. } => Vec::new(),

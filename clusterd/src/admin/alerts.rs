@@ -13,6 +13,7 @@ pub const NO_QUORUM: &str = "no-quorum";
 /// Every kind of alert.
 pub const KINDS: [&str; 26] = [
     NO_QUORUM,
+    "backup-prune-failed",
     "backups-fail",
     "cpu-baseline",
     "disk-full",
@@ -31,6 +32,7 @@ pub const KINDS: [&str; 26] = [
     "reports-unknown",
     "root-ends",
     "rule-violated",
+    "scheduled-vm-absent",
     "storage-refuses",
     "token-ends",
     "vhost-net-missing",

@@ -27,6 +27,7 @@ use crate::member::{Member, NodeHandle};
 /// Adds the node's API to its routes, and starts the task that runs its operations.
 pub fn serve(node: &NodeHandle, routes: Routes) -> Routes {
     node.spawn(crate::operations::run(node.clone(), describe));
+    node.spawn(crate::operations::inspection::run(node.clone()));
     let operations = OperationsService {
         admin: AdminService::new(Arc::new(NodeBackend::new(node.clone()))),
         node: node.clone(),
@@ -188,6 +189,7 @@ handlers! {
     vm_backup_list(VmBackupListRequest) -> VmBackupListReply;
     vm_backup_verify(VmBackupVerifyRequest) -> OperationView;
     vm_backup_prune(VmBackupPruneRequest) -> OperationView;
+    vm_backup_delete(VmBackupDeleteRequest) -> OperationView;
     image_import(ImageImportRequest) -> OperationView;
     validation_start(ValidationStartRequest) -> OperationView;
     schedule_set(ScheduleSetRequest) -> Done;

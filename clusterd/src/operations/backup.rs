@@ -1,6 +1,6 @@
-//! Creates, verifies and prunes VM backups on a volume.
+//! Creates, verifies, prunes and deletes VM backups on a volume.
 
-use cluster_model::operations::{BackedUpDisk, Report, Repository, Retention, Task};
+use cluster_model::operations::{BackedUpDisk, Report, Repository, Retention, Task, health};
 use cluster_model::{Name, SnapshotId, VolumeId, counted};
 use host_util::failpoint;
 use tokio::sync::mpsc;
@@ -70,7 +70,13 @@ pub(super) async fn create(
     if let Some((schedule, retention)) = &operation.schedule {
         // The backup is good even if older ones cannot be removed.
         let pruned = prune(attempt, volume, *retention, Some(schedule)).await;
-        let pruned = pruned.unwrap_or_else(|fault| format!("pruning failed: {fault}"));
+        let pruned = match pruned {
+            Ok(pruned) => pruned,
+            Err(fault) => {
+                report_pruned(attempt, Some(fault.to_string())).await?;
+                format!("pruning failed: {fault}")
+            }
+        };
         summary = format!("{summary}; {pruned}");
     }
     Ok(Report::Finish {
@@ -170,10 +176,36 @@ pub(super) async fn prune(
         let is_ours = schedule.is_none_or(|it| backup.schedule.as_deref() == Some(it.as_str()));
         is_ours && !read.contains(&backup.name.as_str())
     };
-    let verdicts = listing.judge(repository::retention(retention), may_expire);
+    let now_ms = attempt.node.clock().wall_ms();
+    let verdicts = listing.judge_at(now_ms, repository::retention(retention), may_expire);
     let removed = repository.prune(vm, &listing, &verdicts).await?;
-    Ok(format!(
-        "removed {}",
-        counted(removed.len(), "expired backup")
-    ))
+    report_pruned(attempt, None).await?;
+    let mut summary = format!("removed {}", counted(removed.len(), "expired backup"));
+    let left = listing.backups.iter();
+    let left = left.filter(|backup| !removed.contains(&backup.name));
+    if let count @ 1.. = left.filter(|it| it.is_dated_after(now_ms)).count() {
+        let backups = counted(count, "backup");
+        summary += &format!("; warning: {backups} dated in the future; check the clocks");
+    }
+    Ok(summary)
+}
+
+pub(super) async fn delete(
+    attempt: &Attempt,
+    volume: VolumeId,
+    backup: &str,
+) -> Result<String, Fault> {
+    let repository = repository_on(attempt, volume)?;
+    let summary = repository.delete(backup).await?;
+    let vm = attempt.operation.subject.as_str();
+    let obstacle = repository.list(Some(vm)).await?.check_manifests().err();
+    report_pruned(attempt, obstacle.map(|error| error.to_string())).await?;
+    Ok(summary.to_owned())
+}
+
+async fn report_pruned(attempt: &Attempt, error: Option<String>) -> Result<(), Fault> {
+    if !health::records_prunes(&attempt.member.state()) {
+        return Ok(());
+    }
+    attempt.report(Report::Pruned { error }).await
 }

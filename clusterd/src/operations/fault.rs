@@ -3,7 +3,7 @@
 use std::io;
 
 use cluster_model::operations::Failure;
-use vm_backup::BackupError;
+use vm_backup::{BackupError, DeleteError};
 
 use crate::host::broker::BrokerError;
 use crate::volume_files;
@@ -64,6 +64,15 @@ impl From<BackupError> for Fault {
                 Fault::of_storage(volume_files::is_transient(&source), message)
             }
             error => Fault::permanent(error.code(), message),
+        }
+    }
+}
+
+impl From<DeleteError> for Fault {
+    fn from(error: DeleteError) -> Fault {
+        match error {
+            DeleteError::Backup(error) => error.into(),
+            error => Fault::permanent("E-REFUSED", error.to_string()),
         }
     }
 }

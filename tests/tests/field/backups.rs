@@ -1,11 +1,12 @@
 //! VM backups on volumes: damage, schedules, retention, and restores into another cluster.
 
 use anyhow::{Context, ensure};
+use tests::cluster::faults::shift_wall_clock;
 use tests::cluster::{Setup, TestCluster};
 use tests::ensure_data;
 
 use super::operations::{contents, json, stopped_vm};
-use super::{alert, alerts, setup};
+use super::{alert, alert_ends, setup};
 
 async fn one_node() -> anyhow::Result<TestCluster> {
     TestCluster::start(Setup {
@@ -81,17 +82,144 @@ async fn schedule_backs_up_or_raises_an_alert() -> anyhow::Result<()> {
     let listed = cluster.does("backup schedule list").await?;
     ensure!(listed.contains("the backup of db failed"), "{listed}");
     cluster.start_vm("db").await?;
-    let recovered = async || {
-        Ok(alerts(&cluster, "vm-backup-failed")
-            .await?
-            .is_empty()
-            .then_some(()))
-    };
-    cluster.wait("the alert to end", recovered).await?;
+    alert_ends(&cluster, "vm-backup-failed").await?;
     let backups = json(&cluster, "backup list db --volume vol-a").await?;
     ensure!(
         backups[0]["name"] == *manual && backups[1]["schedule"] == "often",
         "{backups}"
     );
+    Ok(())
+}
+
+fn manifest_path(cluster: &TestCluster, backup: &str) -> std::path::PathBuf {
+    let file = format!(".baton-vm-backups/db/{backup}.json");
+    cluster.local.nfs_root().join(file)
+}
+
+async fn names(cluster: &TestCluster) -> anyhow::Result<Vec<String>> {
+    let listed = json(cluster, "backup list db --volume vol-a").await?;
+    let listed = listed.as_array().context("a list")?.iter();
+    Ok(listed
+        .filter_map(|it| Some(it["name"].as_str()?.to_owned()))
+        .collect())
+}
+
+/// Waits until the schedule has backed up its VM, and returns the newest backup.
+async fn scheduled_backup(cluster: &TestCluster) -> anyhow::Result<String> {
+    let done = cluster.wait("a scheduled backup", async || {
+        let listed = cluster.does("backup schedule list").await?;
+        Ok(listed.contains("1 of 1").then_some(()))
+    });
+    done.await?;
+    names(cluster).await?.pop().context("a backup")
+}
+
+/// Also returns a function that shifts the node's clock by some hours.
+async fn with_clock() -> anyhow::Result<(TestCluster, impl Fn(i64) -> anyhow::Result<()>)> {
+    let cluster = TestCluster::start(Setup {
+        nodes: 1,
+        clocks: true,
+        ..setup()
+    })
+    .await?;
+    let clock = cluster.local.nodes[0].folder.join("clock");
+    let shift = move |hours: i64| shift_wall_clock(&clock, hours * 3_600_000_000_000);
+    Ok((cluster, shift))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_corrected_clock_costs_no_backup() -> anyhow::Result<()> {
+    let (cluster, shift_hours) = with_clock().await?;
+    stopped_vm(&cluster, "db").await?;
+    let full = "vm backup db --to-volume vol-a --full";
+    shift_hours(5)?;
+    let future = json(&cluster, full).await?;
+    shift_hours(0)?;
+    let real = json(&cluster, full).await?;
+    let listed = json(&cluster, "backup list db --volume vol-a").await?;
+    let [.., before, last] = &listed.as_array().context("a list")?[..] else {
+        anyhow::bail!("{listed}");
+    };
+    ensure!(before["name"] == future["name"] && before["warning"] != "");
+    ensure!(last["name"] == real["name"] && last["warning"] == "");
+    cluster
+        .does("-y backup prune db --volume vol-a --keep-last 1")
+        .await?;
+    let left = names(&cluster).await?;
+    ensure!(left.len() == 1 && real["name"] == left[0], "{left:?}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_schedule_follows_its_vm_and_replaces_a_lost_backup() -> anyhow::Result<()> {
+    let (cluster, shift_hours) = with_clock().await?;
+    stopped_vm(&cluster, "db").await?;
+    cluster
+        .does("backup schedule set nightly --vm db --to-volume vol-a --keep-last 5")
+        .await?;
+    shift_hours(24)?;
+    let first = scheduled_backup(&cluster).await?;
+    cluster.does("-y vm delete db").await?;
+    let text = alert(&cluster, "scheduled-vm-absent").await?;
+    ensure!(text.contains("back up db"), "{text}");
+    cluster
+        .does(&format!(
+            "vm restore {first} --from-volume vol-a --no-start"
+        ))
+        .await?;
+    alert_ends(&cluster, "scheduled-vm-absent").await?;
+    let second = scheduled_backup(&cluster).await?;
+    ensure!(second != first);
+
+    // A changed definition is found by a verification and by a restore.
+    let manifest = manifest_path(&cluster, &second);
+    let text = std::fs::read_to_string(&manifest)?;
+    std::fs::write(&manifest, text.replace("\"prod\"", "\"prud\""))?;
+    let restore = format!("vm restore {second} --from-volume vol-a --name bad");
+    for line in [restore, format!("backup verify {second} --volume vol-a")] {
+        cluster.refuses(&line, "checksum").await?;
+    }
+    alert(&cluster, "vm-backup-failed").await?;
+    shift_hours(48)?;
+    alert_ends(&cluster, "vm-backup-failed").await?;
+
+    let text = alert(&cluster, "backup-prune-failed").await?;
+    let delete = format!("backup delete {second} --volume");
+    ensure!(text.contains(&delete), "{text}");
+    cluster.does(&format!("-y {delete} vol-a")).await?;
+    alert_ends(&cluster, "backup-prune-failed").await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deleting_backups_breaks_no_chain() -> anyhow::Result<()> {
+    let cluster = one_node().await?;
+    let expected = stopped_vm(&cluster, "db").await?;
+    let ((full, _), (incremental, _)) = (back_up(&cluster).await?, back_up(&cluster).await?);
+    let local = tempfile::tempdir()?;
+    let directory = local.path().display();
+    let copy = json(&cluster, &format!("vm backup db --to {directory}")).await?;
+    cluster.does("-y vm delete db").await?;
+
+    let delete = format!("backup delete {full} --volume vol-a");
+    cluster.refuses(&delete, "--yes").await?;
+    let said = cluster.does(&format!("-y {delete}")).await?;
+    ensure!(said.contains("files stay"), "{said}");
+    cluster
+        .refuses(&format!("-y {delete}"), "there is no backup")
+        .await?;
+    let restore = format!("vm restore {incremental} --from-volume vol-a --no-start");
+    cluster.does(&restore).await?;
+    ensure_data!(contents(&cluster, "db").await? == expected);
+    cluster
+        .does(&format!("-y backup delete {incremental} --volume vol-a"))
+        .await?;
+    let on_volume = cluster.local.nfs_root().join(".baton-vm-backups/db");
+    ensure!(on_volume.read_dir()?.next().is_none());
+
+    let copy = copy["name"].as_str().context("a name")?;
+    cluster
+        .does(&format!("-y backup delete {copy} --dir {directory}"))
+        .await?;
+    ensure!(local.path().read_dir()?.next().is_none());
     Ok(())
 }

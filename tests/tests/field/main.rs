@@ -81,6 +81,15 @@ async fn alert(cluster: &TestCluster, kind: &str) -> anyhow::Result<String> {
         .await
 }
 
+/// Waits until there is no alert of that kind.
+async fn alert_ends(cluster: &TestCluster, kind: &str) -> anyhow::Result<()> {
+    cluster
+        .wait(&format!("the end of the alert {kind}"), async || {
+            Ok(alerts(cluster, kind).await?.is_empty().then_some(()))
+        })
+        .await
+}
+
 /// Returns the leader and the followers.
 async fn followers(cluster: &TestCluster) -> anyhow::Result<(String, Vec<String>)> {
     let leader = cluster.leader().await?;

@@ -7,7 +7,7 @@ use tests::ensure_data;
 use tests::pair::failures::{self, FAULTS, Fault, STEPS, Side};
 use tests::pair::{Pair, SHARED};
 
-use super::{alert, recovery};
+use super::{alert, alert_ends, recovery};
 
 async fn standalone_hosts() -> anyhow::Result<Pair> {
     let setup = Setup {
@@ -83,6 +83,29 @@ async fn vm_moves_with_its_disks_and_snapshots() -> anyhow::Result<()> {
         ensure_data!(
             found > 0 && found <= before.flushed,
             "the snapshot has block {found}"
+        );
+        Ok(())
+    };
+    let outcome = outcome.await;
+    pair.finish(outcome)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_schedule_covers_a_vm_that_returns() -> anyhow::Result<()> {
+    let pair = standalone_hosts().await?;
+    let [east, _] = &pair.0;
+    let outcome = async {
+        east.create(&tiny("web")).await?;
+        east.does("backup schedule set rare --vm web --to-volume vol-a --every 366d --keep-last 1")
+            .await?;
+        pair.send(0, "web", "--with-storage").await?;
+        alert(east, "scheduled-vm-absent").await?;
+        pair.send(1, "web", "--with-storage").await?;
+        alert_ends(east, "scheduled-vm-absent").await?;
+        let listed = east.does("backup schedule list").await?;
+        ensure!(
+            listed.contains("0 of 1") && !listed.contains('!'),
+            "{listed}"
         );
         Ok(())
     };

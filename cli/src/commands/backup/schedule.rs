@@ -169,7 +169,9 @@ fn interval(seconds: u32) -> String {
 fn row(schedule: &ScheduleView) -> Vec<String> {
     let spec = schedule.spec.clone().unwrap_or_default();
     let tags = spec.tags.iter().map(|tag| format!("tag {tag}"));
-    let covers: Vec<String> = spec.vms.iter().cloned().chain(tags).collect();
+    let vms = spec.vms.iter().chain(&schedule.absent_vms);
+    let covers: Vec<String> = vms.cloned().chain(tags).collect();
+    let expected = schedule.results.len() + schedule.absent_vms.len();
     let keep = spec.retention.unwrap_or_default();
     let rules = [
         (keep.last, "last"),
@@ -192,7 +194,7 @@ fn row(schedule: &ScheduleView) -> Vec<String> {
         interval(spec.every_s),
         rules.join(", "),
         output::utc(schedule.next_at_ms),
-        format!("{} of {}", good.count(), schedule.results.len()),
+        format!("{} of {expected}", good.count()),
     ]
 }
 
@@ -215,8 +217,12 @@ fn print(c: &Context, schedules: &[ScheduleView]) -> Result<ExitCode, CliError> 
         schedules.iter().map(row).collect(),
     )?;
     for schedule in schedules {
+        let name = &schedule.name;
+        for vm in &schedule.absent_vms {
+            output::text(format!("! {name}: {vm} was deleted or moved away"))?;
+        }
         for result in &schedule.results {
-            let (name, vm) = (&schedule.name, &result.vm);
+            let vm = &result.vm;
             if !result.error.is_empty() {
                 output::text(format!(
                     "! {name}: the backup of {vm} failed: {}",
@@ -225,6 +231,12 @@ fn print(c: &Context, schedules: &[ScheduleView]) -> Result<ExitCode, CliError> 
             }
             if result.overdue {
                 output::text(format!("! {name}: the backup of {vm} is overdue"))?;
+            }
+            if !result.prune_error.is_empty() {
+                output::text(format!(
+                    "! {name}: the expired backups of {vm} cannot be removed: {}",
+                    result.prune_error
+                ))?;
             }
         }
     }

@@ -175,6 +175,7 @@ pub(crate) const ERROR_CODES: &[ErrorCode] = &[
         next_steps: &[
             "For a backup, find an intact one with `clusterctl backup verify`, and start a new chain with \
              `clusterctl vm backup --full`.",
+            "Remove a damaged backup with `clusterctl backup delete`.",
             "For an image, delete it and import it again.",
         ],
         manual: Some("backup.md#verify-and-prune"),

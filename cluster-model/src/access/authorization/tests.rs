@@ -73,6 +73,7 @@ const OPERATOR: &[&str] = &[
     "VmBackupCreate",
     "VmBackupVerify",
     "VmBackupPrune",
+    "VmBackupDelete",
     "ImageImport",
     "ValidationStart",
     "ScheduleSet",
@@ -230,6 +231,7 @@ fn scoped_token_reaches_only_tagged_vms() {
                 && ![
                     Call::VmBackupVerify,
                     Call::VmBackupPrune,
+                    Call::VmBackupDelete,
                     Call::VmMigrateRemote,
                 ]
                 .contains(&call);

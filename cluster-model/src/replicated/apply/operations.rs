@@ -10,6 +10,7 @@ mod tests;
 use std::sync::Arc;
 
 use super::{Applied, DETAIL_BYTES_MAX, Entry, clip};
+use crate::feature_levels::BACKUP_HEALTH;
 use crate::ids::{MigrationId, Name, NodeId, OperationId, SnapshotId, Token, VolumeId};
 use crate::replicated::command::operations::{OperationCommand, Report};
 use crate::replicated::event::{Object, Severity};
@@ -106,6 +107,13 @@ impl ClusterState {
                 report,
             } => self.report_operation(entry, *id, *attempt, report)?,
             OperationCommand::RemoveTestVm { id } => self.remove_test_vm(entry, *id)?,
+            OperationCommand::BackupLost {
+                name,
+                vm,
+                backup,
+                problem,
+                intact_at_ms,
+            } => self.record_lost(entry, (name, *vm), (backup, problem), *intact_at_ms)?,
         }
         Ok(Outcome::Nothing)
     }
@@ -249,6 +257,7 @@ impl ClusterState {
             Task::Backup { .. }
             | Task::Verify { .. }
             | Task::Prune { .. }
+            | Task::DeleteBackup { .. }
             | Task::Shutdown { .. }
             | Task::Apply { .. } => {}
         }
@@ -354,6 +363,7 @@ impl ClusterState {
                 Ok(false) => self.update_operation(id, |it| it.runner = None),
                 Err(rejection) => self.end_operation(entry, id, rejection.into()),
             },
+            Report::Pruned { error } => self.record_pruned(&operation, error.as_deref()),
             Report::CleanedUp => self.update_operation(id, |it| {
                 (it.runner, it.needs_cleanup) = (None, false);
             }),
@@ -431,7 +441,7 @@ impl ClusterState {
             text
         );
         self.note(entry, severity, vec![object], kind, detail, None);
-        self.forget_old_operations();
+        self.forget_old_operations(entry.at_ms);
     }
 
     fn delete_operation_snapshot(
@@ -446,12 +456,14 @@ impl ClusterState {
         }
     }
 
-    fn forget_old_operations(&mut self) {
+    /// Operations that ended in the future go first, or else they would displace each new one before its client sees it.
+    fn forget_old_operations(&mut self, now_ms: u64) {
         let ended = self.operations.records.values().filter(|it| !it.is_open());
         let mut ended: Vec<_> = ended
             .map(|it| {
                 (
                     it.needs_cleanup || it.test_vm.is_some(),
+                    it.ended_at_ms <= now_ms || self.level < BACKUP_HEALTH,
                     it.ended_at_ms,
                     it.id,
                 )

@@ -237,6 +237,7 @@ impl ClusterState {
     /// Removes a VM's record and what refers to it. Its files are the caller's concern.
     pub(super) fn forget_vm(&mut self, vm: VmId) -> Option<Vm> {
         self.rules.retain(|_, rule| rule.forget(vm));
+        self.follow_in_schedules(vm);
         self.scheduling.requested.remove(&vm);
         self.remotes.origins.remove(&vm);
         self.remotes.unconfirmed.remove(&vm);

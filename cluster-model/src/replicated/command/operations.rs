@@ -52,6 +52,17 @@ pub enum OperationCommand {
     },
     /// The leader stops the test VM of a validation that has ended, or deletes it if it has stopped.
     RemoveTestVm { id: OperationId },
+    /// A node has found that a VM's last scheduled backup can no longer be restored.
+    BackupLost {
+        /// The schedule.
+        name: Name,
+        vm: VmId,
+        /// The backup's name.
+        backup: String,
+        problem: String,
+        /// The time of the VM's newest intact backup; 0 if there is none.
+        intact_at_ms: u64,
+    },
 }
 
 /// A runner's report.
@@ -90,6 +101,8 @@ pub enum Report {
     },
     /// The files of an unsuccessful backup are removed.
     CleanedUp,
+    /// Whether the VM's expired backups can be removed.
+    Pruned { error: Option<String> },
 }
 
 impl OperationCommand {
@@ -103,13 +116,16 @@ impl OperationCommand {
                 | Task::Apply { target, .. } => {
                     format!("vm/{}", target.name)
                 }
-                Task::Verify { vm, .. } | Task::Prune { vm, .. } => format!("vm/{vm}"),
+                Task::Verify { vm, .. }
+                | Task::Prune { vm, .. }
+                | Task::DeleteBackup { vm, .. } => format!("vm/{vm}"),
                 Task::Clone { source: vm, .. }
                 | Task::Backup { vm, .. }
                 | Task::MoveDisks { vm, .. }
                 | Task::Shutdown { vm, .. } => format!("vm/{}", state.vm_label(*vm)),
             },
             OperationCommand::SetSchedule { name, .. }
+            | OperationCommand::BackupLost { name, .. }
             | OperationCommand::RunSchedule { name, .. } => format!("schedule/{name}"),
             OperationCommand::Cancel { id }
             | OperationCommand::Prepare { id }

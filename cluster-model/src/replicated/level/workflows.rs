@@ -28,6 +28,7 @@ levels! {
         End { id, ending } = OPERATIONS,
         Report { id, attempt, report } = OPERATIONS,
         RemoveTestVm { id } = VALIDATION,
+        BackupLost { name, vm, backup, problem, intact_at_ms } = BACKUP_HEALTH,
     }
     enum SchedulingCommand {
         StartDrains { nodes, reason, with_storage, deadline } = SCHEDULER,
@@ -94,6 +95,7 @@ levels! {
         Shutdown { vm, timeout_s, force } = OPERATIONS,
         Apply { existing, target, sizes } = OPERATIONS,
         Validate { target, client_timeout_s } = VALIDATION,
+        DeleteBackup { vm, volume, backup } = BACKUP_HEALTH,
     }
     struct ScheduleSpec = OPERATIONS { vms, tags, volume, every_s, offset_s, retention }
     enum Ending {
@@ -109,6 +111,7 @@ levels! {
         Fail(failure) = OPERATIONS,
         Finish { summary, replaces, content } = OPERATIONS,
         CleanedUp = OPERATIONS,
+        Pruned { error } = BACKUP_HEALTH,
     }
     struct DrainDeadline = SCHEDULER { after_s, shutdown }
     struct Allowance = REMOTES { volumes, networks, directories, memory_mib, vcpus, storage_bytes }

@@ -46,11 +46,11 @@ impl ClusterState {
         open.find(|it| it.files.iter().any(is_it)).map(|it| it.id)
     }
 
-    /// The operation that writes or prunes the backups of that VM name on a volume. There is at most one.
+    /// The operation that writes or removes the backups of that VM name on a volume. There is at most one.
     pub(crate) fn backup_writer(&self, vm: &Name, volume: VolumeId) -> Option<OperationId> {
         let writes = |operation: &&Operation| match &operation.task {
             Task::Backup { to, .. } => *to == Some(volume),
-            Task::Prune { volume: on, .. } => *on == volume,
+            Task::Prune { volume: on, .. } | Task::DeleteBackup { volume: on, .. } => *on == volume,
             _ => false,
         };
         let mut writers = self.open_operations().filter(writes);

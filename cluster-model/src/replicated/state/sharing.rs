@@ -93,8 +93,7 @@ impl ClusterState {
             .iter()
             .filter(|(_, it)| it.terms().covers(id, tags));
         let schedules = self.operations.schedules.iter();
-        let schedules = schedules
-            .filter(|(_, it)| it.spec.vms.contains(&id) || !it.spec.tags.is_disjoint(tags));
+        let schedules = schedules.filter(|(_, it)| it.selects(vm));
         (
             rules.map(|(name, _)| name).collect(),
             schedules.map(|(name, _)| name).collect(),

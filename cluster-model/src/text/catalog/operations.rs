@@ -26,6 +26,8 @@ messages! {
     ScheduleKeepsNothing "a schedule must keep some backups; use --keep-daily, for example"
     BackupNotDue "the backup is not due"
     ScheduledBackupFailed(vm, name, error) "backup {vm} (schedule {name}): {error}"
+    BackupsChanged "the VM's backups have changed meanwhile"
+    BackupLost(backup, problem) "{backup} can no longer be restored: {problem}"
 
     // apply/operations/start.rs
     ClientKeyTooLong "the client key is too long"

@@ -1,4 +1,4 @@
-//! Creates, lists, verifies, prunes and restores VM backups.
+//! Creates, lists, verifies, prunes, deletes and restores VM backups.
 
 use cluster_model::operations::{Repository, Retention, Task};
 use cluster_model::{ClusterState, Name, parse_mac};
@@ -6,8 +6,9 @@ use proto::admin as wire;
 use proto::admin::operations_client::OperationsClient;
 use proto::admin::vm_spec::Boot;
 use proto::admin::{
-    OperationView, VmBackupCreateRequest, VmBackupListReply, VmBackupListRequest,
-    VmBackupPruneRequest, VmBackupVerifyRequest, VmBackupView, VmRestoreRequest, VmSpec,
+    OperationView, VmBackupCreateRequest, VmBackupDeleteRequest, VmBackupListReply,
+    VmBackupListRequest, VmBackupPruneRequest, VmBackupVerifyRequest, VmBackupView,
+    VmRestoreRequest, VmSpec,
 };
 use tonic::transport::Channel;
 use tonic::{Code, Status};
@@ -63,9 +64,10 @@ fn views(
     principal: &Principal,
     listing: &Listing,
     request: &VmBackupListRequest,
+    now_ms: u64,
 ) -> Vec<VmBackupView> {
     let retention = repository::retention(retention(request.retention));
-    let verdicts = listing.judge(retention, |_| true);
+    let verdicts = listing.judge_at(now_ms, retention, |_| true);
     let judged = listing.backups.iter().zip(verdicts);
     let visible = judged.filter(|(backup, _)| may_see(principal, backup));
     let readable = visible.map(|(backup, verdict)| VmBackupView {
@@ -77,6 +79,7 @@ fn views(
         quiesced: backup.quiesced,
         schedule: backup.schedule.clone().unwrap_or_default(),
         problem: listing.problem(backup).unwrap_or_default(),
+        warning: backup.warning(now_ms).unwrap_or_default().to_owned(),
         verdict: request
             .retention
             .map_or("", |_| verdict.as_str())
@@ -168,13 +171,13 @@ impl OperationsService {
                 return Ok(reply.into_inner());
             }
         };
-        let mut reply = VmBackupListReply::default();
+        let (mut reply, now_ms) = (VmBackupListReply::default(), self.admin.backend.wall_ms());
         if !request.backup.is_empty() {
             let (backup, vm) = parse_backup(&request.backup)?;
             let repository = repository::of_vm(files, vm.as_str());
             let mut listing = repository.files().await.map_err(backup_status)?;
             listing.backups = vec![repository.manifest(backup).await.map_err(backup_status)?];
-            reply.backups = views(principal, &listing, &request);
+            reply.backups = views(principal, &listing, &request, now_ms);
             return Ok(reply);
         }
         let vms = match request.vm.as_str() {
@@ -187,9 +190,9 @@ impl OperationsService {
                 break;
             }
             let listing = repository::of_vm(files.clone(), &vm).list(Some(&vm)).await;
-            reply
-                .backups
-                .extend(views(principal, &listing.map_err(backup_status)?, &request));
+            let listing = listing.map_err(backup_status)?;
+            let views = views(principal, &listing, &request, now_ms);
+            reply.backups.extend(views);
         }
         Ok(reply)
     }
@@ -229,6 +232,34 @@ impl OperationsService {
             volume: volume_named(&*self.admin.cluster_state()?, &request.volume)?.id,
             retention,
         };
+        self.start(&change, task).await
+    }
+
+    pub(super) async fn vm_backup_delete(
+        &self,
+        principal: &Principal,
+        request: VmBackupDeleteRequest,
+    ) -> Result<OperationView, Status> {
+        let change = parse_change(principal, request.change.clone())?;
+        if let Some(operation) = self.started_before(&change)? {
+            return Ok(operation);
+        }
+        let (backup, vm) = parse_backup(&request.backup)?;
+        let backup = backup.to_owned();
+        let volume = volume_named(&*self.admin.cluster_state()?, &request.volume)?.id;
+        let files = match self.locate(principal, &request.volume).await? {
+            BackupLocation::Here(_, files) => *files,
+            BackupLocation::Elsewhere(mut client) => {
+                let reply = client.vm_backup_delete(forwarded(principal, request));
+                return Ok(reply.await?.into_inner());
+            }
+        };
+        // The runner cannot check this, because an earlier attempt may have removed the manifest.
+        let listing = repository::of_vm(files, vm.as_str()).files().await;
+        if !listing.map_err(backup_status)?.contains(&backup) {
+            return Err(backup_status(BackupError::NotFound { name: backup }));
+        }
+        let task = Task::DeleteBackup { vm, volume, backup };
         self.start(&change, task).await
     }
 

@@ -51,9 +51,10 @@ fn view(
                 succeeded_at_ms: run.succeeded_at_ms,
                 error: worded(&run.error.unwrap_or_default()),
                 overdue: overdue.contains(&vm.id),
+                prune_error: worded(&run.prune_error.unwrap_or_default()),
             }
         });
-    let vms = spec.vms.iter().filter_map(|vm| state.vms.get(vm));
+    let vms = state.vms.values().filter(|vm| schedule.names(vm));
     ScheduleView {
         name: name.to_string(),
         spec: Some(wire::ScheduleSpec {
@@ -74,6 +75,11 @@ fn view(
         }),
         next_at_ms: schedule.next_after(now_ms),
         results: results.collect(),
+        // The tags of an absent VM are unknown.
+        absent_vms: match principal.narrowed_to() {
+            None => schedule.absent(state),
+            Some(_) => Vec::new(),
+        },
     }
 }
 

@@ -56,6 +56,9 @@ fn description(state: &ClusterState, operation: &Operation) -> String {
                 state.volume_label(*volume)
             )
         }
+        Task::DeleteBackup { backup, volume, .. } => {
+            format!("delete {backup} on {}", state.volume_label(*volume))
+        }
         Task::ImportImage { volume, .. } => {
             format!("import image {subject} to {}", state.volume_label(*volume))
         }
@@ -125,7 +128,9 @@ pub(super) fn view(state: &ClusterState, operation: &Operation) -> OperationView
         error: operation.last_error.clone().unwrap_or_default(),
         backup: match task {
             Task::Backup { .. } => operation.backup_name(),
-            Task::Restore { backup, .. } | Task::Verify { backup, .. } => backup.clone(),
+            Task::Restore { backup, .. }
+            | Task::Verify { backup, .. }
+            | Task::DeleteBackup { backup, .. } => backup.clone(),
             _ => String::new(),
         },
         transfer: runner

@@ -114,6 +114,7 @@ pub fn routes() -> Vec<Route> {
         post("/v1/vms/{vm}/backups", "VmBackupCreate").fixes("client_key", "").fixes("resume", "false"),
         post("/v1/vms/{vm}/backups/prune", "VmBackupPrune"),
         get("/v1/backups", "VmBackupList"),
+        delete("/v1/backups/{backup}", "VmBackupDelete"),
         post("/v1/backups/{backup}/verify", "VmBackupVerify"),
         post("/v1/backups/{backup}/restore", "VmRestore").fixes("manifest_json", "").fixes("client_key", ""),
         get("/v1/schedules", "ScheduleList"),

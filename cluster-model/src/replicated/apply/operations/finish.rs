@@ -62,7 +62,10 @@ impl ClusterState {
                 }
                 self.switch_to_copies(entry, operation, *vm, *to)?;
             }
-            Task::Verify { .. } | Task::Prune { .. } | Task::Validate { .. } => {}
+            Task::Verify { .. }
+            | Task::Prune { .. }
+            | Task::DeleteBackup { .. }
+            | Task::Validate { .. } => {}
             Task::Shutdown { .. } | Task::Apply { .. } => return refuse(text!(NoRunner)),
         }
         self.update_operation(operation.id, |it| it.files.clear());

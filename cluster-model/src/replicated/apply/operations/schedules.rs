@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::{clipped, refuse, unknown};
+use crate::feature_levels::BACKUP_HEALTH;
 use crate::ids::{Name, VmId};
 use crate::replicated::apply::Entry;
 use crate::replicated::event::{Object, Severity};
@@ -46,6 +47,7 @@ impl ClusterState {
                     spec: spec.clone(),
                     since_ms: same.map_or(entry.at_ms, |it| it.since_ms),
                     runs: same.map(|it| it.runs.clone()).unwrap_or_default(),
+                    followed: Default::default(),
                 };
                 self.operations
                     .schedules
@@ -142,12 +144,77 @@ impl ClusterState {
     /// Records how a backup ended, if a schedule started it.
     pub(super) fn record_scheduled(&mut self, operation: &Operation, error: Option<&str>) {
         if let (Some((name, _)), Some(vm)) = (&operation.schedule, operation.task.vm()) {
+            let backup = (self.level >= BACKUP_HEALTH).then(|| operation.backup_name());
             self.update_run(name, vm, |run| {
                 run.error = error.map(str::to_owned);
                 if error.is_none() {
                     (run.succeeded_at_ms, run.pending_since_ms) = (operation.started_at_ms, 0);
+                    run.backup = backup;
                 }
             });
+        }
+    }
+
+    /// Records the result of a schedule's prune. Any other operation only updates the errors that schedules have met.
+    pub(super) fn record_pruned(&mut self, operation: &Operation, error: Option<&str>) {
+        let (vm, names) = match (&operation.task, &operation.schedule) {
+            (Task::Backup { vm, .. }, Some((name, _))) => (*vm, vec![name.clone()]),
+            (Task::Prune { vm, volume, .. } | Task::DeleteBackup { vm, volume, .. }, _) => {
+                let Some(vm) = self.vm_named(vm).map(|vm| vm.id) else {
+                    return;
+                };
+                let schedules = self.operations.schedules.iter();
+                let failed = schedules.filter(|(_, it)| {
+                    let run = it.runs.get(&vm);
+                    it.spec.volume == *volume && run.is_some_and(|run| run.prune_error.is_some())
+                });
+                (vm, failed.map(|(name, _)| name.clone()).collect())
+            }
+            _ => return,
+        };
+        for name in names {
+            self.update_run(&name, vm, |run| run.prune_error = error.map(clipped));
+        }
+    }
+
+    /// Replaces a VM's last success with its newest intact backup. The lost backup then counts as failed, and is due again.
+    pub(super) fn record_lost(
+        &mut self,
+        entry: &mut Entry<'_>,
+        (name, vm): (&Name, VmId),
+        (backup, problem): (&str, &str),
+        intact_at_ms: u64,
+    ) -> Result<(), Rejection> {
+        let schedule = self.operations.schedules.get(name);
+        let schedule = schedule.ok_or_else(|| unknown("schedule", name))?;
+        let last = schedule.runs.get(&vm).and_then(|run| run.backup.as_deref());
+        let writer = self.backup_writer(&self.vm(vm)?.name, schedule.spec.volume);
+        // A listing that overlapped a newer backup and its prune may have missed both.
+        if last != Some(backup) || writer.is_some() {
+            return refuse(text!(BackupsChanged));
+        }
+        let error = clipped(&text!(BackupLost, backup, problem));
+        self.update_run(name, vm, |run| {
+            run.pending_since_ms = run.succeeded_at_ms;
+            (run.succeeded_at_ms, run.backup) = (intact_at_ms, None);
+            run.error = Some(error.clone());
+        });
+        let objects = vec![Object::Vm(vm)];
+        self.note(entry, Severity::Warn, objects, "backup.lost", error, None);
+        Ok(())
+    }
+
+    /// Makes the schedules that list a departing VM wait for its UUID.
+    pub(in crate::replicated::apply) fn follow_in_schedules(&mut self, vm: VmId) {
+        let Some(vm) = self.vms.get(&vm).filter(|_| self.level >= BACKUP_HEALTH) else {
+            return;
+        };
+        for schedule in self.operations.schedules.values_mut() {
+            if schedule.names(vm) {
+                let schedule = Arc::make_mut(schedule);
+                schedule.spec.vms.remove(&vm.id);
+                schedule.followed.insert(vm.uuid(), vm.name.clone());
+            }
         }
     }
 

@@ -131,6 +131,15 @@ impl ClusterState {
             }
             Task::Verify { backup, from, .. } => self.check_backup(backup, Some(from))?,
             Task::Prune { vm, volume, .. } => self.check_backup_writer(vm, *volume)?,
+            Task::DeleteBackup { vm, volume, backup } => {
+                self.check_backup(backup, None)?;
+                self.check_backup_writer(vm, *volume)?;
+                let read = Some((backup.as_str(), &Repository::Volume(*volume)));
+                let mut open = self.open_operations();
+                if let Some(reader) = open.find(|it| it.task.backup_read() == read) {
+                    return busy(&reader.subject, reader.id);
+                }
+            }
             Task::ImportImage {
                 name,
                 kind,
@@ -196,7 +205,9 @@ impl ClusterState {
             Task::MoveDisks { vm, .. } | Task::Shutdown { vm, .. } => {
                 (&self.vm(*vm)?.name, self.tags_of(*vm), 0)
             }
-            Task::Verify { vm, .. } | Task::Prune { vm, .. } => (vm, None, 0),
+            Task::Verify { vm, .. } | Task::Prune { vm, .. } | Task::DeleteBackup { vm, .. } => {
+                (vm, None, 0)
+            }
             Task::ImportImage {
                 name, size_bytes, ..
             } => (name, None, *size_bytes),

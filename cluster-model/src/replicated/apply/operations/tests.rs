@@ -1,3 +1,4 @@
+mod backup_health;
 mod validation;
 
 use std::collections::BTreeSet;
@@ -206,7 +207,7 @@ fn clone_resumes_elsewhere_only_if_fenced() {
         };
         for node in [1, 2, 3].map(NodeId) {
             assert_eq!(
-                report.is_report_from_runner(&scene.world.state, node),
+                report.is_report_from(&scene.world.state, node),
                 before.runner == Some(node)
             );
         }

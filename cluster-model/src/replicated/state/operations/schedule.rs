@@ -1,11 +1,11 @@
-//! Backup schedules: which VM is due, and which has failed or is overdue.
+//! Backup schedules: which VM is due, and which has failed, is overdue or is absent.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{Name, VmId, VolumeId};
-use crate::replicated::state::{ClusterState, Vm};
+use crate::ids::{Name, NodeId, NodeRole, VmId, VolumeId};
+use crate::replicated::state::{ClusterState, Key, Liveness, Node, Vm, VmUuid};
 
 /// A failed backup is tried again after this long, or at the next scheduled time if that is sooner.
 const RETRY_MS: u64 = 15 * 60_000;
@@ -46,6 +46,10 @@ pub struct Schedule {
     pub since_ms: u64,
     /// The latest results.
     pub runs: BTreeMap<VmId, ScheduleRun>,
+    /// The VMs of the definition that have left the cluster, with their last names. One that is restored or moved back
+    /// has a new ID, but the same UUID.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub followed: BTreeMap<VmUuid, Name>,
 }
 
 /// The latest results of a schedule for one VM.
@@ -59,6 +63,12 @@ pub struct ScheduleRun {
     pub pending_since_ms: u64,
     /// The error of the last finished attempt. Show it with [`crate::worded`].
     pub error: Option<String>,
+    /// The name of the last successful backup, until it is found to be lost.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<String>,
+    /// The reason why expired backups cannot be removed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub prune_error: Option<String>,
 }
 
 impl Schedule {
@@ -75,11 +85,49 @@ impl Schedule {
 
     /// The VMs that it covers. One that has never had data has nothing to back up.
     pub fn vms<'s>(&'s self, state: &'s ClusterState) -> impl Iterator<Item = &'s Vm> {
-        state.vms.values().filter(|vm| {
-            let is_chosen =
-                self.spec.vms.contains(&vm.id) || !self.spec.tags.is_disjoint(&vm.spec.tags);
-            is_chosen && vm.disks.iter().any(|disk| disk.made)
-        })
+        let vms = state.vms.values();
+        vms.filter(|vm| self.selects(vm) && vm.disks.iter().any(|disk| disk.made))
+    }
+
+    /// Whether the definition lists the VM itself, as opposed to one of its tags.
+    pub fn names(&self, vm: &Vm) -> bool {
+        self.spec.vms.contains(&vm.id) || self.followed.contains_key(&vm.uuid())
+    }
+
+    pub(crate) fn selects(&self, vm: &Vm) -> bool {
+        self.names(vm) || !self.spec.tags.is_disjoint(&vm.spec.tags)
+    }
+
+    /// The names of the listed VMs that the cluster no longer has. Of one that left below level 4, only the ID is known.
+    pub fn absent(&self, state: &ClusterState) -> Vec<String> {
+        let exists = |uuid| state.vms.with(Key::uuid(uuid)).any(|vm| vm.uuid() == uuid);
+        let named = self.followed.iter().filter(|(uuid, _)| !exists(**uuid));
+        let ids = self.spec.vms.iter();
+        let unnamed = ids.filter(|id| !state.vms.contains_key(id));
+        let named = named.map(|(_, name)| name.to_string());
+        named.chain(unnamed.map(VmId::to_string)).collect()
+    }
+
+    /// The node that checks whether the schedule's backups still exist.
+    pub(crate) fn inspector(&self, state: &ClusterState) -> Option<NodeId> {
+        let volume = state.volumes.get(&self.spec.volume)?;
+        let is_able = |node: &&Node| {
+            let is_up = node.liveness == Liveness::Up && node.role != NodeRole::Witness;
+            is_up && volume.reaches(node.id)
+        };
+        state.nodes.values().find(is_able).map(|node| node.id)
+    }
+
+    /// The VMs whose expired backups cannot be removed, with the error.
+    pub(crate) fn unpruned<'s>(
+        &'s self,
+        state: &'s ClusterState,
+    ) -> impl Iterator<Item = (&'s Vm, &'s str)> {
+        let errors = self.runs.iter().filter_map(|(vm, run)| {
+            let error = run.prune_error.as_deref()?;
+            Some((state.vms.get(vm)?, error))
+        });
+        errors.filter(|(vm, _)| self.selects(vm))
     }
 
     /// The time of the first backup that a VM still lacks. A result from the future, left by a wrong clock, does not count.

@@ -82,6 +82,13 @@ pub enum Task {
         /// The operation fails after this long without a report from the client.
         client_timeout_s: u32,
     },
+    /// Removes one backup.
+    DeleteBackup {
+        vm: Name,
+        volume: VolumeId,
+        /// The backup's name.
+        backup: String,
+    },
 }
 
 /// A VM that an operation creates.
@@ -123,6 +130,7 @@ impl Task {
             Task::Shutdown { .. } => "shutdown",
             Task::Apply { .. } => "apply",
             Task::Validate { .. } => "validate",
+            Task::DeleteBackup { .. } => "backup-delete",
         }
     }
 
@@ -137,6 +145,7 @@ impl Task {
             Task::Restore { .. }
             | Task::Verify { .. }
             | Task::Prune { .. }
+            | Task::DeleteBackup { .. }
             | Task::Validate { .. }
             | Task::ImportImage { .. } => None,
         }
