@@ -11,7 +11,7 @@ use super::soft_state::SoftState;
 pub const NO_QUORUM: &str = "no-quorum";
 
 /// Every kind of alert.
-pub const KINDS: [&str; 26] = [
+pub const KINDS: [&str; 28] = [
     NO_QUORUM,
     "backup-prune-failed",
     "backups-fail",

@@ -21,7 +21,7 @@ use proto::admin::{
 };
 use tonic::{Code, Status};
 
-use super::error::{invalid, status};
+use super::error::{invalid, rejected, status};
 use super::principal::Principal;
 use super::service::{AdminService, ChangeRequest, name, node_named, parse_change, vm_named};
 use super::{page, views};

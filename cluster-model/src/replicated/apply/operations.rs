@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use super::{Applied, DETAIL_BYTES_MAX, Entry, clip};
 use crate::feature_levels::BACKUP_HEALTH;
-use crate::ids::{MigrationId, Name, NodeId, OperationId, SnapshotId, Token, VolumeId};
+use crate::ids::{MigrationId, Name, NodeId, OperationId, SnapshotId, VolumeId};
 use crate::replicated::command::operations::{OperationCommand, Report};
 use crate::replicated::event::{Object, Severity};
 use crate::replicated::rejection::Rejection;

@@ -161,7 +161,7 @@ pub fn wanted(state: &ClusterState, volume: &Volume) -> Definitions {
 }
 
 /// Replaces the wanted definitions of stale records with the stored ones, which may be newer.
-pub fn preserve_newer(state: &ClusterState, stored: &Definitions, wanted: &mut Definitions) {
+pub(super) fn preserve_newer(state: &ClusterState, stored: &Definitions, wanted: &mut Definitions) {
     for vm in state.vms.values().filter(|vm| vm.stale.is_some()) {
         let name = format!("{}.json", vm.uuid());
         match stored.get(&name) {
