@@ -229,6 +229,7 @@ impl OperationsService {
             Some(vm) => {
                 let wanted = vm.wanted();
                 match_existing(&mut spec, &spec::of(&state, &wanted.spec, &wanted.disks))?;
+                spec.protected = spec.protected.or(wanted.spec.protected.then_some(true));
                 check_files_exist(&state, vm, &spec)?;
                 let growth = growth(&state, vm, &spec)?;
                 let definition =
