@@ -84,7 +84,7 @@ async fn restore_keeps_disks_that_were_created_or_added_later() -> anyhow::Resul
     cluster.refuses("vm start extended", &added).await?;
     for advice in [
         format!("volume adopt vol-a {added}"),
-        format!("vm set extended --add-disk vol-a:existing:{added}"),
+        format!("vm set extended --self-check --add-disk vol-a:existing:{added}"),
         "vm set extended --accept-disks".to_owned(),
     ] {
         cluster.does(&advice).await?;

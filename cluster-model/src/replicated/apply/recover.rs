@@ -194,6 +194,8 @@ mod tests {
         assert_eq!(unheard.above, last, "of neither recovery");
         assert_eq!(world.vm(found).unheard, None, "nobody else has such a name");
         for vm in [by_hand, found] {
+            // As if the record had been compared with the storage; until then, every file is kept.
+            world.state.vms.get_mut(&vm).expect("the VM").stale = None;
             world.done(Command::DeleteVm {
                 vm,
                 keep_disks: false,

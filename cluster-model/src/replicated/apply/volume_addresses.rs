@@ -34,7 +34,11 @@ impl ClusterState {
             let mut disks = vm.reserved_disks().chain(arriving.flat_map(|it| &it.disks));
             let uses = disks.any(|disk| disk.volume == volume.id)
                 || self.filled_from(vm).any(|it| it.id == volume.id);
-            uses && vm.ownership.owner.is_some()
+            let may_be_written = vm.ownership.owner.is_some()
+                || vm.unfenced.is_some()
+                || self.remotes.import_of(vm.id).is_some()
+                || self.open_migration(vm.id).is_some();
+            uses && may_be_written
         };
         let active = self.vms.values().filter(is_active).take(NAMED_MAX);
         let active: Vec<&str> = active.map(|vm| vm.name.as_str()).collect();

@@ -50,6 +50,7 @@ pub fn is_snapshot_file_of(file: &str, disk: &str) -> bool {
             })
         });
     stem == shortened(disk, STEM_BYTES_MAX)
+        || stem == shortened(&first_path(disk), STEM_BYTES_MAX)
         || stem.rsplit_once(".d").is_some_and(with_id)
         || is_named_after_vm
 }

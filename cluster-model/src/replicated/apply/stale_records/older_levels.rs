@@ -11,7 +11,7 @@ use crate::replicated::rejection::Rejection;
 use crate::replicated::state::operations::Task;
 use crate::replicated::state::recovery::TOKENS_LEFT_OUT;
 use crate::replicated::state::remotes::Export;
-use crate::replicated::state::{ClusterState, Disk, DiskSpec, SnapshotChange, Vm};
+use crate::replicated::state::{ClusterState, Disk, DiskSpec, SnapshotChange, SnapshotKind, Vm};
 use crate::text::text;
 
 /// The disks that are recorded as not created, and were requested before a recovery. Its gap in the tokens shows that
@@ -54,8 +54,11 @@ impl ClusterState {
         let Some(vm) = export.and_then(Export::record) else {
             return Vec::new();
         };
-        let cancel = vm.reverts_to.or(vm.resumes_from);
+        // The other cluster may have begun a pending revert, which only its snapshot can finish.
+        let is_reverting = vm.reverts_to.is_some();
+        let cancel = vm.resumes_from.filter(|_| !is_reverting);
         let snapshots = vm.snapshots.iter().filter(|it| !it.deleted);
+        let snapshots = snapshots.filter(|it| !is_reverting || it.keeps == SnapshotKind::Changes);
         let deletions = snapshots.map(|it| SnapshotChange::Delete { snapshot: it.id });
         (cancel.map(|_| SnapshotChange::Stay).into_iter())
             .chain(deletions)
