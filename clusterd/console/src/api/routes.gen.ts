@@ -4,6 +4,7 @@
 export const ROUTES = {
   AuditList: ["GET","/v1/audit","admin",false],
   VmBackupList: ["GET","/v1/backups","viewer",true],
+  VmBackupDelete: ["DELETE","/v1/backups/{backup}","operator",false],
   VmRestore: ["POST","/v1/backups/{backup}/restore","operator",true],
   VmBackupVerify: ["POST","/v1/backups/{backup}/verify","operator",false],
   BalanceStatus: ["GET","/v1/balance","viewer",true],
@@ -113,6 +114,7 @@ export const ROUTES = {
   VolumeAdd: ["POST","/v1/volumes","admin",false],
   VolumeRemove: ["DELETE","/v1/volumes/{volume}","admin",false],
   VolumeGet: ["GET","/v1/volumes/{volume}","viewer",true],
+  VolumeSet: ["PATCH","/v1/volumes/{volume}","admin",false],
   VolumeCheck: ["POST","/v1/volumes/{volume}/check","operator",false],
   VolumeFiles: ["GET","/v1/volumes/{volume}/files","operator",false],
   VolumeFileLeave: ["POST","/v1/volumes/{volume}/files/leave","admin",false],

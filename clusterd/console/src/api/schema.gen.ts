@@ -34,6 +34,23 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/backups/{backup}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post?: never;
+        /** Deletes one backup, even a damaged one. Files that other backups need stay with those. Needs format level 4. */
+        delete: operations["VmBackupDelete"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/backups/{backup}/restore": {
         parameters: {
             query?: never;
@@ -1599,7 +1616,8 @@ export interface paths {
         delete: operations["VolumeRemove"];
         options?: never;
         head?: never;
-        patch?: never;
+        /** Changes a volume's address, after checking that the volume and its files are there and testing its fence. Its VMs must be stopped. Needs format level 4. */
+        patch: operations["VolumeSet"];
         trace?: never;
     };
     "/v1/volumes/{volume}/check": {
@@ -2827,7 +2845,7 @@ export interface components {
             error_code: string;
             /** @description `op-12`, `m-13` for a migration, or `drain-NODE`. */
             id: string;
-            /** @description clone, backup, restore, verify, prune, image-import, move-storage, shutdown, apply, validate, migration or drain. */
+            /** @description clone, backup, restore, verify, prune, backup-delete, image-import, move-storage, shutdown, apply, validate, migration or drain. */
             kind: string;
             /** @description The node that works on it. */
             node: string;
@@ -3045,9 +3063,11 @@ export interface components {
             /** @description Why the last attempt failed. */
             error: string;
             overdue: boolean;
+            /** @description Why expired backups cannot be removed. */
+            prune_error: string;
             /**
              * Format: date-time
-             * @description When the last backup succeeded. 0 if none has.
+             * @description When the last backup succeeded or, if that one is lost, the time of the newest intact one. 0 if there is none.
              */
             succeeded_at: string | null;
             vm: string;
@@ -3082,6 +3102,8 @@ export interface components {
         };
         /** @description A backup schedule and its latest results. */
         ScheduleView: {
+            /** @description VMs of the definition that were deleted or moved away. They are covered again when they return. */
+            absent_vms: string[];
             name: string;
             /**
              * Format: date-time
@@ -3419,6 +3441,8 @@ export interface components {
             /** @description With `retention`: keep, needed (by a backup that is kept) or remove. */
             verdict: string;
             vm: string;
+            /** @description A condition that does not prevent a restore, such as a date in the future. */
+            warning: string;
         };
         /** @description Changes to individual fields of a VmSpec. Unset fields keep their values. */
         VmChangeInput: {
@@ -3549,6 +3573,8 @@ export interface components {
             os_defaults: components["schemas"]["OsDefaults"] | null;
             /** @description 0 to 1000. VMs with a higher priority are started, migrated and kept running first. Default: 500. */
             priority: number | null;
+            /** @description Refuse to delete the VM. A clone is not protected. Default: the VM's current setting, or false for a new VM. Needs format level 4. */
+            protected: boolean | null;
             /** @description How drains, the load balancer and failover treat the VM. Needs level 3. */
             scheduling: components["schemas"]["SchedulingPolicy"] | null;
             /** @description Labels that access tokens and backup schedules can select. */
@@ -3600,6 +3626,8 @@ export interface components {
             os_defaults?: components["schemas"]["OsDefaultsInput"] | null;
             /** @description 0 to 1000. VMs with a higher priority are started, migrated and kept running first. Default: 500. */
             priority?: number | null;
+            /** @description Refuse to delete the VM. A clone is not protected. Default: the VM's current setting, or false for a new VM. Needs format level 4. */
+            protected?: boolean | null;
             /** @description How drains, the load balancer and failover treat the VM. Needs level 3. */
             scheduling?: components["schemas"]["SchedulingPolicyInput"] | null;
             /** @description Labels that access tokens and backup schedules can select. */
@@ -3874,6 +3902,46 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["VmBackupListReply"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    VmBackupDelete: {
+        parameters: {
+            query?: {
+                volume?: string;
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                backup: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["OperationView"];
+                };
+            };
+            /** @description The operation has started. `Location` is its path. */
+            202: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["OperationView"];
                 };
             };
             503: components["responses"]["Error"];
@@ -7571,6 +7639,47 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["Done"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    VolumeSet: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                volume: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    /** @description Send one unencrypted MOUNT request, and store the root file handle in the URL. */
+                    mount_in_clear?: boolean;
+                    /** @description The CA certificates for the server, in PEM. Default: the current ones, unless the URL has `tls=off`. */
+                    tls_ca?: string;
+                    /** @description The new address, in the format of VolumeAddRequest. */
+                    url?: string;
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["VolumeView"];
                 };
             };
             503: components["responses"]["Error"];
