@@ -98,7 +98,7 @@ pub async fn before(config: &Config, stop: Option<Stop>) -> Result<String, HostS
     });
     let mut migrated = None;
     if moves {
-        // Whoever began a drain ends it, so a host that was drained for a repair stays drained after its boot.
+        // The hook ends only its own drain, so a host that was drained for a repair stays drained after its boot.
         let is_drained = retry(async || is_drained(&mut api, &node).await).await;
         if !is_drained.unwrap_or(false) {
             record.drained = true;
