@@ -1,6 +1,6 @@
 //! A node's remaining monitors end soon after the log marks it as drained.
 
-use cluster_model::MaintenanceState;
+use cluster_model::{ClusterState, MaintenanceState};
 
 use crate::world::{World, node_id};
 
@@ -13,9 +13,13 @@ pub fn check(world: &mut World, node: usize) {
     let Some(daemon) = &host.daemon else {
         return;
     };
-    let known = daemon.state.nodes.get(&node_id(node));
-    let keeps = known.is_some_and(|known| known.duty == MaintenanceState::Drained)
-        && !host.monitors.is_empty();
+    let is_drained = |state: &ClusterState| {
+        let known = state.nodes.get(&node_id(node));
+        known.is_some_and(|known| known.duty == MaintenanceState::Drained)
+    };
+    // A daemon that restarts without a quorum can lag behind the end of the drain, and must keep its newer monitors.
+    let keeps =
+        is_drained(&daemon.state) && is_drained(&world.truth.state) && !host.monitors.is_empty();
     let life = daemon.life;
     let (of, looks) = world.truth.kept.entry(node).or_default();
     *looks = if keeps && *of == life { *looks + 1 } else { 0 };

@@ -24,6 +24,13 @@ fn invariants_hold_for_300_seeds() {
 }
 
 #[test]
+fn drained_node_that_lags_keeps_a_newer_monitor() {
+    let mut world = World::of(1_025_202_940_570, None, false);
+    world.run_caught();
+    assert_eq!(world.violation, None);
+}
+
+#[test]
 fn seed_determines_the_history() {
     let timeline = |seed| {
         let mut world = World::new(seed, None, true);
