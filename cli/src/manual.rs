@@ -146,8 +146,10 @@ fn option_row(arg: &Arg) -> String {
     let value = arg.get_value_names().and_then(<[_]>::first);
     let value = value.filter(|_| arg.get_action().takes_values());
     let long = arg.get_long().map(|long| format!("--{long}"));
-    let name: Vec<String> = long
+    let short = arg.get_short().map(|short| format!("-{short},"));
+    let name: Vec<String> = short
         .into_iter()
+        .chain(long)
         .chain(value.map(ToString::to_string))
         .collect();
     let help = arg.get_long_help().or(arg.get_help());

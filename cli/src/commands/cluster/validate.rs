@@ -39,8 +39,9 @@ Examples:
   clusterctl cluster validate --node n1 --node n4 --memory 2GiB
   clusterctl cluster validate --image debian.qcow2 -o json
 
---timeout limits each step, such as a boot or a migration. Its default here is 5m.
-Exit codes: 0 passed, possibly with warnings; 1 a check failed; 5 a check was skipped.")]
+--timeout limits each step, such as a boot or a migration; if it is not given, the limit is 5m.
+An interrupt ends the validation, and its test VM is deleted.
+Exit codes: 0 passed, possibly with warnings; 1 a check failed; 4 permission denied; 5 a check was skipped.")]
 pub(crate) struct Args {
     /// Test only this node. Can be repeated. Default: all nodes.
     #[arg(long = "node", value_name = "NODE")]

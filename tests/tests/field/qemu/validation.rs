@@ -132,7 +132,7 @@ async fn concurrent_validations_spare_other_vms() -> anyhow::Result<()> {
     }
     assert!(list(&report["volumes"][0]["fence_test"]).count() > 3);
     let model = Some(&*before.qemu_cpu).filter(|it| !it.is_empty());
-    assert_eq!(report["guests"][0]["cpu_model"], model.unwrap_or("host"));
+    assert_eq!(report["guests"][0]["cpu_model"], model.unwrap_or("max"));
     cleaned_up(&cluster, 1).await?;
     let after = cluster.vm(users).await?;
     assert_eq!(

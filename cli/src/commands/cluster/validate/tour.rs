@@ -298,7 +298,8 @@ impl<'p> Tour<'_, 'p> {
             memory_mib: vm.memory_mib,
             qemu: node.qemu.clone(),
             cpu_model: if vm.qemu_cpu.is_empty() {
-                "host".into()
+                // QEMU's model with every feature that its accelerator supports.
+                "max".into()
             } else {
                 vm.qemu_cpu
             },
