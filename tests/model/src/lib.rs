@@ -32,6 +32,7 @@
 
 pub mod bounds;
 pub mod check;
+pub mod duplicate;
 pub mod handover;
 pub mod host;
 pub mod log;
