@@ -36,6 +36,9 @@ pub(crate) const BEGUN_REVERTS: u32 = 4;
 /// Schedules follow VMs by UUID and record the state of their backups, and a single backup can be deleted.
 pub(crate) const BACKUP_HEALTH: u32 = 4;
 
+/// A volume records the cluster that owns each VM ([`crate::storage::owner`]).
+pub(crate) const OWNER_RECORDS: u32 = 4;
+
 /// Snapshots of backups and clones are marked as temporary.
 pub const TEMPORARY_SNAPSHOTS: u32 = 3;
 

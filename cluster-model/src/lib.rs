@@ -14,7 +14,7 @@
 //! | [`replicated`] | Records, commands, and everything that `apply` calls |
 //! | [`ownership`] | Node leases, settle times and watchdogs |
 //! | [`scheduling`] | Placement, failover, drains and load balancing |
-//! | [`storage`] | Recovery from failed storage paths |
+//! | [`storage`] | Owners of shared files; recovery from failed storage paths |
 //! | [`migration`] | Live migration control |
 //! | [`node`] | The node agent, its flows and run permits |
 //! | [`remote`] | Pairing, and moves between clusters |

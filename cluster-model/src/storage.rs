@@ -1,5 +1,6 @@
-//! Snapshots, storage migration, and recovery from failed storage paths.
+//! Snapshots, storage migration, the owners of shared files, and recovery from failed storage paths.
 
+pub mod owner;
 pub mod paths;
 
 // `apply` depends on these modules, so a change needs a format level.

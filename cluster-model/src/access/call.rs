@@ -130,6 +130,8 @@ calls! {
     NodeDrainRemote:  Operator, Cluster, Changes;
     BalanceRemote:    Operator, Cluster, Changes;
     MigrationResolve: Admin,    Cluster, Changes;
+    VmForget:         Admin,    Cluster, Changes;
+    RemoteTakeOver:   Admin,    Cluster, Changes;
 
     NetworkSet:      Admin,    Cluster, Changes;
     NetworkList:     Viewer,   Look,    Reads;

@@ -267,6 +267,9 @@ impl ClusterState {
                     let import = self.remotes.import(cluster, *key);
                     import.is_some_and(|(migration, _)| destination(&migration))
                 }
+                RemoteCommand::ForgetFile { volume, .. } => {
+                    self.volumes.get(volume).is_some_and(|it| it.reaches(me))
+                }
                 _ => false,
             },
             Command::Note { .. } => true,

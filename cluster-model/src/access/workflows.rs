@@ -124,7 +124,13 @@ impl RemoteCommand {
             RemoteCommand::Drain { .. } => Some(Call::NodeDrainRemote),
             RemoteCommand::Export { .. } => Some(Call::VmMigrateRemote),
             RemoteCommand::Resolve { .. } => Some(Call::MigrationResolve),
+            RemoteCommand::ForgetVm { .. } => Some(Call::VmForget),
+            RemoteCommand::AcquireVm { .. } | RemoteCommand::TakeOver { .. } => {
+                Some(Call::RemoteTakeOver)
+            }
+            RemoteCommand::AdoptFile { .. } => Some(Call::VolumeFileLeave),
             RemoteCommand::Accept { .. }
+            | RemoteCommand::ForgetFile { .. }
             | RemoteCommand::Update { .. }
             | RemoteCommand::Reserve { .. }
             | RemoteCommand::Copied { .. }

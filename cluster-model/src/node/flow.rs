@@ -18,6 +18,7 @@
 
 mod answers;
 mod begin;
+mod foreign_claims;
 mod program;
 mod proofs;
 mod step;

@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{Name, Token};
 use crate::replicated::command::remote::{Decision, Offer, Prepared, Received};
-use crate::replicated::state::FenceClass;
 use crate::replicated::state::migration_summary::MigrationSummary;
 use crate::replicated::state::remotes::{Allowance, ClusterIdentity, MoveKey};
+use crate::replicated::state::{FenceClass, VmUuid};
 
 /// Everything that a peer can ask of this cluster's log.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -85,6 +85,9 @@ pub struct Status {
     pub lent: Vec<SharedVolume>,
     /// The UUIDs of the peer's volumes that this cluster has added.
     pub borrowed: BTreeSet<String>,
+    /// The VMs that this cluster has kept, although the peer may have them on the same files.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub disputed: BTreeSet<VmUuid>,
 }
 
 /// The capacity and use of a cluster's nodes that accept VMs.

@@ -162,7 +162,9 @@ pub fn outcome(
             },
             Ok(Response::Refused(why)),
         ) if why.starts_with(HAS_COPY) => stall(
-            format!("both clusters have the VM; stop and delete one copy ({label}: {why})"),
+            format!(
+                "both clusters have the VM; on one of them, stop it and run `clusterctl vm forget` ({label}: {why})"
+            ),
             true,
         ),
         (Request::Decided { .. }, Ok(Response::Unknown)) => stall(
@@ -536,7 +538,9 @@ fn status(state: &ClusterState, cluster: &str) -> Option<Status> {
             _ => {}
         }
     }
+    let disputed = state.disputed_vms().filter(|(_, _, to)| *to == cluster);
     Some(Status {
+        disputed: disputed.map(|(vm, ..)| vm.uuid()).collect(),
         identity: own_identity(state)?,
         level: state.level,
         load,

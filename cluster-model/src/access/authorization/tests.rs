@@ -116,6 +116,8 @@ const ADMIN: &[&str] = &[
     "VolumeShare",
     "VolumeAddShared",
     "MigrationResolve",
+    "VmForget",
+    "RemoteTakeOver",
     "ClusterInit",
     "SettingsSet",
     "HaDisarm",

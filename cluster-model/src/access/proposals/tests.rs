@@ -118,7 +118,9 @@ fn rule(command: &Command) -> Rule {
         Command::Remote(command) => match **command {
             RemoteCommand::Complete { .. } => Rule::Own,
             RemoteCommand::Export { .. } => Rule::Cluster(Role::Operator),
-            RemoteCommand::Resolve { .. } => Rule::Cluster(Role::Admin),
+            RemoteCommand::Resolve { .. }
+            | RemoteCommand::ForgetVm { .. }
+            | RemoteCommand::AcquireVm { .. } => Rule::Cluster(Role::Admin),
             _ => Rule::Never,
         },
         Command::Operation(_) => Rule::Machine(Role::Operator),

@@ -25,9 +25,14 @@ const BURNT_PAUSE_MAX_NS: u64 = 30_000_000_000;
 
 impl Flow {
     /// Checks the newest token on the VM's files. If it is ahead of this log, the next token must skip `apart` beyond
-    /// it. A start fails if the token was lost in a recovery, because the disk may now belong to another VM.
-    fn check_disk_tokens(&mut self, newest: Token, apart: u32) {
-        if newest > self.state.token_last {
+    /// it, unless the VM has a memory image. A start fails if the token was lost in a recovery, because the disk may
+    /// now belong to another VM.
+    fn check_disk_tokens(&mut self, newest: Token, apart: u32, seen: &FlowContext) {
+        if self.has_lost_its_disks(&self.state, newest, seen) {
+            // This replica may lag behind the entry that issued the token.
+            self.ops.push_front(Op::HoldIfForeign(newest));
+            self.ops.push_front(Op::Confirm);
+        } else if newest > self.state.token_last {
             self.proofs.above = Some(Token(newest.0.saturating_add(apart)));
         }
         let unheard = self
@@ -45,6 +50,9 @@ impl Flow {
     /// Records the result of an operation, and queues any follow-up operations.
     pub(super) fn handle_answer(&mut self, op: Op, answer: Answer, seen: &FlowContext) {
         match (op, answer) {
+            (_, Answer::Failed(failure)) if self.must_hold_after(&failure) => {
+                self.stop_and_hold(failure, seen)
+            }
             (op, Answer::Failed(failure)) => self.step_failed(op, failure),
             (Op::Claim(token, _), Answer::Done) => {
                 let claim = ClaimAck::acknowledged(self.work.vm, token, seen.now_ns);
@@ -55,7 +63,7 @@ impl Flow {
                 self.proofs.monitor = Some(monitor);
             }
             (Op::LookAtDisks, Answer::Newest { token, apart }) => {
-                self.check_disk_tokens(token, apart)
+                self.check_disk_tokens(token, apart, seen)
             }
             (Op::Rekey(_), Answer::Monitor(monitor)) => self.proofs.monitor = Some(monitor),
             (Op::Confirm, Answer::Confirmed(state)) => {

@@ -49,6 +49,17 @@ impl Flow {
             },
             Op::VerifyAndCommit(token) => Step::VerifyAndCommit { vm, token: *token },
             Op::LookAtDisks => Step::LookAtDisks { vm },
+            Op::LookIfRefused => {
+                let mut phases = seen.monitors.iter().map(|monitor| monitor.phase);
+                if phases.any(|phase| phase == MonitorPhase::Refused) {
+                    self.ops.push_front(Op::LookAtDisks);
+                }
+                return OpStart::Done;
+            }
+            Op::HoldIfForeign(found) => {
+                self.hold_if_foreign(*found, seen);
+                return OpStart::Done;
+            }
             Op::Revert(token, from) => match self.write_deadline(seen) {
                 Ok(deadline_ns) => Step::Revert {
                     vm,

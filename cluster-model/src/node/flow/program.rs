@@ -37,6 +37,10 @@ pub(super) enum Op {
     Settle,
     VerifyAndCommit(Token),
     LookAtDisks,
+    /// Runs `LookAtDisks` if the storage has refused the VM's monitor.
+    LookIfRefused,
+    /// Stops and holds the VM if the confirmed state did not issue this token, which one of its files carries.
+    HoldIfForeign(Token),
     /// Reverts the next part of the disks to the requested snapshot.
     Revert(Token, DiskPosition),
     /// Ends the action unless the confirmed state still assigns this merge to this node.
@@ -103,7 +107,7 @@ pub(super) fn abort(migration: MigrationId, reason: &str) -> Op {
     })
 }
 
-fn propose(command: Command) -> Op {
+pub(super) fn propose(command: Command) -> Op {
     Op::Propose(Box::new(command))
 }
 
@@ -344,6 +348,8 @@ impl Flow {
                 let made = self.vm_record().is_some_and(Vm::disks_made);
                 if made && (settle || self.work.failures > 0) {
                     ops.insert(0, Op::LookAtDisks);
+                } else if made {
+                    ops.insert(0, Op::LookIfRefused);
                 }
                 ops
             }

@@ -243,7 +243,7 @@ pub enum FailureKind {
     Log,
     /// A monitor, the broker or the host failed.
     Host,
-    /// A file may now belong to another VM, which an administrator must resolve.
+    /// A file may now belong to another VM or cluster, which an administrator must resolve.
     NotItsDisks,
 }
 

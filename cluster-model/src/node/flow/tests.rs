@@ -1,5 +1,6 @@
 //! Tests the order of each flow's steps and the handling of failures.
 
+mod foreign_claims;
 mod migration;
 mod stops;
 

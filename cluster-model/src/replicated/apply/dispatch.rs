@@ -141,7 +141,7 @@ impl ClusterState {
                 size_bytes,
                 token,
                 keep,
-            } => self.leave_file(entry, *volume, path, (*size_bytes, *token), *keep),
+            } => self.leave_file(entry, *volume, path, (*size_bytes, *token), (*keep, false)),
             Command::FileGone {
                 volume,
                 path,

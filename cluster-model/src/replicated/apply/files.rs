@@ -85,13 +85,14 @@ impl ClusterState {
         }
     }
 
+    /// Keeps or deletes a file of no VM. `is_own` means that the volume records the file as this cluster's.
     pub(super) fn leave_file(
         &mut self,
         entry: &mut Entry<'_>,
         volume: VolumeId,
         path: &str,
         (size_bytes, token): (u64, Token),
-        keep: bool,
+        (keep, is_own): (bool, bool),
     ) -> Applied {
         let Some(name) = self.volumes.get(&volume).map(|known| known.name.clone()) else {
             return Err(Rejection::Unknown {
@@ -127,7 +128,7 @@ impl ClusterState {
             });
         }
         let key = Leftover::key(volume, path);
-        if self.is_shared(volume) && !self.leftovers.contains_key(&key) {
+        if self.is_shared(volume) && !is_own && !self.leftovers.contains_key(&key) {
             return Err(Rejection::Remote {
                 problem: text!(FileMayBeForeign, name, path),
             });

@@ -6,7 +6,7 @@
 //! of the guest's memory. A *held* VM does not restart automatically.
 
 use super::{Applied, Entry};
-use crate::feature_levels::{BEGUN_REVERTS, IDENTITY};
+use crate::feature_levels::{BEGUN_REVERTS, IDENTITY, OWNER_RECORDS};
 use crate::ids::{NodeId, Token, VmId};
 use crate::replicated::command::ReleaseReason;
 use crate::replicated::event::{Object, Severity, Why};
@@ -326,7 +326,7 @@ impl ClusterState {
             self.end_migration_aborted(entry, migration, text!(StoppedOnSource));
         }
         let crashes_max = usize::from(self.settings.crashes_max);
-        let at_ms = entry.at_ms;
+        let (at_ms, level) = (entry.at_ms, self.level);
         let node_name = self.node_label(node);
         let known = self.vm_mut(vm)?;
         let name = known.name.clone();
@@ -417,7 +417,11 @@ impl ClusterState {
             ReleaseReason::NotItsDisks(how) => {
                 settle = true;
                 known.held = Some(super::clip(how.clone(), super::DETAIL_BYTES_MAX));
-                (Severity::Error, "vm.held", text!(VmNotStarted, name, how))
+                let detail = match known.ownership.activated && level >= OWNER_RECORDS {
+                    true => text!(VmStoppedAndHeld, name, how),
+                    false => text!(VmNotStarted, name, how),
+                };
+                (Severity::Error, "vm.held", detail)
             }
             ReleaseReason::StartFailed(how) => {
                 settle = true;

@@ -7,6 +7,7 @@
 mod arrival;
 mod exports;
 mod imports;
+mod owners;
 mod pairing;
 mod recovery;
 mod shares;
@@ -101,7 +102,7 @@ impl ClusterState {
             } => self.commit_export(entry, cluster, *key, *token),
             RemoteCommand::Forget { migration } => self.forget_export(entry, *migration, false),
             RemoteCommand::TakeBack { migration } => {
-                self.take_back(entry, *migration, text!(DestinationDiscarded))
+                self.reacquire(entry, *migration, text!(DestinationDiscarded))
             }
             RemoteCommand::Confirm {
                 cluster,
@@ -136,6 +137,21 @@ impl ClusterState {
                 keep,
                 force,
             } => self.resolve(entry, *migration, *keep, *force),
+            RemoteCommand::ForgetVm { vm } => self.forget_duplicate(entry, *vm),
+            RemoteCommand::AcquireVm { vm, above } => self.acquire_vm(entry, *vm, *above),
+            RemoteCommand::TakeOver { cluster, above } => self.take_over(entry, cluster, *above),
+            RemoteCommand::AdoptFile {
+                volume,
+                path,
+                size_bytes,
+                token,
+                since,
+            } => self.adopt_own_file(entry, *volume, path, (*size_bytes, *token), *since),
+            RemoteCommand::ForgetFile {
+                volume,
+                path,
+                cluster,
+            } => self.forget_foreign_file(entry, *volume, path, cluster),
         }
     }
 
@@ -211,6 +227,9 @@ impl ClusterState {
             // A paused guest's memory is stale if the source has resumed it since, so the VM starts from its disks.
             let (cluster, key) = (import.cluster.clone(), import.key);
             self.end_migration_aborted(entry, id, reason);
+            if keep {
+                self.leave_peer_tokens(entry);
+            }
             return self.decide_import(entry, &cluster, key, &decision);
         }
         match self.remotes.exports.get(&id).map(|export| &export.state) {
@@ -220,7 +239,7 @@ impl ClusterState {
                     state: ExportState::Aborted,
                     ..export.clone()
                 });
-                let outcome = self.take_back(entry, id, reason)?;
+                let outcome = self.reacquire(entry, id, reason)?;
                 self.remotes.exports.extend(reversed.map(|it| (id, it)));
                 Ok(outcome)
             }

@@ -74,6 +74,7 @@ impl Vm {
             qemu_cpu_extras: Default::default(),
             stop_timeout_s: None,
             shutdown_timed_out: false,
+            acquired: None,
         }
     }
 

@@ -97,7 +97,16 @@ impl Command {
                 RemoteCommand::Lend { volume, .. } => named_volume(state, *volume),
                 RemoteCommand::Borrow { volume, .. } => format!("volume/{}", volume.name),
                 RemoteCommand::Drain { node, .. } => named_node(state, *node),
-                RemoteCommand::Export { vm, .. } => named_vm(state, *vm),
+                RemoteCommand::Export { vm, .. }
+                | RemoteCommand::ForgetVm { vm }
+                | RemoteCommand::AcquireVm { vm, .. } => named_vm(state, *vm),
+                RemoteCommand::TakeOver { cluster, .. } => {
+                    format!("remote/{}", state.remotes.label(cluster))
+                }
+                RemoteCommand::AdoptFile { volume, path, .. }
+                | RemoteCommand::ForgetFile { volume, path, .. } => {
+                    format!("{}/{path}", named_volume(state, *volume))
+                }
                 RemoteCommand::Resolve { migration, .. } => named_migration(*migration),
                 _ => String::new(),
             },

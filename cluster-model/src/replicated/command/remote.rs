@@ -124,6 +124,27 @@ pub enum RemoteCommand {
         keep: bool,
         force: bool,
     },
+
+    /// Removes a VM that another cluster has too, and deletes no file.
+    ForgetVm { vm: VmId },
+    /// Takes a VM from the cluster that acquired it with the token `above`.
+    AcquireVm { vm: VmId, above: Token },
+    /// Issues the token with which this cluster acquires the VMs of a lost one, whose records have tokens up to `above`.
+    TakeOver { cluster: String, above: Token },
+    /// Keeps an unknown file that the volume records as this cluster's since the token `since`.
+    AdoptFile {
+        volume: VolumeId,
+        path: String,
+        size_bytes: u64,
+        token: Token,
+        since: Token,
+    },
+    /// Forgets an unused file that the volume records as another cluster's.
+    ForgetFile {
+        volume: VolumeId,
+        path: String,
+        cluster: String,
+    },
 }
 
 /// A VM as its source describes it. IDs are the source's, and the destination trusts none of it.

@@ -64,6 +64,11 @@ levels! {
         Abandon { cluster, epoch, committed } = REMOTES,
         Stall { migration, why } = REMOTES,
         Resolve { migration, keep, force } = REMOTES,
+        ForgetVm { vm } = OWNER_RECORDS,
+        AcquireVm { vm, above } = OWNER_RECORDS,
+        TakeOver { cluster, above } = OWNER_RECORDS,
+        AdoptFile { volume, path, size_bytes, token, since } = OWNER_RECORDS,
+        ForgetFile { volume, path, cluster } = OWNER_RECORDS,
     }
     struct MigrationOptions = FIRST {
         channels, bandwidth_max_bytes_s, downtime_max_ms,

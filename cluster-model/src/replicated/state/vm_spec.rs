@@ -442,6 +442,9 @@ pub struct Vm {
     /// The progress of its device changes while it runs.
     #[serde(default, skip_serializing_if = "is_default")]
     pub hotplug: Hotplug,
+    /// The token with which this cluster last took the VM back from another one; see [`crate::storage::owner`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub acquired: Option<Token>,
 }
 
 impl Vm {

@@ -105,6 +105,12 @@ messages! {
     ImportCommitted(name, from, expects, to, token, restart)
         "{name} and all its leases moved from {from} ({expects}) to {to} ({token}){restart}"
 
+    // apply/remotes/owners.rs
+    VmAcquired(vm) "an administrator took the disks of {vm} from another cluster"
+    RemoteTakenOver(cluster) "an administrator took over VMs of {cluster}"
+    VmForgotten(vm) "{vm} was removed from this cluster; its files stay on their volumes"
+    FileForgotten(path, volume, cluster) "{path} on {volume} belongs to cluster {cluster}, and is left to it"
+
     // apply/remotes/pairing.rs
     InvalidIdentity "the other cluster's description of itself is invalid"
     PairWithItself "a cluster cannot be paired with itself; run this on the other cluster"

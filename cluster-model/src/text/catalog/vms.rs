@@ -121,6 +121,7 @@ messages! {
     ReleasedForStorage(node_name, name) "{node_name} released {name}, because it cannot reach the VM's storage"
     RestartsAfterMemoryLoss(name, node_name, how)
         "{name} restarts, because not all of its memory arrived on {node_name}: {how}"
+    VmStoppedAndHeld(name, how) "{name} was stopped: {how}"
     VmNotStarted(name, how) "{name} was not started: {how}"
     StartFailed(name, node_name, how) "{name} could not start on {node_name}: {how}"
     CrashLoop(recent, detail) "it failed {recent} times within ten minutes; last failure: {detail}"

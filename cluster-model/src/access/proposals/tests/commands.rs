@@ -490,6 +490,8 @@ pub(crate) fn every_command(node: NodeId, vm: VmId, migration: MigrationId) -> V
         }),
         RemoteCommand::Complete { migration }.into(),
         RemoteCommand::Forget { migration }.into(),
+        RemoteCommand::ForgetVm { vm }.into(),
+        RemoteCommand::AcquireVm { vm, above: token }.into(),
         RemoteCommand::Export {
             vm,
             target: Default::default(),

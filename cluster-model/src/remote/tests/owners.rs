@@ -1,0 +1,129 @@
+//! Tests which cluster owns a VM that both logs list.
+
+use super::*;
+use crate::replicated::command::{Command, ReleaseReason};
+use crate::storage::owner::OwnerRecord;
+
+fn web(world: &World) -> &crate::Vm {
+    world.state.vm_named(&name("web")).unwrap()
+}
+
+/// Returns the record after this cluster has updated the volume.
+fn store(world: &World, stored: Option<&OwnerRecord>) -> OwnerRecord {
+    let state = &world.state;
+    let record = state.next_owner_record(web(world), &state.volumes[&world.volume()], stored);
+    record.unwrap()
+}
+
+fn yields(world: &World, record: &OwnerRecord) -> bool {
+    let (state, volume) = (&world.state, world.volume());
+    let conflict = state.owner_conflict(web(world), &state.volumes[&volume], record);
+    conflict.is_some()
+}
+
+/// Commits the move, and tells the destination. The source does not hear the acknowledgement.
+fn stall(scene: &mut Scene) -> MigrationId {
+    let (migration, offer) = scene.export();
+    scene.exchange();
+    let (key, token) = (offer.key, scene.reserved());
+    serve(&mut scene.a, "b", &Request::Commit { key, token });
+    let decision = Decision::Committed(token);
+    serve(&mut scene.b, "a", &Request::Decided { key, decision });
+    migration
+}
+
+fn keep(migration: MigrationId) -> Command {
+    let resolve = RemoteCommand::Resolve {
+        migration,
+        keep: true,
+        force: false,
+    };
+    resolve.into()
+}
+
+#[test]
+fn a_restored_source_yields_until_it_accepts_the_disks() {
+    let mut scene = scene();
+    let (backup, before) = (scene.a.state.clone(), store(&scene.a, None));
+    stall(&mut scene);
+    let Scene { a, b, web: vm } = &mut scene;
+    assert!(!yields(b, &before));
+    let record = store(b, Some(&before));
+    a.state = backup;
+    a.state.remotes = Remotes::default();
+    a.done(Command::Recover {
+        gone: Default::default(),
+        heir: None,
+        leaves_out: 0,
+        says: "restored".into(),
+    });
+    assert!(yields(a, &record));
+
+    let unrelated = OwnerRecord {
+        files: ["other.raw".into()].into(),
+        ..record.clone()
+    };
+    assert!(!yields(a, &unrelated));
+
+    let (vm, above) = (*vm, record.since);
+    a.done(RemoteCommand::AcquireVm { vm, above }.into());
+    assert!(!yields(a, &record) && yields(b, &store(a, Some(&record))));
+}
+
+#[test]
+fn a_vm_that_is_taken_back_outranks_the_destination() {
+    let mut scene = scene();
+    let before = store(&scene.a, None);
+    let migration = stall(&mut scene);
+    let theirs = store(&scene.b, None);
+    let handed_over = scene.a.state.handed_over(scene.a.volume(), &before);
+    assert_eq!(handed_over.as_ref(), Some(&theirs));
+    scene.a.done(keep(migration));
+    let Scene { a, b, .. } = &mut scene;
+    let record = store(a, Some(&theirs));
+    assert!(!yields(a, &theirs) && yields(b, &record));
+    // The destination's next tokens must not equal the source's.
+    assert!(a.state.token_last.0 > b.state.token_last.0 + 1_000);
+    let Response::Status(status) = serve(a, "b", &Request::Status) else {
+        panic!("no status");
+    };
+    assert_eq!(status.disputed, [web(b).uuid()].into());
+}
+
+#[test]
+fn forgetting_either_copy_deletes_nothing_and_ends_the_dispute() {
+    for forgets_source in [true, false] {
+        let mut scene = scene();
+        let migration = stall(&mut scene);
+        scene.a.done(keep(migration));
+        scene.exchange();
+        let advice = scene.a.state.remotes.obstacle(migration).unwrap();
+        assert!(advice.contains("vm forget"), "{advice}");
+        let world = match forgets_source {
+            true => &mut scene.a,
+            false => &mut scene.b,
+        };
+        let (vm, ownership) = (web(world).id, web(world).ownership.clone());
+        if let Some(node) = ownership.owner {
+            world.refused(RemoteCommand::ForgetVm { vm }.into());
+            world.done(Command::Release {
+                vm,
+                node,
+                expects: ownership.token,
+                reason: ReleaseReason::Stopped,
+            });
+        }
+        world.done(RemoteCommand::ForgetVm { vm }.into());
+        assert!(!world.state.vms.contains_key(&vm) && world.state.leftovers.is_empty());
+        scene.exchange();
+        assert!(scene.a.state.remotes.exports.is_empty());
+    }
+}
+
+#[test]
+fn older_levels_record_no_owner() {
+    let Scene { mut a, .. } = scene();
+    a.state.level = 3;
+    let volume = &a.state.volumes[&a.volume()];
+    assert_eq!(a.state.next_owner_record(web(&a), volume, None), None);
+}

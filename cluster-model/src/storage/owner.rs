@@ -1,0 +1,168 @@
+//! Decides which cluster owns a VM whose files several clusters can reach.
+//!
+//! Two logs can both list a VM, after a restore or after an administrator has resolved a move. Each NFS volume
+//! therefore holds an [`OwnerRecord`] beside the VM's disks. It names the owning cluster, and the token with which that
+//! cluster *acquired* the VM: by a move, or by an administrator's decision. Each acquisition takes a token above the
+//! previous one, so the later acquisition wins. A recovery skips tokens but acquires nothing, so a restored cluster
+//! loses against every move that it has forgotten.
+//!
+//! Files without a record, as older releases leave them, belong to any cluster whose log lists them.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::feature_levels::{ASKS_FOR_DISKS, OWNER_RECORDS};
+use crate::ids::{MigrationId, Name, Token, VolumeId};
+use crate::replicated::state::remotes::ExportState;
+use crate::replicated::state::{ClusterState, Key, Vm, VmUuid, Volume};
+
+/// The owner of a VM's files on one volume.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OwnerRecord {
+    pub vm: VmUuid,
+    /// The owning cluster's ID.
+    pub cluster: String,
+    /// The token with which that cluster acquired the VM; [`Token::NONE`] if it created the VM.
+    pub since: Token,
+    /// The VM's disk and snapshot files on the volume.
+    pub files: BTreeSet<String>,
+}
+
+impl Volume {
+    /// Whether the volume holds owner records. Only NFS volumes can be shared.
+    pub fn records_owners(&self) -> bool {
+        self.url.starts_with("nfs:")
+    }
+}
+
+/// Tells an administrator how to resolve a VM that another cluster has too.
+pub(crate) fn advice(name: &Name) -> String {
+    format!(
+        "To leave the VM to that cluster, run: clusterctl vm forget {name}. To run it here, stop it there, and run: clusterctl vm set {name} --accept-disks && clusterctl vm start {name}"
+    )
+}
+
+fn files_on(vm: &Vm, volume: VolumeId) -> impl Iterator<Item = &String> {
+    let snapshots = vm.snapshots.iter().flat_map(|it| &it.files);
+    let files = vm.reserved_disks().chain(snapshots);
+    files
+        .filter(move |file| file.volume == volume)
+        .map(|file| &file.path)
+}
+
+impl ClusterState {
+    /// Returns the token with which this cluster acquired a VM.
+    fn acquired(&self, vm: &Vm) -> Token {
+        let arrival = self.remotes.origins.get(&vm.id).map(|origin| origin.token);
+        arrival.max(vm.acquired).unwrap_or(Token::NONE)
+    }
+
+    /// Lists the volumes that may hold a record of this VM.
+    pub fn recording_volumes(&self, vm: &Vm) -> Vec<&Volume> {
+        let ids: BTreeSet<VolumeId> = vm.reserved_disks().map(|disk| disk.volume).collect();
+        let volumes = ids.iter().filter_map(|id| self.volumes.get(id));
+        volumes.filter(|volume| volume.records_owners()).collect()
+    }
+
+    /// Returns the record that should replace `stored`, which must not be [foreign](Self::is_foreign).
+    pub fn next_owner_record(
+        &self,
+        vm: &Vm,
+        volume: &Volume,
+        stored: Option<&OwnerRecord>,
+    ) -> Option<OwnerRecord> {
+        // A recovered log may lack the latest acquisition.
+        let since = self
+            .acquired(vm)
+            .max(stored.map_or(Token::NONE, |it| it.since));
+        (self.level >= OWNER_RECORDS && volume.records_owners()).then(|| OwnerRecord {
+            vm: vm.uuid(),
+            cluster: self.cluster_id().to_owned(),
+            since,
+            files: files_on(vm, volume.id).cloned().collect(),
+        })
+    }
+
+    /// Returns the record that names the destination of a committed move, if `stored` is older than the commit. The
+    /// source writes it, because the destination may not learn of the commit for a long time.
+    pub fn handed_over(&self, volume: VolumeId, stored: &OwnerRecord) -> Option<OwnerRecord> {
+        self.remotes.exports.values().find_map(|export| {
+            let ExportState::Committed { token, vm, .. } = &export.state else {
+                return None;
+            };
+            if !self.is_own(stored) || vm.uuid() != stored.vm || stored.since >= *token {
+                return None;
+            }
+            let mut files: BTreeSet<String> = files_on(vm, volume).cloned().collect();
+            for left in export.files_left(vm).filter(|it| it.volume == volume) {
+                files.remove(&left.path);
+            }
+            (!files.is_empty()).then(|| OwnerRecord {
+                vm: stored.vm,
+                cluster: export.target.cluster.clone(),
+                since: *token,
+                files,
+            })
+        })
+    }
+
+    /// Whether a record names this cluster.
+    pub fn is_own(&self, record: &OwnerRecord) -> bool {
+        record.cluster == self.cluster_id()
+    }
+
+    /// Whether a record names another cluster, and this one has not acquired the VM since.
+    pub fn is_foreign(&self, record: &OwnerRecord) -> bool {
+        let mut vms = self.vms.with(Key::uuid(record.vm));
+        let is_outdated = vms.any(|vm| vm.uuid() == record.vm && self.acquired(vm) > record.since);
+        !self.is_own(record) && !is_outdated
+    }
+
+    /// Returns the reason that this cluster must neither use nor delete a VM's files, given the record on a volume.
+    ///
+    /// Unrelated VMs of two clusters can have the same UUID, so the record must also name one of the files.
+    pub fn owner_conflict(&self, vm: &Vm, volume: &Volume, record: &OwnerRecord) -> Option<String> {
+        let mut files = files_on(vm, volume.id);
+        let is_conflict = self.level >= ASKS_FOR_DISKS
+            && self.is_foreign(record)
+            && files.any(|path| record.files.contains(path));
+        is_conflict.then(|| {
+            format!(
+                "the disks of {} on {} belong to cluster {}. {}",
+                vm.name,
+                volume.name,
+                self.remotes.label(&record.cluster),
+                advice(&vm.name)
+            )
+        })
+    }
+
+    /// Whether a file of a running VM carries a token that this log did not issue for it. `is_quiet` means that the VM
+    /// was paused for a cutover.
+    pub(crate) fn is_foreign_token(&self, vm: &Vm, found: Token, is_quiet: bool) -> bool {
+        // Two clusters count independently, so the other one's token can be below this counter. It is always above the
+        // VM's token, which only the token of a migration's destination can be too.
+        let is_shared = vm.disks.iter().any(|disk| self.is_shared(disk.volume));
+        let is_migrating = is_quiet || self.open_migration(vm.id).is_some();
+        let newest = match is_shared && !is_migrating {
+            true => vm.ownership.token,
+            false => self.token_last,
+        };
+        self.level >= ASKS_FOR_DISKS && found > newest
+    }
+
+    /// Lists the VMs that another cluster may have kept on the same files: their move was aborted or taken back, and
+    /// the destination has not acknowledged that. Each comes with its move and the destination's ID.
+    pub fn disputed_vms(&self) -> impl Iterator<Item = (&Vm, MigrationId, &str)> {
+        self.remotes.exports.iter().filter_map(|(id, export)| {
+            let migration = self.migrations.get(id)?;
+            let vm = self.vms.get(&migration.vm)?;
+            let stays = |volume| self.is_shared(volume) && !export.copied.contains(&volume);
+            let is_disputed = export.state == ExportState::Aborted
+                && migration.started_at_ms != 0
+                && vm.disks.iter().any(|disk| stays(disk.volume));
+            is_disputed.then_some((vm, *id, export.target.cluster.as_str()))
+        })
+    }
+}
