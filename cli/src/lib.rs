@@ -189,7 +189,7 @@ enum Command {
     Node(node::Command),
     /// Manage virtual machines (VMs).
     #[command(subcommand)]
-    Vm(vm::Command),
+    Vm(vm::AllCommands),
     /// Manage storage volumes and their disk files.
     #[command(subcommand)]
     Volume(volume::AllCommands),
@@ -428,7 +428,7 @@ async fn run(args: Args, output: Format, version: &str) -> Result<ExitCode, CliE
         Command::Node(command) => node::run(c, command).await,
         Command::Drain(args) => node::drain(c, args).await,
         Command::Uncordon(args) => node::uncordon(c, args).await,
-        Command::Vm(command) => vm::run(c, command).await,
+        Command::Vm(command) => command.run(c).await,
         Command::Migrate(args) => vm::migrate(c, args).await,
         Command::Volume(command) => command.run(c).await,
         Command::Network(command) => network::run(c, command).await,

@@ -13,6 +13,7 @@
 //! is empty after a restart, and `decide` expects that.
 
 mod devices;
+mod disk_owner;
 mod executor;
 mod handover;
 mod imports;

@@ -1,4 +1,4 @@
 //! Public paths of earlier releases.
 
 #[doc(hidden)]
-pub use crate::{event_logger as chronicle, local_client as own_daemon};
+pub use crate::{event_logger as chronicle, host::volume_files, local_client as own_daemon};

@@ -7,6 +7,8 @@
 //!  networks            this host's addresses on the migration networks
 //!  process             finds a process by its directory
 //!  broker, volumes     the storage broker, and which volumes this host can reach
+//!  volume_files        private files on volumes, through the storage broker
+//!  definitions         reads the VM definitions on volumes, and the owners that they record
 //!  reserved_ports      connects monitors to NFS servers from ports below 1024
 //!  connection_limits   whether the cluster fits an NFS server's default limits
 //!  storage_paths       redirects storage I/O through other nodes, and relays it for them
@@ -31,6 +33,7 @@ pub mod certify;
 pub mod cgroups;
 pub mod confine;
 pub mod connection_limits;
+pub(crate) mod definitions;
 pub mod images;
 pub mod leftovers;
 pub mod logs;
@@ -44,6 +47,7 @@ pub mod reserved_ports;
 pub mod retries;
 pub mod storage_paths;
 pub mod taps;
+pub mod volume_files;
 pub mod volumes;
 pub mod watchdog;
 

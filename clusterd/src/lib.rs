@@ -17,7 +17,6 @@
 //! | [`lease`] | Renews and grants leases; node reports | Resources |
 //! | [`trust`] | Joins, certificate renewal and peer authorization | Resources |
 //! | [`check`] | Host checks, before and after joining | Resources |
-//! | [`volume_files`] | Private files on volumes, through the storage broker | Resources |
 //! | [`backup`] | Backups of the cluster state | Resources |
 //! | [`member`] | Handles that the tasks and APIs of a running node share | Member |
 //! | `load` | The recent load of each VM | Tasks |
@@ -76,7 +75,6 @@ mod remote_service;
 pub mod service;
 pub mod telemetry;
 pub mod trust;
-pub mod volume_files;
 pub mod watchdog_device;
 pub mod webhook;
 

@@ -55,7 +55,7 @@ const EDGES: &[&str] = &[
     "clusterd/src/node/predecessor.rs", // asks the broker for a volume's former cluster
     "clusterd/src/operations/snapshot_reader.rs", // turns the broker's pieces into extents
     "clusterd/src/operations/source.rs", // reads through another node
-    "clusterd/src/volume_files.rs", // the client of the broker's file service
+    "clusterd/src/host/volume_files.rs", // the client of the broker's file service
     "clusterd/src/local_client.rs", // connects to the local daemon
     "clusterd/src/peer_service.rs",
     "clusterd/raft/src/",

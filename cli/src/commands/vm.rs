@@ -10,6 +10,7 @@ pub mod create;
 pub(crate) mod devices;
 pub(crate) mod disk_files;
 mod export;
+mod forget;
 mod hotplug;
 pub(crate) mod import;
 mod migrate;
@@ -41,6 +42,28 @@ pub use migrate::{MigrateArgs, MoveStorageArgs, migrate};
 pub use query::{find, wait_for};
 pub use sizes::{parse_bytes, parse_mib};
 pub(crate) use user_text::mac;
+
+// `Command` is public, so a new variant there would break programs that match on it.
+#[derive(Debug, Subcommand)]
+#[allow(clippy::large_enum_variant, reason = "a process parses one command")]
+pub(crate) enum AllCommands {
+    #[command(flatten)]
+    Released(Command),
+    /// Remove a VM that another cluster has too, without deleting any file.
+    Forget {
+        /// The VM's name.
+        name: String,
+    },
+}
+
+impl AllCommands {
+    pub(crate) async fn run(self, c: &Context) -> Result<ExitCode, CliError> {
+        match self {
+            AllCommands::Released(command) => run(c, command).await,
+            AllCommands::Forget { name } => forget::run(c, name).await,
+        }
+    }
+}
 
 /// Subcommands of `vm`.
 #[derive(Debug, Subcommand)]

@@ -1,6 +1,7 @@
 //! The `Remotes` gRPC service: authenticates each call and passes it to its handler.
 
 mod moves;
+mod owners;
 mod pairing;
 mod volumes;
 
@@ -112,4 +113,6 @@ handlers! {
     node_drain_remote(NodeDrainRemoteRequest) -> RemotePlan;
     balance_remote(BalanceRemoteRequest) -> RemotePlan;
     migration_resolve(MigrationResolveRequest) -> MigrationView;
+    vm_forget(VmForgetRequest) -> Done;
+    remote_take_over(RemoteTakeOverRequest) -> Done;
 }

@@ -2,5 +2,6 @@
 
 pub(super) mod disk_parts;
 pub(super) mod images;
+pub(super) mod owners;
 pub(super) mod volume_security;
 pub(super) mod volumes;

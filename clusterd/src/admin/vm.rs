@@ -14,7 +14,7 @@ pub(super) mod test_guest;
 mod validation;
 
 use cluster_model::replicated::level::{GUEST_TIMEOUTS, IDENTITY};
-use cluster_model::{Command, Desired, DiskSpec, NodeId, Outcome, VmId, VmSpec, VmUuid};
+use cluster_model::{Command, Desired, DiskSpec, NodeId, Outcome, Vm, VmId, VmSpec, VmUuid};
 use proto::admin::{
     Done, VmCreateRequest, VmDeleteRequest, VmListReply, VmListRequest, VmReply, VmStartRequest,
     VmStopRequest,
@@ -270,17 +270,8 @@ impl AdminService {
         // This comes first, so that nobody is advised to stop a VM that cannot be deleted.
         vm.check_unprotected()
             .map_err(|rejection| rejected(&state, &rejection))?;
-        let runs = vm.desired == Desired::Running && !vm.is_held();
-        if runs || vm.ownership.owner.is_some() {
-            return Err(status(
-                Code::FailedPrecondition,
-                "E-RUNNING",
-                format!(
-                    "{} is not stopped; stop it first: clusterctl vm stop {}",
-                    vm.name, vm.name
-                ),
-            ));
-        }
+        require_stopped(&vm)?;
+        self.check_sole_owner(&state, &vm).await?;
         // A node deletes the files later, once it reaches their volumes.
         let command = Command::DeleteVm {
             vm: vm.id,
@@ -289,4 +280,20 @@ impl AdminService {
         let (index, _) = self.propose(&change, command).await?;
         Ok(Done { log_index: index.0 })
     }
+}
+
+/// Refuses to remove a VM that runs or is about to start.
+pub(super) fn require_stopped(vm: &Vm) -> Result<(), Status> {
+    let runs = vm.desired == Desired::Running && !vm.is_held();
+    if runs || vm.ownership.owner.is_some() {
+        return Err(status(
+            Code::FailedPrecondition,
+            "E-RUNNING",
+            format!(
+                "{} is not stopped; stop it first: clusterctl vm stop {}",
+                vm.name, vm.name
+            ),
+        ));
+    }
+    Ok(())
 }

@@ -108,6 +108,7 @@ impl Executor {
 
     /// Performs one step. On return, the state and the monitor table show its effects.
     async fn step(&mut self, act: Option<&Act>, step: Step) -> Result<Answer, StepError> {
+        self.check_disk_owner(&step).await?;
         let context = self.context.clone();
         match step {
             Step::EnsureBroker => context.host.broker.ensure().await?,

@@ -52,6 +52,10 @@ pub(super) enum StepError {
     Fetch(#[from] FetchError),
     #[error("the source cluster's decision is not known yet")]
     Undecided,
+    #[error("cannot read which cluster owns the disks: {0}")]
+    OwnerUnknown(std::io::Error),
+    #[error("{0}")]
+    ForeignDisks(String),
 }
 
 impl StepError {
@@ -63,6 +67,8 @@ impl StepError {
                 FailureKind::RefusedForGood
             }
             StepError::Broker(error) if error.is_passing() => FailureKind::Storage,
+            StepError::OwnerUnknown(_) => FailureKind::Storage,
+            StepError::ForeignDisks(_) => FailureKind::NotItsDisks,
             StepError::Command(_)
             | StepError::Read(_)
             | StepError::Tripped(_)

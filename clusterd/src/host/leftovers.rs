@@ -1,12 +1,16 @@
 //! Deletes files that no longer belong to a VM, as soon as their volumes are reachable.
+//!
+//! A file that its volume records as another cluster's is forgotten instead, even if it was to be kept.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cluster_model::{Command, Leftover, NodeId};
+use cluster_model::remote::RemoteCommand;
+use cluster_model::storage::owner::OwnerRecord;
+use cluster_model::{Command, Leftover, NodeId, VolumeId};
 
-use super::Host;
 use super::retries::Subject;
+use super::{Host, definitions};
 use crate::log::Log;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -20,15 +24,25 @@ struct PendingDeletion {
     pause: Duration,
 }
 
+/// The owner records of each volume, or the reason that they cannot be read. They are valid for one pass.
+type Owners = BTreeMap<VolumeId, Result<Vec<OwnerRecord>, String>>;
+
 /// Deletes leftovers until the task is dropped. Two nodes may safely attempt the same file.
 pub async fn delete(me: NodeId, log: Log, host: Host) {
     let mut waiting: BTreeMap<String, PendingDeletion> = BTreeMap::new();
+    // The kept files whose owner has been checked.
+    let mut checked: BTreeMap<String, Leftover> = BTreeMap::new();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let state = log.state();
         let leader = log.raft.leader();
         let mut known = std::mem::take(&mut waiting);
-        for (key, file) in state.leftovers.iter().filter(|(_, file)| !file.keep) {
+        let mut owners = Owners::new();
+        checked.retain(|key, file| state.leftovers.get(key) == Some(&*file));
+        for (key, file) in &state.leftovers {
+            if checked.contains_key(key) {
+                continue;
+            }
             let Some(turn) = state.turn_to_delete(me, leader, file) else {
                 continue;
             };
@@ -37,15 +51,24 @@ pub async fn delete(me: NodeId, log: Log, host: Host) {
                 due: now + PAUSE_MAX.min(turn * 15 * POLL_INTERVAL),
                 pause: PAUSE,
             });
-            if wait.due <= now
-                && let Err(error) = delete_one(&log, &host, file).await
-            {
-                tracing::info!(path = file.path, %error, "cannot delete an unused file yet");
-                let error = format!("cannot delete {}: {error}", file.path);
-                host.retries
-                    .failed(Subject::File(key.clone()), &error, now.into_std());
-                wait.due = tokio::time::Instant::now() + wait.pause;
-                wait.pause = PAUSE_MAX.min(wait.pause * 2);
+            if wait.due <= now {
+                match process(&log, &host, file, &mut owners).await {
+                    Ok(()) if file.keep => {
+                        checked.insert(key.clone(), file.clone());
+                        continue;
+                    }
+                    Ok(()) => {}
+                    Err(error) => {
+                        if !file.keep {
+                            tracing::info!(path = file.path, %error, "cannot delete an unused file yet");
+                            let error = format!("cannot delete {}: {error}", file.path);
+                            host.retries
+                                .failed(Subject::File(key.clone()), &error, now.into_std());
+                        }
+                        wait.due = tokio::time::Instant::now() + wait.pause;
+                        wait.pause = PAUSE_MAX.min(wait.pause * 2);
+                    }
+                }
             }
             waiting.insert(key.clone(), wait);
         }
@@ -61,6 +84,45 @@ enum DeleteError {
     Broker(#[from] super::broker::BrokerError),
     #[error(transparent)]
     Read(#[from] crate::raft::ReadError),
+    #[error("cannot read which cluster owns it: {0}")]
+    OwnerUnknown(String),
+    #[error("it belongs to another cluster, and cannot be forgotten yet: {0}")]
+    Foreign(crate::log::CommandError),
+}
+
+/// Forgets another cluster's file, and deletes any other that is not kept.
+async fn process(
+    log: &Log,
+    host: &Host,
+    file: &Leftover,
+    owners: &mut Owners,
+) -> Result<(), DeleteError> {
+    let state = log.state();
+    if let Some(volume) = state.volumes.get(&file.volume)
+        && !owners.contains_key(&file.volume)
+    {
+        let read = definitions::owners(&host.broker, &state, volume).await;
+        owners.insert(file.volume, read.map_err(|error| error.to_string()));
+    }
+    let records = match owners.get(&file.volume) {
+        Some(Ok(records)) => records.as_slice(),
+        Some(Err(error)) => return Err(DeleteError::OwnerUnknown(error.clone())),
+        None => &[],
+    };
+    let is_theirs = |it: &&OwnerRecord| it.files.contains(&file.path) && state.is_foreign(it);
+    match records.iter().find(is_theirs) {
+        Some(record) => {
+            let forget = RemoteCommand::ForgetFile {
+                volume: file.volume,
+                path: file.path.clone(),
+                cluster: record.cluster.clone(),
+            };
+            let forgotten = log.propose_own(forget.into()).await;
+            forgotten.map(drop).map_err(DeleteError::Foreign)
+        }
+        None if file.keep => Ok(()),
+        None => delete_one(log, host, file).await,
+    }
 }
 
 async fn delete_one(log: &Log, host: &Host, file: &Leftover) -> Result<(), DeleteError> {

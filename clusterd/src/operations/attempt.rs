@@ -8,9 +8,9 @@ use cluster_model::operations::{Operation, OperationCommand, Report};
 use cluster_model::{ClusterState, Command, VolumeId};
 
 use super::Fault;
+use crate::host::volume_files::VolumeFiles;
 use crate::log::CommandError;
 use crate::member::{Member, NodeHandle};
-use crate::volume_files::VolumeFiles;
 
 /// Progress is written to the log this often, if there is any.
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);

@@ -6,7 +6,7 @@ use cluster_model::operations::Failure;
 use vm_backup::{BackupError, DeleteError};
 
 use crate::host::broker::BrokerError;
-use crate::volume_files;
+use crate::host::volume_files;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Fault {

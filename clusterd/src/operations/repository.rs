@@ -10,8 +10,8 @@ use vm_backup::Directory;
 
 use super::Fault;
 use super::attempt::files_of;
+use crate::host::volume_files::{Chunks, VolumeFiles};
 use crate::member::Member;
-use crate::volume_files::{Chunks, VolumeFiles};
 
 const ROOT: &str = ".baton-vm-backups";
 

@@ -18,9 +18,9 @@ use tonic::{Code, Status};
 use super::client::{self, Unreachable};
 use super::keys;
 use crate::host::Host;
+use crate::host::volume_files::{self, VolumeFiles};
 use crate::log::Log;
 use crate::net::Dialer;
-use crate::volume_files::{self, VolumeFiles};
 
 /// Pieces that wait for slow storage.
 const QUEUED_MAX: usize = 8;

@@ -23,6 +23,7 @@ mod members;
 mod migrations;
 mod nfs_exports;
 mod operations;
+mod owners;
 mod post_copy;
 mod qemu;
 mod recovery;

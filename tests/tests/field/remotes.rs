@@ -9,7 +9,7 @@ use tests::pair::{Pair, SHARED};
 
 use super::{alert, alert_ends, recovery};
 
-async fn standalone_hosts() -> anyhow::Result<Pair> {
+pub(super) async fn standalone_hosts() -> anyhow::Result<Pair> {
     let setup = Setup {
         nodes: 1,
         ..Setup::default()

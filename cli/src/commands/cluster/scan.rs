@@ -1,13 +1,13 @@
 //! `clusterctl cluster recover`: recreates the VMs whose disks are on a volume. It uses the definitions that are stored beside
 //! the disks, and for other files it goes by their names.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
 use proto::admin::vm_spec::Boot;
 use proto::admin::{
-    Bus, DiskBoot, DiskSpec, Firmware, LinuxBoot, SelfCheckBoot, VmCreateRequest, VmDefinition,
-    VmSpec, VolumeFile, VolumeFileLeaveRequest, VolumeFilesRequest,
+    Bus, DiskBoot, DiskSpec, Firmware, LinuxBoot, RemoteTakeOverRequest, SelfCheckBoot,
+    VmCreateRequest, VmDefinition, VmSpec, VolumeFile, VolumeFileLeaveRequest, VolumeFilesRequest,
 };
 use serde_json::json;
 
@@ -24,6 +24,10 @@ pub struct Args {
     /// The volume to scan.
     #[arg(long, value_name = "VOLUME")]
     scan: String,
+    /// First take over all VMs that this permanently lost cluster has on the volume. Give its name as
+    /// a remote, or its ID.
+    #[arg(long, value_name = "REMOTE")]
+    from: Option<String>,
     /// Number of vCPUs of each VM. This and the other hardware options apply only to VMs without a
     /// stored definition.
     #[arg(long, default_value_t = 1)]
@@ -116,6 +120,7 @@ async fn scan(
     args: &Args,
 ) -> Result<BTreeMap<String, VmDefinition>, CliError> {
     let mut files = volume::files(connection, &args.scan).await?;
+    let mut other_owners = BTreeSet::new();
     let stored = proto::pages::all(async |page| {
         let name = args.scan.clone();
         let request = VolumeFilesRequest {
@@ -124,9 +129,16 @@ async fn scan(
             definitions: true,
         };
         let reply = connection.api.volume_files(request).await?.into_inner();
+        other_owners.extend(reply.other_owners);
         Ok::<_, CliError>((reply.definitions, reply.next_page))
     })
     .await?;
+    for cluster in other_owners {
+        eprintln!(
+            "cluster {cluster} owns other VMs on {}; if it is permanently gone, add --from {cluster}",
+            args.scan
+        );
+    }
     let defined = stored
         .iter()
         .flat_map(|vm| &vm.spec)
@@ -160,6 +172,21 @@ async fn scan(
 /// Creates stopped VMs for the volume's unowned files.
 pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
+    if let Some(remote) = &args.from {
+        let question = format!(
+            "Take over all VMs of {remote} on {}? Make sure that its hosts are off.",
+            args.scan
+        );
+        if !output::confirm(c.yes, &question)? {
+            return Ok(ExitCode::FAILURE);
+        }
+        let request = RemoteTakeOverRequest {
+            change: c.change_of("take-over"),
+            volume: args.scan.clone(),
+            remote: remote.clone(),
+        };
+        connection.remotes.remote_take_over(request).await?;
+    }
     let mut found = scan(&mut connection, &args).await?;
     if let Some(name) = args.only.iter().find(|name| !found.contains_key(*name)) {
         return Err(CliError::Refused {
@@ -187,7 +214,7 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
     };
     if c.output == Format::Table {
         if found.is_empty() {
-            output::text(format!("every file on {} belongs to a VM", args.scan))?;
+            output::text(format!("found no VM to recreate on {}", args.scan))?;
             return Ok(ExitCode::SUCCESS);
         }
         output::table(

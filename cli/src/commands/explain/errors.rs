@@ -276,12 +276,14 @@ pub(crate) const ERROR_CODES: &[ErrorCode] = &[
             "It crashed or failed to start `crashes_max` times within ten minutes.",
             "Its node was lost, and failover is disabled or its storage cannot be fenced.",
             "After a cluster recovery, its disks may belong to another VM.",
+            "Another cluster owns its disks on a shared volume.",
         ],
         next_steps: &[
             "Read `clusterctl why vm/NAME` and the monitor's log. Fix the cause, then run `clusterctl vm start \
              NAME`.",
             "If its node was lost, first make sure that the host is off. After a recovery, check the disks and \
              run `clusterctl vm set NAME --accept-disks`.",
+            "If another cluster has the VM, remove it here with `clusterctl vm forget NAME`.",
         ],
         manual: Some("troubleshooting.md#vms"),
     },

@@ -107,8 +107,8 @@ pub struct SetArgs {
     /// Only show the changes and when each would apply.
     #[arg(long)]
     dry_run: bool,
-    /// Confirm, after a recovery, that the VM has the right disks, and that their files belong to
-    /// no other VM.
+    /// Confirm that the VM has the right disks, and that their files belong to no other VM or
+    /// cluster.
     #[arg(long)]
     accept_disks: bool,
     #[command(flatten)]

@@ -20,8 +20,8 @@ use crate::admin::error::{invalid, status};
 use crate::admin::service::{name, parse_change, vm_named, volume_named};
 use crate::admin::storage::disk_parts::fault_status;
 use crate::admin::vm::spec;
+use crate::host::volume_files::VolumeFiles;
 use crate::operations::repository;
-use crate::volume_files::VolumeFiles;
 
 const NO_SOURCE: &str = "`from` must name the volume that holds the backups";
 

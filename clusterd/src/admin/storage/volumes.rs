@@ -4,9 +4,11 @@ mod address;
 mod definition_files;
 pub(in crate::admin) mod maintenance;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cluster_model::{ClusterState, Command, FenceClass, Outcome, Token, Volume};
+use cluster_model::remote::RemoteCommand;
+use cluster_model::{ClusterState, Command, FenceClass, Leftover, Outcome, Token, Volume};
 use proto::admin::admin_client::AdminClient;
 use proto::admin::{
     Done, FileState, LeaseListReply, LeaseListRequest, Page, VolumeAddRequest, VolumeCheckRequest,
@@ -20,14 +22,15 @@ use storage_disk::volume::VolumeUrl;
 use tonic::{Code, Status};
 
 use super::images;
+use super::owners::unreadable;
 use super::volume_security::Security;
 use crate::admin::error::{invalid, status};
 use crate::admin::principal::Principal;
 use crate::admin::service::{AdminService, name, node_named, parse_change, vm_named, volume_named};
 use crate::admin::{BackendError, page, views};
 use crate::host::certify::{THOROUGH, USUAL, certify};
-use crate::host::{broker, connection_limits};
-use crate::volume_files::VolumeFiles;
+use crate::host::volume_files::VolumeFiles;
+use crate::host::{broker, connection_limits, definitions};
 
 /// Pages are large, because each one lists all files on the server and entries are small.
 const FILES_MAX: usize = 10_000;
@@ -56,7 +59,7 @@ impl AdminService {
             .cluster
             .clone()
             .ok_or(crate::admin::BackendError::NoCluster)?;
-        let mut nodes = std::collections::BTreeSet::new();
+        let mut nodes = BTreeSet::new();
         for node in &request.nodes {
             nodes.insert(node_named(&state, node)?.id);
         }
@@ -297,11 +300,17 @@ impl AdminService {
                 .await;
         }
         let mut disks = self.disks_on(&state, volume).await?;
-        // On a shared volume, an unknown file may be another cluster's.
-        let is_known = |disk: &ListedDisk| {
-            views::volume_file(&state, volume, disk).state() != FileState::Unknown
-        };
-        disks.retain(|disk| !state.is_shared(volume.id) || is_known(disk));
+        let state_of = |disk: &ListedDisk| views::volume_file(&state, volume, disk).state();
+        let is_unused =
+            |disk: &ListedDisk| matches!(state_of(disk), FileState::Unknown | FileState::Kept);
+        if disks.iter().any(is_unused) {
+            let owners = self.file_owners(&state, volume).await?;
+            disks.retain(|disk| match owners.get(&disk.path) {
+                Some(record) => !is_unused(disk) || !state.is_foreign(record),
+                // On a shared volume, an unknown file may be another cluster's.
+                None => !state.is_shared(volume.id) || state_of(disk) != FileState::Unknown,
+            });
+        }
         disks.sort_unstable_by(|one, other| one.path.cmp(&other.path));
         let disks = disks.into_iter().map(|disk| (disk.path.clone(), disk));
         let (disks, next_page) = page::cut(request.page, FILES_MAX, disks)?;
@@ -310,8 +319,8 @@ impl AdminService {
             .map(|disk| views::volume_file(&state, volume, disk));
         Ok(VolumeFilesReply {
             files: views.collect(),
-            definitions: Vec::new(),
             next_page,
+            ..VolumeFilesReply::default()
         })
     }
 
@@ -322,23 +331,30 @@ impl AdminService {
         volume: &Volume,
         page: Option<Page>,
     ) -> Result<VolumeFilesReply, Status> {
-        if volume.is_device() || state.is_shared(volume.id) {
+        if volume.is_device() {
             return Ok(VolumeFilesReply::default());
         }
         let broker = self.backend.broker()?;
-        let failed = |error: std::io::Error| {
-            let message = format!("cannot read the VM definitions on {}: {error}", volume.name);
-            status(Code::FailedPrecondition, "E-VOLUME", message)
-        };
-        let mut stored = definition_files::read(&VolumeFiles::new(&broker, state, volume))
-            .await
-            .map_err(failed)?;
+        let failed = |error| unreadable(volume, &error);
+        let mut stored: definition_files::Definitions =
+            definitions::read_all(&VolumeFiles::new(&broker, state, volume))
+                .await
+                .map_err(failed)?;
         let files = definition_files::file_sizes(&broker, state, volume)
             .await
             .map_err(failed)?;
         let own = definition_files::wanted(state, volume);
         stored.retain(|name, stored| {
             !own.contains_key(name) && stored.is_needed(state, volume, &files)
+        });
+        let mut other_owners = BTreeSet::new();
+        stored.retain(|_, stored| match &stored.owner {
+            Some(record) if state.is_own(record) => true,
+            Some(record) => {
+                other_owners.insert(state.remotes.label(&record.cluster));
+                false
+            }
+            None => !state.is_shared(volume.id),
         });
         let (stored, next_page) = page::cut(page, DEFINITIONS_MAX, stored)?;
         let mut listings = [(volume.name.clone(), files)].into();
@@ -350,6 +366,7 @@ impl AdminService {
             files: Vec::new(),
             next_page,
             definitions,
+            other_owners: other_owners.into_iter().collect(),
         })
     }
 
@@ -375,12 +392,42 @@ impl AdminService {
                 ),
             ));
         };
-        let command = Command::LeaveFile {
-            volume: volume.id,
-            path: disk.path,
-            size_bytes: disk.size_bytes,
-            token: Token(disk.token),
-            keep: request.keep,
+        let record = self.file_owners(&state, volume).await?.remove(&disk.path);
+        let (path, size_bytes, token) = (disk.path, disk.size_bytes, Token(disk.token));
+        let is_unknown = !state
+            .leftovers
+            .contains_key(&Leftover::key(volume.id, &path));
+        let command = match record {
+            Some(record) if state.is_foreign(&record) => {
+                let message = format!(
+                    "{path} on {} belongs to another cluster, {}; if that is permanently gone: clusterctl cluster recover --scan {0} --from {1}",
+                    volume.name,
+                    state.remotes.label(&record.cluster)
+                );
+                return Err(status(Code::FailedPrecondition, "E-REMOTE", message));
+            }
+            // `LeaveFile` would refuse the file, or leave the token counter below the record.
+            Some(record)
+                if request.keep
+                    && is_unknown
+                    && (state.is_shared(volume.id) || record.since > state.token_last) =>
+            {
+                let adopt = RemoteCommand::AdoptFile {
+                    volume: volume.id,
+                    path,
+                    size_bytes,
+                    token,
+                    since: record.since,
+                };
+                adopt.into()
+            }
+            _ => Command::LeaveFile {
+                volume: volume.id,
+                path,
+                size_bytes,
+                token,
+                keep: request.keep,
+            },
         };
         let (index, _) = self.propose(&change, command).await?;
         Ok(Done { log_index: index.0 })

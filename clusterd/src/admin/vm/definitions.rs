@@ -33,6 +33,9 @@ impl AdminService {
         let is_plain = request.spec.is_none() && rename.is_none() && !request.dry_run;
         if is_plain && (change.accept_disks || state.level < DAILY_VERBS) {
             self.fits_some_node(change.of(&vm.spec).memory_mib)?;
+            if change.accept_disks {
+                self.acquire_disks(&asked, &state, vm).await?;
+            }
             let command = Command::ChangeVm { vm: vm.id, change };
             self.admit(&asked, std::slice::from_ref(&command)).await?;
             self.propose(&asked, command).await?;

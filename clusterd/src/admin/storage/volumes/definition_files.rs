@@ -10,6 +10,7 @@ use std::io;
 use cluster_model::replicated::level::IDENTITY;
 use cluster_model::replicated::state::{DefinedDisk, VolumeListing};
 use cluster_model::{ClusterState, Leftover, Name, Token, Vm, Volume};
+use cluster_model::storage::owner::OwnerRecord;
 use proto::admin::vm_spec::Boot;
 use proto::admin::{VmDefinition, VmSpec};
 use proto::broker::{ListDisksRequest, ListedDisk};
@@ -17,12 +18,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::admin::vm::spec;
 use crate::host::broker::{self, Broker};
-use crate::volume_files::VolumeFiles;
-
-/// The released name, which users' log filters match.
-const LOG_TARGET: &str = "clusterd::admin::volumes::definition_files";
-
-const DIRECTORY: &str = ".baton-vms";
+use crate::host::definitions::{self, DIRECTORY};
+use crate::host::volume_files::VolumeFiles;
 
 /// The definitions on one volume, by file name.
 pub type Definitions = BTreeMap<String, Stored>;
@@ -37,10 +34,13 @@ pub struct Stored {
     spec: VmSpec,
     /// The UUID of each volume that `spec` names. Another cluster may use other names.
     volumes: BTreeMap<String, String>,
+    /// Absent below level 4, and on volumes that cannot be shared.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<OwnerRecord>,
 }
 
 impl Stored {
-    fn of(state: &ClusterState, vm: &Vm) -> Stored {
+    fn of(state: &ClusterState, vm: &Vm, volume: &Volume) -> Stored {
         let wanted = vm.wanted();
         let volumes = wanted
             .disks
@@ -48,6 +48,7 @@ impl Stored {
             .filter_map(|disk| state.volumes.get(&disk.volume));
         Stored {
             name: vm.name.to_string(),
+            owner: state.next_owner_record(vm, volume, None),
             volumes: volumes
                 .map(|volume| (volume.name.to_string(), volume.uuid.clone()))
                 .collect(),
@@ -71,6 +72,33 @@ impl Stored {
             made: disk.existing,
         });
         disks.collect()
+    }
+
+    /// Returns the file to write in place of `old`, unless that is current or belongs to another cluster.
+    fn replacing(
+        &self,
+        state: &ClusterState,
+        volume: &Volume,
+        old: Option<&Stored>,
+    ) -> Option<Stored> {
+        let record = old.and_then(|old| old.owner.as_ref());
+        if old == Some(self) || record.is_some_and(|record| state.is_foreign(record)) {
+            return None;
+        }
+        let vm = state.vm_named(&Name::new(&self.name).ok()?)?;
+        let new = Stored {
+            owner: state.next_owner_record(vm, volume, record),
+            ..self.clone()
+        };
+        (old != Some(&new)).then_some(new)
+    }
+
+    /// Whether the definition of a VM that this cluster does not have can be removed.
+    fn is_obsolete(&self, state: &ClusterState, volume: &Volume, files: &FileSizes) -> bool {
+        match self.owner.as_ref().filter(|record| !state.is_own(record)) {
+            Some(record) => !record.files.iter().any(|path| files.contains_key(path)),
+            None => !self.is_needed(state, volume, files),
+        }
     }
 
     /// Whether the volume has one of its disk files that this cluster does not account for.
@@ -156,14 +184,19 @@ pub fn wanted(state: &ClusterState, volume: &Volume) -> Definitions {
     };
     let vms = state.vms.values().filter(is_there);
     let vms = vms.filter(|vm| state.remotes.import_of(vm.id).is_none());
-    vms.map(|vm| (format!("{}.json", vm.uuid()), Stored::of(state, vm)))
-        .collect()
+    vms.map(|vm| {
+        (
+            definitions::file_name(vm.uuid()),
+            Stored::of(state, vm, volume),
+        )
+    })
+    .collect()
 }
 
 /// Replaces the wanted definitions of stale records with the stored ones, which may be newer.
 pub(super) fn preserve_newer(state: &ClusterState, stored: &Definitions, wanted: &mut Definitions) {
     for vm in state.vms.values().filter(|vm| vm.stale.is_some()) {
-        let name = format!("{}.json", vm.uuid());
+        let name = definitions::file_name(vm.uuid());
         match stored.get(&name) {
             Some(definition) => wanted.insert(name, definition.clone()),
             None => wanted.remove(&name),
@@ -179,7 +212,7 @@ pub async fn listing(
 ) -> io::Result<VolumeListing> {
     let files = disk_files(broker, state, volume).await?.into_iter();
     let files = files.map(|file| (file.path, (file.size_bytes, Token(file.token))));
-    let stored = read(&VolumeFiles::new(broker, state, volume)).await?;
+    let stored: Definitions = definitions::read_all(&VolumeFiles::new(broker, state, volume)).await?;
     let definitions = stored.iter().filter_map(|(name, definition)| {
         let uuid = name.strip_suffix(".json")?.parse().ok()?;
         Some((uuid, definition.disks()))
@@ -188,34 +221,6 @@ pub async fn listing(
         files: files.collect(),
         definitions: definitions.collect(),
     })
-}
-
-/// Reads the definitions on a volume, and skips those that are damaged or of a later release.
-pub async fn read(files: &VolumeFiles) -> io::Result<Definitions> {
-    let mut found = Definitions::new();
-    for (name, _) in files.list(DIRECTORY).await? {
-        if !name.ends_with(".json") {
-            continue;
-        }
-        let path = format!("{DIRECTORY}/{name}");
-        let read = match files.read_small(&path).await {
-            // NFS reports a stale handle if the file is replaced or removed during the read.
-            Err(error) if error.kind() != io::ErrorKind::TimedOut => files.read_small(&path).await,
-            read => read,
-        };
-        match read {
-            Ok(json) => match serde_json::from_slice(&json) {
-                Ok(stored) => drop(found.insert(name, stored)),
-                // The error's text could quote cloud-init secrets.
-                Err(_) => {
-                    tracing::warn!(target: LOG_TARGET, file = name, "cannot parse a VM definition")
-                }
-            },
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(found)
 }
 
 /// Brings a volume's definitions up to date. `stored` follows each step that succeeds.
@@ -234,8 +239,20 @@ pub async fn update(
         .collect();
     if !others.is_empty() {
         let disks = file_sizes(broker, state, volume).await?;
+        let handed_over = |it: &Stored| state.handed_over(volume.id, it.owner.as_ref()?);
+        let is_obsolete = |it: &Stored| it.is_obsolete(state, volume, &disks);
         for name in others {
-            if !stored[&name].is_needed(state, volume, &disks) {
+            if !is_obsolete(&stored[&name]) && handed_over(&stored[&name]).is_none() {
+                continue;
+            }
+            let Some(mut current) = reread(&files, stored, &name).await? else {
+                continue;
+            };
+            if let Some(owner) = handed_over(&current) {
+                current.owner = Some(owner);
+                definitions::write(&files, &name, &current).await?;
+                stored.insert(name, current);
+            } else if is_obsolete(&current) {
                 // An interrupted replacement leaves this file behind.
                 files.remove(&format!("{DIRECTORY}/{name}.new")).await?;
                 files.remove(&format!("{DIRECTORY}/{name}")).await?;
@@ -244,15 +261,29 @@ pub async fn update(
         }
     }
     for (name, definition) in wanted {
-        if stored.get(&name) != Some(&definition) {
-            let json = serde_json::to_vec_pretty(&definition)?;
-            files
-                .replace(&format!("{DIRECTORY}/{name}"), json.into())
-                .await?;
-            stored.insert(name, definition);
+        let replacing = |old: Option<&Stored>| definition.replacing(state, volume, old);
+        if replacing(stored.get(&name)).is_some()
+            && let Some(new) = replacing(reread(&files, stored, &name).await?.as_ref())
+        {
+            definitions::write(&files, &name, &new).await?;
+            stored.insert(name, new);
         }
     }
     Ok(())
+}
+
+/// Refreshes one cached definition before a change, because another cluster may have replaced it.
+async fn reread(
+    files: &VolumeFiles,
+    stored: &mut Definitions,
+    name: &str,
+) -> io::Result<Option<Stored>> {
+    let current: Option<Stored> = definitions::read(files, name).await?;
+    match &current {
+        Some(current) => stored.insert(name.to_owned(), current.clone()),
+        None => stored.remove(name),
+    };
+    Ok(current)
 }
 
 /// Lists the disk files of a volume.

@@ -9,8 +9,9 @@ use futures::future::join_all;
 
 use super::definition_files::{self, Definitions};
 use crate::admin::service::AdminService;
+use crate::host::definitions;
+use crate::host::volume_files::VolumeFiles;
 use crate::member::{Member, NodeHandle};
-use crate::volume_files::VolumeFiles;
 
 /// The released name, which users' log filters match.
 const LOG_TARGET: &str = "clusterd::admin::volumes::maintenance";
@@ -155,7 +156,7 @@ async fn update_mirror(
     let broker = &member.host.broker;
     let stored = match mirror.stored.take() {
         Some(stored) => stored,
-        None => definition_files::read(&VolumeFiles::new(broker, state, volume)).await?,
+        None => definitions::read_all(&VolumeFiles::new(broker, state, volume)).await?,
     };
     let stored = mirror.stored.insert(stored);
     let wanted_in = |state: &ClusterState| {

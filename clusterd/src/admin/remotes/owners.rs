@@ -1,0 +1,89 @@
+//! API calls that settle which cluster owns a VM on a shared volume.
+
+use cluster_model::Outcome;
+use cluster_model::remote::RemoteCommand;
+use cluster_model::storage::owner::OwnerRecord;
+use proto::admin::{Done, RemoteTakeOverRequest, VmForgetRequest};
+use tonic::{Code, Status};
+
+use super::{RemotesService, peer_named, refused};
+use crate::admin::Principal;
+use crate::admin::error::{invalid, status};
+use crate::admin::service::{parse_change, vm_named, volume_named};
+use crate::admin::storage::owners::unreadable;
+use crate::admin::vm::require_stopped;
+use crate::host::definitions;
+use crate::host::volume_files::VolumeFiles;
+
+impl RemotesService {
+    pub(super) async fn vm_forget(
+        &self,
+        principal: &Principal,
+        request: VmForgetRequest,
+    ) -> Result<Done, Status> {
+        let change = parse_change(principal, request.change)?;
+        if let Some((index, _)) = self.admin.answered(&change)? {
+            return Ok(Done { log_index: index.0 });
+        }
+        let state = self.admin.cluster_state()?;
+        let vm = vm_named(principal, &state, &request.name)?;
+        require_stopped(vm)?;
+        let forget = RemoteCommand::ForgetVm { vm: vm.id };
+        let (index, _) = self.admin.propose(&change, forget.into()).await?;
+        Ok(Done { log_index: index.0 })
+    }
+
+    /// Rewrites a lost cluster's owner records on one volume. A repeated call completes an interrupted one.
+    pub(super) async fn remote_take_over(
+        &self,
+        principal: &Principal,
+        request: RemoteTakeOverRequest,
+    ) -> Result<Done, Status> {
+        let change = parse_change(principal, request.change)?;
+        let state = self.admin.cluster_state()?;
+        let volume = volume_named(&state, &request.volume)?;
+        let me = state.cluster.as_ref().map(|it| it.id.clone());
+        let me = me.unwrap_or_default();
+        let peer = peer_named(&state, &request.remote);
+        let cluster = match &peer {
+            Ok(peer) => peer.identity.id.clone(),
+            Err(_) => request.remote.clone(),
+        };
+        if cluster == me {
+            return Err(invalid("that is this cluster; scan without --from"));
+        }
+        if peer.is_ok() && self.status_of(&state, &cluster).await.is_ok() {
+            return Err(refused(format!(
+                "{} is reachable; move its VMs from there: clusterctl migrate VM --to-cluster",
+                request.remote
+            )));
+        }
+        let broker = self.admin.backend.broker()?;
+        let records = definitions::owners(&broker, &state, volume).await;
+        let mut records = records.map_err(|error| unreadable(volume, &error))?;
+        records.retain(|record| record.cluster == cluster);
+        let Some(above) = records.iter().map(|record| record.since).max() else {
+            // The name may be mistyped.
+            peer?;
+            let log_index = state.applied.0;
+            return Ok(Done { log_index });
+        };
+        let take_over = RemoteCommand::TakeOver { cluster, above };
+        let (index, outcome) = self.admin.propose(&change, take_over.into()).await?;
+        let Outcome::Token(since) = outcome else {
+            let message = format!("taking over returned {outcome:?}");
+            return Err(status(Code::Internal, "E-INTERNAL", message));
+        };
+        let files = VolumeFiles::new(&broker, &state, volume);
+        for record in records {
+            let own = OwnerRecord {
+                cluster: me.clone(),
+                since,
+                ..record
+            };
+            let written = definitions::set_owner(&files, own).await;
+            written.map_err(|error| unreadable(volume, &error))?;
+        }
+        Ok(Done { log_index: index.0 })
+    }
+}

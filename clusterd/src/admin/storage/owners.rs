@@ -1,0 +1,139 @@
+//! Checks API calls against the cluster that a volume records as a VM's owner.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::time::Duration;
+
+use cluster_model::access::Role;
+use cluster_model::remote::{RemoteCommand, Request, Response};
+use cluster_model::storage::owner::OwnerRecord;
+use cluster_model::{ClusterState, Vm, Volume};
+use tonic::{Code, Status};
+
+use crate::admin::error::status;
+use crate::admin::service::{AdminService, ChangeRequest};
+use crate::host::definitions;
+use crate::host::volume_files::VolumeFiles;
+use crate::remote::client;
+
+/// Limits the delay that an unreachable remote adds to a deletion.
+const REMOTE_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(in crate::admin) fn unreadable(volume: &Volume, error: &io::Error) -> Status {
+    let message = format!(
+        "cannot access the VM definitions on {}: {error}",
+        volume.name
+    );
+    status(Code::FailedPrecondition, "E-VOLUME", message)
+}
+
+fn refuse_deletion(vm: &Vm, why: &str) -> Status {
+    let message = format!("cannot delete {}: {why}", vm.name);
+    status(Code::FailedPrecondition, "E-REMOTE", message)
+}
+
+impl AdminService {
+    /// Returns the owner record of each file that has one. A foreign record takes precedence.
+    pub(super) async fn file_owners(
+        &self,
+        state: &ClusterState,
+        volume: &Volume,
+    ) -> Result<BTreeMap<String, OwnerRecord>, Status> {
+        let records = definitions::owners(&self.backend.broker()?, state, volume).await;
+        let mut records = records.map_err(|error| unreadable(volume, &error))?;
+        records.sort_by_key(|record| state.is_foreign(record));
+        let files = records.iter().flat_map(|record| {
+            let paths = record.files.iter();
+            paths.map(move |path| (path.clone(), record.clone()))
+        });
+        Ok(files.collect())
+    }
+
+    /// Refuses to delete a VM whose files another cluster owns, or also uses.
+    ///
+    /// A VM can be deleted while its storage is unreachable. The node that deletes the files checks their owner again.
+    pub(in crate::admin) async fn check_sole_owner(
+        &self,
+        state: &ClusterState,
+        vm: &Vm,
+    ) -> Result<(), Status> {
+        let shares_files = |cluster: &str| {
+            format!(
+                "{} may have the VM too, on the same files. To remove it only here, run: clusterctl vm forget {}",
+                state.remotes.label(cluster),
+                vm.name
+            )
+        };
+        let disputed = state.disputed_vms().find(|(it, ..)| it.id == vm.id);
+        if let Some((_, migration, cluster)) = disputed {
+            let why = format!(
+                "{}. If that cluster is permanently gone, first run: clusterctl migration resolve {migration} --keep",
+                shares_files(cluster)
+            );
+            return Err(refuse_deletion(vm, &why));
+        }
+        if let Some(origin) = state.remotes.origins.get(&vm.id)
+            && self.disputes(state, &origin.cluster, vm).await
+        {
+            return Err(refuse_deletion(vm, &shares_files(&origin.cluster)));
+        }
+        let Ok(broker) = self.backend.broker() else {
+            return Ok(());
+        };
+        let records = definitions::owners_of(&broker, state, vm).await;
+        for (volume, record) in records.unwrap_or_default() {
+            if let Some(why) = state.owner_conflict(vm, volume, &record) {
+                return Err(refuse_deletion(vm, &why));
+            }
+            // A VM that has just arrived may still have the source's record, which would protect its files.
+            if !state.is_own(&record)
+                && !state.is_foreign(&record)
+                && let Some(own) = state.next_owner_record(vm, volume, Some(&record))
+            {
+                let files = VolumeFiles::new(&broker, state, volume);
+                let written = definitions::set_owner(&files, own).await;
+                written.map_err(|error| unreadable(volume, &error))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the cluster that sent a VM answers that it has kept the VM too.
+    async fn disputes(&self, state: &ClusterState, cluster: &str, vm: &Vm) -> bool {
+        let is_shared = vm.disks.iter().any(|disk| state.is_shared(disk.volume));
+        let Some((node, _)) = self.here().ok().filter(|_| is_shared) else {
+            return false;
+        };
+        let asked = client::exchange(node.dialer(), state, cluster, &Request::Status);
+        match tokio::time::timeout(REMOTE_TIMEOUT, asked).await {
+            Ok(Ok(Response::Status(status))) => status.disputed.contains(&vm.uuid()),
+            _ => false,
+        }
+    }
+
+    /// Takes a VM's disks from the cluster that its volumes name, if there is one.
+    pub(in crate::admin) async fn acquire_disks(
+        &self,
+        change: &ChangeRequest<'_>,
+        state: &ClusterState,
+        vm: &Vm,
+    ) -> Result<(), Status> {
+        let Ok(broker) = self.backend.broker() else {
+            return Ok(());
+        };
+        // Without the records nothing is acquired, and the VM's start checks them again.
+        let records = definitions::owners_of(&broker, state, vm).await;
+        let foreign = records.unwrap_or_default().into_iter();
+        let foreign = foreign.filter(|(volume, it)| state.owner_conflict(vm, volume, it).is_some());
+        let Some(above) = foreign.map(|(_, record)| record.since).max() else {
+            return Ok(());
+        };
+        if change.principal.who().role() < Some(Role::Admin) {
+            let message = "only an admin may take a VM's disks from another cluster";
+            return Err(status(Code::PermissionDenied, "E-DENIED", message));
+        }
+        let acquire = RemoteCommand::AcquireVm { vm: vm.id, above };
+        self.propose_part(change, "acquire", acquire.into()).await?;
+        Ok(())
+    }
+}

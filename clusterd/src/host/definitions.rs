@@ -1,0 +1,137 @@
+//! Reads the VM definitions on volumes, and the [owner records](cluster_model::storage::owner) in them.
+//!
+//! A definition is the private file `.baton-vms/UUID.json`. Several clusters may write the files of a shared volume, so
+//! a decision that depends on the owner reads the file again.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::time::Duration;
+
+use cluster_model::storage::owner::OwnerRecord;
+use cluster_model::{ClusterState, Vm, VmUuid, Volume};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::broker::Broker;
+use super::volume_files::{VolumeFiles, is_transient};
+
+/// The released name, which users' log filters match.
+const LOG_TARGET: &str = "clusterd::admin::volumes::definition_files";
+
+pub(crate) const DIRECTORY: &str = ".baton-vms";
+
+/// The time limit for reading the records of one VM, which delays its start as a claim does.
+const OWNER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A definition of any release, of which only the owner is parsed.
+#[derive(Deserialize, Serialize)]
+struct Owned {
+    owner: Option<OwnerRecord>,
+    #[serde(flatten)]
+    rest: serde_json::Map<String, serde_json::Value>,
+}
+
+pub(crate) fn file_name(vm: VmUuid) -> String {
+    format!("{vm}.json")
+}
+
+/// Reads one definition. Returns `None` if it is missing, damaged or of a later release.
+pub(crate) async fn read<T: DeserializeOwned>(
+    files: &VolumeFiles,
+    name: &str,
+) -> io::Result<Option<T>> {
+    let path = format!("{DIRECTORY}/{name}");
+    let read = match files.read_small(&path).await {
+        // NFS reports a stale handle if the file is replaced or removed during the read.
+        Err(error) if error.kind() != io::ErrorKind::TimedOut => files.read_small(&path).await,
+        read => read,
+    };
+    match read.map(|json| serde_json::from_slice(&json)) {
+        Ok(Ok(stored)) => Ok(Some(stored)),
+        // The error's text could quote cloud-init secrets.
+        Ok(Err(_)) => {
+            tracing::warn!(target: LOG_TARGET, file = name, "cannot parse a VM definition");
+            Ok(None)
+        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Reads all definitions on a volume, by file name.
+pub(crate) async fn read_all<T: DeserializeOwned>(
+    files: &VolumeFiles,
+) -> io::Result<BTreeMap<String, T>> {
+    let mut found = BTreeMap::new();
+    for (name, _) in files.list(DIRECTORY).await? {
+        if name.ends_with(".json")
+            && let Some(stored) = read(files, &name).await?
+        {
+            found.insert(name, stored);
+        }
+    }
+    Ok(found)
+}
+
+pub(crate) async fn write(
+    files: &VolumeFiles,
+    name: &str,
+    definition: &impl Serialize,
+) -> io::Result<()> {
+    let json = serde_json::to_vec_pretty(definition)?;
+    let path = format!("{DIRECTORY}/{name}");
+    files.replace(&path, json.into()).await
+}
+
+/// Treats a permanent error as the absence of records, so that the caller does not wait for ever. Either the volume is
+/// unusable, which the caller's next request reports, or the definitions were not written under the volume's uid.
+fn unless_permanent<T: Default>(read: io::Result<T>) -> io::Result<T> {
+    match read {
+        Err(error) if !is_transient(&error) => Ok(T::default()),
+        read => read,
+    }
+}
+
+/// Reads all owner records on a volume.
+pub(crate) async fn owners(
+    broker: &Broker,
+    state: &ClusterState,
+    volume: &Volume,
+) -> io::Result<Vec<OwnerRecord>> {
+    if !volume.records_owners() {
+        return Ok(Vec::new());
+    }
+    let stored = read_all::<Owned>(&VolumeFiles::new(broker, state, volume)).await;
+    let stored = unless_permanent(stored)?;
+    Ok(stored.into_values().filter_map(|it| it.owner).collect())
+}
+
+/// Reads a VM's owner record on each of its volumes.
+pub(crate) async fn owners_of<'s>(
+    broker: &Broker,
+    state: &'s ClusterState,
+    vm: &Vm,
+) -> io::Result<Vec<(&'s Volume, OwnerRecord)>> {
+    let read_each = async {
+        let mut records = Vec::new();
+        for volume in state.recording_volumes(vm) {
+            let files = VolumeFiles::new(broker, state, volume);
+            let stored = unless_permanent(read::<Owned>(&files, &file_name(vm.uuid())).await)?;
+            records.extend(stored.and_then(|it| it.owner).map(|it| (volume, it)));
+        }
+        Ok(records)
+    };
+    let timed_out = || io::Error::new(io::ErrorKind::TimedOut, "the storage does not respond");
+    let records = tokio::time::timeout(OWNER_TIMEOUT, read_each).await;
+    records.unwrap_or_else(|_| Err(timed_out()))
+}
+
+/// Replaces the owner in an existing definition.
+pub(crate) async fn set_owner(files: &VolumeFiles, record: OwnerRecord) -> io::Result<()> {
+    let name = file_name(record.vm);
+    let Some(mut stored) = read::<Owned>(files, &name).await? else {
+        return Ok(());
+    };
+    stored.owner = Some(record);
+    write(files, &name, &stored).await
+}

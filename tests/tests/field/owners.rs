@@ -1,0 +1,153 @@
+//! Two clusters that both list a VM on a shared volume, or of which neither does.
+
+use anyhow::{Context, ensure};
+use proto::admin::{MigrationView, VmState};
+use tests::cluster::TestCluster;
+use tests::pair::{Pair, SHARED};
+
+use super::remotes::standalone_hosts;
+use super::{alert, recovery};
+
+const CREATE: &str = "vm create db --memory 32 --working-set 1 --dirty-rate 1 --disk vol-a:4MiB";
+const CLAIM: &str = "vm export db --run true";
+
+/// Waits until the shared volume names this cluster as the owner of its only VM.
+async fn is_recorded(pair: &Pair, owner: usize) -> anyhow::Result<()> {
+    let remote = pair.0[1 - owner].does("-o json remote list").await?;
+    let look = async || {
+        let mut files = std::fs::read_dir(pair.0[0].local.nfs_root().join(".baton-vms"))?;
+        let json = std::fs::read(files.next().context("a definition")??.path())?;
+        let json: serde_json::Value = serde_json::from_slice(&json)?;
+        let cluster = json["owner"]["cluster"].as_str().context("an owner")?;
+        Ok(remote.contains(cluster).then_some(()))
+    };
+    pair.0[0].wait("the owner record", look).await
+}
+
+async fn back_up(cluster: &TestCluster, folder: &tempfile::TempDir) -> anyhow::Result<String> {
+    let file = folder.path().join("cluster.backup").display().to_string();
+    let create = format!("cluster backup create --to {file}");
+    cluster.does(&create).await?;
+    Ok(file)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_duplicate_is_held_and_never_deletes_the_disks() -> anyhow::Result<()> {
+    let pair = standalone_hosts().await?;
+    let [east, west] = &pair.0;
+    let outcome = async {
+        pair.share().await?;
+        east.does(CREATE).await?;
+        east.arm("n1", "remote.before_tell=error")?;
+        let migrate = "-o json --no-wait migrate db --to-cluster west";
+        let id = serde_json::from_str::<MigrationView>(&east.does(migrate).await?)?.id;
+        west.wait_running("db").await?;
+        east.does(&format!("-y migration resolve {id} --keep"))
+            .await?;
+        let held = alert(west, "machine-held").await?;
+        ensure!(held.contains("vm forget db"), "{held}");
+        east.wait_progress("db").await?;
+        is_recorded(&pair, 0).await?;
+
+        west.refuses("-y vm delete db", "vm forget db").await?;
+        west.refuses("vm start db", "belong to cluster east")
+            .await?;
+        east.stop("db").await?;
+        east.refuses("-y vm delete db", "vm forget db").await?;
+
+        // The administrator prefers the other copy after all.
+        east.does("-y vm forget db").await?;
+        west.refuses("-y vm delete db", "--accept-disks").await?;
+        west.does("vm set db --accept-disks").await?;
+        west.does("vm start db").await?;
+        west.wait_progress("db").await?;
+        is_recorded(&pair, 1).await?;
+        ensure!(pair.owner("db", VmState::Running).await? == 1);
+        west.stop("db").await?;
+        west.does("-y vm delete db").await?;
+        pair.has_files([0, 0]).await
+    };
+    let outcome = outcome.await;
+    pair.finish(outcome)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_restored_from_before_the_share_leaves_the_disks() -> anyhow::Result<()> {
+    let mut pair = standalone_hosts().await?;
+    let outcome = async {
+        pair.0[0].does(CREATE).await?;
+        let folder = tempfile::tempdir()?;
+        let backup = back_up(&pair.0[0], &folder).await?;
+        pair.share().await?;
+        pair.send(0, "db", "").await?;
+        is_recorded(&pair, 1).await?;
+        let before = pair.0[1].vm("db").await?;
+        let file = &before.disks[0].path;
+        pair.cut();
+        recovery::restore(&mut pair.0[0], &backup).await?;
+        let [east, west] = &pair.0;
+        // The restored cluster now knows as little as one from before the pairing.
+        east.does("-y remote remove west --force").await?;
+        pair.heal();
+        let is_held = async || {
+            let held = east.vm("db").await?.held;
+            Ok(held.contains("belong to cluster").then_some(()))
+        };
+        east.wait("the hold", is_held).await?;
+        east.refuses("-y vm delete db", "vm forget db").await?;
+        east.does("-y vm forget db").await?;
+        let delete = format!("-y volume delete-file vol-a {file}");
+        east.refuses(&delete, "belongs to another cluster").await?;
+        let is_forgotten = async || {
+            let events = east.does("events --type file.forgotten").await?;
+            Ok(events.contains(file).then_some(()))
+        };
+        east.wait("the kept file to be forgotten", is_forgotten)
+            .await?;
+        ensure!(!east.does("volume files vol-a").await?.contains(file));
+        west.wait_progress("db").await?;
+        ensure!(west.vm("db").await?.token == before.token);
+        pair.has_files([1, 0]).await
+    };
+    let outcome = outcome.await;
+    pair.finish(outcome)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_scan_recovers_own_vms_and_those_of_a_lost_host() -> anyhow::Result<()> {
+    let mut pair = standalone_hosts().await?;
+    let outcome = async {
+        pair.share().await?;
+        // The test guest rejects the blocks of a VM with another ID, so only one cluster runs it.
+        pair.0[0].does(&format!("{CREATE} --no-start")).await?;
+        pair.0[0].does(CLAIM).await?;
+        let folder = tempfile::tempdir()?;
+        let backup = back_up(&pair.0[1], &folder).await?;
+        pair.send(0, "db", "").await?;
+        is_recorded(&pair, 1).await?;
+        recovery::restore(&mut pair.0[1], &backup).await?;
+        let [east, west] = &mut pair.0;
+        east.does("-y cluster recover --scan vol-a").await?;
+        east.refuses("vm show db", "there is no vm").await?;
+        west.does(&format!("-y cluster recover --scan {SHARED}"))
+            .await?;
+        west.start_vm("db").await?;
+        west.wait_progress("db").await?;
+
+        let take_over = "-y cluster recover --scan vol-a --from west";
+        east.refuses(take_over, "west is reachable").await?;
+        west.local.kill_node(0);
+        east.does(take_over).await?;
+        east.does(CLAIM).await?;
+        let token = east.vm("db").await?.token;
+
+        west.local.start_node(0)?;
+        let held = alert(west, "machine-held").await?;
+        ensure!(held.contains("belong to cluster east"), "{held}");
+        west.does("-y vm forget db").await?;
+        ensure!(east.vm("db").await?.token == token);
+        pair.has_files([1, 0]).await
+    };
+    let outcome = outcome.await;
+    pair.finish(outcome)
+}
