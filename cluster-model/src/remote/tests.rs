@@ -1,7 +1,7 @@
 //! Tests the refusals and single steps of a move. `tests/sim` tests whole moves under faults.
 
-mod stale_records;
 mod owners;
+mod stale_records;
 
 use super::protocol::{self, own_identity};
 use super::*;

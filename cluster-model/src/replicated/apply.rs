@@ -26,7 +26,7 @@ mod level0;
 mod migrations;
 mod networks;
 mod operations;
-mod ownership;
+pub(crate) mod ownership;
 mod power_actions;
 mod recover;
 pub(crate) mod remotes;

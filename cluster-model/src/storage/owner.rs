@@ -119,6 +119,11 @@ impl ClusterState {
         !self.is_own(record) && !is_outdated
     }
 
+    /// Whether a record forbids this cluster to delete or attach a file.
+    pub fn protects(&self, record: &OwnerRecord, path: &str) -> bool {
+        record.files.contains(path) && self.is_foreign(record)
+    }
+
     /// Returns the reason that this cluster must neither use nor delete a VM's files, given the record on a volume.
     ///
     /// Unrelated VMs of two clusters can have the same UUID, so the record must also name one of the files.
@@ -138,14 +143,26 @@ impl ClusterState {
         })
     }
 
+    /// Returns the record that must replace `stored` before this cluster uses or deletes a VM's files. From then on, the
+    /// cluster that it names no longer claims them.
+    pub fn owner_update(
+        &self,
+        vm: &Vm,
+        volume: &Volume,
+        stored: &OwnerRecord,
+    ) -> Option<OwnerRecord> {
+        let is_outdated = !self.is_own(stored) && !self.is_foreign(stored);
+        self.next_owner_record(vm, volume, Some(stored))
+            .filter(|_| is_outdated)
+    }
+
     /// Whether a file of a running VM carries a token that this log did not issue for it. `is_quiet` means that the VM
     /// was paused for a cutover.
     pub(crate) fn is_foreign_token(&self, vm: &Vm, found: Token, is_quiet: bool) -> bool {
         // Two clusters count independently, so the other one's token can be below this counter. It is always above the
         // VM's token, which only the token of a migration's destination can be too.
-        let is_shared = vm.disks.iter().any(|disk| self.is_shared(disk.volume));
         let is_migrating = is_quiet || self.open_migration(vm.id).is_some();
-        let newest = match is_shared && !is_migrating {
+        let newest = match self.has_shared_disk(vm) && !is_migrating {
             true => vm.ownership.token,
             false => self.token_last,
         };

@@ -4,7 +4,7 @@ use cluster_model::node::flow::Step;
 
 use super::executor::Executor;
 use super::step_error::StepError;
-use crate::host::definitions;
+use crate::host::definitions::{self, OwnerError};
 
 impl Executor {
     /// Reads the VM's owner records before a step that claims or changes its files, or that sends its memory.
@@ -25,16 +25,14 @@ impl Executor {
             Step::Send { nonce, .. } => host.monitors.get(*nonce)?.vm(),
             _ => return Ok(()),
         };
-        let (state, vm) = (&*self.state, self.vm(vm)?);
-        let records = match definitions::owners_of(&host.broker, state, vm).await {
-            Ok(records) => records,
+        match definitions::confirm_owner(&host.broker, &self.state, self.vm(vm)?).await {
             // A VM may migrate away from a node that has lost its storage.
-            Err(_) if matches!(step, Step::Send { .. }) => return Ok(()),
-            Err(error) => return Err(StepError::OwnerUnknown(error)),
-        };
-        let conflict = records
-            .iter()
-            .find_map(|(volume, record)| state.owner_conflict(vm, volume, record));
-        conflict.map_or(Ok(()), |why| Err(StepError::ForeignDisks(why)))
+            Err(OwnerError::Unknown(_) | OwnerError::Unrecorded(_))
+                if matches!(step, Step::Send { .. }) =>
+            {
+                Ok(())
+            }
+            confirmed => Ok(confirmed?),
+        }
     }
 }

@@ -6,6 +6,7 @@ use host_util::error_chain;
 use host_util::failpoint::Tripped;
 
 use crate::host::broker::BrokerError;
+use crate::host::definitions::OwnerError;
 use crate::host::monitors::MonitorError;
 use crate::host::watchdog::NotArmed;
 use crate::log::CommandError;
@@ -52,10 +53,8 @@ pub(super) enum StepError {
     Fetch(#[from] FetchError),
     #[error("the source cluster's decision is not known yet")]
     Undecided,
-    #[error("cannot read which cluster owns the disks: {0}")]
-    OwnerUnknown(std::io::Error),
-    #[error("{0}")]
-    ForeignDisks(String),
+    #[error(transparent)]
+    Owner(#[from] OwnerError),
 }
 
 impl StepError {
@@ -67,8 +66,8 @@ impl StepError {
                 FailureKind::RefusedForGood
             }
             StepError::Broker(error) if error.is_passing() => FailureKind::Storage,
-            StepError::OwnerUnknown(_) => FailureKind::Storage,
-            StepError::ForeignDisks(_) => FailureKind::NotItsDisks,
+            StepError::Owner(OwnerError::Foreign(_)) => FailureKind::NotItsDisks,
+            StepError::Owner(_) => FailureKind::Storage,
             StepError::Command(_)
             | StepError::Read(_)
             | StepError::Tripped(_)

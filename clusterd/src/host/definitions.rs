@@ -18,7 +18,7 @@ use super::volume_files::{VolumeFiles, is_transient};
 /// The released name, which users' log filters match.
 const LOG_TARGET: &str = "clusterd::admin::volumes::definition_files";
 
-pub(crate) const DIRECTORY: &str = ".baton-vms";
+const DIRECTORY: &str = ".baton-vms";
 
 /// The time limit for reading the records of one VM, which delays its start as a claim does.
 const OWNER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -73,14 +73,27 @@ pub(crate) async fn read_all<T: DeserializeOwned>(
     Ok(found)
 }
 
+/// Replaces a definition. Writers that may overlap need different values of `writer`, which names the temporary file.
 pub(crate) async fn write(
     files: &VolumeFiles,
     name: &str,
     definition: &impl Serialize,
+    writer: &str,
 ) -> io::Result<()> {
     let json = serde_json::to_vec_pretty(definition)?;
     let path = format!("{DIRECTORY}/{name}");
-    files.replace(&path, json.into()).await
+    let temporary = format!("{path}.{writer}.new");
+    files.replace_via(&path, &temporary, json.into()).await
+}
+
+/// Removes a definition, and the temporary files that interrupted writers left.
+pub(crate) async fn remove(files: &VolumeFiles, name: &str) -> io::Result<()> {
+    for (other, _) in files.list(DIRECTORY).await? {
+        if other.starts_with(name) && other.ends_with(".new") {
+            files.remove(&format!("{DIRECTORY}/{other}")).await?;
+        }
+    }
+    files.remove(&format!("{DIRECTORY}/{name}")).await
 }
 
 /// Treats a permanent error as the absence of records, so that the caller does not wait for ever. Either the volume is
@@ -132,6 +145,40 @@ pub(crate) async fn set_owner(files: &VolumeFiles, record: OwnerRecord) -> io::R
     let Some(mut stored) = read::<Owned>(files, &name).await? else {
         return Ok(());
     };
+    let writer = format!("{}-owner", record.cluster);
     stored.owner = Some(record);
-    write(files, &name, &stored).await
+    write(files, &name, &stored, &writer).await
+}
+
+/// The reason that this cluster may not use a VM's files.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum OwnerError {
+    #[error("cannot read which cluster owns the disks: {0}")]
+    Unknown(io::Error),
+    #[error("cannot record this cluster as the owner of the disks: {0}")]
+    Unrecorded(io::Error),
+    #[error("{0}")]
+    Foreign(String),
+}
+
+/// Checks that no other cluster owns a VM's files, and replaces the records that still name a former owner.
+pub(crate) async fn confirm_owner(
+    broker: &Broker,
+    state: &ClusterState,
+    vm: &Vm,
+) -> Result<(), OwnerError> {
+    let records = owners_of(broker, state, vm).await;
+    let records = records.map_err(OwnerError::Unknown)?;
+    for (volume, record) in &records {
+        if let Some(why) = state.owner_conflict(vm, volume, record) {
+            return Err(OwnerError::Foreign(why));
+        }
+    }
+    for (volume, record) in &records {
+        if let Some(own) = state.owner_update(vm, volume, record) {
+            let written = set_owner(&VolumeFiles::new(broker, state, volume), own).await;
+            written.map_err(OwnerError::Unrecorded)?;
+        }
+    }
+    Ok(())
 }

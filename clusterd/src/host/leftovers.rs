@@ -109,8 +109,7 @@ async fn process(
         Some(Err(error)) => return Err(DeleteError::OwnerUnknown(error.clone())),
         None => &[],
     };
-    let is_theirs = |it: &&OwnerRecord| it.files.contains(&file.path) && state.is_foreign(it);
-    match records.iter().find(is_theirs) {
+    match records.iter().find(|it| state.protects(it, &file.path)) {
         Some(record) => {
             let forget = RemoteCommand::ForgetFile {
                 volume: file.volume,

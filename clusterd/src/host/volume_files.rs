@@ -157,14 +157,23 @@ impl VolumeFiles {
 
     /// Atomically replaces a small private file.
     pub async fn replace(&self, path: &str, data: Bytes) -> io::Result<()> {
+        self.replace_via(path, &format!("{path}.new"), data).await
+    }
+
+    /// Atomically replaces a small private file, through a temporary one in the same directory.
+    pub(crate) async fn replace_via(
+        &self,
+        path: &str,
+        temporary: &str,
+        data: Bytes,
+    ) -> io::Result<()> {
         let (send, chunks) = mpsc::channel(1);
         let _ = send.try_send((0, data));
         drop(send);
-        let temporary = format!("{path}.new");
-        let written = tokio::time::timeout(CALL_TIMEOUT, self.write(&temporary, chunks)).await;
+        let written = tokio::time::timeout(CALL_TIMEOUT, self.write(temporary, chunks)).await;
         written.map_err(|_| timed_out())??;
         let name = path.rsplit('/').next().unwrap_or(path);
-        self.rename(&temporary, name).await
+        self.rename(temporary, name).await
     }
 
     /// Renames a private file within its directory.

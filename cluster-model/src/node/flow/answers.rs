@@ -44,6 +44,9 @@ impl Flow {
                 "a disk of {name} was claimed with fencing token {newest}, which is unknown because the cluster was recovered from an older state. The disk may now belong to another VM. If it belongs to {name}, run: clusterctl vm set {name} --accept-disks"
             );
             self.fail(Failure::new(FailureKind::NotItsDisks, why));
+        } else if self.would_lower_token(newest) {
+            let why = format!("another cluster has used the higher fencing token {newest}");
+            self.fail(Failure::new(FailureKind::Burnt, why));
         }
     }
 

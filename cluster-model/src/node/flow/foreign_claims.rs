@@ -9,6 +9,7 @@ use super::{Failure, FailureKind, Flow, FlowContext};
 use crate::ids::Token;
 use crate::node::agent::Act;
 use crate::node::permit::Confirm;
+use crate::replicated::apply::ownership::RAISED_BY_MAX;
 use crate::replicated::command::{Command, ReleaseReason};
 use crate::replicated::state::ClusterState;
 use crate::storage::owner::advice;
@@ -32,6 +33,19 @@ impl Flow {
             monitor.token >= vm.ownership.image
                 && state.is_foreign_token(vm, found, monitor.said_quiet)
         })
+    }
+
+    /// Whether a start must first get a token above `found`. A cluster that still runs the VM would take a lower one
+    /// for a late claim of its own, and resume the guest.
+    pub(super) fn would_lower_token(&self, found: Token) -> bool {
+        let (Some(Act::Start { token, .. } | Act::Revert { token, .. }), Some(vm)) =
+            (&self.act, self.vm_record())
+        else {
+            return false;
+        };
+        // A re-key ignores a token that is too far ahead.
+        let ahead = found.0.saturating_sub(self.state.token_last.0);
+        self.state.has_shared_disk(vm) && found >= *token && ahead <= RAISED_BY_MAX / 2
     }
 
     /// See [`Op::HoldIfForeign`].

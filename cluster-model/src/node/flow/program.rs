@@ -140,7 +140,7 @@ impl Flow {
                 };
                 let mut ops = vec![Op::EnsureBroker];
                 let asks = self.safeguards.hold(Safeguard::RecoveryAsksForDisks);
-                if machine.unheard.is_some() && asks {
+                if (machine.unheard.is_some() && asks) || self.state.has_shared_disk(machine) {
                     ops.push(Op::LookAtDisks);
                 }
                 ops.extend(self.make_files(machine, token));
@@ -167,6 +167,12 @@ impl Flow {
             }
             Act::Revert { vm, token, settle } => {
                 let mut ops = vec![Op::EnsureBroker];
+                let is_shared = |vm| self.state.has_shared_disk(vm);
+                ops.extend(
+                    self.vm_record()
+                        .is_some_and(is_shared)
+                        .then_some(Op::LookAtDisks),
+                );
                 // Create the files of pending snapshots first, so that they preserve the current disk contents.
                 let machine = self.vm_record().into_iter();
                 ops.extend(machine.flat_map(|machine| self.make_files(machine, token)));

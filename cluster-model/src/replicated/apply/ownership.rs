@@ -27,7 +27,7 @@ const CRASH_WINDOW_MS: u64 = 600_000;
 
 /// The most that a re-key may advance the counter to pass a token found on storage. Covers the gaps of several
 /// recoveries.
-const RAISED_BY_MAX: u32 = 4 * crate::replicated::state::recovery::TOKENS_LEFT_OUT;
+pub(crate) const RAISED_BY_MAX: u32 = 4 * crate::replicated::state::recovery::TOKENS_LEFT_OUT;
 
 impl ClusterState {
     pub(super) fn start_vm(

@@ -230,7 +230,11 @@ impl ClusterState {
             if keep {
                 self.leave_peer_tokens(entry);
             }
-            return self.decide_import(entry, &cluster, key, &decision);
+            let outcome = self.decide_import(entry, &cluster, key, &decision)?;
+            if keep {
+                self.keep_import(entry, VmId(id.0));
+            }
+            return Ok(outcome);
         }
         match self.remotes.exports.get(&id).map(|export| &export.state) {
             Some(ExportState::Committed { .. }) if keep => {

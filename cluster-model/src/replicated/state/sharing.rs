@@ -14,6 +14,11 @@ impl ClusterState {
         self.remotes.shares.contains_key(&volume)
     }
 
+    /// Whether another cluster can reach one of this VM's disks.
+    pub fn has_shared_disk(&self, vm: &super::Vm) -> bool {
+        vm.disks.iter().any(|disk| self.is_shared(disk.volume))
+    }
+
     /// Whether this volume belongs to another cluster.
     pub fn is_borrowed(&self, volume: VolumeId) -> bool {
         matches!(self.remotes.shares.get(&volume), Some(Share::Borrowed(_)))

@@ -12,8 +12,7 @@ use tonic::{Code, Status};
 
 use crate::admin::error::status;
 use crate::admin::service::{AdminService, ChangeRequest};
-use crate::host::definitions;
-use crate::host::volume_files::VolumeFiles;
+use crate::host::definitions::{self, OwnerError};
 use crate::remote::client;
 
 /// Limits the delay that an unreachable remote adds to a deletion.
@@ -80,28 +79,16 @@ impl AdminService {
         let Ok(broker) = self.backend.broker() else {
             return Ok(());
         };
-        let records = definitions::owners_of(&broker, state, vm).await;
-        for (volume, record) in records.unwrap_or_default() {
-            if let Some(why) = state.owner_conflict(vm, volume, &record) {
-                return Err(refuse_deletion(vm, &why));
-            }
-            // A VM that has just arrived may still have the source's record, which would protect its files.
-            if !state.is_own(&record)
-                && !state.is_foreign(&record)
-                && let Some(own) = state.next_owner_record(vm, volume, Some(&record))
-            {
-                let files = VolumeFiles::new(&broker, state, volume);
-                let written = definitions::set_owner(&files, own).await;
-                written.map_err(|error| unreadable(volume, &error))?;
-            }
+        match definitions::confirm_owner(&broker, state, vm).await {
+            Ok(()) | Err(OwnerError::Unknown(_)) => Ok(()),
+            // The record of a VM that has just arrived may still name the source, and would protect its files.
+            Err(error) => Err(refuse_deletion(vm, &error.to_string())),
         }
-        Ok(())
     }
 
     /// Whether the cluster that sent a VM answers that it has kept the VM too.
     async fn disputes(&self, state: &ClusterState, cluster: &str, vm: &Vm) -> bool {
-        let is_shared = vm.disks.iter().any(|disk| state.is_shared(disk.volume));
-        let Some((node, _)) = self.here().ok().filter(|_| is_shared) else {
+        let Some((node, _)) = self.here().ok().filter(|_| state.has_shared_disk(vm)) else {
             return false;
         };
         let asked = client::exchange(node.dialer(), state, cluster, &Request::Status);
@@ -111,22 +98,22 @@ impl AdminService {
         }
     }
 
-    /// Takes a VM's disks from the cluster that its volumes name, if there is one.
+    /// Takes a VM's disks from the cluster that its volumes name. Returns false if they name no other.
     pub(in crate::admin) async fn acquire_disks(
         &self,
         change: &ChangeRequest<'_>,
         state: &ClusterState,
         vm: &Vm,
-    ) -> Result<(), Status> {
+    ) -> Result<bool, Status> {
         let Ok(broker) = self.backend.broker() else {
-            return Ok(());
+            return Ok(false);
         };
         // Without the records nothing is acquired, and the VM's start checks them again.
         let records = definitions::owners_of(&broker, state, vm).await;
         let foreign = records.unwrap_or_default().into_iter();
         let foreign = foreign.filter(|(volume, it)| state.owner_conflict(vm, volume, it).is_some());
         let Some(above) = foreign.map(|(_, record)| record.since).max() else {
-            return Ok(());
+            return Ok(false);
         };
         if change.principal.who().role() < Some(Role::Admin) {
             let message = "only an admin may take a VM's disks from another cluster";
@@ -134,6 +121,7 @@ impl AdminService {
         }
         let acquire = RemoteCommand::AcquireVm { vm: vm.id, above };
         self.propose_part(change, "acquire", acquire.into()).await?;
-        Ok(())
+        self.wait_for_comparisons().await;
+        Ok(true)
     }
 }

@@ -29,12 +29,13 @@ impl AdminService {
         if request.if_defined.is_some_and(|it| it != vm.defined.0) {
             return Err(crate::admin::error::changed_meanwhile(&vm.name));
         }
-        let change = spec::change(&request.vm.unwrap_or_default());
+        let mut change = spec::change(&request.vm.unwrap_or_default());
         let is_plain = request.spec.is_none() && rename.is_none() && !request.dry_run;
         if is_plain && (change.accept_disks || state.level < DAILY_VERBS) {
             self.fits_some_node(change.of(&vm.spec).memory_mib)?;
-            if change.accept_disks {
-                self.acquire_disks(&asked, &state, vm).await?;
+            if change.accept_disks && self.acquire_disks(&asked, &state, vm).await? {
+                // The other cluster may have added or removed disks, which the administrator has not seen yet.
+                change.accept_disks = false;
             }
             let command = Command::ChangeVm { vm: vm.id, change };
             self.admit(&asked, std::slice::from_ref(&command)).await?;

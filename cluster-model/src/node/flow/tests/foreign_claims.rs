@@ -101,6 +101,25 @@ fn a_lagging_replica_holds_nothing() {
 }
 
 #[test]
+fn a_start_never_lowers_or_repeats_the_token_of_a_shared_file() {
+    for (distance, claims) in [(-1, true), (0, false), (5, false)] {
+        let (world, vm, token) = running();
+        let settle = false;
+        let mut bench = Bench::new(&world, S, Act::Start { vm, token, settle });
+        bench.run(|_, step, _| match step {
+            Step::LookAtDisks { .. } => Answer::Newest {
+                token: Token(token.0.saturating_add_signed(distance)),
+                apart: 1,
+            },
+            Step::Claim { .. } => Answer::Failed(Failure::new(FailureKind::Storage, "enough")),
+            _ => Answer::Done,
+        });
+        let has_claimed = bench.steps.iter().any(|step| step.starts_with("claim"));
+        assert_eq!(has_claimed, claims, "{distance}");
+    }
+}
+
+#[test]
 fn a_foreign_owner_record_ends_a_rekey() {
     let (world, vm, token) = running();
     let act = Act::TakeUpToken {

@@ -18,7 +18,7 @@ use super::{busy, refuse};
 use crate::feature_levels::COMPARED_RECORDS;
 use crate::ids::{MigrationId, NodeId, Token, VmId};
 use crate::replicated::command::remote::Prepared;
-use crate::replicated::event::{Severity, counted};
+use crate::replicated::event::Severity;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::settings::HotGuest;
@@ -406,10 +406,7 @@ impl ClusterState {
         self.vms.insert(vm_id, *vm);
         self.change_owner(entry, vm_id, None, OwnershipCause::Release, true)?;
         if self.level >= COMPARED_RECORDS && export.is_some_and(|it| self.is_outdated(&it)) {
-            let count = self.distrust_record(entry, vm_id);
-            if count > 0 {
-                detail += &text!(SnapshotsDiscarded, snapshots = counted(count, "snapshot"));
-            }
+            detail += &self.distrust_shared_record(entry, vm_id);
         }
         if let Some(migration) = self.migrations.get_mut(&id) {
             let (at, reason) = (entry.index, reason.to_owned());

@@ -3,7 +3,7 @@
 use super::super::{Applied, Entry};
 use crate::feature_levels::OWNER_RECORDS;
 use crate::ids::{MigrationId, Token, VmId, VolumeId};
-use crate::replicated::event::{Object, Severity};
+use crate::replicated::event::{Object, Severity, counted};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::{ClusterState, LEFTOVERS_MAX, Leftover};
@@ -40,6 +40,34 @@ impl ClusterState {
         Ok(outcome)
     }
 
+    /// Stops trusting the record of a VM that another cluster may have run. Returns the end of the event's message.
+    pub(super) fn distrust_shared_record(&mut self, entry: &Entry<'_>, id: VmId) -> String {
+        match self.distrust_record(entry, id) {
+            0 => String::new(),
+            count => text!(SnapshotsDiscarded, snapshots = counted(count, "snapshot")),
+        }
+    }
+
+    /// Settles an import that an administrator has kept without the source's decision.
+    pub(super) fn keep_import(&mut self, entry: &mut Entry<'_>, id: VmId) {
+        if self.level >= OWNER_RECORDS && self.vm(id).is_ok_and(|vm| self.has_shared_disk(vm)) {
+            // The source may have aborted the move, and run the VM since.
+            let discarded = self.distrust_shared_record(entry, id);
+            let vm = self.vm_label(id);
+            let detail = text!(VmAcquired, vm) + &discarded;
+            let objects = vec![Object::Vm(id)];
+            self.note(entry, Severity::Warn, objects, "vm.acquired", detail, None);
+        }
+    }
+
+    fn check_idle(&self, id: VmId) -> Result<(), Rejection> {
+        self.check_unlocked(id)?;
+        match self.vm(id)?.ownership.owner {
+            Some(owner) => Err(Rejection::Owned { vm: id, owner }),
+            None => Ok(()),
+        }
+    }
+
     fn take_token_above(&mut self, entry: &Entry<'_>, above: Token) -> Result<Token, Rejection> {
         self.check_foreign_token(above)?;
         self.tokens_left(2)?;
@@ -49,18 +77,18 @@ impl ClusterState {
     }
 
     pub(super) fn acquire_vm(&mut self, entry: &mut Entry<'_>, id: VmId, above: Token) -> Applied {
-        self.vm(id)?;
-        self.check_unlocked(id)?;
+        self.check_idle(id)?;
         let token = self.take_token_above(entry, above)?;
         let vm = self.vm_mut(id)?;
         vm.acquired = Some(token);
         vm.unheard = None;
         // The other cluster's last writes may still be in the server.
-        vm.ownership.settle |= vm.ownership.owner.is_none();
+        vm.ownership.settle = true;
         if vm.unfenced.is_none() {
             vm.held = None;
         }
         let detail = text!(VmAcquired, vm = vm.name);
+        let detail = detail + &self.distrust_shared_record(entry, id);
         let objects = vec![Object::Vm(id)];
         self.note(entry, Severity::Warn, objects, "vm.acquired", detail, None);
         Ok(Outcome::Token(token))
@@ -81,11 +109,9 @@ impl ClusterState {
 
     /// Removes a VM. Its files on shared volumes become unknown to this log, and the others are kept.
     pub(super) fn forget_duplicate(&mut self, entry: &mut Entry<'_>, id: VmId) -> Applied {
+        self.check_idle(id)?;
         let vm = self.vm(id)?;
-        self.check_unlocked(id)?;
-        if let Some(owner) = vm.ownership.owner {
-            return Err(Rejection::Owned { vm: id, owner });
-        }
+        vm.check_unprotected()?;
         let files = vm.files().cloned().chain(vm.files_promised());
         let kept: Vec<_> = files
             .filter(|file| file.made && !self.is_shared(file.volume))

@@ -9,8 +9,8 @@ use std::io;
 
 use cluster_model::replicated::level::IDENTITY;
 use cluster_model::replicated::state::{DefinedDisk, VolumeListing};
-use cluster_model::{ClusterState, Leftover, Name, Token, Vm, Volume};
 use cluster_model::storage::owner::OwnerRecord;
+use cluster_model::{ClusterState, Leftover, Name, Token, Vm, Volume};
 use proto::admin::vm_spec::Boot;
 use proto::admin::{VmDefinition, VmSpec};
 use proto::broker::{ListDisksRequest, ListedDisk};
@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::admin::vm::spec;
 use crate::host::broker::{self, Broker};
-use crate::host::definitions::{self, DIRECTORY};
+use crate::host::definitions;
 use crate::host::volume_files::VolumeFiles;
 
 /// The definitions on one volume, by file name.
@@ -212,7 +212,8 @@ pub async fn listing(
 ) -> io::Result<VolumeListing> {
     let files = disk_files(broker, state, volume).await?.into_iter();
     let files = files.map(|file| (file.path, (file.size_bytes, Token(file.token))));
-    let stored: Definitions = definitions::read_all(&VolumeFiles::new(broker, state, volume)).await?;
+    let stored: Definitions =
+        definitions::read_all(&VolumeFiles::new(broker, state, volume)).await?;
     let definitions = stored.iter().filter_map(|(name, definition)| {
         let uuid = name.strip_suffix(".json")?.parse().ok()?;
         Some((uuid, definition.disks()))
@@ -231,6 +232,7 @@ pub async fn update(
     (stored, wanted): (&mut Definitions, Definitions),
 ) -> io::Result<()> {
     let files = VolumeFiles::new(broker, state, volume);
+    let writer = state.cluster.as_ref().map_or("", |cluster| &cluster.id);
     // Removals come first, because they succeed on a full volume.
     let others: Vec<String> = stored
         .keys()
@@ -250,12 +252,10 @@ pub async fn update(
             };
             if let Some(owner) = handed_over(&current) {
                 current.owner = Some(owner);
-                definitions::write(&files, &name, &current).await?;
+                definitions::write(&files, &name, &current, writer).await?;
                 stored.insert(name, current);
             } else if is_obsolete(&current) {
-                // An interrupted replacement leaves this file behind.
-                files.remove(&format!("{DIRECTORY}/{name}.new")).await?;
-                files.remove(&format!("{DIRECTORY}/{name}")).await?;
+                definitions::remove(&files, &name).await?;
                 stored.remove(&name);
             }
         }
@@ -265,7 +265,7 @@ pub async fn update(
         if replacing(stored.get(&name)).is_some()
             && let Some(new) = replacing(reread(&files, stored, &name).await?.as_ref())
         {
-            definitions::write(&files, &name, &new).await?;
+            definitions::write(&files, &name, &new, writer).await?;
             stored.insert(name, new);
         }
     }
