@@ -1,27 +1,33 @@
 //! Simulates one VM that moves between two clusters, over a network that loses, repeats and reorders messages.
 //!
-//! Both logs and the protocol are the real code. Each cluster is one node whose Raft log and lease work, as the main simulation
-//! checks; its agent and monitor are modelled in `node`. A history may also restore one cluster from an earlier state.
+//! Both logs, the protocol and both node agents are the real code. Each cluster is one node whose Raft log and lease
+//! work, as the main simulation checks. A history may also restore one cluster from an earlier state, and let an
+//! administrator resolve moves, so that both clusters list the VM.
 
-mod node;
+mod administrator;
+mod agent;
+mod monitors;
 mod setup;
+mod storage;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use cluster_model::remote::protocol::{self, Outgoing};
-use cluster_model::remote::{ExportState, RemoteCommand, Request, Response, Target};
-use cluster_model::{
-    ClusterState, Command, Desired, Envelope, LogIndex, MigrationCause, MigrationOptions, Reply,
-    RequestId, Token, Vm,
-};
+use cluster_model::remote::{ExportState, RemoteCommand, Request, Response};
+use cluster_model::storage::owner::OwnerRecord;
+use cluster_model::{ClusterState, Command, Envelope, LogIndex, Reply, RequestId, Vm};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use self::node::Guest;
+use self::agent::Daemon;
+use self::monitors::Monitor;
+use self::storage::{File, FileKey};
 
 const IDS: [&str; 2] = ["aaaaaaaa", "bbbbbbbb"];
-const FAULTY_STEPS: u32 = 600;
-const CALM_STEPS: u32 = 400;
+const FAULTY_STEPS: u32 = 1_500;
+const CALM_STEPS: u32 = 1_000;
+const STEP_NS: u64 = 20_000_000;
 
 /// A rule that is broken on purpose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,19 +42,25 @@ pub enum Mutant {
     ForgetsEarly,
     /// A restored cluster ignores what its peer has received.
     IgnoresReceipts,
-    /// After an abort, the source resumes under its old token.
-    KeepsToken,
+    /// A refused guest gets a token above whichever one its file has, and resumes.
+    PassesForeignTokens,
+    /// Files are claimed without a look at their owner record.
+    ClaimsForeignFiles,
+    /// Files are deleted without a look at their owner record.
+    DeletesForeignFiles,
 }
 
 impl Mutant {
     /// Every mutant.
-    pub const ALL: [Mutant; 6] = [
+    pub const ALL: [Mutant; 8] = [
         Mutant::ResumesUndecided,
         Mutant::CommitsLocally,
         Mutant::CommitsEarly,
         Mutant::ForgetsEarly,
         Mutant::IgnoresReceipts,
-        Mutant::KeepsToken,
+        Mutant::PassesForeignTokens,
+        Mutant::ClaimsForeignFiles,
+        Mutant::DeletesForeignFiles,
     ];
 }
 
@@ -65,30 +77,34 @@ enum Message {
     },
 }
 
-/// A disk file: its token, and the number of writes that it has.
-#[derive(Clone, Copy, Debug)]
-struct File {
-    token: Token,
-    writes: u64,
-}
-
 /// One history.
 pub struct History {
     random: StdRng,
     mutant: Option<Mutant>,
-    logs: [ClusterState; 2],
-    guests: [Option<Guest>; 2],
-    /// By volume UUID and name.
-    files: BTreeMap<(String, String), File>,
+    logs: [Arc<ClusterState>; 2],
+    daemons: [Daemon; 2],
+    /// By nonce.
+    monitors: [BTreeMap<u64, Monitor>; 2],
+    files: BTreeMap<FileKey, File>,
+    /// The VM's owner record, by volume UUID.
+    records: BTreeMap<String, OwnerRecord>,
     /// The writes that any guest has completed.
     writes: u64,
     network: Vec<Message>,
-    backup: Option<(usize, ClusterState)>,
+    backup: Option<(usize, Arc<ClusterState>)>,
     may_restore: bool,
     is_restored: bool,
+    may_resolve: bool,
+    /// Whether an administrator has overruled the protocol, so that both clusters may list the VM.
+    is_overruled: bool,
+    /// The wall clock of log entries, which runs fast enough that crashes do not add up to a hold.
     now_ms: u64,
+    /// The agents' clock.
+    now_ns: u64,
     /// The moves that were committed.
     pub commits: u32,
+    /// The VMs that were held because the other cluster had their disks.
+    pub holds: u32,
 }
 
 impl History {
@@ -101,15 +117,21 @@ impl History {
             random: StdRng::seed_from_u64(seed),
             mutant,
             logs: Default::default(),
-            guests: [None, None],
+            daemons: Default::default(),
+            monitors: Default::default(),
             files: BTreeMap::new(),
+            records: BTreeMap::new(),
             writes: 0,
             network: Vec::new(),
             backup: None,
             may_restore: seed.is_multiple_of(3),
             is_restored: false,
+            may_resolve: seed.is_multiple_of(4),
+            is_overruled: false,
             now_ms: 0,
+            now_ns: 0,
             commits: 0,
+            holds: 0,
         };
         history.set_up(seed.is_multiple_of(2));
         for step in 0..FAULTY_STEPS + CALM_STEPS {
@@ -130,7 +152,7 @@ impl History {
             asked: None,
             command: command.into(),
         };
-        let log = &mut self.logs[side];
+        let log = Arc::make_mut(&mut self.logs[side]);
         log.apply(LogIndex(log.applied.0 + 1), &envelope)
     }
 
@@ -140,25 +162,30 @@ impl History {
 
     fn step(&mut self, is_faulty: bool) -> Result<(), String> {
         let side = self.random.random_range(0..2);
-        match self
-            .random
-            .random_range(0..if is_faulty { 100 } else { 85 })
-        {
-            0..35 => self.run_node(side)?,
-            35..45 => {
+        self.now_ns += STEP_NS;
+        match self.random.random_range(0..200) {
+            0..30 => self.decide(side),
+            30..80 => self.advance_flows(side),
+            80..100 => self.run_monitors(side)?,
+            100..106 => self.schedule(side),
+            106..114 => self.maintain_volumes(side),
+            114..126 => {
                 let requests = protocol::requests(&self.logs[side]).into_iter();
                 self.network
                     .extend(requests.map(|asked| Message::Request { from: side, asked }));
             }
-            45..85 => self.deliver(is_faulty),
-            85..96 => self.administer(side),
-            96 => self.guests[side] = None,
+            126..186 => self.deliver(is_faulty),
+            _ if !is_faulty => self.follow_advice(side),
+            186..194 => self.administer(side),
+            194..196 => self.overrule(side),
+            196 if self.random.random() => self.monitors[side].clear(),
+            196 => self.start_daemon(side, false),
             _ => self.back_up_or_restore(side),
         }
-        let running = self.guests.iter().flatten().filter(|it| it.is_running());
-        match running.count() {
-            0 | 1 => Ok(()),
-            _ => Err("both clusters run the VM".into()),
+        // A guest that has lost its disks to the other cluster notices that at its next write.
+        match self.runs(0) && self.runs(1) && !self.is_overruled {
+            true => Err("both clusters run the VM".into()),
+            false => Ok(()),
         }
     }
 
@@ -234,57 +261,14 @@ impl History {
         protocol::answer(&self.logs[side], from, &request)
     }
 
-    fn administer(&mut self, side: usize) {
-        let Some(vm) = self.vm(side) else {
-            return;
-        };
-        let desire = |desired| Command::SetDesired {
-            vm: vm.id,
-            desired,
-            forced: false,
-            on: None,
-        };
-        // A restored log may name a file that is not deleted yet, although its VM has since left and returned.
-        let is_tidy =
-            |log: &ClusterState| log.remotes.exports.is_empty() && log.leftovers.is_empty();
-        let may_move = !self.may_restore || self.logs.iter().all(is_tidy);
-        let command = match (
-            self.random.random_range(0..20),
-            self.logs[side].open_migration(vm.id),
-        ) {
-            (0, Some(open)) => Command::AbortMigration {
-                migration: open.id,
-                reason: "cancelled".into(),
-            },
-            (1, None) => desire(Desired::Stopped),
-            (2..6, None) => desire(Desired::Running),
-            (6.., None) if may_move => {
-                let target = Target {
-                    cluster: IDS[1 - side].into(),
-                    with_storage: true,
-                    ..Target::default()
-                };
-                let (options, cause) = (MigrationOptions::default(), MigrationCause::Asked);
-                RemoteCommand::Export {
-                    vm: vm.id,
-                    target,
-                    options,
-                    cause,
-                }
-                .into()
-            }
-            _ => return,
-        };
-        self.propose(side, command);
-    }
-
     fn back_up_or_restore(&mut self, side: usize) {
         if !self.may_restore || self.is_restored {
             return;
         }
         match self.backup.take() {
             Some((side, log)) if self.random.random_ratio(1, 2) => {
-                (self.logs[side], self.guests[side], self.is_restored) = (log, None, true);
+                (self.logs[side], self.is_restored) = (log, true);
+                self.monitors[side].clear();
                 // The cluster's requests may still arrive, but their responses are dropped.
                 self.network
                     .retain(|it| !matches!(it, Message::Response { to, .. } if *to == side));
@@ -304,6 +288,9 @@ impl History {
         // A restored cluster may have lost the VM's record, or need an administrator's decision.
         if self.is_restored {
             return Ok(());
+        }
+        if let Some(hold) = (0..2).find_map(|side| self.vm(side)?.hold()) {
+            return Err(format!("the VM is still held: {hold}"));
         }
         let unfinished = self
             .logs

@@ -1,11 +1,14 @@
 //! Creates, pairs and recovers the two clusters.
 
+use std::sync::Arc;
+
 use cluster_model::remote::{Allowance, RemoteCommand, protocol};
 use cluster_model::{
     Command, Desired, DiskSpec, FIRST_NODE, FenceClass, Incarnation, LEVELS, Name, NodeFacts,
     VmSpec,
 };
 
+use super::agent::Daemon;
 use super::{History, IDS};
 
 fn name(text: &str) -> Name {
@@ -18,11 +21,16 @@ impl History {
         reply.into_result().expect("a valid setup");
     }
 
-    fn register(&mut self, side: usize) {
+    /// Starts a node's daemon, in place of any that runs.
+    pub(super) fn start_daemon(&mut self, side: usize, has_booted: bool) {
         let replaces = self.logs[side].nodes[&FIRST_NODE].incarnation;
         let register = Command::RegisterNode {
             node: FIRST_NODE,
-            incarnation: Incarnation(replaces.0 + 1),
+            incarnation: Incarnation(if has_booted {
+                replaces.0 + 1
+            } else {
+                replaces.0
+            }),
             replaces,
             address: format!("host-{side}:7440"),
             facts: NodeFacts {
@@ -35,6 +43,7 @@ impl History {
             },
         };
         self.must(side, register);
+        self.daemons[side] = Daemon::new(self.logs[side].applied, self.mutant);
     }
 
     pub(super) fn set_up(&mut self, is_shared: bool) {
@@ -48,8 +57,8 @@ impl History {
                 level: LEVELS.newest,
             };
             self.must(side, init);
-            self.register(side);
-            self.logs[side].settings.crashes_max = u8::MAX;
+            self.start_daemon(side, true);
+            Arc::make_mut(&mut self.logs[side]).settings.crashes_max = u8::MAX;
         }
         for side in 0..2 {
             let pair = RemoteCommand::Pair {
@@ -99,8 +108,11 @@ impl History {
         self.must(0, create);
         // A backup from before its disk exists would create the disk again.
         while self.vm(0).is_some_and(|vm| !vm.ownership.activated) {
-            self.run_node(0).expect("a first start");
+            self.schedule(0);
+            self.decide(0);
+            self.advance_flows(0);
         }
+        self.maintain_volumes(0);
     }
 
     pub(super) fn recover(&mut self, side: usize) {
@@ -111,6 +123,6 @@ impl History {
             says: "restored".into(),
         };
         self.must(side, recover);
-        self.register(side);
+        self.start_daemon(side, true);
     }
 }

@@ -18,10 +18,14 @@ fn vm_has_one_owner_in_a_sample() {
 #[test]
 #[ignore = "slow unless optimized; run `cargo xtask sim --tests`"]
 fn vm_always_has_one_owner() {
-    let commits = (1..=seeds()).map(|seed| History::run(seed, None).unwrap().commits);
-    let commits: u32 = commits.sum();
-    println!("{commits} moves in {} histories", seeds());
-    assert!(u64::from(commits) > seeds());
+    let (mut commits, mut holds) = (0, 0);
+    for seed in 1..=seeds() {
+        let history = History::run(seed, None).unwrap();
+        commits += u64::from(history.commits);
+        holds += u64::from(history.holds);
+    }
+    println!("{commits} moves and {holds} holds in {} histories", seeds());
+    assert!(commits > seeds() && holds > seeds() / 20);
 }
 
 #[test]
