@@ -500,6 +500,9 @@ mod tests {
             "vm start web-1 --timeout 10m",
             "vm ls",
             "vm rm web-1",
+            "vm rm web-1 --purge",
+            "volume trash restore vol-a web-8-0.raw",
+            "volume trash restore --vm web --deletion 12 --as old",
             "completion bash",
         ] {
             let words = std::iter::once("clusterctl").chain(line.split(' '));
@@ -516,6 +519,10 @@ mod tests {
             "token create ada",
             "token create ada --role king",
             "audit --limit 0",
+            "vm delete web --purge --keep-disks",
+            "volume trash restore",
+            "volume trash restore vol-a",
+            "volume trash restore vol-a web-8-0.raw --as old",
             "status --token a --token-file b",
         ] {
             let words = std::iter::once("clusterctl").chain(line.split(' '));

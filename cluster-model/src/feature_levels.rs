@@ -151,6 +151,9 @@ pub(crate) const DELETION_PROTECTION: u32 = 4;
 /// A stopped VM's storage move names snapshot files after their disks.
 pub(crate) const MOVED_SNAPSHOT_NAMES: u32 = 4;
 
+/// Deleted disks stay in a trash, from which they can be restored.
+pub const TRASH: u32 = 4;
+
 /// A volume's address can change.
 pub(crate) const VOLUME_ADDRESSES: u32 = 4;
 

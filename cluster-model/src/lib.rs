@@ -14,7 +14,7 @@
 //! | [`replicated`] | Records, commands, and everything that `apply` calls |
 //! | [`ownership`] | Node leases, settle times and watchdogs |
 //! | [`scheduling`] | Placement, failover, drains and load balancing |
-//! | [`storage`] | Owners of shared files; recovery from failed storage paths |
+//! | [`storage`] | Owners of shared files; recovery from failed storage paths; upkeep of the trash |
 //! | [`migration`] | Live migration control |
 //! | [`node`] | The node agent, its flows and run permits |
 //! | [`remote`] | Pairing, and moves between clusters |
@@ -60,7 +60,7 @@ pub use node::agent::{
 };
 pub use ownership::lease::{Grant, Heartbeat, HeldLease, LeaseRefusal, Loss, LossOutcome, Term};
 pub use ownership::settle::Settle;
-pub use replicated::command::{Command, Envelope, ReleaseReason, SchedulingCommand};
+pub use replicated::command::{Command, Envelope, ReleaseReason, SchedulingCommand, TrashCommand};
 pub use replicated::cpu::{CpuFeatures, CpuModel};
 pub use replicated::event::{Alert, AlertKind, Event, Object, Severity, Why, counted};
 pub use replicated::rejection::Rejection;

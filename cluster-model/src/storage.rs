@@ -2,6 +2,7 @@
 
 pub mod owner;
 pub mod paths;
+pub mod trash;
 
 // `apply` depends on these modules, so a change needs a format level.
 pub use crate::replicated::rules::{file_names, snapshots, storage_migration as migration};

@@ -15,6 +15,7 @@
 //!  retries             operations that keep failing, and why
 //!  images              tracks image imports, and cleans up abandoned ones
 //!  leftovers           deletes files that no longer belong to a VM
+//!  trash               expires deleted disks, frees their space and fences their lost writers
 //!  logs                limits the size of child processes' logs
 //!  watchdog            resets the host if its VMs could write to unfenced storage without a lease
 //! ```
@@ -47,6 +48,7 @@ pub mod reserved_ports;
 pub mod retries;
 pub mod storage_paths;
 pub mod taps;
+pub(crate) mod trash;
 pub mod volume_files;
 pub mod volumes;
 pub mod watchdog;

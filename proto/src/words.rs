@@ -187,6 +187,7 @@ words! {
         Deleting = "deleting",
         Image = "image",
         Temporary = "temporary",
+        Trashed = "trashed",
     }
     lease_state: LeaseState {
         Unowned = "unowned",

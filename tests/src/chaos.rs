@@ -321,6 +321,7 @@ impl World {
             }
         };
         let cluster = TestCluster::around(local, folder).await?;
+        crate::cluster::turn_off_trash(&cluster.local).await?;
         let request = SettingsSetRequest {
             change: Some(change(None, "chaos")),
             // Quarantines and restart limits would end the run.

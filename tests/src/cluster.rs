@@ -19,7 +19,9 @@ use clusterctl::client::Connection;
 use clusterctl::local::relay::Relay;
 use clusterctl::local::{LocalCluster, Plan};
 use host_util::lock::MutexExt;
-use proto::admin::{EventView, EventsRequest, NodeListRequest, NodeView};
+use proto::admin::{
+    EventView, EventsRequest, NodeListRequest, NodeView, Settings, SettingsSetRequest,
+};
 
 use self::faults::{Links, Processes};
 pub use self::report::wrong_data;
@@ -51,6 +53,8 @@ pub struct Setup {
     pub programs: BTreeMap<String, PathBuf>,
     /// Whether the file `clock` in a node's directory shifts its clocks.
     pub clocks: bool,
+    /// Whether deleted disks go to the trash, as in a new cluster, instead of disappearing.
+    pub trash: bool,
 }
 
 impl Default for Setup {
@@ -65,6 +69,7 @@ impl Default for Setup {
             nfs_tls: false,
             programs: BTreeMap::new(),
             clocks: false,
+            trash: false,
         }
     }
 }
@@ -102,6 +107,19 @@ fn reserve_third_octet() -> anyhow::Result<u8> {
     anyhow::bail!("250 processes of this host run test clusters")
 }
 
+/// Makes deletions immediate, for tests that count files. An older release ignores the request.
+pub async fn turn_off_trash(local: &LocalCluster) -> anyhow::Result<()> {
+    let request = SettingsSetRequest {
+        change: Some(clusterctl::client::change(None, "test")),
+        settings: Some(Settings {
+            trash_retention_s: Some(0),
+            ..Settings::default()
+        }),
+    };
+    local.connect_any().await?.api.settings_set(request).await?;
+    Ok(())
+}
+
 impl TestCluster {
     /// Starts a cluster. On failure, the error names the directory with the logs.
     pub async fn start(setup: Setup) -> anyhow::Result<TestCluster> {
@@ -133,20 +151,24 @@ impl TestCluster {
             .context("cannot start the relay")?;
         let witnesses = folder.path().join("witnesses");
         std::fs::create_dir_all(&witnesses)?;
-        match LocalCluster::up(plan, setup.nodes, |_| {}).await {
-            Ok(local) => Ok(TestCluster {
+        let cluster = match LocalCluster::up(plan, setup.nodes, |_| {}).await {
+            Ok(local) => TestCluster {
                 local: Processes(local),
                 relay: Links(relay),
                 ready_at_ms: faults::now_ms(),
                 witnesses,
                 folder: Some(folder),
-            }),
+            },
             Err(error) => {
                 let kept = folder.keep();
                 report::DaemonLog::read(&kept.join("cluster")).print();
                 bail!("{error} (kept: {})", kept.display())
             }
+        };
+        if !setup.trash {
+            turn_off_trash(&cluster.local).await?;
         }
+        Ok(cluster)
     }
 
     /// Wraps a running cluster without relays, and takes ownership of its directory.

@@ -14,7 +14,7 @@ use std::process::ExitCode;
 use clap::Subcommand;
 use proto::admin::{
     ClusterStatusReply, ClusterStatusRequest, NodeState, NodeView, Settings, SettingsGetRequest,
-    SettingsSetRequest,
+    SettingsSetRequest, TrashListRequest,
 };
 use user_text::quantity::QuantityError;
 
@@ -106,6 +106,16 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 .any(|name| name.starts_with("cpu_baseline") || name == "allow_emulation")
             {
                 super::cpu::require_level(&mut connection).await?;
+            }
+            if settings
+                .trash_retention_s
+                .is_some_and(|seconds| seconds > 0)
+            {
+                // An older node would ignore the setting. It refuses this call instead.
+                connection
+                    .api
+                    .trash_list(TrashListRequest::default())
+                    .await?;
             }
             let reply = connection
                 .api

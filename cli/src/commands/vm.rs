@@ -7,6 +7,7 @@ pub(crate) mod clone;
 mod cloud_init;
 mod console;
 pub mod create;
+mod delete;
 pub(crate) mod devices;
 pub(crate) mod disk_files;
 mod export;
@@ -29,9 +30,7 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use clap::Subcommand;
-use proto::admin::{
-    NetworkListRequest, VmDeleteRequest, VmResizeRequest, VmStartRequest, VmState, Wish,
-};
+use proto::admin::{NetworkListRequest, VmResizeRequest, VmStartRequest, VmState, Wish};
 
 use self::query::{POLL_INTERVAL, await_and_print, list, watch};
 use crate::Context;
@@ -48,7 +47,7 @@ pub(crate) use user_text::mac;
 #[allow(clippy::large_enum_variant, reason = "a process parses one command")]
 pub(crate) enum AllCommands {
     #[command(flatten)]
-    Released(Command),
+    Released(delete::WithPurge),
     /// Remove a VM that another cluster has too, without deleting any file.
     Forget {
         /// The VM's name.
@@ -59,7 +58,7 @@ pub(crate) enum AllCommands {
 impl AllCommands {
     pub(crate) async fn run(self, c: &Context) -> Result<ExitCode, CliError> {
         match self {
-            AllCommands::Released(command) => run(c, command).await,
+            AllCommands::Released(command) => command.run(c).await,
             AllCommands::Forget { name } => forget::run(c, name).await,
         }
     }
@@ -176,6 +175,9 @@ Examples:
         force: bool,
     },
     /// Delete a VM and its disks.
+    ///
+    /// If the cluster has a trash, `volume trash restore` can bring both back for a while. Snapshots are deleted
+    /// permanently.
     #[command(alias = "rm")]
     #[command(after_help = "Examples:
   clusterctl vm delete web
@@ -359,56 +361,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             await_and_print(c, &mut connection, &name, VmState::Running).await
         }
         Command::Stop { name, force } => stop::run(c, &name, force).await,
-        Command::Delete { name, keep_disks } => {
-            let mut connection = c.connect().await?;
-            // Leave a missing VM to the server: this may be a retry of the request that deleted it.
-            let known = find(&mut connection, &name).await.ok();
-            // The server refuses a protected VM, so it must not be powered off for its deletion.
-            let is_stopping = known.as_ref().is_some_and(|vm| {
-                vm.state() == VmState::Stopping && !changes::desired_spec(vm).protected()
-            });
-            let has_snapshots = known
-                .iter()
-                .flat_map(|vm| &vm.snapshots)
-                .any(|snapshot| !snapshot.changes_only);
-            let disks = known.map(|vm| vm.disks).unwrap_or_default();
-            // Only devices have absolute paths.
-            let (devices, files): (Vec<_>, Vec<_>) =
-                disks.iter().partition(|disk| disk.path.starts_with('/'));
-            let what = match keep_disks || (files.is_empty() && !devices.is_empty()) {
-                true if has_snapshots => " and its snapshots",
-                true => "",
-                false => " and its disks",
-            };
-            let stays: String = devices
-                .iter()
-                .map(|disk| format!("; {} ({}) keeps its content", disk.volume, disk.path))
-                .chain(
-                    files
-                        .iter()
-                        .filter(|_| keep_disks)
-                        .map(|disk| format!("; {} on {} is kept", disk.path, disk.volume)),
-                )
-                .collect();
-            if !output::confirm(c.yes, &format!("Delete {name}{what}{stays}?"))? {
-                return Ok(ExitCode::FAILURE);
-            }
-            // A clean shutdown matters only to disks that outlive the VM.
-            if is_stopping && !keep_disks && devices.is_empty() {
-                stop::power_off(c, &mut connection, &name).await?;
-            }
-            let request = VmDeleteRequest {
-                change: c.change(),
-                name: name.clone(),
-                keep_disks,
-            };
-            let done = connection.api.vm_delete(request).await?.into_inner();
-            match c.output {
-                Format::Json => output::json(&done)?,
-                Format::Table => output::text(format!("✔ {name}{what} deleted{stays}"))?,
-            }
-            Ok(ExitCode::SUCCESS)
-        }
+        Command::Delete { name, keep_disks } => delete::run(c, &name, keep_disks, false).await,
         Command::Console { name } => console::run(c, name).await,
         Command::Snapshot(command) => snapshot::run(c, command).await,
         Command::Backup(args) => backup::run(c, args).await,

@@ -1,14 +1,15 @@
 //! `clusterctl volume`: manages storage volumes and their files.
 
 mod set;
+pub(super) mod trash;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Subcommand;
 use proto::admin::{
-    FileState, VolumeAddRequest, VolumeAddSharedRequest, VolumeCheckRequest, VolumeFile,
-    VolumeFileLeaveRequest, VolumeFilesRequest, VolumeListRequest, VolumeRemoveRequest,
+    FileState, TrashedFile, VolumeAddRequest, VolumeAddSharedRequest, VolumeCheckRequest,
+    VolumeFile, VolumeFileLeaveRequest, VolumeFilesRequest, VolumeListRequest, VolumeRemoveRequest,
     VolumeShareRequest, VolumeView,
 };
 
@@ -23,6 +24,9 @@ pub(crate) enum AllCommands {
     Released(Command),
     /// Change a volume's address, after its server was renumbered or replaced by a copy.
     Set(set::Args),
+    /// List, restore or permanently delete the disks in the trash.
+    #[command(subcommand)]
+    Trash(trash::Command),
 }
 
 impl AllCommands {
@@ -30,6 +34,7 @@ impl AllCommands {
         match self {
             AllCommands::Released(command) => run(c, command).await,
             AllCommands::Set(args) => set::run(c, args).await,
+            AllCommands::Trash(command) => trash::run(c, command).await,
         }
     }
 }
@@ -119,14 +124,14 @@ Examples:
         /// The file's name, from `volume files`.
         file: String,
     },
-    /// Delete a file that belongs to no VM.
+    /// Delete a file that belongs to no VM. A disk goes to the trash, if the cluster has one.
     DeleteFile {
         /// The volume's name.
         volume: String,
         /// The file's name, from `volume files`.
         file: String,
     },
-    /// Remove a volume that no VM uses. The files on the volume are kept.
+    /// Remove a volume that no VM uses. The files on the volume are kept, including those in its trash.
     Remove {
         /// The volume's name.
         name: String,
@@ -278,10 +283,10 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 Format::Json => output::json(&volumes)?,
                 Format::Table => output::table_with(
                     &[
-                        "NAME", "STATE", "FENCE", "TLS", "SETTLE", "SIZE", "FREE", "LEASES",
-                        "NODES", "URL",
+                        "NAME", "STATE", "FENCE", "TLS", "SETTLE", "SIZE", "FREE", "TRASH",
+                        "LEASES", "NODES", "URL",
                     ],
-                    &["SETTLE", "TLS", "NODES", "LEASES"],
+                    &["SETTLE", "TLS", "NODES", "LEASES", "TRASH"],
                     volumes.iter().map(row).collect(),
                 )?,
             }
@@ -324,15 +329,21 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             }
         }
         Command::DeleteFile { volume, file } => {
-            if !output::confirm(c.yes, &format!("Permanently delete {file} on {volume}?"))? {
+            if !output::confirm(c.yes, &format!("Delete {file} on {volume}?"))? {
                 return Ok(ExitCode::FAILURE);
             }
             keep_or_delete(c, &mut connection, &volume, &file, false).await?;
             if c.output == Format::Table {
-                output::text(format!("✔ {file} is being deleted from {volume}"))?;
+                let is_it = |it: &TrashedFile| it.volume == volume && it.path == file;
+                output::text(match trash::time_left(&mut connection, is_it).await {
+                    Some(time) => format!("✔ {file} is in the trash of {volume} for up to {time}"),
+                    None => format!("✔ {file} is being deleted from {volume}"),
+                })?;
             }
         }
         Command::Remove { name } => {
+            let in_trash = trash::time_left(&mut connection, |file| file.volume == name).await;
+            let also = in_trash.map_or("", |_| ", including those that were in its trash");
             let done = connection
                 .api
                 .volume_remove(VolumeRemoveRequest {
@@ -344,7 +355,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             match c.output {
                 Format::Json => output::json(&done)?,
                 Format::Table => {
-                    output::text(format!("✔ removed volume {name}; its files are kept"))?
+                    output::text(format!("✔ removed volume {name}; its files are kept{also}"))?
                 }
             }
         }
@@ -450,6 +461,7 @@ fn row(volume: &VolumeView) -> Vec<String> {
         } else {
             String::new()
         },
+        output::bytes(volume.trash_bytes),
         volume.leases.to_string(),
         match volume.shared_with.join(", ") {
             others if others.is_empty() => nodes(volume),

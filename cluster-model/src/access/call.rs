@@ -143,6 +143,9 @@ calls! {
     VolumeRemove:    Admin,    Cluster, Changes;
     VolumeFiles:     Operator, Cluster, Reads;
     VolumeFileLeave: Admin,    Cluster, Changes;
+    TrashList:       Operator, Cluster, Reads;
+    TrashRestore:    Admin,    Cluster, Changes;
+    TrashEmpty:      Admin,    Cluster, Changes;
     LeaseList:       Viewer,   Look,    Reads;
 
     ImagePut:        Operator, Cluster, Changes;

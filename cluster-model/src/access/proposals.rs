@@ -20,7 +20,7 @@ use crate::access::authorization::{CallerIdentity, Denied, authorise_tagged};
 use crate::access::call::Call;
 use crate::ids::{LogIndex, MigrationId, Name, NodeId, VmId};
 use crate::replicated::command::remote::RemoteCommand;
-use crate::replicated::command::{Command, Envelope, SchedulingCommand};
+use crate::replicated::command::{Command, Envelope, SchedulingCommand, TrashCommand};
 use crate::replicated::state::{
     ClusterState, Desired, ImageChange, MigrationCause, Node, SnapshotChange,
 };
@@ -227,7 +227,9 @@ impl ClusterState {
                 change: SnapshotChange::Merge(_),
             } => self.vms.get(vm).and_then(|vm| self.merging_node(vm)) == Some(me),
             Command::Snapshot { vm, change } => change.is_owners() && owns(vm),
-            Command::FileGone { volume, .. } | Command::VolumeMeasured { volume, .. } => self
+            Command::FileGone { volume, .. }
+            | Command::VolumeMeasured { volume, .. }
+            | Command::Trash(TrashCommand::Reclaim { volume, .. }) => self
                 .volumes
                 .get(volume)
                 .is_some_and(|volume| volume.reaches(me)),
@@ -302,6 +304,7 @@ impl ClusterState {
             | Command::DefineVm { .. }
             | Command::Wish { .. }
             | Command::LeaveFile { .. }
+            | Command::Trash(_)
             | Command::StopVm { .. }
             | Command::SetDesired { .. }
             | Command::ExportDisks { .. }
@@ -331,6 +334,7 @@ impl ClusterState {
         match command {
             Command::CreateVm { spec, .. } => Some(&spec.tags),
             Command::DeleteVm { vm, .. }
+            | Command::Trash(TrashCommand::PurgeVm { vm })
             | Command::ChangeVm { vm, .. }
             | Command::DefineVm { vm, .. }
             | Command::Wish { vm, .. }
@@ -372,6 +376,7 @@ impl ClusterState {
             | Command::RemoveVolume { .. }
             | Command::CertifyVolume { .. }
             | Command::LeaveFile { .. }
+            | Command::Trash(_)
             | Command::FileGone { .. }
             | Command::VolumeMeasured { .. }
             | Command::StartVm { .. }
@@ -468,6 +473,14 @@ fn call_of(command: &Command) -> Option<Call> {
         Command::Wish { .. } => Some(Call::VmWish),
         Command::SetNetwork { .. } => Some(Call::NetworkSet),
         Command::LeaveFile { .. } => Some(Call::VolumeFileLeave),
+        Command::Trash(command) => match command {
+            TrashCommand::PurgeVm { .. } => Some(Call::VmDelete),
+            TrashCommand::RestoreVm { .. } | TrashCommand::RestoreFile { .. } => {
+                Some(Call::TrashRestore)
+            }
+            TrashCommand::Empty { .. } => Some(Call::TrashEmpty),
+            TrashCommand::Reclaim { .. } | TrashCommand::Age { .. } => None,
+        },
         Command::SetDesired {
             desired: Desired::Running,
             ..

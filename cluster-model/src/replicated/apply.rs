@@ -38,6 +38,7 @@ mod stale_records;
 mod storage_migration;
 #[cfg(test)]
 mod tests;
+mod trash;
 mod trust;
 mod vms;
 mod volume_addresses;

@@ -8,6 +8,7 @@ mod object;
 pub(crate) mod operations;
 pub(crate) mod remote;
 mod scheduling;
+mod trash;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use self::remote::RemoteCommand;
 pub use self::scheduling::SchedulingCommand;
+pub use self::trash::TrashCommand;
 use crate::ids::{
     Incarnation, LogIndex, MigrationId, Name, NodeId, RequestId, Token, VmId, VolumeId,
 };
@@ -282,7 +284,7 @@ pub enum Command {
         /// `None` removes the network.
         network: Option<Network>,
     },
-    /// Deletes a VM that has no owner. Its disk files are deleted as soon as their volumes allow.
+    /// Deletes a VM that has no owner. Its disks go to the trash, or are deleted as soon as their volumes allow.
     DeleteVm {
         vm: VmId,
         /// Keeps the files for use by another VM.
@@ -299,6 +301,8 @@ pub enum Command {
         token: Token,
         keep: bool,
     },
+    /// Restores or deletes files in the trash.
+    Trash(TrashCommand),
     /// Records that a leftover file has been deleted.
     FileGone {
         volume: VolumeId,

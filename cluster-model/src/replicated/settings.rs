@@ -175,6 +175,8 @@ pub struct Settings {
     pub cpu_baseline_amd: CpuBaseline,
     #[serde(skip_serializing_if = "is_default")]
     pub allow_emulation: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    pub trash_retention_s: u32,
 }
 
 // Defaults of level 3 settings. They are omitted from JSON, because older nodes refuse unknown keys.
@@ -232,6 +234,7 @@ impl Default for Settings {
             cpu_baseline_intel: CpuBaseline::default(),
             cpu_baseline_amd: CpuBaseline::default(),
             allow_emulation: false,
+            trash_retention_s: 0,
         }
     }
 }
@@ -272,6 +275,7 @@ impl Settings {
     pub fn for_new_cluster(self) -> Settings {
         Settings {
             balance_auto: true,
+            trash_retention_s: 3 * 86_400,
             ..self
         }
     }

@@ -27,6 +27,7 @@ mod shared_directories;
 mod sharing;
 mod snapshots;
 mod stale_records;
+pub(crate) mod trash;
 mod vm_spec;
 mod vms;
 
@@ -68,6 +69,7 @@ pub use self::snapshots::{
     MergeChange, MergeStage, Quiesce, SavedMemory, Snapshot, SnapshotChange, SnapshotKind,
 };
 pub use self::stale_records::{Comparison, DefinedDisk, DiskChanges, StaleRecord, VolumeListing};
+pub use self::trash::{TrashOrigin, Trashed};
 pub use self::vm_spec::{
     Boot, Definition, Desired, Lease, NicSpec, OnEnd, OnIsolation, Ownership, OwnershipCause,
     PostCopySource, Vm, VmChange, VmSpec,
@@ -198,6 +200,9 @@ pub struct Leftover {
     pub at_ms: u64,
     /// Whether the file is kept for reuse. Otherwise it is deleted as soon as its volume allows.
     pub keep: bool,
+    /// Set on a kept file that is in the trash, and must be restored before it is used.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trash: Option<Box<Trashed>>,
 }
 
 impl Leftover {

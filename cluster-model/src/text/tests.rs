@@ -139,7 +139,7 @@ fn own_phrases(level: u32) -> Vec<String> {
         .concat();
     let input = serde_json::to_string(&(&start.log, &commands)).unwrap();
     let mut found = Vec::new();
-    for command in commands {
+    for command in commands.into_iter().filter(|it| it.level() <= level) {
         let mut world = World {
             state: start.state.clone(),
             ..World::default()

@@ -16,6 +16,7 @@ const HEURISTICS: &[&str] = &[
     "crate::remote::protocol",
     "crate::scheduling",
     "crate::storage::paths",
+    "crate::storage::trash",
 ];
 
 struct Module {

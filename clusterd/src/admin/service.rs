@@ -462,6 +462,9 @@ delegate_rpcs! {
     volume_remove(VolumeRemoveRequest) -> Done;
     volume_files(VolumeFilesRequest) -> VolumeFilesReply;
     volume_file_leave(VolumeFileLeaveRequest) -> Done;
+    trash_list(TrashListRequest) -> TrashListReply;
+    trash_restore(TrashRestoreRequest) -> Done;
+    trash_empty(TrashEmptyRequest) -> Done;
     lease_list(LeaseListRequest) -> LeaseListReply;
     image_list(ImageListRequest) -> ImageListReply;
     image_delete(ImageDeleteRequest) -> Done;

@@ -3,5 +3,6 @@
 pub(super) mod disk_parts;
 pub(super) mod images;
 pub(super) mod owners;
+mod trash;
 pub(super) mod volume_security;
 pub(super) mod volumes;

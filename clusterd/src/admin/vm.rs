@@ -13,8 +13,10 @@ pub(super) mod spec;
 pub(super) mod test_guest;
 mod validation;
 
-use cluster_model::replicated::level::{GUEST_TIMEOUTS, IDENTITY};
-use cluster_model::{Command, Desired, DiskSpec, NodeId, Outcome, Vm, VmId, VmSpec, VmUuid};
+use cluster_model::replicated::level::{GUEST_TIMEOUTS, IDENTITY, TRASH};
+use cluster_model::{
+    Command, Desired, DiskSpec, NodeId, Outcome, TrashCommand, Vm, VmId, VmSpec, VmUuid,
+};
 use proto::admin::{
     Done, VmCreateRequest, VmDeleteRequest, VmListReply, VmListRequest, VmReply, VmStartRequest,
     VmStopRequest,
@@ -265,6 +267,9 @@ impl AdminService {
         if let Some((index, _)) = self.answered(&change)? {
             return Ok(Done { log_index: index.0 });
         }
+        if request.purge && request.keep_disks {
+            return Err(invalid("`purge` and `keep_disks` cannot be combined"));
+        }
         let state = self.cluster_state()?;
         let vm = vm_named(principal, &state, &request.name)?.clone();
         // This comes first, so that nobody is advised to stop a VM that cannot be deleted.
@@ -273,9 +278,12 @@ impl AdminService {
         require_stopped(&vm)?;
         self.check_sole_owner(&state, &vm).await?;
         // A node deletes the files later, once it reaches their volumes.
-        let command = Command::DeleteVm {
-            vm: vm.id,
-            keep_disks: request.keep_disks,
+        let command = match request.purge && state.level >= TRASH {
+            true => Command::Trash(TrashCommand::PurgeVm { vm: vm.id }),
+            false => Command::DeleteVm {
+                vm: vm.id,
+                keep_disks: request.keep_disks,
+            },
         };
         let (index, _) = self.propose(&change, command).await?;
         Ok(Done { log_index: index.0 })

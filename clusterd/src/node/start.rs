@@ -21,7 +21,7 @@ use crate::host::images::{self, ImageImports};
 use crate::host::monitors::Monitors;
 use crate::host::reserved_ports::ReservedPorts;
 use crate::host::watchdog::{self, Watchdog};
-use crate::host::{Host, leftovers, logs, storage_paths, volumes};
+use crate::host::{Host, leftovers, logs, storage_paths, trash, volumes};
 use crate::identity::Identity;
 use crate::lease::heartbeat;
 use crate::lease::leader::{self, Leader};
@@ -318,6 +318,9 @@ impl NodeHandle {
             dialer.clone(),
         ));
         self.spawn(leftovers::delete(me.node, log.clone(), host.clone()));
+        self.spawn(trash::age(me.node, log.clone()));
+        self.spawn(trash::reclaim(me.node, log.clone(), host.clone()));
+        self.spawn(trash::fence(me.node, log.clone(), host.clone()));
         self.spawn(images::give_up_stranded(
             me.node,
             log.clone(),

@@ -56,6 +56,7 @@ impl Cluster {
         }
         // An automatic migration would make the next step's refusals unpredictable.
         client.query("cluster set balance_auto=false")?;
+        runtime.block_on(crate::cluster::turn_off_trash(&local))?;
         for kind in [SignalKind::interrupt(), SignalKind::terminate()] {
             runtime.spawn(async move {
                 if let Ok(mut signals) = signal(kind) {

@@ -87,6 +87,7 @@ fn ipv6_cluster_uses_its_migration_networks() -> anyhow::Result<()> {
     runtime.block_on(async {
         let local = LocalCluster::up(plan, 3, |_| {}).await?;
         let mut cluster = TestCluster::around(local, folder).await?;
+        tests::cluster::turn_off_trash(&cluster.local).await?;
         let outcome = over_its_networks(&cluster, &members).await;
         if outcome.is_err()
             && let Some(kept) = cluster.keep_logs()

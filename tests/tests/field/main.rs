@@ -37,6 +37,7 @@ mod snapshots;
 mod stale_records;
 mod storage;
 mod storage_moves;
+mod trash;
 mod typed_input;
 mod watchdogs;
 

@@ -108,6 +108,7 @@ const OPERATOR: &[&str] = &[
     "NodeLabel",
     "RuleSet",
     "VolumeFiles",
+    "TrashList",
 ];
 const ADMIN: &[&str] = &[
     "RemoteAdd",
@@ -128,6 +129,8 @@ const ADMIN: &[&str] = &[
     "VolumeSet",
     "VolumeRemove",
     "VolumeFileLeave",
+    "TrashRestore",
+    "TrashEmpty",
     "JoinTokenList",
     "JoinTokenRevoke",
     "TokenCreate",
@@ -152,6 +155,7 @@ const READS: &[&str] = &[
     "VmDisks",
     "VmBackup",
     "VolumeFiles",
+    "TrashList",
     "ImageVerify",
     "JoinTokenList",
     "TokenList",

@@ -123,6 +123,14 @@ fn rule(command: &Command) -> Rule {
             | RemoteCommand::AcquireVm { .. } => Rule::Cluster(Role::Admin),
             _ => Rule::Never,
         },
+        Command::Trash(command) => match command {
+            TrashCommand::PurgeVm { .. } => Rule::Machine(Role::Operator),
+            TrashCommand::RestoreVm { .. }
+            | TrashCommand::RestoreFile { .. }
+            | TrashCommand::Empty { .. } => Rule::Cluster(Role::Admin),
+            TrashCommand::Reclaim { .. } => Rule::Own,
+            TrashCommand::Age { .. } => Rule::Never,
+        },
         Command::Operation(_) => Rule::Machine(Role::Operator),
         Command::AbortMigration { .. } => Rule::OwnOrMachine(Role::Operator),
         Command::Snapshot { change, .. } => match change {
@@ -287,7 +295,10 @@ fn learner_proposes_only_its_own_changes() {
         // Any node may add a note under its own name, or report on a volume that it reaches.
         let own = matches!(
             command,
-            Command::Note { .. } | Command::FileGone { .. } | Command::VolumeMeasured { .. }
+            Command::Note { .. }
+                | Command::FileGone { .. }
+                | Command::VolumeMeasured { .. }
+                | Command::Trash(TrashCommand::Reclaim { .. })
         );
         let taken = scene.hands(me, "node/l1", None, &command);
         assert_eq!(taken.is_ok(), own, "{command:?}");

@@ -1,5 +1,6 @@
 //! Passes each command to the function that applies it.
 
+use super::vms::Disposal;
 use super::{Applied, Entry};
 use crate::FIRST_NODE;
 use crate::replicated::command::Command;
@@ -134,7 +135,11 @@ impl ClusterState {
             Command::SetNetwork { name, network } => {
                 self.set_network(entry, name, network.as_ref())
             }
-            Command::DeleteVm { vm, keep_disks } => self.delete_vm(entry, *vm, *keep_disks),
+            Command::DeleteVm { vm, keep_disks } => match keep_disks {
+                true => self.delete_vm(entry, *vm, Disposal::Keep),
+                false => self.delete_vm(entry, *vm, Disposal::Trash),
+            },
+            Command::Trash(command) => self.apply_trash(entry, command),
             Command::LeaveFile {
                 volume,
                 path,

@@ -53,6 +53,9 @@ impl ClusterState {
     /// Lifts the hold on the VMs that waited for this incarnation to end, and returns them.
     pub(super) fn free_unfenced(&mut self, node: NodeId, incarnation: Incarnation) -> Vec<VmId> {
         let ended = Unfenced { node, incarnation };
+        for trashed in self.leftovers.values_mut().flat_map(|it| &mut it.trash) {
+            trashed.unfenced.remove(&ended);
+        }
         let mut freed = Vec::new();
         self.vms.update(Key::Unfenced, |vm| {
             if vm.unfenced == Some(ended) {

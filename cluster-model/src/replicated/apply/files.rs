@@ -5,6 +5,8 @@
 //!        └ with keep_disks ──► kept ──► attached to another VM
 //!  adopted by an administrator ──► kept, or awaiting deletion
 //! ```
+//!
+//! In a cluster that has a trash, a disk passes through [`super::trash`] before it awaits deletion.
 
 use super::snapshots::left_files;
 use super::{Applied, Entry};
@@ -14,7 +16,8 @@ use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::remotes::ExportState;
 use crate::replicated::state::{
-    ClusterState, Disk, DiskSpec, Key, LEFTOVERS_MAX, Leftover, Liveness, NodeRole, Vm, Volume,
+    ClusterState, Disk, DiskSpec, Key, LEFTOVERS_MAX, Leftover, Liveness, NodeRole, TrashOrigin,
+    Vm, Volume,
 };
 use crate::text::text;
 
@@ -57,6 +60,7 @@ impl ClusterState {
                 at_ms: entry.at_ms,
                 // A file whose creation never completed is deleted.
                 keep: anothers || (keep && disk.made),
+                trash: None,
             };
             self.leftovers
                 .insert(Leftover::key(disk.volume, &disk.path), leftover);
@@ -140,6 +144,12 @@ impl ClusterState {
                 problem: text!(FileMayBeGone, path, name),
             });
         }
+        if self.trashed(volume, path).is_some() {
+            return match keep {
+                true => self.restore_file(entry, volume, path),
+                false => Ok(Outcome::Nothing),
+            };
+        }
         if self.leftovers.len() >= LEFTOVERS_MAX && !self.leftovers.contains_key(&key) {
             return Err(Rejection::TooLarge {
                 what: text!(LimitUnusedFiles).into(),
@@ -152,20 +162,25 @@ impl ClusterState {
         };
         // The next owner must claim the file with a higher token than it ever had.
         self.token_last = self.token_last.max(token);
-        self.leftovers.insert(
-            key,
-            Leftover {
-                volume,
-                path: path.to_owned(),
-                size_bytes,
-                of,
-                since: token,
-                token,
-                at_ms: entry.at_ms,
-                keep,
-            },
-        );
+        let mut left = Leftover {
+            volume,
+            path: path.to_owned(),
+            size_bytes,
+            of,
+            since: token,
+            token,
+            at_ms: entry.at_ms,
+            keep,
+            trash: None,
+        };
+        // A snapshot's file is useless without its record, and a file that awaits deletion may be gone.
+        if !goes && !path.ends_with(".snap") {
+            left.move_to_trash(self.trash_record(entry, TrashOrigin::DeletedFile));
+        }
+        let is_trashed = left.trash.is_some();
+        self.leftovers.insert(key, left);
         let (kind, words) = match keep {
+            false if is_trashed => ("file.trashed", text!(FileTrashed)),
             true => ("file.kept", text!(FileKept)),
             false => ("file.to-delete", text!(FileToBeDeleted)),
         };
@@ -289,6 +304,9 @@ impl ClusterState {
             })
         };
         match left {
+            Some(known) if known.trash.is_some() => {
+                bad(text!(FileInTrash, path = disk.path, volume = disk.volume))
+            }
             Some(known) if !known.keep => bad(text!(
                 FileBeingDeleted,
                 path = disk.path,

@@ -177,6 +177,7 @@ impl ClusterState {
             token: gone.token,
             at_ms: entry.at_ms,
             keep,
+            trash: None,
         };
         self.leftovers
             .insert(Leftover::key(left.volume, &left.path), left);
@@ -212,7 +213,8 @@ impl ClusterState {
             left.keep && left.of == name.as_str() && left.path == file_of(name, left.token)
         };
         let known = self.leftovers.values_mut().find(is_it);
-        known.ok_or_else(|| unknown("image", name))?.keep = false;
+        let known = known.ok_or_else(|| unknown("image", name))?;
+        (known.keep, known.trash) = (false, None);
         Ok(Outcome::Nothing)
     }
 

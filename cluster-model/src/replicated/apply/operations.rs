@@ -286,6 +286,7 @@ impl ClusterState {
                     token: file.token,
                     at_ms: entry.at_ms,
                     keep,
+                    trash: None,
                 };
                 let key = Leftover::key(file.volume, &file.path);
                 self.leftovers.insert(key, leftover);

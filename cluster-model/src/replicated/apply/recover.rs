@@ -67,9 +67,9 @@ impl ClusterState {
         for vm in unowned {
             self.change_owner(entry, vm, None, OwnershipCause::NodeLost, true)?;
         }
-        // A file that awaited deletion may have been reused since.
+        // A file that awaited deletion, or was in the trash, may have been reused since.
         for left in self.leftovers.values_mut() {
-            left.keep = true;
+            (left.keep, left.trash) = (true, None);
         }
         let vms: Vec<VmId> = self.vms.keys().copied().collect();
         let void = vms.into_iter().map(|vm| self.distrust_record(entry, vm));

@@ -444,6 +444,7 @@ pub(super) fn left_files(
         token,
         at_ms,
         keep: false,
+        trash: None,
     })
 }
 

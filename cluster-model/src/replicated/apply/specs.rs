@@ -379,6 +379,10 @@ impl ClusterState {
             // A device already exists, and the cluster creates nothing on it.
             _ if volume.is_device() => (true, None, Token::NONE),
             DiskSource::Existing => (true, None, self.existing(disk, left, &field)?.since),
+            _ if left.is_some_and(|left| left.trash.is_some()) => {
+                let problem = text!(PathInTrash, path = disk.path, volume = disk.volume);
+                return bad(&field, problem);
+            }
             _ if left.is_some() => {
                 let of = left.map_or("", |left| &left.of);
                 return bad(

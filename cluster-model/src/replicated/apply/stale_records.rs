@@ -105,6 +105,7 @@ impl ClusterState {
                 token: self.token_last,
                 at_ms: entry.at_ms,
                 keep: true,
+                trash: None,
             };
             self.leftovers
                 .insert(Leftover::key(file.volume, &file.path), kept);

@@ -14,7 +14,7 @@ use crate::replicated::event::{Object, Severity, counted};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::{
-    ClusterState, Disk, LEFTOVERS_MAX, Leftover, MigrationState, OwnershipCause,
+    ClusterState, Disk, LEFTOVERS_MAX, Leftover, MigrationState, OwnershipCause, TrashOrigin,
 };
 use crate::text::text;
 
@@ -66,6 +66,7 @@ impl ClusterState {
             return Ok(());
         }
         let mut left = Vec::new();
+        let trashed = self.trash_record(entry, TrashOrigin::MovedDisk { vm });
         let known = self.vm_mut(vm)?;
         let mut moved = known.with_moved_files(&files);
         let new = moved.snapshots.iter_mut().flat_map(|it| &mut it.files);
@@ -78,7 +79,7 @@ impl ClusterState {
         {
             if !new.made {
                 new.made = true;
-                left.push(Leftover {
+                let mut original = Leftover {
                     volume: old.volume,
                     path: old.path.clone(),
                     size_bytes: old.size_bytes,
@@ -87,7 +88,10 @@ impl ClusterState {
                     token,
                     at_ms: entry.at_ms,
                     keep: false,
-                });
+                    trash: None,
+                };
+                original.move_to_trash(trashed.clone().filter(|_| known.disks.contains(old)));
+                left.push(original);
             }
         }
         // Change trackers of the old disks do not apply to the copies.
@@ -138,7 +142,7 @@ impl ClusterState {
         Ok(Outcome::Token(token))
     }
 
-    /// Schedules the originals of migrated disks for deletion.
+    /// Schedules the originals of migrated disks for deletion, or for the trash.
     pub(super) fn leave_old_disks(&mut self, vm: VmId) {
         let Some(known) = self.vms.get_mut(&vm) else {
             return;
@@ -173,6 +177,7 @@ impl ClusterState {
                 token,
                 at_ms: entry.at_ms,
                 keep: false,
+                trash: None,
                 path: disk.path,
             };
             let key = Leftover::key(left.volume, &left.path);

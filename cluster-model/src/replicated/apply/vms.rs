@@ -18,6 +18,15 @@ use crate::text::text;
 
 pub(super) const VMS_MAX: usize = 100_000;
 
+/// What happens to the disks of a deleted VM.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Disposal {
+    Keep,
+    /// They go to the trash if the cluster has one, and are deleted otherwise.
+    Trash,
+    Delete,
+}
+
 impl Vm {
     /// The record of a new VM, which is numbered by the entry that creates it.
     pub(super) fn created(
@@ -194,7 +203,7 @@ impl ClusterState {
         &mut self,
         entry: &mut Entry<'_>,
         vm: VmId,
-        keep_disks: bool,
+        disposal: Disposal,
     ) -> Applied {
         let known = self.vm(vm)?;
         known.check_unprotected()?;
@@ -211,15 +220,17 @@ impl ClusterState {
                 max: LEFTOVERS_MAX as u64,
             });
         }
-        let keep_disks = keep_disks || known.has_unverified_files();
+        let keep_disks = disposal == Disposal::Keep || known.has_unverified_files();
         let volumes = known.disks.iter().map(|disk| &disk.volume);
         let devices =
             volumes.filter_map(|volume| self.volumes.get(volume).filter(|it| it.is_device()));
         let devices: String = devices
             .map(|device| text!(DeviceKeepsContent, device = device.name))
             .collect();
+        let mut is_trashed = false;
         if let Some(gone) = self.forget_vm(vm) {
             self.leave_disks(entry, &gone, keep_disks);
+            is_trashed = disposal == Disposal::Trash && self.trash_disks_of(entry, &gone);
         }
         self.note(
             entry,
@@ -228,6 +239,7 @@ impl ClusterState {
             "vm.deleted",
             match keep_disks {
                 true => text!(VmDeletedKeepingDisks, name, devices),
+                false if is_trashed => text!(VmDeletedToTrash, name, devices),
                 false => text!(VmDeleted, name, devices),
             },
             None,

@@ -1,7 +1,7 @@
 //! Names the object of a command, for audit records and authorization errors.
 
-use super::Command;
 use super::remote::RemoteCommand;
+use super::{Command, TrashCommand};
 use crate::ids::{MigrationId, NodeId, VmId, VolumeId};
 use crate::replicated::event::Object;
 use crate::replicated::state::ClusterState;
@@ -52,6 +52,14 @@ impl Command {
                 format!("{}/{path}", named_volume(state, *volume))
             }
             Command::VolumeMeasured { volume, .. } => named_volume(state, *volume),
+            Command::Trash(command) => match command {
+                TrashCommand::PurgeVm { vm } => named_vm(state, *vm),
+                TrashCommand::RestoreVm { name, .. } => format!("vm/{name}"),
+                TrashCommand::RestoreFile { volume, .. }
+                | TrashCommand::Empty { volume, .. }
+                | TrashCommand::Reclaim { volume, .. } => named_volume(state, *volume),
+                TrashCommand::Age { .. } => String::new(),
+            },
             Command::Image { name, .. } => format!("image/{name}"),
             Command::CreateVm { name, .. } => format!("vm/{name}"),
             Command::DeleteVm { vm, .. }

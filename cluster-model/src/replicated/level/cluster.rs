@@ -36,6 +36,7 @@ levels! {
         cpu_baseline_intel = CPU_BASELINES,
         cpu_baseline_amd = CPU_BASELINES,
         allow_emulation = QEMU_CHANGES,
+        trash_retention_s = TRASH,
         hot_guest = HOT_GUESTS,
         migration_transport = TRANSPORTS,
         migration_bandwidth_mib_s = TRANSPORTS,

@@ -2,7 +2,7 @@
 
 use super::table::levels;
 use crate::feature_levels::*;
-use crate::replicated::command::{Command, ReleaseReason};
+use crate::replicated::command::{Command, ReleaseReason, TrashCommand};
 use crate::replicated::state::{Comparison, DiskChanges, is_device};
 
 levels! {
@@ -37,6 +37,7 @@ levels! {
         SetNetwork { name, network } = DAILY_VERBS,
         DeleteVm { vm, keep_disks } = FIRST,
         LeaveFile { volume, path, size_bytes, token, keep } = FIRST,
+        Trash(command) = TRASH,
         FileGone { volume, path, token } = FIRST,
         VolumeMeasured { volume, larger, comparison = COMPARED_RECORDS } = LOSSLESS_RECOVERY,
         SetDesired { vm, desired, forced, on } = FIRST,
@@ -87,6 +88,14 @@ levels! {
     }
     struct Comparison = COMPARED_RECORDS { as_of, created, changed }
     struct DiskChanges = COMPARED_RECORDS { added, removed }
+    enum TrashCommand {
+        PurgeVm { vm } = TRASH,
+        RestoreVm { deletion, name } = TRASH,
+        RestoreFile { volume, path } = TRASH,
+        Empty { volume, through, path } = TRASH,
+        Reclaim { volume, through } = TRASH,
+        Age { since, elapsed_s } = TRASH,
+    }
     enum ReleaseReason {
         Stopped = FIRST,
         StoppedUndrained = FIRST,

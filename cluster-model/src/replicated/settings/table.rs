@@ -253,6 +253,16 @@ pub const SETTINGS: &[Setting] = settings! {
         title: "Quarantine duration",
         hint: "After the node's last loss.",
     }
+    trash_retention_s in Recovery(5) {
+        meaning: "How long deleted disks stay in the trash, from which they can be restored.",
+        details: "A change also applies to the disks that are already there. With 0, disks are deleted immediately. In a \
+                  cluster created by an earlier release, it is 0 until you set it.",
+        allowed: Allowed::Range(0, 31_536_000),
+        unit: Some("s"),
+        zero: Some("No trash"),
+        title: "Keep deleted disks for",
+        hint: "A volume that is almost full deletes them earlier.",
+    }
     cpu_baseline_intel in Placement(1) {
         meaning: "The CPU of QEMU guests on Intel hosts, unless they set `--cpu-model`.",
         details: "`auto` selects the features that the hosts share. A change applies at each VM's next start; see `clusterctl cpu`.",

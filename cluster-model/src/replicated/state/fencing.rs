@@ -25,13 +25,14 @@ impl ClusterState {
     /// Returns the lost hosts that must be powered off before their VMs can fail over.
     pub fn to_switch_off(&self) -> BTreeSet<Unfenced> {
         let waits = self.vms.with(Key::Unfenced).filter_map(|vm| vm.unfenced);
-        let is_lost = |unfenced: &Unfenced| {
-            let node = self.nodes.get(&unfenced.node);
-            node.is_some_and(|node| {
-                node.incarnation == unfenced.incarnation
-                    && matches!(node.liveness, Liveness::Lost | Liveness::Quarantined)
-            })
-        };
-        waits.filter(is_lost).collect()
+        waits.filter(|host| self.is_lost(host)).collect()
+    }
+
+    /// Whether this incarnation is the host's latest one, and is lost.
+    pub(crate) fn is_lost(&self, host: &Unfenced) -> bool {
+        self.nodes.get(&host.node).is_some_and(|node| {
+            node.incarnation == host.incarnation
+                && matches!(node.liveness, Liveness::Lost | Liveness::Quarantined)
+        })
     }
 }

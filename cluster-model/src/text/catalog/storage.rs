@@ -106,6 +106,27 @@ messages! {
     // apply/snapshots/merge.rs
     RekeyedForMerge(name, new) "{name} takes token {new} to merge a deleted snapshot"
 
+    // apply/trash.rs
+    VmDeletedToTrash(name, devices) "{name}; its disks are in the trash{devices}"
+    FileTrashed "was moved to the trash"
+    FileInTrash(path, volume)
+        "{path} on {volume} is in the trash; restore it first: clusterctl volume trash restore {volume} {path}"
+    PathInTrash(path, volume)
+        "a deleted disk in the trash of {volume} has the name {path}; choose another name, or delete that disk permanently: clusterctl volume trash empty {volume} {path}"
+    FileNotInTrash(path, volume) "{path} is not in the trash of {volume}; see: clusterctl volume trash list {volume}"
+    VmNotInTrash(name) "the disks for {name} are no longer in the trash; see: clusterctl volume trash list"
+    TrashLacksDisk(path, volume)
+        "{path} on {volume} was deleted or reused, so the VM cannot be restored; restore its other disks one by one: clusterctl volume trash restore VOLUME FILE"
+    TrashUnfenced(path, volume, node)
+        "{volume} has fence class none, so {node} may still write to {path}; make sure that {node} is powered off, then run: clusterctl node confirm-off {node}"
+    FileRestored(path, volume) "{path} on {volume} was restored from the trash, and can be attached to a VM"
+    VmRestoredFromTrash(name) "{name} was restored from the trash"
+    TrashEmptied(files, volume, reason) "{files} in the trash of {volume} will be deleted: {reason}"
+    TrashEmptiedByUser "requested by a user"
+    TrashExpired "the retention time has passed"
+    TrashReclaimed "the volume is almost full"
+    TrashOverflowed "the trash has too many files"
+
     // apply/volume_addresses.rs
     FieldVolume "volume"
     DeviceHasNoAddress(name) "{name} is a device, whose address cannot change"

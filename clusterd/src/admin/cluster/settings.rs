@@ -94,6 +94,7 @@ fn reply(settings: &Settings) -> Result<SettingsReply, Status> {
     settings.cpu_baseline_intel = Some(stored.cpu_baseline_intel.to_string());
     settings.cpu_baseline_amd = Some(stored.cpu_baseline_amd.to_string());
     settings.allow_emulation = Some(stored.allow_emulation);
+    settings.trash_retention_s = Some(stored.trash_retention_s);
     Ok(SettingsReply {
         settings: Some(settings),
     })

@@ -142,7 +142,7 @@ fn check_files_exist(state: &ClusterState, vm: &Vm, spec: &VmSpec) -> Result<(),
             .find(|it| it.name.as_str() == disk.volume);
         volume.is_some_and(|volume| {
             let is_kept = state.leftovers.get(&Leftover::key(volume.id, &disk.path));
-            let is_kept = is_kept.is_some_and(|left| left.keep);
+            let is_kept = is_kept.is_some_and(|left| left.keep && left.trash.is_none());
             !volume.is_device() && !is_kept && state.disk_user(volume.id, &disk.path).is_none()
         })
     };

@@ -253,6 +253,8 @@ impl AdminService {
                         .into();
                         view.free_bytes = probe.free_bytes;
                         view.size_bytes = probe.size_bytes;
+                        let used_bytes = probe.size_bytes.saturating_sub(probe.free_bytes);
+                        view.trash_bytes = view.trash_bytes.min(used_bytes);
                     }
                     Ok(probe) => {
                         view.state = VolumeState::Unreachable.into();
@@ -382,7 +384,21 @@ impl AdminService {
         let state = self.cluster_state()?;
         let volume = volume_named(&state, &request.volume)?;
         let disks = self.disks_on(&state, volume).await?;
-        let Some(disk) = disks.into_iter().find(|disk| disk.path == request.path) else {
+        // A recovered state may list a file that has been deleted since, and whose name stays reserved.
+        let recorded = state
+            .leftovers
+            .values()
+            .filter(|it| it.volume == volume.id && !request.keep);
+        let recorded = recorded.map(|file| ListedDisk {
+            path: file.path.clone(),
+            size_bytes: file.size_bytes,
+            token: file.token.0,
+        });
+        let Some(disk) = disks
+            .into_iter()
+            .chain(recorded)
+            .find(|disk| disk.path == request.path)
+        else {
             return Err(status(
                 Code::NotFound,
                 "E-NOTFOUND",

@@ -33,6 +33,9 @@ pub fn volume(state: &ClusterState, volume: &Volume) -> VolumeView {
         state: VolumeState::Unknown.into(),
         size_bytes: volume.size_bytes,
         free_bytes: 0,
+        trash_bytes: (state.trash_on(volume.id))
+            .map(|(file, _)| file.size_bytes)
+            .sum(),
         leases: u32::try_from(leases).unwrap_or(u32::MAX),
         nodes: volume
             .nodes
@@ -70,6 +73,7 @@ pub fn volume_file(state: &ClusterState, volume: &Volume, disk: &ListedDisk) -> 
             FileState::Temporary,
             operation.map_or_else(String::new, |id| id.to_string()),
         ),
+        (None, Some(left)) if left.trash.is_some() => (FileState::Trashed, left.of.clone()),
         (None, Some(left)) if left.keep => (FileState::Kept, left.of.clone()),
         (None, Some(left)) => (FileState::Deleting, left.of.clone()),
         (None, None) => (FileState::Unknown, String::new()),

@@ -6,11 +6,11 @@
 
 use std::time::Duration;
 
-use cluster_model::{ClusterState, Disk, Token, Vm, VmId};
+use cluster_model::{ClusterState, Disk, Leftover, Token, Vm, VmId};
 use proto::broker as wire;
 
 use super::error::BrokerError;
-use super::requests::{file, files, wire_files};
+use super::requests::{file, files, volume, wire_files};
 use super::{Broker, PROBE_TIMEOUT};
 
 /// A claim that takes longer burns its token.
@@ -58,6 +58,27 @@ impl Broker {
             Ok(reply) => Err(claim_error(vm, token, reply.refused, reply.error)),
             Err(error) => Err(claim_error(vm, token, false, error.to_string())),
         }
+    }
+
+    /// Claims a file of no VM under its newest token. Nothing runs under that token, so this may be repeated.
+    pub(crate) async fn claim_leftover(
+        &self,
+        state: &ClusterState,
+        file: &Leftover,
+    ) -> Result<wire::ClaimReply, BrokerError> {
+        let files = state.volumes.get(&file.volume).map(|known| wire::File {
+            volume: Some(volume(state, known, &self.relays)),
+            path: file.path.clone(),
+        });
+        let request = wire::ClaimRequest {
+            files: files.into_iter().collect(),
+            token: file.token.0,
+        };
+        self.ensure().await?;
+        let reply = self.call("claim", CLAIM_TIMEOUT, |mut client| async move {
+            client.claim(request).await
+        });
+        reply.await
     }
 
     /// Checks that the storage responds for all of a VM's files, and returns their newest token. Changes nothing.

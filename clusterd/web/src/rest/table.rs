@@ -148,6 +148,9 @@ pub fn routes() -> Vec<Route> {
         post("/v1/volumes/{volume}/take-over", "RemoteTakeOver"),
         get("/v1/volumes/{volume:name}/files", "VolumeFiles"),
         post("/v1/volumes/{volume}/files/leave", "VolumeFileLeave"),
+        get("/v1/trash", "TrashList"),
+        post("/v1/trash/restore", "TrashRestore"),
+        post("/v1/trash/empty", "TrashEmpty"),
         get("/v1/leases", "LeaseList"),
 
         get("/v1/images", "ImageList"),

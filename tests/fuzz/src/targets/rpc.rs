@@ -294,6 +294,7 @@ fn seeds() -> Vec<Vec<u8>> {
         change: change("7"),
         name: "web-1".into(),
         keep_disks: true,
+        purge: false,
     };
     let run = admin::BalanceRunRequest {
         change: change("8"),

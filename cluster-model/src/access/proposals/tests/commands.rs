@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::ids::{Incarnation, MigrationId, Name, NodeId, SnapshotId, Token, VmId, VolumeId};
 use crate::remote::RemoteCommand;
-use crate::replicated::command::{Command, ReleaseReason, SchedulingCommand};
+use crate::replicated::command::{Command, ReleaseReason, SchedulingCommand, TrashCommand};
 use crate::replicated::event::{AlertKind, Severity, Why};
 use crate::replicated::settings::Settings;
 use crate::replicated::state::{
@@ -333,6 +333,28 @@ pub(crate) fn every_command(node: NodeId, vm: VmId, migration: MigrationId) -> V
         }),
         image(ImageChange::Leave { token, keep: true }),
         image(ImageChange::Delete),
+        Command::Trash(TrashCommand::PurgeVm { vm }),
+        Command::Trash(TrashCommand::RestoreVm {
+            deletion: crate::ids::LogIndex(1),
+            name: name("restored"),
+        }),
+        Command::Trash(TrashCommand::RestoreFile {
+            volume: VolumeId(1),
+            path: "old.raw".into(),
+        }),
+        Command::Trash(TrashCommand::Empty {
+            volume: VolumeId(1),
+            through: crate::ids::LogIndex(1),
+            path: None,
+        }),
+        Command::Trash(TrashCommand::Reclaim {
+            volume: VolumeId(3),
+            through: crate::ids::LogIndex(1),
+        }),
+        Command::Trash(TrashCommand::Age {
+            since: crate::ids::LogIndex(1),
+            elapsed_s: 1,
+        }),
         Command::RelocateVolume {
             volume: VolumeId(1),
             url: "nfs://10.0.0.2/baton".into(),

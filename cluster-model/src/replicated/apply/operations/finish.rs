@@ -7,6 +7,7 @@ use crate::replicated::rejection::Rejection;
 use crate::replicated::state::operations::{NewVm, Operation, SourceFiles, TRACKERS_MAX, Task};
 use crate::replicated::state::{
     ClusterState, Desired, Disk, DiskSource, Image, Leftover, OwnershipCause, SnapshotKind,
+    TrashOrigin,
 };
 use crate::replicated::trust::Sha256;
 use crate::text::text;
@@ -124,10 +125,12 @@ impl ClusterState {
             .flat_map(|source| source.to_copy(to));
         let copies: Vec<_> = originals.map(|it| it.id).zip(&operation.files).collect();
         let (newest_token, at_ms) = (self.token_last, entry.at_ms);
+        let trashed = self.trash_record(entry, TrashOrigin::MovedDisk { vm });
         let known = self.vm_mut(vm)?;
         let (of, mut left) = (known.name.to_string(), Vec::new());
+        let disks = known.disks.clone();
         let mut leave = |file: &Disk| {
-            left.push(Leftover {
+            let mut original = Leftover {
                 volume: file.volume,
                 path: file.path.clone(),
                 size_bytes: file.size_bytes,
@@ -136,7 +139,14 @@ impl ClusterState {
                 token: newest_token,
                 at_ms,
                 keep: false,
-            });
+                trash: None,
+            };
+            original.move_to_trash(
+                trashed
+                    .clone()
+                    .filter(|_| file.made && disks.contains(file)),
+            );
+            left.push(original);
         };
         // A disk that has moved starts a new backup chain, so its trackers are useless.
         let trackers = known

@@ -2,6 +2,7 @@
 
 use crate::ids::{DiskId, OperationId, VmId};
 use crate::replicated::apply::Entry;
+use crate::replicated::apply::vms::Disposal;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::state::operations::Task;
 use crate::replicated::state::{ClusterState, Desired, Leftover};
@@ -53,7 +54,7 @@ impl ClusterState {
             let attached: Vec<_> = attached
                 .map(|disk| Leftover::key(disk.volume, &disk.path))
                 .collect();
-            self.delete_vm(entry, test_vm, false)?;
+            self.delete_vm(entry, test_vm, Disposal::Delete)?;
             for key in attached {
                 if let Some(file) = self.leftovers.get_mut(&key) {
                     file.keep = true;

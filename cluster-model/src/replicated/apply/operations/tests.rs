@@ -395,6 +395,24 @@ fn disk_move_needs_an_unchanged_vm() {
 }
 
 #[test]
+fn disk_move_puts_only_the_original_disks_into_the_trash() {
+    let mut scene = Scene::new(FenceClass::GidToken);
+    scene.world.settings(|it| it.trash_retention_s = 60);
+    let (vm, to) = (scene.vm, scene.add_volume("local"));
+    let change = SnapshotChange::Take {
+        name: name("s"),
+        keeps: SnapshotKind::Contents,
+    };
+    scene.world.done(Command::Snapshot { vm, change });
+    let snapshot = scene.world.vm(vm).snapshots[0].files[0].path.clone();
+    let id = scene.start(Task::MoveDisks { vm, to });
+    scene.complete(id);
+    let trash = scene.world.state.trash().map(|(file, _)| &*file.path);
+    assert_eq!(trash.collect::<Vec<_>>(), ["db.raw"]);
+    assert!(scene.is_doomed(&snapshot));
+}
+
+#[test]
 fn schedule_alerts_until_backup_succeeds() {
     let mut scene = Scene::new(FenceClass::GidToken);
     scene.world.now_ms = 100 * DAY_MS;

@@ -27,7 +27,7 @@ use crate::replicated::state::remotes::{
 };
 use crate::replicated::state::{
     ClusterState, Desired, Key, Leftover, Liveness, Migration, MigrationCause, MigrationOptions,
-    MigrationState, NodeRole, OwnershipCause, SnapshotKind, Vm,
+    MigrationState, NodeRole, OwnershipCause, SnapshotKind, TrashOrigin, Vm,
 };
 use crate::text::text;
 
@@ -346,8 +346,10 @@ impl ClusterState {
             if self.level >= COMPARED_RECORDS && self.remotes.is_recovered(&export) {
                 self.keep_unverified_files(entry, vm, &std::mem::take(&mut files));
             }
+            let trashed = self.trash_record(entry, TrashOrigin::MovedDisk { vm: vm.id });
             for file in &files {
-                let leftover = Leftover {
+                let is_disk = file.made && vm.disks.contains(file);
+                let mut leftover = Leftover {
                     volume: file.volume,
                     path: file.path.clone(),
                     size_bytes: file.size_bytes,
@@ -355,8 +357,10 @@ impl ClusterState {
                     since: file.since,
                     token: vm.ownership.token,
                     at_ms: entry.at_ms,
-                    keep: keep_files && file.made && vm.disks.contains(file),
+                    keep: keep_files && is_disk,
+                    trash: None,
                 };
+                leftover.move_to_trash(trashed.clone().filter(|_| is_disk));
                 if self.volumes.contains_key(&file.volume) {
                     self.leftovers
                         .insert(Leftover::key(file.volume, &file.path), leftover);

@@ -53,6 +53,7 @@ export function VolumePage({ name }: { name: string }) {
                   items={{
                     Location: <code>{volume.url}</code>,
                     Used: <Usage volume={volume} />,
+                    Trash: volume.trash_bytes > 0 && `Up to ${bytes(volume.trash_bytes)} reclaimable`,
                     Nodes: list(volume.nodes, "All"),
                     TLS: volume.url.startsWith("nfs:") && (volume.tls ? "Required" : "Off"),
                     [volume.borrowed ? "Owned by" : "Shared with"]:
@@ -81,14 +82,18 @@ export function VolumePage({ name }: { name: string }) {
 
 type File = Schema<"VolumeFile">;
 
-const FILE_STATES: Partial<Record<File["state"], string>> = { unknown: "Orphaned", kept: "Retained" };
+const FILE_STATES: Partial<Record<File["state"], string>> = {
+  unknown: "Orphaned",
+  kept: "Retained",
+  trashed: "In the trash",
+};
 
 function leave(volume: string, path: string, keep: boolean) {
   confirm({
     title: `${keep ? "Retain" : "Delete"} ${path}`,
     text: keep
       ? "The file is kept, and a new VM can use it as an existing disk."
-      : "The file and its data are deleted permanently.",
+      : "A disk goes to the trash, if the cluster has one. Otherwise the file is deleted permanently.",
     action: keep ? "Retain file" : "Delete file",
     danger: !keep,
     operation: "VolumeFileLeave",
@@ -129,7 +134,7 @@ function Files({ volume }: { volume: string }) {
       kind: "actions",
       cell: ({ path, state }) => (
         <>
-          {state === "unknown" && (
+          {(state === "unknown" || state === "trashed") && (
             <Button small operation="VolumeFileLeave" onClick={() => leave(volume, path, true)}>
               Retain
             </Button>

@@ -82,9 +82,9 @@ export function DeleteDialog({ vm }: { vm: Vm }) {
       onSubmit={remove}
     >
       <p>
-        This permanently deletes <strong>{vm.name}</strong>
+        This deletes <strong>{vm.name}</strong>
         {disks.length > 0 && !keep && `, its ${count(disks.length, "disk")} (${size})`} and its snapshots. Its backups
-        are kept.
+        are kept. If the cluster has a trash, deleted disks stay there for a while.
       </p>
       <CheckField label="Keep the disk files" hint="Another VM can use them later." value={keep} onChange={setKeep} />
     </FormDialog>

@@ -1,0 +1,137 @@
+//! `clusterctl vm delete`: deletes a VM, and keeps, trashes or purges its disks.
+
+use std::process::ExitCode;
+
+use clap::{Arg, ArgAction, ArgMatches, FromArgMatches, Subcommand};
+use proto::admin::{VmDeleteRequest, VmState};
+
+use super::{Command, changes, find, stop};
+use crate::Context;
+use crate::client::CliError;
+use crate::commands::volume::trash;
+use crate::output::{self, Format};
+
+/// The released subcommands of `vm`, with `delete --purge`. A new field in the public [`Command::Delete`] would break
+/// programs that construct it.
+#[derive(Debug)]
+pub(crate) struct WithPurge {
+    command: Command,
+    purge: bool,
+}
+
+impl WithPurge {
+    pub(crate) async fn run(self, c: &Context) -> Result<ExitCode, CliError> {
+        match self.command {
+            Command::Delete { name, keep_disks } => run(c, &name, keep_disks, self.purge).await,
+            command => super::run(c, command).await,
+        }
+    }
+}
+
+impl FromArgMatches for WithPurge {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<WithPurge, clap::Error> {
+        let delete = matches.subcommand_matches("delete");
+        Ok(WithPurge {
+            command: Command::from_arg_matches(matches)?,
+            purge: delete.is_some_and(|delete| delete.get_flag("purge")),
+        })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = WithPurge::from_arg_matches(matches)?;
+        Ok(())
+    }
+}
+
+impl Subcommand for WithPurge {
+    fn augment_subcommands(parent: clap::Command) -> clap::Command {
+        let purge = Arg::new("purge")
+            .long("purge")
+            .action(ArgAction::SetTrue)
+            .conflicts_with("keep_disks")
+            .help("Delete the disks permanently, without using the trash");
+        Command::augment_subcommands(parent).mut_subcommands(|command| match command.get_name() {
+            "delete" => command.arg(purge.clone()),
+            _ => command,
+        })
+    }
+
+    fn augment_subcommands_for_update(parent: clap::Command) -> clap::Command {
+        WithPurge::augment_subcommands(parent)
+    }
+
+    fn has_subcommand(name: &str) -> bool {
+        Command::has_subcommand(name)
+    }
+}
+
+pub(super) async fn run(
+    c: &Context,
+    name: &str,
+    keep_disks: bool,
+    purge: bool,
+) -> Result<ExitCode, CliError> {
+    let mut connection = c.connect().await?;
+    // Leave a missing VM to the server: this may be a retry of the request that deleted it.
+    let known = find(&mut connection, name).await.ok();
+    // The server refuses a protected VM, so it must not be powered off for its deletion.
+    let is_stopping = known.as_ref().is_some_and(|vm| {
+        vm.state() == VmState::Stopping && !changes::desired_spec(vm).protected()
+    });
+    let has_snapshots = known
+        .iter()
+        .flat_map(|vm| &vm.snapshots)
+        .any(|snapshot| !snapshot.changes_only);
+    let disks = known.map(|vm| vm.disks).unwrap_or_default();
+    // Only devices have absolute paths.
+    let (devices, files): (Vec<_>, Vec<_>) =
+        disks.iter().partition(|disk| disk.path.starts_with('/'));
+    let what = match keep_disks || (files.is_empty() && !devices.is_empty()) {
+        true if has_snapshots => " and its snapshots",
+        true => "",
+        false => " and its disks",
+    };
+    let stays: String = devices
+        .iter()
+        .map(|disk| format!("; {} ({}) keeps its content", disk.volume, disk.path))
+        .chain(
+            files
+                .iter()
+                .filter(|_| keep_disks)
+                .map(|disk| format!("; {} on {} is kept", disk.path, disk.volume)),
+        )
+        .collect();
+    let verb = if purge {
+        "Permanently delete"
+    } else {
+        "Delete"
+    };
+    if !output::confirm(c.yes, &format!("{verb} {name}{what}{stays}?"))? {
+        return Ok(ExitCode::FAILURE);
+    }
+    // A clean shutdown matters only to disks that outlive the VM.
+    if is_stopping && !keep_disks && devices.is_empty() {
+        stop::power_off(c, &mut connection, name).await?;
+    }
+    let request = VmDeleteRequest {
+        change: c.change(),
+        name: name.to_owned(),
+        keep_disks,
+        purge,
+    };
+    let done = connection.api.vm_delete(request).await?.into_inner();
+    match c.output {
+        Format::Json => output::json(&done)?,
+        Format::Table => {
+            output::text(format!("✔ {name}{what} deleted{stays}"))?;
+            if let Some(time) =
+                trash::time_left(&mut connection, |file| file.deletion == done.log_index).await
+            {
+                output::text(format!(
+                    "  The disks stay in the trash for up to {time}; to undo: clusterctl volume trash restore --vm {name}"
+                ))?;
+            }
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}

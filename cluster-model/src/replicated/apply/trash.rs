@@ -1,0 +1,183 @@
+//! Puts disks into the [trash](crate::replicated::state::trash), and deletes them from there.
+
+mod restore;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::specs::bad;
+use super::vms::Disposal;
+use super::{Applied, Entry};
+use crate::ids::{LogIndex, VmId, VolumeId};
+use crate::replicated::command::TrashCommand;
+use crate::replicated::event::{Object, Severity, counted};
+use crate::replicated::reply::Outcome;
+use crate::replicated::state::fencing::Unfenced;
+use crate::replicated::state::trash::TRASH_FILES_MAX;
+use crate::replicated::state::{
+    ClusterState, FenceClass, Leftover, OwnershipCause, TrashOrigin, Trashed, Vm,
+};
+use crate::text::text;
+
+impl Leftover {
+    /// Puts the file into the trash instead of deleting it, if there is a record for that. A kept file stays as it is.
+    pub(super) fn move_to_trash(&mut self, record: Option<Trashed>) {
+        if !self.keep && record.is_some() {
+            (self.keep, self.trash) = (true, record.map(Box::new));
+        }
+    }
+}
+
+impl ClusterState {
+    pub(super) fn apply_trash(&mut self, entry: &mut Entry<'_>, command: &TrashCommand) -> Applied {
+        match command {
+            TrashCommand::PurgeVm { vm } => return self.purge_vm(entry, *vm),
+            TrashCommand::RestoreVm { deletion, name } => {
+                return self.restore_vm(entry, *deletion, name);
+            }
+            TrashCommand::RestoreFile { volume, path } => {
+                return self.restore_file(entry, *volume, path);
+            }
+            TrashCommand::Empty {
+                volume,
+                through,
+                path,
+            } => {
+                if let Some(path) = path
+                    && self.trashed(*volume, path).is_none()
+                {
+                    return self.not_in_trash(*volume, path);
+                }
+                let reason = (Severity::Info, text!(TrashEmptiedByUser));
+                self.delete_trash(entry, reason, |file, trashed| {
+                    let is_named = path.as_ref().is_none_or(|path| *path == file.path);
+                    file.volume == *volume && trashed.deletion <= *through && is_named
+                });
+            }
+            TrashCommand::Reclaim { volume, through } => {
+                let reason = (Severity::Warn, text!(TrashReclaimed));
+                self.delete_trash(entry, reason, |file, trashed| {
+                    file.volume == *volume && trashed.deletion <= *through
+                });
+            }
+            TrashCommand::Age { since, elapsed_s } => self.age_trash(entry, *since, *elapsed_s),
+        }
+        Ok(Outcome::Nothing)
+    }
+
+    /// Returns the record for files that this entry deletes, or `None` if the cluster has no trash. The setting needs
+    /// level 4, so older entries always get `None`.
+    pub(super) fn trash_record(&self, entry: &Entry<'_>, origin: TrashOrigin) -> Option<Trashed> {
+        (self.settings.trash_retention_s > 0).then(|| Trashed::new(entry.index, origin))
+    }
+
+    pub(super) fn trashed(&self, volume: VolumeId, path: &str) -> Option<&Trashed> {
+        let file = self.leftovers.get(&Leftover::key(volume, path))?;
+        file.trash.as_deref()
+    }
+
+    fn not_in_trash(&self, volume: VolumeId, path: &str) -> Applied {
+        let volume = self.volume_label(volume);
+        bad("file", text!(FileNotInTrash, path, volume))
+    }
+
+    /// Moves the disks that a deleted VM has just left to the trash. Returns whether there were any.
+    pub(super) fn trash_disks_of(&mut self, entry: &Entry<'_>, vm: &Vm) -> bool {
+        let mut definition = vm.wanted();
+        definition.spec.uuid = Some(vm.uuid());
+        let origin = TrashOrigin::DeletedVm {
+            vm: vm.id,
+            definition: Arc::new(definition),
+        };
+        let Some(record) = self.trash_record(entry, origin) else {
+            return false;
+        };
+        let mut is_trashed = false;
+        for disk in vm.disks.iter().filter(|disk| disk.made) {
+            let mut record = record.clone();
+            if vm.ownership.cause == OwnershipCause::NodeLost {
+                record.writer_lost = true;
+                record.unfenced = self.unfenced_hosts(disk.volume);
+            }
+            let key = Leftover::key(disk.volume, &disk.path);
+            let Some(file) = self.leftovers.get_mut(&key).filter(|file| !file.keep) else {
+                continue;
+            };
+            file.move_to_trash(Some(record));
+            is_trashed = true;
+            // The file grows before the log records its new size.
+            if disk.grows_to.is_some() {
+                self.unmeasured_volumes.insert(disk.volume);
+            }
+        }
+        is_trashed
+    }
+
+    /// Lists the lost hosts that nothing keeps from writing to a volume.
+    fn unfenced_hosts(&self, volume: VolumeId) -> BTreeSet<Unfenced> {
+        let volume = self.volumes.get(&volume);
+        let Some(volume) = volume.filter(|it| self.fence_of(it) == FenceClass::None) else {
+            return BTreeSet::new();
+        };
+        let nodes = self.nodes.values().filter(|node| volume.reaches(node.id));
+        let hosts = nodes.map(|node| Unfenced {
+            node: node.id,
+            incarnation: node.incarnation,
+        });
+        hosts.filter(|host| self.is_lost(host)).collect()
+    }
+
+    fn purge_vm(&mut self, entry: &mut Entry<'_>, vm: VmId) -> Applied {
+        self.check_unlocked(vm)?;
+        self.delete_vm(entry, vm, Disposal::Delete)?;
+        let reason = (Severity::Info, text!(TrashEmptiedByUser));
+        self.delete_trash(entry, reason, |_, trashed| {
+            trashed.origin == TrashOrigin::MovedDisk { vm }
+        });
+        Ok(Outcome::Nothing)
+    }
+
+    fn age_trash(&mut self, entry: &mut Entry<'_>, since: LogIndex, elapsed_s: u32) {
+        for trashed in self.leftovers.values_mut().flat_map(|it| &mut it.trash) {
+            // Otherwise the period began before the deletion, or another report has counted a part of it.
+            if trashed.aged_at <= since {
+                trashed.age_s = trashed.age_s.saturating_add(elapsed_s);
+                trashed.aged_at = entry.index;
+            }
+        }
+        let retention_s = self.settings.trash_retention_s;
+        let reason = (Severity::Info, text!(TrashExpired));
+        self.delete_trash(entry, reason, |_, trashed| trashed.age_s >= retention_s);
+
+        let mut deletions: Vec<LogIndex> = self.trash().map(|(_, it)| it.deletion).collect();
+        deletions.sort_unstable();
+        if let Some(&through) = deletions.iter().rev().nth(TRASH_FILES_MAX) {
+            let reason = (Severity::Warn, text!(TrashOverflowed));
+            self.delete_trash(entry, reason, |_, trashed| trashed.deletion <= through);
+        }
+    }
+
+    /// Schedules the selected files for deletion, with one event for each volume.
+    fn delete_trash(
+        &mut self,
+        entry: &mut Entry<'_>,
+        (severity, reason): (Severity, &str),
+        is_selected: impl Fn(&Leftover, &Trashed) -> bool,
+    ) {
+        let mut counts: BTreeMap<VolumeId, usize> = BTreeMap::new();
+        for file in self.leftovers.values_mut() {
+            if (file.trash.as_deref()).is_some_and(|trashed| is_selected(file, trashed)) {
+                (file.keep, file.trash) = (false, None);
+                *counts.entry(file.volume).or_default() += 1;
+            }
+        }
+        for (id, count) in counts {
+            let (files, volume) = (counted(count, "file"), self.volume_label(id));
+            let detail = text!(TrashEmptied, files, volume, reason);
+            let objects = vec![Object::Volume(id)];
+            self.note(entry, severity, objects, "trash.emptied", detail, None);
+        }
+    }
+}

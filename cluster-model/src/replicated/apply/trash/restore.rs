@@ -1,0 +1,128 @@
+//! Restores a deleted VM, or a single file, from the trash.
+
+use crate::ids::{LogIndex, Name, VolumeId};
+use crate::replicated::apply::specs::bad;
+use crate::replicated::apply::{Applied, Entry};
+use crate::replicated::event::{Object, Severity};
+use crate::replicated::rejection::Rejection;
+use crate::replicated::reply::Outcome;
+use crate::replicated::state::{
+    Boot, ClusterState, Desired, Disk, DiskSource, DiskSpec, Leftover, TrashOrigin,
+};
+use crate::text::text;
+
+impl ClusterState {
+    pub(in crate::replicated::apply) fn restore_file(
+        &mut self,
+        entry: &mut Entry<'_>,
+        id: VolumeId,
+        path: &str,
+    ) -> Applied {
+        let key = Leftover::key(id, path);
+        let Some(file) = self.leftovers.get(&key).filter(|it| it.trash.is_some()) else {
+            return self.not_in_trash(id, path);
+        };
+        self.check_no_writer(file)?;
+        self.leftovers.entry(key).and_modify(|it| it.trash = None);
+        let detail = text!(FileRestored, path, volume = self.volume_label(id));
+        let objects = vec![Object::Volume(id)];
+        self.note(
+            entry,
+            Severity::Info,
+            objects,
+            "trash.restored",
+            detail,
+            None,
+        );
+        Ok(Outcome::Nothing)
+    }
+
+    /// Creates a VM from the kept files, so its first start claims them under a new token and settles.
+    pub(super) fn restore_vm(
+        &mut self,
+        entry: &mut Entry<'_>,
+        deletion: LogIndex,
+        name: &Name,
+    ) -> Applied {
+        let found = self.trash().find_map(|(_, trashed)| match &trashed.origin {
+            TrashOrigin::DeletedVm { definition, .. } if trashed.deletion == deletion => {
+                Some(definition.clone())
+            }
+            _ => None,
+        });
+        let Some(definition) = found else {
+            return bad(text!(FieldVm), text!(VmNotInTrash, name));
+        };
+        let disks = definition.disks.iter().map(|it| self.restored_disk(it));
+        let disks = disks.collect::<Result<Vec<_>, _>>()?;
+        let mut spec = definition.spec.clone();
+        if let Boot::Disk(pc) = &mut spec.boot {
+            pc.cdroms.retain(|image| self.images.contains_key(image));
+        }
+
+        let mut records = Vec::new();
+        for disk in definition.disks.iter().filter(|disk| disk.made) {
+            let key = Leftover::key(disk.volume, &disk.path);
+            let record = self.leftovers.get_mut(&key).and_then(|it| it.trash.take());
+            records.push((key, record));
+        }
+        let created = self.create_vm(entry, name, (&spec, &disks), Desired::Stopped);
+        if let Ok(Outcome::Vm(vm)) = &created {
+            let (objects, detail) = (vec![Object::Vm(*vm)], text!(VmRestoredFromTrash, name));
+            self.note(
+                entry,
+                Severity::Info,
+                objects,
+                "trash.restored",
+                detail,
+                None,
+            );
+        } else {
+            // A rejected command must change nothing.
+            for (key, record) in records {
+                self.leftovers.entry(key).and_modify(|it| it.trash = record);
+            }
+        }
+        created
+    }
+
+    /// Returns the request for one disk of a deleted VM.
+    fn restored_disk(&self, disk: &Disk) -> Result<DiskSpec, Rejection> {
+        let gone = || {
+            let volume = self.volume_label(disk.volume);
+            bad("disks", text!(TrashLacksDisk, path = disk.path, volume))
+        };
+        let Some(volume) = self.volumes.get(&disk.volume) else {
+            return gone();
+        };
+        let mut request = DiskSpec {
+            bus: disk.bus,
+            slot: disk.slot,
+            serial: disk.serial.clone(),
+            read_only: disk.read_only,
+            source: (disk.image.clone()).map_or(DiskSource::Blank, DiskSource::Image),
+            ..DiskSpec::new(volume.name.clone(), String::new(), disk.size_bytes)
+        };
+        if disk.made && !volume.is_device() {
+            // A later file of the same name has another first token.
+            let file = self.leftovers.get(&Leftover::key(disk.volume, &disk.path));
+            let Some(file) = file.filter(|it| it.keep && it.since == disk.since) else {
+                return gone();
+            };
+            self.check_no_writer(file)?;
+            request.source = DiskSource::Existing;
+            (request.path, request.size_bytes) = (file.path.clone(), file.size_bytes);
+        }
+        Ok(request)
+    }
+
+    /// Refuses a file that a lost host may still write, because the hold on its VM was deleted with the VM.
+    fn check_no_writer(&self, file: &Leftover) -> Result<(), Rejection> {
+        let mut hosts = file.trash.iter().flat_map(|trashed| &trashed.unfenced);
+        let Some(host) = hosts.find(|host| self.is_lost(host)) else {
+            return Ok(());
+        };
+        let (volume, node) = (self.volume_label(file.volume), self.node_label(host.node));
+        bad("file", text!(TrashUnfenced, path = file.path, volume, node))
+    }
+}

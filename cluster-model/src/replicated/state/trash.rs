@@ -1,0 +1,82 @@
+//! Defines the trash: deleted disks that stay on their volumes for a while, and can be restored.
+//!
+//! ```text
+//!  VM deleted, disk moved, file deleted ─► in the trash ─┬► restored: a disk of its VM again, or a kept file
+//!                                                        ├► expired, emptied or reclaimed: awaiting deletion
+//!                                                        └► cluster recovered: a kept file
+//! ```
+//!
+//! The trash is only a mark in the log. A file keeps its name and its fencing token, so every arrow is one entry. No
+//! node begins to delete a file before it has left the trash, and from then on it cannot be restored.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::fencing::Unfenced;
+use super::qemu_config::is_default;
+use super::{ClusterState, Definition, LEFTOVERS_MAX, Leftover};
+use crate::ids::{LogIndex, VmId, VolumeId};
+
+/// Beyond this number of files, the oldest are deleted early. A full list of leftovers would block every deletion.
+pub(crate) const TRASH_FILES_MAX: usize = LEFTOVERS_MAX / 2;
+
+/// The record of a file in the trash.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Trashed {
+    /// The entry that deleted the file. It orders the trash, whatever the clocks said.
+    pub deletion: LogIndex,
+    pub origin: TrashOrigin,
+    /// The time that the file has spent in the trash, as leaders have measured it.
+    pub age_s: u32,
+    /// The entry up to which `age_s` counts.
+    pub aged_at: LogIndex,
+    /// Whether the file's last writer was lost, and may still hold the token that is set on it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub writer_lost: bool,
+    /// The lost hosts that may be that writer, if the volume cannot fence them.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub unfenced: BTreeSet<Unfenced>,
+}
+
+/// The reason that a file is in the trash.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum TrashOrigin {
+    /// Its VM was deleted.
+    DeletedVm {
+        vm: VmId,
+        definition: Arc<Definition>,
+    },
+    /// It is the original of a disk that has moved to another volume or cluster.
+    MovedDisk { vm: VmId },
+    /// It belonged to no VM.
+    DeletedFile,
+}
+
+impl Trashed {
+    pub(crate) fn new(deletion: LogIndex, origin: TrashOrigin) -> Trashed {
+        Trashed {
+            deletion,
+            origin,
+            age_s: 0,
+            aged_at: deletion,
+            writer_lost: false,
+            unfenced: BTreeSet::new(),
+        }
+    }
+}
+
+impl ClusterState {
+    /// Lists the files in the trash of all volumes.
+    pub fn trash(&self) -> impl Iterator<Item = (&Leftover, &Trashed)> {
+        let files = self.leftovers.values();
+        files.filter_map(|file| Some((file, file.trash.as_deref()?)))
+    }
+
+    /// Lists the files in one volume's trash.
+    pub fn trash_on(&self, volume: VolumeId) -> impl Iterator<Item = (&Leftover, &Trashed)> {
+        self.trash().filter(move |(file, _)| file.volume == volume)
+    }
+}

@@ -1,0 +1,214 @@
+//! Deleted disks that are restored, expire, or make room on a full volume.
+
+use std::io::Write;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use proto::admin::{NodeState, TrashedFile, VmState, VolumeFile, VolumeView};
+use tests::cluster::faults::shift_wall_clock;
+use tests::cluster::{Setup, TestCluster, TestVm};
+use tests::ensure_data;
+use tests::pair::{Pair, SHARED};
+
+use super::{SmallTmpfs, check_disk, files, setup, wait_state};
+
+async fn start(nodes: u8) -> anyhow::Result<TestCluster> {
+    TestCluster::start(Setup {
+        nodes,
+        trash: true,
+        clocks: true,
+        ..setup()
+    })
+    .await
+}
+
+async fn trash(cluster: &TestCluster) -> anyhow::Result<Vec<TrashedFile>> {
+    let listed = cluster.does("-o json volume trash list").await?;
+    Ok(serde_json::from_str(&listed)?)
+}
+
+async fn wait_until_no_files(cluster: &TestCluster) -> anyhow::Result<()> {
+    let is_empty = async || Ok(files(cluster)?.is_empty().then_some(()));
+    cluster.wait("the deletion of all files", is_empty).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deleted_vm_and_moved_disk_come_back() -> anyhow::Result<()> {
+    let cluster = start(1).await?;
+    let id = cluster.create(&TestVm::small("db")).await?.id;
+    cluster.stop("db").await?;
+    let spec = cluster.vm("db").await?.spec;
+    let deleted = cluster.does("-y vm delete db").await?;
+    let (_, advice) = deleted.split_once("clusterctl ").context("no advice")?;
+
+    let listed = trash(&cluster).await?;
+    ensure!(
+        listed.len() == 1 && listed[0].expires_in_s > 71 * 3_600,
+        "{listed:?}"
+    );
+    let volumes = cluster.does("-o json volume list").await?;
+    ensure!(serde_json::from_str::<Vec<VolumeView>>(&volumes)?[0].trash_bytes > 0);
+    let scanned = cluster.does("-y cluster recover --scan vol-a").await?;
+    ensure!(!scanned.contains("db"), "{scanned}");
+    let attach = "vm create heir --no-start --self-check --disk vol-a:existing:db.raw";
+    cluster
+        .refuses(attach, "trash restore vol-a db.raw")
+        .await?;
+
+    cluster.does(advice.trim()).await?;
+    ensure!(cluster.vm("db").await?.spec == spec);
+    check_disk(&cluster, "db.raw", id, "db")?;
+    cluster.start_vm("db").await?;
+    cluster.refuses(advice.trim(), "no deleted VM db").await?;
+
+    let folder = tempfile::tempdir()?;
+    let add = format!(
+        "volume add local dir:{} --nodes n1",
+        folder.path().display()
+    );
+    cluster.does(&add).await?;
+    cluster.does("vm move-storage db --to-volume local").await?;
+    let is_trashed = async || Ok(trash(&cluster).await?.pop());
+    let original = cluster.wait("the original", is_trashed).await?;
+    ensure!(
+        original.path == "db.raw" && original.reason == "disk-moved",
+        "{original:?}"
+    );
+    cluster.does("volume trash restore vol-a db.raw").await?;
+    cluster.does(attach).await?;
+    cluster.does("-y vm delete heir --purge").await?;
+    wait_until_no_files(&cluster).await?;
+
+    cluster.stop("db").await?;
+    let copy = folder.path().join(&cluster.vm("db").await?.disks[0].path);
+    cluster.does("-y vm delete db").await?;
+    cluster.does("-y volume trash empty vol-a").await?;
+    ensure!(trash(&cluster).await?.len() == 1);
+    cluster.does("-y volume trash empty local").await?;
+    let is_gone = async || Ok((!copy.exists()).then_some(()));
+    cluster.wait("the deletion of the copy", is_gone).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn trash_expires_whatever_the_clock_says() -> anyhow::Result<()> {
+    const RETENTION: Duration = Duration::from_secs(6);
+    const HOUR_NS: i64 = 3_600_000_000_000;
+    let cluster = start(1).await?;
+    let set = format!("cluster set trash_retention_s={}", RETENTION.as_secs());
+    cluster.does(&set).await?;
+    let clock = cluster.local.nodes[0].folder.join("clock");
+    // The disk is deleted at the first time, and waits at the second.
+    for (before, after) in [(0, 20), (20, 0)] {
+        cluster.create(&TestVm::small("db")).await?;
+        cluster.stop("db").await?;
+        shift_wall_clock(&clock, before * HOUR_NS)?;
+        let begun = Instant::now();
+        cluster.does("-y vm delete db").await?;
+        shift_wall_clock(&clock, after * HOUR_NS)?;
+        wait_until_no_files(&cluster).await?;
+        ensure_data!(begun.elapsed() >= RETENTION, "{:?}", begun.elapsed());
+        let is_recorded = async || {
+            let events = cluster.events().await?;
+            let mut kinds = events.iter().rev().map(|event| event.kind.as_str());
+            let last = kinds.find(|kind| ["file.deleted", "vm.deleted"].contains(kind));
+            Ok((last == Some("file.deleted")).then_some(()))
+        };
+        cluster.wait("the file's name", is_recorded).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn full_volume_gives_up_its_oldest_trash() -> anyhow::Result<()> {
+    if !tests::all_or_skip("field") {
+        return Ok(());
+    }
+    let cluster = start(1).await?;
+    let folder = tempfile::tempdir()?;
+    let _small = SmallTmpfs::mount(folder.path(), 32)?;
+    let add = format!(
+        "volume add small dir:{} --nodes n1",
+        folder.path().display()
+    );
+    cluster.does(&add).await?;
+    for name in ["older", "newer"] {
+        let vm = TestVm {
+            volume: "small".into(),
+            disk_bytes: 4 << 20,
+            ..TestVm::small(name)
+        };
+        cluster.create(&vm).await?;
+        cluster.stop(name).await?;
+        std::fs::write(folder.path().join(format!("{name}.raw")), vec![1; 4 << 20])?;
+        cluster.does(&format!("-y vm delete {name}")).await?;
+    }
+    let mut filler = std::fs::File::create(folder.path().join(".filler"))?;
+    for _ in 0..23 {
+        filler.write_all(&vec![1; 1 << 20])?;
+    }
+    let is_gone = async || Ok((!folder.path().join("older.raw").exists()).then_some(()));
+    cluster.wait("free space", is_gone).await?;
+    cluster.does("volume trash restore --vm newer").await?;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lost_writer_of_a_trashed_disk_is_fenced() -> anyhow::Result<()> {
+    let mut cluster = start(3).await?;
+    cluster.create_on(&TestVm::small("db"), Some("n3")).await?;
+    cluster.does("vm set db --failover false").await?;
+    cluster.local.kill_node(2);
+    wait_state(&cluster, "n3", NodeState::Lost).await?;
+    let token = async || {
+        let listed = cluster.does("-o json volume files vol-a").await?;
+        anyhow::Ok(serde_json::from_str::<Vec<VolumeFile>>(&listed)?[0].token)
+    };
+    let lost = token().await?;
+    cluster.does("-y vm delete db").await?;
+    let is_fenced = async || Ok((token().await? > lost).then_some(()));
+    cluster.wait("a newer token", is_fenced).await?;
+    cluster.does("volume trash restore --vm db").await?;
+    cluster.start_vm("db").await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn paired_clusters_have_their_own_trash() -> anyhow::Result<()> {
+    let setup = Setup {
+        nodes: 1,
+        trash: true,
+        ..setup()
+    };
+    let pair = Pair::start(setup, "").await?;
+    let [east, west] = &pair.0;
+    let id = east.create(&TestVm::small("db")).await?.id;
+    east.stop("db").await?;
+    for from in [0, 1] {
+        pair.send(from, "db", "--with-storage").await?;
+        ensure!(pair.owner("db", VmState::Stopped).await? != from);
+        let listed = trash(&pair.0[from]).await?;
+        ensure!(
+            listed.len() == 1 && listed[0].reason == "disk-moved",
+            "{listed:?}"
+        );
+        // The VM lives on in the other cluster.
+        let restore = "volume trash restore --vm db";
+        pair.0[from].refuses(restore, "no deleted VM").await?;
+    }
+    check_disk(east, "db.raw", id, "db")?;
+
+    pair.share().await?;
+    pair.send(0, "db", "").await?;
+    ensure!(pair.owner("db", VmState::Stopped).await? == 1);
+    let file = west.vm("db").await?.disks[0].path.clone();
+    west.does("-y vm delete db").await?;
+    let listed = west.does(&format!("volume trash list {SHARED}")).await?;
+    ensure!(listed.contains(&file), "{listed}");
+    east.does("-y volume trash empty vol-a").await?;
+    pair.has_files([1, 1]).await?;
+    west.does("volume trash restore --vm db").await?;
+    check_disk(east, &file, id, "db")?;
+    west.start_vm("db").await?;
+    pair.send(1, "db", "").await?;
+    ensure!(pair.owner("db", VmState::Running).await? == 0);
+    Ok(())
+}
