@@ -32,6 +32,7 @@ pub use self::checksum::{Checksum, ChecksumError};
 pub(crate) use self::disk_source::DiskSource;
 pub(crate) use self::download::{Download, ImageUrl};
 pub use self::local::{Inspection, LocalImage, inspect};
+pub(crate) use self::scratch::Scratch;
 use crate::Context;
 use crate::client::{self, CliError, Connection};
 

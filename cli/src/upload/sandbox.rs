@@ -3,7 +3,7 @@
 //! Landlock applies to the calling thread and its children. A short-lived thread therefore restricts itself and starts the
 //! program, which needs no `unsafe` code between fork and exec.
 
-use std::io;
+use std::io::{self, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
@@ -49,9 +49,13 @@ impl Sandbox<'_> {
         stdout: Stdio,
     ) -> io::Result<Output> {
         let program = find(program)?;
-        // A limit fails to apply only if the user's own is lower.
+        // A limit fails to apply only if the user's own is lower. If this process dies, the input ends without a line, and
+        // the program is killed before it fills the temporary directory.
         let script = format!(
-            "{{ ulimit -c 0; ulimit -d {MEMORY_KIB_MAX}; ulimit -t {}; ulimit -n {OPEN_FILES}; }} 2>/dev/null; exec \"$@\"",
+            "{{ ulimit -c 0; ulimit -d {MEMORY_KIB_MAX}; ulimit -t {}; ulimit -n {OPEN_FILES}; }} 2>/dev/null
+            exec 3<&0
+            {{ read -r line <&3 || kill -KILL $$; }} >/dev/null 2>&1 &
+            exec \"$@\" </dev/null 3<&-",
             self.cpu_seconds
         );
         let library_path = std::env::var_os("LD_LIBRARY_PATH");
@@ -68,12 +72,18 @@ impl Sandbox<'_> {
             .env_clear()
             .envs(library_path.map(|it| ("LD_LIBRARY_PATH", it)))
             .current_dir(self.directory)
-            .stdin(Stdio::null())
+            .stdin(Stdio::piped())
             .stdout(stdout)
             .stderr(Stdio::piped());
         let run = || {
             self.restrict_thread(&system).map_err(io::Error::other)?;
-            command.output()
+            let mut child = command.spawn()?;
+            let input = child.stdin.take();
+            let output = child.wait_with_output()?;
+            if let Some(mut input) = input {
+                let _ = input.write_all(b"\n");
+            }
+            Ok::<_, io::Error>(output)
         };
         let outcome = std::thread::scope(|scope| scope.spawn(run).join());
         outcome.unwrap_or_else(|panic| std::panic::resume_unwind(panic))

@@ -1,9 +1,11 @@
-//! A private directory in `TMPDIR` for downloaded, decompressed and converted images.
+//! A private directory in `TMPDIR` for downloaded, extracted, decompressed and converted images.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use super::error::OpenError;
@@ -16,34 +18,67 @@ const EXPANDED_BYTES_MAX: u64 = 4 << 40;
 /// The unit in which zeroes are left as holes.
 const BLOCK_BYTES: usize = 64 << 10;
 
-/// Removed when dropped. Files that are still open remain readable.
+/// Removed when it is dropped or this process dies. Files that are still open remain readable.
 #[derive(Debug)]
-pub(super) struct Scratch {
+pub(crate) struct Scratch {
     directory: tempfile::TempDir,
     _lock: File,
+    _remover: Option<Remover>,
+}
+
+/// A process that removes a directory when its input closes, which happens however this process dies.
+///
+/// Unnamed files would need none, but `qemu-img` and the image readers open files by name.
+#[derive(Debug)]
+struct Remover(Child);
+
+impl Remover {
+    fn start(directory: &Path) -> io::Result<Remover> {
+        let script = "trap '' HUP INT TERM; read -r line; exec rm -rf -- \"$0\"";
+        let child = Command::new("/bin/sh")
+            .args(["-c", script])
+            .arg(directory)
+            // A signal to this process's group must not reach it.
+            .process_group(0)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()?;
+        Ok(Remover(child))
+    }
+}
+
+impl Drop for Remover {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
 }
 
 impl Scratch {
     pub(super) fn new() -> Result<Scratch, OpenError> {
-        let create = || {
-            remove_abandoned(&std::env::temp_dir());
-            let private = fs::Permissions::from_mode(0o700);
-            let directory = tempfile::Builder::new()
-                .prefix(PREFIX)
-                .permissions(private)
-                .tempdir()?;
-            let lock = File::open(directory.path())?;
-            // Where locks do not work, no other process can get one and remove the directory.
-            let _ = lock.try_lock();
-            Ok(Scratch {
-                directory,
-                _lock: lock,
-            })
-        };
-        create().map_err(OpenError::scratch)
+        Scratch::create().map_err(OpenError::scratch)
     }
 
-    pub(super) fn path(&self) -> &Path {
+    pub(crate) fn create() -> io::Result<Scratch> {
+        remove_abandoned(&std::env::temp_dir());
+        let private = fs::Permissions::from_mode(0o700);
+        let directory = tempfile::Builder::new()
+            .prefix(PREFIX)
+            .permissions(private)
+            .tempdir()?;
+        let lock = File::open(directory.path())?;
+        // Where locks do not work, no other process can get one and remove the directory.
+        let _ = lock.try_lock();
+        Ok(Scratch {
+            // Without one, the next import removes the directory.
+            _remover: Remover::start(directory.path()).ok(),
+            directory,
+            _lock: lock,
+        })
+    }
+
+    pub(crate) fn path(&self) -> &Path {
         self.directory.path()
     }
 
@@ -103,7 +138,7 @@ fn fill(contents: &mut impl Read, block: &mut [u8]) -> io::Result<usize> {
     Ok(length)
 }
 
-/// Removes what this user's interrupted imports have left, which can be many gigabytes.
+/// Removes what this user's imports have left after a power failure, which can be many gigabytes.
 fn remove_abandoned(parent: &Path) {
     for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
         let is_abandoned = || {
@@ -143,6 +178,15 @@ mod tests {
                 .to_string()
                 .contains("is full; free some space, or set TMPDIR")
         );
+    }
+
+    #[test]
+    fn the_directory_is_removed_when_its_process_dies() {
+        let mut scratch = Scratch::create().unwrap();
+        fs::write(scratch.path().join("disk"), "data").unwrap();
+        // Waiting closes the remover's input, as the kernel does for a dead process.
+        scratch._remover.as_mut().unwrap().0.wait().unwrap();
+        assert!(!scratch.path().exists());
     }
 
     #[test]

@@ -11,14 +11,12 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use tempfile::TempDir;
-
 use self::files::Files;
 use self::manifest::Manifest;
 use super::error::ImportError;
 use super::source_vm::{Content, Packed, SourceVm};
 use super::{bytes_of, decode, ovf};
-use crate::upload::decompress;
+use crate::upload::{Scratch, decompress};
 
 /// An image is larger than its disk by its tables: by an eighth and this much at most.
 const TABLES_BYTES_MAX: u64 = 4 << 20;
@@ -31,7 +29,7 @@ pub(super) struct Package {
     files: Files,
     manifest: Manifest,
     /// The extracted disks, which are deleted with the package.
-    unpacked: Vec<TempDir>,
+    unpacked: Vec<Scratch>,
 }
 
 impl Package {
@@ -124,8 +122,7 @@ impl Package {
     ///
     /// The file of a directory is isolated too: an image may be based on a file next to it, and nothing is next to the copy.
     pub fn unpack(&mut self, disk: &Packed) -> Result<PathBuf, ImportError> {
-        let directory =
-            TempDir::with_prefix("clusterctl-").map_err(ImportError::file(&disk.name))?;
+        let directory = Scratch::create().map_err(ImportError::file(&disk.name))?;
         let file = self
             .unpack_into(disk, directory.path())
             .map_err(ImportError::file(&disk.name))?;

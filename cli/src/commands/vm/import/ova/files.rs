@@ -7,15 +7,16 @@ use std::path::{Path, PathBuf};
 
 use disk_image::Compression;
 use percent_encoding::percent_decode_str;
-use tempfile::{NamedTempFile, TempPath};
 
 use super::archive::{self, Member};
-use crate::upload::decompress;
+use crate::upload::{Scratch, decompress};
 
 /// The largest expansion ratio of a compressed archive. Its disks are usually compressed already, and otherwise sparse.
 const EXPANSION_MAX: u64 = 100;
 /// The expanded size that is allowed regardless of the ratio.
 const EXPANDED_BYTES_MIN: u64 = 256 << 20;
+/// The name of the decompressed archive in its temporary directory.
+const DECOMPRESSED: &str = "archive";
 
 #[derive(Debug)]
 pub(super) enum Files {
@@ -24,7 +25,7 @@ pub(super) enum Files {
         /// By their paths from the descriptor's directory.
         members: BTreeMap<String, Member>,
         /// The decompressed archive, which is deleted with this.
-        _temporary: Option<TempPath>,
+        _temporary: Option<Scratch>,
     },
     Directory(PathBuf),
 }
@@ -39,7 +40,9 @@ impl Files {
             return Ok((Files::Directory(path.with_file_name("")), name));
         }
         let temporary = decompressed(&path)?;
-        let path = temporary.as_ref().map_or(path, |it| it.to_path_buf());
+        let path = temporary
+            .as_ref()
+            .map_or(path, |it| it.path().join(DECOMPRESSED));
         let members = archive::members(open_regular(&path)?)?;
         let split = |path: &str| {
             let (directory, name) = path.split_at(path.rfind('/').map_or(0, |at| at + 1));
@@ -137,8 +140,8 @@ fn open_regular(path: &Path) -> io::Result<File> {
     }
 }
 
-/// Decompresses an archive to a temporary file; `None` if it is not compressed.
-fn decompressed(path: &Path) -> io::Result<Option<TempPath>> {
+/// Decompresses an archive into a temporary directory; `None` if it is not compressed.
+fn decompressed(path: &Path) -> io::Result<Option<Scratch>> {
     let mut file = open_regular(path)?;
     let mut head = Vec::new();
     file.by_ref().take(512).read_to_end(&mut head)?;
@@ -151,11 +154,12 @@ fn decompressed(path: &Path) -> io::Result<Option<TempPath>> {
         .len()
         .saturating_mul(EXPANSION_MAX)
         .max(EXPANDED_BYTES_MIN);
-    let mut copy = NamedTempFile::with_prefix("clusterctl-")?;
+    let scratch = Scratch::create()?;
+    let mut copy = File::create_new(scratch.path().join(DECOMPRESSED))?;
     if io::copy(&mut decompress::reader(file)?.take(bytes_max), &mut copy)? == bytes_max {
         return Err(io::Error::other(format!(
             "the archive expands more than {EXPANSION_MAX} times; if you trust it, decompress it first"
         )));
     }
-    Ok(Some(copy.into_temp_path()))
+    Ok(Some(scratch))
 }
