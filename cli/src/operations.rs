@@ -2,6 +2,7 @@
 
 mod upload;
 
+use std::convert::Infallible;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -25,16 +26,23 @@ const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
+/// This many heartbeats fit into the operation's timeout.
+const HEARTBEATS: u32 = 10;
+
 /// The time that a failing command spends ending its operation. Otherwise, the cluster ends it later.
 const GIVE_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Whether the cluster runs operations. Until an upgrade is finalized, it does not.
 pub(crate) async fn are_available(connection: &mut Connection) -> Result<bool, CliError> {
+    has_level(connection, LEVEL).await
+}
+
+pub(crate) async fn has_level(connection: &mut Connection, level: u32) -> Result<bool, CliError> {
     let status = connection
         .api
         .upgrade_status(UpgradeStatusRequest {})
         .await?;
-    Ok(status.into_inner().level >= LEVEL)
+    Ok(status.into_inner().level >= level)
 }
 
 /// Identifies local data, so that the same command on the same host finds its operation again.
@@ -219,6 +227,27 @@ pub(crate) async fn report(
         let now = watch(connection, operation.clone(), |it| it.transfer.is_some()).await?;
         if !is_open(&now) {
             return Ok(now);
+        }
+    }
+}
+
+/// Reports to the operation until the future is dropped. If that keeps failing, the cluster ends the operation.
+pub(crate) async fn keep_alive(
+    mut connection: Connection,
+    operation: &OperationView,
+    timeout_s: u32,
+) -> Infallible {
+    let period = Duration::from_secs(timeout_s.into()) / HEARTBEATS;
+    loop {
+        tokio::time::sleep(period).await;
+        let report = connection
+            .operations
+            .operation_report(OperationReportRequest {
+                id: operation.id.clone(),
+                report: Some(Report::DoneBytes(0)),
+            });
+        if !matches!(tokio::time::timeout(period * 3, report).await, Ok(Ok(_))) {
+            let _ = connection.open_again().await;
         }
     }
 }

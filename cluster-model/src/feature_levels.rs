@@ -15,6 +15,9 @@ pub const FIRST: u32 = 1;
 /// An operation can own a test VM.
 pub(crate) const VALIDATION: u32 = 4;
 
+/// An operation uploads the disks of an imported VM, and creates the VM.
+pub(crate) const VM_IMPORTS: u32 = 4;
+
 /// Nodes report CPU catalogs, and a guest's CPU is a model plus and minus features.
 pub(crate) const CPU_BASELINES: u32 = 4;
 

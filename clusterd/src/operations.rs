@@ -109,7 +109,7 @@ fn finished(summary: String) -> Report {
 async fn perform(attempt: &Attempt, describe: Describe) -> Result<Report, Fault> {
     let operation = &attempt.operation;
     match &operation.task {
-        Task::Clone { target, .. } | Task::Restore { target, .. } => {
+        Task::Clone { target, .. } | Task::Restore { target, .. } | Task::ImportVm { target } => {
             fill_all(attempt).await?;
             Ok(finished(format!("created {}", target.name)))
         }

@@ -133,12 +133,22 @@ impl TestCluster {
 
     /// Starts `clusterctl` with piped standard input and output.
     pub fn ctl_open(&self, arguments: &[&str]) -> anyhow::Result<Child> {
+        self.ctl_open_with(arguments, &[])
+    }
+
+    /// Like [`TestCluster::ctl_open`], with more environment variables.
+    pub fn ctl_open_with(
+        &self,
+        arguments: &[&str],
+        more: &[(&str, &str)],
+    ) -> anyhow::Result<Child> {
         let (server, token) = self.credentials()?;
         let variables = [
             ("CLUSTERCTL_SERVER", &*server),
             ("CLUSTERCTL_TOKEN", &*token),
         ];
         let mut command = command("clusterctl", arguments, &variables)?;
+        command.envs(more.iter().copied());
         let pipes = command.stdin(Stdio::piped()).stdout(Stdio::piped());
         Ok(pipes.spawn()?)
     }

@@ -1,4 +1,4 @@
-//! Sends local disks to a restore or an image import, and resumes from the last checkpoint after a failure.
+//! Sends local disks to a restore or an import, and resumes from the last checkpoint after a failure.
 
 use proto::admin::{DiskChunk, OperationUploadRequest, OperationView};
 use tokio::sync::mpsc;

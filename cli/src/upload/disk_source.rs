@@ -1,4 +1,4 @@
-//! A local disk to upload: an image file, or a disk of a backup.
+//! A local disk to upload: an image file, a disk of a backup, or a blank disk.
 
 use std::sync::Arc;
 
@@ -19,6 +19,7 @@ const HOLE_BYTES_MAX: u64 = 1 << 30;
 pub(crate) enum DiskSource {
     File(Arc<LocalImage>),
     Backup(Arc<Repository>, DiskBackup),
+    Blank { size_bytes: u64 },
 }
 
 fn chunk(offset: u64, length: u64, data: Bytes) -> DiskChunk {
@@ -35,6 +36,7 @@ impl DiskSource {
         match self {
             DiskSource::File(local) => local.disk_bytes(),
             DiskSource::Backup(_, disk) => disk.size_bytes,
+            DiskSource::Blank { size_bytes } => *size_bytes,
         }
     }
 
@@ -60,6 +62,11 @@ impl DiskSource {
                     if !sent(chunk).await {
                         return Ok(());
                     }
+                }
+            }
+            DiskSource::Blank { size_bytes } => {
+                if from < *size_bytes && !sent(chunk(from, size_bytes - from, Bytes::new())).await {
+                    return Ok(());
                 }
             }
             DiskSource::Backup(repository, disk) => {

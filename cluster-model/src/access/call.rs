@@ -103,6 +103,7 @@ calls! {
     VmShutdown:      Operator, Machine, Changes;
     VmMoveDisks:     Operator, Machine, Changes;
     VmRestore:       Operator, Machine, Changes;
+    VmImport:        Operator, Machine, Changes;
     VmBackupCreate:  Operator, Machine, Changes;
     VmBackupList:    Viewer,   Look,    Reads;
     VmBackupVerify:  Operator, Cluster, Changes;

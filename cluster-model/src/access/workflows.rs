@@ -14,6 +14,7 @@ impl Task {
             Task::Clone { .. } => Call::VmClone,
             Task::Backup { .. } => Call::VmBackupCreate,
             Task::Restore { .. } => Call::VmRestore,
+            Task::ImportVm { .. } => Call::VmImport,
             Task::Verify { .. } => Call::VmBackupVerify,
             Task::Prune { .. } => Call::VmBackupPrune,
             Task::DeleteBackup { .. } => Call::VmBackupDelete,
@@ -30,7 +31,9 @@ impl Task {
             repository.authorize(who)?;
         }
         let own_tags = match self {
-            Task::Restore { target, .. } | Task::Apply { target, .. } => Some(&target.spec.tags),
+            Task::Restore { target, .. }
+            | Task::ImportVm { target }
+            | Task::Apply { target, .. } => Some(&target.spec.tags),
             _ => None,
         };
         let tags = self.vm().map_or(own_tags, |vm| state.tags_of(vm));
@@ -38,6 +41,7 @@ impl Task {
         match self {
             Task::Clone { target, .. }
             | Task::Restore { target, .. }
+            | Task::ImportVm { target }
             | Task::Validate { target, .. }
             | Task::Apply { target, .. } => {
                 let existing = match self {

@@ -5,13 +5,16 @@ use std::collections::BTreeMap;
 use super::{
     Ending, Failure, OPEN_MAX, Operation, OperationCommand, Repository, SourceFiles, Task,
 };
-use crate::ids::{NodeId, NodeRole, OperationId, VolumeId};
+use crate::ids::{LogIndex, NodeId, NodeRole, OperationId, VolumeId};
 use crate::replicated::command::Command;
 use crate::replicated::state::{ClusterState, Desired, Liveness, Node, Snapshot, SnapshotKind, Vm};
 use crate::scheduling::fleet::Observed;
 
 /// An operation fails after this long without progress, unless it is only waiting for its turn.
 pub const STALL_MS: u64 = 600_000;
+
+/// A VM import fails after this long without a report. Nothing resumes it, so it need not wait for a killed client.
+const IMPORT_SILENCE_MS: u64 = 60_000;
 
 /// Copies that one node runs at a time, so that they leave bandwidth for its VMs.
 const COPIES_PER_NODE_MAX: usize = 2;
@@ -30,6 +33,8 @@ const ATTEMPTS_MAX: u32 = 200;
 pub struct Controller {
     /// Each open operation's progress, and the time at which it last changed.
     seen: BTreeMap<OperationId, (u64, u64)>,
+    /// The last heartbeat of each VM import that waits for its client, and the time at which it was first seen.
+    heard: BTreeMap<OperationId, (Option<LogIndex>, u64)>,
 }
 
 /// The next step for an operation.
@@ -68,7 +73,7 @@ impl Controller {
             }
         }
         let mut commands = scheduled(state, wall_ms);
-        let mut seen = BTreeMap::new();
+        let (mut seen, mut heard) = (BTreeMap::new(), BTreeMap::new());
         for operation in state.operations.records.values() {
             let id = operation.id;
             if !operation.is_open() {
@@ -80,10 +85,21 @@ impl Controller {
                 commands.extend(test_vm_removal(state, operation));
                 continue;
             }
+            if awaits_importer(state, operation) {
+                let before = self.heard.get(&id).filter(|it| it.0 == operation.heartbeat);
+                let since_ms = before.map_or(steady_ms, |it| it.1);
+                heard.insert(id, (operation.heartbeat, since_ms));
+                if steady_ms.saturating_sub(since_ms) >= IMPORT_SILENCE_MS {
+                    let ending = client_is_silent(IMPORT_SILENCE_MS / 1_000);
+                    commands.push(OperationCommand::End { id, ending });
+                    continue;
+                }
+            }
             let before = self.seen.get(&id);
-            let progress = operation
-                .heartbeat
-                .map_or(operation.done_bytes, |index| index.0);
+            let progress = match (&operation.task, operation.heartbeat) {
+                (Task::Validate { .. }, Some(index)) => index.0,
+                _ => operation.done_bytes,
+            };
             let before = before.filter(|(seen, _)| *seen == progress);
             let mut since_ms = before.map_or(steady_ms, |(_, since_ms)| *since_ms);
             let waited_ms = steady_ms.saturating_sub(since_ms);
@@ -107,10 +123,23 @@ impl Controller {
             }
             seen.insert(id, (progress, since_ms));
         }
-        self.seen = seen;
+        (self.seen, self.heard) = (seen, heard);
         let commands = commands.into_iter().map(Box::new);
         commands.map(Command::Operation).collect()
     }
+}
+
+/// Whether a VM import needs more data, and has a node that could record its client's reports.
+fn awaits_importer(state: &ClusterState, operation: &Operation) -> bool {
+    let runner = operation.runner.and_then(|node| state.nodes.get(&node));
+    matches!(operation.task, Task::ImportVm { .. })
+        && runner.is_some_and(|node| node.liveness == Liveness::Up)
+        && operation.files.iter().any(|file| !file.complete)
+}
+
+fn client_is_silent(seconds: u64) -> Ending {
+    let message = format!("the client has not reported for {seconds} s");
+    Ending::Failed(Failure::new("E-TIMEOUT", message))
 }
 
 /// The next step in removing the test VM of an ended validation, unless the VM is being powered off.
@@ -180,10 +209,7 @@ impl ControlPass<'_> {
         } = operation.task
         {
             if waited_ms >= u64::from(client_timeout_s) * 1_000 {
-                return failed(
-                    "E-TIMEOUT",
-                    format!("the client has not reported for {client_timeout_s} s"),
-                );
+                return Next::End(client_is_silent(client_timeout_s.into()));
             }
             if operation
                 .test_vm
@@ -313,6 +339,7 @@ impl ControlPass<'_> {
             Task::Validate { .. } if operation.test_vm.is_some() => Vec::new(),
             Task::Clone { target, .. }
             | Task::Restore { target, .. }
+            | Task::ImportVm { target }
             | Task::Validate { target, .. } => {
                 let named =
                     |disk: &crate::DiskSpec| Some(self.state.volume_named(&disk.volume)?.id);

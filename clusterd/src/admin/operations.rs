@@ -150,7 +150,7 @@ macro_rules! handlers {
                     let principal = self.admin.principal(name, &request).await?.with_content(request.get_ref());
                     let since = self.admin.unconfirmed(name, &request).await?;
                     let reply = OperationsService::$method(self, &principal, request.into_inner()).await?;
-                    Ok(answer(reply, since))
+                    Ok(principal.with_warning(answer(reply, since)))
                 }
             )*
 
@@ -185,6 +185,7 @@ handlers! {
     vm_shutdown(VmShutdownRequest) -> OperationView;
     vm_move_disks(VmMoveDisksRequest) -> OperationView;
     vm_restore(VmRestoreRequest) -> OperationView;
+    vm_import(VmImportRequest) -> OperationView;
     vm_backup_create(VmBackupCreateRequest) -> OperationView;
     vm_backup_list(VmBackupListRequest) -> VmBackupListReply;
     vm_backup_verify(VmBackupVerifyRequest) -> OperationView;

@@ -103,6 +103,14 @@ impl Principal {
         }
     }
 
+    /// Attaches the call's warning, if it has one, to its response.
+    pub(super) fn with_warning<T>(&self, mut response: tonic::Response<T>) -> tonic::Response<T> {
+        if let Some(warning) = self.warning.get().and_then(|text| text.parse().ok()) {
+            response.metadata_mut().insert(proto::WARNING_KEY, warning);
+        }
+        response
+    }
+
     pub(super) fn content(&self) -> u64 {
         self.content
     }

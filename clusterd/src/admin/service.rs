@@ -333,11 +333,7 @@ macro_rules! delegate_rpcs {
                     let principal = self.principal(name, &request).await?.with_content(request.get_ref());
                     let since = self.unconfirmed(name, &request).await?;
                     let reply = AdminService::$method(self, &principal, request.into_inner()).await?;
-                    let mut response = answer(reply, since);
-                    if let Some(warning) = principal.warning.get().and_then(|text| text.parse().ok()) {
-                        response.metadata_mut().insert(proto::WARNING_KEY, warning);
-                    }
-                    Ok(response)
+                    Ok(principal.with_warning(answer(reply, since)))
                 }
             )*
 

@@ -1,11 +1,13 @@
 //! Imports of VMs from other systems.
 
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use anyhow::ensure;
 use tests::cluster::TestCluster;
 use tests::ensure_data;
 
+use super::operations::{arm_all, contents, json, running, text};
 use super::{files, run, setup};
 
 const MIB: usize = 1 << 20;
@@ -97,6 +99,96 @@ async fn ova_imports_completely_or_not_at_all() -> anyhow::Result<()> {
         );
     }
     settings_are_validated_first_and_then_kept(&cluster, folder.path()).await
+}
+
+/// A `qemu-img` that never ends, and leaves its process ID in its working directory.
+const ENDLESS: &str = "#!/bin/sh\necho $$ >pid\nexec sleep 600\n";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_killed_import_leaves_nothing() -> anyhow::Result<()> {
+    if run("qemu-img", &["--version"]).is_err() {
+        host_util::skip!(
+            "a_killed_import_leaves_nothing",
+            "there is no qemu-img; apt-get install qemu-utils"
+        );
+        return Ok(());
+    }
+    let (folder, temporary) = (tempfile::tempdir()?, tempfile::tempdir()?);
+    let path = |name: &str| folder.path().join(name).display().to_string();
+    let content: Vec<u8> = (0..MIB as u32).flat_map(u32::to_le_bytes).collect();
+    std::fs::write(path("raw"), &content)?;
+    std::fs::write(path("shop.ovf"), OVF)?;
+    run("sh", &["-ec", PACK, &path("")])?;
+    run("gzip", &["-1", &path("good.ova")])?;
+    std::fs::write(path("qemu-img"), ENDLESS)?;
+    std::fs::set_permissions(path("qemu-img"), PermissionsExt::from_mode(0o755))?;
+    let mut cluster = TestCluster::start(setup()).await?;
+    let package = path("good.ova.gz");
+    let line = ["vm", "import", "ova", &package, "--no-start"];
+    let directory = temporary.path().display().to_string();
+    let tmpdir = ("TMPDIR", directory.as_str());
+    let nothing_remains = async |cluster: &TestCluster| {
+        let gone = cluster.wait("all files to disappear", async || {
+            let is_clean = files(cluster)?.is_empty() && temporary.path().read_dir()?.count() == 0;
+            Ok(is_clean.then_some(()))
+        });
+        gone.await?;
+        ensure!(cluster.vm("old-shop").await.is_err());
+        anyhow::Ok(())
+    };
+
+    // The client is killed during a conversion.
+    let programs = format!("{}:{}", path(""), std::env::var("PATH")?);
+    let mut client = cluster.ctl_open_with(&line, &[tmpdir, ("PATH", &programs)])?;
+    let converter = cluster.wait("a conversion", async || {
+        let mut directories = temporary.path().read_dir()?.flatten();
+        let pid = directories.find_map(|it| std::fs::read_to_string(it.path().join("pid")).ok());
+        Ok(pid.and_then(|pid| pid.trim().parse::<u32>().ok()))
+    });
+    let converter = converter.await?;
+    client.kill().await?;
+    nothing_remains(&cluster).await?;
+    let ended = cluster.wait("the conversion to end", async || {
+        let command = std::fs::read(format!("/proc/{converter}/cmdline")).unwrap_or_default();
+        Ok(command.is_empty().then_some(()))
+    });
+    ended.await?;
+
+    // An import is cancelled after its first disk.
+    arm_all(&cluster, "operation.after_disk=hold")?;
+    let has_a_disk = |it: &serde_json::Value| it["transfer"]["uploads"][0]["complete"] == true;
+    let mut client = cluster.ctl_open_with(&line, &[tmpdir])?;
+    let cancelled = running(&cluster, "vm-import", has_a_disk).await?;
+    client.kill().await?;
+    let cancel = format!("operation cancel {}", text(&cancelled, "id"));
+    cluster.does(&cancel).await?;
+    nothing_remains(&cluster).await?;
+
+    // The next run replaces a killed one, and outlives its node's daemon.
+    let mut client = cluster.ctl_open_with(&line, &[tmpdir])?;
+    let killed = running(&cluster, "vm-import", has_a_disk).await?;
+    client.kill().await?;
+    let mut client = cluster.ctl_open_with(&line, &[tmpdir])?;
+    let show = format!("operation show {}", text(&killed, "id"));
+    let replaced = cluster.wait("the killed import to be replaced", async || {
+        Ok((json(&cluster, &show).await?["state"] != "running").then_some(()))
+    });
+    replaced.await?;
+    let last = running(&cluster, "vm-import", has_a_disk).await?;
+    let runner = cluster.local.index_of(text(&last, "node"))?;
+    cluster.local.kill_clusterd(runner);
+    arm_all(&cluster, "")?;
+    cluster.local.start_node(runner)?;
+    ensure!(client.wait().await?.success());
+    let mut grown = content.clone();
+    grown.resize(6 * MIB, 0);
+    ensure_data!(contents(&cluster, "old-shop").await? == [content, vec![0; 8 * MIB], grown]);
+    let only_its_disks = cluster.wait("the replaced import's files to disappear", async || {
+        Ok((files(&cluster)?.len() == 3).then_some(()))
+    });
+    only_its_disks.await?;
+    ensure!(temporary.path().read_dir()?.count() == 0);
+    Ok(())
 }
 
 const CONF: &str = "name: db

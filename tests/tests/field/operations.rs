@@ -36,13 +36,13 @@ pub async fn contents(cluster: &TestCluster, name: &str) -> anyhow::Result<Vec<V
     Ok(read.collect::<Result<_, _>>()?)
 }
 
-fn arm_all(cluster: &TestCluster, failpoints: &str) -> anyhow::Result<()> {
+pub fn arm_all(cluster: &TestCluster, failpoints: &str) -> anyhow::Result<()> {
     let mut nodes = cluster.local.nodes.iter();
     nodes.try_for_each(|node| cluster.arm(&node.name, failpoints))
 }
 
 /// Waits for an open operation of that kind that satisfies the condition.
-async fn running(
+pub async fn running(
     cluster: &TestCluster,
     kind: &str,
     condition: fn(&Value) -> bool,
@@ -62,7 +62,7 @@ fn has_progress(operation: &Value) -> bool {
     operation["done_bytes"].as_u64() > Some(0)
 }
 
-fn text<'v>(value: &'v Value, key: &str) -> &'v str {
+pub fn text<'v>(value: &'v Value, key: &str) -> &'v str {
     value[key].as_str().unwrap_or_default()
 }
 

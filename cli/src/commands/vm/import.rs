@@ -7,6 +7,7 @@
 
 mod args;
 mod cluster;
+mod create;
 mod detect;
 mod disk_files;
 mod encoding;
@@ -37,12 +38,10 @@ use self::error::ImportError;
 use self::ova::Package;
 use self::report::printable;
 use self::source_vm::{Content, SourceVm, plain};
-use super::clone;
 use crate::Context;
 use crate::client::{CliError, Connection};
 use crate::commands::volume;
 use crate::output::{self, Format};
-use crate::upload::{self, DiskSource, LocalImage};
 
 /// The longest definition. One with its licence in a dozen languages has a tenth of it.
 const DEFINITION_BYTES_MAX: u64 = 4 << 20;
@@ -252,7 +251,7 @@ pub async fn run(c: &Context, args: ImportArgs) -> Result<ExitCode, CliError> {
         return Err(refused(missing));
     }
     let files = import.files().map_err(refused)?;
-    create(
+    create::run(
         c,
         &mut connection,
         &import.vm,
@@ -310,38 +309,6 @@ fn print_dry_run(
         Format::Table => output::text(vm.report())?,
     }
     Ok(ExitCode::SUCCESS)
-}
-
-/// Uploads the disks, and creates the VM.
-async fn create(
-    c: &Context,
-    connection: &mut Connection,
-    vm: &SourceVm,
-    (volume, files): (&str, &[(usize, PathBuf)]),
-    start: bool,
-) -> Result<ExitCode, CliError> {
-    // Extracted files have not been inspected yet.
-    for (number, file) in files {
-        if let Content::Packed(_) = vm.disks[*number].content {
-            upload::inspect(file, vm.disks[*number].format)?;
-        }
-    }
-    let open = |(number, file): &(usize, PathBuf)| {
-        let disk = &vm.disks[*number];
-        let mut local = LocalImage::open_as(file, disk.format)?;
-        if let Content::Packed(packed) = &disk.content {
-            // An OVF package may hold only the beginning of a disk.
-            local = local.grow_to(disk_files::rounded(packed.size_bytes));
-        }
-        Ok((DiskSource::File(local.into()), volume.to_owned()))
-    };
-    let uploaded = upload::sources(c, connection, &vm.name, files.iter().map(open)).await?;
-    let mut spec = cluster::spec(vm, volume);
-    for ((number, _), image) in files.iter().zip(&uploaded) {
-        let disk = &mut spec.disks[*number];
-        (disk.path, disk.size_bytes, disk.existing) = (image.path.clone(), image.size_bytes, true);
-    }
-    clone::create_with_disks(c, connection, (&vm.name, spec, start), &uploaded).await
 }
 
 /// Returns the report of each importer that accepts a definition. Reads no files.

@@ -70,6 +70,7 @@ const OPERATOR: &[&str] = &[
     "VmShutdown",
     "VmMoveDisks",
     "VmRestore",
+    "VmImport",
     "VmBackupCreate",
     "VmBackupVerify",
     "VmBackupPrune",

@@ -229,6 +229,7 @@ impl ClusterState {
             Task::Validate { .. } if operation.test_vm.is_some() => {}
             Task::Clone { target, .. }
             | Task::Restore { target, .. }
+            | Task::ImportVm { target }
             | Task::Validate { target, .. } => {
                 for (number, disk) in target.disks.iter().enumerate() {
                     let volume = self.volume_named(&disk.volume);
@@ -368,6 +369,9 @@ impl ClusterState {
             Report::CleanedUp => self.update_operation(id, |it| {
                 (it.runner, it.needs_cleanup) = (None, false);
             }),
+        }
+        if operation.task.has_heartbeat() && self.open_operation(id).is_ok() {
+            self.update_operation(id, |it| it.heartbeat = Some(entry.index));
         }
         self.advance_validation(entry, id);
         Ok(())

@@ -112,6 +112,7 @@ impl OperationCommand {
             OperationCommand::Start { task, .. } => match &**task {
                 Task::ImportImage { name, .. } => format!("image/{name}"),
                 Task::Restore { target, .. }
+                | Task::ImportVm { target }
                 | Task::Validate { target, .. }
                 | Task::Apply { target, .. } => {
                     format!("vm/{}", target.name)

@@ -101,6 +101,7 @@ levels! {
         Apply { existing, target, sizes } = OPERATIONS,
         Validate { target, client_timeout_s } = VALIDATION,
         DeleteBackup { vm, volume, backup } = BACKUP_HEALTH,
+        ImportVm { target } = VM_IMPORTS,
     }
     struct ScheduleSpec = OPERATIONS { vms, tags, volume, every_s, offset_s, retention }
     enum Ending {

@@ -279,7 +279,7 @@ impl OperationsService {
     }
 
     /// Makes the checks of `VmCreate` that the log does not repeat: the format level and admission control.
-    async fn check_creation(
+    pub(super) async fn check_creation(
         &self,
         change: &ChangeRequest<'_>,
         state: &ClusterState,

@@ -1,17 +1,17 @@
-//! Starts clones, image imports, moves of stopped VMs, and shutdowns.
+//! Starts clones, imports, moves of stopped VMs, and shutdowns.
 
 use cluster_model::operations::{NewVm, OperationCommand, Task};
 use cluster_model::{ClusterState, Command, Desired, Envelope, LogIndex, Name, RequestId};
 use proto::admin::vm_spec::Boot;
 use proto::admin::{
-    ImageImportRequest, OperationView, VmCloneRequest, VmMoveDisksRequest, VmShutdownRequest,
-    VmSpec,
+    ImageImportRequest, OperationView, VmCloneRequest, VmImportRequest, VmMoveDisksRequest,
+    VmShutdownRequest, VmSpec,
 };
 use tonic::Status;
 
 use super::{OperationsService, spec_of};
 use crate::admin::Principal;
-use crate::admin::error::rejected;
+use crate::admin::error::{invalid, rejected};
 use crate::admin::service::{name, parse_change, vm_named, volume_named};
 use crate::admin::vm::spec;
 
@@ -71,6 +71,30 @@ impl OperationsService {
             target: self.copy_of(principal, copy, &request.volume, request.start)?,
         };
         self.start(&change, task).await
+    }
+
+    pub(super) async fn vm_import(
+        &self,
+        principal: &Principal,
+        request: VmImportRequest,
+    ) -> Result<OperationView, Status> {
+        let change = parse_change(principal, request.change)?;
+        if let Some(operation) = self.started_before(&change)? {
+            return Ok(operation);
+        }
+        let (state, name) = (self.admin.cluster_state()?, name(&request.name)?);
+        let spec = request.spec.ok_or_else(|| invalid("`spec` is missing"))?;
+        let (spec, disks) = self.admin.new_vm(principal, &name, spec, request.start)?;
+        let target = NewVm {
+            name,
+            spec,
+            disks,
+            desired: desired(request.start),
+        };
+        self.check_creation(&change, &state, &target).await?;
+        let task = Task::ImportVm { target };
+        self.start_or_resume(&change, task, &request.client_key, false)
+            .await
     }
 
     pub(super) async fn image_import(

@@ -62,6 +62,7 @@ fn description(state: &ClusterState, operation: &Operation) -> String {
         Task::ImportImage { volume, .. } => {
             format!("import image {subject} to {}", state.volume_label(*volume))
         }
+        Task::ImportVm { .. } => format!("import {subject}"),
         Task::MoveDisks { to, .. } => {
             format!("move the disks of {subject} to {}", state.volume_label(*to))
         }

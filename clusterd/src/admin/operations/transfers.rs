@@ -149,14 +149,14 @@ impl OperationsService {
             }
         };
         let is_backup = matches!(attempt.operation.task, Task::Backup { .. });
-        let is_validation = matches!(attempt.operation.task, Task::Validate { .. });
+        let has_heartbeat = attempt.operation.task.has_heartbeat();
         let has_test_vm = attempt.operation.test_vm.is_some();
         let report = match request.report {
             Some(Reported::Failed(failed)) => {
                 Report::Fail(Failure::new(&failed.code, failed.message))
             }
             // The report is only a heartbeat: the node itself counts the upload's progress.
-            Some(Reported::DoneBytes(_)) if is_validation => Report::Progress {
+            Some(Reported::DoneBytes(_)) if has_heartbeat => Report::Progress {
                 done_bytes: match has_test_vm {
                     true => attempt.operation.total_bytes,
                     false => attempt.operation.done_bytes,

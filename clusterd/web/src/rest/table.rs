@@ -33,6 +33,7 @@ pub const NOT_ROUTED: &[(&str, &str)] = &[
         "ImageImport",
         "the resumable form of PUT /v1/images/{image}",
     ),
+    ("VmImport", "of use only with OperationUpload"),
     ("ValidationStart", "of use only with OperationUpload"),
     ("OperationUpload", "a resumable binary stream"),
     (

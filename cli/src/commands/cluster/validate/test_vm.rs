@@ -1,13 +1,11 @@
-//! The API calls that start and migrate a test VM, and keep its operation open.
+//! The API calls that start, migrate and remove a test VM.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use proto::admin::operation_report_request::Report;
 use proto::admin::{
     BackupFinished, MigrationState, MigrationView, MigrationWatchRequest, OperationFailed,
-    OperationReportRequest, OperationView, VmListRequest, VmMigrateRequest, VmStartRequest,
-    VmState, VmView,
+    OperationView, VmListRequest, VmMigrateRequest, VmStartRequest, VmState, VmView,
 };
 
 use super::Plan;
@@ -17,29 +15,6 @@ use crate::operations;
 const POLL: Duration = Duration::from_millis(200);
 /// A watch ends a few seconds after the cutover, which can be before slow nodes have reported their measurements.
 const WATCHES_MAX: usize = 10;
-/// This many heartbeats fit into the operation's timeout.
-const HEARTBEATS: u32 = 10;
-
-/// Reports to the operation until the future is dropped. If that keeps failing, the cluster ends the operation.
-pub(super) async fn keep_alive(
-    mut connection: Connection,
-    operation: &OperationView,
-    timeout_s: u32,
-) -> Infallible {
-    let period = Duration::from_secs(timeout_s.into()) / HEARTBEATS;
-    loop {
-        tokio::time::sleep(period).await;
-        let report = connection
-            .operations
-            .operation_report(OperationReportRequest {
-                id: operation.id.clone(),
-                report: Some(Report::DoneBytes(0)),
-            });
-        if !matches!(tokio::time::timeout(period * 3, report).await, Ok(Ok(_))) {
-            let _ = connection.open_again().await;
-        }
-    }
-}
 
 async fn find(connection: &mut Connection, name: &str) -> Result<Option<VmView>, CliError> {
     let request = VmListRequest {

@@ -54,7 +54,7 @@ pub(super) async fn run(
             }
         };
         let heartbeats =
-            test_vm::keep_alive(connection.clone(), &operation, plan.args.cleanup_after);
+            operations::keep_alive(connection.clone(), &operation, plan.args.cleanup_after);
         let test = async |connection: &mut Connection| {
             let mut tour = Tour {
                 plan,

@@ -25,7 +25,9 @@ impl ClusterState {
             return refuse(text!(DiskIncomplete));
         }
         match &operation.task {
-            Task::Clone { target, .. } | Task::Restore { target, .. } => {
+            Task::Clone { target, .. }
+            | Task::Restore { target, .. }
+            | Task::ImportVm { target } => {
                 self.create_from_files(entry, operation, target)?;
             }
             Task::Backup { .. } => self.expire_trackers(entry, operation, replaces),

@@ -129,6 +129,10 @@ impl ClusterState {
                 )?;
                 self.check_new_vm(entry.index, target)?;
             }
+            Task::ImportVm { target } => {
+                let (_, volumes) = self.check_new_vm(entry.index, target)?;
+                self.check_one_node_reaches(&volumes)?;
+            }
             Task::Verify { backup, from, .. } => self.check_backup(backup, Some(from))?,
             Task::Prune { vm, volume, .. } => self.check_backup_writer(vm, *volume)?,
             Task::DeleteBackup { vm, volume, backup } => {
@@ -191,6 +195,7 @@ impl ClusterState {
         let (subject, tags, total_bytes) = match task {
             Task::Clone { target, .. }
             | Task::Restore { target, .. }
+            | Task::ImportVm { target }
             | Task::Validate { target, .. } => {
                 let sizes = target.disks.iter().map(|disk| disk.size_bytes);
                 let total_bytes = sizes.fold(0, u64::saturating_add);
@@ -286,6 +291,10 @@ impl ClusterState {
         if !buses.eq(target.disks.iter().map(|disk| disk.bus)) {
             return refuse(text!(CopyNeedsAllDisks));
         }
+        self.check_one_node_reaches(&volumes)
+    }
+
+    fn check_one_node_reaches(&self, volumes: &[&Volume]) -> Result<(), Rejection> {
         let reaches_all = |node| volumes.iter().all(|volume| volume.reaches(node));
         match self.nodes.keys().copied().any(reaches_all) {
             true => Ok(()),

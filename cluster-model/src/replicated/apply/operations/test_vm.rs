@@ -8,7 +8,7 @@ use crate::replicated::state::operations::Task;
 use crate::replicated::state::{ClusterState, Desired, Leftover};
 
 impl ClusterState {
-    /// Counts a report as a heartbeat, and creates the test VM once its disk is complete.
+    /// Creates the test VM once its disk is complete.
     pub(super) fn advance_validation(&mut self, entry: &mut Entry<'_>, id: OperationId) {
         let Ok(operation) = self.open_operation(id) else {
             return;
@@ -16,7 +16,6 @@ impl ClusterState {
         let Task::Validate { target, .. } = &operation.task else {
             return;
         };
-        self.update_operation(id, |it| it.heartbeat = Some(entry.index));
         if operation.test_vm.is_some() || !operation.files.iter().all(|file| file.complete) {
             return;
         }

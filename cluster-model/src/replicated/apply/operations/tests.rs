@@ -1,5 +1,6 @@
 mod backup_health;
 mod validation;
+mod vm_import;
 
 use std::collections::BTreeSet;
 

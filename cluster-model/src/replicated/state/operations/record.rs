@@ -67,7 +67,7 @@ pub struct Operation {
     /// The VM that a validation has created, until it is deleted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub test_vm: Option<VmId>,
-    /// The log entry of a validation's latest progress report, which shows that its client is alive.
+    /// The log entry of the latest report of a validation or VM import, which shows that its client is alive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub heartbeat: Option<LogIndex>,
 }

@@ -89,6 +89,11 @@ pub enum Task {
         /// The backup's name.
         backup: String,
     },
+    /// Creates a VM from disks that the client uploads.
+    ImportVm {
+        /// The new VM.
+        target: NewVm,
+    },
 }
 
 /// A VM that an operation creates.
@@ -96,7 +101,7 @@ pub enum Task {
 pub struct NewVm {
     pub name: Name,
     pub spec: VmSpec,
-    /// A clone or restore specifies blank disks.
+    /// A clone, restore or import specifies blank disks.
     pub disks: Vec<DiskSpec>,
     /// Whether it starts at once.
     pub desired: Desired,
@@ -131,6 +136,7 @@ impl Task {
             Task::Apply { .. } => "apply",
             Task::Validate { .. } => "validate",
             Task::DeleteBackup { .. } => "backup-delete",
+            Task::ImportVm { .. } => "vm-import",
         }
     }
 
@@ -147,6 +153,7 @@ impl Task {
             | Task::Prune { .. }
             | Task::DeleteBackup { .. }
             | Task::Validate { .. }
+            | Task::ImportVm { .. }
             | Task::ImportImage { .. } => None,
         }
     }
@@ -156,6 +163,7 @@ impl Task {
         match self {
             Task::Clone { target, .. }
             | Task::Restore { target, .. }
+            | Task::ImportVm { target }
             | Task::Validate { target, .. } => Some(target),
             _ => None,
         }
@@ -168,8 +176,14 @@ impl Task {
             Task::Backup { to: None, .. }
                 | Task::Restore { from: None, .. }
                 | Task::Validate { .. }
+                | Task::ImportVm { .. }
                 | Task::ImportImage { .. }
         )
+    }
+
+    /// Whether it ends soon after its client does. The client's reports are heartbeats.
+    pub fn has_heartbeat(&self) -> bool {
+        matches!(self, Task::Validate { .. } | Task::ImportVm { .. })
     }
 
     /// The backup that it reads, and where that is.

@@ -73,7 +73,10 @@ fn a_vm_from_an_ovirt_export_domain_keeps_its_identity() {
     );
     let mut import = source.import("").unwrap();
     assert!(import.missing.is_empty());
-    assert_eq!(import.vm.disks[0].format, Some(upload::ImageFormat::Raw));
+    assert_eq!(
+        import.vm.disks[0].format,
+        Some(crate::upload::ImageFormat::Raw)
+    );
     assert_eq!(import.files().unwrap().len(), 1);
 }
 
