@@ -7,6 +7,7 @@
 //! ```
 //! [`cluster_model::access`] has the replicated trust state, and [`proto::tls`] the TLS configuration.
 
+mod addresses;
 pub mod authority;
 pub mod ephemeral;
 mod sealed;

@@ -6,6 +6,7 @@
 //!
 //! ```text
 //!  heartbeat       the node registers, renews its lease and passes each renewal to its monitors
+//!  announcement    a node that has moved tells its peers, so that it can register
 //!  deadlines       extends the monitors' deadlines, and shortens them after a planned absence
 //!  disarm          lets the VMs run without renewals while failover is disarmed
 //!  leader          the leader grants leases, and declares silent nodes lost
@@ -15,6 +16,7 @@
 //!  report_store    the reports that the leader keeps
 //! ```
 
+pub(crate) mod announcement;
 mod deadlines;
 pub mod disarm;
 pub mod heartbeat;

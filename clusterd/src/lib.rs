@@ -35,6 +35,7 @@
 //! | [`node`] | Startup, cluster creation, joining and shutdown | Startup |
 //! | [`local_client`] | Calls the daemon from another process on its host | Subcommands |
 //! | [`join`] | `clusterd join` | Subcommands |
+//! | [`announce`] | `clusterd announce` | Subcommands |
 //! | [`recover`] | Recovery of trust or quorum | Subcommands |
 //! | [`host_stop`] | Evacuates or stops VMs when the host shuts down | Subcommands |
 //!
@@ -43,6 +44,7 @@
 
 pub mod admin;
 pub mod agent;
+pub mod announce;
 pub mod backup;
 pub mod certificates;
 pub mod check;

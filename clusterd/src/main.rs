@@ -3,13 +3,13 @@
 use std::path::Path;
 use std::process::ExitCode;
 
-use clap::{CommandFactory, FromArgMatches};
+use clap::{CommandFactory, FromArgMatches, Subcommand};
 use cluster_model::counted;
 use clusterd::config::{Action, Cli, Config, DEFAULT_FILE};
 use clusterd::host::watchdog::holder;
 use clusterd::member::NodeError;
 use clusterd::node::{self, Node};
-use clusterd::{check, host_stop, join, recover, service};
+use clusterd::{announce, check, host_stop, join, recover, service};
 use tokio::signal::unix::{SignalKind, signal};
 use user_text::escape;
 
@@ -20,12 +20,26 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// EX_CONFIG of sysexits.h, after which the service manager does not restart the daemon.
 const EXIT_CONFIG: u8 = 78;
 
+// `Action` is public, so a new variant there would break programs that match on it.
+#[derive(Subcommand)]
+enum NewerAction {
+    /// Tell another node this host's new address, after the addresses of all hosts have changed.
+    ///
+    /// Run on every host but one, with that host's address, while clusterd runs on both.
+    Announce {
+        /// The new address of another node.
+        #[arg(value_name = "HOST:PORT")]
+        peer: String,
+    },
+}
+
 fn main() -> ExitCode {
     host_util::core_dump::rule_out();
-    let cli = parse_arguments().with_default_file(Path::new(DEFAULT_FILE));
+    let (cli, newer) = parse_arguments();
+    let cli = cli.with_default_file(Path::new(DEFAULT_FILE));
     // The holder needs no threads, and must start even if the configuration file has become invalid.
     let Some(Action::HoldWatchdog { device, .. }) = &cli.action else {
-        return configured(cli);
+        return configured(cli, newer);
     };
     match holder::run(device) {
         Ok(()) => ExitCode::SUCCESS,
@@ -36,14 +50,18 @@ fn main() -> ExitCode {
     }
 }
 
-fn parse_arguments() -> Cli {
+fn parse_arguments() -> (Cli, Option<NewerAction>) {
     let command = Cli::command().version(build_version::version!());
-    Cli::from_arg_matches(&command.get_matches()).unwrap_or_else(|error| error.exit())
+    let matches = NewerAction::augment_subcommands(command).get_matches();
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    let is_newer = (matches.subcommand_name()).is_some_and(NewerAction::has_subcommand);
+    let newer = is_newer.then(|| NewerAction::from_arg_matches(&matches));
+    (cli, newer.transpose().unwrap_or_else(|error| error.exit()))
 }
 
 /// Loads the configuration and runs the daemon or a subcommand.
 #[tokio::main]
-async fn configured(cli: Cli) -> ExitCode {
+async fn configured(cli: Cli, newer: Option<NewerAction>) -> ExitCode {
     let config = match cli.load() {
         Ok(config) => config,
         Err(error) => {
@@ -62,9 +80,10 @@ async fn configured(cli: Cli) -> ExitCode {
         report(&error);
         return ExitCode::from(EXIT_CONFIG);
     }
-    let ended = match cli.action {
-        None => run(config).await,
-        Some(action) => act(&config, cli.config.as_deref(), action).await,
+    let ended = match (cli.action, newer) {
+        (None, None) => run(config).await,
+        (None, Some(action)) => act_newer(&config, action).await,
+        (Some(action), _) => act(&config, cli.config.as_deref(), action).await,
     };
     ended.unwrap_or_else(|error| {
         report(&error);
@@ -130,6 +149,12 @@ async fn act(config: &Config, file: Option<&Path>, action: Action) -> anyhow::Re
         Action::CheckConfig => check_config(config, file),
     };
     println!("{}", escape::lines(&said));
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn act_newer(config: &Config, action: NewerAction) -> anyhow::Result<ExitCode> {
+    let NewerAction::Announce { peer } = action;
+    println!("{}", escape::lines(&announce::run(config, &peer).await?));
     Ok(ExitCode::SUCCESS)
 }
 

@@ -91,7 +91,7 @@ impl Dialer {
         }
     }
 
-    /// Returns a node's address according to this replica.
+    /// Returns the address that a node has announced recently, or else the one in this replica.
     pub fn address_of(&self, node: NodeId) -> Option<String> {
         self.inner.keeper.address_of(node)
     }
@@ -116,6 +116,12 @@ impl Dialer {
         let told = address.to_owned();
         // Evaluated for each connection, because certificates and node addresses change.
         self.connecting(address, move || keeper.introduction(&told))
+    }
+
+    /// Opens a separate connection to whichever node of this cluster answers at `host:port`.
+    pub(crate) fn any_member(&self, address: &str) -> Result<Channel, AddressError> {
+        let keeper = self.inner.keeper.clone();
+        self.connecting(address, move || keeper.introduction_to(Vec::new()))
     }
 
     /// Opens a separate connection that only `config` verifies, for a node that has no certificate yet.

@@ -8,11 +8,12 @@ use cluster_model::access::Sha256;
 use cluster_model::{ClusterState, Envelope, MigrationId, NodeId, VmId};
 use proto::peer::peer_server::{Peer, PeerServer};
 use proto::peer::{
-    HeartbeatReply, HeartbeatRequest, HostFactsReply, HostFactsRequest, IssuingKeyReply,
-    IssuingKeyRequest, JoinCheckReply, JoinCheckRequest, JoinReply, JoinRequest, LetThroughReply,
-    LetThroughRequest, LogEndReply, LogEndRequest, ObservedReply, ObservedRequest,
-    PrepareIncomingReply, PrepareIncomingRequest, ProposeReply, ProposeRequest, ReadIndexReply,
-    ReadIndexRequest, RenewReply, RenewRequest, SourceProgressReply, SourceProgressRequest,
+    AnnounceReply, AnnounceRequest, HeartbeatReply, HeartbeatRequest, HostFactsReply,
+    HostFactsRequest, IssuingKeyReply, IssuingKeyRequest, JoinCheckReply, JoinCheckRequest,
+    JoinReply, JoinRequest, LetThroughReply, LetThroughRequest, LogEndReply, LogEndRequest,
+    ObservedReply, ObservedRequest, PrepareIncomingReply, PrepareIncomingRequest, ProposeReply,
+    ProposeRequest, ReadIndexReply, ReadIndexRequest, RenewReply, RenewRequest,
+    SourceProgressReply, SourceProgressRequest,
 };
 use tonic::{Request, Response, Status};
 
@@ -21,7 +22,7 @@ use crate::host::monitors::{MonitorError, Monitors};
 use crate::host::networks::addresses_on;
 use crate::host::storage_paths;
 use crate::identity::Identity;
-use crate::lease::leader;
+use crate::lease::{announcement, leader};
 use crate::member::{Member, NodeHandle};
 use crate::net::{Caller, Credential, MESSAGE_BYTES_MAX};
 use crate::{check, trust};
@@ -199,6 +200,16 @@ impl Peer for PeerService {
             bridges: bridges.unwrap_or_default(),
             ..check::node::host_facts(config, &member.host.clock).await
         }))
+    }
+
+    async fn announce(
+        &self,
+        request: Request<AnnounceRequest>,
+    ) -> Result<Response<AnnounceReply>, Status> {
+        let member = self.member()?;
+        let from = node_of(&request, request.get_ref().node_id)?;
+        let address = request.into_inner().address;
+        announcement::answer(&member.log, &member.keeper, from, address).map(Response::new)
     }
 
     async fn log_end(

@@ -47,6 +47,7 @@ const EDGES: &[&str] = &[
     "clusterd/src/host/storage_paths.rs", // from the log to brokers, monitors and other nodes
     "clusterd/src/host_stop.rs",    // a client of its own daemon
     "clusterd/src/join.rs",
+    "clusterd/src/lease/announcement.rs", // calls the peers of a node that has moved
     "clusterd/src/lease/heartbeat.rs",
     "clusterd/src/lease/leader.rs", // a heartbeat becomes the model's, its grant the reply
     "clusterd/src/lease/removal.rs", // calls the voters

@@ -8,7 +8,7 @@ use tonic::transport::Channel;
 
 /// Connects to other nodes. The connection is responsible for authenticating and authorizing the peer.
 pub trait Dial: Debug + Send + Sync {
-    /// Returns the node's address from the locally applied state.
+    /// Returns the node's address as the node has announced it, or else from the locally applied state.
     fn address_of(&self, node: NodeId) -> Option<String>;
 
     /// Returns the shared channel to `address` (`host:port`), for short requests.

@@ -8,6 +8,7 @@ pub(super) mod rules;
 pub(super) mod settings;
 pub(super) mod upgrade;
 
+use cluster_model::cluster::alert::AlertDescription;
 use cluster_model::scheduling::admission;
 use cluster_model::{Liveness, MigrationState, NodeId, NodeRole};
 use proto::admin::{
@@ -21,6 +22,7 @@ use super::error::invalid;
 use super::principal::Principal;
 use super::service::{AdminService, name, parse_change};
 use super::storage::volume_security::Security;
+use crate::lease::announcement;
 use crate::member::OldVolume;
 
 /// Whether only this host reaches an address, `host:port`.
@@ -152,7 +154,16 @@ impl AdminService {
         };
         let suspect = |node: &NodeId| soft.nodes.get(node).is_some_and(|known| known.suspect);
         let is_up = |node: &&cluster_model::Node| node.liveness == Liveness::Up;
-        let alerts = super::alerts::current(&state, &soft).into_iter();
+        let member = self.backend.node().ok().and_then(|node| node.member());
+        let moved = member.and_then(|member| announcement::mismatch(&member.me, &state));
+        let moved = moved.filter(|_| !quorum).map(|says| AlertDescription {
+            kind: super::alerts::NO_QUORUM,
+            since_ms: 0,
+            says,
+        });
+        let alerts = moved
+            .into_iter()
+            .chain(super::alerts::current(&state, &soft));
         let alerts = alerts.take(ALERTS_MAX).map(|alert| Alert {
             kind: alert.kind.into(),
             text: alert.says,

@@ -1,10 +1,11 @@
 //! Stores this node's keys and certificates on disk, and builds its TLS configurations from them.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::time::Instant;
 
 use cluster_model::access::{Issuing, Trust};
 use cluster_model::{ClusterState, Name, NodeId};
@@ -16,6 +17,7 @@ use rustls::{ClientConfig, ServerConfig};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
+use super::addresses::AddressBook;
 use super::authority::{AuthorityError, Certified, IntermediateCa, IssuingKey, PublicKey, new_key};
 use super::sealed::{SealError, SealingKey};
 
@@ -124,8 +126,7 @@ struct Inner {
     issuing: Mutex<Option<Arc<IssuingKey>>>,
     /// A key that this node created for a rotation, until the log activates it.
     next: Mutex<Option<Arc<IssuingKey>>>,
-    /// The node at each address, according to the log.
-    addresses: Mutex<Arc<HashMap<String, NodeId>>>,
+    addresses: Mutex<AddressBook>,
     /// Set and replaced whenever the certificates change.
     outdated: Mutex<Arc<AtomicBool>>,
     remotes: RemoteAnchors,
@@ -348,9 +349,9 @@ impl CertificateStore {
         let addresses = state
             .nodes
             .values()
-            .map(|node| (node.address.clone(), node.id))
+            .map(|node| (node.id, node.address.clone()))
             .collect();
-        *self.inner.addresses.locked() = Arc::new(addresses);
+        self.addresses().record(addresses);
         self.inner.remotes.set(state.remotes.peers.values());
         let Some(papers) = self.papers() else {
             return Ok(());
@@ -462,18 +463,27 @@ impl CertificateStore {
         current.as_ref().map(|current| current.anchors.clone())
     }
 
-    /// Returns a node's address according to the log.
-    pub fn address_of(&self, node: NodeId) -> Option<String> {
-        let addresses = self.inner.addresses.locked().clone();
-        let mut known = addresses.iter();
-        known
-            .find(|(_, known)| **known == node)
-            .map(|(address, _)| address.clone())
+    pub(crate) fn addresses(&self) -> MutexGuard<'_, AddressBook> {
+        self.inner.addresses.locked()
     }
 
-    /// Builds the TLS configuration for connecting to `address`. If the log has a node there, only that node is
+    /// Returns the address that a node has announced recently, or else the one in the log.
+    pub fn address_of(&self, node: NodeId) -> Option<String> {
+        self.addresses().address_of(node, Instant::now())
+    }
+
+    /// Builds the TLS configuration for connecting to `address`. If a node is known to be there, only that node is
     /// accepted.
     pub fn introduction(&self, address: &str) -> Result<TlsClientSetup, CertificateStoreError> {
+        let meant = self.addresses().nodes_at(address, Instant::now());
+        self.introduction_to(meant)
+    }
+
+    /// Builds a TLS configuration that accepts these nodes, or any node of the cluster if there are none.
+    pub(crate) fn introduction_to(
+        &self,
+        meant: Vec<NodeId>,
+    ) -> Result<TlsClientSetup, CertificateStoreError> {
         // Take the flag first, so that a concurrent renewal sets it.
         let outdated = self.inner.outdated.locked().clone();
         let current = self
@@ -482,10 +492,9 @@ impl CertificateStore {
             .borrow()
             .clone()
             .ok_or(CertificateStoreError::NoPapers)?;
-        let meant = self.inner.addresses.locked().get(address).copied();
         let expect = Expect::Node(
             current.anchors.clone(),
-            Arc::new(move |found| meant.is_none_or(|meant| meant == found.node)),
+            Arc::new(move |found| meant.is_empty() || meant.contains(&found.node)),
         );
         // An expired certificate would fail the handshake. Without one, the node can still request a renewal.
         let good = current.papers.ends_at_ms > host_util::clock::realtime_ns() / 1_000_000;

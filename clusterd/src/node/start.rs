@@ -228,6 +228,12 @@ impl NodeHandle {
         } = (**member).clone();
         let clock = host.clock.clone();
         let node = self.clone();
+        self.spawn(crate::lease::announcement::repeat(
+            me.clone(),
+            log.clone(),
+            keeper.clone(),
+            dialer.clone(),
+        ));
         self.spawn(trust::keep_current(
             trust::RenewalContext {
                 node: me.node,

@@ -14,6 +14,7 @@ mod devices;
 mod exports;
 mod fences;
 mod guests;
+mod host_changes;
 mod host_shutdown;
 mod identity;
 mod images;

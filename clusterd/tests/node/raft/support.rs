@@ -17,11 +17,12 @@ use clusterd::raft::{
 };
 use proto::peer::peer_server::{Peer, PeerServer};
 use proto::peer::{
-    HeartbeatReply, HeartbeatRequest, HostFactsReply, HostFactsRequest, IssuingKeyReply,
-    IssuingKeyRequest, JoinCheckReply, JoinCheckRequest, JoinReply, JoinRequest, LetThroughReply,
-    LetThroughRequest, LogEndReply, LogEndRequest, ObservedReply, ObservedRequest,
-    PrepareIncomingReply, PrepareIncomingRequest, ProposeReply, ProposeRequest, ReadIndexReply,
-    ReadIndexRequest, RenewReply, RenewRequest, SourceProgressReply, SourceProgressRequest,
+    AnnounceReply, AnnounceRequest, HeartbeatReply, HeartbeatRequest, HostFactsReply,
+    HostFactsRequest, IssuingKeyReply, IssuingKeyRequest, JoinCheckReply, JoinCheckRequest,
+    JoinReply, JoinRequest, LetThroughReply, LetThroughRequest, LogEndReply, LogEndRequest,
+    ObservedReply, ObservedRequest, PrepareIncomingReply, PrepareIncomingRequest, ProposeReply,
+    ProposeRequest, ReadIndexReply, ReadIndexRequest, RenewReply, RenewRequest,
+    SourceProgressReply, SourceProgressRequest,
 };
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
@@ -131,6 +132,13 @@ impl Peer for LogPeer {
         &self,
         _: Request<LetThroughRequest>,
     ) -> Result<Response<LetThroughReply>, Status> {
+        Err(Status::unimplemented("this peer has only a log"))
+    }
+
+    async fn announce(
+        &self,
+        _: Request<AnnounceRequest>,
+    ) -> Result<Response<AnnounceReply>, Status> {
         Err(Status::unimplemented("this peer has only a log"))
     }
 

@@ -1,0 +1,75 @@
+//! Hosts that change their addresses or names.
+
+use anyhow::ensure;
+use proto::admin::NodeState;
+use tests::cluster::{TestCluster, TestVm};
+
+use super::recovery::clusterd_on;
+use super::{alert, followers, setup, wait_state};
+
+/// Starts a node that is off in another subnet.
+fn start_in(cluster: &mut TestCluster, node: &str, subnet: [u8; 3]) -> anyhow::Result<()> {
+    let at = cluster.local.index_of(node)?;
+    cluster.local.plan.subnet = subnet;
+    let ip = cluster.local.plan.ip(u8::try_from(at + 1)?);
+    cluster.local.nodes[at].address.set_ip(ip);
+    cluster.local.start_node(at)
+}
+
+/// Waits until every node holds a lease at its current address.
+async fn wait_recorded(cluster: &TestCluster) -> anyhow::Result<()> {
+    cluster
+        .wait("the new addresses", async || {
+            let nodes = cluster.nodes().await?;
+            let is_recorded = nodes.iter().all(|node| {
+                let address = cluster.address_of(&node.name).map(|it| it.to_string());
+                node.state() == NodeState::Up && address.as_ref() == Some(&node.address)
+            });
+            Ok(is_recorded.then_some(()))
+        })
+        .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn hosts_change_their_addresses() -> anyhow::Result<()> {
+    let mut cluster = TestCluster::start(setup()).await?;
+    let old = cluster.local.plan.subnet;
+    // The relay's subnet is free, because this cluster has no relay.
+    let new = [old[0], old[1] + 1, old[2]];
+
+    // A former leader does not know its successor, which looks for it at the old address.
+    let (first, others) = followers(&cluster).await?;
+    cluster.local.kill_node(cluster.local.index_of(&first)?);
+    wait_state(&cluster, &first, NodeState::Lost).await?;
+    start_in(&mut cluster, &first, new)?;
+    wait_recorded(&cluster).await?;
+
+    for at in 0..3 {
+        cluster.local.kill_node(at);
+    }
+    start_in(&mut cluster, &first, old)?;
+    for node in &others {
+        start_in(&mut cluster, node, new)?;
+    }
+    let advice = alert(&cluster, "no-quorum").await?;
+    ensure!(advice.contains("clusterd announce"), "{advice}");
+    let address = |at: usize| cluster.local.nodes[at].address.to_string();
+    let announce = async |at: usize, peer: &str| {
+        let (name, own) = (&cluster.local.nodes[at].name, address(at));
+        clusterd_on(&cluster, name, &["--listen", &own, "announce", peer]).await
+    };
+    for (peer, words) in [(&*address(0), "own address"), ("n2", "host:port")] {
+        let refused = announce(0, peer).await?;
+        ensure!(refused.refuses_with(&[words]), "{refused:?}");
+    }
+    for at in [1, 2] {
+        cluster.local.connect(at).await?;
+        announce(at, &address(0)).await?.ended(0)?;
+    }
+    wait_recorded(&cluster).await?;
+
+    cluster.create_on(&TestVm::small("db"), Some("n2")).await?;
+    cluster.wait_progress("db").await?;
+    cluster.does("migrate db --to n3").await?;
+    cluster.no_loss("db")
+}
