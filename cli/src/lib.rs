@@ -186,7 +186,7 @@ enum Command {
     Cluster(cluster::AllCommands),
     /// Manage nodes and host maintenance.
     #[command(subcommand)]
-    Node(node::Command),
+    Node(node::AllCommands),
     /// Manage virtual machines (VMs).
     #[command(subcommand)]
     Vm(vm::AllCommands),
@@ -425,7 +425,7 @@ async fn run(args: Args, output: Format, version: &str) -> Result<ExitCode, CliE
     match args.command {
         Command::Cluster(command) => command.run(c).await,
         Command::Status => cluster::status(c).await,
-        Command::Node(command) => node::run(c, command).await,
+        Command::Node(command) => command.run(c).await,
         Command::Drain(args) => node::drain(c, args).await,
         Command::Uncordon(args) => node::uncordon(c, args).await,
         Command::Vm(command) => command.run(c).await,

@@ -160,6 +160,9 @@ pub const TRASH: u32 = 4;
 /// A volume's address can change.
 pub(crate) const VOLUME_ADDRESSES: u32 = 4;
 
+/// A node can be renamed.
+pub(crate) const NODE_NAMES: u32 = 4;
+
 /// A silent guest agent can count as a crash.
 pub(crate) const AGENT_TIMEOUT: u32 = 4;
 

@@ -35,6 +35,7 @@ const STREAM_VERSIONS: (u16, u16) = (1, 1);
 pub struct Config {
     /// Holds the Raft log, the monitors' directories and sockets.
     pub data_dir: PathBuf,
+    /// The name under which this host creates or joins a cluster. From then on, the cluster has its name.
     pub name: Name,
     /// The listen address for peers and `clusterctl`.
     pub listen: SocketAddr,

@@ -13,6 +13,7 @@ mod record;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use cluster_model::NodeId;
 use proto::admin::admin_client::AdminClient;
 use proto::admin::{
     DrainState, NodeDrainRequest, NodeDrainStatusRequest, NodeListRequest, NodeUncordonRequest,
@@ -25,6 +26,7 @@ use tonic::transport::Channel;
 use self::record::Record;
 use crate::config::{Config, OnHostStop, Stop};
 use crate::local_client::{self, NoDaemon};
+use crate::node::kept_identity;
 use crate::service::shutdown;
 
 /// Added to a guest's shutdown timeout, for flushing its disks.
@@ -76,6 +78,27 @@ fn save(config: &Config, record: &Record) -> Result<(), HostStopError> {
     record.save(&config.data_dir).map_err(file_error(config))
 }
 
+/// Reads this node's ID. Its name is not reliable, because the host or the node may have been renamed.
+fn own_id(config: &Config) -> Result<NodeId, Status> {
+    let id = kept_identity(&config.data_dir);
+    let id = id.map_err(|error| Status::failed_precondition(error.to_string()))?;
+    id.ok_or_else(|| {
+        let directory = config.data_dir.display();
+        Status::failed_precondition(format!("the node in {directory} is not in a cluster"))
+    })
+}
+
+/// Looks this node up. Its absence is an error, because it would otherwise seem to run no VMs.
+async fn own_node(api: &mut AdminClient<Channel>, me: NodeId) -> Result<NodeView, Status> {
+    let reply = api.node_list(stale_ok(NodeListRequest::default())).await?;
+    let mut nodes = reply.into_inner().nodes.into_iter();
+    nodes.find(|node| node.id == me.0).ok_or_else(|| {
+        Status::unavailable(format!(
+            "the cluster does not list this host ({me}), so its VMs are unknown; see: clusterctl node list"
+        ))
+    })
+}
+
 /// Applies the policy before the host stops, and returns a summary. Without `stop`, systemd provides the type of
 /// shutdown.
 pub async fn before(config: &Config, stop: Option<Stop>) -> Result<String, HostStopError> {
@@ -90,7 +113,8 @@ pub async fn before(config: &Config, stop: Option<Stop>) -> Result<String, HostS
         return Ok("other nodes will restart this host's VMs after it stops".into());
     };
     let mut api = local_client::api(config).await?;
-    let node = config.name.to_string();
+    let me = own_id(config)?;
+    let node = retry(async || own_node(&mut api, me).await).await?.name;
     // The last boot may not have restarted everything.
     let mut record = Record::load(&config.data_dir).unwrap_or_else(|error| {
         eprintln!("{}", file_error(config)(error));
@@ -109,7 +133,7 @@ pub async fn before(config: &Config, stop: Option<Stop>) -> Result<String, HostS
             Err(error) => eprintln!("cannot drain {node}: {error}"),
         }
     }
-    let stopped = shut_down(config, &mut api, &mut record).await?;
+    let stopped = shut_down(config, &mut api, me, &mut record).await?;
     for vm in stopped
         .iter()
         .filter(|vm| migrated.is_some() && vm.failover)
@@ -121,7 +145,7 @@ pub async fn before(config: &Config, stop: Option<Stop>) -> Result<String, HostS
             save(config, &record)?;
         }
     }
-    serve_to_the_end(&mut api, &node).await?;
+    serve_to_the_end(&mut api, me).await?;
     Ok(format!(
         "VMs migrated: {}, shut down: {}",
         migrated.unwrap_or(0),
@@ -189,9 +213,8 @@ async fn drain(api: &mut AdminClient<Channel>, node: &str) -> Result<u32, Status
     }
 }
 
-/// The VMs that run on a node.
-async fn running(api: &mut AdminClient<Channel>, node: &str) -> Result<Vec<VmView>, Status> {
-    let all = proto::pages::all(async |page| {
+async fn all_vms(api: &mut AdminClient<Channel>) -> Result<Vec<VmView>, Status> {
+    proto::pages::all(async |page| {
         let request = VmListRequest {
             page,
             ..Default::default()
@@ -199,7 +222,16 @@ async fn running(api: &mut AdminClient<Channel>, node: &str) -> Result<Vec<VmVie
         let reply = api.vm_list(stale_ok(request)).await?.into_inner();
         Ok::<_, Status>((reply.vms, reply.next_page))
     })
-    .await?;
+    .await
+}
+
+/// The VMs that run on this node.
+async fn running(api: &mut AdminClient<Channel>, me: NodeId) -> Result<Vec<VmView>, Status> {
+    let node = own_node(api, me).await?.name;
+    let all = all_vms(api).await?;
+    if own_node(api, me).await?.name != node {
+        return Err(Status::unavailable("this node is being renamed"));
+    }
     let here = all.into_iter().filter(|vm| vm.node == node);
     Ok(here.collect())
 }
@@ -208,12 +240,13 @@ async fn running(api: &mut AdminClient<Channel>, node: &str) -> Result<Vec<VmVie
 async fn shut_down(
     config: &Config,
     api: &mut AdminClient<Channel>,
+    me: NodeId,
     record: &mut Record,
 ) -> Result<Vec<VmView>, HostStopError> {
     let mut asked: Vec<VmView> = Vec::new();
     let mut last_request = Instant::now();
     loop {
-        let here = retry(async || running(api, config.name.as_str()).await).await?;
+        let here = retry(async || running(api, me).await).await?;
         for vm in here.iter().filter(|vm| vm.desired == "running") {
             // Starting a VM whose disks were only exported would boot its guest.
             if vm.state() != VmState::Exported {
@@ -267,19 +300,21 @@ async fn start(
         skip_admission: true,
     };
     match api.vm_start(request).await {
-        Err(status) if status.code() != tonic::Code::NotFound => Err(status),
-        _ => Ok(()),
+        Ok(_) => Ok(()),
+        // The same code reports a node that has just been renamed.
+        Err(status) if status.code() == tonic::Code::NotFound => {
+            let exists = all_vms(api).await?.iter().any(|vm| vm.name == name);
+            if exists { Err(status) } else { Ok(()) }
+        }
+        Err(status) => Err(status),
     }
 }
 
 /// Waits for post-copy migrations that still read memory from this host, because their VMs would otherwise restart.
-async fn serve_to_the_end(api: &mut AdminClient<Channel>, node: &str) -> Result<(), HostStopError> {
+async fn serve_to_the_end(api: &mut AdminClient<Channel>, me: NodeId) -> Result<(), HostStopError> {
     let deadline = Instant::now() + DRAIN_TIMEOUT;
     loop {
-        let request = NodeListRequest::default();
-        let nodes = api.node_list(stale_ok(request)).await?.into_inner().nodes;
-        let serves = |one: &NodeView| one.name == node && !one.serves.is_empty();
-        if !nodes.iter().any(serves) || Instant::now() > deadline {
+        if own_node(api, me).await?.serves.is_empty() || Instant::now() > deadline {
             return Ok(());
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -314,7 +349,8 @@ pub async fn after(config: &Config) -> Result<String, HostStopError> {
 /// Undoes as much as possible and removes that from the record. One VM that cannot start does not block the others.
 async fn undo(config: &Config, record: &mut Record) -> Result<(), HostStopError> {
     let mut api = local_client::api(config).await?;
-    let node = config.name.as_str();
+    let own = own_node(&mut api, own_id(config)?).await?;
+    let node = own.name.as_str();
     if record.drained {
         let request = NodeUncordonRequest {
             change: local_client::change(BACK),

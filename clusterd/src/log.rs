@@ -62,9 +62,16 @@ impl Log {
         self.cluster.get().map_or("", String::as_str)
     }
 
+    /// Returns this node's name in the cluster. The configured name applies only until this replica has its record.
+    pub(crate) fn node_name(&self) -> Name {
+        let state = self.state();
+        let own = state.nodes.get(&self.raft.node());
+        own.map_or(&self.name, |node| &node.name).clone()
+    }
+
     /// Returns this node's actor name for events.
     pub fn actor(&self) -> String {
-        format!("node/{}", self.name)
+        format!("node/{}", self.node_name())
     }
 
     fn envelope(&self, actor: &str, request: RequestId, command: Command) -> Envelope {

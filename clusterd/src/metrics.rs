@@ -119,7 +119,7 @@ fn measure(node: &NodeHandle, soft: Option<&SoftState>) -> Page {
     page.flag(catalogue::MEMBER, &[], member.is_some());
     page.flag(catalogue::QUORUM, &[], quorum);
     let is_up = quorum && member.as_ref().is_some_and(|it| it.lease_is_valid());
-    page.flag(catalogue::NODE_UP, &[node.config().name.as_str()], is_up);
+    page.flag(catalogue::NODE_UP, &[node.name().as_str()], is_up);
     let Some(member) = member else {
         cluster::no_alerts(&mut page);
         return page;

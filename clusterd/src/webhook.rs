@@ -117,7 +117,8 @@ async fn deliver(node: &NodeHandle, config: &option_types::WebhookConfig, queue:
 fn body(node: &NodeHandle, id: uuid::Uuid, notification: &Notification) -> String {
     let cluster = node.state().cluster.clone();
     let (cluster_id, cluster) = cluster.map(|it| (it.id, it.name.to_string())).unzip();
-    let (cluster, node) = (cluster.unwrap_or_default(), node.config().name.as_str());
+    let name = node.name();
+    let (cluster, node) = (cluster.unwrap_or_default(), name.as_str());
     let (kind, messages) = (notification.kind, &notification.messages);
     let status = match notification.is_firing {
         true => "firing",

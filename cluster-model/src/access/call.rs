@@ -77,6 +77,7 @@ calls! {
     NodeJoin:        Admin,    Cluster, Changes;
     NodeCheck:       Viewer,   Look,    Reads;
     NodeRemove:      Admin,    Cluster, Changes;
+    NodeRename:      Admin,    Cluster, Changes;
     NodeConfirmOff:  Operator, Cluster, Changes;
     NodeDrain:       Operator, Cluster, Changes;
     NodeDrainStatus: Viewer,   Look,    Reads;

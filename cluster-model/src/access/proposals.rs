@@ -280,6 +280,7 @@ impl ClusterState {
             | Command::InitCluster { .. }
             | Command::JoinNode { .. }
             | Command::RemoveNode { .. }
+            | Command::RenameNode { .. }
             | Command::Voters { .. }
             | Command::GiveUp { .. }
             | Command::Redirect { .. }
@@ -354,6 +355,7 @@ impl ClusterState {
             | Command::Image { .. }
             | Command::JoinNode { .. }
             | Command::RemoveNode { .. }
+            | Command::RenameNode { .. }
             | Command::Voters { .. }
             | Command::GiveUp { .. }
             | Command::Redirect { .. }
@@ -459,6 +461,7 @@ fn call_of(command: &Command) -> Option<Call> {
         },
         Command::InitCluster { .. } => Some(Call::ClusterInit),
         Command::RemoveNode { .. } => Some(Call::NodeRemove),
+        Command::RenameNode { .. } => Some(Call::NodeRename),
         Command::HostOff { .. } => Some(Call::NodeConfirmOff),
         Command::RaiseLevel { .. } => Some(Call::UpgradeFinalize),
         Command::StartDrain { .. } => Some(Call::NodeDrain),

@@ -25,6 +25,7 @@ mod images;
 mod level0;
 mod migrations;
 mod networks;
+mod node_names;
 mod operations;
 pub(crate) mod ownership;
 mod power_actions;

@@ -129,6 +129,12 @@ pub enum Command {
     RemoveNode {
         node: NodeId,
     },
+    /// Renames a node. Its former names stay reserved, unless `frees_old_names` is set.
+    RenameNode {
+        node: NodeId,
+        name: Name,
+        frees_old_names: bool,
+    },
     /// Registers a node after its `clusterd` has started.
     RegisterNode {
         node: NodeId,

@@ -26,6 +26,10 @@ pub fn changed_meanwhile(vm: &Name) -> Status {
 
 /// Reports a missing object, and suggests a similar name.
 pub fn not_found(state: &ClusterState, kind: &str, name: &str) -> Status {
+    if let Some(node) = state.node_formerly_named(name).filter(|_| kind == "node") {
+        let message = format!("there is no node {name}; it was renamed to {}", node.name);
+        return status(Code::NotFound, "E-NOTFOUND", message);
+    }
     status(
         Code::NotFound,
         "E-NOTFOUND",

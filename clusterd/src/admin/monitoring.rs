@@ -91,20 +91,18 @@ impl MonitoringService {
         let now_ms = self.node.clock().wall_ms();
         let after_ms = now_ms.saturating_sub(u64::from(range_s) * 1_000);
         let samples = self.history.samples(vm, resolution, after_ms).into_iter();
-        let node = self.node.config().name.as_str();
+        let node = self.node.name();
         Ok(VmLoadReply {
-            samples: samples.map(|sample| view(&sample, node)).collect(),
+            samples: samples.map(|sample| view(&sample, node.as_str())).collect(),
             step_s: resolution.step_s,
         })
     }
 
     /// The other nodes that may have samples and should be able to answer, with their names.
     fn other_nodes(&self) -> Vec<(NodeId, String)> {
-        let state = self.node.state();
+        let (state, me) = (self.node.state(), self.node.member().map(|it| it.me.node));
         let others = state.nodes.values().filter(|node| {
-            node.name != self.node.config().name
-                && node.role != NodeRole::Witness
-                && node.liveness == Liveness::Up
+            Some(node.id) != me && node.role != NodeRole::Witness && node.liveness == Liveness::Up
         });
         others.map(|it| (it.id, it.name.to_string())).collect()
     }

@@ -1,4 +1,4 @@
-//! API calls that list, add, remove and drain nodes.
+//! API calls that list, rename, remove and drain nodes.
 
 pub(super) mod plans;
 
@@ -13,7 +13,7 @@ use cluster_model::{
 use proto::admin::{
     DrainMove, DrainState, DrainStatus, NodeCheckReply, NodeCheckRequest, NodeConfirmOffRequest,
     NodeDrainStatusRequest, NodeLabelRequest, NodeListReply, NodeListRequest, NodeRemoveRequest,
-    NodeUncordonReply, NodeUncordonRequest,
+    NodeRenameRequest, NodeUncordonReply, NodeUncordonRequest,
 };
 use tonic::{Code, Status};
 
@@ -21,7 +21,7 @@ use self::plans::stranded_warning;
 use super::access::visibility::Hidden;
 use super::error::{rejected, status};
 use super::principal::Principal;
-use super::service::{AdminService, node_named, parse_change};
+use super::service::{AdminService, name, node_named, parse_change};
 use super::views;
 
 /// Removing a voter takes time, because its replacement must catch up.
@@ -95,6 +95,24 @@ impl AdminService {
             node: known.id,
             incarnation: known.incarnation,
             says: format!("confirmed by {}", change.actor),
+        };
+        let (index, _) = self.propose(&change, command).await?;
+        Ok(proto::admin::Done { log_index: index.0 })
+    }
+
+    pub(super) async fn node_rename(
+        &self,
+        principal: &Principal,
+        request: NodeRenameRequest,
+    ) -> Result<proto::admin::Done, Status> {
+        let change = parse_change(principal, request.change)?;
+        if let Some((index, _)) = self.answered(&change)? {
+            return Ok(proto::admin::Done { log_index: index.0 });
+        }
+        let command = Command::RenameNode {
+            node: node_named(&*self.cluster_state()?, &request.node)?.id,
+            name: name(&request.new_name)?,
+            frees_old_names: request.free_old_names,
         };
         let (index, _) = self.propose(&change, command).await?;
         Ok(proto::admin::Done { log_index: index.0 })

@@ -163,7 +163,7 @@ fn soft_node(report: &NodeReport, heartbeat_ms: u32) -> NodeSoftState {
 #[async_trait]
 impl Backend for NodeBackend {
     fn name(&self) -> String {
-        self.node.config().name.to_string()
+        self.node.name().to_string()
     }
 
     async fn started(&self) {

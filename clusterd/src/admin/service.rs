@@ -435,6 +435,7 @@ delegate_rpcs! {
     node_check(NodeCheckRequest) -> NodeCheckReply;
     node_confirm_off(NodeConfirmOffRequest) -> Done;
     node_remove(NodeRemoveRequest) -> Done;
+    node_rename(NodeRenameRequest) -> Done;
     node_drain(NodeDrainRequest) -> DrainPlan;
     node_drain_status(NodeDrainStatusRequest) -> DrainStatus;
     node_uncordon(NodeUncordonRequest) -> NodeUncordonReply;

@@ -187,7 +187,7 @@ impl Executor {
                 self.context.log.cluster_id(),
                 asked.migration,
                 name,
-                self.context.me.config.name.as_str(),
+                self.context.log.node_name().as_str(),
                 asked.begun_at,
                 asked.begun.elapsed(),
             );

@@ -57,7 +57,7 @@ impl Executor {
         let running_at = SystemTime::now() - Duration::from_nanos(ago_ns);
         crate::telemetry::migration_ended(
             self.context.log.cluster_id(),
-            self.context.me.config.name.as_str(),
+            self.context.log.node_name().as_str(),
             &self.state,
             migration,
             &summary,

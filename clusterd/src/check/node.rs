@@ -117,11 +117,24 @@ pub async fn check(
             "clusterctl cluster ca rotate",
         ));
     }
+    findings.extend(fence_names(&me.config, &state));
     findings.extend(volumes);
     let monitors = monitors(host);
     let of_each = monitors.iter().map(|monitor| monitor.measures.as_slice());
     findings.push(confinement::monitors(of_each));
     NodeChecked { findings, monitors }
+}
+
+/// Warns about fence agents that are configured under a name that no node has.
+fn fence_names(config: &Config, state: &ClusterState) -> Option<Finding> {
+    let is_current = |name: &str| state.nodes.values().any(|node| node.name.as_str() == name);
+    let name = config.fence.keys().find(|name| !is_current(name))?;
+    let problem = match state.node_formerly_named(name) {
+        Some(node) => format!("[fence.{name}] uses a former name of {}", node.name),
+        None => format!("[fence.{name}] names no node of this cluster"),
+    };
+    let remedy = "correct the table's name in clusterd.toml, then restart clusterd";
+    Some(Finding::warning("fence agents", problem, remedy))
 }
 
 fn is_witness(state: &ClusterState, node: NodeId) -> bool {

@@ -1,8 +1,19 @@
 //! Reads the host's name, memory and CPUs, which provide the defaults.
 
+use std::path::Path;
+
+use cluster_model::Name;
+
 pub(super) fn host_name() -> Option<String> {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").ok()?;
     Some(name.trim().split('.').next()?.to_ascii_lowercase())
+}
+
+/// Reads the name under which this host joined its cluster, so that a member starts under any host name.
+pub(super) fn joined_name(data_dir: &Path) -> Option<Name> {
+    let text = std::fs::read(data_dir.join("node.json")).ok()?;
+    let identity: serde_json::Value = serde_json::from_slice(&text).ok()?;
+    Name::new(identity["name"].as_str()?).ok()
 }
 
 /// Reads the host's total memory.

@@ -10,7 +10,7 @@ use proto::address::host_port;
 use serde::Deserialize;
 use user_text::file;
 
-use super::host_info::{host_cpus, host_memory_mib, host_name};
+use super::host_info::{host_cpus, host_memory_mib, host_name, joined_name};
 use super::values::{Addresses, Bridge, Mib, PortRange, transport};
 use super::{Config, ConfigError, OnHostStop, WebConfig};
 use crate::fencing::FenceAgent;
@@ -38,7 +38,8 @@ pub(super) struct Options {
     /// /var/lib/baton.
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// This node's name. Default: the host name.
+    /// The name under which this host creates or joins a cluster. Default: the host name. To rename a
+    /// member, use `clusterctl node rename`.
     #[arg(long)]
     name: Option<String>,
     /// The address to listen on for other nodes and clusterctl. Default: 127.0.0.1:7440.
@@ -205,6 +206,7 @@ impl Options {
             Some(name) => Name::new(name).map_err(|error| value("name", error.to_string()))?,
             None => host_name()
                 .and_then(|name| Name::new(name).ok())
+                .or_else(|| joined_name(&data_dir))
                 .ok_or_else(|| {
                     value(
                         "name",

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_model::ownership::fencing::Unfenced;
-use cluster_model::{Command, Object, Severity, Why};
+use cluster_model::{ClusterState, Command, Node, Object, Severity, Why};
 
 use super::{leads, propose};
 use crate::config::Config;
@@ -39,9 +39,6 @@ pub async fn run(log: Log, config: Arc<Config>) {
             let Some(node) = state.nodes.get(&host.node) else {
                 continue;
             };
-            let Some(agent) = config.fence.get(node.name.as_str()) else {
-                continue;
-            };
             // While the previous agent ran, this host may have returned, or the leader may have changed.
             if !leads(&log, &mut led).await || !log.state().to_switch_off().contains(&host) {
                 break;
@@ -53,17 +50,13 @@ pub async fn run(log: Log, config: Arc<Config>) {
             {
                 continue;
             }
-            tracing::warn!(node = %node.name, agent = agent.name(), "powering off the node's host");
-            let outcome = agent.switch_off().await;
+            let outcome = switch_off(&config, &state, node).await;
             tried.insert(host, tokio::time::Instant::now());
             let command = match outcome {
-                Ok(()) => Command::HostOff {
+                Ok(says) => Command::HostOff {
                     node: host.node,
                     incarnation: host.incarnation,
-                    says: format!(
-                        "{} powered it off and confirmed that it is off",
-                        agent.name()
-                    ),
+                    says,
                 },
                 Err(error) => {
                     tracing::warn!(node = %node.name, %error, "cannot confirm that the node's host is off");
@@ -87,4 +80,21 @@ pub async fn run(log: Log, config: Arc<Config>) {
             propose(&log, led, &state, "fencing", command).await;
         }
     }
+}
+
+/// Runs the agent that is configured under the node's name or a former one, and describes the outcome.
+async fn switch_off(config: &Config, state: &ClusterState, node: &Node) -> Result<String, String> {
+    let Some(agent) = state.configured_for(node, &config.fence) else {
+        return Err(format!(
+            "the leader's clusterd.toml has no [fence.{0}]; power the host off, then run: clusterctl node confirm-off {0}",
+            node.name
+        ));
+    };
+    tracing::warn!(node = %node.name, agent = agent.name(), "powering off the node's host");
+    let outcome = agent.switch_off().await;
+    outcome.map_err(|error| error.to_string())?;
+    Ok(format!(
+        "{} powered it off and confirmed that it is off",
+        agent.name()
+    ))
 }

@@ -104,6 +104,12 @@ pub async fn register(me: Identity, log: Log, lease: Lease) {
             Ok((index, _)) => {
                 tracing::info!(node = %me.node, entry = %index, "registered");
                 lease.registered(index);
+                let (name, configured) = (log.node_name(), &config.name);
+                if name != *configured {
+                    tracing::warn!(
+                        "this node is named {name} in its cluster, but {configured} by its host or configuration; to use that name: clusterctl node rename {name} {configured}"
+                    );
+                }
             }
             Err(error) => {
                 tracing::warn!(%error, "not registered yet");
@@ -235,7 +241,7 @@ pub async fn renew(renewal: Renewal, mut report: impl FnMut() -> Vec<u8>) {
 pub(super) fn mark_removed(me: &Identity, removed: &CancellationToken) {
     if !removed.is_cancelled() {
         tracing::error!(
-            node = %me.config.name,
+            node = %me.node,
             "this node was removed from its cluster; stopping its VMs and waiting to join again (clusterctl node add)"
         );
         removed.cancel();

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cluster_model::{ClusterState, Command, LogIndex, NodeId, Observed, Outcome, RequestId, VmId};
+use cluster_model::{
+    ClusterState, Command, LogIndex, Name, NodeId, Observed, Outcome, RequestId, VmId,
+};
 use host_util::lock::MutexExt;
 use proto::peer::ObservedRequest;
 use proto::peer::peer_client::PeerClient;
@@ -72,6 +74,14 @@ impl NodeHandle {
 
     pub fn config(&self) -> &Config {
         &self.shared.config
+    }
+
+    /// Returns this node's name in its cluster or, without one, the name under which it would join.
+    pub(crate) fn name(&self) -> Name {
+        match self.member() {
+            Some(member) => member.log.node_name(),
+            None => self.config().name.clone(),
+        }
     }
 
     pub fn clock(&self) -> &Clock {

@@ -1,8 +1,9 @@
 //! Hosts that change their addresses or names.
 
 use anyhow::ensure;
-use proto::admin::NodeState;
-use tests::cluster::{TestCluster, TestVm};
+use clusterd::certificates::NodeCertificates;
+use proto::admin::{NodeState, VmState};
+use tests::cluster::{Setup, TestCluster, TestVm};
 
 use super::recovery::clusterd_on;
 use super::{alert, followers, setup, wait_state};
@@ -72,4 +73,67 @@ async fn hosts_change_their_addresses() -> anyhow::Result<()> {
     cluster.wait_progress("db").await?;
     cluster.does("migrate db --to n3").await?;
     cluster.no_loss("db")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn host_and_node_change_their_names() -> anyhow::Result<()> {
+    let mut cluster = TestCluster::start(Setup {
+        nodes: 2,
+        ..setup()
+    })
+    .await?;
+    let directory = tempfile::tempdir()?;
+    let path = directory.path().display();
+    let add = format!("volume add local dir:{path} --nodes n2");
+    cluster.does(&add).await?;
+    let pinned = TestVm {
+        volume: "local".into(),
+        ..TestVm::small("pinned")
+    };
+    for vm in [&pinned, &TestVm::small("ruled")] {
+        cluster.create_on(vm, Some("n2")).await?;
+        cluster.wait_progress(&vm.name).await?;
+    }
+    cluster
+        .does("rule set there possible-owners --vm ruled --node n2")
+        .await?;
+
+    // The host's name changes while it runs, and the node's while the host is off.
+    cluster.local.nodes[1].name = "host".into();
+    let stops = ["host-stops", "--by", "reboot"];
+    let stopped = clusterd_on(&cluster, "host", &stops).await?.ended(0)?;
+    ensure!(stopped.out.contains("shut down: 2"), "{stopped:?}");
+    cluster.local.kill_node(1);
+    cluster.does("node rename n2 rack2").await?;
+    cluster.refuses("uncordon n2", "renamed to rack2").await?;
+    cluster.refuses("node add n2", "--free-old-names").await?;
+    cluster.refuses("node rename rack2 n1", "n1").await?;
+    cluster.local.start_node(1)?;
+    let started = clusterd_on(&cluster, "host", &["host-started"]).await?;
+    started.ended(0)?;
+    for name in ["pinned", "ruled"] {
+        ensure!(cluster.wait_running(name).await?.node == "rack2");
+    }
+
+    cluster.does("node rename rack2 rack3").await?;
+    cluster.refuses("migrate ruled --to n1", "there").await?;
+    let status = cluster.ctl_at("host", &["status", "-o", "json"]).await?;
+    ensure!(status.json()?["node"] == "rack3", "{status:?}");
+    let checked = cluster.ctl_at("host", &["node", "check"]).await?;
+    ensure!(checked.out.contains("rack3"), "{checked:?}");
+    cluster.ctl_at("host", &["ui"]).await?.ended(0)?;
+    let papers = cluster.local.nodes[1].folder.join("trust/papers.json");
+    cluster
+        .wait("the new name in the certificate", async || {
+            let papers: NodeCertificates = serde_json::from_slice(&std::fs::read(&papers)?)?;
+            let chain = proto::tls::certificates(&papers.chain_pem)?;
+            Ok(chain[0].windows(5).any(|it| it == b"rack3").then_some(()))
+        })
+        .await?;
+    clusterd_on(&cluster, "host", &stops).await?.ended(0)?;
+    for name in ["pinned", "ruled"] {
+        ensure!(cluster.vm(name).await?.state() == VmState::Stopped);
+        cluster.no_loss(name)?;
+    }
+    Ok(())
 }

@@ -126,6 +126,7 @@ const ADMIN: &[&str] = &[
     "NodeAdd",
     "NodeJoin",
     "NodeRemove",
+    "NodeRename",
     "VolumeAdd",
     "VolumeSet",
     "VolumeRemove",

@@ -177,6 +177,7 @@ fn rule(command: &Command) -> Rule {
         | Command::SetRule { .. } => Rule::Cluster(Role::Operator),
         Command::InitCluster { .. }
         | Command::RemoveNode { .. }
+        | Command::RenameNode { .. }
         | Command::AddVolume { .. }
         | Command::RelocateVolume { .. }
         | Command::RemoveVolume { .. }

@@ -150,6 +150,7 @@ impl ClusterState {
         };
         self.drains.remove(&node);
         self.scheduling.labels.remove(&node);
+        self.scheduling.former_names.remove(&node);
         self.scheduling.missing_bridges.remove(&node);
         for volume in self.volumes.values_mut() {
             volume

@@ -43,6 +43,11 @@ impl ClusterState {
             } => self.join_node(entry, (token, secret_hash), name, address, *key),
             Command::Voters { voters } => self.voters_changed(entry, voters),
             Command::RemoveNode { node } => self.remove_node(entry, *node),
+            Command::RenameNode {
+                node,
+                name,
+                frees_old_names,
+            } => self.rename_node(entry, *node, name, *frees_old_names),
             Command::RegisterNode {
                 node,
                 incarnation,

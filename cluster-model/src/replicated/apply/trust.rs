@@ -7,7 +7,7 @@
 mod tests;
 
 use super::cluster::NODES_MAX;
-use super::{Applied, Entry, name_taken};
+use super::{Applied, Entry};
 use crate::FIRST_NODE;
 use crate::ids::{Name, NodeId};
 use crate::replicated::event::{Object, Severity};
@@ -72,9 +72,7 @@ impl ClusterState {
         if token.expires_at_ms <= entry.at_ms {
             return Err(TrustRefusal::ExpiredAtOnce.into());
         }
-        if self.node_named(&token.node).is_some() {
-            return Err(name_taken("node", &token.node));
-        }
+        self.check_node_name(&token.node, None)?;
         let stands = self.trust.join_tokens.iter().find(|(_, known)| {
             known.node == token.node && known.used_by.is_none() && known.expires_at_ms > entry.at_ms
         });
@@ -165,9 +163,7 @@ impl ClusterState {
             let node = token.node.clone();
             return Err(TrustRefusal::JoinTokenUsed { node }.into());
         }
-        if self.node_named(name).is_some() {
-            return Err(name_taken("node", name));
-        }
+        self.check_node_name(name, None)?;
         check_count_limit("nodes", self.nodes.len(), NODES_MAX)?;
         Ok(token.role)
     }
@@ -194,9 +190,7 @@ impl ClusterState {
                 Err(TrustRefusal::JoinTokenUsed { node }.into())
             };
         }
-        if self.node_named(name).is_some() {
-            return Err(name_taken("node", name));
-        }
+        self.check_node_name(name, None)?;
         if let Some(other) = self.nodes.values().find(|node| node.key == Some(key)) {
             let node = other.name.clone();
             return Err(TrustRefusal::KeyTaken { node }.into());

@@ -32,6 +32,7 @@ impl Command {
                 format!("cluster/{name}")
             }
             Command::RemoveNode { node }
+            | Command::RenameNode { node, .. }
             | Command::RegisterNode { node, .. }
             | Command::Absent { node, .. }
             | Command::Returned { node, .. }

@@ -11,6 +11,7 @@ levels! {
         JoinNode { token, secret_hash, name, address, key } = FIRST,
         Voters { voters } = FIRST,
         RemoveNode { node } = FIRST,
+        RenameNode { node, name, frees_old_names } = NODE_NAMES,
         RegisterNode { node, incarnation, replaces, address, facts } = FIRST,
         Absent { node, incarnation, duration_ms } = FIRST,
         Returned { node, incarnation, absence } = FIRST,

@@ -32,6 +32,9 @@ pub struct Scheduling {
     /// Whether any node has ever run QEMU with KVM. It stays set, so that losing KVM on every node is noticed too.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub uses_kvm: bool,
+    /// The names that each renamed node has had, oldest first.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub former_names: BTreeMap<NodeId, Vec<Name>>,
 }
 
 impl Scheduling {

@@ -23,6 +23,12 @@ messages! {
     // apply/alerts.rs
     AlertResolved(alert) "resolved: {alert}"
 
+    // apply/node_names.rs
+    NodeNameReserved(name, node)
+        "{name} is a former name of {node}, and still selects its fence agent; update `[fence.{name}]` in clusterd.toml on every node, then run: clusterctl node rename {node} {node} --free-old-names"
+    NodeStillJoining "has not finished joining; wait until it is up: clusterctl node list"
+    NodeRenamed(before, name) "{before} is now named {name}"
+
     // apply/cluster.rs
     ClusterCreated(name, node_name) "cluster {name} with its first node {node_name}"
     NodeRunsVms(vms, name) "still runs {vms}; drain it first: clusterctl drain {name}"

@@ -69,7 +69,7 @@ impl Sessions for SessionsService {
         }
         // Only a voter may create a token without showing one.
         let is_voter = state
-            .node_named(&config.name)
+            .node_named(&self.node.name())
             .is_some_and(|node| node.role.may_lead());
         let grant = match (principal.credential(), principal.who()) {
             (Some(credential), _) => Grant::Token(credential.to_owned()),

@@ -71,6 +71,7 @@ pub fn routes() -> Vec<Route> {
         post("/v1/nodes/{node}/drain-remote", "NodeDrainRemote"),
         post("/v1/nodes/{node}/uncordon", "NodeUncordon"),
         post("/v1/nodes/{node}/confirm-off", "NodeConfirmOff"),
+        post("/v1/nodes/{node}/rename", "NodeRename"),
         patch("/v1/nodes/{node}/labels", "NodeLabel"),
         get("/v1/join-tokens", "JoinTokenList"),
         post("/v1/join-tokens", "NodeAdd"),

@@ -79,6 +79,11 @@ pub(crate) fn every_command(node: NodeId, vm: VmId, migration: MigrationId) -> V
         },
         join("l9"),
         Command::RemoveNode { node },
+        Command::RenameNode {
+            node,
+            name: name("renamed"),
+            frees_old_names: false,
+        },
         Command::Voters {
             voters: BTreeSet::from([node]),
         },
