@@ -186,7 +186,7 @@ impl AlertEvaluator<'_> {
         }
     }
 
-    /// Lists the reporting nodes that should reach a volume, and whether each does.
+    /// Lists the nodes that should reach a volume and have probed it, and whether each does.
     fn reachability<'a>(&'a self, volume: &'a Volume) -> impl Iterator<Item = (NodeId, bool)> + 'a {
         let should = |id: &NodeId| {
             self.state.nodes.get(id).is_some_and(|node| {
@@ -198,7 +198,7 @@ impl AlertEvaluator<'_> {
         let nodes = self.observed.nodes.iter();
         nodes
             .filter(move |(id, _)| should(id))
-            .map(|(id, load)| (*id, !load.volumes_down.contains(&volume.id)))
+            .filter_map(|(id, load)| Some((*id, load.reaches(volume.id)?)))
     }
 
     fn words(&self, kind: &AlertKind) -> String {

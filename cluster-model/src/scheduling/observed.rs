@@ -49,6 +49,22 @@ pub struct NodeLoad {
     /// The share of time in which tasks on its host wait for memory, in thousandths.
     #[serde(default)]
     pub memory_pressure_permille: u16,
+    /// Volumes that have answered it since its daemon started; `None` if it does not report them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volumes_reached: Option<BTreeSet<VolumeId>>,
+}
+
+impl NodeLoad {
+    /// Whether the node reaches a volume; `None` until its probes have a result.
+    pub(crate) fn reaches(&self, volume: VolumeId) -> Option<bool> {
+        if self.volumes_down.contains(&volume) {
+            return Some(false);
+        }
+        let reached = self.volumes_reached.as_ref();
+        reached
+            .is_none_or(|it| it.contains(&volume))
+            .then_some(true)
+    }
 }
 
 /// The parts of a node's last report that planners use.

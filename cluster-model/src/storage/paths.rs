@@ -109,7 +109,7 @@ fn cut<'s>(
     ways.filter(|(node, id)| {
         state.volumes.get(id).is_some_and(|volume| {
             observed.nodes.iter().any(|(other, load)| {
-                other != node && volume.reaches(*other) && !load.volumes_down.contains(id)
+                other != node && volume.reaches(*other) && load.reaches(*id) == Some(true)
             })
         })
     })

@@ -45,6 +45,8 @@ pub struct NodeReport {
     pub memory_pressure_permille: u16,
     /// Volumes that the node cannot reach.
     pub volumes_down: BTreeSet<VolumeId>,
+    /// Volumes that have answered since the daemon started; `None` in the reports of older releases.
+    pub volumes_reached: Option<BTreeSet<VolumeId>>,
     /// The usage of the Raft log's file system.
     pub disk_permille: u16,
     /// While a volume is unreachable, the running VMs whose disks still respond.
@@ -120,6 +122,8 @@ pub fn observed(state: &ClusterState, reports: &Reports) -> Observed {
     });
     let mut observed = Observed::of(state, reported);
     for (node, load) in &mut observed.nodes {
+        load.volumes_reached
+            .clone_from(&reports[node].volumes_reached);
         load.other_cpu_permille = reports[node].other_cpu_permille;
         load.memory_pressure_permille = reports[node].memory_pressure_permille;
     }
@@ -211,6 +215,7 @@ impl Reporter {
                 false => seen.monitors.iter().filter_map(served).collect(),
             },
             volumes_down: seen.volumes_down,
+            volumes_reached: None,
             disk_permille: seen.disk_permille,
             off_networks: seen.off_networks,
             vm_cpu_milli,

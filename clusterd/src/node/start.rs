@@ -278,7 +278,10 @@ impl NodeHandle {
                 acknowledged_digest: reported.lease.acknowledged_digest(),
                 ..reported.seen()
             };
-            serde_json::to_vec(&reporter.report(seen)).unwrap_or_default()
+            let mut report = reporter.report(seen);
+            let probes = reported.host.volume_probes.borrow();
+            report.volumes_reached = Some(probes.keys().copied().collect());
+            serde_json::to_vec(&report).unwrap_or_default()
         }));
         self.spawn(crate::lease::disarm::follow(
             me.clone(),

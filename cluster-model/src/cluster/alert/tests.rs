@@ -62,6 +62,19 @@ fn volume_alert_lasts_until_a_node_reaches_it() {
 }
 
 #[test]
+fn node_that_has_not_probed_a_volume_does_not_reach_it() {
+    let mut world = World::new(3, 1_024);
+    let after_boot = |reached: &[VolumeId]| {
+        let mut observed = heard(&[(1, false), (2, true)]);
+        let load = observed.nodes.get_mut(&NodeId(2)).unwrap();
+        load.volumes_reached = Some(reached.iter().copied().collect());
+        observed
+    };
+    assert_eq!(look(&mut world, &after_boot(&[]), 0), ["volume-silent"]);
+    assert_eq!(look(&mut world, &after_boot(&[shared()]), 0), ["path-lost"]);
+}
+
+#[test]
 fn disk_alert_has_hysteresis() {
     let mut world = World::new(1, 1_024);
     let full = |permille| {

@@ -262,9 +262,11 @@ fn coordinator(
 ) -> Option<NodeId> {
     let can = |(id, load): &(&NodeId, &NodeLoad)| {
         let known = state.nodes.get(id);
+        // A daemon that has just restarted has not probed yet, while its broker goes on relaying.
+        let relays = volume.redirected.values().any(|way| way.through == **id);
         **id != without
             && volume.reaches(**id)
-            && !load.volumes_down.contains(&volume.id)
+            && load.reaches(volume.id).unwrap_or(relays)
             && !volume.redirected.contains_key(id)
             && known
                 .is_some_and(|node| node.liveness == Liveness::Up && node.role != NodeRole::Witness)
