@@ -1,5 +1,6 @@
 //! Tests the refusals and single steps of a move. `tests/sim` tests whole moves under faults.
 
+mod drains;
 mod owners;
 mod stale_records;
 

@@ -8,12 +8,14 @@ mod evacuation;
 #[cfg(test)]
 mod tests;
 mod to_cluster;
+mod waits;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use self::evacuation::{Evacuation, Source, Verdict, failed_attempt};
+pub use self::waits::{Wait, waits};
 use crate::ids::{NodeId, VmId};
 use crate::replicated::command::{Command, SchedulingCommand};
 use crate::replicated::event::Why;
@@ -301,6 +303,13 @@ pub(crate) fn next_beside(
             .is_some_and(|deadline| elapsed_ms >= u64::from(deadline.after_s) * 1_000)
     };
     let running = state.drains.values().filter(|drain| drain.ended_at_ms == 0);
+    let abandoned = running.clone();
+    let abandoned = abandoned.flat_map(|drain| waits::give_up(state, drain, observed.at_ms));
+    let abandoned: Vec<Command> = abandoned.collect();
+    // The next pass plans without these VMs.
+    if !abandoned.is_empty() {
+        return abandoned;
+    }
     let running = running.filter(|drain| !state.remotes.drains.contains_key(&drain.node));
     let (overdue, timely): (Vec<&Drain>, Vec<&Drain>) = running.partition(is_overdue);
     let mut commands: Vec<Command> = overdue

@@ -4,6 +4,7 @@ pub(super) mod plans;
 
 use std::time::Duration;
 
+use cluster_model::scheduling::drain::{Wait, waits};
 use cluster_model::scheduling::failback;
 use cluster_model::scheduling::forecast::Forecast;
 use cluster_model::{
@@ -11,9 +12,9 @@ use cluster_model::{
     SchedulingCommand, Vm, worded,
 };
 use proto::admin::{
-    DrainMove, DrainState, DrainStatus, NodeCheckReply, NodeCheckRequest, NodeConfirmOffRequest,
-    NodeDrainStatusRequest, NodeLabelRequest, NodeListReply, NodeListRequest, NodeRemoveRequest,
-    NodeRenameRequest, NodeUncordonReply, NodeUncordonRequest,
+    DrainMove, DrainState, DrainStatus, DrainWait, NodeCheckReply, NodeCheckRequest,
+    NodeConfirmOffRequest, NodeDrainStatusRequest, NodeLabelRequest, NodeListReply,
+    NodeListRequest, NodeRemoveRequest, NodeRenameRequest, NodeUncordonReply, NodeUncordonRequest,
 };
 use tonic::{Code, Status};
 
@@ -252,6 +253,7 @@ impl AdminService {
         }
         let served = state.served_by(node.id).map(|vm| vm.name.to_string());
         status.waiting.extend(served);
+        add_waits(&mut status, waits(&state, drain), now_ms);
         status.longest_blackout_us = state
             .migrations
             .values()
@@ -310,5 +312,27 @@ impl AdminService {
         });
         let (index, _) = self.propose(&change, command).await?;
         Ok(proto::admin::Done { log_index: index.0 })
+    }
+}
+
+/// Adds a drain's waits to its status. One that is stalled makes the drain incomplete until it ends after all.
+fn add_waits(status: &mut DrainStatus, waits: Vec<Wait>, now_ms: u64) {
+    for wait in waits {
+        if wait.is_stalled(now_ms) {
+            status.state = DrainState::Incomplete.into();
+            status.stuck.push(DrainMove {
+                vm: wait.subject,
+                how: "none".into(),
+                why: wait.reason,
+                ..DrainMove::default()
+            });
+        } else {
+            let left_ms = wait.ends_at_ms.map(|ms| ms.saturating_sub(now_ms).max(1));
+            status.waits.push(DrainWait {
+                subject: wait.subject,
+                why: wait.reason,
+                left_ms: left_ms.unwrap_or(0),
+            });
+        }
     }
 }

@@ -11,6 +11,7 @@ mod compat;
 mod contexts;
 mod data_safety;
 mod devices;
+mod drain_waits;
 mod exports;
 mod fences;
 mod guests;

@@ -1,6 +1,6 @@
 //! `clusterctl drain` and `uncordon`: empty a node for maintenance, and return it to service.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,9 @@ use proto::admin::{
     NodeDrainStatusRequest, NodeState, NodeUncordonRequest,
 };
 
-use super::drain_text::{drain_line, each_plan, moves_table, plan_text, progress_text};
+use super::drain_text::{
+    drain_line, each_plan, limited_waits, moves_table, plan_text, progress_text, wait_text,
+};
 use crate::client::{CliError, Connection, exit};
 use crate::commands::remote::moves::{self, MappingArgs};
 use crate::output::{self, Format};
@@ -19,6 +21,8 @@ use crate::{Context, span};
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The longest wait for the measurements of the last migration.
 const SUMMARY_TIMEOUT: Duration = Duration::from_secs(2);
+/// A shorter wait is normal, and is not reported.
+const BRIEF_WAIT: Duration = Duration::from_secs(3);
 
 /// `drain`.
 #[derive(Debug, clap::Args)]
@@ -274,6 +278,7 @@ pub async fn watch_drain(
     );
     bar.set_prefix(node.to_owned());
     let mut told = BTreeSet::new();
+    let mut waiting: BTreeMap<String, Instant> = BTreeMap::new();
     let mut ended: Option<Instant> = None;
     let watching = async {
         loop {
@@ -302,6 +307,17 @@ pub async fn watch_drain(
                     );
                 }
             }
+            let mut lasting = BTreeMap::new();
+            for wait in limited_waits(&status) {
+                let key = format!("{}: {}", wait.subject, wait.why);
+                let since = waiting.remove(&key).unwrap_or_else(Instant::now);
+                if since.elapsed() > BRIEF_WAIT && told.insert(key.clone()) {
+                    let text = user_text::escape::lines(&wait_text(wait));
+                    bar.suspend(|| eprintln!("{node} draining: {text}"));
+                }
+                lasting.insert(key, since);
+            }
+            waiting = lasting;
             if status.state() != DrainState::Draining {
                 // A migration's measurements arrive shortly after it ends.
                 let ended = *ended.get_or_insert_with(Instant::now);

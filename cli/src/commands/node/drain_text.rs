@@ -1,6 +1,6 @@
 //! Formats the plan, the progress and the result of a drain.
 
-use proto::admin::{DrainMove, DrainPlan, DrainState, DrainStatus};
+use proto::admin::{DrainMove, DrainPlan, DrainState, DrainStatus, DrainWait};
 
 use crate::output;
 
@@ -20,6 +20,19 @@ pub(super) fn progress_text(status: &DrainStatus) -> String {
         words.push(format!("{} waiting", status.waiting.len()));
     }
     words.join(", ")
+}
+
+/// The waits whose time limit is running.
+pub(super) fn limited_waits(status: &DrainStatus) -> impl Iterator<Item = &DrainWait> {
+    status.waits.iter().filter(|wait| wait.left_ms > 0)
+}
+
+pub(super) fn wait_text(wait: &DrainWait) -> String {
+    let limit = match wait.left_ms {
+        0 => String::new(),
+        ms => format!(" for at most {} min", ms.div_ceil(60_000)),
+    };
+    format!("waiting for {}{limit}: {}", wait.subject, wait.why)
 }
 
 /// The plan of the named node, and then those of the nodes that are drained with it.
@@ -164,10 +177,13 @@ fn drain_summary(status: &DrainStatus) -> String {
             moves_table(&status.stuck)
         ),
         DrainState::Draining => format!(
-            "drain        {} of {} moved, {}",
+            "drain        {} of {} moved, {}{}",
             status.gone,
             status.machines,
-            progress_text(status)
+            progress_text(status),
+            (status.waits.iter())
+                .flat_map(|wait| ["\n             ".to_owned(), wait_text(wait)])
+                .collect::<String>()
         ),
         DrainState::NotDraining => format!("{node}: not-draining"),
     }

@@ -222,3 +222,65 @@ fn uncordon_takes_back_what_the_drain_had_queued() {
     );
     assert_eq!(next(&world.state, &Observed::default()), vec![]);
 }
+
+/// Applies the drains' commands at a time until there are no more.
+fn settle_at(world: &mut World, at_ms: u64) {
+    let observed = Observed {
+        at_ms,
+        ..Observed::default()
+    };
+    for _ in 0..4 {
+        for command in next(&world.state, &observed) {
+            world.done(command);
+        }
+    }
+    assert_eq!(next(&world.state, &observed), []);
+}
+
+#[test]
+fn every_wait_has_a_reason_and_ends() {
+    type Prepare = fn(&mut World, VmId);
+    let cases: [(Prepare, &str); 3] = [
+        (|_, _| (), "it is starting"),
+        (
+            |world, vm| world.desire(vm, Desired::Stopped),
+            "it is stopping",
+        ),
+        // Nothing starts the queued migration.
+        (|world, vm| world.activate(vm), "a migration slot"),
+    ];
+    for (prepare, words) in cases {
+        let mut world = World::new(2, 1_024);
+        let vm = world.create("db", 64);
+        world.start(vm, NODE);
+        prepare(&mut world, vm);
+        drain(&mut world);
+        let end_ms = world.state.drains[&NODE].started_at_ms + waits::WAIT_MS_MAX;
+        settle_at(&mut world, end_ms - 1);
+        let waiting = waits(&world.state, &world.state.drains[&NODE]);
+        assert!(waiting[0].reason.contains(words), "{waiting:?}");
+        assert_eq!(waiting[0].ends_at_ms, Some(end_ms));
+
+        settle_at(&mut world, end_ms);
+        let ended = &world.state.drains[&NODE];
+        assert!(ended.ended_at_ms > 0 && ended.stuck[&vm].contains(words));
+        assert_eq!(world.state.nodes[&NODE].duty, MaintenanceState::Draining);
+        assert!(world.state.open_migration(vm).is_none());
+    }
+}
+
+#[test]
+fn migrations_prolong_a_wait() {
+    let mut world = World::new(2, 1_024);
+    let moving = world.running("moving", 64, NODE);
+    let starting = world.create("starting", 64);
+    world.start(starting, NODE);
+    let (migration, _) = world.migrate(moving, NodeId(2));
+    drain(&mut world);
+    world.now_ms += 10 * waits::WAIT_MS_MAX;
+    let now_ms = world.now_ms;
+    settle_at(&mut world, now_ms);
+    world.cutover(migration);
+    settle_at(&mut world, now_ms + waits::WAIT_MS_MAX - 1);
+    assert!(world.state.drains[&NODE].stuck.is_empty());
+}

@@ -61,6 +61,10 @@ impl<'s> Hidden<'s> {
             .stuck
             .iter_mut()
             .for_each(|stuck| self.redact(&mut stuck.why));
+        status.waits.retain(|wait| !self.appears_in(&wait.subject));
+        for wait in &mut status.waits {
+            self.redact(&mut wait.why);
+        }
         self.redact(&mut status.power_off);
     }
 
