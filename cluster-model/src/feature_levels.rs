@@ -160,6 +160,9 @@ pub const TRASH: u32 = 4;
 /// A volume's address can change.
 pub(crate) const VOLUME_ADDRESSES: u32 = 4;
 
+/// A VM that arrives with the derived UUID of another VM gets a qualified one.
+pub(crate) const QUALIFIED_UUIDS: u32 = 4;
+
 /// A node can be renamed.
 pub(crate) const NODE_NAMES: u32 = 4;
 

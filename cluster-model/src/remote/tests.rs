@@ -3,6 +3,7 @@
 mod drains;
 mod owners;
 mod stale_records;
+mod uuids;
 
 use super::protocol::{self, own_identity};
 use super::*;

@@ -170,7 +170,7 @@ impl Files<'_> {
                 .map(|name| self.image(name))
                 .transpose()?,
             memory: memory.transpose()?.map(|file| MachineImage { file, token }),
-            uuid: self.vm.spec.uuid,
+            uuid: self.vm.spec.uuid.map(VmUuid::in_guest),
             generation_id: Some(self.generation_id()),
         }))
     }

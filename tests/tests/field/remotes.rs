@@ -91,6 +91,40 @@ async fn vm_moves_with_its_disks_and_snapshots() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn vms_with_the_same_derived_uuid_share_a_cluster() -> anyhow::Result<()> {
+    const DERIVED: &str = "00000000-0000-4000-8000-000000000009";
+    let pair = standalone_hosts().await?;
+    let [east, west] = &pair.0;
+    let outcome = async {
+        for (cluster, name) in [(east, "web"), (west, "db")] {
+            let spec = serde_json::json!({
+                "uuid": DERIVED,
+                "vcpus": 1,
+                "memory_mib": 32,
+                "boot": { "self-check": { "working_set_mib": 4, "dirty_mib_s": 1 } },
+                "disks": [{ "volume": "vol-a", "size_bytes": 4 << 20 }],
+            });
+            let file = cluster.local.plan.folder.join("vm.json");
+            let document = serde_json::json!({ "name": name, "spec": spec });
+            std::fs::write(&file, document.to_string())?;
+            let apply = format!("vm apply -f {}", file.display());
+            cluster.does(&apply).await?;
+        }
+        east.does("vm start web").await?;
+        east.wait_progress("web").await?;
+        pair.send(0, "web", "--with-storage").await?;
+        let qualified = uuid(west, "web").await?;
+        ensure!(qualified != DERIVED && uuid(west, "db").await? == DERIVED);
+        west.wait_progress("web").await?;
+        pair.send(1, "web", "--with-storage").await?;
+        ensure!(uuid(east, "web").await? == qualified);
+        east.wait_progress("web").await.map(drop)
+    };
+    let outcome = outcome.await;
+    pair.finish(outcome)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_schedule_covers_a_vm_that_returns() -> anyhow::Result<()> {
     let pair = standalone_hosts().await?;
     let [east, _] = &pair.0;

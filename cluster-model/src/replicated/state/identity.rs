@@ -7,7 +7,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::VmId;
 
-/// A VM's SMBIOS UUID, which is also its cloud-init instance ID.
+/// The bits of a derived UUID that hold the VM's ID.
+const ID_BITS: u128 = 0xffff_ffff_ffff;
+/// The 32 bits above them, which tell a qualified UUID from others. They begin with version 8 of RFC 9562.
+const KIND_BITS: u128 = 0xffff_ffff << 48;
+const QUALIFIED: u128 = 0x8ba7_b04d << 48;
+
+/// A VM's UUID. Its guest sees [`VmUuid::in_guest`] as the SMBIOS UUID and the cloud-init instance ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct VmUuid(pub u128);
@@ -21,6 +27,31 @@ impl VmUuid {
     /// The UUID of a VM that was created below level 3, which records none.
     pub fn derived(vm: VmId) -> VmUuid {
         VmUuid(0x4000_8000_0000_0000_0000 | u128::from(vm.0 & 0xffff_ffff_ffff))
+    }
+
+    /// Makes a derived UUID, which other clusters repeat, unique by adding a hash of the cluster that created the VM.
+    /// Other UUIDs are unchanged.
+    pub(crate) fn qualified(self, birth_cluster: &str) -> VmUuid {
+        if self != self.with_id_only() {
+            return self;
+        }
+        // FNV-1a. The result is stored, so this must never change.
+        let hash = (birth_cluster.bytes()).fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
+            (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3)
+        });
+        VmUuid((u128::from(hash) << 80) | QUALIFIED | (self.0 & ID_BITS))
+    }
+
+    /// The UUID that the guest sees, which stays the derived one when the VM's is qualified.
+    pub fn in_guest(self) -> VmUuid {
+        match self.0 & KIND_BITS {
+            QUALIFIED => self.with_id_only(),
+            _ => self,
+        }
+    }
+
+    fn with_id_only(self) -> VmUuid {
+        VmUuid::derived(VmId((self.0 & ID_BITS) as u64))
     }
 }
 
@@ -77,6 +108,22 @@ mod tests {
             text.to_uppercase().parse().ok(),
             Some(VmUuid::derived(VmId(42)))
         );
+    }
+
+    #[test]
+    fn qualified_uuid_is_stable_and_hidden_from_the_guest() {
+        let derived = VmUuid::derived(VmId(42));
+        let qualified = derived.qualified("a");
+        assert_eq!(
+            qualified.to_string(),
+            "dc4c8601-ec8c-8ba7-b04d-00000000002a"
+        );
+        assert_ne!(qualified, derived.qualified("b"));
+        assert_eq!(qualified.in_guest(), derived);
+        for unique in [qualified, VmUuid(42)] {
+            assert_eq!(unique.qualified("b"), unique);
+        }
+        assert_eq!(VmUuid(42).in_guest(), VmUuid(42));
     }
 
     #[test]

@@ -222,6 +222,15 @@ impl Export {
         }
     }
 
+    /// The UUID that identifies the VM of a committed move in every cluster. `source` is this cluster's ID.
+    pub(crate) fn global_uuid(&self, source: &str) -> Option<VmUuid> {
+        let ExportState::Committed { vm, origin, .. } = &self.state else {
+            return None;
+        };
+        let birth = origin.as_ref().map_or(source, |it| &it.birth.cluster);
+        Some(vm.uuid().qualified(birth))
+    }
+
     /// The VM as its source's monitor sends it: the disks that are copied count as not made, and change trackers stay behind.
     pub(crate) fn as_sent(&self, vm: &Vm) -> Vm {
         let mut sent = vm.clone();

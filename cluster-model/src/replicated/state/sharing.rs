@@ -1,7 +1,7 @@
 //! Answers what differs for volumes that are shared with other clusters, and for VMs that came from one.
 
 use super::remotes::{Birth, Share, VolumeOwner};
-use super::{ClusterState, Vm};
+use super::{ClusterState, Key, Vm, VmUuid};
 use crate::ids::{Name, VmId, VolumeId};
 use crate::text::text;
 
@@ -61,6 +61,18 @@ impl ClusterState {
                 vm,
             },
         }
+    }
+
+    /// The UUID that identifies a VM in every cluster, whether or not a move has qualified its own.
+    pub(crate) fn global_uuid(&self, vm: &Vm) -> VmUuid {
+        vm.uuid().qualified(&self.birth_of(vm.id).cluster)
+    }
+
+    /// Finds the VM that has this UUID here, or in a cluster that has qualified it.
+    pub(crate) fn vm_known_as(&self, uuid: VmUuid) -> Option<&Vm> {
+        let candidates = [uuid, uuid.in_guest()].into_iter();
+        let mut candidates = candidates.flat_map(|it| self.vms.with(Key::uuid(it)));
+        candidates.find(|vm| vm.uuid() == uuid || self.global_uuid(vm) == uuid)
     }
 
     /// The VMs that count against a peer's allowance.

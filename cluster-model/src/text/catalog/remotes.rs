@@ -24,6 +24,11 @@ messages! {
     TheSource "the source"
     InvalidOffer "the description of the VM is invalid"
     RemoteUuidTaken(other, uuid) "its VM {other} has the same UUID, {uuid}"
+    UuidNeedsUpgrade(other)
+        "its VM {other} has the same UUID; first run on the source: clusterctl cluster upgrade finalize"
+    UuidNeedsCopy(volume)
+        "one of its VMs has the same UUID, so this VM gets a new one and its disks must be copied to another volume; add: --with-storage --map-volume {volume}=VOLUME"
+    UuidQualified(uuid, former) "UUID {former} is taken, so the VM gets {uuid}; its guest still sees the former"
     RemoteNameTaken(problem) "{problem} with --new-name"
     RemoteFull "it has the maximum number of VMs"
     RuleLabel(name) "rule {name}"

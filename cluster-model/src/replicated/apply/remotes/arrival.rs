@@ -15,13 +15,14 @@ use super::super::name_taken;
 use super::super::vms::VMS_MAX;
 use super::pairing::is_plain;
 use super::refuse;
+use crate::feature_levels::QUALIFIED_UUIDS;
 use crate::ids::{DiskId, LogIndex, NodeId, Token, VmId, VolumeId};
 use crate::replicated::command::remote::Offer;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::rules::{placement, requirements};
-use crate::replicated::state::remotes::Allowance;
+use crate::replicated::state::remotes::{Allowance, Export};
 use crate::replicated::state::{
-    ClusterState, Definition, Desired, Key, Node, NodeRole, PowerRequests, Vm,
+    ClusterState, Definition, Desired, Node, NodeRole, PowerRequests, Vm, VmSpec, VmUuid,
 };
 use crate::text::text;
 
@@ -129,7 +130,8 @@ impl Importer<'_> {
         let Some(uuid) = offer.spec.uuid.filter(|_| self.is_well_formed()) else {
             return refuse(text!(InvalidOffer));
         };
-        if let Some(other) = state.vms.with(Key::uuid(uuid)).find(|vm| vm.uuid() == uuid) {
+        let uuid = self.local_uuid(uuid)?;
+        if let Some(other) = state.vm_known_as(uuid) {
             let problem = text!(RemoteUuidTaken, other = other.name, uuid);
             // An aborted attempt remains until its decision arrives.
             return match state.remotes.import_of(other.id) {
@@ -149,11 +151,18 @@ impl Importer<'_> {
             return Err(Rejection::TokensUsedUp);
         }
         let (mut mappings, mut warnings) = (Vec::new(), Vec::new());
-        let spec = self.map_spec(&offer.spec, &mut mappings, &mut warnings)?;
+        let with_uuid = |spec| VmSpec {
+            uuid: Some(uuid),
+            ..spec
+        };
+        if offer.spec.uuid != Some(uuid) {
+            mappings.push(text!(UuidQualified, uuid, former = uuid.in_guest()));
+        }
+        let spec = with_uuid(self.map_spec(&offer.spec, &mut mappings, &mut warnings)?);
         let pending = offer.pending.as_ref();
         let pending = pending.map(|spec| self.map_spec(spec, &mut Vec::new(), &mut Vec::new()));
         let pending = pending.transpose()?.map(|spec| Definition {
-            spec,
+            spec: with_uuid(spec),
             disks: Vec::new(),
         });
         let definition = Definition {
@@ -181,6 +190,30 @@ impl Importer<'_> {
         let policies = rules.chain(schedules.iter().map(|name| text!(ScheduleLabel, name)));
         mappings.extend(policies.map(|policy| text!(RemotePolicyApplies, policy)));
         Ok((vm, mappings, warnings))
+    }
+
+    /// Chooses the VM's UUID in this cluster. Upgraded clusters derive the same UUIDs, so one that is taken is qualified.
+    fn local_uuid(&self, offered: VmUuid) -> Result<VmUuid, Rejection> {
+        let (state, global) = (self.state, offered.qualified(&self.offer.birth.cluster));
+        if state.level < QUALIFIED_UUIDS || global == offered {
+            return Ok(offered);
+        }
+        // A VM that has left keeps its UUID here for as long as it can be taken back.
+        let exports = state.remotes.exports.values();
+        let others = exports.filter(|it| it.global_uuid(state.cluster_id()) != Some(global));
+        let departed = others.filter_map(Export::record);
+        let mut holders = state.vm_known_as(offered).into_iter().chain(departed);
+        let holder = holders.find(|vm| vm.uuid() == offered);
+        match (state.vm_known_as(global), holder) {
+            // The same VM is here already, which the caller refuses.
+            (Some(same), _) => Ok(same.uuid()),
+            (None, None) => Ok(offered),
+            // After a recovery, the source must recognize the VM by the qualified UUID.
+            (None, Some(other)) if self.offer.level < QUALIFIED_UUIDS => {
+                refuse(text!(UuidNeedsUpgrade, other = other.name))
+            }
+            (None, Some(_)) => Ok(global),
+        }
     }
 
     /// Checks the fields that no other validation covers. The CPU description ends up on QEMU's command line.
@@ -214,7 +247,7 @@ impl Importer<'_> {
 
     fn check_quotas(&self, cluster: &str) -> Result<(), Rejection> {
         let (offer, allowance) = (self.offer, self.allowance);
-        let size = |specs: &mut dyn Iterator<Item = &crate::VmSpec>, disks: &[crate::Disk]| {
+        let size = |specs: &mut dyn Iterator<Item = &VmSpec>, disks: &[crate::Disk]| {
             let (memory_mib, vcpus) = specs.fold((0, 0), |(memory_mib, vcpus), spec| {
                 (
                     spec.memory_mib.max(memory_mib),
@@ -260,6 +293,14 @@ impl Importer<'_> {
             ));
         }
         let arrival = self.with_files(vm.clone(), node)?;
+        // The owner of shared files is recorded under the VM's UUID, so both clusters must use the same one.
+        let mut disks = self.offer.disks.iter();
+        if vm.spec.uuid != self.offer.spec.uuid
+            && let Some(disk) = disks.find(|disk| !arrival.copied.contains(&disk.volume))
+            && let Some(volume) = self.offer.volumes.get(&disk.volume)
+        {
+            return refuse(text!(UuidNeedsCopy, volume = volume.name));
+        }
         state.check_arriving(&arrival.vm)?;
         match placement::may_run(state, &arrival.vm, node) {
             Err(Rejection::NoRoom { .. }) if !self.offer.is_live => {}

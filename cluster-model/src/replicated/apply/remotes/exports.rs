@@ -26,7 +26,7 @@ use crate::replicated::state::remotes::{
     Export, ExportState, MoveKey, RemoteDrain, RemoteEnd, Target,
 };
 use crate::replicated::state::{
-    ClusterState, Desired, Key, Leftover, Liveness, Migration, MigrationCause, MigrationOptions,
+    ClusterState, Desired, Leftover, Liveness, Migration, MigrationCause, MigrationOptions,
     MigrationState, NodeRole, OwnershipCause, SnapshotKind, TrashOrigin, Vm,
 };
 use crate::text::text;
@@ -391,8 +391,10 @@ impl ClusterState {
         if self.vm_named(&vm.name).is_some() {
             return Err(name_taken("VM", &vm.name));
         }
-        let uuid = vm.uuid();
-        if let Some(other) = self.vms.with(Key::uuid(uuid)).find(|it| it.uuid() == uuid) {
+        let export = self.remotes.exports.get(&id);
+        let global = export.and_then(|it| it.global_uuid(self.cluster_id()));
+        let mut uuids = std::iter::once(vm.uuid()).chain(global);
+        if let Some(other) = uuids.find_map(|uuid| self.vm_known_as(uuid)) {
             return refuse(text!(AlreadyReturned, other = other.name));
         }
         if vm

@@ -14,8 +14,8 @@ use crate::ids::{MigrationId, VmId};
 use crate::replicated::command::remote::{Decision, Received};
 use crate::replicated::event::{Object, Severity};
 use crate::replicated::reply::Outcome;
+use crate::replicated::state::ClusterState;
 use crate::replicated::state::remotes::{ExportState, MoveKey};
-use crate::replicated::state::{ClusterState, Key};
 use crate::text::{store_at, text};
 
 /// Whether a VM is held only until every peer has answered. The level may have been raised since the recovery.
@@ -76,10 +76,7 @@ impl ClusterState {
         self.check_foreign_token(received.last_token)?;
         self.token_last = self.token_last.max(received.last_token);
         for (uuid, arrival) in &received.vms {
-            let vm = self
-                .vms
-                .with(Key::uuid(*uuid))
-                .find(|vm| vm.uuid() == *uuid);
+            let vm = self.vm_known_as(*uuid);
             let had = vm.and_then(|vm| Some((vm.id, *self.remotes.unconfirmed.get(&vm.id)?)));
             if let Some((vm, _)) = had.filter(|(_, token)| token < arrival) {
                 self.forget_departed_vm(entry, vm, cluster);
