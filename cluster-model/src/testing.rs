@@ -286,6 +286,18 @@ impl World {
         });
     }
 
+    /// Returns the command that gives a volume another address.
+    pub(crate) fn relocation(&self, volume: VolumeId) -> Command {
+        let known = &self.state.volumes[&volume];
+        Command::RelocateVolume {
+            volume,
+            url: format!("{}-mirror", known.url),
+            tls_ca: None,
+            fence: known.fence,
+            settle_ms: 0,
+        }
+    }
+
     pub(crate) fn accept_disks(&mut self, vm: VmId) {
         let change = crate::VmChange {
             accept_disks: true,

@@ -323,3 +323,22 @@ fn shared_volume_file_names_never_collide() {
         );
     }
 }
+
+#[test]
+fn volume_keeps_its_address_while_a_vm_arrives() {
+    let mut scene = scene();
+    let local = scene.b.add_local_volume("local", NodeId(2));
+    for peer in scene.b.state.remotes.peers.values_mut() {
+        peer.allowance.volumes.insert(name("local"));
+    }
+    let (_, mut offer) = scene.export();
+    offer.target.volumes.insert(name("shared"), name("local"));
+    let key = offer.key;
+    let response = serve(&mut scene.b, "a", &Request::Offer(Box::new(offer)));
+    assert!(matches!(response, Response::Prepared(_)), "{response:?}");
+    let refused = scene.b.refused(scene.b.relocation(local));
+    assert!(refused.to_string().contains("in use by web"), "{refused}");
+    let decision = Decision::Aborted(String::new());
+    serve(&mut scene.b, "a", &Request::Decided { key, decision });
+    scene.b.done(scene.b.relocation(local));
+}

@@ -151,6 +151,7 @@ impl ClusterState {
         self.drains.remove(&node);
         self.scheduling.labels.remove(&node);
         self.scheduling.former_names.remove(&node);
+        self.scheduling.lost_writers.remove(&node);
         self.scheduling.missing_bridges.remove(&node);
         for volume in self.volumes.values_mut() {
             volume
@@ -241,6 +242,7 @@ impl ClusterState {
         if self.level >= crate::feature_levels::QEMU_CHANGES {
             self.track_qemu(entry, node, facts)?;
         }
+        self.scheduling.lost_writers.remove(&node);
         let quarantine = before == Liveness::Quarantined;
         let known = self.node_mut(node)?;
         known.incarnation = incarnation;
@@ -526,6 +528,7 @@ impl ClusterState {
             self.change_owner(entry, vm, None, cause, true)?;
             if cause == OwnershipCause::NodeLost {
                 self.hold_after_loss(entry, vm, node)?;
+                self.record_lost_writer(vm, node)?;
             }
         }
         self.open_failover(entry, node, cause, &owned);

@@ -38,6 +38,7 @@ impl ClusterState {
             });
         }
         let name = known.name.clone();
+        self.scheduling.lost_writers.remove(&node);
         let freed = self.free_unfenced(node, incarnation);
         let mut objects = vec![Object::Node(node)];
         objects.extend(freed.iter().map(|&vm| Object::Vm(vm)));

@@ -6,12 +6,13 @@
 use super::specs::bad;
 use super::volumes::check_limits;
 use super::{Applied, Entry};
-use crate::ids::{SnapshotId, VmId, VolumeId};
+use crate::feature_levels::VOLUME_ADDRESSES;
+use crate::ids::{NodeId, SnapshotId, VmId, VolumeId};
 use crate::replicated::event::{Object, Severity};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::{
-    ClusterState, FenceClass, SnapshotChange, SnapshotKind, Vm, Volume,
+    ClusterState, FenceClass, OnIsolation, SnapshotChange, SnapshotKind, Vm, Volume,
 };
 use crate::text::text;
 
@@ -29,16 +30,21 @@ impl ClusterState {
         if self.is_shared(volume.id) {
             return refuse(text!(SharedVolumeKeepsAddress, name));
         }
-        let is_active = |vm: &&Vm| {
+        let uses = |vm: &Vm| {
             let arriving = self.active_migration(vm.id).into_iter();
             let mut disks = vm.reserved_disks().chain(arriving.flat_map(|it| &it.disks));
-            let uses = disks.any(|disk| disk.volume == volume.id)
-                || self.filled_from(vm).any(|it| it.id == volume.id);
+            disks.any(|disk| disk.volume == volume.id)
+                || self.filled_from(vm).any(|it| it.id == volume.id)
+        };
+        if let Some((host, vm)) = self.lost_writers().find(|(_, vm)| uses(vm)) {
+            let node = self.node_label(host);
+            return refuse(text!(VolumeHasLostWriter, name, vm = vm.name, node));
+        }
+        let is_active = |vm: &&Vm| {
             let may_be_written = vm.ownership.owner.is_some()
-                || vm.unfenced.is_some()
                 || self.remotes.import_of(vm.id).is_some()
                 || self.open_migration(vm.id).is_some();
-            uses && may_be_written
+            may_be_written && uses(vm)
         };
         let active = self.vms.values().filter(is_active).take(NAMED_MAX);
         let active: Vec<&str> = active.map(|vm| vm.name.as_str()).collect();
@@ -49,6 +55,30 @@ impl ClusterState {
             Some(open) => refuse(text!(VolumeAwaitsOperation, name, operation = open.id)),
             None => Ok(()),
         }
+    }
+
+    /// Records a VM that the expiry of its lost owner's lease does not stop from writing.
+    pub(super) fn record_lost_writer(&mut self, vm: VmId, node: NodeId) -> Result<(), Rejection> {
+        let known = self.vm(vm)?;
+        let may_write = known.spec.on_isolation == OnIsolation::RunUntilFenced
+            || !self.fence_allows_failover(known);
+        if may_write && self.level >= VOLUME_ADDRESSES {
+            let writers = self.scheduling.lost_writers.entry(node).or_default();
+            writers.insert(vm);
+        }
+        Ok(())
+    }
+
+    /// Lists the VMs that may still write on a lost host. A loss below level 4 is recorded only in `unfenced`.
+    fn lost_writers(&self) -> impl Iterator<Item = (NodeId, &Vm)> {
+        let recorded = self.scheduling.lost_writers.iter();
+        let recorded = recorded.flat_map(|(node, vms)| vms.iter().map(move |vm| (*node, vm)));
+        let recorded = recorded.filter_map(|(node, vm)| Some((node, self.vms.get(vm)?)));
+        let unfenced = self.vms.values();
+        let unfenced = unfenced.filter_map(|vm| Some((vm.unfenced?, vm)));
+        // A node that is back has ended the monitor, and a removed one cannot be confirmed off any more.
+        let unfenced = unfenced.filter(|(host, _)| self.is_lost(host));
+        recorded.chain(unfenced.map(|(host, vm)| (host.node, vm)))
     }
 
     pub(super) fn relocate_volume(
@@ -107,5 +137,80 @@ impl ClusterState {
             trackers.extend(live.map(|it| (vm.id, it.id)));
         }
         trackers
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::Incarnation;
+    use crate::replicated::command::Command;
+    use crate::replicated::state::{Desired, VmSpec};
+    use crate::testing::{World, spec};
+
+    const LOST: NodeId = NodeId(2);
+
+    fn refusal(world: &mut World) -> String {
+        let command = world.relocation(world.volume());
+        world.refused(command).in_words(&world.state)
+    }
+
+    #[test]
+    fn change_waits_for_a_lost_host_that_may_still_write() {
+        let ends: [fn(&mut World); 3] = [
+            |world| {
+                world.done(Command::HostOff {
+                    node: LOST,
+                    incarnation: Incarnation(1),
+                    says: String::new(),
+                });
+            },
+            |world| world.register(LOST, Incarnation(2), 1_024),
+            |world| {
+                world.done(Command::RemoveNode { node: LOST });
+            },
+        ];
+        for (fence, on_isolation, failover) in [
+            (FenceClass::GidToken, OnIsolation::RunUntilFenced, true),
+            (FenceClass::None, OnIsolation::Freeze, true),
+            (FenceClass::None, OnIsolation::Freeze, false),
+        ] {
+            for end in ends {
+                let mut world = World::with_fence(3, 1_024, fence);
+                let spec = VmSpec {
+                    on_isolation,
+                    failover,
+                    ..spec(64)
+                };
+                let vm = world.running_with("db", spec, LOST);
+                assert!(refusal(&mut world).contains("in use by db"));
+                world.lose(LOST);
+                world.desire(vm, Desired::Stopped);
+                let why = refusal(&mut world);
+                assert!(why.contains("confirm-off n2"), "{why}");
+                end(&mut world);
+                world.done(world.relocation(world.volume()));
+            }
+        }
+    }
+
+    #[test]
+    fn frozen_vm_on_a_lost_host_is_no_obstacle() {
+        let mut world = World::new(3, 1_024);
+        world.running("db", 64, LOST);
+        world.lose(LOST);
+        world.done(world.relocation(world.volume()));
+    }
+
+    #[test]
+    fn change_waits_for_disks_that_arrive() {
+        let mut world = World::new(2, 1_024);
+        let vm = world.running("db", 64, NodeId(1));
+        let local = world.add_local_volume("local", NodeId(2));
+        let migration = world.move_storage(vm, NodeId(2), local);
+        let refused = world.refused(world.relocation(local));
+        assert!(refused.to_string().contains("in use by db"), "{refused}");
+        world.abort(migration);
+        world.done(world.relocation(local));
     }
 }

@@ -35,6 +35,9 @@ pub struct Scheduling {
     /// The names that each renamed node has had, oldest first.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub former_names: BTreeMap<NodeId, Vec<Name>>,
+    /// The VMs that may still write on each lost host, until it returns or is known to be off.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub lost_writers: BTreeMap<NodeId, BTreeSet<VmId>>,
 }
 
 impl Scheduling {

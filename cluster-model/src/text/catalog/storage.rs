@@ -134,6 +134,8 @@ messages! {
         "{name} is shared with another cluster, which would keep using the old address; end the share first: clusterctl volume unshare {name} --with REMOTE"
     VolumeHasActiveVms(name, vms)
         "{name} is in use by {vms}; stop them first: clusterctl vm stop VM (add --force if the server is gone)"
+    VolumeHasLostWriter(name, vm, node)
+        "{vm} may still write to {name} on the lost host {node}; bring it back, or power it off and run: clusterctl node confirm-off {node}"
     VolumeAwaitsOperation(name, operation)
         "the address of {name} cannot change during an operation; wait for it, or run: clusterctl operation cancel {operation}"
     VolumeRelocated(name, from, url, class) "{name} moved from {from} to {url}; fence class {class}"
