@@ -7,8 +7,11 @@
 //! ```
 //! A seed fixes the actions and their arguments. It does not fix where in a command a fault strikes, or which node
 //! the cluster chooses, so a failure that depends on these may need several replays.
+//!
+//! An *extended* run adds a second cluster, disasters and wrong clocks, and follows the advice of alerts and errors.
 
 mod actions;
+mod advice;
 mod checks;
 pub mod client;
 pub mod cluster;
@@ -16,7 +19,10 @@ pub mod export;
 mod faults;
 mod guest;
 mod model;
+mod network;
 mod refusals;
+mod repair;
+mod sites;
 mod world;
 
 use std::fmt::Write;
@@ -27,10 +33,10 @@ use anyhow::{Context, bail, ensure};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
-use actions::ACTIONS;
+use actions::Deck;
 use faults::{SMALL_VOLUME, SmallFileSystem};
 use model::Mismatch;
-use world::World;
+use world::{Setup, World};
 
 /// A failure shows the commands of this many steps, and the titles of the earlier ones.
 const DETAILED_STEPS: usize = 4;
@@ -47,6 +53,17 @@ pub struct Options {
     /// Run this many consecutive backups of a VM with one snapshot, instead of random steps.
     #[arg(long, conflicts_with = "steps")]
     backups: Option<usize>,
+    /// Add a second cluster, disasters, backup schedules, clock steps, discards and NICs.
+    #[arg(long, conflicts_with = "backups")]
+    extended: bool,
+    /// Run only these actions.
+    #[arg(
+        long,
+        value_delimiter = ',',
+        value_name = "NAMES",
+        conflicts_with = "backups"
+    )]
+    only: Vec<String>,
     /// Test the programs in this directory.
     #[arg(long, env = "BATON_PROGRAMS", value_name = "DIR")]
     programs: PathBuf,
@@ -63,8 +80,8 @@ pub struct Options {
 
 /// Runs the test and returns its summary.
 pub fn run(options: &Options) -> anyhow::Result<String> {
-    let names = ACTIONS.iter().map(|action| action.name);
-    let names: Vec<&str> = names.chain([checks::SNAPSHOT_FILES]).collect();
+    let deck = Deck::new(options.extended, &options.only)?;
+    let names: Vec<&str> = actions::names().chain([checks::SNAPSHOT_FILES]).collect();
     for name in &options.skip {
         ensure!(
             names.contains(&name.as_str()),
@@ -72,10 +89,14 @@ pub fn run(options: &Options) -> anyhow::Result<String> {
             names.join(", ")
         );
     }
-    match attempt(options, true) {
+    // An extended run is too long to repeat after a stall.
+    if options.extended {
+        return attempt(options, &deck, false);
+    }
+    match attempt(options, &deck, true) {
         Err(error) if error.is::<HostStalled>() => {
             eprintln!("{error:#}\n\nRepeating the run with the default leases.");
-            attempt(options, false)
+            attempt(options, &deck, false)
         }
         result => result,
     }
@@ -91,7 +112,7 @@ impl std::fmt::Display for HostStalled {
     }
 }
 
-fn attempt(options: &Options, fast_leases: bool) -> anyhow::Result<String> {
+fn attempt(options: &Options, deck: &Deck, fast_leases: bool) -> anyhow::Result<String> {
     let began = Instant::now();
     let programs = options
         .programs
@@ -99,9 +120,19 @@ fn attempt(options: &Options, fast_leases: bool) -> anyhow::Result<String> {
         .context("cannot find the programs")?;
     let folder = tempfile::Builder::new().prefix("baton-life-").tempdir()?;
     let small = SmallFileSystem::mount(&folder.path().join(SMALL_VOLUME));
-    let mut world = World::start(&programs, folder.path(), fast_leases)?;
-    world.cluster.client.patience = Duration::from_secs(options.patience);
+    let bridge = options.extended.then(network::create_bridge);
+    let setup = Setup {
+        programs,
+        fast_leases,
+        patience: Duration::from_secs(options.patience),
+        is_extended: options.extended,
+        has_bridge: matches!(bridge, Some(Ok(()))),
+    };
+    let mut world = World::start(setup, folder.path())?;
     world.skipped.extend(options.skip.iter().cloned());
+    if let Some(Err(error)) = bridge {
+        skip(&mut world, &["change-nic"], &format!("{error:#}"));
+    }
     match &small {
         Ok(_) => world.cluster.add_directory(SMALL_VOLUME, None)?,
         Err(error) => skip(&mut world, &["fill-volume"], &format!("{error:#}")),
@@ -113,7 +144,7 @@ fn attempt(options: &Options, fast_leases: bool) -> anyhow::Result<String> {
             "this build has no `backup` command",
         );
     }
-    match run_steps(&mut world, options) {
+    match run_steps(&mut world, options, deck) {
         Ok(steps) => Ok(format!(
             "lifecycle seed {}: {steps} steps passed in {:.0} s, with {} comparisons and {} documented refusals",
             options.seed,
@@ -123,7 +154,7 @@ fn attempt(options: &Options, fast_leases: bool) -> anyhow::Result<String> {
         )),
         Err(error) => {
             let is_stall = !error.is::<Mismatch>() && world.lost_a_node_without_fault();
-            let report = report(&world, options, &folder.keep(), &error)?;
+            let report = report(&world, options, deck, &folder.keep(), &error)?;
             match is_stall {
                 true => Err(anyhow::anyhow!(report).context(HostStalled)),
                 false => bail!(report),
@@ -140,14 +171,14 @@ fn skip(world: &mut World, actions: &[&str], reason: &str) {
 }
 
 /// Runs all steps and the final check, and returns the number of steps.
-fn run_steps(world: &mut World, options: &Options) -> anyhow::Result<usize> {
+fn run_steps(world: &mut World, options: &Options, deck: &Deck) -> anyhow::Result<usize> {
     let initial_files = world.volume_files();
     let count = options
         .backups
         .or(options.steps)
-        .unwrap_or_else(actions::round_steps);
+        .unwrap_or(deck.round_steps());
     let mut performed = 0;
-    for (number, action) in (1..=count).zip(actions::sequence(options.seed)) {
+    for (number, action) in (1..=count).zip(deck.sequence(options.seed)) {
         // Each step has its own random numbers, so that a skipped step does not shift those of the others.
         world.random = StdRng::seed_from_u64(options.seed.rotate_left(32) ^ number as u64);
         match options.backups {
@@ -184,9 +215,7 @@ fn step(
     log.push(title.clone());
     (world.is_disturbed, world.killed_node) = (false, None);
     world.step_began = Instant::now();
-    let result = perform(world)
-        .and_then(|()| world.wait_until_idle())
-        .and_then(|()| world.settle());
+    let result = perform(world).and_then(|()| world.check_step());
     if options.verbose {
         let lines = world.cluster.client.log.borrow()[first_line..].join("\n");
         eprintln!(
@@ -201,6 +230,7 @@ fn step(
 fn report(
     world: &World,
     options: &Options,
+    deck: &Deck,
     folder: &Path,
     error: &anyhow::Error,
 ) -> anyhow::Result<String> {
@@ -227,11 +257,13 @@ fn report(
     )?;
     match (options.backups, options.steps) {
         (Some(backups), _) => write!(report, " --backups {backups}")?,
-        (None, steps) => write!(
-            report,
-            " --steps {}",
-            steps.unwrap_or_else(actions::round_steps)
-        )?,
+        (None, steps) => write!(report, " --steps {}", steps.unwrap_or(deck.round_steps()))?,
+    }
+    if options.extended {
+        write!(report, " --extended")?;
+    }
+    if !options.only.is_empty() {
+        write!(report, " --only {}", options.only.join(","))?;
     }
     if !options.skip.is_empty() {
         write!(report, " --skip {}", options.skip.join(","))?;

@@ -16,6 +16,8 @@ use crate::{build, git, test};
 
 /// A suite that takes longer must be split.
 const TIMEOUT: Duration = Duration::from_secs(3_600);
+/// The limit of the `two-sites` suites, which cannot be split: each step may restore the state of any earlier one.
+const TWO_SITES_TIMEOUT: Duration = Duration::from_secs(4 * 3_600);
 
 /// Flags of `cargo xtask long`.
 #[derive(Args)]
@@ -33,16 +35,22 @@ struct Suite {
     figures: &'static str,
 }
 
-const fn lifecycle(name: &'static str, tasks: &'static [&'static str]) -> Suite {
-    Suite {
-        name,
-        description: "a tenth of 20,000 random steps on a real cluster, compared with a model",
-        tasks,
-        figures: " steps passed in ",
-    }
+/// The suite for one seed of the lifecycle test.
+#[rustfmt::skip]
+macro_rules! lifecycle {
+    ($seed:literal) => { lifecycle!("lifecycle-", $seed, "", "on a real cluster") };
+    (extended $seed:literal) => { lifecycle!("two-sites-", $seed, " --extended", "and disasters on two clusters") };
+    ($name:literal, $seed:literal, $flag:literal, $scope:literal) => {
+        Suite {
+            name: concat!($name, $seed),
+            description: concat!("2,000 random steps ", $scope, ", compared with a model"),
+            tasks: &[concat!("lifecycle --release --steps 2000 --seed ", $seed, $flag)],
+            figures: " steps passed in ",
+        }
+    };
 }
 
-/// Each suite is sized to take less than an hour on two idle cores.
+/// Except for `two-sites`, each suite is sized to take less than an hour on two idle cores.
 const SUITES: &[Suite] = &[
     Suite {
         name: "tests",
@@ -142,46 +150,21 @@ const SUITES: &[Suite] = &[
         tasks: &["chaos --dev --minutes 30"],
         figures: " s of chaos, ",
     },
-    lifecycle(
-        "lifecycle-1",
-        &["lifecycle --release --seed 1 --steps 2000"],
-    ),
-    lifecycle(
-        "lifecycle-2",
-        &["lifecycle --release --seed 2 --steps 2000"],
-    ),
-    lifecycle(
-        "lifecycle-3",
-        &["lifecycle --release --seed 3 --steps 2000"],
-    ),
-    lifecycle(
-        "lifecycle-4",
-        &["lifecycle --release --seed 4 --steps 2000"],
-    ),
-    lifecycle(
-        "lifecycle-5",
-        &["lifecycle --release --seed 5 --steps 2000"],
-    ),
-    lifecycle(
-        "lifecycle-6",
-        &["lifecycle --release --seed 6 --steps 2000"],
-    ),
-    lifecycle(
-        "lifecycle-7",
-        &["lifecycle --release --seed 7 --steps 2000"],
-    ),
-    lifecycle(
-        "lifecycle-8",
-        &["lifecycle --release --seed 8 --steps 2000"],
-    ),
-    lifecycle(
-        "lifecycle-9",
-        &["lifecycle --release --seed 9 --steps 2000"],
-    ),
-    lifecycle(
-        "lifecycle-10",
-        &["lifecycle --release --seed 10 --steps 2000"],
-    ),
+    lifecycle!(1),
+    lifecycle!(2),
+    lifecycle!(3),
+    lifecycle!(4),
+    lifecycle!(5),
+    lifecycle!(6),
+    lifecycle!(7),
+    lifecycle!(8),
+    lifecycle!(9),
+    lifecycle!(10),
+    lifecycle!(extended 1),
+    lifecycle!(extended 2),
+    lifecycle!(extended 3),
+    lifecycle!(extended 4),
+    lifecycle!(extended 5),
     Suite {
         name: "backups",
         description: "400 consecutive backups of a VM that keeps one snapshot",
@@ -458,8 +441,12 @@ pub fn run(args: &LongArgs) -> anyhow::Result<()> {
     let commit = git::head_in_records().context("cannot determine the current git commit")?;
     let begun = Instant::now();
     let mut figures = Vec::new();
+    let timeout = match name.starts_with("two-sites-") {
+        true => TWO_SITES_TIMEOUT,
+        false => TIMEOUT,
+    };
     for task in suite.tasks {
-        figures.extend(suite.run(task, TIMEOUT.saturating_sub(begun.elapsed()))?);
+        figures.extend(suite.run(task, timeout.saturating_sub(begun.elapsed()))?);
     }
     ensure!(
         !figures.is_empty(),
@@ -530,7 +517,7 @@ impl Suite {
         match status.code() {
             Some(0) => {}
             Some(124) => bail!(
-                "{} took more than an hour; split it in xtask/src/long.rs",
+                "{} exceeded its time limit; split it in xtask/src/long.rs",
                 self.name
             ),
             _ => bail!("{} failed: {status}", self.name),

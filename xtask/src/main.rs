@@ -103,7 +103,7 @@ enum Task {
         args: Vec<String>,
     },
     /// Compare a real cluster with a model along a random sequence of actions and faults (needs QEMU):
-    /// `--seed 7 --steps 500`, `--backups 400`, `--programs DIR`.
+    /// `--seed 7 --steps 500`, `--extended`, `--backups 400`, `--programs DIR`.
     Lifecycle {
         /// Test release builds, which need about half the CPU time.
         #[arg(long)]

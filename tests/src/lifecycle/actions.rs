@@ -4,10 +4,14 @@
 //! establishes its own preconditions, and sometimes leaves one out to provoke a documented refusal.
 
 mod backups;
+mod clocks;
+mod disasters;
 mod disks;
+mod moves;
 mod snapshots;
 mod vms;
 
+use anyhow::ensure;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
@@ -34,7 +38,7 @@ const fn action(
     }
 }
 
-pub const ACTIONS: &[Action] = &[
+const BASIC: &[Action] = &[
     action("write", 3, World::write),
     action("discard", 2, World::discard),
     action("write-around-copy", 2, World::write_around_copy),
@@ -69,19 +73,92 @@ pub const ACTIONS: &[Action] = &[
     action("check-leaks", 2, World::check_leaks),
 ];
 
-/// The endless sequence of actions for a seed.
-pub fn sequence(seed: u64) -> impl Iterator<Item = &'static Action> {
-    let mut random = StdRng::seed_from_u64(seed);
-    let deal = move || {
-        let copies = |action: &'static Action| std::iter::repeat_n(action, action.copies);
-        let mut deck: Vec<&Action> = ACTIONS.iter().flat_map(copies).collect();
-        deck.shuffle(&mut random);
-        deck
-    };
-    std::iter::repeat_with(deal).flatten()
+/// The additional actions of an extended run.
+const EXTENDED: &[Action] = &[
+    action("trim", 2, World::trim),
+    action("change-nic", 2, World::change_nic),
+    action("step-clock", 1, World::step_clock),
+    action("schedule", 1, World::schedule),
+    action("use-peer", 3, World::use_peer),
+    action("move", 3, World::move_between_clusters),
+    action("stall-move", 1, World::stall_move),
+    action("duplicate", 1, World::duplicate),
+    action("lose-peer", 1, World::lose_peer),
+    action("unpair", 1, World::unpair),
+    action("save-state", 2, World::save_any_state),
+    action("restore-state", 2, World::restore_state),
+    action("lose-quorum", 1, World::lose_quorum),
+];
+
+/// The names of all actions.
+pub fn names() -> impl Iterator<Item = &'static str> {
+    BASIC.iter().chain(EXTENDED).map(|action| action.name)
 }
 
-/// The number of steps in one round through the deck.
-pub fn round_steps() -> usize {
-    ACTIONS.iter().map(|action| action.copies).sum()
+/// The actions of one round.
+pub struct Deck(Vec<&'static Action>);
+
+impl Deck {
+    /// A deck of the actions in `only`, or of all if that is empty.
+    pub fn new(is_extended: bool, only: &[String]) -> anyhow::Result<Deck> {
+        let extended = EXTENDED.iter().filter(|_| is_extended);
+        let mut actions: Vec<&Action> = BASIC.iter().chain(extended).collect();
+        let available: Vec<&str> = actions.iter().map(|action| action.name).collect();
+        for name in only {
+            let name = name.as_str();
+            ensure!(
+                names().any(|known| known == name),
+                "there is no action {name}; choose from {}",
+                available.join(", ")
+            );
+            ensure!(available.contains(&name), "{name} needs --extended");
+        }
+        actions.retain(|action| only.is_empty() || only.iter().any(|name| name == action.name));
+        let copies = |action: &'static Action| std::iter::repeat_n(action, action.copies);
+        Ok(Deck(actions.into_iter().flat_map(copies).collect()))
+    }
+
+    /// The endless sequence of actions for a seed.
+    pub fn sequence(&self, seed: u64) -> impl Iterator<Item = &'static Action> {
+        let mut random = StdRng::seed_from_u64(seed);
+        let deal = move || {
+            let mut deck = self.0.clone();
+            deck.shuffle(&mut random);
+            deck
+        };
+        std::iter::repeat_with(deal).flatten()
+    }
+
+    /// The number of steps in one round.
+    pub fn round_steps(&self) -> usize {
+        self.0.len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_deck_has_only_the_selected_actions() {
+        let only = ["stop".to_owned(), "unpair".to_owned()];
+        let deck = Deck::new(true, &only).unwrap();
+        let mut dealt: Vec<&str> = deck.sequence(1).take(4).map(|it| it.name).collect();
+        dealt.sort_unstable();
+        assert_eq!(dealt, ["stop", "stop", "unpair", "unpair"]);
+        assert!(Deck::new(false, &only).is_err());
+        assert!(Deck::new(true, &["nothing".to_owned()]).is_err());
+    }
+
+    #[test]
+    fn the_manual_describes_every_extended_action() {
+        let path = concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/../docs/design/verification.md"
+        );
+        let page = std::fs::read_to_string(path).unwrap();
+        for Action { name, .. } in EXTENDED {
+            assert!(page.contains(&format!("`{name}`")), "{name}");
+        }
+    }
 }

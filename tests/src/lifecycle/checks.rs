@@ -10,14 +10,60 @@ use serde_json::Value;
 use super::client::{items, text};
 use super::export::Export;
 use super::guest;
-use super::model::{Mismatch, Pending, Target, Vm};
+use super::model::{Devices, Mismatch, Pending, Target, Vm};
 use super::world::{CD_IMAGE, GUEST_IMAGE, World, file_names};
 
 /// The name under which `--skip` leaves out the count of snapshot files.
 pub const SNAPSHOT_FILES: &str = "snapshot-files";
 const TRACKERS_MAX: usize = 4;
 
+/// The devices in the output of `vm show`.
+pub fn devices(view: &Value) -> Devices {
+    let spec = &view["spec"];
+    Devices {
+        has_cdrom: items(&spec["boot"]["disk"], "cdroms").contains(&CD_IMAGE.into()),
+        nics: items(spec, "nics").len(),
+    }
+}
+
 impl World {
+    /// The checks after every step.
+    pub fn check_step(&mut self) -> anyhow::Result<()> {
+        if !self.setup.is_extended {
+            self.wait_until_idle()?;
+            return self.settle();
+        }
+        self.at_both(|world| {
+            world.wait_until_idle()?;
+            world.check_disk_files()?;
+            world.settle()?;
+            world.clear_alerts()
+        })
+    }
+
+    /// Checks that no disk of a VM has lost its file.
+    pub fn check_disk_files(&self) -> anyhow::Result<()> {
+        for view in self.cluster.client.list("vm list")? {
+            let vm = self.model.vms.get(text(&view, "name"));
+            if vm.is_some_and(|vm| !vm.pending.contains(&Pending::NewDisk)) {
+                self.check_files_of(&view)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that the disks in the output of `vm show` exist.
+    pub fn check_files_of(&self, view: &Value) -> anyhow::Result<()> {
+        for disk in items(view, "disks") {
+            let file = self.disk_file(disk)?;
+            if !file.exists() {
+                let (file, vm) = (file.display(), text(view, "name"));
+                bail!(Mismatch(format!("the disk {file} of {vm} was deleted")));
+            }
+        }
+        Ok(())
+    }
+
     /// Waits until the VMs and their snapshots are as in the model, and every running guest writes.
     pub fn settle(&mut self) -> anyhow::Result<()> {
         let mut first_seen = BTreeMap::new();
@@ -85,10 +131,10 @@ impl World {
                 bytes.len()
             );
         }
-        let cdroms = items(&view["spec"]["boot"]["disk"], "cdroms");
+        let (found, expected) = (devices(view), vm.devices);
         ensure!(
-            cdroms.contains(&CD_IMAGE.into()) == vm.has_cdrom,
-            "its CDs are {cdroms:?}"
+            found == expected,
+            "it has {found:?} instead of {expected:?}"
         );
 
         let snapshots = items(view, "snapshots").iter();
@@ -220,8 +266,9 @@ impl World {
                     }
                 }
                 let is_listed = |name: &String| files.iter().any(|file| text(file, "path") == name);
+                let foreign = self.foreign_files(volume)?;
                 let mut names = file_names(folder);
-                names.retain(|name| !name.starts_with('.') && !is_listed(name));
+                names.retain(|name| !name.starts_with('.') && !is_listed(name) && !foreign.contains(name));
                 ensure!(names.is_empty(), "leaked on {volume}, and not listed: {names:?}");
             }
             for view in views.iter().filter(|_| !self.skipped.contains(SNAPSHOT_FILES)) {
@@ -266,7 +313,8 @@ impl World {
         let mut files = BTreeSet::new();
         for (volume, folder) in &self.cluster.volumes {
             let names = file_names(folder).into_iter();
-            let names = names.filter(|name| folder.join(name).is_file());
+            let names = names
+                .filter(|name| folder.join(name).is_file() && !self.sites.abandoned.contains(name));
             files.extend(names.map(|name| format!("{volume}:{name}")));
         }
         files
@@ -274,14 +322,13 @@ impl World {
 
     /// Compares every disk, snapshot and backup, then deletes all VMs and images. Only `initial` files may remain.
     pub fn check_everything(&mut self, initial: &BTreeSet<String>) -> anyhow::Result<()> {
-        self.check_leaks()?;
-        for name in self.vm_names() {
-            self.delete_vm(&name)?;
+        if self.setup.is_extended {
+            self.at_other(|world| {
+                world.compare_and_delete_all()?;
+                world.check_leaks()
+            })?;
         }
-        while !self.model.images.is_empty() {
-            self.delete_image()?;
-        }
-        (0..self.model.backups.len()).try_for_each(|index| self.compare_backup(index))?;
+        self.compare_and_delete_all()?;
         self.cluster.client.eventually(|| {
             let leaked = &self.volume_files() - initial;
             ensure!(
@@ -290,5 +337,16 @@ impl World {
             );
             Ok(())
         })
+    }
+
+    fn compare_and_delete_all(&mut self) -> anyhow::Result<()> {
+        self.check_leaks()?;
+        for name in self.vm_names() {
+            self.delete_vm(&name)?;
+        }
+        while !self.model.images.is_empty() {
+            self.delete_image()?;
+        }
+        (0..self.model.backups.len()).try_for_each(|index| self.compare_backup(index))
     }
 }

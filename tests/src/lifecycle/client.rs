@@ -29,6 +29,8 @@ pub struct Client {
     /// The limit of a command or a wait.
     pub patience: Duration,
     pub(super) log: RefCell<Vec<String>>,
+    /// Precedes each line of the log, to tell two clusters apart.
+    pub(super) label: String,
 }
 
 /// A command that exited with an error.
@@ -73,6 +75,7 @@ impl Client {
             )],
             patience: PATIENCE,
             log: RefCell::default(),
+            label: String::new(),
         }
     }
 
@@ -122,6 +125,13 @@ impl Client {
         self.spawn(line)?.finish()
     }
 
+    /// Runs a command that is repeated until it succeeds, and logs only that success.
+    pub(super) fn attempt(&self, line: &str) -> anyhow::Result<()> {
+        self.query(line)?;
+        self.note(format!("clusterctl {line}"));
+        Ok(())
+    }
+
     /// Runs a command that only reads, and returns its JSON.
     pub fn query(&self, line: &str) -> anyhow::Result<Value> {
         let args: Vec<&str> = line.split(' ').collect();
@@ -142,7 +152,9 @@ impl Client {
 
     /// Adds a line to the current step's log.
     pub(super) fn note(&self, line: impl fmt::Display) {
-        self.log.borrow_mut().push(format!("    {line}"));
+        self.log
+            .borrow_mut()
+            .push(format!("    {}{line}", self.label));
     }
 
     /// Repeats `check` until it succeeds, and fails with its last error if that takes too long.

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use clusterctl::local::{LocalCluster, Member, processes_of};
+use host_util::{clock, failpoint};
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -17,6 +18,9 @@ use super::client::{Client, INTERRUPTED, items, text};
 
 /// The NFS volume that `dev up` creates.
 pub const NFS_VOLUME: &str = "vol-a";
+/// The files through which a test controls all nodes of a cluster.
+const CLOCK_FILE: &str = "clock";
+const FAILPOINTS_FILE: &str = "failpoints";
 
 /// A `clusterctl dev up` cluster, whose processes are killed when it is dropped.
 #[derive(Debug)]
@@ -29,22 +33,55 @@ pub struct Cluster {
     /// Runs NBD connections.
     pub runtime: Runtime,
     pub(super) local: LocalCluster,
+    /// The time by which the nodes' wall clocks are ahead.
+    pub(super) clock_shift_s: i64,
 }
 
 impl Cluster {
     /// Starts a cluster of the build in `programs`, inside the empty directory `folder`.
     pub fn start(programs: &Path, folder: &Path, nodes: u8, fast: bool) -> anyhow::Result<Cluster> {
+        Cluster::start_with(programs, folder, nodes, fast, Vec::new())
+    }
+
+    /// Starts a cluster that obeys [`Cluster::shift_clocks`] and [`Cluster::arm`].
+    pub(super) fn start_controlled(
+        programs: &Path,
+        folder: &Path,
+        nodes: u8,
+        fast: bool,
+    ) -> anyhow::Result<Cluster> {
+        let (shifts, failpoints) = (folder.join(CLOCK_FILE), folder.join(FAILPOINTS_FILE));
+        clock::write_shifts(&shifts, 0, 0)?;
+        fs::write(&failpoints, "")?;
+        let environment = vec![
+            (clock::VARIABLE, shifts.display().to_string()),
+            (failpoint::VARIABLE, format!("@{}", failpoints.display())),
+        ];
+        Cluster::start_with(programs, folder, nodes, fast, environment)
+    }
+
+    fn start_with(
+        programs: &Path,
+        folder: &Path,
+        nodes: u8,
+        fast: bool,
+        environment: Vec<(&'static str, String)>,
+    ) -> anyhow::Result<Cluster> {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
             .build()?;
         let mut client = Client::new(programs, folder);
+        client.variables.extend(environment.iter().cloned());
         let fast = if fast { " --fast" } else { "" };
         client.query(&format!("dev up --folder cluster --nodes {nodes}{fast}"))?;
         let mut local = LocalCluster::load(&folder.join("cluster"))?;
         for member in local.nodes.iter().chain([&local.nfs]) {
             let name = member.name.clone();
             local.plan.programs.insert(name, programs.into());
+        }
+        for (name, value) in environment {
+            local.plan.environment.insert(name.into(), value);
         }
         client.variables = vec![
             ("CLUSTERCTL_SERVER", local.endpoint_of_all()?.servers),
@@ -71,7 +108,23 @@ impl Cluster {
             volumes: BTreeMap::from([(NFS_VOLUME, local.nfs_root())]),
             runtime,
             local,
+            clock_shift_s: 0,
         })
+    }
+
+    /// Sets the wall clocks of all nodes this far ahead of the real time.
+    pub(super) fn shift_clocks(&mut self, shift_s: i64) -> anyhow::Result<()> {
+        self.client.note(format!("set the clocks to {shift_s:+} s"));
+        clock::write_shifts(&self.folder.join(CLOCK_FILE), 0, shift_s * 1_000_000_000)?;
+        self.clock_shift_s = shift_s;
+        Ok(())
+    }
+
+    /// Replaces the failpoints of all nodes.
+    pub(super) fn arm(&self, failpoints: &str) -> anyhow::Result<()> {
+        self.client
+            .note(format!("set the failpoints to `{failpoints}`"));
+        Ok(fs::write(self.folder.join(FAILPOINTS_FILE), failpoints)?)
     }
 
     /// Adds the subdirectory `name` as a `dir:` volume of one node, or of all.
@@ -133,13 +186,7 @@ impl Cluster {
         for node in 0..self.local.nodes.len() {
             self.local.kill_node(node);
         }
-        for node in &self.local.nodes {
-            let logs = self.folder.join(format!("erased-{}", node.name));
-            if logs.exists() {
-                fs::remove_dir_all(&logs)?;
-            }
-            fs::rename(&node.folder, logs)?;
-        }
+        (0..self.local.nodes.len()).try_for_each(|node| self.erase(node))?;
         let socket = self.start_empty_node(0)?;
         let restore = ["cluster", "backup", "restore", file, "--hosts-are-off"];
         self.client
@@ -153,6 +200,56 @@ impl Cluster {
         Ok(())
     }
 
+    /// Loses every node but `survivor`, which is off, and rebuilds the cluster from its log.
+    pub(super) fn rebuild_around(&mut self, survivor: usize) -> anyhow::Result<()> {
+        let lost: Vec<usize> = (0..self.local.nodes.len())
+            .filter(|node| *node != survivor)
+            .collect();
+        let names: Vec<&str> = lost
+            .iter()
+            .map(|node| self.local.nodes[*node].name.as_str())
+            .collect();
+        let gone = names.join(",");
+        self.client.note(format!("kill and erase {gone}"));
+        lost.iter().for_each(|node| self.local.kill_node(*node));
+        lost.iter().try_for_each(|node| self.erase(*node))?;
+
+        self.client
+            .note(format!("clusterd recover-from-quorum-loss --gone {gone}"));
+        let node = &self.local.nodes[survivor];
+        let mut recover = self.client.command("clusterd");
+        recover
+            .arg("--data-dir")
+            .arg(&node.folder)
+            .args(["--name", &node.name]);
+        recover.args(["recover-from-quorum-loss", "--gone", &gone]);
+        let plan = String::from_utf8(recover.output()?.stderr)?;
+        let phrase = plan
+            .split("--confirm '")
+            .nth(1)
+            .and_then(|rest| rest.split('\'').next());
+        let phrase = phrase.with_context(|| format!("the recovery is refused: {plan}"))?;
+        let output = recover
+            .args(["--hosts-are-off", "--confirm", phrase])
+            .output()?;
+        let message = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.success(), "the recovery failed: {message}");
+
+        self.local.start_node(survivor)?;
+        self.client.eventually(|| self.client.query("status"))?;
+        lost.into_iter().try_for_each(|node| self.join(node))
+    }
+
+    /// Moves the data directory of a dead node aside, which keeps its logs.
+    fn erase(&self, node: usize) -> anyhow::Result<()> {
+        let node = &self.local.nodes[node];
+        let logs = self.folder.join(format!("erased-{}", node.name));
+        if logs.exists() {
+            fs::remove_dir_all(&logs)?;
+        }
+        Ok(fs::rename(&node.folder, logs)?)
+    }
+
     /// Starts a node that belongs to no cluster, and returns its socket once it answers.
     fn start_empty_node(&mut self, node: usize) -> anyhow::Result<String> {
         self.local.start_node(node)?;
@@ -162,9 +259,12 @@ impl Cluster {
     }
 
     fn join(&mut self, node: usize) -> anyhow::Result<()> {
+        // The client must not reach the empty node.
+        let invitation = self
+            .client
+            .run(&format!("node add {}", self.local.nodes[node].name))?;
         self.start_empty_node(node)?;
         let node = &self.local.nodes[node];
-        let invitation = self.client.run(&format!("node add {}", node.name))?;
         let token = text(&invitation, "line").rsplit([' ', '<']).next();
         let mut join = self.client.command("clusterd");
         let mut join = join

@@ -1,5 +1,7 @@
 //! Reads and writes a stopped VM's disks through `vm export`, with an NBD client in this process.
 
+use std::path::PathBuf;
+
 use anyhow::{Context, bail};
 use bytes::Bytes;
 use nbd::{NbdDisk, NbdError};
@@ -15,6 +17,7 @@ const READ_BYTES: u64 = 1 << 20;
 pub struct Export {
     /// The VM's disks.
     pub disks: Vec<NbdDisk>,
+    pub(super) socket: PathBuf,
     invocation: Invocation,
     runtime: Handle,
 }
@@ -41,6 +44,7 @@ impl Export {
         });
         Ok(Export {
             disks: disks.collect::<Result<_, _>>()?,
+            socket: cluster.folder.join(&socket),
             invocation,
             runtime: cluster.runtime.handle().clone(),
         })

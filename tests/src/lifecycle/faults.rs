@@ -177,7 +177,7 @@ impl World {
     }
 
     /// Confirms that a node is off, and waits until the VMs that other nodes can run are running there.
-    fn wait_for_failover(&self, node: &str) -> anyhow::Result<()> {
+    pub fn wait_for_failover(&self, node: &str) -> anyhow::Result<()> {
         let client = &self.cluster.client;
         client.eventually(|| client.query(&format!("node confirm-off {node}")))?;
         client.eventually(|| {
@@ -355,6 +355,9 @@ impl World {
         // The restored nodes are new ones, so a volume that was limited to an old node must be added again.
         self.cluster.add_directory(LOCAL_VOLUME, Some(NODES[0]))?;
         self.cluster.wait_until_healthy()?;
+        if self.setup.is_extended {
+            self.wait_for_comparisons()?;
+        }
         if was_running {
             self.vm(&vm).started();
         }
@@ -369,6 +372,9 @@ impl World {
             self.settle_guest(&name)?;
         }
         self.compare(&vm)?;
+        if self.setup.is_extended {
+            return self.delete_unused_files();
+        }
         let client = &self.cluster.client;
         for volume in self.cluster.volumes.keys() {
             for file in client.list(&format!("volume files {volume}"))? {

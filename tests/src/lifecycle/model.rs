@@ -14,8 +14,11 @@ pub struct Model {
     pub images: BTreeMap<String, Vec<u8>>,
     /// Oldest first.
     pub backups: Vec<Backup>,
+    /// The files of the cluster's own backups, oldest first.
+    pub saved_states: Vec<String>,
 }
 
+#[derive(Clone)]
 pub struct Vm {
     pub contents: Contents,
     /// The volume of each disk.
@@ -25,7 +28,14 @@ pub struct Vm {
     pub snapshots: Vec<(String, Contents)>,
     /// Changes that are accepted, and reach the disks at the next start or export.
     pub pending: BTreeSet<Pending>,
+    pub devices: Devices,
+}
+
+/// A VM's devices other than disks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Devices {
     pub has_cdrom: bool,
+    pub nics: usize,
 }
 
 /// A change that waits for a stopped VM's next start.
@@ -57,9 +67,11 @@ pub struct Backup {
     /// The qcow2 file of each disk.
     pub files: Vec<String>,
     pub is_full: bool,
+    /// Whether the cluster's clocks were ahead.
+    pub is_postdated: bool,
     pub contents: Contents,
     pub volumes: Vec<&'static str>,
-    pub has_cdrom: bool,
+    pub devices: Devices,
 }
 
 /// All disks of a VM at one moment.
@@ -92,7 +104,7 @@ impl Vm {
             running: false,
             snapshots: Vec::new(),
             pending: BTreeSet::new(),
-            has_cdrom: false,
+            devices: Devices::default(),
         }
     }
 

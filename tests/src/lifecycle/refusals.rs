@@ -11,7 +11,17 @@ pub struct Refusal {
     /// The condition under which the manual allows it.
     applies: fn(&Vm) -> bool,
     /// Part of the error message.
-    message: &'static str,
+    pub message: &'static str,
+    pub remedy: Remedy,
+}
+
+/// The advice of a refusal.
+#[derive(Clone, Copy)]
+pub enum Remedy {
+    StartOnce,
+    Stop,
+    DeleteSnapshots,
+    AwaitMerges,
 }
 
 const TAKE_A_SNAPSHOT: &[&str] = &["vm snapshot create", "vm backup", "vm clone"];
@@ -22,24 +32,28 @@ const REFUSALS: &[Refusal] = &[
         commands: &["vm resize"],
         applies: |vm| !vm.snapshots.is_empty(),
         message: "has snapshots",
+        remedy: Remedy::DeleteSnapshots,
     },
     Refusal {
         page: "how-to/guests.md",
         commands: &["vm set"],
         applies: |vm| !vm.snapshots.is_empty(),
         message: "has snapshots",
+        remedy: Remedy::DeleteSnapshots,
     },
     Refusal {
         page: "how-to/snapshots.md",
         commands: &["vm move-storage", "migrate"],
         applies: |vm| vm.running,
         message: "is still being deleted",
+        remedy: Remedy::AwaitMerges,
     },
     Refusal {
         page: "how-to/snapshots.md",
         commands: &["vm snapshot revert"],
         applies: |vm| vm.running,
         message: "E-RUNNING",
+        remedy: Remedy::Stop,
     },
     Refusal {
         page: "how-to/snapshots.md",
@@ -51,24 +65,28 @@ const REFUSALS: &[Refusal] = &[
         ],
         applies: |vm| vm.pending.contains(&Pending::Revert),
         message: "start it first",
+        remedy: Remedy::StartOnce,
     },
     Refusal {
         page: "how-to/snapshots.md",
         commands: TAKE_A_SNAPSHOT,
         applies: |vm| vm.pending.contains(&Pending::Resize),
         message: "start it first",
+        remedy: Remedy::StartOnce,
     },
     Refusal {
         page: "how-to/snapshots.md",
         commands: TAKE_A_SNAPSHOT,
         applies: |vm| vm.pending.contains(&Pending::NewDisk),
         message: "a disk that has not been created yet",
+        remedy: Remedy::StartOnce,
     },
     Refusal {
         page: "how-to/disaster-recovery.md",
         commands: &["vm set", "vm move-storage"],
         applies: |vm| vm.pending.contains(&Pending::Recovery),
         message: "another host may",
+        remedy: Remedy::StartOnce,
     },
 ];
 

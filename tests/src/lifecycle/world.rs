@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
@@ -13,7 +13,9 @@ use rand::{Rng, SeedableRng};
 use super::client::CommandError;
 use super::cluster::{Cluster, NFS_VOLUME};
 use super::model::{Model, Target, Vm};
-use super::{guest, refusals};
+use super::refusals::{self, Refusal};
+use super::sites::Sites;
+use super::{guest, network};
 
 /// A directory that all nodes reach.
 pub const SHARED_VOLUME: &str = "shared";
@@ -26,6 +28,49 @@ pub const NODES: [&str; 3] = ["n1", "n2", "n3"];
 pub const GUEST_IMAGE: &str = "guest";
 pub const CD_IMAGE: &str = "cd";
 
+/// The options of all clusters in a run.
+pub struct Setup {
+    pub programs: PathBuf,
+    pub fast_leases: bool,
+    pub patience: Duration,
+    pub is_extended: bool,
+    /// Whether VMs can have NICs.
+    pub has_bridge: bool,
+}
+
+impl Setup {
+    /// Starts a cluster with its volumes and images.
+    pub fn start_cluster(&self, folder: &Path, nodes: u8) -> anyhow::Result<Cluster> {
+        let start = match self.is_extended {
+            true => Cluster::start_controlled,
+            false => Cluster::start,
+        };
+        let mut cluster = start(&self.programs, folder, nodes, self.fast_leases)?;
+        cluster.add_directory(SHARED_VOLUME, None)?;
+        cluster.add_directory(LOCAL_VOLUME, Some(NODES[0]))?;
+        let client = &cluster.client;
+        fs::write(folder.join("guest.raw"), guest::area(0))?;
+        let mut cd = vec![0; 64 << 10];
+        // The start of an ISO 9660 volume descriptor, which the import looks for.
+        cd[32 << 10..][..7].copy_from_slice(b"\x01CD001\x01");
+        fs::write(folder.join("cd.iso"), cd)?;
+        for (file, name) in [("guest.raw", GUEST_IMAGE), ("cd.iso", CD_IMAGE)] {
+            client.run(&format!(
+                "image import {file} --name {name} --volume {NFS_VOLUME}"
+            ))?;
+        }
+        if self.has_bridge {
+            client.run(&format!(
+                "network add {} --bridge {}",
+                network::NETWORK,
+                network::BRIDGE
+            ))?;
+        }
+        cluster.client.patience = self.patience;
+        Ok(cluster)
+    }
+}
+
 /// The commands that only some builds have.
 #[derive(Clone, Copy)]
 pub struct Features {
@@ -35,6 +80,8 @@ pub struct Features {
     pub backup_commands: bool,
     /// Deleted snapshots are merged in the background, and listed meanwhile.
     pub merges: bool,
+    /// `cluster recover --from`.
+    pub take_over: bool,
 }
 
 /// The target of a kill.
@@ -49,8 +96,11 @@ pub enum Victim {
 
 /// The state of a run.
 pub struct World {
+    pub setup: Setup,
+    /// The cluster on which actions run; see [`World::at_other`].
     pub cluster: Cluster,
     pub model: Model,
+    pub sites: Sites,
     pub random: StdRng,
     pub features: Features,
     /// The names of actions and checks to leave out.
@@ -68,31 +118,22 @@ pub struct World {
 }
 
 impl World {
-    /// Starts a cluster with its volumes and images, and no VMs.
-    pub fn start(programs: &Path, folder: &Path, fast: bool) -> anyhow::Result<World> {
-        let mut cluster = Cluster::start(programs, folder, NODES.len() as u8, fast)?;
-        cluster.add_directory(SHARED_VOLUME, None)?;
-        cluster.add_directory(LOCAL_VOLUME, Some(NODES[0]))?;
+    /// Starts the clusters, with their volumes and images and no VMs.
+    pub fn start(setup: Setup, folder: &Path) -> anyhow::Result<World> {
+        let cluster = setup.start_cluster(folder, NODES.len() as u8)?;
         let client = &cluster.client;
-        fs::write(folder.join("guest.raw"), guest::area(0))?;
-        let mut cd = vec![0; 64 << 10];
-        // The start of an ISO 9660 volume descriptor, which the import looks for.
-        cd[32 << 10..][..7].copy_from_slice(b"\x01CD001\x01");
-        fs::write(folder.join("cd.iso"), cd)?;
-        for (file, name) in [("guest.raw", GUEST_IMAGE), ("cd.iso", CD_IMAGE)] {
-            client.run(&format!(
-                "image import {file} --name {name} --volume {NFS_VOLUME}"
-            ))?;
-        }
         let features = Features {
             operations: client.supports("operation", "cancel")?,
             volume_backups: client.supports("vm backup", "--to-volume")?,
             merges: client.supports("vm snapshot list", "--all")?,
             backup_commands: client.supports("backup", "prune")?,
+            take_over: client.supports("cluster recover", "--from")?,
         };
-        Ok(World {
+        let mut world = World {
+            setup,
             cluster,
             model: Model::default(),
+            sites: Sites::default(),
             random: StdRng::seed_from_u64(0),
             features,
             skipped: BTreeSet::new(),
@@ -103,13 +144,37 @@ impl World {
             refusals: 0,
             comparisons: 0,
             names: 0,
-        })
+        };
+        if world.setup.is_extended {
+            world.start_peer()?;
+        }
+        Ok(world)
     }
 
     /// Runs a command on `vm`. Returns false after a documented refusal.
+    ///
+    /// An extended run often follows the refusal's advice and repeats the command, which must then get further.
     pub fn request(&mut self, vm: &str, line: &str) -> anyhow::Result<bool> {
+        let mut remedied = Vec::new();
+        while let Some(refusal) = self.refusal_of(vm, line)? {
+            ensure!(
+                !remedied.contains(&refusal.message),
+                "`{line}` is still refused after following its advice: {}",
+                refusal.message
+            );
+            if !self.setup.is_extended || self.one_in(3) {
+                return Ok(false);
+            }
+            self.apply_remedy(vm, refusal.remedy)?;
+            remedied.push(refusal.message);
+        }
+        Ok(true)
+    }
+
+    /// Runs a command that must succeed or meet a documented refusal.
+    fn refusal_of(&mut self, vm: &str, line: &str) -> anyhow::Result<Option<&'static Refusal>> {
         let Err(error) = self.cluster.client.run(line) else {
-            return Ok(true);
+            return Ok(None);
         };
         let Some(failed) = error.downcast_ref::<CommandError>() else {
             return Err(error);
@@ -121,7 +186,7 @@ impl World {
         let note = format!("refused, as docs/{} says", refusal.page);
         self.cluster.client.note(note);
         self.refusals += 1;
-        Ok(false)
+        Ok(Some(refusal))
     }
 
     /// The model of a VM that exists.

@@ -47,6 +47,10 @@ fn check_pruned(series: &[&Backup], keep: usize, left: &BTreeSet<String>) -> any
     if let Some(lost) = series[first_kept..].iter().find(|it| !is_left(it)) {
         bail!(Mismatch(format!("pruning deleted {}", lost.name)));
     }
+    // A backup that is dated in the future displaces no other.
+    if series.iter().any(|it| it.is_postdated) {
+        return Ok(());
+    }
     let stale = series[..chain_start.unwrap_or(0)].iter().find(is_left);
     ensure!(
         stale.is_none(),
@@ -92,31 +96,56 @@ impl World {
             !names.is_empty(),
             "`{line}` succeeded and wrote no manifest"
         );
-        let view = self.cluster.client.query(&format!("vm show {vm}"))?;
         for name in names {
-            let path = self.backup_folder(target, vm).join(format!("{name}.json"));
-            let manifest: Value = serde_json::from_slice(&fs::read(&path)?)
-                .with_context(|| format!("cannot parse {}", path.display()))?;
-            let disks = items(&manifest, "disks");
-            let backup = Backup {
-                name,
-                vm: vm.into(),
-                uuid: text(&view["spec"], "uuid").into(),
-                target,
-                files: disks.iter().map(|disk| text(disk, "file").into()).collect(),
-                is_full: disks.iter().all(|disk| text(disk, "based_on").is_empty()),
-                contents: self.moment(vm)?,
-                volumes: self.vm(vm).volumes.clone(),
-                has_cdrom: self.vm(vm).has_cdrom,
-            };
-            ensure!(
-                backup.is_full || !full,
-                "`{line}` wrote an incremental backup"
-            );
-            self.model.backups.push(backup);
-            self.compare_backup(self.model.backups.len() - 1)?;
+            let is_full = self.record_backup(vm, target, name)?.is_full;
+            ensure!(is_full || !full, "`{line}` wrote an incremental backup");
         }
         Ok(())
+    }
+
+    /// Adds a backup that has just been written to the model, and compares it.
+    pub fn record_backup(
+        &mut self,
+        vm: &str,
+        target: Target,
+        name: String,
+    ) -> anyhow::Result<&Backup> {
+        let view = self.cluster.client.query(&format!("vm show {vm}"))?;
+        let path = self.backup_folder(target, vm).join(format!("{name}.json"));
+        let manifest: Value = serde_json::from_slice(&fs::read(&path)?)
+            .with_context(|| format!("cannot parse {}", path.display()))?;
+        let disks = items(&manifest, "disks");
+        let backup = Backup {
+            name,
+            vm: vm.into(),
+            uuid: text(&view["spec"], "uuid").into(),
+            target,
+            files: disks.iter().map(|disk| text(disk, "file").into()).collect(),
+            is_full: disks.iter().all(|disk| text(disk, "based_on").is_empty()),
+            is_postdated: self.cluster.clock_shift_s > 0,
+            contents: self.moment(vm)?,
+            volumes: self.vm(vm).volumes.clone(),
+            devices: self.vm(vm).devices,
+        };
+        let index = self.model.backups.len();
+        self.model.backups.push(backup);
+        self.compare_backup(index)?;
+        Ok(&self.model.backups[index])
+    }
+
+    /// Gives a VM a snapshot and a change tracker, which a later fault may invalidate.
+    pub fn add_history(&mut self, vm: &str) -> anyhow::Result<()> {
+        self.apply_pending(vm)?;
+        self.limit_snapshots(vm)?;
+        self.take_snapshot(vm)?;
+        self.back_up_to(vm, self.targets()[0], false)
+    }
+
+    /// Compares a VM's disks, the backup that follows [`World::add_history`], and all its snapshots.
+    pub fn check_history(&mut self, vm: &str) -> anyhow::Result<()> {
+        self.compare(vm)?;
+        self.back_up_to(vm, self.targets()[0], false)?;
+        (0..self.vm(vm).snapshots.len()).try_for_each(|index| self.revert_and_compare(vm, index))
     }
 
     /// The backups in a target that the model does not have yet.
@@ -160,7 +189,7 @@ impl World {
         let line = format!("{command} --name {name} --no-start{option}");
         self.interruptible(name, &line, recovery, |world| world.vm_exists(name))?;
         let mut vm = Vm::new(backup.contents, backup.volumes);
-        vm.has_cdrom = backup.has_cdrom;
+        vm.devices = backup.devices;
         self.model.vms.insert(name.into(), vm);
         self.compare(name)
     }
@@ -220,7 +249,7 @@ impl World {
         self.cluster.client.run(&verify)?;
         if restores {
             let mut vm = Vm::new(backup.contents, backup.volumes);
-            vm.has_cdrom = backup.has_cdrom;
+            vm.devices = backup.devices;
             self.model.vms.insert("damaged".into(), vm);
             self.delete_vm("damaged")?;
         }
@@ -274,7 +303,7 @@ impl World {
             .filter(move |it| it.vm == vm && it.target == target)
     }
 
-    fn listed_backups(&self, vm: &str, target: Target) -> anyhow::Result<BTreeSet<String>> {
+    pub fn listed_backups(&self, vm: &str, target: Target) -> anyhow::Result<BTreeSet<String>> {
         let listed = self
             .cluster
             .client

@@ -1,8 +1,10 @@
 //! Actions on disks and images: write, discard, resize, add and remove.
 
 use std::fs;
+use std::process::Command;
 use std::rc::Rc;
 
+use anyhow::{Context, ensure};
 use rand::rngs::StdRng;
 use rand::{Rng, RngCore};
 
@@ -12,7 +14,7 @@ use crate::lifecycle::export::Export;
 use crate::lifecycle::faults::Recovery;
 use crate::lifecycle::guest;
 use crate::lifecycle::model::{Pending, compare_bytes};
-use crate::lifecycle::world::{CD_IMAGE, SHARED_VOLUME, VOLUMES, World};
+use crate::lifecycle::world::{CD_IMAGE, SHARED_VOLUME, World};
 
 const DISKS_MAX: usize = 3;
 const IMAGES_MAX: usize = 2;
@@ -107,6 +109,41 @@ impl World {
         export.close()
     }
 
+    /// Sends TRIM, as a guest's file system does. Each sector in the range must keep its data or become zero, and a
+    /// backup must have the same.
+    pub fn trim(&mut self) -> anyhow::Result<()> {
+        let vm = self.any_vm()?;
+        self.overwrite(&vm)?;
+        self.add_history(&vm)?;
+        if !self.one_in(3) {
+            // A snapshot prevents freeing, but a change tracker does not.
+            self.delete_all_snapshots(&vm)?;
+            self.wait_for_merges(&vm)?;
+        }
+        let export = self.open_and_compare(&vm)?;
+        let (disk, offset, length) = self.random_range(&vm);
+        let discard = format!("discard {offset} {length}");
+        let url = format!("nbd+unix:///{disk}?socket={}", export.socket.display());
+        let mut qemu_io = Command::new("qemu-io");
+        qemu_io.args(["-f", "raw", "-d", "unmap", "-c", &discard, &url]);
+        let output = qemu_io
+            .output()
+            .context("cannot start qemu-io; install qemu-utils")?;
+        ensure!(output.status.success(), "`{discard}` failed: {output:?}");
+
+        let (actual, mut freed) = (export.read_all()?, 0);
+        for at in (offset..offset + length).step_by(SECTOR) {
+            if actual[disk][at..][..SECTOR] == [0; SECTOR] {
+                self.vm(&vm).contents.disk_mut(disk)[at..][..SECTOR].fill(0);
+                freed += SECTOR;
+            }
+        }
+        let note = format!("trim {length} bytes at {offset} of disk {disk}, which frees {freed}");
+        self.cluster.client.note(note);
+        export.close()?;
+        self.check_history(&vm)
+    }
+
     /// Takes a snapshot or a backup between unflushed writes of one export.
     pub fn write_around_copy(&mut self) -> anyhow::Result<()> {
         let vm = self.any_vm()?;
@@ -178,7 +215,7 @@ impl World {
 
     fn add_disk_to(&mut self, name: &str) -> anyhow::Result<()> {
         let (volume, extra_bytes) = (
-            self.pick(&VOLUMES),
+            self.pick(&self.volumes()),
             self.random.random_range(32..256) * 4096,
         );
         let mut sources = vec![(String::new(), Vec::new())];
@@ -239,11 +276,11 @@ impl World {
         let name = self.any_vm()?;
         self.cluster
             .client
-            .run(&match self.model.vms[&name].has_cdrom {
+            .run(&match self.model.vms[&name].devices.has_cdrom {
                 true => format!("vm set {name} --eject"),
                 false => format!("vm set {name} --cdrom {CD_IMAGE}"),
             })?;
-        self.vm(&name).has_cdrom ^= true;
+        self.vm(&name).devices.has_cdrom ^= true;
         Ok(())
     }
 

@@ -7,7 +7,7 @@ use crate::lifecycle::faults::Recovery;
 use crate::lifecycle::model::{Contents, Pending, Vm};
 use crate::lifecycle::world::{GUEST_IMAGE, LOCAL_VOLUME, NODES, VOLUMES, World};
 
-const VMS_MAX: usize = 3;
+pub const VMS_MAX: usize = 3;
 /// Names are reused, so that a new VM meets the backups of an earlier one.
 const NAMES: [&str; 5] = ["db", "db-1", "web", "mail", "cache"];
 
@@ -26,7 +26,7 @@ impl World {
 
     /// A name for a new VM. If there are too many VMs, one other than `keep` is deleted.
     pub fn make_room(&mut self, keep: &str) -> anyhow::Result<String> {
-        if self.model.vms.len() >= VMS_MAX {
+        while self.model.vms.len() >= VMS_MAX {
             let mut others = self.vm_names();
             others.retain(|name| name != keep);
             let other = self.pick(&others);
@@ -49,7 +49,7 @@ impl World {
 
     pub fn create(&mut self) -> anyhow::Result<()> {
         let name = self.make_room("")?;
-        let volume = self.pick(&VOLUMES);
+        let volume = self.pick(&self.volumes());
         // Most sizes end in the middle of a snapshot block.
         let size_bytes = self.random.random_range(256..768) * 4096;
         self.create_vm(&name, volume, size_bytes)
@@ -81,7 +81,7 @@ impl World {
             world.vm_exists(&name)
         })? {
             let mut clone = Vm::new(self.moment(&source)?, volumes);
-            clone.has_cdrom = self.vm(&source).has_cdrom;
+            clone.devices = self.vm(&source).devices;
             self.model.vms.insert(name.clone(), clone);
             self.compare(&name)?;
         }
@@ -199,7 +199,7 @@ impl World {
             self.start_vm(&name)?;
         }
         let mut volumes = self.vm(&name).volumes.clone();
-        let mut choices = VOLUMES.to_vec();
+        let mut choices = self.volumes();
         choices.retain(|choice| volumes.iter().any(|volume| volume != choice));
         volumes.fill(self.pick(&choices));
         self.wait_for_merges(&name)?;
@@ -215,6 +215,21 @@ impl World {
             world.is_on(&name, &volumes)
         })? {
             self.vm(&name).volumes = volumes;
+        }
+        Ok(())
+    }
+
+    /// Moves all of a VM's disks to a volume that its node reaches.
+    pub fn move_storage_to(&mut self, name: &str, volume: &'static str) -> anyhow::Result<()> {
+        self.wait_for_merges(name)?;
+        let is_there = self.vm(name).volumes.iter().all(|it| *it == volume);
+        if !is_there
+            && self.request(
+                name,
+                &format!("vm move-storage {name} --to-volume {volume}"),
+            )?
+        {
+            self.vm(name).volumes.fill(volume);
         }
         Ok(())
     }
