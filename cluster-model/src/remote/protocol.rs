@@ -163,7 +163,8 @@ pub fn outcome(
             Ok(Response::Refused(why)),
         ) if why.starts_with(HAS_COPY) => stall(
             format!(
-                "both clusters have the VM; on one of them, stop it and run `clusterctl vm forget` ({label}: {why})"
+                "both clusters have the VM ({label}: {why}). {}On one of them, stop it and run `clusterctl vm forget`",
+                state.level_advice()
             ),
             true,
         ),

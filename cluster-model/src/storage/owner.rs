@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::feature_levels::{ASKS_FOR_DISKS, OWNER_RECORDS};
 use crate::ids::{MigrationId, Name, Token, VolumeId};
 use crate::replicated::state::remotes::ExportState;
-use crate::replicated::state::{ClusterState, Key, Vm, VmUuid, Volume};
+use crate::replicated::state::{ClusterState, Key, Leftover, Vm, VmUuid, Volume};
 
 /// The owner of a VM's files on one volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,12 +36,8 @@ impl Volume {
     }
 }
 
-/// Tells an administrator how to resolve a VM that another cluster has too.
-pub(crate) fn advice(name: &Name) -> String {
-    format!(
-        "To leave the VM to that cluster, run: clusterctl vm forget {name}. To run it here, stop it there, and run: clusterctl vm set {name} --accept-disks && clusterctl vm start {name}"
-    )
-}
+/// The owner of a VM that its cluster has run and then forgotten. Every cluster yields to it, and can take it over.
+const FORGOTTEN: &str = "forgotten";
 
 fn files_on(vm: &Vm, volume: VolumeId) -> impl Iterator<Item = &String> {
     let snapshots = vm.snapshots.iter().flat_map(|it| &it.files);
@@ -52,15 +48,52 @@ fn files_on(vm: &Vm, volume: VolumeId) -> impl Iterator<Item = &String> {
 }
 
 impl ClusterState {
+    /// Tells an administrator how to resolve a VM that another cluster has too.
+    pub(crate) fn duplicate_advice(&self, name: &Name) -> String {
+        format!(
+            "{}To leave the VM to that cluster, run: clusterctl vm forget {name}. To run it here, stop it there, and run: clusterctl vm set {name} --accept-disks && clusterctl vm start {name}",
+            self.level_advice()
+        )
+    }
+
+    /// Returns the sentence that must precede advice to forget or acquire a VM, if the format level is too low for that.
+    pub fn level_advice(&self) -> &'static str {
+        match self.level >= OWNER_RECORDS {
+            true => "",
+            false => "First raise the format level: clusterctl cluster upgrade finalize. ",
+        }
+    }
+
+    /// Whether this log has no record of a file.
+    pub fn is_unknown_file(&self, volume: VolumeId, path: &str) -> bool {
+        self.disk_user(volume, path).is_none()
+            && self.operation_at(volume, path).is_none()
+            && !self.leftovers.contains_key(&Leftover::key(volume, path))
+    }
+
+    /// Lists the files for a VM's record. Those of the stored record that this log does not know stay in it, such as the
+    /// snapshots of a recreated VM, because no cluster could delete them from a shared volume otherwise.
+    fn recorded_files(
+        &self,
+        vm: &Vm,
+        volume: VolumeId,
+        stored: Option<&OwnerRecord>,
+    ) -> BTreeSet<String> {
+        let stored = stored.filter(|_| self.is_shared(volume));
+        let earlier = stored.into_iter().flat_map(|record| &record.files);
+        let unknown = earlier.filter(|path| self.is_unknown_file(volume, path));
+        files_on(vm, volume).chain(unknown).cloned().collect()
+    }
+
     /// Returns the token with which this cluster acquired a VM.
     fn acquired(&self, vm: &Vm) -> Token {
         let arrival = self.remotes.origins.get(&vm.id).map(|origin| origin.token);
         arrival.max(vm.acquired).unwrap_or(Token::NONE)
     }
 
-    /// Lists the volumes that may hold a record of this VM.
+    /// Lists the volumes of a VM's attached disks that may hold its record.
     pub fn recording_volumes(&self, vm: &Vm) -> Vec<&Volume> {
-        let ids: BTreeSet<VolumeId> = vm.reserved_disks().map(|disk| disk.volume).collect();
+        let ids: BTreeSet<VolumeId> = vm.disks.iter().map(|disk| disk.volume).collect();
         let volumes = ids.iter().filter_map(|id| self.volumes.get(id));
         volumes.filter(|volume| volume.records_owners()).collect()
     }
@@ -80,7 +113,7 @@ impl ClusterState {
             vm: vm.uuid(),
             cluster: self.cluster_id().to_owned(),
             since,
-            files: files_on(vm, volume.id).cloned().collect(),
+            files: self.recorded_files(vm, volume.id, stored),
         })
     }
 
@@ -94,7 +127,7 @@ impl ClusterState {
             if !self.is_own(stored) || vm.uuid() != stored.vm || stored.since >= *token {
                 return None;
             }
-            let mut files: BTreeSet<String> = files_on(vm, volume).cloned().collect();
+            let mut files = self.recorded_files(vm, volume, Some(stored));
             for left in export.files_left(vm).filter(|it| it.volume == volume) {
                 files.remove(&left.path);
             }
@@ -104,6 +137,28 @@ impl ClusterState {
                 since: *token,
                 files,
             })
+        })
+    }
+
+    /// Returns the record that must replace `stored` before this cluster forgets a VM on a shared volume.
+    ///
+    /// A VM that was taken back and never started returns to the cluster that may still run it. Any other has been written
+    /// here, so its next owner must acquire it, and thereby stop trusting its own record of the disks.
+    pub fn record_to_forget(
+        &self,
+        vm: &Vm,
+        volume: &Volume,
+        stored: &OwnerRecord,
+    ) -> Option<OwnerRecord> {
+        if !self.is_shared(volume.id) || self.is_foreign(stored) {
+            return None;
+        }
+        let is_untouched = vm.acquired >= Some(vm.ownership.token);
+        let mut disputed = self.disputed_vms();
+        let peer = disputed.find(|(it, ..)| it.id == vm.id && is_untouched);
+        Some(OwnerRecord {
+            cluster: peer.map_or(FORGOTTEN, |(.., cluster)| cluster).to_owned(),
+            ..self.next_owner_record(vm, volume, Some(stored))?
         })
     }
 
@@ -133,13 +188,18 @@ impl ClusterState {
             && self.is_foreign(record)
             && files.any(|path| record.files.contains(path));
         is_conflict.then(|| {
-            format!(
-                "the disks of {} on {} belong to cluster {}. {}",
-                vm.name,
-                volume.name,
-                self.remotes.label(&record.cluster),
-                advice(&vm.name)
-            )
+            let (name, volume) = (&vm.name, &volume.name);
+            match record.cluster.as_str() {
+                FORGOTTEN => format!(
+                    "another cluster has used the disks of {name} on {volume}, and has forgotten the VM. {}To run it here: clusterctl vm set {name} --accept-disks && clusterctl vm start {name}",
+                    self.level_advice()
+                ),
+                cluster => format!(
+                    "the disks of {name} on {volume} belong to cluster {}. {}",
+                    self.remotes.label(cluster),
+                    self.duplicate_advice(name)
+                ),
+            }
         })
     }
 

@@ -58,6 +58,14 @@ pub(crate) async fn read<T: DeserializeOwned>(
     }
 }
 
+/// Skips a file of another user, such as one that was copied back as root, so that it does not hide the others.
+fn unless_denied<T>(read: io::Result<Option<T>>) -> io::Result<Option<T>> {
+    match read {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(None),
+        read => read,
+    }
+}
+
 /// Reads all definitions on a volume, by file name.
 pub(crate) async fn read_all<T: DeserializeOwned>(
     files: &VolumeFiles,
@@ -65,7 +73,7 @@ pub(crate) async fn read_all<T: DeserializeOwned>(
     let mut found = BTreeMap::new();
     for (name, _) in files.list(DIRECTORY).await? {
         if name.ends_with(".json")
-            && let Some(stored) = read(files, &name).await?
+            && let Some(stored) = unless_denied(read(files, &name).await)?
         {
             found.insert(name, stored);
         }
@@ -125,11 +133,21 @@ pub(crate) async fn owners_of<'s>(
     state: &'s ClusterState,
     vm: &Vm,
 ) -> io::Result<Vec<(&'s Volume, OwnerRecord)>> {
+    owners_on(broker, state, vm.uuid(), state.recording_volumes(vm)).await
+}
+
+/// Reads the owner record of a UUID on each of these volumes.
+pub(crate) async fn owners_on<'s>(
+    broker: &Broker,
+    state: &ClusterState,
+    vm: VmUuid,
+    volumes: Vec<&'s Volume>,
+) -> io::Result<Vec<(&'s Volume, OwnerRecord)>> {
     let read_each = async {
         let mut records = Vec::new();
-        for volume in state.recording_volumes(vm) {
+        for volume in volumes {
             let files = VolumeFiles::new(broker, state, volume);
-            let stored = unless_permanent(read::<Owned>(&files, &file_name(vm.uuid())).await)?;
+            let stored = unless_permanent(read::<Owned>(&files, &file_name(vm)).await)?;
             records.extend(stored.and_then(|it| it.owner).map(|it| (volume, it)));
         }
         Ok(records)
@@ -176,7 +194,14 @@ pub(crate) async fn confirm_owner(
     }
     for (volume, record) in &records {
         if let Some(own) = state.owner_update(vm, volume, record) {
-            let written = set_owner(&VolumeFiles::new(broker, state, volume), own).await;
+            let files = VolumeFiles::new(broker, state, volume);
+            let written = match set_owner(&files, own).await {
+                // The VM must be able to start, or to be deleted. Its definition returns when there is space.
+                Err(error) if error.kind() == io::ErrorKind::StorageFull => {
+                    remove(&files, &file_name(vm.uuid())).await
+                }
+                written => written,
+            };
             written.map_err(OwnerError::Unrecorded)?;
         }
     }

@@ -12,7 +12,6 @@ use crate::node::permit::Confirm;
 use crate::replicated::apply::ownership::RAISED_BY_MAX;
 use crate::replicated::command::{Command, ReleaseReason};
 use crate::replicated::state::ClusterState;
-use crate::storage::owner::advice;
 
 impl Flow {
     /// Whether a re-key would resume a guest although a file carries a token that `state` did not issue.
@@ -55,7 +54,7 @@ impl Flow {
         if let Some(name) = self.vm_record().filter(|_| is_lost).map(|vm| &vm.name) {
             let why = format!(
                 "another cluster has claimed the disks of {name} with fencing token {found}. {}",
-                advice(name)
+                self.state.duplicate_advice(name)
             );
             self.stop_and_hold(Failure::new(FailureKind::NotItsDisks, why), seen);
         }

@@ -121,6 +121,33 @@ fn forgetting_either_copy_deletes_nothing_and_ends_the_dispute() {
 }
 
 #[test]
+fn a_forgotten_vm_returns_to_the_peer_only_if_it_never_ran_here() {
+    for has_run in [false, true] {
+        let mut scene = scene();
+        let migration = stall(&mut scene);
+        let theirs = store(&scene.b, None);
+        scene.a.done(keep(migration));
+        let Scene { a, b, web: vm } = &mut scene;
+        let own = store(a, Some(&theirs));
+        if has_run {
+            a.state.vms.get_mut(vm).unwrap().ownership.token = a.state.token_last;
+        }
+        let volume = &a.state.volumes[&a.volume()];
+        let record = a.state.record_to_forget(web(a), volume, &own).unwrap();
+        assert!(a.state.protects(&record, &web(a).disks[0].path));
+        assert_eq!(yields(b, &record), has_run);
+    }
+}
+
+#[test]
+fn a_record_keeps_the_files_that_the_log_does_not_know() {
+    let scene = scene();
+    let mut stored = store(&scene.a, None);
+    stored.files.insert("web.s9-t3.snap".into());
+    assert_eq!(store(&scene.a, Some(&stored)), stored);
+}
+
+#[test]
 fn older_levels_record_no_owner() {
     let Scene { mut a, .. } = scene();
     a.state.level = 3;

@@ -297,7 +297,16 @@ impl OperationsService {
                 .filter(|it| !it.is_empty())
                 .unwrap_or(&manifest.vm),
         )?;
-        let (spec, warnings) = restored_spec(&*self.admin.cluster_state()?, &manifest, &name)?;
+        let state = self.admin.cluster_state()?;
+        let (mut spec, mut warnings) = restored_spec(&state, &manifest, &name)?;
+        if let Some(uuid) = spec.uuid.as_ref().and_then(|uuid| uuid.parse().ok())
+            && let Some(cluster) = self.admin.other_owner(&state, uuid).await
+        {
+            spec::forget_identity(&mut spec);
+            warnings.push(format!(
+                "a VM of cluster {cluster} has the identity saved in this backup, so {name} gets a new UUID and new MAC addresses"
+            ));
+        }
         let task = Task::Restore {
             backup: manifest.name,
             from,

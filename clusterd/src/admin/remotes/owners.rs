@@ -1,14 +1,14 @@
 //! API calls that settle which cluster owns a VM on a shared volume.
 
-use cluster_model::Outcome;
 use cluster_model::remote::RemoteCommand;
 use cluster_model::storage::owner::OwnerRecord;
+use cluster_model::{ClusterState, Outcome, Vm};
 use proto::admin::{Done, RemoteTakeOverRequest, VmForgetRequest};
 use tonic::{Code, Status};
 
 use super::{RemotesService, peer_named, refused};
 use crate::admin::Principal;
-use crate::admin::error::{invalid, status};
+use crate::admin::error::{invalid, rejected, status};
 use crate::admin::service::{parse_change, vm_named, volume_named};
 use crate::admin::storage::owners::unreadable;
 use crate::admin::vm::require_stopped;
@@ -28,9 +28,31 @@ impl RemotesService {
         let state = self.admin.cluster_state()?;
         let vm = vm_named(principal, &state, &request.name)?;
         require_stopped(vm)?;
+        let checked = vm.check_unprotected();
+        checked.map_err(|rejection| rejected(&state, &rejection))?;
+        self.give_up_records(&state, vm).await?;
         let forget = RemoteCommand::ForgetVm { vm: vm.id };
         let (index, _) = self.admin.propose(&change, forget.into()).await?;
         Ok(Done { log_index: index.0 })
+    }
+
+    /// Replaces the records that name this cluster, which would otherwise offer the VM's files for deletion here.
+    async fn give_up_records(&self, state: &ClusterState, vm: &Vm) -> Result<(), Status> {
+        let broker = self.admin.backend.broker()?;
+        let volumes = state.recording_volumes(vm).into_iter();
+        for volume in volumes.filter(|volume| state.is_shared(volume.id)) {
+            let failed = |error| unreadable(volume, &error);
+            let stored = definitions::owners_on(&broker, state, vm.uuid(), vec![volume]).await;
+            if let Some((_, stored)) = stored.map_err(failed)?.pop()
+                && let Some(record) = state.record_to_forget(vm, volume, &stored)
+            {
+                let files = VolumeFiles::new(&broker, state, volume);
+                definitions::set_owner(&files, record)
+                    .await
+                    .map_err(failed)?;
+            }
+        }
+        Ok(())
     }
 
     /// Rewrites a lost cluster's owner records on one volume. A repeated call completes an interrupted one.
@@ -68,6 +90,19 @@ impl RemotesService {
             let log_index = state.applied.0;
             return Ok(Done { log_index });
         };
+        // The lost cluster may have written the disks of VMs that this one lists too.
+        for vm in state.vms.values() {
+            let is_its = |it: &&OwnerRecord| {
+                it.vm == vm.uuid() && state.owner_conflict(vm, volume, it).is_some()
+            };
+            if let Some(above) = records.iter().find(is_its).map(|record| record.since) {
+                let acquire = RemoteCommand::AcquireVm { vm: vm.id, above };
+                let part = format!("acquire-{}", vm.id.0);
+                self.admin
+                    .propose_part(&change, &part, acquire.into())
+                    .await?;
+            }
+        }
         let take_over = RemoteCommand::TakeOver { cluster, above };
         let (index, outcome) = self.admin.propose(&change, take_over.into()).await?;
         let Outcome::Token(since) = outcome else {

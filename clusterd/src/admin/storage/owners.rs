@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
-use cluster_model::access::Role;
+use cluster_model::access::{Call, authorise};
 use cluster_model::remote::{RemoteCommand, Request, Response};
 use cluster_model::storage::owner::OwnerRecord;
-use cluster_model::{ClusterState, Vm, Volume};
+use cluster_model::{ClusterState, Vm, VmUuid, Volume};
 use tonic::{Code, Status};
 
 use crate::admin::error::status;
@@ -58,8 +58,9 @@ impl AdminService {
     ) -> Result<(), Status> {
         let shares_files = |cluster: &str| {
             format!(
-                "{} may have the VM too, on the same files. To remove it only here, run: clusterctl vm forget {}",
+                "{} may have the VM too, on the same files. {}To remove it only here, run: clusterctl vm forget {}",
                 state.remotes.label(cluster),
+                state.level_advice(),
                 vm.name
             )
         };
@@ -98,6 +99,20 @@ impl AdminService {
         }
     }
 
+    /// Returns the other cluster that has a VM with this UUID on a shared volume, if the volumes can be read.
+    pub(in crate::admin) async fn other_owner(
+        &self,
+        state: &ClusterState,
+        vm: VmUuid,
+    ) -> Option<String> {
+        let shared = state.volumes.values().filter(|it| state.is_shared(it.id));
+        let broker = self.backend.broker().ok()?;
+        let records = definitions::owners_on(&broker, state, vm, shared.collect()).await;
+        let mut records = records.ok()?.into_iter();
+        let (_, record) = records.find(|(_, record)| state.is_foreign(record))?;
+        Some(state.remotes.label(&record.cluster))
+    }
+
     /// Takes a VM's disks from the cluster that its volumes name. Returns false if they name no other.
     pub(in crate::admin) async fn acquire_disks(
         &self,
@@ -115,8 +130,8 @@ impl AdminService {
         let Some(above) = foreign.map(|(_, record)| record.since).max() else {
             return Ok(false);
         };
-        if change.principal.who().role() < Some(Role::Admin) {
-            let message = "only an admin may take a VM's disks from another cluster";
+        if authorise(change.principal.who(), Call::RemoteTakeOver, None).is_err() {
+            let message = "only an admin whose access token is not limited to tags may take a VM's disks from another cluster";
             return Err(status(Code::PermissionDenied, "E-DENIED", message));
         }
         let acquire = RemoteCommand::AcquireVm { vm: vm.id, above };

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cluster_model::remote::RemoteCommand;
-use cluster_model::{ClusterState, Command, FenceClass, Leftover, Outcome, Token, Volume};
+use cluster_model::{ClusterState, Command, FenceClass, Outcome, Token, Volume};
 use proto::admin::admin_client::AdminClient;
 use proto::admin::{
     Done, FileState, LeaseListReply, LeaseListRequest, Page, VolumeAddRequest, VolumeCheckRequest,
@@ -410,10 +410,8 @@ impl AdminService {
         };
         let record = self.file_owners(&state, volume).await?.remove(&disk.path);
         let (path, size_bytes, token) = (disk.path, disk.size_bytes, Token(disk.token));
-        let is_unknown = !state
-            .leftovers
-            .contains_key(&Leftover::key(volume.id, &path));
-        let command = match record {
+        let is_unknown = state.is_unknown_file(volume.id, &path);
+        match record {
             Some(record) if state.is_foreign(&record) => {
                 let message = format!(
                     "{path} on {} belongs to another cluster, {}; if that is permanently gone: clusterctl cluster recover --scan {0} --from {1}",
@@ -424,26 +422,31 @@ impl AdminService {
             }
             // `LeaveFile` would refuse the file, or leave the token counter below the record.
             Some(record)
-                if request.keep
-                    && is_unknown
-                    && (state.is_shared(volume.id) || record.since > state.token_last) =>
+                if is_unknown
+                    && (state.is_shared(volume.id)
+                        || (request.keep && record.since > state.token_last)) =>
             {
                 let adopt = RemoteCommand::AdoptFile {
                     volume: volume.id,
-                    path,
+                    path: path.clone(),
                     size_bytes,
                     token,
                     since: record.since,
                 };
-                adopt.into()
+                if request.keep {
+                    let (index, _) = self.propose(&change, adopt.into()).await?;
+                    return Ok(Done { log_index: index.0 });
+                }
+                self.propose_part(&change, "adopt", adopt.into()).await?;
             }
-            _ => Command::LeaveFile {
-                volume: volume.id,
-                path,
-                size_bytes,
-                token,
-                keep: request.keep,
-            },
+            _ => {}
+        }
+        let command = Command::LeaveFile {
+            volume: volume.id,
+            path,
+            size_bytes,
+            token,
+            keep: request.keep,
         };
         let (index, _) = self.propose(&change, command).await?;
         Ok(Done { log_index: index.0 })

@@ -107,6 +107,20 @@ impl History {
         self.propose(side, desire(vm, Desired::Running));
     }
 
+    fn forget(&mut self, side: usize, vm: &Vm) {
+        let state = &self.logs[side];
+        let volume = &state.volumes[&vm.disks[0].volume];
+        if vm.ownership.owner.is_some() {
+            return;
+        }
+        if let Some(stored) = self.records.get_mut(&volume.uuid)
+            && let Some(record) = state.record_to_forget(vm, volume, stored)
+        {
+            *stored = record;
+        }
+        self.propose(side, RemoteCommand::ForgetVm { vm: vm.id });
+    }
+
     /// Forgets one copy of a duplicate, and starts the other one if it is held.
     pub(super) fn follow_advice(&mut self, side: usize) {
         let Some(vm) = self.resident_vm(side).filter(|_| self.is_overruled) else {
@@ -114,7 +128,7 @@ impl History {
         };
         if self.is_duplicated() {
             self.propose(side, desire(&vm, Desired::Stopped));
-            self.propose(side, RemoteCommand::ForgetVm { vm: vm.id });
+            self.forget(side, &vm);
         } else if vm.is_held() {
             self.take_disks(side, &vm);
         }

@@ -79,15 +79,19 @@ impl Stored {
         &self,
         state: &ClusterState,
         volume: &Volume,
-        old: Option<&Stored>,
+        (old, files): (Option<&Stored>, &FileSizes),
     ) -> Option<Stored> {
         let record = old.and_then(|old| old.owner.as_ref());
         if old == Some(self) || record.is_some_and(|record| state.is_foreign(record)) {
             return None;
         }
         let vm = state.vm_named(&Name::new(&self.name).ok()?)?;
+        let mut record = record.cloned();
+        if let Some(record) = &mut record {
+            record.files.retain(|path| files.contains_key(path));
+        }
         let new = Stored {
-            owner: state.next_owner_record(vm, volume, record),
+            owner: state.next_owner_record(vm, volume, record.as_ref()),
             ..self.clone()
         };
         (old != Some(&new)).then_some(new)
@@ -95,9 +99,15 @@ impl Stored {
 
     /// Whether the definition of a VM that this cluster does not have can be removed.
     fn is_obsolete(&self, state: &ClusterState, volume: &Volume, files: &FileSizes) -> bool {
-        match self.owner.as_ref().filter(|record| !state.is_own(record)) {
-            Some(record) => !record.files.iter().any(|path| files.contains_key(path)),
-            None => !self.is_needed(state, volume, files),
+        let recorded = self.owner.iter().flat_map(|record| &record.files);
+        let mut existing = recorded.filter(|path| files.contains_key(*path));
+        match &self.owner {
+            Some(record) if !state.is_own(record) => existing.next().is_none(),
+            _ if self.is_needed(state, volume, files) => false,
+            _ => {
+                !state.is_shared(volume.id)
+                    || !existing.any(|path| state.is_unknown_file(volume.id, path))
+            }
         }
     }
 
@@ -239,29 +249,30 @@ pub async fn update(
         .filter(|name| !wanted.contains_key(*name))
         .cloned()
         .collect();
-    if !others.is_empty() {
-        let disks = file_sizes(broker, state, volume).await?;
-        let handed_over = |it: &Stored| state.handed_over(volume.id, it.owner.as_ref()?);
-        let is_obsolete = |it: &Stored| it.is_obsolete(state, volume, &disks);
-        for name in others {
-            if !is_obsolete(&stored[&name]) && handed_over(&stored[&name]).is_none() {
-                continue;
-            }
-            let Some(mut current) = reread(&files, stored, &name).await? else {
-                continue;
-            };
-            if let Some(owner) = handed_over(&current) {
-                current.owner = Some(owner);
-                definitions::write(&files, &name, &current, writer).await?;
-                stored.insert(name, current);
-            } else if is_obsolete(&current) {
-                definitions::remove(&files, &name).await?;
-                stored.remove(&name);
-            }
+    let disks = match !others.is_empty() || state.is_shared(volume.id) {
+        true => file_sizes(broker, state, volume).await?,
+        false => FileSizes::new(),
+    };
+    let handed_over = |it: &Stored| state.handed_over(volume.id, it.owner.as_ref()?);
+    let is_obsolete = |it: &Stored| it.is_obsolete(state, volume, &disks);
+    for name in others {
+        if !is_obsolete(&stored[&name]) && handed_over(&stored[&name]).is_none() {
+            continue;
+        }
+        let Some(mut current) = reread(&files, stored, &name).await? else {
+            continue;
+        };
+        if let Some(owner) = handed_over(&current) {
+            current.owner = Some(owner);
+            definitions::write(&files, &name, &current, writer).await?;
+            stored.insert(name, current);
+        } else if is_obsolete(&current) {
+            definitions::remove(&files, &name).await?;
+            stored.remove(&name);
         }
     }
     for (name, definition) in wanted {
-        let replacing = |old: Option<&Stored>| definition.replacing(state, volume, old);
+        let replacing = |old: Option<&Stored>| definition.replacing(state, volume, (old, &disks));
         if replacing(stored.get(&name)).is_some()
             && let Some(new) = replacing(reread(&files, stored, &name).await?.as_ref())
         {
