@@ -49,23 +49,30 @@ impl ClusterState {
         let is_on = |disk: &DefinedDisk, id| volume_of(disk).is_some_and(|it| it.id == id);
         let is_same =
             |one: &DefinedDisk, other: &Disk| one.path == other.path && is_on(one, other.volume);
-        let added = defined.iter().filter(|disk| {
+        let wanted = vm.wanted().disks;
+        let is_defined = |known: &Disk| defined.iter().any(|disk| is_same(disk, known));
+        // Another cluster may have written the definition. It lists its own copy of a disk in that disk's place.
+        let is_copy = |at: usize| {
+            self.is_shared(volume)
+                && defined.get(at).is_some_and(|it| volume_of(it).is_none())
+                && wanted.get(at).is_some_and(|it| !is_defined(it))
+        };
+        let added = defined.iter().enumerate().filter(|&(at, disk)| {
             let has_file = match is_on(disk, volume) {
                 true => listing.files.contains_key(&disk.path),
                 false => disk.made,
             };
-            has_file && !vm.reserved_disks().any(|known| is_same(disk, known))
+            has_file && !is_copy(at) && !vm.reserved_disks().any(|known| is_same(disk, known))
         });
-        let added = added.map(|disk| {
+        let added = added.map(|(_, disk)| {
             let name = volume_of(disk).map_or(disk.volume_name.as_str(), |it| it.name.as_str());
             format!("{name}:{}", disk.path)
         });
-        let wanted = vm.wanted().disks;
-        let removed = wanted.iter().filter(|known| {
-            (known.made || is_listed(known, volume, listing))
-                && !defined.iter().any(|disk| is_same(disk, known))
+        let removed = wanted.iter().enumerate().filter(|&(at, known)| {
+            (known.made || is_listed(known, volume, listing)) && !is_defined(known) && !is_copy(at)
         });
-        let removed = removed.map(|it| format!("{}:{}", self.volume_label(it.volume), it.path));
+        let removed =
+            removed.map(|(_, it)| format!("{}:{}", self.volume_label(it.volume), it.path));
         DiskChanges {
             added: added.collect(),
             removed: removed.collect(),

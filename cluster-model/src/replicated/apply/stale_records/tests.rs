@@ -5,6 +5,7 @@ use crate::ids::{NodeId, Token, VmId, VolumeId};
 use crate::replicated::command::Command;
 use crate::replicated::command::operations::OperationCommand;
 use crate::replicated::state::operations::Task;
+use crate::replicated::state::remotes::Share;
 use crate::replicated::state::{DefinedDisk, Desired, DiskSource, DiskSpec, VolumeListing};
 use crate::scheduling::failover;
 use crate::scheduling::fleet::Observed;
@@ -246,4 +247,23 @@ fn level_3_refuses_to_propose_a_release_until_a_start_or_the_next_level() {
     scene.compare(&[scene.path(0), scene.path(1)]);
     scene.world.done(scene.delete(true));
     assert_eq!(scene.kept(), [true, true]);
+}
+
+#[test]
+fn another_clusters_copy_of_a_disk_is_no_difference() {
+    for is_shared in [true, false] {
+        let mut scene = recovered(4);
+        let volume = scene.world.volume();
+        if is_shared {
+            let share = Share::Lent(["b".to_owned()].into());
+            scene.world.state.remotes.shares.insert(volume, share);
+        }
+        let mut listing = scene.listing(&[scene.path(0), scene.path(1)]);
+        for disks in listing.definitions.values_mut() {
+            (disks[1].volume_uuid, disks[1].path) = ("remote".into(), "copy.raw".into());
+        }
+        let report = scene.world.state.compare_volume(volume, &listing);
+        scene.world.done(report);
+        assert_eq!(scene.world.vm(scene.vm).is_held(), !is_shared);
+    }
 }
