@@ -33,7 +33,9 @@ pub fn to_reclaim(
     free_bytes: u64,
 ) -> Option<LogIndex> {
     let reserve_bytes = (size_bytes / 100 * RESERVE_PERCENT).min(RESERVE_BYTES_MAX);
-    let mut lacking_bytes = reserve_bytes.saturating_sub(free_bytes);
+    let pending = (state.leftovers.values()).filter(|file| file.volume == volume && !file.keep);
+    let pending_bytes: u64 = pending.map(|file| file.size_bytes).sum();
+    let mut lacking_bytes = reserve_bytes.saturating_sub(free_bytes.saturating_add(pending_bytes));
     let files = state.trash_on(volume);
     let mut files: Vec<_> = files
         .map(|(file, it)| (it.deletion, file.size_bytes))

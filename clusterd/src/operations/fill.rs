@@ -1,7 +1,9 @@
 //! Fills one target file of an operation, with checkpoints from which another attempt resumes.
 
+use std::io;
 use std::time::{Duration, Instant};
 
+use cluster_model::VolumeId;
 use cluster_model::operations::Report;
 use host_util::failpoint;
 use tokio::sync::mpsc;
@@ -15,6 +17,20 @@ const CHECKPOINT_BYTES: u64 = 1 << 30;
 
 /// Chunks that wait for slow storage.
 const QUEUED_MAX: usize = 4;
+
+/// A full volume is worth another attempt as long as its trash can make room.
+fn write_fault(attempt: &Attempt, volume: VolumeId, error: io::Error) -> Fault {
+    let state = attempt.member.state();
+    let mut unused = state
+        .leftovers
+        .values()
+        .filter(|file| file.volume == volume);
+    let frees_space = unused.any(|file| file.trash.is_some() || !file.keep);
+    match error.kind() == io::ErrorKind::StorageFull && frees_space {
+        true => Fault::Transient(error.to_string()),
+        false => error.into(),
+    }
+}
 
 /// Writes the source into the file with that index, and marks the file complete.
 pub(crate) async fn fill(attempt: &Attempt, index: usize, mut source: Source) -> Result<(), Fault> {
@@ -68,7 +84,7 @@ pub(crate) async fn fill(attempt: &Attempt, index: usize, mut source: Source) ->
         // Both run to their end, so no write is in flight when this returns.
         let write = files.write_disk((&file.path, file.token), uid, chunks);
         let (fed, written) = tokio::join!(feed, write);
-        written?;
+        written.map_err(|error| write_fault(attempt, file.volume, error))?;
         let checkpoint = Report::Checkpoint {
             file: index as u32,
             offset: position,

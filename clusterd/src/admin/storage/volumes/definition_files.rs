@@ -104,9 +104,10 @@ impl Stored {
         match &self.owner {
             Some(record) if !state.is_own(record) => existing.next().is_none(),
             _ if self.is_needed(state, volume, files) => false,
+            // A recovery forgets the unused files on a shared volume, and only this record then says whose they are.
             _ => {
                 !state.is_shared(volume.id)
-                    || !existing.any(|path| state.is_unknown_file(volume.id, path))
+                    || existing.all(|path| state.disk_user(volume.id, path).is_some())
             }
         }
     }
@@ -119,7 +120,7 @@ impl Stored {
             let left = state.leftovers.get(&Leftover::key(volume.id, &disk.path));
             files.contains_key(&disk.path)
                 && state.disk_user(volume.id, &disk.path).is_none()
-                && left.is_none_or(|left| left.keep && left.of != self.name)
+                && left.is_none_or(|left| left.keep && left.trash.is_none() && left.of != self.name)
         })
     }
 
