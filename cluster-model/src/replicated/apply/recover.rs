@@ -69,7 +69,11 @@ impl ClusterState {
         }
         // A file that awaited deletion, or was in the trash, may have been reused since.
         for left in self.leftovers.values_mut() {
-            (left.keep, left.trash) = (true, None);
+            left.keep = true;
+            // Its VM may have been restored since. A kept file in that VM's name would make its stored definition obsolete.
+            if left.trash.take().is_some() {
+                left.of = format!("trash/{}", left.of);
+            }
         }
         let vms: Vec<VmId> = self.vms.keys().copied().collect();
         let void = vms.into_iter().map(|vm| self.distrust_record(entry, vm));

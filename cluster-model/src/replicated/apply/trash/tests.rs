@@ -280,7 +280,8 @@ fn a_recovery_keeps_the_files_of_the_trash() {
     age(&mut world, since, RETENTION_S);
     world.done(empty(&world, None));
     assert!(trash(&world).is_empty() && doomed(&world).is_empty());
-    assert_eq!(world.state.leftovers.len(), 1);
+    let owners = world.state.leftovers.values().map(|file| &*file.of);
+    assert_eq!(owners.collect::<Vec<_>>(), ["trash/db"]);
 }
 
 #[test]
