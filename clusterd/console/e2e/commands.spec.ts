@@ -3,7 +3,7 @@
 import type { Locator, Page } from "@playwright/test";
 
 import type { Cluster } from "./support/cluster.ts";
-import { button, commandOf, expect, field, openDialog, rowOf, submit, test } from "./support/test.ts";
+import { button, commandOf, expect, field, openDialog, rowOf, submit, submitOperation, test } from "./support/test.ts";
 
 const SSH_KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8g ann's laptop";
 
@@ -120,4 +120,22 @@ test("setting a weekly backup schedule", async ({ admin: page, cluster }) => {
   const schedules = await cluster.json<{ name: string; spec: unknown }[]>("backup", "schedule", "list");
   const specOf = (wanted: string) => schedules.find(({ name }) => name === wanted)?.spec;
   expect(specOf("clicked")).toEqual(specOf("typed"));
+});
+
+test("deleting backups", async ({ admin: page, cluster }) => {
+  await cluster.runVm("saved", "n1");
+  const names = async () =>
+    (await cluster.json<{ name: string }[]>("backup", "list", "--volume", "vol-a"))
+      .map(({ name }) => name)
+      .filter((name) => name.startsWith("saved-"));
+  await cluster.ctl("vm", "backup", "saved", "--to-volume", "vol-a");
+  await cluster.ctl("vm", "backup", "saved", "--to-volume", "vol-a");
+  const [clicked = "", typed = ""] = await names();
+  await page.goto("/#/vms/saved/backups");
+  const command = await commandOf(await openDialog(page, `Actions for ${clicked}`, "Delete"));
+  await submitOperation(page, "Delete");
+  await expect(button(page, `Actions for ${clicked}`)).toHaveCount(0);
+  expect(await names()).toEqual([typed]);
+  await cluster.shell(`${command.replace(clicked, typed)} --yes`);
+  expect(await names()).toEqual([]);
 });

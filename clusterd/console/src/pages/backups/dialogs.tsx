@@ -1,4 +1,4 @@
-// Dialogs that create, restore, verify and prune backups.
+// Dialogs that create, restore, verify, prune and delete backups.
 import { useState } from "preact/hooks";
 import { allPages, call } from "../../api/client";
 import { ONCE, useLoad } from "../../api/query";
@@ -133,6 +133,23 @@ export function PruneDialog({ backup: { vm, volume } }: { backup: Backup }) {
           This removes {removed.length} of {count(preview.data.length, "backup")} and frees {freed}.
         </Notice>
       )}
+    </FormDialog>
+  );
+}
+
+export function DeleteDialog({ backup: { name, volume } }: { backup: Backup }) {
+  const request = { path: { backup: name }, query: { volume } };
+  return (
+    <FormDialog
+      danger
+      title={`Delete the backup ${name}`}
+      operation="VmBackupDelete"
+      action="Delete"
+      command={clusterctl("backup delete", [name], { volume })}
+      onSubmit={async () => followOperation(`Deletion of ${name}`, await call("VmBackupDelete", request))}
+    >
+      <p>This removes the backup from {volume}. It cannot be restored afterwards.</p>
+      <p>All other backups stay restorable: files that they are based on remain until the last of them is removed.</p>
     </FormDialog>
   );
 }

@@ -1,5 +1,5 @@
 // The table of backups, for the whole cluster and for one VM.
-import { Archive, Scissors, SearchX, ShieldCheck } from "lucide-preact";
+import { Archive, Scissors, SearchX, ShieldCheck, Trash2 } from "lucide-preact";
 import type { ComponentChildren } from "preact";
 import { useVms } from "../../api/vms";
 import { bytes, capitalize, dateTime } from "../../lib/format";
@@ -13,7 +13,7 @@ import { Menu, MenuItem } from "../../ui/menu";
 import { Empty, Loaded, Notice } from "../../ui/states";
 import { type Column, Table } from "../../ui/table";
 import type { Vm } from "../vm/model";
-import { BackupDialog, PruneDialog, RestoreDialog, VerifyDialog } from "./dialogs";
+import { BackupDialog, DeleteDialog, PruneDialog, RestoreDialog, VerifyDialog } from "./dialogs";
 import { type Backup, useBackups } from "./load";
 
 export function AllBackups() {
@@ -171,6 +171,14 @@ function columns(exists: (vm: string) => boolean): Column<Backup>[] {
               onClick={() => openDialog(<PruneDialog backup={backup} />)}
             >
               Prune old backups
+            </MenuItem>
+            <MenuItem
+              danger
+              icon={Trash2}
+              operation="VmBackupDelete"
+              onClick={() => openDialog(<DeleteDialog backup={backup} />)}
+            >
+              Delete
             </MenuItem>
           </Menu>
         </>
