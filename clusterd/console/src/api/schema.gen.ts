@@ -788,6 +788,23 @@ export interface paths {
         patch: operations["NodeLabel"];
         trace?: never;
     };
+    "/v1/nodes/{node}/rename": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Renames a node. Its VMs keep running, and rules, volumes and networks follow it. Needs format level 4. */
+        post: operations["NodeRename"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/nodes/{node}/uncordon": {
         parameters: {
             query?: never;
@@ -1118,6 +1135,57 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/trash": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists the deleted disks that can still be restored, oldest first. */
+        get: operations["TrashList"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/trash/empty": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Permanently deletes files in a volume's trash. Needs format level 4. */
+        post: operations["TrashEmpty"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/trash/restore": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Recreates a deleted VM from the trash, or turns one file there into a retained file. Needs format level 4. */
+        post: operations["TrashRestore"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/trusted-clusters": {
         parameters: {
             query?: never;
@@ -1304,6 +1372,23 @@ export interface paths {
         put?: never;
         /** Grows a disk, even while its VM runs. */
         post: operations["VmResize"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/vms/{vm}/forget": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Removes a stopped or held VM that another cluster has too, and deletes no file. Needs format level 4. */
+        post: operations["VmForget"];
         delete?: never;
         options?: never;
         head?: never;
@@ -1682,6 +1767,23 @@ export interface paths {
         put?: never;
         /** Lets a remote add one of this cluster's volumes, or ends that. */
         post: operations["VolumeShare"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/volumes/{volume}/take-over": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Records this cluster as the owner of a lost cluster's VMs on a volume, so that Admin.VolumeFiles lists their definitions. Needs format level 4. */
+        post: operations["RemoteTakeOver"];
         delete?: never;
         options?: never;
         head?: never;
@@ -2299,6 +2401,16 @@ export interface components {
             stuck: components["schemas"]["DrainMove"][];
             /** @description The VMs that are waiting to migrate, or still fetch memory from the node. */
             waiting: string[];
+            /** @description What the drain waits for, other than the migrations in progress. */
+            waits: components["schemas"]["DrainWait"][];
+        };
+        /** @description Something that keeps a drain from ending. */
+        DrainWait: {
+            /** @description The time until the drain stops waiting and is incomplete. 0 while migrations make progress. */
+            left_ms: number;
+            /** @description The VM, or the migration if its VM has left for another cluster. */
+            subject: string;
+            why: string;
         };
         Error: {
             error: {
@@ -2349,7 +2461,7 @@ export interface components {
          * @description The use of a file on a volume.
          * @enum {string}
          */
-        FileState: "unknown" | "disk" | "kept" | "deleting" | "image" | "temporary";
+        FileState: "unknown" | "disk" | "kept" | "deleting" | "image" | "temporary" | "trashed";
         /** @description The result of one host check. */
         Finding: {
             detail: string;
@@ -2845,7 +2957,7 @@ export interface components {
             error_code: string;
             /** @description `op-12`, `m-13` for a migration, or `drain-NODE`. */
             id: string;
-            /** @description clone, backup, restore, verify, prune, backup-delete, image-import, move-storage, shutdown, apply, validate, migration or drain. */
+            /** @description clone, backup, restore, verify, prune, backup-delete, image-import, vm-import, move-storage, shutdown, apply, validate, migration or drain. */
             kind: string;
             /** @description The node that works on it. */
             node: string;
@@ -3251,6 +3363,8 @@ export interface components {
             settle_ms_min: number | null;
             /** @description The number of VMs that start at once on a node. Allowed values: 0 to 1000. 0: unlimited. */
             starts_max: number | null;
+            /** @description How long deleted disks stay in the trash, from which they can be restored. Allowed values: 0 to 31536000. 0: no trash. */
+            trash_retention_s: number | null;
         };
         /** @description The cluster settings. `clusterctl explain NAME` and docs/settings.md give each one's default and allowed values. */
         SettingsInput: {
@@ -3322,6 +3436,8 @@ export interface components {
             settle_ms_min?: number | null;
             /** @description The number of VMs that start at once on a node. Allowed values: 0 to 1000. 0: unlimited. */
             starts_max?: number | null;
+            /** @description How long deleted disks stay in the trash, from which they can be restored. Allowed values: 0 to 31536000. 0: no trash. */
+            trash_retention_s?: number | null;
         };
         /** @description A snapshot of all disks of a VM. */
         SnapshotView: {
@@ -3377,6 +3493,28 @@ export interface components {
          * @enum {string}
          */
         Transport: "usual" | "tcp" | "compression" | "multichannel" | "rdma";
+        /** @description Reply to Admin.TrashList. */
+        TrashListReply: {
+            files: components["schemas"]["TrashedFile"][];
+            /** @description The setting `trash_retention_s`. */
+            retention_s: number;
+        };
+        /** @description A file in the trash. */
+        TrashedFile: {
+            /** Format: date-time */
+            deleted_at: string | null;
+            /** @description The log index of its deletion, which all disks of a deleted VM share. */
+            deletion: number;
+            /** @description The approximate time until it is deleted permanently. That happens earlier if the volume is almost full. */
+            expires_in_s: number;
+            path: string;
+            /** @description Why it is in the trash: `vm-deleted`, `disk-moved` or `file-deleted`. */
+            reason: string;
+            size_bytes: number;
+            /** @description The VM that owned it, or the user who deleted an orphaned file. */
+            vm: string;
+            volume: string;
+        };
         /** @description Reply to Admin.TrustList. */
         TrustListReply: {
             clusters: components["schemas"]["TrustView"][];
@@ -3579,7 +3717,7 @@ export interface components {
             scheduling: components["schemas"]["SchedulingPolicy"] | null;
             /** @description Labels that access tokens and backup schedules can select. */
             tags: string[];
-            /** @description The SMBIOS UUID and cloud-init instance ID. It is unique in the cluster and never changes. Default: the VM's current one, or a random one for a new VM. Needs format level 3. */
+            /** @description The SMBIOS UUID and cloud-init instance ID. It is unique in the cluster, and the guest's never changes. Default: the VM's current one, or a random one for a new VM. Needs format level 3. */
             uuid: string | null;
             /** @description The number of vCPUs: 1 to 32, or up to 256 on QEMU with hardware revision 2 or later. Required, unless `os_defaults` sets it. */
             vcpus: number;
@@ -3632,7 +3770,7 @@ export interface components {
             scheduling?: components["schemas"]["SchedulingPolicyInput"] | null;
             /** @description Labels that access tokens and backup schedules can select. */
             tags?: string[];
-            /** @description The SMBIOS UUID and cloud-init instance ID. It is unique in the cluster and never changes. Default: the VM's current one, or a random one for a new VM. Needs format level 3. */
+            /** @description The SMBIOS UUID and cloud-init instance ID. It is unique in the cluster, and the guest's never changes. Default: the VM's current one, or a random one for a new VM. Needs format level 3. */
             uuid?: string | null;
             /** @description The number of vCPUs: 1 to 32, or up to 256 on QEMU with hardware revision 2 or later. Required, unless `os_defaults` sets it. */
             vcpus?: number;
@@ -3757,6 +3895,8 @@ export interface components {
             definitions: components["schemas"]["VmDefinition"][];
             files: components["schemas"]["VolumeFile"][];
             next_page: string;
+            /** @description With `definitions`: the other clusters that own VMs on the volume, by remote name or ID. */
+            other_owners: string[];
         };
         /** @description Reply to Admin.VolumeList. */
         VolumeListReply: {
@@ -3794,6 +3934,8 @@ export interface components {
             state: components["schemas"]["VolumeState"];
             /** @description Whether all connections to its server use TLS. */
             tls: boolean;
+            /** @description The most space that emptying its trash would free. Sparse files free less. */
+            trash_bytes: number;
             url: string;
             uuid: string;
         };
@@ -5522,6 +5664,45 @@ export interface operations {
             "4XX": components["responses"]["Error"];
         };
     };
+    NodeRename: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                node: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    /** @description Let other nodes take this node's former names, which otherwise keep selecting its fence agent. */
+                    free_old_names?: boolean;
+                    /** @description The new name. It may be the current one. */
+                    new_name?: string;
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Done"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
     NodeUncordon: {
         parameters: {
             query?: {
@@ -6315,6 +6496,113 @@ export interface operations {
             "4XX": components["responses"]["Error"];
         };
     };
+    TrashList: {
+        parameters: {
+            query?: {
+                volume?: string;
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["TrashListReply"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    TrashEmpty: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    /** @description Delete only this file. */
+                    path?: string | null;
+                    /** @description Spare the files whose `deletion` is higher. 0: spare none. */
+                    through?: number;
+                    volume?: string;
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Done"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    TrashRestore: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    /** @description Selects one of several deleted VMs of that name. 0: the latest. */
+                    deletion?: number;
+                    /** @description Another name for the restored VM. */
+                    new_name?: string;
+                    path?: string;
+                    /** @description The name of a deleted VM. */
+                    vm?: string;
+                    volume?: string;
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Done"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
     TrustList: {
         parameters: {
             query?: {
@@ -6580,6 +6868,7 @@ export interface operations {
         parameters: {
             query?: {
                 keep_disks?: boolean;
+                purge?: boolean;
                 /** @description Why the change is made, for events and the audit log. */
                 reason?: components["parameters"]["reason"];
             };
@@ -6886,6 +7175,40 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["VmView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    VmForget: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                vm: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": Record<string, never>;
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Done"];
                 };
             };
             503: components["responses"]["Error"];
@@ -7775,7 +8098,7 @@ export interface operations {
         requestBody?: {
             content: {
                 "application/json": {
-                    /** @description True retains the file; false deletes it. */
+                    /** @description True retains the file; false deletes it, or moves it to the trash if the cluster has one. */
                     keep?: boolean;
                     path?: string;
                 };
@@ -7819,6 +8142,43 @@ export interface operations {
                     remote?: string;
                     /** @description End the sharing. The remote must have removed the volume. */
                     unshare?: boolean;
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Done"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    RemoteTakeOver: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                volume: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    /** @description The lost cluster, by its name as a remote or its ID. It must not be reachable. */
+                    remote?: string;
                 };
             };
         };
