@@ -298,7 +298,12 @@ impl History {
             .map(|log| log.remotes.exports.len() + log.remotes.imports.len());
         match (owners, unfinished.sum::<usize>(), self.files.len()) {
             (1, 0, 0 | 1) => Ok(()),
-            found => Err(format!("owners, unfinished moves and files: {found:?}")),
+            found => Err(format!(
+                "owners, unfinished moves and files: {found:?}; {:?}",
+                self.logs
+                    .each_ref()
+                    .map(|log| (&log.remotes.exports, &log.remotes.imports))
+            )),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Models the administrator, who moves the VM, overrules the protocol, and finally follows the manual.
 
 use cluster_model::remote::{RemoteCommand, Target};
-use cluster_model::{Command, Desired, MigrationCause, MigrationOptions, Vm};
+use cluster_model::{Command, Desired, MigrationCause, MigrationId, MigrationOptions, Vm};
 use rand::Rng;
 
 use super::storage::disk_of;
@@ -14,6 +14,11 @@ fn desire(vm: &Vm, desired: Desired) -> Command {
         forced: false,
         on: None,
     }
+}
+
+fn cancel(migration: MigrationId) -> Command {
+    let reason = "cancelled".into();
+    Command::AbortMigration { migration, reason }
 }
 
 impl History {
@@ -34,10 +39,7 @@ impl History {
             self.random.random_range(0..20),
             self.logs[side].open_migration(vm.id),
         ) {
-            (0, Some(open)) => Command::AbortMigration {
-                migration: open.id,
-                reason: "cancelled".into(),
-            },
+            (0, Some(open)) => cancel(open.id),
             (1, None) => desire(&vm, Desired::Stopped),
             (2..6, None) => desire(&vm, Desired::Running),
             (6.., None) if is_tidy || !self.may_restore => RemoteCommand::Export {
@@ -72,11 +74,11 @@ impl History {
                 force: false,
             };
             self.is_overruled |= self.propose(side, keep).into_result().is_ok();
-        } else if let Some(vm) = self.resident_vm(side).filter(Vm::is_held) {
+        } else if let Some(vm) = self.resident_vm(side).filter(|_| self.is_overruled) {
             match self.random.random_range(0..6) {
                 0 => self.follow_advice(side),
                 // The API allows this while it cannot read the volume.
-                1 if self.is_duplicated() && self.foreign_since(side, &vm).is_some() => {
+                1 | 2 if self.is_duplicated() && self.foreign_since(side, &vm).is_some() => {
                     self.propose(side, desire(&vm, Desired::Stopped));
                     let delete = Command::DeleteVm {
                         vm: vm.id,
@@ -84,7 +86,8 @@ impl History {
                     };
                     self.propose(side, delete);
                 }
-                _ => self.take_disks(side, &vm),
+                _ if vm.is_held() => self.take_disks(side, &vm),
+                _ => {}
             }
         }
     }
@@ -121,12 +124,16 @@ impl History {
         self.propose(side, RemoteCommand::ForgetVm { vm: vm.id });
     }
 
-    /// Forgets one copy of a duplicate, and starts the other one if it is held.
+    /// Cancels a move that cannot end, forgets one copy of a duplicate, and starts the other one if it is held.
     pub(super) fn follow_advice(&mut self, side: usize) {
         let Some(vm) = self.resident_vm(side).filter(|_| self.is_overruled) else {
             return;
         };
-        if self.is_duplicated() {
+        let active = self.logs[side].active_migration(vm.id).map(|it| it.id);
+        if let Some(migration) = active.filter(|_| self.logs[1 - side].remotes.imports.is_empty()) {
+            // A destination that has resolved the move never asks for the decision.
+            self.propose(side, cancel(migration));
+        } else if self.is_duplicated() {
             self.propose(side, desire(&vm, Desired::Stopped));
             self.forget(side, &vm);
         } else if vm.is_held() {

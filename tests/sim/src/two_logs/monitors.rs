@@ -35,7 +35,7 @@ fn gone() -> Failure {
 }
 
 impl Monitor {
-    fn stop_sending(&mut self, why: &str) {
+    fn fail_transfer(&mut self, why: &str) {
         self.sends_to = None;
         if let Some(part) = &mut self.view.migration {
             part.failed = Some(why.into());
@@ -120,7 +120,9 @@ impl History {
                 monitor.view.migration = Some(part(*migration, Side::Source));
                 monitor.sends_to = ready.addresses[0].parse().ok();
             }
-            Step::CancelSend { nonce, .. } => self.monitor(side, *nonce)?.stop_sending("cancelled"),
+            Step::CancelSend { nonce, .. } => {
+                self.monitor(side, *nonce)?.fail_transfer("cancelled")
+            }
             _ => unreachable!("the VM has no snapshots, and its devices do not change: {step:?}"),
         }
         Ok(Some(Answer::Done))
@@ -149,6 +151,10 @@ impl History {
     pub(super) fn run_monitors(&mut self, side: usize) -> Result<(), String> {
         let mut monitors = std::mem::take(&mut self.monitors[side]);
         for monitor in monitors.values_mut() {
+            // A destination gives up on a source that does not connect.
+            if monitor.view.phase == MonitorPhase::Incoming && self.random.random_ratio(1, 8) {
+                monitor.fail_transfer("the source did not connect");
+            }
             if monitor.view.phase == MonitorPhase::Running {
                 self.write(monitor)?;
             }
@@ -180,7 +186,7 @@ impl History {
     /// Pauses the guest, and transfers its memory and disk.
     fn send(&mut self, side: usize, source: &mut Monitor, peer: u64) {
         let Some(destination) = self.monitors[1 - side].get_mut(&peer) else {
-            return source.stop_sending("the destination is gone");
+            return source.fail_transfer("the destination is gone");
         };
         (source.view.phase, source.view.said_quiet) = (MonitorPhase::Quiet, true);
         source.sends_to = None;
