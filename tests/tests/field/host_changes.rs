@@ -8,10 +8,9 @@ use tests::cluster::{Setup, TestCluster, TestVm};
 use super::recovery::clusterd_on;
 use super::{alert, followers, setup, wait_state};
 
-/// Starts a node that is off in another subnet.
-fn start_in(cluster: &mut TestCluster, node: &str, subnet: [u8; 3]) -> anyhow::Result<()> {
+/// Starts a node that is off in the plan's subnet, which the test has changed.
+fn start_moved(cluster: &mut TestCluster, node: &str) -> anyhow::Result<()> {
     let at = cluster.local.index_of(node)?;
-    cluster.local.plan.subnet = subnet;
     let ip = cluster.local.plan.ip(u8::try_from(at + 1)?);
     cluster.local.nodes[at].address.set_ip(ip);
     cluster.local.start_node(at)
@@ -34,23 +33,22 @@ async fn wait_recorded(cluster: &TestCluster) -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hosts_change_their_addresses() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(setup()).await?;
-    let old = cluster.local.plan.subnet;
-    // The relay's subnet is free, because this cluster has no relay.
-    let new = [old[0], old[1] + 1, old[2]];
+    // The next subnets are free, because this is the test's only cluster and has no relay.
+    cluster.local.plan.subnet[1] += 1;
 
     // A former leader does not know its successor, which looks for it at the old address.
     let (first, others) = followers(&cluster).await?;
     cluster.local.kill_node(cluster.local.index_of(&first)?);
     wait_state(&cluster, &first, NodeState::Lost).await?;
-    start_in(&mut cluster, &first, new)?;
+    start_moved(&mut cluster, &first)?;
     wait_recorded(&cluster).await?;
 
     for at in 0..3 {
         cluster.local.kill_node(at);
     }
-    start_in(&mut cluster, &first, old)?;
-    for node in &others {
-        start_in(&mut cluster, node, new)?;
+    cluster.local.plan.subnet[1] += 1;
+    for node in others.iter().chain([&first]) {
+        start_moved(&mut cluster, node)?;
     }
     let advice = alert(&cluster, "no-quorum").await?;
     ensure!(advice.contains("clusterd announce"), "{advice}");
