@@ -28,6 +28,11 @@ impl RemotesService {
         let state = self.admin.cluster_state()?;
         let vm = vm_named(principal, &state, &request.name)?;
         require_stopped(vm)?;
+        // A refusal must come before the records change.
+        if let Some(why) = state.locked_by_remote(vm.id) {
+            let why = cluster_model::worded(&why);
+            return Err(refused(format!("cannot forget {}: {why}", vm.name)));
+        }
         let checked = vm.check_unprotected();
         checked.map_err(|rejection| rejected(&state, &rejection))?;
         self.give_up_records(&state, vm).await?;

@@ -56,6 +56,10 @@ impl AdminService {
         state: &ClusterState,
         vm: &Vm,
     ) -> Result<(), Status> {
+        // The log refuses the deletion with a better reason, and would also refuse to forget the VM.
+        if state.locked_by_remote(vm.id).is_some() {
+            return Ok(());
+        }
         let shares_files = |cluster: &str| {
             format!(
                 "{} may have the VM too, on the same files. {}To remove it only here, run: clusterctl vm forget {}",
