@@ -303,8 +303,10 @@ async fn start(
         Ok(_) => Ok(()),
         // The same code reports a node that has just been renamed.
         Err(status) if status.code() == tonic::Code::NotFound => {
-            let exists = all_vms(api).await?.iter().any(|vm| vm.name == name);
-            if exists { Err(status) } else { Ok(()) }
+            let reply = api.node_list(stale_ok(NodeListRequest::default())).await?;
+            let nodes = reply.into_inner().nodes;
+            let is_known = node.is_empty() || nodes.iter().any(|it| it.name == node);
+            if is_known { Ok(()) } else { Err(status) }
         }
         Err(status) => Err(status),
     }
