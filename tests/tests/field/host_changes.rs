@@ -120,11 +120,11 @@ async fn host_and_node_change_their_names() -> anyhow::Result<()> {
     let checked = cluster.ctl_at("host", &["node", "check"]).await?;
     ensure!(checked.out.contains("rack3"), "{checked:?}");
     cluster.ctl_at("host", &["ui"]).await?.ended(0)?;
-    let papers = cluster.local.nodes[1].folder.join("trust/papers.json");
+    let file = cluster.local.nodes[1].folder.join("trust/papers.json");
     cluster
         .wait("the new name in the certificate", async || {
-            let papers: NodeCertificates = serde_json::from_slice(&std::fs::read(&papers)?)?;
-            let chain = proto::tls::certificates(&papers.chain_pem)?;
+            let stored: NodeCertificates = serde_json::from_slice(&std::fs::read(&file)?)?;
+            let chain = proto::tls::certificates(&stored.chain_pem)?;
             Ok(chain[0].windows(5).any(|it| it == b"rack3").then_some(()))
         })
         .await?;

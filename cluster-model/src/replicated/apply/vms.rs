@@ -18,7 +18,7 @@ use crate::text::text;
 
 pub(super) const VMS_MAX: usize = 100_000;
 
-/// What happens to the disks of a deleted VM.
+/// The treatment of a deleted VM's disks.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Disposal {
     Keep,

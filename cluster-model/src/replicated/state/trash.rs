@@ -49,9 +49,9 @@ pub enum TrashOrigin {
         vm: VmId,
         definition: Arc<Definition>,
     },
-    /// It is the original of a disk that has moved to another volume or cluster.
+    /// The original of a disk that has moved to another volume or cluster.
     MovedDisk { vm: VmId },
-    /// It belonged to no VM.
+    /// A file that belonged to no VM.
     DeletedFile,
 }
 
