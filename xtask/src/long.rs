@@ -85,6 +85,12 @@ const SUITES: &[Suite] = &[
         figures: "ok. 1 passed",
     },
     Suite {
+        name: "simulation",
+        description: "the simulation's tests, and 2,000 seeds that differ for each commit",
+        tasks: &["sim --tests --seeds 2000 --first commit"],
+        figures: " seeds in ",
+    },
+    Suite {
         name: "seeds-1",
         description: "the simulation, the first quarter of 100,000 seeds",
         tasks: &["sim --first 1 --seeds 25000"],
@@ -239,7 +245,7 @@ const SUITES: &[Suite] = &[
     },
     Suite {
         name: "qemu",
-        description: "QEMU VMs: 50 migrations under load, Secure Boot and a TPM through a failover, a boot from CD, 32 disks, 256 vCPUs, a slow shutdown and freeze, throttling, a scale model of a large guest, from QEMU 7.2 to the installed one under KVM",
+        description: "QEMU VMs: each transport, post-copy, link failures, 50 migrations under load, hot-plugging, validation, Secure Boot and a TPM through a failover, a boot from CD, 32 disks, 256 vCPUs, a slow shutdown and freeze, throttling, a scale model of a large guest, from QEMU 7.2 to the installed one under KVM",
         tasks: &["test --all --run-ignored all -E binary_id(tests::field)&test(/^qemu::/)"],
         figures: " run: ",
     },

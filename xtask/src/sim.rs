@@ -37,7 +37,7 @@ fn cargo(subcommand: &str, package: &str) -> Command {
     command
 }
 
-/// Derives a seed from a commit hash, so that CI explores new histories for each commit. Returns 1 without a hash.
+/// Derives a seed from a commit hash, so that each commit gets new histories. Returns 1 without a hash.
 fn first_seed(commit: Option<&str>) -> u64 {
     commit
         .and_then(|commit| u64::from_str_radix(commit.get(..6)?, 16).ok())

@@ -45,8 +45,8 @@ pub fn attack() -> anyhow::Result<()> {
 
 /// Runs the operator scenarios, including the slow ones.
 pub fn field() -> anyhow::Result<()> {
-    // These have suites of their own, which build what they need first.
-    let tests = "binary(field) & !test(cloud_image::) & !test(knfsd::) & !test(compat::)";
+    // These have suites of their own.
+    let tests = "binary(field) & !test(/^(cloud_image|knfsd|compat|qemu)::/)";
     run_some(&["--run-ignored", "all", "-E", tests])
 }
 

@@ -198,6 +198,7 @@ async fn placement_rules_are_checked_and_repaired() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: cargo xtask field"]
 async fn rolling_maintenance_stops_at_a_failure() -> anyhow::Result<()> {
     let cluster = start_cluster().await?;
     run_vm(&cluster, "a", "n1", "--memory 64").await?;
@@ -230,6 +231,7 @@ async fn rolling_maintenance_stops_at_a_failure() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: cargo xtask field"]
 async fn disarmed_cluster_does_not_fail_over() -> anyhow::Result<()> {
     let cluster = start_cluster().await?;
     run_vm(&cluster, "a", "n3", "--memory 64").await?;

@@ -15,6 +15,7 @@ use tests::ensure_data;
 use super::{Gigabit, SmallTmpfs, alert, alerts, check_disk, files, setup, signal_nfs, status};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: cargo xtask field"]
 async fn deletion_outlasts_an_outage_or_keeps_disks() -> anyhow::Result<()> {
     let cluster = TestCluster::start(setup()).await?;
     let mut number = 0;
@@ -57,6 +58,7 @@ async fn deletion_outlasts_an_outage_or_keeps_disks() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: cargo xtask field"]
 async fn hung_storage_alerts_without_failover() -> anyhow::Result<()> {
     let cluster = TestCluster::start(setup()).await?;
     let names = ["vm-a", "vm-b", "vm-c"];

@@ -131,6 +131,7 @@ async fn storage_migration_leaves_one_copy() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: cargo xtask field"]
 async fn snapshots_follow_a_live_storage_move() -> anyhow::Result<()> {
     let cluster = TestCluster::start(setup()).await?;
     let folder = tempfile::tempdir()?;
@@ -177,6 +178,7 @@ async fn snapshots_follow_a_live_storage_move() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: cargo xtask field"]
 async fn in_place_move_keeps_its_monitor() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(Setup {
         fast: false,

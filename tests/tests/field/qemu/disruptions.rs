@@ -14,6 +14,7 @@ use crate::redirection::wait_events;
 const PING: &str = "ping -c 1 -W 1 10.77.0.1";
 
 #[test]
+#[ignore = "long tier: .ci/long qemu"]
 fn loaded_guest_survives_disruptions() -> anyhow::Result<()> {
     if !tests::all_or_skip("qemu_under_load") || !worker_or_skip("qemu_under_load") {
         return Ok(());

@@ -81,7 +81,9 @@ async fn io_is_measured(cluster: &TestCluster) -> anyhow::Result<()> {
 #[test]
 fn hotplugged_vm_migrates_and_fails_over() -> anyhow::Result<()> {
     in_lab("qemu_hotplug", async |mut cluster| {
-        boot(&cluster, "--firmware uefi --memory 384 --cpu 2").await?;
+        // Under TCG on a busy host, a guest with two vCPUs can lose the timer of its first CPU while it boots.
+        let options = format!("--firmware uefi --memory 384 --cpu {}", by_tier(1, 2));
+        boot(&cluster, &options).await?;
         cluster.does("vm backup pc --to-volume vol-a").await?;
         let token = cluster.vm(VM).await?.token;
         let disks = "--add-disk vol-a:8MiB --add-disk vol-a:4MiB,bus=scsi";
@@ -122,6 +124,7 @@ fn hotplugged_vm_migrates_and_fails_over() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "long tier: .ci/long qemu"]
 fn guest_sees_device_options() -> anyhow::Result<()> {
     in_lab("qemu_device_options", async |cluster| {
         let long = "0123456789-0123456789-0123456789-012";
@@ -160,6 +163,7 @@ fn guest_sees_device_options() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "long tier: .ci/long qemu"]
 fn failed_hotplug_stays_pending() -> anyhow::Result<()> {
     in_lab("qemu_hotplug_failures", async |mut cluster| {
         boot(&cluster, "--firmware bios --memory 256 --disk vol-a:4MiB").await?;

@@ -58,6 +58,7 @@ async fn migrate(cluster: &TestCluster, options: &str) -> anyhow::Result<Migrati
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: .ci/long qemu"]
 async fn each_transport_is_applied_and_reported() -> anyhow::Result<()> {
     let Some(cluster) = booted("qemu_transports").await? else {
         return Ok(());
@@ -96,6 +97,7 @@ async fn qemu_resident_bytes(cluster: &TestCluster) -> anyhow::Result<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: .ci/long qemu"]
 async fn migration_survives_link_failure_and_reboot() -> anyhow::Result<()> {
     let Some(cluster) = booted("qemu_link_failure").await? else {
         return Ok(());
@@ -138,6 +140,7 @@ async fn begin_post_copy(cluster: &TestCluster, to: &str) -> anyhow::Result<Stri
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: .ci/long qemu"]
 async fn post_copy_survives_abort_and_hung_source() -> anyhow::Result<()> {
     if !std::path::Path::new("/dev/userfaultfd").exists() {
         host_util::skip!("qemu_post_copy", "this kernel has no /dev/userfaultfd");

@@ -83,6 +83,7 @@ async fn cleaned_up(cluster: &TestCluster, count: usize) -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: .ci/long qemu"]
 async fn concurrent_validations_spare_other_vms() -> anyhow::Result<()> {
     let Some(cluster) = start("concurrent_validations_spare_other_vms", 3).await? else {
         return Ok(());
@@ -143,6 +144,7 @@ async fn concurrent_validations_spare_other_vms() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: .ci/long qemu"]
 async fn interrupted_validation_is_cleaned_up() -> anyhow::Result<()> {
     let Some(mut cluster) = start("interrupted_validation_is_cleaned_up", 3).await? else {
         return Ok(());
@@ -197,6 +199,7 @@ async fn validation_detects_injected_faults() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: .ci/long qemu"]
 async fn validation_reports_what_it_skips() -> anyhow::Result<()> {
     let Some(mut cluster) = start("a_validation_says", 2).await? else {
         return Ok(());
