@@ -2,6 +2,7 @@
 //!
 //! Every operation is idempotent, so it can be repeated after a crash or a lost reply. Connections and file handles are only cached.
 
+mod backend;
 mod backups;
 mod copy;
 mod create;
@@ -18,11 +19,12 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
 use cluster_model::ids::Token;
+use futures::future::join_all;
 use host_util::lock::MutexExt;
 
+use self::backend::{Fence, Volume};
 use crate::dialer::Dialer;
 use crate::disk::Disk;
-use crate::nfs::mount::ask_root;
 use crate::nfs::{FileHandle, NfsClient, NfsError};
 use crate::relay::Relay;
 use crate::tls::ClientTls;
@@ -202,13 +204,12 @@ impl Store {
         }
     }
 
-    fn open(&self, volume: &VolumeRef) -> Backend {
+    fn open(&self, volume: &VolumeRef) -> Arc<dyn Volume> {
         match &volume.url {
             VolumeUrl::Dir(directory) => {
-                let open = dir::DirVolume::new(directory.clone(), volume.clone());
-                Backend::Dir(Box::new(open))
+                Arc::new(dir::DirVolume::new(directory.clone(), volume.clone()))
             }
-            VolumeUrl::Device(url) => Backend::Device(device::DeviceVolume::new(url.clone())),
+            VolumeUrl::Device(url) => Arc::new(device::DeviceVolume::new(url.clone())),
             VolumeUrl::Nfs(url) => {
                 let mut volumes = self.volumes.locked();
                 if volumes.len() >= VOLUMES_MAX && !volumes.contains_key(volume) {
@@ -219,23 +220,17 @@ impl Store {
                     Arc::new(nfs::NfsVolume::new(
                         url.clone(),
                         volume.clone(),
-                        self.dialer
-                            .with_tls(volume.tls.clone())
-                            .through(volume.relay.clone()),
+                        self.dialer.clone(),
                     ))
                 });
-                Backend::Nfs(open.clone())
+                open.clone()
             }
         }
     }
 
     /// Inspects a volume without changing it.
     pub async fn probe(&self, volume: &VolumeRef) -> Result<Probe, VolumeError> {
-        match self.open(volume) {
-            Backend::Nfs(open) => open.probe().await,
-            Backend::Dir(open) => open.probe().await,
-            Backend::Device(open) => open.probe().await,
-        }
+        self.open(volume).probe().await
     }
 
     /// Returns the volume with its identifier added to the address: a device's ID, or an export's root handle, which
@@ -244,30 +239,15 @@ impl Store {
     /// The handle is requested without TLS, so an attacker on the path could substitute another directory of the
     /// server. This is therefore done only once, when an administrator adds the volume and sees the result.
     pub async fn pin(&self, volume: &VolumeRef) -> Result<VolumeRef, VolumeError> {
-        let mut pinned = volume.clone();
-        match &mut pinned.url {
-            VolumeUrl::Nfs(url) => {
-                let root = ask_root(url, &self.dialer, nfs::CALL_TIMEOUT).await?;
-                url.root = Some(root.0[..].into());
-            }
-            VolumeUrl::Device(url) => {
-                let found = device::DeviceVolume::new(url.clone()).inspect().await?;
-                url.id = Some(found.id);
-            }
-            VolumeUrl::Dir(_) => {}
-        }
-        Ok(pinned)
+        Ok(VolumeRef {
+            url: self.open(volume).pinned_url().await?,
+            ..volume.clone()
+        })
     }
 
     /// Whether the volume's server offers TLS. Returns `false` if there is no server, or it does not answer.
     pub async fn offers_tls(&self, volume: &VolumeRef) -> bool {
-        match &volume.url {
-            VolumeUrl::Dir(_) | VolumeUrl::Device(_) => false,
-            VolumeUrl::Nfs(url) => {
-                let asked = self.dialer.offers_tls(&url.host, url.nfs_port()).await;
-                asked.unwrap_or(false)
-            }
-        }
+        self.open(volume).offers_tls().await
     }
 
     /// Adopts a volume that belongs to no other cluster. Also returns its UUID, which is `volume_uuid` unless the
@@ -277,17 +257,7 @@ impl Store {
         volume: &VolumeRef,
         volume_uuid: &str,
     ) -> Result<(Adopted, String), VolumeError> {
-        match self.open(volume) {
-            Backend::Nfs(open) => {
-                let uuid = open.adopt(volume_uuid).await?;
-                Ok((Adopted::Nfs(open.connection_pair().await?), uuid))
-            }
-            Backend::Dir(open) => {
-                let uuid = open.adopt(volume_uuid).await?;
-                Ok((Adopted::Directory, uuid))
-            }
-            Backend::Device(open) => open.adopt(volume_uuid).await,
-        }
+        self.open(volume).adopt(volume_uuid).await
     }
 
     /// Creates a sparse disk, optionally from an image. A retry finds the finished disk or starts again, and never
@@ -299,11 +269,7 @@ impl Store {
                 size_bytes: disk.size_bytes,
             });
         }
-        match self.open(volume) {
-            Backend::Nfs(open) => open.create_disk(disk).await,
-            Backend::Dir(open) => open.create_disk(disk).await,
-            Backend::Device(open) => Err(open.no_files()),
-        }
+        self.open(volume).files()?.create_disk(disk).await
     }
 
     /// Durably extends a disk's file to at least `size_bytes`, keeping it sparse. `token` is the file's current token.
@@ -320,11 +286,10 @@ impl Store {
                 size_bytes,
             });
         }
-        match self.open(volume) {
-            Backend::Nfs(open) => open.grow_disk(path, size_bytes, token).await,
-            Backend::Dir(open) => open.grow_disk(path, size_bytes).await,
-            Backend::Device(open) => Err(open.no_files()),
-        }
+        self.open(volume)
+            .files()?
+            .grow_disk(path, size_bytes, token)
+            .await
     }
 
     /// Deletes a disk that [`Store::stat`] found, and any unfinished file from its creation. Spares a different file
@@ -334,11 +299,10 @@ impl Store {
         volume: &VolumeRef,
         disk: &DiskToDelete,
     ) -> Result<(), VolumeError> {
-        match self.open(volume) {
-            Backend::Nfs(open) => open.delete_disk(disk).await,
-            Backend::Dir(open) => open.delete_disk(disk).await,
+        match self.open(volume).files() {
+            Ok(files) => files.delete_disk(disk).await,
             // The cluster never erases a device.
-            Backend::Device(_) => Ok(()),
+            Err(_) => Ok(()),
         }
     }
 
@@ -349,19 +313,14 @@ impl Store {
         volume: &VolumeRef,
         path: &DiskPath,
     ) -> Result<Option<(FileHandle, DiskStat)>, VolumeError> {
-        match self.open(volume) {
-            Backend::Nfs(open) => open.stat(path).await,
-            Backend::Dir(open) => open.stat(path).await,
-            Backend::Device(open) => open.stat().await.map(Some),
-        }
+        self.open(volume).stat(path).await
     }
 
     /// Lists the broker's disk files in name order, without hidden files.
     pub async fn list(&self, volume: &VolumeRef) -> Result<Vec<(String, DiskStat)>, VolumeError> {
-        let mut files = match self.open(volume) {
-            Backend::Nfs(open) => open.list().await?,
-            Backend::Dir(open) => open.list().await?,
-            Backend::Device(_) => Vec::new(),
+        let mut files = match self.open(volume).files() {
+            Ok(files) => files.list().await?,
+            Err(_) => Vec::new(),
         };
         files.retain(|(name, _)| !name.starts_with('.'));
         files.sort_by(|(one, _), (other, _)| one.cmp(other));
@@ -374,11 +333,15 @@ impl Store {
         files: &[(VolumeRef, DiskPath)],
         token: Token,
     ) -> Result<(), VolumeError> {
-        let (claimed, directories) = self.prepare(files, Some(token)).await?;
-        for (directory, path) in directories {
-            directory.claim(&path, token).await?;
+        let mut fences = self.fences(files, Some(token)).await?;
+        // A refusal among these must not lock the present owner out of the other files.
+        let recorded: Vec<_> = fences.extract_if(.., |it| !it.is_enforced()).collect();
+        for fence in recorded {
+            fence.claim(token).await?;
         }
-        Ok(crate::fence::claim(&claimed, token).await?)
+        // Returning at the first error would leave the other claims in doubt.
+        let claims = fences.iter().map(|fence| fence.claim(token));
+        join_all(claims).await.into_iter().collect()
     }
 
     /// Checks that every file still has `token`, and makes the former owner's writes durable. Called after the settle
@@ -388,60 +351,23 @@ impl Store {
         files: &[(VolumeRef, DiskPath)],
         token: Token,
     ) -> Result<(), VolumeError> {
-        let (claimed, directories) = self.prepare(files, None).await?;
-        for (directory, path) in directories {
-            directory.verify_and_commit(&path, token).await?;
-        }
-        crate::fence::verify_group(&claimed, token).await?;
-        Ok(crate::fence::commit_whole(&claimed, token).await?)
+        let fences = self.fences(files, None).await?;
+        let checks = fences.iter().map(|fence| fence.verify_and_commit(token));
+        join_all(checks).await.into_iter().collect()
     }
 
     /// Looks up all files. A claim is sent only once, so this first checks that the connection and handles work, and
     /// that no file has a newer token.
-    async fn prepare(
+    async fn fences(
         &self,
         files: &[(VolumeRef, DiskPath)],
         claim: Option<Token>,
-    ) -> Result<
-        (
-            Vec<crate::fence::Claimed>,
-            Vec<(Box<dir::DirVolume>, DiskPath)>,
-        ),
-        VolumeError,
-    > {
-        let found = files.iter().map(|(volume, path)| async move {
-            match self.open(volume) {
-                Backend::Nfs(open) => open.prepare(path, claim).await.map(Found::Nfs),
-                Backend::Dir(open) => Ok(Found::Dir(open, path.clone())),
-                // A device has no token. Only the Raft log records its owner.
-                Backend::Device(open) if claim.is_some() => {
-                    open.stat().await.map(|_| Found::Device)
-                }
-                Backend::Device(open) => open.commit().await.map(|()| Found::Device),
-            }
-        });
-        let (mut claimed, mut directories) = (Vec::new(), Vec::new());
-        for found in futures::future::join_all(found).await {
-            match found? {
-                Found::Nfs(file) => claimed.push(file),
-                Found::Dir(open, path) => directories.push((open, path)),
-                Found::Device => {}
-            }
-        }
-        Ok((claimed, directories))
+    ) -> Result<Vec<Box<dyn Fence>>, VolumeError> {
+        let found = files
+            .iter()
+            .map(|(volume, path)| async move { self.open(volume).fence(path, claim).await });
+        join_all(found).await.into_iter().collect()
     }
-}
-
-enum Backend {
-    Nfs(Arc<nfs::NfsVolume>),
-    Dir(Box<dir::DirVolume>),
-    Device(device::DeviceVolume),
-}
-
-enum Found {
-    Nfs(crate::fence::Claimed),
-    Dir(Box<dir::DirVolume>, DiskPath),
-    Device,
 }
 
 /// Returns the name of an internal file next to a disk, such as `.baton-d.raw.new` for `d.raw`.

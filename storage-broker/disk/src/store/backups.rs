@@ -7,10 +7,13 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use async_trait::async_trait;
+
+use super::backend::StateBackups;
 use super::image::Image;
 use super::listing::existing;
 use super::nfs::NfsVolume;
-use super::{Backend, DISK_BYTES_MAX, Store, VolumeError, VolumeRef, dir::DirVolume};
+use super::{DISK_BYTES_MAX, Store, VolumeError, VolumeRef, dir::DirVolume};
 use crate::nfs::client::SetAttributes;
 use crate::nfs::{FileHandle, NfsClient, Status};
 use crate::volume::DiskPath;
@@ -34,11 +37,7 @@ type Result<T> = std::result::Result<T, VolumeError>;
 impl Store {
     /// Lists the complete backups in name order.
     pub async fn backups(&self, volume: &VolumeRef) -> Result<Vec<StoredBackup>> {
-        let mut kept = match self.open(volume) {
-            Backend::Nfs(open) => open.backups().await?,
-            Backend::Dir(open) => open.backups().await?,
-            Backend::Device(open) => return Err(open.no_files()),
-        };
+        let mut kept = self.open(volume).files()?.backups().await?;
         kept.retain(|one| !one.name.starts_with('.') && !one.name.ends_with(UNFINISHED));
         kept.sort_by(|one, other| one.name.cmp(&other.name));
         Ok(kept)
@@ -46,21 +45,15 @@ impl Store {
 
     /// Copies a local file to the volume, replacing any backup of that name.
     pub async fn add_backup(&self, volume: &VolumeRef, name: &DiskPath, file: &Path) -> Result<()> {
-        let image = Image::open_verbatim(file, DISK_BYTES_MAX).await?;
-        match self.open(volume) {
-            Backend::Nfs(open) => open.add_backup(plain(name)?, &image).await,
-            Backend::Dir(open) => open.add_backup(plain(name)?, file).await,
-            Backend::Device(open) => Err(open.no_files()),
-        }
+        self.open(volume)
+            .files()?
+            .add_backup(plain(name)?, file)
+            .await
     }
 
     /// Removes a backup, which may already be gone.
     pub async fn remove_backup(&self, volume: &VolumeRef, name: &DiskPath) -> Result<()> {
-        match self.open(volume) {
-            Backend::Nfs(open) => open.remove_backup(plain(name)?).await,
-            Backend::Dir(open) => open.remove_backup(plain(name)?).await,
-            Backend::Device(open) => Err(open.no_files()),
-        }
+        self.open(volume).files()?.remove_backup(plain(name)?).await
     }
 
     /// Copies a backup to a local file, which must not exist.
@@ -72,11 +65,10 @@ impl Store {
             .map_err(|error| {
                 VolumeError::from_io(&to.display().to_string(), "create the file", error)
             })?;
-        match self.open(volume) {
-            Backend::Nfs(open) => open.read_backup(plain(name)?, &file).await,
-            Backend::Dir(open) => open.read_backup(plain(name)?, file).await,
-            Backend::Device(open) => Err(open.no_files()),
-        }
+        self.open(volume)
+            .files()?
+            .read_backup(plain(name)?, file)
+            .await
     }
 }
 
@@ -99,7 +91,10 @@ impl NfsVolume {
             Err(error) => Err(self.failed("look up the backups", error)),
         }
     }
+}
 
+#[async_trait]
+impl StateBackups for NfsVolume {
     async fn backups(&self) -> Result<Vec<StoredBackup>> {
         let client = self.client().await?;
         let Some(directory) = self.backup_directory(&client).await? else {
@@ -115,7 +110,8 @@ impl NfsVolume {
             .collect())
     }
 
-    async fn add_backup(&self, name: &str, image: &Image) -> Result<()> {
+    async fn add_backup(&self, name: &str, from: &Path) -> Result<()> {
+        let image = Image::open_verbatim(from, DISK_BYTES_MAX).await?;
         let what = format!("write the backup `{name}`");
         let failed = |error| self.failed(&what, error);
         let (client, broker) = (self.copy_client().await?, self.broker());
@@ -138,7 +134,7 @@ impl NfsVolume {
             ..SetAttributes::default()
         };
         client.setattr(broker, &file, size).await.map_err(failed)?;
-        self.copy(&client, broker, &file, image, &what).await?;
+        self.copy(&client, broker, &file, &image, &what).await?;
         client
             .rename(broker, &directory, &new, name)
             .await
@@ -154,7 +150,7 @@ impl NfsVolume {
         }
     }
 
-    async fn read_backup(&self, name: &str, to: &std::fs::File) -> Result<()> {
+    async fn read_backup(&self, name: &str, to: std::fs::File) -> Result<()> {
         let what = format!("read the backup `{name}`");
         let failed = |error| self.failed(&what, error);
         let (client, broker) = (self.client().await?, self.broker());
@@ -182,7 +178,8 @@ impl NfsVolume {
     }
 }
 
-impl DirVolume {
+#[async_trait]
+impl StateBackups for DirVolume {
     async fn backups(&self) -> Result<Vec<StoredBackup>> {
         self.work("list backups", |volume| {
             volume.check_ours()?;

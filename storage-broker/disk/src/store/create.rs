@@ -51,7 +51,7 @@ impl Drop for Busy<'_> {
 }
 
 impl NfsVolume {
-    pub(super) async fn create_disk(&self, disk: &NewDisk) -> Result<(), VolumeError> {
+    pub(super) async fn create(&self, disk: &NewDisk) -> Result<(), VolumeError> {
         let _busy = Busy::take(&self.busy, &disk.path)?;
         // Opened first, so that a missing image leaves no file behind.
         let image = match &disk.source {

@@ -2,10 +2,14 @@
 
 use std::fs::File;
 
+use async_trait::async_trait;
+use cluster_model::ids::Token;
+
+use super::backend::{Fence, Files, Volume};
 use super::{Adopted, DiskStat, Probe, VolumeError};
 use crate::device::{self, DeviceError, DeviceInfo};
 use crate::nfs::FileHandle;
-use crate::volume::DeviceUrl;
+use crate::volume::{DeviceUrl, DiskPath, VolumeUrl};
 
 #[derive(Clone, Debug)]
 pub(super) struct DeviceVolume {
@@ -37,11 +41,14 @@ impl DeviceVolume {
         worked.map_err(VolumeError::Device)
     }
 
-    pub(super) async fn inspect(&self) -> Result<DeviceInfo> {
+    async fn inspect(&self) -> Result<DeviceInfo> {
         self.work(device::inspect).await
     }
+}
 
-    pub(super) async fn probe(&self) -> Result<Probe> {
+#[async_trait]
+impl Volume for DeviceVolume {
+    async fn probe(&self) -> Result<Probe> {
         let facts = self.inspect().await?;
         Ok(Probe {
             identity: None,
@@ -52,9 +59,15 @@ impl DeviceVolume {
         })
     }
 
+    async fn pinned_url(&self) -> Result<VolumeUrl> {
+        let mut url = self.url.clone();
+        url.id = Some(self.inspect().await?.id);
+        Ok(VolumeUrl::Device(url))
+    }
+
     /// Checks that the device is unused; no identity is written to it. A globally unique device ID becomes the volume's
     /// UUID, so that the cluster recognizes the device under any path.
-    pub(super) async fn adopt(&self, volume_uuid: &str) -> Result<(Adopted, String)> {
+    async fn adopt(&self, volume_uuid: &str) -> Result<(Adopted, String)> {
         let facts = self.work(device::check_free).await?;
         let adopted = Adopted::Device {
             is_unique: facts.is_unique,
@@ -65,7 +78,7 @@ impl DeviceVolume {
         }
     }
 
-    pub(super) async fn stat(&self) -> Result<(FileHandle, DiskStat)> {
+    async fn stat(&self, _: &DiskPath) -> Result<Option<(FileHandle, DiskStat)>> {
         let facts = self.inspect().await?;
         let stat = DiskStat {
             size_bytes: facts.size_bytes,
@@ -73,13 +86,35 @@ impl DeviceVolume {
             gid: 0,
             mode: 0,
         };
-        Ok((FileHandle(facts.id.into_bytes().into()), stat))
+        Ok(Some((FileHandle(facts.id.into_bytes().into()), stat)))
+    }
+
+    async fn fence(&self, _: &DiskPath, _: Option<Token>) -> Result<Box<dyn Fence>> {
+        self.inspect().await?;
+        Ok(Box::new(self.clone()))
+    }
+
+    fn files(&self) -> Result<&dyn Files> {
+        Err(VolumeError::Device(DeviceError::NoFiles {
+            path: self.url.path.clone(),
+        }))
+    }
+}
+
+/// A device has no token. Only the Raft log records its owner.
+#[async_trait]
+impl Fence for DeviceVolume {
+    fn is_enforced(&self) -> bool {
+        false
+    }
+
+    async fn claim(&self, _: Token) -> Result<()> {
+        Ok(())
     }
 
     /// Flushes this host's cached writes to the device.
-    pub(super) async fn commit(&self) -> Result<()> {
+    async fn verify_and_commit(&self, _: Token) -> Result<()> {
         self.work(|url| {
-            device::inspect(url)?;
             let synced = File::open(&url.path).and_then(|file| file.sync_data());
             synced.map_err(|source| DeviceError::Io {
                 path: url.path.clone(),
@@ -88,12 +123,5 @@ impl DeviceVolume {
             })
         })
         .await
-    }
-
-    /// Returns the error for any file operation.
-    pub(super) fn no_files(&self) -> VolumeError {
-        VolumeError::Device(DeviceError::NoFiles {
-            path: self.url.path.clone(),
-        })
     }
 }

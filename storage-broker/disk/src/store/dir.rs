@@ -3,6 +3,7 @@
 //! The file system does not enforce tokens. The record makes requests idempotent, and shows an administrator who may use a disk.
 
 mod lifecycle;
+mod operations;
 
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -10,12 +11,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cluster_model::ids::Token;
-use nix::fcntl::{FallocateFlags, OFlag, fallocate};
+use nix::fcntl::OFlag;
 use nix::sys::stat::Mode;
 use serde::{Deserialize, Serialize};
 
-use super::listing::existing;
-use super::{DiskStat, Probe, VolumeError, VolumeRef, sidecar_name};
+use super::{VolumeError, VolumeRef, sidecar_name};
 use crate::disk::open_beneath;
 use crate::nfs::FileHandle;
 use crate::volume::{DiskPath, IDENTITY_BYTES_MAX, IDENTITY_FILE, Identity};
@@ -128,26 +128,7 @@ impl DirVolume {
         }
     }
 
-    pub(super) async fn probe(&self) -> Result<Probe> {
-        self.work("probe the volume", |volume| {
-            let identity = volume.read_identity()?;
-            let failed = volume.failed("query the free space");
-            let room = nix::sys::statvfs::statvfs(&volume.directory)
-                .map_err(|error| failed(error.into()))?;
-            let unit = room.fragment_size();
-            let writable = nix::unistd::access(&volume.directory, nix::unistd::AccessFlags::W_OK);
-            Ok(Probe {
-                identity,
-                owner_uid: nix::unistd::geteuid().as_raw(),
-                size_bytes: room.blocks().saturating_mul(unit),
-                free_bytes: room.blocks_available().saturating_mul(unit),
-                writable: writable.is_ok(),
-            })
-        })
-        .await
-    }
-
-    pub(super) async fn adopt(&self, volume_uuid: &str) -> Result<String> {
+    async fn write_identity(&self, volume_uuid: &str) -> Result<String> {
         let uuid = volume_uuid.to_owned();
         self.work("adopt the volume", move |volume| {
             if let Some(identity) = volume.read_identity()? {
@@ -291,91 +272,13 @@ impl DirVolume {
         }
     }
 
-    pub(super) async fn list(&self) -> Result<Vec<(String, DiskStat)>> {
-        self.work("list files", |volume| {
-            volume.check_ours()?;
-            let failed = volume.failed("list files");
-            let mut files = Vec::new();
-            for entry in existing(volume.directory.read_dir().map_err(&failed)?) {
-                let (name, metadata) = entry.map_err(&failed)?;
-                let Ok(name) = name.into_string() else {
-                    continue;
-                };
-                let Ok(path) = name.parse::<DiskPath>() else {
-                    continue;
-                };
-                // A file without a record does not belong to the cluster.
-                let Some(record) = volume.record(&path)? else {
-                    continue;
-                };
-                let gid = record.token.gid();
-                files.push((
-                    name,
-                    DiskStat {
-                        size_bytes: metadata.len(),
-                        uid: metadata.uid(),
-                        gid,
-                        mode: metadata.mode() & 0o7777,
-                    },
-                ));
-            }
-            Ok(files)
-        })
-        .await
-    }
-
-    pub(super) async fn stat(&self, path: &DiskPath) -> Result<Option<(FileHandle, DiskStat)>> {
-        let path = path.clone();
-        self.work("inspect a disk", move |volume| {
-            volume.check_ours()?;
-            let Some(size_bytes) = volume.disk_size(&path)? else {
-                return Ok(None);
-            };
-            let metadata = volume
-                .open(path.as_str(), OFlag::O_RDONLY)
-                .and_then(|file| file.metadata())
-                .map_err(volume.failed("inspect a disk"))?;
-            let gid = volume
-                .record(&path)?
-                .map_or(metadata.gid(), |record| record.token.gid());
-            let stat = DiskStat {
-                size_bytes,
-                uid: metadata.uid(),
-                gid,
-                mode: metadata.mode() & 0o7777,
-            };
-            Ok(Some((file_identity(&metadata), stat)))
-        })
-        .await
-    }
-
-    pub(super) async fn claim(&self, path: &DiskPath, token: Token) -> Result<()> {
+    async fn claim(&self, path: &DiskPath, token: Token) -> Result<()> {
         let path = path.clone();
         self.work("claim a disk", move |volume| {
             volume.check_ours()?;
             volume.require(&path)?;
             volume.check_token(&path, token)?;
             volume.set_record(&path, Record { token })
-        })
-        .await
-    }
-
-    pub(super) async fn grow_disk(&self, path: &DiskPath, size_bytes: u64) -> Result<()> {
-        let path = path.clone();
-        self.work("grow a disk", move |volume| {
-            volume.check_ours()?;
-            volume.require(&path)?;
-            let grow = || {
-                let file = volume.open(path.as_str(), OFlag::O_RDWR)?;
-                if file.metadata()?.len() < size_bytes {
-                    // Unlike truncation, this cannot shrink the file, however late it runs.
-                    let last = size_bytes as i64 - 1;
-                    fallocate(&file, FallocateFlags::empty(), last, 1)?;
-                    file.sync_all()?;
-                }
-                Ok(())
-            };
-            grow().map_err(volume.failed("grow a disk"))
         })
         .await
     }
@@ -390,7 +293,7 @@ impl DirVolume {
         }
     }
 
-    pub(super) async fn verify_and_commit(&self, path: &DiskPath, token: Token) -> Result<()> {
+    async fn verify_and_commit(&self, path: &DiskPath, token: Token) -> Result<()> {
         let path = path.clone();
         self.work("verify a disk", move |volume| {
             volume.check_ours()?;

@@ -7,9 +7,11 @@ mod export;
 use std::fmt;
 
 use bytes::Bytes;
-use futures::Stream;
+use futures::channel::mpsc;
+use futures::future::try_join;
+use futures::{SinkExt, Stream, StreamExt};
 
-use super::{Backend, Store, VolumeError, VolumeRef};
+use super::{Store, VolumeError, VolumeRef};
 use crate::volume::{DiskPath, RESERVED_PREFIX};
 
 /// The longest read, in bytes.
@@ -100,11 +102,7 @@ impl Store {
         volume: &VolumeRef,
         directory: &PrivatePath,
     ) -> Result<Vec<(String, u64)>> {
-        let mut entries = match self.open(volume) {
-            Backend::Nfs(open) => open.list_files(directory).await?,
-            Backend::Dir(open) => open.list_files(directory.clone()).await?,
-            Backend::Device(open) => return Err(open.no_files()),
-        };
+        let mut entries = self.open(volume).files()?.list_files(directory).await?;
         entries.retain(|(name, _)| name != "." && name != "..");
         entries.sort();
         Ok(entries)
@@ -119,11 +117,10 @@ impl Store {
         length: u32,
     ) -> Result<Bytes> {
         let length = length.min(READ_BYTES_MAX);
-        match self.open(volume) {
-            Backend::Nfs(open) => open.read_file(path, offset, length).await,
-            Backend::Dir(open) => open.read_file(path.clone(), offset, length).await,
-            Backend::Device(open) => Err(open.no_files()),
-        }
+        self.open(volume)
+            .files()?
+            .read_file(path, offset, length)
+            .await
     }
 
     /// Writes chunks, each at its offset, into a new file that replaces any other of that name, and syncs it.
@@ -132,13 +129,20 @@ impl Store {
         &self,
         volume: &VolumeRef,
         path: &PrivatePath,
-        chunks: impl Stream<Item = (u64, Bytes)> + Unpin,
+        mut chunks: impl Stream<Item = (u64, Bytes)> + Unpin,
     ) -> Result<()> {
-        match self.open(volume) {
-            Backend::Nfs(open) => open.write_file(path, chunks).await,
-            Backend::Dir(open) => open.write_file(path.clone(), chunks).await,
-            Backend::Device(open) => Err(open.no_files()),
-        }
+        let open = self.open(volume);
+        // The caller's stream need not be `Send`, so it cannot be passed on as a trait object.
+        let (mut sender, received) = mpsc::channel(0);
+        let forward = async move {
+            // If the writer stops early, its own result says why.
+            while let Some(chunk) = chunks.next().await
+                && sender.feed(chunk).await.is_ok()
+            {}
+            Ok(())
+        };
+        let write = open.files()?.write_file(path, received.boxed());
+        try_join(forward, write).await.map(drop)
     }
 
     /// Renames a file to a [sibling](PrivatePath::sibling).
@@ -148,20 +152,12 @@ impl Store {
         from: &PrivatePath,
         to: &PrivatePath,
     ) -> Result<()> {
-        match self.open(volume) {
-            Backend::Nfs(open) => open.rename_file(from, to).await,
-            Backend::Dir(open) => open.rename_file(from.clone(), to.clone()).await,
-            Backend::Device(open) => Err(open.no_files()),
-        }
+        self.open(volume).files()?.rename_file(from, to).await
     }
 
     /// Removes a file, which may already be gone.
     pub async fn remove_file(&self, volume: &VolumeRef, path: &PrivatePath) -> Result<()> {
-        match self.open(volume) {
-            Backend::Nfs(open) => open.remove_file(path).await,
-            Backend::Dir(open) => open.remove_file(path.clone()).await,
-            Backend::Device(open) => Err(open.no_files()),
-        }
+        self.open(volume).files()?.remove_file(path).await
     }
 }
 

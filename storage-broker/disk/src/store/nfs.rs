@@ -1,18 +1,18 @@
 //! A volume on an NFS server: its connection, identity file and disk files.
 
 mod delete;
+mod operations;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster_model::ids::Token;
 use host_util::lock::MutexExt;
 
-use super::{ConnectionPair, DiskStat, LISTED_MAX, Probe, VolumeError, VolumeRef};
+use super::{ConnectionPair, DiskStat, LISTED_MAX, VolumeError, VolumeRef};
 use crate::dialer::Dialer;
-use crate::fence::{Claimed, data_credential, write_all};
+use crate::fence::write_all;
 use crate::nfs::client::{ListCursor, SetAttributes};
 use crate::nfs::{
     Attributes, Credential, FileHandle, MountError, NfsClient, NfsError, Stable, Status, mount,
@@ -28,22 +28,21 @@ const COPY_CALL_TIMEOUT: Duration = Duration::from_secs(120);
 /// The limit on cached file handles, each of which only saves a LOOKUP.
 const HANDLES_MAX: usize = 10_000;
 
-/// The rights needed to create a file in a directory.
-const MAY_CREATE: u32 = nfs3_types::nfs3::ACCESS3_MODIFY | nfs3_types::nfs3::ACCESS3_EXTEND;
-
 #[derive(Debug)]
 pub(super) struct NfsVolume {
     url: NfsUrl,
     pub(super) name: String,
     pub(super) reference: VolumeRef,
     dialer: Dialer,
+    /// Connects without the volume's TLS and relay.
+    direct: Dialer,
     connected: tokio::sync::Mutex<Option<Connected>>,
     /// Disks being created by requests that have not ended.
     pub(super) busy: Mutex<HashSet<DiskPath>>,
 }
 
 #[derive(Clone, Debug)]
-struct Connected {
+pub(super) struct Connected {
     client: NfsClient,
     handles: std::sync::Arc<Mutex<HashMap<DiskPath, FileHandle>>>,
     /// Set once the identity file has shown that the volume belongs to this cluster.
@@ -53,12 +52,15 @@ struct Connected {
 type Result<T> = std::result::Result<T, VolumeError>;
 
 impl NfsVolume {
-    pub(super) fn new(url: NfsUrl, reference: VolumeRef, dialer: Dialer) -> NfsVolume {
+    pub(super) fn new(url: NfsUrl, reference: VolumeRef, direct: Dialer) -> NfsVolume {
         NfsVolume {
             name: url.to_string(),
             url,
+            dialer: direct
+                .with_tls(reference.tls.clone())
+                .through(reference.relay.clone()),
+            direct,
             reference,
-            dialer,
             connected: tokio::sync::Mutex::new(None),
             busy: Mutex::new(HashSet::new()),
         }
@@ -182,32 +184,9 @@ impl NfsVolume {
         }))
     }
 
-    pub(super) async fn probe(&self) -> Result<Probe> {
-        let client = self.connect().await?.client;
-        let file = self.read_identity(&client).await?;
-        let owner_uid = file.as_ref().map_or(0, |file| file.uid);
-        let identity = file.and_then(|file| file.identity);
-        let broker = self.broker();
-        let room = client
-            .fsstat(broker)
-            .await
-            .map_err(|error| self.failed("query the free space (FSSTAT)", error))?;
-        let access = client
-            .access(broker, client.root(), MAY_CREATE)
-            .await
-            .map_err(|error| self.failed("check access", error))?;
-        Ok(Probe {
-            identity,
-            owner_uid,
-            size_bytes: room.size_bytes,
-            free_bytes: room.free_bytes,
-            writable: access & MAY_CREATE == MAY_CREATE,
-        })
-    }
-
     /// Writes the identity file of a volume that has none. Of two clusters that try at once, the
     /// server lets one create the file.
-    pub(super) async fn adopt(&self, volume_uuid: &str) -> Result<String> {
+    async fn write_identity(&self, volume_uuid: &str) -> Result<String> {
         let client = self.connect().await?.client;
         let broker = self.broker();
         let file = match self.read_identity(&client).await? {
@@ -269,7 +248,7 @@ impl NfsVolume {
         }
     }
 
-    pub(super) async fn connection_pair(&self) -> Result<ConnectionPair> {
+    async fn connection_pair(&self) -> Result<ConnectionPair> {
         Ok(ConnectionPair {
             volume: self.name.clone(),
             owner_side: self.client().await?,
@@ -308,7 +287,7 @@ impl NfsVolume {
 
     /// Returns a file and its current attributes. These calls are safe to repeat, so one retry here recovers from a
     /// stale handle or a dead connection.
-    async fn inspect(
+    pub(super) async fn inspect(
         &self,
         path: &DiskPath,
     ) -> Result<Option<(Connected, FileHandle, Attributes)>> {
@@ -340,53 +319,6 @@ impl NfsVolume {
         }
     }
 
-    pub(super) async fn stat(&self, path: &DiskPath) -> Result<Option<(FileHandle, DiskStat)>> {
-        // A cached handle stays valid after its file has been renamed, and on some servers after its deletion.
-        self.forget(path);
-        let found = self.inspect(path).await?;
-        Ok(found.map(|(_, file, attributes)| (file, stat(&attributes))))
-    }
-
-    /// Extends a file under `token`. The server rejects the call once the token has changed, so a late call cannot
-    /// truncate a disk that has grown since.
-    pub(super) async fn grow_disk(
-        &self,
-        path: &DiskPath,
-        size_bytes: u64,
-        token: Token,
-    ) -> Result<()> {
-        let (file, now) = self
-            .stat(path)
-            .await?
-            .ok_or_else(|| VolumeError::NotFound {
-                volume: self.name.clone(),
-                path: path.clone(),
-            })?;
-        if now.size_bytes >= size_bytes {
-            return Ok(());
-        }
-        let size = SetAttributes {
-            size_bytes: Some(size_bytes),
-            ..SetAttributes::default()
-        };
-        let owner = data_credential(self.reference.broker_uid, token);
-        let client = self.client().await?;
-        let grown = client.setattr(owner, &file, size).await;
-        grown
-            .map(drop)
-            .map_err(|error| self.failed(&format!("grow disk `{path}`"), error))
-    }
-
-    pub(super) async fn used_bytes(&self, path: &DiskPath) -> Result<u64> {
-        let found = self.inspect(path).await?;
-        Ok(found.map_or(0, |(_, _, attributes)| attributes.used_bytes))
-    }
-
-    pub(super) async fn list(&self) -> Result<Vec<(String, DiskStat)>> {
-        let client = self.client().await?;
-        self.list_in(&client, client.root()).await
-    }
-
     /// Lists the files in a directory that the broker owns.
     pub(super) async fn list_in(
         &self,
@@ -412,31 +344,6 @@ impl NfsVolume {
             }
         }
         Ok(files)
-    }
-
-    /// Looks up a file for a claim or a verification. Refuses a claim if the file has a newer token.
-    pub(super) async fn prepare(&self, path: &DiskPath, claim: Option<Token>) -> Result<Claimed> {
-        let Some((connected, file, attributes)) = self.inspect(path).await? else {
-            return Err(VolumeError::NotFound {
-                volume: self.name.clone(),
-                path: path.clone(),
-            });
-        };
-        if let (Some(offered), Some(present)) = (claim, Token::from_gid(attributes.gid))
-            && present > offered
-        {
-            return Err(VolumeError::NewerToken {
-                path: path.clone(),
-                present,
-                offered,
-            });
-        }
-        Ok(Claimed {
-            path: path.to_string(),
-            client: connected.client,
-            file,
-            broker_uid: self.reference.broker_uid,
-        })
     }
 
     /// Removes a file that may be gone already.

@@ -14,7 +14,7 @@ use crate::store::image::{BLOCK_BYTES, Image};
 use crate::store::{DiskToDelete, NewDisk, VolumeError, check_existing};
 
 impl DirVolume {
-    pub(in crate::store) async fn create_disk(&self, disk: &NewDisk) -> Result<()> {
+    pub(in crate::store) async fn create(&self, disk: &NewDisk) -> Result<()> {
         let image = match &disk.source {
             Some(source) => Some(Image::of(source, disk.size_bytes).await?),
             None => None,
@@ -101,7 +101,7 @@ impl DirVolume {
         sync_directory(parent(&place)).map_err(&failed)
     }
 
-    pub(in crate::store) async fn delete_disk(&self, disk: &DiskToDelete) -> Result<()> {
+    pub(in crate::store) async fn delete(&self, disk: &DiskToDelete) -> Result<()> {
         let disk = disk.clone();
         self.work("delete a disk", move |volume| {
             volume.check_ours()?;
@@ -183,6 +183,7 @@ mod tests {
     use super::*;
     use crate::nfs::FileHandle;
     use crate::store::VolumeRef;
+    use crate::store::backend::Volume;
 
     const SINCE: Token = Token(10);
 
@@ -205,7 +206,7 @@ mod tests {
         volume.adopt("1111").await.unwrap();
 
         let late = volume.begin_disk(&disk(12)).unwrap().unwrap();
-        volume.create_disk(&disk(14)).await.unwrap();
+        volume.create(&disk(14)).await.unwrap();
         let place = directory.path().join("d.raw");
         std::fs::write(&place, [7; 4096]).unwrap();
         late.write_all_at(&[1; 4096], 0).unwrap();
@@ -239,7 +240,7 @@ mod tests {
         let reference = VolumeRef::parse(&url, "", "cluster-one", 50_000).unwrap();
         let volume = DirVolume::new(directory.path().into(), reference);
         volume.adopt("1111").await.unwrap();
-        volume.create_disk(&disk(10)).await.unwrap();
+        volume.create(&disk(10)).await.unwrap();
         let path = disk(10).path;
         // One host hangs just before its rename.
         let stalled = directory.path().join(sidecar_path(&path, "claim-01"));

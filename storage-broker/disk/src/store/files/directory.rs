@@ -5,13 +5,15 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use bytes::Bytes;
-use futures::{Stream, StreamExt};
+use futures::StreamExt;
 use nix::fcntl::{OFlag, PosixFadviseAdvice, posix_fadvise};
 use nix::sys::stat::Mode;
 
 use super::{DIRECTORY_MODE, FILE_MODE, PrivatePath, Result};
 use crate::disk::open_beneath;
+use crate::store::backend::{Chunks, PrivateFiles};
 use crate::store::dir::{DirVolume, remove};
 use crate::store::listing::existing;
 
@@ -19,8 +21,10 @@ use crate::store::listing::existing;
 /// flushes of running VMs.
 const WRITE_BACK_BYTES: usize = 8 << 20;
 
-impl DirVolume {
-    pub(super) async fn list_files(&self, directory: PrivatePath) -> Result<Vec<(String, u64)>> {
+#[async_trait]
+impl PrivateFiles for DirVolume {
+    async fn list_files(&self, directory: &PrivatePath) -> Result<Vec<(String, u64)>> {
+        let directory = directory.clone();
         self.work("list files", move |volume| {
             volume.check_ours()?;
             let failed = volume.failed("list files");
@@ -38,12 +42,8 @@ impl DirVolume {
         .await
     }
 
-    pub(super) async fn read_file(
-        &self,
-        path: PrivatePath,
-        offset: u64,
-        length: u32,
-    ) -> Result<Bytes> {
+    async fn read_file(&self, path: &PrivatePath, offset: u64, length: u32) -> Result<Bytes> {
+        let path = path.clone();
         self.work("read a file", move |volume| {
             let read = || -> io::Result<Bytes> {
                 let file = volume.open_private(&path, OFlag::O_RDONLY, Mode::empty())?;
@@ -60,12 +60,9 @@ impl DirVolume {
         .await
     }
 
-    pub(super) async fn write_file(
-        &self,
-        path: PrivatePath,
-        mut chunks: impl Stream<Item = (u64, Bytes)> + Unpin,
-    ) -> Result<()> {
+    async fn write_file(&self, path: &PrivatePath, mut chunks: Chunks) -> Result<()> {
         const WHAT: &str = "write a file";
+        let path = path.clone();
         let created = path.clone();
         let file = self.work(WHAT, move |volume| {
             volume.check_ours()?;
@@ -95,7 +92,9 @@ impl DirVolume {
         .await
     }
 
-    pub(super) async fn rename_file(&self, from: PrivatePath, to: PrivatePath) -> Result<()> {
+    async fn rename_file(&self, from: &PrivatePath, to: &PrivatePath) -> Result<()> {
+        let from = from.clone();
+        let to = to.clone();
         self.work("rename a file", move |volume| {
             volume.check_ours()?;
             let host_path = |path: &PrivatePath| volume.host_path(&path.to_string());
@@ -106,14 +105,17 @@ impl DirVolume {
         .await
     }
 
-    pub(super) async fn remove_file(&self, path: PrivatePath) -> Result<()> {
+    async fn remove_file(&self, path: &PrivatePath) -> Result<()> {
+        let path = path.clone();
         self.work("remove a file", move |volume| {
             volume.check_ours()?;
             remove(&volume.host_path(&path.to_string())).map_err(volume.failed("remove a file"))
         })
         .await
     }
+}
 
+impl DirVolume {
     fn label(&self) -> String {
         format!("dir:{}", self.host_path("").display())
     }

@@ -1,14 +1,16 @@
 //! Private files on an NFS export.
 
+use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use futures::future::try_join_all;
 use futures::stream::FuturesUnordered;
-use futures::{Stream, StreamExt, TryStreamExt};
+use futures::{StreamExt, TryStreamExt};
 
 use super::{DIRECTORY_MODE, FILE_MODE, PrivatePath, Result};
 use crate::nfs::client::SetAttributes;
 use crate::nfs::{FileHandle, NfsClient, NfsError, Stable, Status};
 use crate::store::VolumeError;
+use crate::store::backend::{Chunks, PrivateFiles};
 use crate::store::nfs::NfsVolume;
 
 /// Chunks that are written concurrently.
@@ -19,8 +21,9 @@ const UNCOMMITTED_BYTES_MAX: usize = 32 << 20;
 
 type NfsResult<T> = std::result::Result<T, NfsError>;
 
-impl NfsVolume {
-    pub(super) async fn list_files(&self, directory: &PrivatePath) -> Result<Vec<(String, u64)>> {
+#[async_trait]
+impl PrivateFiles for NfsVolume {
+    async fn list_files(&self, directory: &PrivatePath) -> Result<Vec<(String, u64)>> {
         let client = self.client().await?;
         let found = self.find_private(&client, &directory.parts).await;
         let Some(directory) = found.map_err(|error| self.failed("list files", error))? else {
@@ -30,12 +33,7 @@ impl NfsVolume {
         Ok(files.map(|(name, stat)| (name, stat.size_bytes)).collect())
     }
 
-    pub(super) async fn read_file(
-        &self,
-        path: &PrivatePath,
-        offset: u64,
-        length: u32,
-    ) -> Result<Bytes> {
+    async fn read_file(&self, path: &PrivatePath, offset: u64, length: u32) -> Result<Bytes> {
         let client = self.client().await?;
         let failed = |error| self.failed(&format!("read `{path}`"), error);
         let file = self.find_private(&client, &path.parts).await;
@@ -59,33 +57,7 @@ impl NfsVolume {
         Ok(data.freeze())
     }
 
-    /// A server may return less than was requested before the end of the file.
-    async fn read_part(
-        &self,
-        client: &NfsClient,
-        file: &FileHandle,
-        offset: u64,
-        length: u32,
-    ) -> NfsResult<Vec<Bytes>> {
-        let (mut parts, mut done) = (Vec::new(), 0);
-        while done < length {
-            let at = offset + u64::from(done);
-            let reply = client.read(self.broker(), file, at, length - done).await?;
-            let ends = reply.eof || reply.data.is_empty();
-            done += reply.data.len() as u32;
-            parts.push(reply.data);
-            if ends {
-                break;
-            }
-        }
-        Ok(parts)
-    }
-
-    pub(super) async fn write_file(
-        &self,
-        path: &PrivatePath,
-        mut chunks: impl Stream<Item = (u64, Bytes)> + Unpin,
-    ) -> Result<()> {
+    async fn write_file(&self, path: &PrivatePath, mut chunks: Chunks) -> Result<()> {
         let what = format!("write `{path}`");
         let failed = |error| self.failed(&what, error);
         let (client, broker) = (self.copy_client().await?, self.broker());
@@ -128,6 +100,49 @@ impl NfsVolume {
         Ok(())
     }
 
+    async fn rename_file(&self, from: &PrivatePath, to: &PrivatePath) -> Result<()> {
+        let client = self.client().await?;
+        let failed = |error| self.failed(&format!("rename `{from}`"), error);
+        let directory = self.find_private(&client, from.parents()).await;
+        let directory = directory.map_err(failed)?;
+        let directory = directory.ok_or_else(|| from.not_found(&self.name))?;
+        let renamed = client.rename(self.broker(), &directory, from.name(), to.name());
+        renamed.await.map_err(failed)
+    }
+
+    async fn remove_file(&self, path: &PrivatePath) -> Result<()> {
+        let (client, what) = (self.client().await?, format!("remove `{path}`"));
+        let directory = self.find_private(&client, path.parents()).await;
+        match directory.map_err(|error| self.failed(&what, error))? {
+            Some(directory) => self.remove(&client, &directory, path.name(), &what).await,
+            None => Ok(()),
+        }
+    }
+}
+
+impl NfsVolume {
+    /// A server may return less than was requested before the end of the file.
+    async fn read_part(
+        &self,
+        client: &NfsClient,
+        file: &FileHandle,
+        offset: u64,
+        length: u32,
+    ) -> NfsResult<Vec<Bytes>> {
+        let (mut parts, mut done) = (Vec::new(), 0);
+        while done < length {
+            let at = offset + u64::from(done);
+            let reply = client.read(self.broker(), file, at, length - done).await?;
+            let ends = reply.eof || reply.data.is_empty();
+            done += reply.data.len() as u32;
+            parts.push(reply.data);
+            if ends {
+                break;
+            }
+        }
+        Ok(parts)
+    }
+
     /// Returns the verifier of each WRITE.
     async fn write_part(
         &self,
@@ -147,25 +162,6 @@ impl NfsVolume {
             data = data.slice(written.count as usize..);
         }
         Ok(verifiers)
-    }
-
-    pub(super) async fn rename_file(&self, from: &PrivatePath, to: &PrivatePath) -> Result<()> {
-        let client = self.client().await?;
-        let failed = |error| self.failed(&format!("rename `{from}`"), error);
-        let directory = self.find_private(&client, from.parents()).await;
-        let directory = directory.map_err(failed)?;
-        let directory = directory.ok_or_else(|| from.not_found(&self.name))?;
-        let renamed = client.rename(self.broker(), &directory, from.name(), to.name());
-        renamed.await.map_err(failed)
-    }
-
-    pub(super) async fn remove_file(&self, path: &PrivatePath) -> Result<()> {
-        let (client, what) = (self.client().await?, format!("remove `{path}`"));
-        let directory = self.find_private(&client, path.parents()).await;
-        match directory.map_err(|error| self.failed(&what, error))? {
-            Some(directory) => self.remove(&client, &directory, path.name(), &what).await,
-            None => Ok(()),
-        }
     }
 
     async fn find_private(

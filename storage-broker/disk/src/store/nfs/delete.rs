@@ -18,7 +18,7 @@ impl NfsVolume {
     /// The token alone does not identify the file, because a former owner's late claim can give the later VM's disk one
     /// of the deleted VM's tokens. A RENAME that runs after its sender gave up can cost a disk its name, but never its
     /// contents.
-    pub(in crate::store) async fn delete_disk(&self, disk: &DiskToDelete) -> Result<()> {
+    pub(in crate::store) async fn delete(&self, disk: &DiskToDelete) -> Result<()> {
         let path = &disk.path;
         let exists = match self.inspect(path).await? {
             Some((_, file, attributes)) => self.may_delete(disk, &file, &attributes)?,
