@@ -125,6 +125,12 @@ enum Task {
     Attack,
     /// Test failure scenarios known from other cluster managers, through `clusterctl`.
     Field,
+    /// Run the storage conformance suite. NFS-Ganesha and loop devices need root.
+    Fence {
+        /// The kind of volume [default: all].
+        #[arg(value_parser = ["nfs", "dir", "dev"])]
+        kind: Option<String>,
+    },
     /// Run KVM tests in emulated AMD-V hosts with Debian's kernel (root, Debian; needs no /dev/kvm).
     Emulated(emulated::EmulatedArgs),
     /// Test a whole emulated host: `watchdog` resets, or the packages under `systemd` (root, Debian 12).
@@ -176,6 +182,7 @@ fn main() -> anyhow::Result<ExitCode> {
         Task::Fuzz { args } => bench::pure_program("fuzz", &args),
         Task::Crash(args) => bench::crash(&args),
         Task::Attack => test::attack(),
+        Task::Fence { kind } => test::fence(kind.as_deref()),
         Task::Field => test::field(),
         Task::Emulated(args) => emulated::run(&args),
         Task::Host(args) => host::run(&args),

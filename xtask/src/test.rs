@@ -43,6 +43,15 @@ pub fn attack() -> anyhow::Result<()> {
     run_some(&["-E", ATTACKS])
 }
 
+/// Runs the storage conformance suite on one kind of volume, or on all.
+pub fn fence(kind: Option<&str>) -> anyhow::Result<()> {
+    let kind = kind.unwrap_or_default();
+    run_some(&[
+        "-E",
+        &format!("binary(broker) & test(/^conformance::{kind}/)"),
+    ])
+}
+
 /// Runs the operator scenarios, including the slow ones.
 pub fn field() -> anyhow::Result<()> {
     // These have suites of their own.

@@ -19,7 +19,7 @@ const BYTES: u64 = 1 << 20;
 const SOON: Duration = Duration::from_secs(10);
 
 /// A loop device, which is detached when dropped.
-struct Loop(PathBuf);
+pub struct Loop(PathBuf);
 
 impl Loop {
     fn over(file: &Path) -> Result<Loop, String> {
@@ -32,7 +32,7 @@ impl Loop {
         }
     }
 
-    fn url(&self) -> String {
+    pub fn url(&self) -> String {
         format!("dev:{}", self.0.display())
     }
 
@@ -60,7 +60,7 @@ impl Drop for Loop {
 }
 
 /// Creates `N` loop devices for one file.
-fn devices<const N: usize>(test: &str) -> Option<([Loop; N], tempfile::NamedTempFile)> {
+pub fn devices<const N: usize>(test: &str) -> Option<([Loop; N], tempfile::NamedTempFile)> {
     let file = tempfile::NamedTempFile::new().unwrap();
     file.as_file().set_len(BYTES).unwrap();
     let made: Result<Vec<Loop>, String> = (0..N).map(|_| Loop::over(file.path())).collect();

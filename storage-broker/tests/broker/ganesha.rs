@@ -3,7 +3,7 @@
 mod disks;
 mod flood;
 mod semantics;
-mod server;
+pub mod server;
 
 use std::time::Duration;
 
