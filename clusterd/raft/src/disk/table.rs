@@ -11,15 +11,19 @@
 //! is why the journal is checked against the table's generation.
 
 use std::collections::BTreeMap;
-use std::fs::File;
+use std::fs::{File, TryLockError};
 use std::io;
 use std::ops::Range;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use crate::files::{Files, OsFiles};
 
 /// sled's page cache, bytes: the tail of the log is in our own memory.
 const CACHE_BYTES: u64 = 16 << 20;
+/// The longest wait for the lock of a table that has just been closed.
+const UNLOCK_TIMEOUT: Duration = Duration::from_secs(10);
+const UNLOCK_POLL: Duration = Duration::from_millis(10);
 /// sled's data file, in its directory.
 pub(in super::super) const DATA: &str = "db";
 
@@ -49,6 +53,7 @@ pub(in super::super) struct SledTable {
 impl SledTable {
     /// Opens or creates the table in `dir`.
     pub(super) fn open(dir: &Path) -> io::Result<SledTable> {
+        wait_until_unlocked(&dir.join(DATA));
         let db = sled::Config::new()
             .path(dir)
             .cache_capacity(CACHE_BYTES)
@@ -63,6 +68,18 @@ impl SledTable {
             data: OsFiles.open(&dir.join(DATA))?,
         })
     }
+}
+
+/// Waits for sled's file lock, which can outlast a closed table: in sled's background threads, or in a child process
+/// between its fork and exec. sled does not wait, and reports every other problem itself.
+fn wait_until_unlocked(data: &Path) {
+    let Ok(file) = File::open(data) else { return };
+    let deadline = Instant::now() + UNLOCK_TIMEOUT;
+    while matches!(file.try_lock(), Err(TryLockError::WouldBlock)) && Instant::now() < deadline {
+        std::thread::sleep(UNLOCK_POLL);
+    }
+    // Closing the file would leave the lock to such a child.
+    let _ = file.unlock();
 }
 
 impl Table for SledTable {
@@ -134,5 +151,25 @@ fn to_io(error: sled::Error) -> io::Error {
     match error {
         sled::Error::Io(error) => error,
         other => io::Error::other(other.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_table_opens_although_its_predecessor_closes_late() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut first = SledTable::open(dir.path()).unwrap();
+        first.set_metadata("vote", vec![7]).unwrap();
+        first.flush().unwrap();
+        std::thread::spawn(move || {
+            // The delay is the injected fault.
+            std::thread::sleep(20 * UNLOCK_POLL);
+            drop(first);
+        });
+        let second = SledTable::open(dir.path()).unwrap();
+        assert_eq!(second.metadata("vote").unwrap(), Some(vec![7]));
     }
 }
