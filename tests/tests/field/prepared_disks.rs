@@ -103,3 +103,19 @@ async fn files_of_a_local_volume_are_handled_by_its_node() -> anyhow::Result<()>
     cluster.refuses(resize, "can reach all disks of db").await?;
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_resize_of_a_running_vm_waits_for_its_file() -> anyhow::Result<()> {
+    let cluster = one_node().await?;
+    cluster
+        .does("vm create db --memory 32 --disk vol-a:4MiB --disk vol-a:1MiB")
+        .await?;
+    for size_mib in 2..8 {
+        let resized = cluster
+            .does(&format!("vm resize db {size_mib}MiB --disk 1"))
+            .await?;
+        ensure!(resized.contains("is now"), "{resized}");
+        ensure_data!(files(&cluster, "db").await?[1].len() == size_mib * MIB);
+    }
+    Ok(())
+}

@@ -252,6 +252,12 @@ async fn apply(
         if super::disks::are_extended(&before, &after) {
             latest = super::disks::await_files(c, connection, latest).await?;
         }
+        if !reply.growth.is_empty() {
+            latest = super::disks::await_growth(c, connection, latest, |vm| {
+                vm.disks.iter().all(|disk| disk.grows_to == 0)
+            })
+            .await?;
+        }
     }
     let is_growing = latest.disks.iter().any(|disk| disk.grows_to != 0);
     let mut changes = changes::as_of(&before, &after, &latest);

@@ -24,30 +24,55 @@ pub(super) async fn resize(
         size_bytes,
     };
     let vm = connection.api.vm_resize(request).await?.into_inner().vm;
-    let mut vm = await_files(c, &mut connection, vm.unwrap_or_default()).await?;
+    let vm = await_files(c, &mut connection, vm.unwrap_or_default()).await?;
     let has_grown = |vm: &VmView| {
         let known = vm.disks.get(disk as usize);
         known.is_none_or(|known| known.size_bytes >= size_bytes && known.grows_to == 0)
     };
-    let is_growing = |vm: &VmView| !c.no_wait && vm.state() == VmState::Running && !has_grown(vm);
-    if is_growing(&vm) {
-        vm = watch(&mut connection, name, c.timeout, |vm| !is_growing(vm)).await?;
-    }
-    if is_growing(&vm) {
-        return Err(CliError::timed_out(format!(
-            "disk {disk} of {name} has not grown after {} s; see: clusterctl why {name}",
-            c.timeout.as_secs()
-        )));
-    }
+    let vm = await_growth(c, &mut connection, vm, has_grown).await?;
     let size = output::bytes(size_bytes);
     let words = if has_grown(&vm) {
         format!("✔ disk {disk} of {name} is now {size}")
-    } else if vm.state() == VmState::Running || !vm.preparing.is_empty() {
+    } else if grows_online(&vm) || !vm.preparing.is_empty() {
         format!("✔ disk {disk} of {name} is growing to {size}")
     } else {
         format!("✔ disk {disk} of {name} will grow to {size} when the VM next runs")
     };
     c.print(&vm, words)
+}
+
+/// Whether the VM's node will resize its disks without further action. During the re-key between two resizes, a VM is
+/// starting, frozen or refused.
+fn grows_online(vm: &VmView) -> bool {
+    matches!(
+        vm.state(),
+        VmState::Running
+            | VmState::Starting
+            | VmState::Frozen
+            | VmState::Refused
+            | VmState::Migrating
+    )
+}
+
+/// Waits for the resize of a running VM, unless `--no-wait` is given.
+pub(super) async fn await_growth(
+    c: &Context,
+    connection: &mut Connection,
+    mut vm: VmView,
+    has_grown: impl Fn(&VmView) -> bool,
+) -> Result<VmView, CliError> {
+    let name = vm.name.clone();
+    let is_growing = |vm: &VmView| !c.no_wait && grows_online(vm) && !has_grown(vm);
+    if is_growing(&vm) {
+        vm = watch(connection, &name, c.timeout, |vm| !is_growing(vm)).await?;
+    }
+    if is_growing(&vm) {
+        return Err(CliError::timed_out(format!(
+            "a disk of {name} has not grown after {} s; see: clusterctl why {name}",
+            c.timeout.as_secs()
+        )));
+    }
+    Ok(vm)
 }
 
 pub(super) async fn prepare(c: &Context, name: String) -> Result<ExitCode, CliError> {
