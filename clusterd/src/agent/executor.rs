@@ -121,6 +121,7 @@ impl Executor {
     /// Performs one step. On return, the state and the monitor table show its effects.
     async fn step(&mut self, act: Option<&Act>, step: Step) -> Result<Answer, StepError> {
         self.check_disk_owner(&step).await?;
+        self.check_revert_files(act, &step).await?;
         let context = self.context.clone();
         match step {
             Step::EnsureBroker => context.host.broker.ensure().await?,

@@ -1,12 +1,31 @@
 //! Replaces the storage's error for a start that lacks a file with an explanation.
 
 use cluster_model::node::agent::Act;
-use cluster_model::node::flow::{Failure, FailureKind};
+use cluster_model::node::flow::{Failure, FailureKind, Step};
 use cluster_model::{ClusterState, Disk, Vm};
 
 use super::executor::Executor;
+use super::step_error::StepError;
 
 impl Executor {
+    /// Fails a revert that lacks a file, before it changes a disk. The broker would take the file for one that a merge
+    /// has just removed, and the revert would be retried for ever.
+    pub(super) async fn check_revert_files(
+        &self,
+        act: Option<&Act>,
+        step: &Step,
+    ) -> Result<(), StepError> {
+        let (Some(Act::Revert { vm, .. }), Step::Claim { .. }) = (act, step) else {
+            return Ok(());
+        };
+        let (broker, vm) = (&self.context.host.broker, self.vm(*vm)?);
+        match broker.missing_file(&self.state, vm).await {
+            Ok(Some(file)) => Err(StepError::MissingFile(advice(&self.state, vm, file))),
+            // The claim reports unreachable storage.
+            Ok(None) | Err(_) => Ok(()),
+        }
+    }
+
     /// Keeps the failure's kind, so the flow reacts as it would otherwise. A missing file is never created again.
     pub(super) async fn explain_missing_file(
         &self,
@@ -37,6 +56,9 @@ fn advice(state: &ClusterState, vm: &Vm, file: &Disk) -> String {
             format!("discard its UEFI variables and TPM state with `vm set {name} --new-nvram`")
         }
         Some(at) => format!("detach the disk with `vm set {name} --remove-disk {at}`"),
+        None if vm.reverts_to.is_some() => {
+            format!("run `vm snapshot revert {name} --cancel`, and delete its snapshots")
+        }
         None => "delete its snapshots".to_owned(),
     };
     format!(

@@ -47,6 +47,8 @@ pub(super) enum StepError {
     BadTicket,
     #[error("{0}")]
     DeviceRefused(String),
+    #[error("{0}")]
+    MissingFile(String),
     #[error(transparent)]
     NotArmed(#[from] NotArmed),
     #[error(transparent)]
@@ -62,9 +64,9 @@ impl StepError {
     pub(super) fn failure(&self) -> Failure {
         let kind = match self {
             StepError::Broker(BrokerError::Burnt { .. }) => FailureKind::Burnt,
-            StepError::Broker(BrokerError::ClaimRefused { .. }) | StepError::DeviceRefused(_) => {
-                FailureKind::RefusedForGood
-            }
+            StepError::Broker(BrokerError::ClaimRefused { .. })
+            | StepError::DeviceRefused(_)
+            | StepError::MissingFile(_) => FailureKind::RefusedForGood,
             StepError::Broker(error) if error.is_passing() => FailureKind::Storage,
             StepError::Owner(OwnerError::Foreign(_)) => FailureKind::NotItsDisks,
             StepError::Owner(_) => FailureKind::Storage,

@@ -3,7 +3,7 @@
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use proto::admin::{MigrationView, VmState};
 use tests::cluster::{Setup, TestCluster};
 use tests::ensure_data;
@@ -144,4 +144,29 @@ async fn missing_disk_is_named_and_not_recreated() -> anyhow::Result<()> {
     ensure_data!(!file.exists());
     cluster.does("vm set db --remove-disk 1").await?;
     cluster.start_vm("db").await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn revert_without_a_snapshot_file_fails_and_can_be_cancelled() -> anyhow::Result<()> {
+    let cluster = TestCluster::start(standalone()).await?;
+    cluster.does(&format!("vm create db {TWO_DISKS}")).await?;
+    cluster.does("vm snapshot create db first").await?;
+    let files = std::fs::read_dir(cluster.local.nfs_root())?.flatten();
+    let lost = files
+        .map(|file| file.path())
+        .find(|path| path.extension() == Some("snap".as_ref()));
+    cluster.does("vm snapshot create db second").await?;
+    cluster.stop("db").await?;
+    std::fs::remove_file(lost.context("no snapshot file")?)?;
+    cluster.does("-y vm snapshot revert db first").await?;
+    let cancel = "vm snapshot revert db --cancel";
+    cluster.refuses("vm start db", cancel).await?;
+    cluster.does(cancel).await?;
+    for snapshot in ["first", "second"] {
+        cluster
+            .does(&format!("-y vm snapshot delete db {snapshot}"))
+            .await?;
+    }
+    cluster.start_vm("db").await?;
+    cluster.wait_progress("db").await.map(drop)
 }

@@ -96,19 +96,24 @@ impl Broker {
         Ok(found.filter_map(|stat| Token::from_gid(stat.gid)).max())
     }
 
-    /// Returns the first file that the VM writes and that is recorded as created, but does not exist.
+    /// Returns the first file that the VM writes or reverts from, and that is recorded as created, but does not exist.
     pub(crate) async fn missing_file<'v>(
         &self,
         state: &ClusterState,
         vm: &'v Vm,
     ) -> Result<Option<&'v Disk>, BrokerError> {
-        let made: Vec<&Disk> = vm.written().filter(|file| file.made).collect();
-        if made.is_empty() {
-            return Ok(None);
+        let layers = vm.reverts_to.and_then(|snapshot| vm.read_through(snapshot));
+        let read = layers.into_iter().flatten().flat_map(|it| &it.files);
+        let made: Vec<&Disk> = vm.written().chain(read).filter(|file| file.made).collect();
+        // All snapshots together can exceed the broker's limit for one request.
+        for batch in made.chunks(vm.disks.len().max(1)) {
+            let files = wire_files(state, vm.id, batch.to_vec(), &self.relays)?;
+            let mut stats = batch.iter().zip(self.stat(files).await?);
+            if let Some((file, _)) = stats.find(|(_, stat)| !stat.found) {
+                return Ok(Some(*file));
+            }
         }
-        let files = wire_files(state, vm.id, made.clone(), &self.relays)?;
-        let mut stats = made.into_iter().zip(self.stat(files).await?);
-        Ok(stats.find(|(_, stat)| !stat.found).map(|(file, _)| file))
+        Ok(None)
     }
 
     /// The token that a file is under, if it exists and has one.
