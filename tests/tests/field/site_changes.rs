@@ -84,7 +84,14 @@ async fn volume_follows_its_files_to_a_new_address() -> anyhow::Result<()> {
     cluster.refuses(&set(&old), "in use by db").await?;
     cluster.stop("db").await?;
 
+    cluster
+        .does("vm create archive --memory 32 --disk local:4MiB --no-start")
+        .await?;
+    let kept = cluster.vm("archive").await?.disks[0].path.clone();
+    cluster.does("-y vm delete archive --keep-disks").await?;
+
     std::fs::rename(&old, &new)?;
+    std::fs::remove_file(new.join(&kept))?;
     cluster.refuses(&set(&empty), "is not volume local").await?;
     let nfs = format!("volume set local --url {}", cluster.local.volume_url());
     cluster.refuses(&nfs, "another kind of storage").await?;
@@ -93,7 +100,8 @@ async fn volume_follows_its_files_to_a_new_address() -> anyhow::Result<()> {
     std::fs::rename(&disk, &aside)?;
     cluster.refuses(&set(&new), "finish the copy").await?;
     std::fs::rename(&aside, &disk)?;
-    cluster.does(&set(&new)).await?;
+    let report = cluster.does(&set(&new)).await?;
+    ensure!(report.contains(&format!("such as {kept};")), "{report}");
 
     cluster.start_vm("db").await?;
     cluster.wait_progress("db").await?;

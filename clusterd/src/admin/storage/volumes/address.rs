@@ -66,6 +66,7 @@ impl AdminService {
         let files = file_sizes(&broker, &state, &moved).await;
         let files = files.map_err(|error| refuse(format!("cannot list {}: {error}", moved.url)))?;
         check_complete(&state, &moved, &files)?;
+        let warning = missing_files_warning(&state, &moved, &files);
 
         let tried = certify(&broker, &state, &moved, USUAL).await;
         let tried = tried.map_err(|error| broker_failed(&error))?;
@@ -83,7 +84,7 @@ impl AdminService {
         self.propose(&change, command).await?;
         let state = self.cluster_state()?;
         Ok(VolumeView {
-            report: tried.report,
+            report: warning.unwrap_or_default() + &tried.report,
             ..views::volume(&state, volume_named(&state, &request.name)?)
         })
     }
@@ -117,7 +118,7 @@ fn new_security(known: &Volume, request: &VolumeSetRequest) -> Result<Security, 
 /// Refuses an unfinished copy, in which a disk is missing or short, or a snapshot's file is missing.
 fn check_complete(state: &ClusterState, volume: &Volume, files: &FileSizes) -> Result<(), Status> {
     for vm in state.vms.values() {
-        let disks = vm.disks.iter().map(|disk| (disk, disk.size_bytes));
+        let disks = vm.reserved_disks().map(|disk| (disk, disk.size_bytes));
         let snapshots = vm.snapshots.iter().filter(|it| !it.deleted);
         let snapshots = snapshots.flat_map(|it| &it.files).map(|file| (file, 0));
         for (file, bytes_min) in disks.chain(snapshots) {
@@ -133,4 +134,28 @@ fn check_complete(state: &ClusterState, volume: &Volume, files: &FileSizes) -> R
         }
     }
     Ok(())
+}
+
+/// Names the images and unused files that a copy lacks. They must not keep the VMs from running if the old server is gone.
+fn missing_files_warning(
+    state: &ClusterState,
+    volume: &Volume,
+    files: &FileSizes,
+) -> Option<String> {
+    const NAMED_MAX: usize = 10;
+    let images = state.images.values().filter(|it| it.content.is_some());
+    let images = images.map(|it| (it.volume, &it.path));
+    let kept = state.leftovers.values().filter(|it| it.keep);
+    let missing: Vec<&str> = images
+        .chain(kept.map(|it| (it.volume, &it.path)))
+        .filter(|(id, path)| *id == volume.id && !files.contains_key(*path))
+        .map(|(_, path)| path.as_str())
+        .collect();
+    (!missing.is_empty()).then(|| {
+        format!(
+            "WARNING: the new address lacks {} of the images, kept files and files in the trash, such as {}; copy them before you retire the old storage\n",
+            missing.len(),
+            missing[..missing.len().min(NAMED_MAX)].join(", ")
+        )
+    })
 }
