@@ -45,12 +45,12 @@ impl ClusterState {
         name: &Name,
     ) -> Applied {
         let found = self.trash().find_map(|(_, trashed)| match &trashed.origin {
-            TrashOrigin::DeletedVm { definition, .. } if trashed.deletion == deletion => {
-                Some(definition.clone())
+            TrashOrigin::DeletedVm { vm, definition } if trashed.deletion == deletion => {
+                Some((*vm, definition.clone()))
             }
             _ => None,
         });
-        let Some(definition) = found else {
+        let Some((deleted, definition)) = found else {
             return bad(text!(FieldVm), text!(VmNotInTrash, name));
         };
         let disks = definition.disks.iter().map(|it| self.restored_disk(it));
@@ -68,6 +68,12 @@ impl ClusterState {
         }
         let created = self.create_vm(entry, name, (&spec, &disks), Desired::Stopped);
         if let Ok(Outcome::Vm(vm)) = &created {
+            // A purge finds the originals of moved disks by the VM's ID, which is new.
+            for trashed in self.leftovers.values_mut().flat_map(|it| &mut it.trash) {
+                if trashed.origin == (TrashOrigin::MovedDisk { vm: deleted }) {
+                    trashed.origin = TrashOrigin::MovedDisk { vm: *vm };
+                }
+            }
             let (objects, detail) = (vec![Object::Vm(*vm)], text!(VmRestoredFromTrash, name));
             self.note(
                 entry,

@@ -1,7 +1,7 @@
 //! Tests the ways into and out of the trash.
 
 use crate::ids::{Incarnation, LogIndex, NodeId, Token, VmId};
-use crate::replicated::command::{Command, TrashCommand};
+use crate::replicated::command::{Command, ReleaseReason, TrashCommand};
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::trash::TRASH_FILES_MAX;
 use crate::replicated::state::{
@@ -324,6 +324,26 @@ fn the_original_of_a_moved_disk_stays_until_its_vm_is_purged() {
     assert_eq!(trash(&world), ["db.raw"]);
     world.lose(NodeId(2));
     world.done(purge());
+    assert_eq!((trash(&world).len(), doomed(&world).len()), (0, 2));
+}
+
+#[test]
+fn a_purge_finds_the_originals_of_a_restored_vm() {
+    let mut world = with_trash(FenceClass::GidToken);
+    let vm = world.running("db", 64, NodeId(1));
+    let local = world.add_local_volume("local", NodeId(2));
+    let migration = world.move_storage(vm, NodeId(2), local);
+    world.cutover(migration);
+    world.activate(vm);
+    world.done(Command::Release {
+        vm,
+        node: NodeId(2),
+        expects: world.token(vm),
+        reason: ReleaseReason::Stopped,
+    });
+    let deletion = delete(&mut world, vm);
+    let vm = made(&mut world, restore(deletion, "db"));
+    world.done(Command::Trash(TrashCommand::PurgeVm { vm }));
     assert_eq!((trash(&world).len(), doomed(&world).len()), (0, 2));
 }
 
