@@ -115,11 +115,20 @@ impl ClusterState {
         let since = self
             .acquired(vm)
             .max(stored.map_or(Token::NONE, |it| it.since));
+        // Kept files stay in the record. A recovery forgets them, and only the record then says whose they are. The
+        // snapshots that a take-back has discarded must also follow the VM if it returns to the other cluster.
+        let shared = stored.filter(|_| self.is_shared(volume.id));
+        let kept = shared.into_iter().flat_map(|it| &it.files).filter(|path| {
+            let left = self.leftovers.get(&Leftover::key(volume.id, path));
+            left.is_some_and(|left| left.keep)
+        });
+        let mut files = self.recorded_files(vm, volume.id, stored);
+        files.extend(kept.cloned());
         (self.level >= OWNER_RECORDS && volume.records_owners()).then(|| OwnerRecord {
             vm: vm.uuid(),
             cluster: self.cluster_id().to_owned(),
             since,
-            files: self.recorded_files(vm, volume.id, stored),
+            files,
         })
     }
 
@@ -159,13 +168,26 @@ impl ClusterState {
         if !self.is_shared(volume.id) || self.is_foreign(stored) {
             return None;
         }
-        let is_untouched = vm.acquired >= Some(vm.ownership.token);
-        let mut disputed = self.disputed_vms();
-        let peer = disputed.find(|(it, ..)| it.id == vm.id && is_untouched);
+        let peer = self.returnable(vm.uuid());
         Some(OwnerRecord {
-            cluster: peer.map_or(FORGOTTEN, |(.., cluster)| cluster).to_owned(),
+            cluster: peer.map_or(FORGOTTEN, |(_, cluster)| cluster).to_owned(),
             ..self.next_owner_record(vm, volume, Some(stored))?
         })
+    }
+
+    /// Finds a VM that was taken back and has not run since, with the cluster whose record of it is therefore still valid.
+    fn returnable(&self, uuid: VmUuid) -> Option<(&Vm, &str)> {
+        let mut disputed = self.disputed_vms().map(|(vm, _, cluster)| (vm, cluster));
+        disputed.find(|(vm, _)| vm.uuid() == uuid && vm.acquired >= Some(vm.ownership.token))
+    }
+
+    /// Returns the reason that an unused file in this cluster's record must not be deleted yet.
+    pub fn deletion_dispute(&self, record: &OwnerRecord) -> Option<String> {
+        let (vm, cluster) = self.returnable(record.vm)?;
+        let (remote, name) = (self.remotes.peer(cluster)?.0, &vm.name);
+        Some(format!(
+            "{remote} may still use it for its copy of {name}. First start {name} here, or forget one of the copies"
+        ))
     }
 
     /// Whether a record names this cluster.

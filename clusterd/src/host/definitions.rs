@@ -179,6 +179,20 @@ pub(crate) enum OwnerError {
     Foreign(String),
 }
 
+/// Returns the reason that a stopped VM must not move: another cluster owns its files, and may be writing them. The agent
+/// checks a running VM. Unreadable records are no reason, because a copy from that volume fails anyway.
+pub(crate) async fn move_conflict(
+    broker: &Broker,
+    state: &ClusterState,
+    vm: &Vm,
+) -> Option<String> {
+    if vm.ownership.owner.is_some() {
+        return None;
+    }
+    let mut records = owners_of(broker, state, vm).await.ok()?.into_iter();
+    records.find_map(|(volume, record)| state.owner_conflict(vm, volume, &record))
+}
+
 /// Checks that no other cluster owns a VM's files, and replaces the records that still name a former owner.
 pub(crate) async fn confirm_owner(
     broker: &Broker,

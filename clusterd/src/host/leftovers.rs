@@ -32,9 +32,15 @@ pub async fn delete(me: NodeId, log: Log, host: Host) {
     let mut waiting: BTreeMap<String, PendingDeletion> = BTreeMap::new();
     // The kept files whose owner has been checked.
     let mut checked: BTreeMap<String, Leftover> = BTreeMap::new();
+    let mut vms = Vec::new();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let state = log.state();
+        // A forgotten VM takes its kept files to the other cluster.
+        if vms.iter().any(|vm| !state.vms.contains_key(vm)) {
+            checked.retain(|_, file| !state.is_shared(file.volume));
+        }
+        vms = state.vms.values().map(|vm| vm.id).collect();
         let leader = log.raft.leader();
         let mut known = std::mem::take(&mut waiting);
         let mut owners = Owners::new();

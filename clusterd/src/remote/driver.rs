@@ -8,13 +8,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cluster_model::MigrationId;
 use cluster_model::remote::Request;
 use cluster_model::remote::protocol::{self, Outgoing};
+use cluster_model::{ClusterState, MigrationId};
 use host_util::failpoint;
 use tokio::task::JoinSet;
 
 use super::client::exchange;
+use crate::host::definitions;
 use crate::member::{Member, NodeHandle};
 
 /// The pause before a request is repeated, and between checks of this node's role.
@@ -90,19 +91,31 @@ async fn send_once(
     if is_decision {
         failpoint::reach("remote.before_tell").await?;
     }
-    let response = exchange(
-        &member.dialer,
-        &member.state(),
-        &outgoing.cluster,
-        &outgoing.request,
-    )
-    .await;
+    let state = member.state();
+    let response = match owner_conflict(member, &state, outgoing).await {
+        Some(why) => Err(why),
+        None => exchange(&member.dialer, &state, &outgoing.cluster, &outgoing.request)
+            .await
+            .map_err(|error| error.to_string()),
+    };
     if is_decision && response.is_ok() {
         failpoint::reach("remote.before_forget").await?;
     }
-    let response = response.map_err(|error| error.to_string());
     if let Some(command) = protocol::outcome(&member.state(), outgoing, response) {
         member.log.propose_own(command).await?;
     }
     Ok(())
+}
+
+/// Checks the owner of an offered VM, because a drain's moves do not pass through the API.
+async fn owner_conflict(
+    member: &Member,
+    state: &ClusterState,
+    outgoing: &Outgoing,
+) -> Option<String> {
+    let is_offer = matches!(outgoing.request, Request::Offer(_));
+    let migration = state
+        .migrations
+        .get(&outgoing.migration.filter(|_| is_offer)?)?;
+    definitions::move_conflict(&member.host.broker, state, state.vms.get(&migration.vm)?).await
 }

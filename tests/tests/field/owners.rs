@@ -52,6 +52,13 @@ async fn a_duplicate_is_held_and_never_deletes_the_disks() -> anyhow::Result<()>
         west.refuses("-y vm delete db", "vm forget db").await?;
         west.refuses("vm start db", "belong to cluster east")
             .await?;
+        west.does("vm stop db").await?;
+        for copy in [
+            "vm move-storage db --to-volume vol-a",
+            "migrate db --to-cluster east",
+        ] {
+            west.refuses(copy, "belong to cluster east").await?;
+        }
         east.stop("db").await?;
         east.refuses("-y vm delete db", "vm forget db").await?;
 

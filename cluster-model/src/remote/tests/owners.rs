@@ -148,6 +148,30 @@ fn a_record_keeps_the_files_that_the_log_does_not_know() {
 }
 
 #[test]
+fn a_kept_file_stays_in_the_record_until_its_vm_leaves() {
+    let mut scene = scene();
+    let (volume, path) = (scene.a.volume(), "detached.raw".to_owned());
+    let shares = std::mem::take(&mut scene.a.state.remotes.shares);
+    scene.a.done(Command::LeaveFile {
+        volume,
+        path: path.clone(),
+        size_bytes: 1 << 20,
+        token: Token(1),
+        keep: true,
+    });
+    scene.a.state.remotes.shares = shares;
+    let mut stored = store(&scene.a, None);
+    stored.files.insert(path.clone());
+    assert_eq!(store(&scene.a, Some(&stored)), stored);
+
+    stall(&mut scene);
+    let handed_over = scene.a.state.handed_over(volume, &stored).unwrap();
+    for record in [handed_over, store(&scene.b, Some(&stored))] {
+        assert!(!scene.a.state.protects(&record, &path));
+    }
+}
+
+#[test]
 fn a_destination_does_not_list_the_files_that_its_source_deletes() {
     let mut scene = scene();
     let mut before = store(&scene.a, None);

@@ -143,3 +143,39 @@ fn a_source_without_the_vm_reports_no_duplicate() {
         assert!(state.leftovers.values().all(|left| left.keep));
     }
 }
+
+#[test]
+fn a_revived_import_keeps_its_copies_when_the_source_has_aborted() {
+    let mut scene = with_snapshots(4, false);
+    let migration = prepare(&mut scene);
+    let copy = scene.b.state.vm_named(&name("web")).unwrap().disks[0].clone();
+    let reason = "the link failed".into();
+    scene.a.done(Command::AbortMigration { migration, reason });
+    scene.b.recover();
+    scene.exchange();
+    let state = &scene.b.state;
+    assert!(
+        state.remotes.imports.is_empty() && state.migrations.values().all(|it| it.disks.is_empty())
+    );
+    let mut left = state.leftovers.values();
+    assert!(left.any(|it| it.path == copy.path && it.keep));
+}
+
+#[test]
+fn discarded_snapshots_return_to_the_destination_with_their_vm() {
+    let mut scene = with_snapshots(4, true);
+    let volume = scene.a.state.volumes[&scene.a.volume()].clone();
+    let vm = scene.a.vm(scene.web);
+    let snapshot = vm.snapshots[0].files[0].path.clone();
+    let first = scene.a.state.next_owner_record(vm, &volume, None).unwrap();
+    let id = prepare(&mut scene);
+    commit(&mut scene, id);
+    let theirs = scene.a.state.handed_over(volume.id, &first).unwrap();
+    take_back(&mut scene.a, id);
+
+    let (state, vm) = (&scene.a.state, scene.a.vm(scene.web));
+    let own = state.next_owner_record(vm, &volume, Some(&theirs)).unwrap();
+    assert!(own.files.contains(&snapshot) && state.deletion_dispute(&own).is_some());
+    let returned = state.record_to_forget(vm, &volume, &own).unwrap();
+    assert!(returned.cluster == "b" && state.protects(&returned, &snapshot));
+}

@@ -122,8 +122,10 @@ impl OperationsService {
             parse_change(principal, request.change)?,
             self.admin.cluster_state()?,
         );
+        let vm = vm_named(principal, &state, &request.vm)?;
+        self.admin.check_movable(&state, vm).await?;
         let task = Task::MoveDisks {
-            vm: vm_named(principal, &state, &request.vm)?.id,
+            vm: vm.id,
             to: volume_named(&state, &request.volume)?.id,
         };
         if request.dry_run {

@@ -130,6 +130,8 @@ impl RemotesService {
         {
             return Err(MoveError::Rejected(blocked.in_words(state)));
         }
+        let movable = self.admin.check_movable(state, vm).await;
+        movable.map_err(|refusal| MoveError::Rejected(refusal.message().to_owned()))?;
         let request = Request::Check(Box::new(offer));
         let response = client::exchange(self.node.dialer(), state, &target.cluster, &request).await;
         let (remote, vm) = (plan.remote.clone(), vm.name.clone());

@@ -91,6 +91,21 @@ impl AdminService {
         }
     }
 
+    /// Refuses to move a stopped VM whose files another cluster owns.
+    pub(in crate::admin) async fn check_movable(
+        &self,
+        state: &ClusterState,
+        vm: &Vm,
+    ) -> Result<(), Status> {
+        let Ok(broker) = self.backend.broker() else {
+            return Ok(());
+        };
+        match definitions::move_conflict(&broker, state, vm).await {
+            Some(why) => Err(status(Code::FailedPrecondition, "E-REMOTE", why)),
+            None => Ok(()),
+        }
+    }
+
     /// Whether the cluster that sent a VM answers that it has kept the VM too.
     async fn disputes(&self, state: &ClusterState, cluster: &str, vm: &Vm) -> bool {
         let Some((node, _)) = self.here().ok().filter(|_| state.has_shared_disk(vm)) else {

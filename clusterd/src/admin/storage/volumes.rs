@@ -445,6 +445,11 @@ impl AdminService {
         let record = self.file_owners(&state, volume).await?.remove(&disk.path);
         let (path, size_bytes, token) = (disk.path, disk.size_bytes, Token(disk.token));
         let is_unknown = state.is_unknown_file(volume.id, &path);
+        let deleted = record.as_ref().filter(|_| !request.keep);
+        if let Some(why) = deleted.and_then(|record| state.deletion_dispute(record)) {
+            let message = format!("cannot delete {path}: {why}");
+            return Err(status(Code::FailedPrecondition, "E-REMOTE", message));
+        }
         match record {
             Some(record) if state.is_foreign(&record) => {
                 let message = format!(

@@ -10,6 +10,7 @@
 use super::super::migrations::is_ticket;
 use super::super::{Applied, Entry};
 use super::{busy, printable, refuse};
+use crate::feature_levels::COMPARED_RECORDS;
 use crate::ids::{MigrationId, NodeId, Token, VmId};
 use crate::replicated::command::remote::{Decision, Offer};
 use crate::replicated::event::Severity;
@@ -208,12 +209,18 @@ impl ClusterState {
     /// Forgets an imported VM. Its node releases the copies for deletion when it has stopped creating them.
     fn discard(&mut self, entry: &mut Entry<'_>, id: MigrationId, reason: &str) {
         self.end_migration_aborted(entry, id, reason);
-        self.remotes.imports.remove(&id);
+        let import = self.remotes.imports.remove(&id);
         let vm = self.forget_vm(VmId(id.0));
         let Some((vm, migration)) = vm.zip(self.migrations.get_mut(&id)) else {
             return;
         };
-        migration.disks = vm.files().filter(|file| !file.made).cloned().collect();
+        let copies: Vec<_> = vm.files().filter(|file| !file.made).cloned().collect();
+        if self.level >= COMPARED_RECORDS && import.is_some_and(|it| it.is_recovered) {
+            // The lost log may have adopted the VM and run it on these files.
+            migration.disks.clear();
+            return self.keep_unverified_files(entry, &vm, &copies);
+        }
+        migration.disks = copies;
         let node = migration.to;
         if !self.nodes.contains_key(&node) {
             self.leave_copies_on(entry, node);
