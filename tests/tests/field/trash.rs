@@ -222,3 +222,64 @@ async fn paired_clusters_have_their_own_trash() -> anyhow::Result<()> {
     ensure!(pair.owner("db", VmState::Running).await? == 0);
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restored_cluster_starts_no_vm_from_the_trash() -> anyhow::Result<()> {
+    let mut cluster = start(1).await?;
+    let definitions = cluster.local.nfs_root().join(".baton-vms");
+    let wait_for_definitions = async |word: &str| {
+        let are_stored = async || {
+            let files = std::fs::read_dir(&definitions)?.flatten();
+            let files = files.filter(|file| file.path().extension() == Some("json".as_ref()));
+            let texts = files.filter_map(|file| std::fs::read_to_string(file.path()).ok());
+            Ok((texts.filter(|text| text.contains(word)).count() == 2).then_some(()))
+        };
+        cluster.wait("the definitions", are_stored).await
+    };
+    for vm in ["moved", "deleted"] {
+        let create = format!("vm create {vm} --memory 32 --disk vol-a:4MiB");
+        cluster.does(&create).await?;
+    }
+    wait_for_definitions("spec").await?;
+    let folder = tempfile::tempdir()?;
+    let backup = folder.path().join("lab.backup").display().to_string();
+    let create = format!("cluster backup create --to {backup}");
+    cluster.does(&create).await?;
+    let add = format!("-y volume add new dir:{}", folder.path().display());
+    cluster.does(&add).await?;
+    cluster
+        .does("vm move-storage moved --to-volume new")
+        .await?;
+    let current = cluster.vm("moved").await?.disks[0].path.clone();
+    cluster.stop("deleted").await?;
+    cluster.does("-y vm delete deleted").await?;
+    wait_for_definitions("superseded").await?;
+    let uuid = cluster.vm("moved").await?.spec.and_then(|spec| spec.uuid);
+    let definition = format!(".baton-vms/{}.json", uuid.context("no UUID")?);
+    let is_stored = async || Ok(folder.path().join(&definition).exists().then_some(()));
+    cluster.wait("the new definition", is_stored).await?;
+    super::recovery::restore(&mut cluster, &backup).await?;
+
+    for (vm, reason) in [("moved", current.as_str()), ("deleted", "been deleted")] {
+        let is_held = async || Ok(cluster.vm(vm).await?.held.contains(reason).then_some(()));
+        cluster.wait("the hold", is_held).await?;
+    }
+    cluster.does(&add).await?;
+    for advice in cluster.vm("moved").await?.held.split("clusterctl ").skip(1) {
+        let command = format!("-y {}", advice.trim_end_matches(" && "));
+        if command.contains("--scan") {
+            let old_volume = "-y cluster recover --scan vol-a";
+            cluster
+                .refuses(old_volume, "these files are outdated")
+                .await?;
+        }
+        cluster.does(&command).await?;
+    }
+    ensure_data!(cluster.vm("moved").await?.disks[0].path == current);
+    let scan = "-y cluster recover --scan vol-a --only moved";
+    cluster
+        .refuses(scan, "a former file of the existing VM moved")
+        .await?;
+    cluster.does("vm set deleted --accept-disks").await?;
+    cluster.wait_running("deleted").await.map(drop)
+}

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use proto::admin::vm_spec::Boot;
 use proto::admin::{
-    Bus, DiskBoot, DiskSpec, Firmware, LinuxBoot, RemoteTakeOverRequest, SelfCheckBoot,
+    Bus, DiskBoot, DiskSpec, FileState, Firmware, LinuxBoot, RemoteTakeOverRequest, SelfCheckBoot,
     VmCreateRequest, VmDefinition, VmSpec, VolumeFile, VolumeFileLeaveRequest, VolumeFilesRequest,
 };
 use serde_json::json;
@@ -163,6 +163,15 @@ async fn scan(connection: &mut Connection, args: &Args) -> Result<Scan, CliError
             "it is a disk of the existing VM {vm}, whose record lacks it; see: clusterctl vm show {vm}"
         );
         skipped.push((file.path, why));
+    }
+    let is_detached =
+        |file: &mut VolumeFile| file.state() == FileState::Kept && existing.contains(&file.vm);
+    for VolumeFile { path, vm, .. } in files.extract_if(.., is_detached) {
+        let why = format!(
+            "it is a former file of the existing VM {vm}, and may be outdated; to use it, attach it as {}:existing:{path}",
+            args.scan
+        );
+        skipped.push((path, why));
     }
     let mut groups = disk_files::group(files);
     for (vm, former) in existing.iter().filter_map(|vm| groups.remove_entry(vm)) {

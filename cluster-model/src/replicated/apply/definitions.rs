@@ -62,6 +62,9 @@ impl ClusterState {
             .all(|it| it.deleted || it.keeps != SnapshotKind::Contents);
         // The administrator has to correct a list of disks that differs from the stored one before the VM can run.
         let must_run_first = (was_lost || vm.unheard.is_some()) && vm.disk_mismatch().is_none();
+        // Only `--accept-disks` vouches for a host that cannot be confirmed off, and it would accept the wrong list too.
+        let must_correct_first =
+            vm.disk_mismatch().is_some() && self.unconfirmed_host(vm).is_none();
         if vm.has_contents_kept() && is_deleting && self.level >= SNAPSHOT_MERGES {
             Some(text!(SnapshotsBeingRemoved).into())
         } else if vm.has_contents_kept() {
@@ -71,7 +74,7 @@ impl ClusterState {
         {
             // The attempt would still create the file.
             Some(text!(VmBusy, vm = vm.name, doing = text!(BusyPreparing)))
-        } else if must_run_first || vm.unfenced.is_some() {
+        } else if must_run_first || (vm.unfenced.is_some() && !must_correct_first) {
             (self.disk_doubt(vm).or_else(|| self.comparison_wait(vm)))
                 .or_else(|| Some(text!(DisksMayBeInUse).into()))
         } else if placement::possible_owners(self, vm.id, others)

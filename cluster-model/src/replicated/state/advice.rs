@@ -27,6 +27,13 @@ impl ClusterState {
         if !is_kind(&held, "HeldUnfenced") && !is_kind(&held, "NoFence") {
             return Some(held);
         }
+        // A start is refused until the disks are right, and accepting them also ends this hold.
+        if let Some(mismatch) = vm
+            .disk_mismatch()
+            .filter(|_| self.unconfirmed_host(vm).is_none())
+        {
+            return Some(text!(HeldUnfencedAndOutdated, vm = vm.name, mismatch));
+        }
         let member = vm.unfenced.filter(|it| self.nodes.contains_key(&it.node));
         let Some(host) = member else {
             return Some(text!(HeldForFormerHost, vm = vm.name));

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Vm, VmUuid};
+use super::{Disk, Vm, VmUuid};
 use crate::ids::{LogIndex, Token, VmId, VolumeId};
 use crate::text::text;
 
@@ -62,7 +62,7 @@ pub struct VolumeListing {
 }
 
 /// A disk in a stored definition.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DefinedDisk {
     /// The volume's name in the cluster that wrote the definition.
     pub volume_name: String,
@@ -88,6 +88,20 @@ impl Vm {
     pub fn disk_mismatch(&self) -> Option<String> {
         let (changes, vm) = (&self.stale.as_ref()?.changes, &self.name);
         let list = |disks: &BTreeSet<String>| Vec::from_iter(disks.iter().cloned()).join(", ");
+        let is_removed = |disk: &Disk| {
+            let mut removed = changes.removed.iter().filter_map(|it| it.split_once(':'));
+            removed.any(|(_, path)| path == disk.path)
+        };
+        if !self.disks.is_empty() && self.disks.iter().all(is_removed) {
+            return Some(
+                match changes.added.first().and_then(|it| it.split_once(':')) {
+                    Some((volume, _)) => {
+                        text!(DisksMovedLater, vm, volume, disks = list(&changes.added))
+                    }
+                    None => text!(DisksAbandonedLater, vm),
+                },
+            );
+        }
         let mut found = String::new();
         if !changes.added.is_empty() {
             found += &text!(DisksAddedLater, vm, disks = list(&changes.added));

@@ -171,6 +171,12 @@ messages! {
         "The record lacks {disks}; attach each with `clusterctl volume adopt VOLUME FILE` and `clusterctl vm set {vm} --add-disk VOLUME:existing:FILE`. "
     DisksRemovedLater(vm, disks)
         "Only the record has {disks}; detach each with `clusterctl vm set {vm} --remove-disk NUMBER`, which keeps the file. "
+    DisksMovedLater(vm, volume, disks)
+        "the cluster's record lists outdated files, because the disks have since moved to {disks}. Add any missing volume, and recreate the VM from the current files: clusterctl vm delete {vm} --keep-disks && clusterctl cluster recover --scan {volume}"
+    DisksAbandonedLater(vm)
+        "the cluster's record is outdated, because the VM has since been deleted or has moved to another cluster. To remove the record, run: clusterctl vm delete {vm} --keep-disks. To use the files that it left behind, run: clusterctl vm set {vm} --accept-disks"
+    HeldUnfencedAndOutdated(vm, mismatch)
+        "{vm} is on a volume of fence class none, so first make sure that it runs on no old host. Also, {mismatch}"
     DiskMayExist(path, volume)
         "{path} on {volume} may have been created after the state from which the cluster was recovered; start the VM once, or run: clusterctl cluster upgrade finalize"
 

@@ -57,7 +57,7 @@ impl ClusterState {
         let is_copy = |at: usize| {
             self.is_shared(volume)
                 && defined.get(at).is_some_and(|it| volume_of(it).is_none())
-                && wanted.get(at).is_some_and(|it| !is_defined(it))
+                && (wanted.get(at)).is_some_and(|it| it.volume != volume && !is_defined(it))
         };
         let added = defined.iter().enumerate().filter(|&(at, disk)| {
             let has_file = match is_on(disk, volume) {

@@ -1,12 +1,14 @@
 //! Tests the records of a recovered cluster. `remote/tests/stale_records.rs` tests those of moves between clusters.
 
 use crate::cluster::alert;
-use crate::ids::{NodeId, Token, VmId, VolumeId};
+use crate::ids::{Incarnation, NodeId, Token, VmId, VolumeId};
 use crate::replicated::command::Command;
 use crate::replicated::command::operations::OperationCommand;
 use crate::replicated::state::operations::Task;
 use crate::replicated::state::remotes::Share;
-use crate::replicated::state::{DefinedDisk, Desired, DiskSource, DiskSpec, VolumeListing};
+use crate::replicated::state::{
+    DefinedDisk, Desired, DiskSource, DiskSpec, FenceClass, VolumeListing,
+};
 use crate::scheduling::failover;
 use crate::scheduling::fleet::Observed;
 use crate::testing::{World, disk, name, spec};
@@ -251,8 +253,12 @@ fn level_3_refuses_to_propose_a_release_until_a_start_or_the_next_level() {
 
 #[test]
 fn another_clusters_copy_of_a_disk_is_no_difference() {
-    for is_shared in [true, false] {
+    // A move between clusters copies no disk that is on the shared volume itself.
+    for (is_shared, is_copied) in [(true, true), (true, false), (false, true)] {
         let mut scene = recovered(4);
+        if is_copied {
+            scene.world.state.vms.get_mut(&scene.vm).unwrap().disks[1].volume = scene.other;
+        }
         let volume = scene.world.volume();
         if is_shared {
             let share = Share::Lent(["b".to_owned()].into());
@@ -264,6 +270,31 @@ fn another_clusters_copy_of_a_disk_is_no_difference() {
         }
         let report = scene.world.state.compare_volume(volume, &listing);
         scene.world.done(report);
-        assert_eq!(scene.world.vm(scene.vm).is_held(), !is_shared);
+        assert_eq!(
+            scene.world.vm(scene.vm).is_held(),
+            !(is_shared && is_copied)
+        );
     }
+}
+
+#[test]
+fn the_disks_of_an_unfenced_vm_are_corrected_before_they_are_accepted() {
+    let mut world = World::with_fence(3, 1_024, FenceClass::None);
+    let vm = world.running("db", 64, NodeId(2));
+    let (token, other) = (world.token(vm), world.volume());
+    world.done(Command::DisksMade { vm, token });
+    world.recover();
+    world.register(NodeId(2), Incarnation(1), 1_024);
+    let mut scene = Scene { world, vm, other };
+    scene.compare(&[scene.path(0), "added.raw".into()]);
+    let reason = scene.world.state.hold_reason(scene.world.vm(vm));
+    let reason = crate::worded(&reason.unwrap());
+    assert!(
+        reason.contains("no old host") && reason.contains("lacks shared:added.raw"),
+        "{reason}"
+    );
+    let correction = scene.define(vec![scene.own_disk(0), disk("added")]);
+    scene.world.done(correction);
+    assert!(scene.world.vm(vm).is_held());
+    assert_eq!(scene.world.vm(vm).disks.len(), 2);
 }

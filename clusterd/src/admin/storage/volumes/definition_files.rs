@@ -3,12 +3,15 @@
 //! A definition is the private file `.baton-vms/UUID.json`. One that names a disk file unknown to this cluster is never
 //! removed: after a restore from an older backup, or in a new cluster, it is all that is left of its VM. Nor is one
 //! replaced while its VM's record may be older.
+//!
+//! Files in the trash keep their names, so a restored record would take them for its VM's current disks. Their
+//! definition therefore stays as long as they do, and is marked as [`Superseded`].
 
 use std::collections::BTreeMap;
 use std::io;
 
 use cluster_model::replicated::level::IDENTITY;
-use cluster_model::replicated::state::{DefinedDisk, VolumeListing};
+use cluster_model::replicated::state::{DefinedDisk, TrashOrigin, VolumeListing};
 use cluster_model::storage::owner::OwnerRecord;
 use cluster_model::{ClusterState, Leftover, Name, Token, Vm, Volume};
 use proto::admin::vm_spec::Boot;
@@ -37,6 +40,17 @@ pub struct Stored {
     /// Absent below level 4, and on volumes that cannot be shared.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<OwnerRecord>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    superseded: Option<Superseded>,
+}
+
+/// The fate of a VM whose files on this volume went to the trash.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+enum Superseded {
+    Deleted,
+    /// The VM's current disks; none if it has left the cluster.
+    Moved(Vec<DefinedDisk>),
 }
 
 impl Stored {
@@ -49,6 +63,7 @@ impl Stored {
         Stored {
             name: vm.name.to_string(),
             owner: state.next_owner_record(vm, volume, None),
+            superseded: None,
             volumes: volumes
                 .map(|volume| (volume.name.to_string(), volume.uuid.clone()))
                 .collect(),
@@ -64,7 +79,13 @@ impl Stored {
         state.volumes.values().find(|volume| volume.uuid == *uuid)
     }
 
+    /// The VM's disks, as far as this file knows.
     fn disks(&self) -> Vec<DefinedDisk> {
+        match &self.superseded {
+            Some(Superseded::Deleted) => return Vec::new(),
+            Some(Superseded::Moved(disks)) => return disks.clone(),
+            None => {}
+        }
         let disks = self.spec.disks.iter().map(|disk| DefinedDisk {
             volume_name: disk.volume.clone(),
             volume_uuid: self.volumes.get(&disk.volume).cloned().unwrap_or_default(),
@@ -97,6 +118,54 @@ impl Stored {
         (old != Some(&new)).then_some(new)
     }
 
+    /// Lists the names of its disk files on a volume.
+    fn paths_on<'a>(&'a self, volume: &'a Volume) -> impl Iterator<Item = &'a String> {
+        let disks = self.spec.disks.iter();
+        let disks = disks.filter(|disk| self.volumes.get(&disk.volume) == Some(&volume.uuid));
+        disks.map(|disk| &disk.path)
+    }
+
+    fn describes(&self, vm: &Vm) -> bool {
+        self.spec.uuid == Some(vm.uuid().to_string())
+    }
+
+    /// Returns the file to write after the VM has left this volume or this cluster, unless this one is current.
+    fn after_departure(&self, state: &ClusterState, volume: &Volume) -> Option<Stored> {
+        let mut new = self.clone();
+        if let Some(record) = &self.owner {
+            if let Some(owner) = state.handed_over(volume.id, record) {
+                new.owner = Some(owner);
+                return Some(new);
+            }
+            if !state.is_own(record) {
+                return None;
+            }
+        }
+        let fate = self.paths_on(volume).find_map(|path| {
+            let left = state.leftovers.get(&Leftover::key(volume.id, path))?;
+            match left.trash.as_ref()?.origin {
+                TrashOrigin::DeletedVm { .. } => Some(Superseded::Deleted),
+                TrashOrigin::MovedDisk { .. } => Some(Superseded::Moved(Vec::new())),
+                TrashOrigin::DeletedFile => None,
+            }
+        })?;
+        // A deleted VM may have been restored from a backup, onto another volume.
+        new.superseded = Some(match state.vms.values().find(|vm| self.describes(vm)) {
+            Some(vm) => Superseded::Moved(Stored::of(state, vm, volume).disks()),
+            None => fate,
+        });
+        (new != *self).then_some(new)
+    }
+
+    /// Whether it describes files that are outdated, or that an unfinished move is about to put into the trash.
+    fn marks_old_files(&self, state: &ClusterState, volume: &Volume, files: &FileSizes) -> bool {
+        let mut existing = self.paths_on(volume).filter(|it| files.contains_key(*it));
+        existing.any(|path| match state.disk_user(volume.id, path) {
+            Some(vm) => self.describes(vm),
+            None => self.superseded.is_some(),
+        })
+    }
+
     /// Whether the definition of a VM that this cluster does not have can be removed.
     fn is_obsolete(&self, state: &ClusterState, volume: &Volume, files: &FileSizes) -> bool {
         let recorded = self.owner.iter().flat_map(|record| &record.files);
@@ -104,6 +173,7 @@ impl Stored {
         match &self.owner {
             Some(record) if !state.is_own(record) => existing.next().is_none(),
             _ if self.is_needed(state, volume, files) => false,
+            _ if self.marks_old_files(state, volume, files) => false,
             // A recovery forgets the unused files on a shared volume, and only this record then says whose they are.
             _ => {
                 !state.is_shared(volume.id)
@@ -115,7 +185,8 @@ impl Stored {
     /// Whether the volume has one of its disk files that this cluster does not account for.
     pub fn is_needed(&self, state: &ClusterState, volume: &Volume, files: &FileSizes) -> bool {
         let mut unused = self.unused_files(state, volume, files);
-        unused.any(|path| !self.was_detached(state, volume, path))
+        // An outdated record that is deleted leaves kept files, which the scan must not take for current ones.
+        unused.any(|path| self.superseded.is_some() || !self.was_detached(state, volume, path))
     }
 
     /// Lists its disk files on the volume that no VM uses, and that have not been deleted.
@@ -125,9 +196,7 @@ impl Stored {
         volume: &'a Volume,
         files: &'a FileSizes,
     ) -> impl Iterator<Item = &'a String> {
-        let disks = self.spec.disks.iter();
-        let disks = disks.filter(|disk| self.volumes.get(&disk.volume) == Some(&volume.uuid));
-        disks.map(|disk| &disk.path).filter(|path| {
+        self.paths_on(volume).filter(|path| {
             let left = state.leftovers.get(&Leftover::key(volume.id, path));
             files.contains_key(*path)
                 && state.disk_user(volume.id, path).is_none()
@@ -162,6 +231,16 @@ impl Stored {
             Some(Boot::Linux(_)) | None => {}
         }
         let mut problems = Vec::new();
+        if let Some(Superseded::Moved(disks)) = &self.superseded {
+            let place = disks
+                .first()
+                .map_or("another cluster or were deleted".into(), |disk| {
+                    format!("volume {}, which you can scan", disk.volume_name)
+                });
+            problems.push(format!(
+                "these files are outdated, because the disks moved to {place}. To use them anyway, run `volume adopt`, and attach them with: clusterctl vm create --disk VOLUME:existing:FILE"
+            ));
+        }
         for disk in &mut spec.disks {
             let Some(volume) = self.volume(state, &disk.volume) else {
                 problems.push(format!(
@@ -243,7 +322,7 @@ pub(super) fn unattached(
 ) -> Vec<VolumeFile> {
     let mut unattached = Vec::new();
     for (name, vm) in existing_vms(state) {
-        let Some(definition) = stored.get(&name) else {
+        let Some(definition) = stored.get(&name).filter(|it| it.superseded.is_none()) else {
             continue;
         };
         for path in definition.unused_files(state, volume, files) {
@@ -311,19 +390,18 @@ pub async fn update(
         true => file_sizes(broker, state, volume).await?,
         false => FileSizes::new(),
     };
-    let handed_over = |it: &Stored| state.handed_over(volume.id, it.owner.as_ref()?);
+    let after_departure = |it: &Stored| it.after_departure(state, volume);
     let is_obsolete = |it: &Stored| it.is_obsolete(state, volume, &disks);
     for name in others {
-        if !is_obsolete(&stored[&name]) && handed_over(&stored[&name]).is_none() {
+        if !is_obsolete(&stored[&name]) && after_departure(&stored[&name]).is_none() {
             continue;
         }
-        let Some(mut current) = reread(&files, stored, &name).await? else {
+        let Some(current) = reread(&files, stored, &name).await? else {
             continue;
         };
-        if let Some(owner) = handed_over(&current) {
-            current.owner = Some(owner);
-            definitions::write(&files, &name, &current, writer).await?;
-            stored.insert(name, current);
+        if let Some(new) = after_departure(&current) {
+            definitions::write(&files, &name, &new, writer).await?;
+            stored.insert(name, new);
         } else if is_obsolete(&current) {
             definitions::remove(&files, &name).await?;
             stored.remove(&name);
