@@ -145,6 +145,9 @@ fn attempt(options: &Options, deck: &Deck, fast_leases: bool) -> anyhow::Result<
             "this build has no `backup` command",
         );
     }
+    if !world.features.trash {
+        skip(&mut world, &["undelete"], "this build has no trash");
+    }
     match run_steps(&mut world, options, deck) {
         Ok(steps) => Ok(format!(
             "lifecycle seed {}: {steps} steps passed in {:.0} s, with {} comparisons and {} documented refusals",

@@ -76,6 +76,7 @@ const BASIC: &[Action] = &[
 /// The additional actions of an extended run.
 const EXTENDED: &[Action] = &[
     action("trim", 2, World::trim),
+    action("undelete", 1, World::undelete),
     action("change-nic", 2, World::change_nic),
     action("step-clock", 1, World::step_clock),
     action("schedule", 1, World::schedule),

@@ -106,10 +106,10 @@ pub fn find(vm: &Vm, line: &str, message: &str) -> Option<&'static Refusal> {
     })
 }
 
-/// Whether a resize was recorded, and waits for the administrator as `how-to/disaster-recovery.md` says.
+/// Whether a resize or a new disk was recorded, and waits for the administrator as `how-to/disaster-recovery.md` says.
 pub fn awaits_accepted_disks(vm: &Vm, line: &str, message: &str) -> bool {
     vm.pending.contains(&Pending::Recovery)
-        && line.starts_with("vm resize")
+        && (line.starts_with("vm resize") || line.contains("--add-disk"))
         && message.contains("is saved, but")
         && message.contains("--accept-disks")
 }

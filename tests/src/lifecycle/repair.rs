@@ -84,7 +84,9 @@ impl World {
                 fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
             let stored: Value = serde_json::from_slice(&stored)?;
             ensure!(
-                stored["name"] == view["name"] && disks(&stored) == disks(view),
+                stored["name"] == view["name"]
+                    && stored["superseded"].is_null()
+                    && disks(&stored) == disks(view),
                 "{} does not define {} with {:?}: {stored}",
                 path.display(),
                 view["name"],
@@ -99,6 +101,7 @@ impl World {
         (self.is_disturbed, self.sites.is_paired) = (true, false);
         self.cluster.add_directory(LOCAL_VOLUME, Some(NODES[0]))?;
         self.cluster.wait_until_healthy()?;
+        self.set_trash_retention("0")?;
         self.pair()?;
         self.wait_for_comparisons()?;
         self.resolve_moves(inventory)?;

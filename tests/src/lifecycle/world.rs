@@ -84,6 +84,7 @@ pub struct Features {
     pub take_over: bool,
     /// The disks of a stopped VM are created and grown by the command that asks for it.
     pub prepared_disks: bool,
+    pub trash: bool,
 }
 
 /// The target of a kill.
@@ -131,6 +132,7 @@ impl World {
             backup_commands: client.supports("backup", "prune")?,
             take_over: client.supports("cluster recover", "--from")?,
             prepared_disks: client.supports("vm", "prepare")?,
+            trash: client.supports("volume", "trash")?,
         };
         let mut world = World {
             setup,

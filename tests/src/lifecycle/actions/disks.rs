@@ -201,6 +201,14 @@ impl World {
             if !vm.running {
                 self.defer(name, Pending::Resize);
             }
+            if self.features.prepared_disks {
+                let view = self.cluster.client.query(&format!("vm show {name}"))?;
+                let found = self.disk_file(&view["disks"][disk])?.metadata()?.len();
+                ensure!(
+                    found == size_bytes as u64,
+                    "the resize returned at {found} bytes: {view}"
+                );
+            }
         }
         Ok(())
     }

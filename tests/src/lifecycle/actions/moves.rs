@@ -171,6 +171,7 @@ impl World {
         self.at_other(World::take_inventory)?;
         self.cluster.client.note(format!("kill {PEER}"));
         let Site { cluster, model } = self.sites.other.take().context("there is no peer")?;
+        let lost_folder = cluster.folder.clone();
         drop(cluster);
         self.cluster.arm("")?;
 
@@ -194,7 +195,9 @@ impl World {
         self.accept_record(&name)?;
         self.start_peer()?;
         self.delete_unused_files()?;
-        self.check_history(&name)
+        self.check_history(&name)?;
+        // The lost peers of a long run would take gigabytes.
+        Ok(std::fs::remove_dir_all(lost_folder)?)
     }
 
     /// Stalls a move to the peer, which then changes the VM. Returns the move's ID, and the VM that a take-back yields.

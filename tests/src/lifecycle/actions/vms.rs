@@ -119,6 +119,36 @@ impl World {
         Ok(())
     }
 
+    /// Deletes a VM into the trash and restores it. A cluster backup from between the two lists live disks as deleted.
+    pub fn undelete(&mut self) -> anyhow::Result<()> {
+        self.at_either(|world| {
+            let name = world.any_vm()?;
+            world.compare(&name)?;
+            let mut vm = world.vm(&name).clone();
+            world.set_trash_retention("3d")?;
+            world.discard_vm(&name)?;
+            if world.one_in(2) {
+                world.save_state()?;
+            }
+            let restore = format!("volume trash restore --vm {name}");
+            world.cluster.client.run(&restore)?;
+            vm.snapshots.clear();
+            world.model.vms.insert(name.clone(), vm);
+            world.set_trash_retention("0")?;
+            world.write_to(&name)?;
+            world.check_history(&name)
+        })
+    }
+
+    /// The trash is normally off, so that a wrong deletion shows at once. Turning it off also empties it.
+    pub fn set_trash_retention(&self, time: &str) -> anyhow::Result<()> {
+        if self.features.trash {
+            let line = format!("cluster set trash_retention_s={time}");
+            self.cluster.client.run(&line)?;
+        }
+        Ok(())
+    }
+
     pub fn rename(&mut self) -> anyhow::Result<()> {
         let (old, new) = (self.any_vm()?, self.unused_name());
         self.cluster.client.run(&format!("vm rename {old} {new}"))?;
