@@ -161,6 +161,10 @@ async fn revert_without_a_snapshot_file_fails_and_can_be_cancelled() -> anyhow::
     cluster.does("-y vm snapshot revert db first").await?;
     let cancel = "vm snapshot revert db --cancel";
     cluster.refuses("vm start db", cancel).await?;
+    // The log counts a revert as begun once its VM is placed.
+    cluster.refuses(cancel, "vm set db --accept-disks").await?;
+    cluster.does("vm stop db").await?;
+    cluster.does("vm set db --accept-disks").await?;
     cluster.does(cancel).await?;
     for snapshot in ["first", "second"] {
         cluster

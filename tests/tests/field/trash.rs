@@ -268,10 +268,9 @@ async fn restored_cluster_starts_no_vm_from_the_trash() -> anyhow::Result<()> {
     for advice in cluster.vm("moved").await?.held.split("clusterctl ").skip(1) {
         let command = format!("-y {}", advice.trim_end_matches(" && "));
         if command.contains("--scan") {
-            let old_volume = "-y cluster recover --scan vol-a";
-            cluster
-                .refuses(old_volume, "these files are outdated")
-                .await?;
+            let old_volume = ["-y", "cluster", "recover", "--scan", "vol-a"];
+            let scanned = cluster.ctl(&old_volume).await?.out;
+            ensure_data!(scanned.contains("these files are outdated"), "{scanned}");
         }
         cluster.does(&command).await?;
     }
