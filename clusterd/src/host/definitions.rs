@@ -158,14 +158,29 @@ pub(crate) async fn owners_on<'s>(
 }
 
 /// Replaces the owner in an existing definition.
-pub(crate) async fn set_owner(files: &VolumeFiles, record: OwnerRecord) -> io::Result<()> {
+pub(crate) async fn set_owner(
+    files: &VolumeFiles,
+    record: OwnerRecord,
+    state: &ClusterState,
+) -> io::Result<()> {
     let name = file_name(record.vm);
     let Some(mut stored) = read::<Owned>(files, &name).await? else {
         return Ok(());
     };
-    let writer = format!("{}-owner", record.cluster);
+    let cluster = state.cluster.as_ref().map_or("", |cluster| &cluster.id);
+    let writer = format!("{cluster}-owner");
     stored.owner = Some(record);
     write(files, &name, &stored, &writer).await
+}
+
+/// Replaces the records that still name this cluster as the owner of a VM that has moved away.
+pub(crate) async fn hand_over(broker: &Broker, state: &ClusterState, vm: &Vm) -> io::Result<()> {
+    for (volume, stored) in owners_of(broker, state, vm).await? {
+        if let Some(record) = state.handed_over(volume.id, &stored) {
+            set_owner(&VolumeFiles::new(broker, state, volume), record, state).await?;
+        }
+    }
+    Ok(())
 }
 
 /// The reason that this cluster may not use a VM's files.
@@ -209,7 +224,7 @@ pub(crate) async fn confirm_owner(
     for (volume, record) in &records {
         if let Some(own) = state.owner_update(vm, volume, record) {
             let files = VolumeFiles::new(broker, state, volume);
-            let written = match set_owner(&files, own).await {
+            let written = match set_owner(&files, own, state).await {
                 // The VM must be able to start, or to be deleted. Its definition returns when there is space.
                 Err(error) if error.kind() == io::ErrorKind::StorageFull => {
                     remove(&files, &file_name(vm.uuid())).await

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cluster_model::remote::Request;
 use cluster_model::remote::protocol::{self, Outgoing};
+use cluster_model::remote::{ExportState, Request};
 use cluster_model::{ClusterState, MigrationId};
 use host_util::failpoint;
 use tokio::task::JoinSet;
@@ -100,11 +100,27 @@ async fn send_once(
     };
     if is_decision && response.is_ok() {
         failpoint::reach("remote.before_forget").await?;
+        record_handover(member, outgoing).await;
     }
     if let Some(command) = protocol::outcome(&member.state(), outgoing, response) {
         member.log.propose_own(command).await?;
     }
     Ok(())
+}
+
+/// Names the new owner on the storage before this log forgets a committed move. Otherwise this cluster would take the
+/// files for its own orphans until the destination has written its record.
+async fn record_handover(member: &Member, outgoing: &Outgoing) {
+    let state = member.state();
+    let export = outgoing
+        .migration
+        .and_then(|id| state.remotes.exports.get(&id));
+    // A failure must not block the move, because the volume may be full. The destination writes the record too.
+    if let Some(ExportState::Committed { vm, .. }) = export.map(|it| &it.state)
+        && let Err(error) = definitions::hand_over(&member.host.broker, &state, vm).await
+    {
+        tracing::warn!(vm = %vm.name, %error, "cannot record the new owner of a moved VM");
+    }
 }
 
 /// Checks the owner of an offered VM, because a drain's moves do not pass through the API.

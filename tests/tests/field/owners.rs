@@ -15,8 +15,10 @@ const CLAIM: &str = "vm export db --run true";
 async fn is_recorded(pair: &Pair, owner: usize) -> anyhow::Result<()> {
     let remote = pair.0[1 - owner].does("-o json remote list").await?;
     let look = async || {
-        let mut files = std::fs::read_dir(pair.0[0].local.nfs_root().join(".baton-vms"))?;
-        let json = std::fs::read(files.next().context("a definition")??.path())?;
+        let files = std::fs::read_dir(pair.0[0].local.nfs_root().join(".baton-vms"))?;
+        let mut files = files.flatten().map(|file| file.path());
+        let definition = files.find(|file| file.extension().is_some_and(|it| it == "json"));
+        let json = std::fs::read(definition.context("a definition")?)?;
         let json: serde_json::Value = serde_json::from_slice(&json)?;
         let cluster = json["owner"]["cluster"].as_str().context("an owner")?;
         Ok(remote.contains(cluster).then_some(()))

@@ -52,7 +52,7 @@ impl RemotesService {
                 && let Some(record) = state.record_to_forget(vm, volume, &stored)
             {
                 let files = VolumeFiles::new(&broker, state, volume);
-                definitions::set_owner(&files, record)
+                definitions::set_owner(&files, record, state)
                     .await
                     .map_err(failed)?;
             }
@@ -121,7 +121,7 @@ impl RemotesService {
                 since,
                 ..record
             };
-            let written = definitions::set_owner(&files, own).await;
+            let written = definitions::set_owner(&files, own, &state).await;
             written.map_err(|error| unreadable(volume, &error))?;
         }
         Ok(Done { log_index: index.0 })
