@@ -21,7 +21,7 @@ const LOG_TARGET: &str = "clusterd::admin::volumes::definition_files";
 const DIRECTORY: &str = ".baton-vms";
 
 /// The time limit for reading the records of one VM, which delays its start as a claim does.
-const OWNER_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const OWNER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A definition of any release, of which only the owner is parsed.
 #[derive(Deserialize, Serialize)]
@@ -163,24 +163,26 @@ pub(crate) async fn set_owner(
     record: OwnerRecord,
     state: &ClusterState,
 ) -> io::Result<()> {
-    let name = file_name(record.vm);
+    change_owner(files, record.vm, state, |_| Some(record)).await
+}
+
+/// Replaces the owner in an existing definition, if `change` returns a new one.
+pub(crate) async fn change_owner(
+    files: &VolumeFiles,
+    vm: VmUuid,
+    state: &ClusterState,
+    change: impl FnOnce(Option<OwnerRecord>) -> Option<OwnerRecord>,
+) -> io::Result<()> {
+    let name = file_name(vm);
     let Some(mut stored) = read::<Owned>(files, &name).await? else {
         return Ok(());
     };
-    let cluster = state.cluster.as_ref().map_or("", |cluster| &cluster.id);
-    let writer = format!("{cluster}-owner");
-    stored.owner = Some(record);
-    write(files, &name, &stored, &writer).await
-}
-
-/// Replaces the records that still name this cluster as the owner of a VM that has moved away.
-pub(crate) async fn hand_over(broker: &Broker, state: &ClusterState, vm: &Vm) -> io::Result<()> {
-    for (volume, stored) in owners_of(broker, state, vm).await? {
-        if let Some(record) = state.handed_over(volume.id, &stored) {
-            set_owner(&VolumeFiles::new(broker, state, volume), record, state).await?;
-        }
+    stored.owner = change(stored.owner);
+    if stored.owner.is_none() {
+        return Ok(());
     }
-    Ok(())
+    let cluster = state.cluster.as_ref().map_or("", |cluster| &cluster.id);
+    write(files, &name, &stored, &format!("{cluster}-owner")).await
 }
 
 /// The reason that this cluster may not use a VM's files.

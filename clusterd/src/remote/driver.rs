@@ -9,13 +9,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cluster_model::remote::protocol::{self, Outgoing};
-use cluster_model::remote::{ExportState, Request};
+use cluster_model::remote::{ExportState, Request, Response};
 use cluster_model::{ClusterState, MigrationId};
 use host_util::failpoint;
 use tokio::task::JoinSet;
 
 use super::client::exchange;
-use crate::host::definitions;
+use crate::host::definitions::{self, OWNER_TIMEOUT};
+use crate::host::volume_files::VolumeFiles;
 use crate::member::{Member, NodeHandle};
 
 /// The pause before a request is repeated, and between checks of this node's role.
@@ -100,6 +101,8 @@ async fn send_once(
     };
     if is_decision && response.is_ok() {
         failpoint::reach("remote.before_forget").await?;
+    }
+    if is_decision && matches!(response, Ok(Response::Acknowledged)) {
         record_handover(member, outgoing).await;
     }
     if let Some(command) = protocol::outcome(&member.state(), outgoing, response) {
@@ -115,11 +118,20 @@ async fn record_handover(member: &Member, outgoing: &Outgoing) {
     let export = outgoing
         .migration
         .and_then(|id| state.remotes.exports.get(&id));
-    // A failure must not block the move, because the volume may be full. The destination writes the record too.
-    if let Some(ExportState::Committed { vm, .. }) = export.map(|it| &it.state)
-        && let Err(error) = definitions::hand_over(&member.host.broker, &state, vm).await
-    {
-        tracing::warn!(vm = %vm.name, %error, "cannot record the new owner of a moved VM");
+    let Some(ExportState::Committed { vm, .. }) = export.map(|it| &it.state) else {
+        return;
+    };
+    let volumes = state.recording_volumes(vm).into_iter();
+    for volume in volumes.filter(|volume| state.is_shared(volume.id)) {
+        let files = VolumeFiles::new(&member.host.broker, &state, volume);
+        // The VM may be taken back during the read.
+        let handed_over = |stored: Option<_>| member.state().handed_over(volume.id, &stored?);
+        let write = definitions::change_owner(&files, vm.uuid(), &state, handed_over);
+        let written = tokio::time::timeout(OWNER_TIMEOUT, write).await;
+        // A full volume must not block the move. The destination writes the record too.
+        if let Err(error) = written.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+            tracing::warn!(vm = %vm.name, volume = %volume.name, %error, "cannot record the new owner of a moved VM");
+        }
     }
 }
 

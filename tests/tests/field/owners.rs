@@ -11,18 +11,23 @@ use super::{alert, recovery};
 const CREATE: &str = "vm create db --memory 32 --working-set 1 --dirty-rate 1 --disk vol-a:4MiB";
 const CLAIM: &str = "vm export db --run true";
 
-/// Waits until the shared volume names this cluster as the owner of its only VM.
+/// Reads the cluster that the shared volume names as the owner of its only VM.
+fn recorded_owner(pair: &Pair) -> anyhow::Result<String> {
+    let files = std::fs::read_dir(pair.0[0].local.nfs_root().join(".baton-vms"))?;
+    let mut files = files.flatten().map(|file| file.path());
+    let definition = files.find(|file| file.extension().is_some_and(|it| it == "json"));
+    let json = std::fs::read(definition.context("a definition")?)?;
+    let json: serde_json::Value = serde_json::from_slice(&json)?;
+    Ok(json["owner"]["cluster"]
+        .as_str()
+        .context("an owner")?
+        .into())
+}
+
+/// Waits until this cluster is the recorded owner.
 async fn is_recorded(pair: &Pair, owner: usize) -> anyhow::Result<()> {
     let remote = pair.0[1 - owner].does("-o json remote list").await?;
-    let look = async || {
-        let files = std::fs::read_dir(pair.0[0].local.nfs_root().join(".baton-vms"))?;
-        let mut files = files.flatten().map(|file| file.path());
-        let definition = files.find(|file| file.extension().is_some_and(|it| it == "json"));
-        let json = std::fs::read(definition.context("a definition")?)?;
-        let json: serde_json::Value = serde_json::from_slice(&json)?;
-        let cluster = json["owner"]["cluster"].as_str().context("an owner")?;
-        Ok(remote.contains(cluster).then_some(()))
-    };
+    let look = async || Ok(remote.contains(&recorded_owner(pair)?).then_some(()));
     pair.0[0].wait("the owner record", look).await
 }
 
@@ -156,6 +161,24 @@ async fn the_scan_recovers_own_vms_and_those_of_a_lost_host() -> anyhow::Result<
         west.does("-y vm forget db").await?;
         ensure!(east.vm("db").await?.token == token);
         pair.has_files([1, 0]).await
+    };
+    let outcome = outcome.await;
+    pair.finish(outcome)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_move_ends_only_after_the_new_owner_is_recorded() -> anyhow::Result<()> {
+    let pair = standalone_hosts().await?;
+    let outcome = async {
+        pair.share().await?;
+        pair.0[0].does(&format!("{CREATE} --no-start")).await?;
+        is_recorded(&pair, 0).await?;
+        for from in [0, 1].repeat(3) {
+            let source = recorded_owner(&pair)?;
+            pair.send(from, "db", "").await?;
+            ensure!(recorded_owner(&pair)? != source);
+        }
+        Ok(())
     };
     let outcome = outcome.await;
     pair.finish(outcome)
