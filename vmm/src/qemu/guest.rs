@@ -484,7 +484,8 @@ impl QemuGuest {
         while !self.try_reset()? {
             self.ask("migrate_cancel", Value::Null)?;
             let begun = Instant::now();
-            while *self.sending.borrow() {
+            // `sending` stays set until the engine drops its lanes, and the engine waits for this reset.
+            while !self.migration.borrow().is_over() {
                 if begun.elapsed() > COMMAND_TIMEOUT {
                     return Err("QEMU did not cancel its migration".into());
                 }

@@ -64,6 +64,8 @@ async fn a_revision_survives_clone_restore_and_apply() -> anyhow::Result<()> {
     }
     let raised = cluster.does("vm set pc --hardware-revision 2").await?;
     ensure!(raised.contains("next start"), "{raised}");
+    // The guest reboots at 20, which could cancel the migration.
+    counter::counts_beyond(&cluster, VM, 20).await?;
     cluster.does("vm migrate pc --to n2").await?;
     ensure!(command_line(&cluster, "n2")?.contains("hpet=on"));
     Ok(())

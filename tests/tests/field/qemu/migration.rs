@@ -6,10 +6,12 @@ use nix::unistd::Pid;
 use proto::admin::{MigrationState, MigrationView, Transport, VmState};
 use tests::cluster::faults::kill;
 use tests::cluster::{Setup, TestCluster};
+use tests::counter;
 use tests::loopback::Contents;
 use tests::pc::worker_or_skip;
 use tests::writer::{Hypervisor, Writer};
 
+use super::hosts::patient;
 use super::{VM, boot, cluster, wait_working};
 
 const MIB: u64 = 1 << 20;
@@ -264,4 +266,37 @@ async fn a_busy_guest_migrates_only_with_throttling() -> anyhow::Result<()> {
     let view = migrate(&cluster, options).await?;
     ensure!(view.why_stopped_copying.contains("throttled"), "{view:?}");
     Ok(())
+}
+
+#[ignore = "migrates 30 times: .ci/long qemu"]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_guest_that_reboots_at_the_switchover_is_not_restarted() -> anyhow::Result<()> {
+    if !tests::all_or_skip("reboots_at_the_switchover") {
+        return Ok(());
+    }
+    let (cluster, folder) = (TestCluster::start(patient()).await?, tempfile::tempdir()?);
+    let (once, often) = ("cmp dword ptr [0x8000], 20", "test dword ptr [0x8000], 15");
+    let source = include_str!("../../../src/counter.s").replace(once, often);
+    let image = counter::boot_disk(folder.path(), &source)?;
+    cluster
+        .does(&format!("image import {} --volume vol-a", image.display()))
+        .await?;
+    cluster
+        .does("vm create pc --firmware bios --memory 64 --disk vol-a:1MiB:counter")
+        .await?;
+    for _ in 0..30 {
+        let is_on_first = cluster.wait_running(VM).await?.node == "n1";
+        let id = cluster
+            .begin_migration(VM, if is_on_first { "n2" } else { "n1" })
+            .await?;
+        // A reboot at the switchover aborts the migration.
+        cluster.wait_migration(&id).await?;
+        let events = cluster.does("events").await?;
+        ensure!(!events.contains("restarts for a reboot"), "{events}");
+    }
+    let counted = counter::counted(&cluster, VM).await?;
+    ensure!(counted.boots > 2, "{counted:?}");
+    counter::counts_beyond(&cluster, VM, counted.number)
+        .await
+        .map(drop)
 }
