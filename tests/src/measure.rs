@@ -56,7 +56,7 @@ pub fn run_watched(
 }
 
 /// The peak resident memory of a process, unless it has exited.
-fn peak_mib(pid: i32) -> Option<f64> {
+pub fn peak_mib(pid: i32) -> Option<f64> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let kib = status
         .lines()

@@ -39,6 +39,8 @@ enum Bench {
     Storage,
     /// NBD overhead, compared with direct access and `qemu-nbd`; needs no KVM.
     Nbd,
+    /// The LUN layout compared with direct I/O, and the scan of a 16 TiB LUN; needs root and 3 GiB of disk space.
+    Lun,
     /// QEMU VMs compared with plain QEMU: start, downtime, stream, freeze, disk (the last needs root).
     Guest,
     /// Backup and restore compared with `qemu-img convert`, their memory use, and the cost of snapshots for writes.
@@ -69,6 +71,7 @@ pub fn run(args: &BenchArgs) -> anyhow::Result<()> {
         Bench::Pack => return standalone("bench-pack", &args.args),
         Bench::Plan => "bench-plan",
         Bench::Nbd => return standalone("bench-nbd", &args.args),
+        Bench::Lun => return standalone("bench-lun", &args.args),
         Bench::NfsTls => "bench-nfs-tls",
         Bench::Storage => "bench-storage",
     };

@@ -1,0 +1,121 @@
+//! Follows the links between a file's records, and verifies them.
+//!
+//! A writer only adds entries to the last record, and links a successor once that record is full. Another host can
+//! therefore bring its copy of the map up to date from the end of the chain.
+
+use std::collections::BTreeMap;
+
+use crate::error::{Damage, Defect, LunError, Result};
+use crate::geometry::Segment;
+use crate::lun::{Lun, Stored};
+use crate::map::BlockMap;
+use crate::record::{FileId, Record, Role};
+
+/// A pool's segments are mostly adjacent, so one request often finds several records of a file.
+const READ_AHEAD_RECORDS: u32 = 32;
+
+/// The map of a file, which may be marked as deleted.
+pub(crate) struct Chain {
+    pub map: BlockMap,
+    /// The record of the last segment.
+    pub tail: Record,
+}
+
+impl Chain {
+    pub(crate) fn load(lun: &Lun, file: FileId) -> Result<Chain> {
+        let head = lun.read_head(file)?;
+        let mut chain = Chain {
+            map: BlockMap::new(head.block_size, file.head),
+            tail: Record::empty(file, head.role.clone(), head.block_size),
+        };
+        chain.follow(lun, head)?;
+        Ok(chain)
+    }
+
+    /// Adds the blocks that the file's writer has recorded since the last call.
+    pub(crate) fn refresh(&mut self, lun: &Lun) -> Result<()> {
+        match self.reread_tail(lun)? {
+            Some(tail) => self.follow(lun, tail),
+            None => Chain::load(lun, self.tail.file).map(|chain| *self = chain),
+        }
+    }
+
+    /// Returns `None` if a power loss has undone an unflushed link or entry that this host had seen.
+    pub(crate) fn reread_tail(&self, lun: &Lun) -> Result<Option<Record>> {
+        let last = self.map.last_segment();
+        if let Role::Extension { previous } = self.tail.role
+            && lun.read_record(previous)?.and_then(|it| it.next) != Some(last)
+        {
+            return Ok(None);
+        }
+        Ok(lun.read_record(last)?.filter(|record| {
+            let mut slots = self.tail.slots.iter().zip(&record.slots);
+            record.file == self.tail.file
+                && slots.all(|(known, now)| known.is_none() || known == now)
+        }))
+    }
+
+    /// Takes a newer version of the last record, and all its successors.
+    fn follow(&mut self, lun: &Lun, tail: Record) -> Result<()> {
+        let mut ahead = BTreeMap::from([(self.map.last_segment(), Ok(Some(tail)))]);
+        loop {
+            let segment = self.map.last_segment();
+            let record = self.read_last(lun, &mut ahead)?;
+            for (slot, block) in record.slots.iter().enumerate() {
+                if let (Some(block), None) = (*block, self.tail.slots[slot]) {
+                    if self.map.locate(block).is_some() {
+                        return Err(Defect::DuplicateBlock.at(segment).into());
+                    }
+                    self.map.insert(block, slot);
+                    self.tail.slots[slot] = Some(block);
+                }
+            }
+            let Some(next) = record.next else {
+                self.tail = record;
+                return Ok(());
+            };
+            self.map.segments.push(next);
+            self.tail = Record::empty(
+                record.file,
+                Role::Extension { previous: segment },
+                record.block_size,
+            );
+        }
+    }
+
+    /// Reads the record of the last segment, and keeps those after it in `ahead`.
+    fn read_last(&self, lun: &Lun, ahead: &mut BTreeMap<Segment, Stored>) -> Result<Record> {
+        let segment = self.map.last_segment();
+        if let Some(Ok(record)) = ahead.remove(&segment).map(|stored| self.verify(stored)) {
+            return Ok(record);
+        }
+        let mut records = match lun.read_records(segment, READ_AHEAD_RECORDS) {
+            Err(LunError::NoSegment(_)) => return Err(Defect::Link.at(segment).into()),
+            // The unreadable sector may be another file's.
+            Err(LunError::Io(_)) => lun.read_records(segment, 1)?,
+            records => records?,
+        };
+        let stored = records.remove(0);
+        *ahead = (segment.0 + 1..).map(Segment).zip(records).collect();
+        // A read that overlaps two writes can return a link without the entries that were written before it.
+        self.verify(stored)
+            .or_else(|_| Ok(self.verify(Ok(lun.read_record(segment)?))?))
+    }
+
+    /// Each record names its predecessor, so this also excludes loops.
+    fn verify(&self, stored: Stored) -> std::result::Result<Record, Damage> {
+        let (segment, expected) = (self.map.last_segment(), &self.tail);
+        let is_head = self.map.segments.len() == 1;
+        let record = stored?.filter(|it| {
+            (it.file, it.block_size) == (expected.file, expected.block_size)
+                && (is_head || it.role == expected.role)
+        });
+        match record {
+            None => Err(Defect::Link.at(segment)),
+            Some(it) if it.next.is_some() && it.free_slot().is_some() => {
+                Err(Defect::MissingBlocks.at(segment))
+            }
+            Some(record) => Ok(record),
+        }
+    }
+}

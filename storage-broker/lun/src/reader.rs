@@ -1,0 +1,76 @@
+//! Reads a file without a lock, while another host may write or delete it.
+
+use std::ops::Range;
+
+use crate::chain::Chain;
+use crate::error::Result;
+use crate::lun::Lun;
+use crate::map::read_runs;
+use crate::record::FileId;
+
+/// Each call sees every write that was flushed before it.
+pub struct Reader {
+    pub(crate) lun: Lun,
+    pub(crate) chain: Chain,
+}
+
+impl Reader {
+    pub fn open(lun: &Lun, file: FileId) -> Result<Reader> {
+        let loaded = Chain::load(lun, file);
+        // The chain of a deleted file may look damaged, because its segments are reused.
+        let size_bytes = lun.attributes(file)?.size_bytes;
+        let mut chain = loaded?;
+        chain.map.size_bytes = size_bytes;
+        Ok(Reader {
+            lun: lun.clone(),
+            chain,
+        })
+    }
+
+    /// Fills the buffer, or fails and zeroes it.
+    pub fn read_at(&mut self, buffer: &mut [u8], offset: u64) -> Result<()> {
+        self.read_verified(buffer, offset)
+            .inspect_err(|_| buffer.fill(0))
+    }
+
+    /// A deletion or a power loss during the read can give its segments to another file.
+    fn read_verified(&mut self, buffer: &mut [u8], offset: u64) -> Result<()> {
+        loop {
+            self.refresh()?;
+            let runs = self.chain.map.runs(offset, buffer.len() as u64)?;
+            read_runs(&*self.lun.device, runs, buffer)?;
+            let tail = self.chain.reread_tail(&self.lun);
+            self.lun.attributes(self.chain.tail.file)?;
+            if tail?.is_some() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Returns the first allocated range at or after `offset`. The bytes before that range are zero.
+    pub fn next_data(&mut self, offset: u64) -> Result<Option<Range<u64>>> {
+        self.refresh()?;
+        let map = &self.chain.map;
+        if offset >= map.size_bytes {
+            return Ok(None);
+        }
+        let block_bytes = map.block_size.bytes();
+        let mut blocks = map
+            .blocks_from((offset / block_bytes) as u32)
+            .map(u64::from);
+        let range = blocks.next().map(|first| {
+            let adjacent = blocks
+                .zip(first + 1..)
+                .take_while(|(block, next)| block == next);
+            let end = first + 1 + adjacent.count() as u64;
+            offset.max(first * block_bytes)..map.size_bytes.min(end * block_bytes)
+        });
+        Ok(range.filter(|range| !range.is_empty()))
+    }
+
+    pub(crate) fn refresh(&mut self) -> Result<()> {
+        let refreshed = self.chain.refresh(&self.lun);
+        self.chain.map.size_bytes = self.lun.attributes(self.chain.tail.file)?.size_bytes;
+        refreshed
+    }
+}
