@@ -266,7 +266,7 @@ enum Command {
     Migrate(vm::MigrateArgs),
     /// Run a test cluster on this host.
     #[command(subcommand)]
-    Dev(dev::Command),
+    Dev(dev::AllCommands),
     /// Demonstrate a migration, a drain and a failover with three nodes and real VMs on this host.
     Demo(demo::Args),
     /// Print a shell completion script.
@@ -451,7 +451,7 @@ async fn run(args: Args, output: Format, version: &str) -> Result<ExitCode, CliE
         Command::Ui => ui::run(c).await,
         Command::Why(args) => why::run(c, args).await,
         Command::Explain(args) => explain::run(output, &args).map(|()| ExitCode::SUCCESS),
-        Command::Dev(command) => dev::run(c, command).await,
+        Command::Dev(command) => command.run(c).await,
         Command::Demo(args) => demo::run(c, args).await,
         Command::Completion { shell } => {
             let name = "clusterctl";

@@ -163,6 +163,9 @@ pub(crate) const VOLUME_ADDRESSES: u32 = 4;
 /// A VM that arrives with the derived UUID of another VM gets a qualified one.
 pub(crate) const QUALIFIED_UUIDS: u32 = 4;
 
+/// Hosts can share a LUN ([`crate::storage::lun`]).
+pub const LUNS: u32 = 4;
+
 /// A node can be renamed.
 pub(crate) const NODE_NAMES: u32 = 4;
 

@@ -14,7 +14,7 @@
 //! | [`replicated`] | Records, commands, and everything that `apply` calls |
 //! | [`ownership`] | Node leases, settle times and watchdogs |
 //! | [`scheduling`] | Placement, failover, drains and load balancing |
-//! | [`storage`] | Owners of shared files; recovery from failed storage paths; upkeep of the trash |
+//! | [`storage`] | Owners of shared files; hosts of shared LUNs; recovery from failed storage paths; upkeep of the trash |
 //! | [`migration`] | Live migration control |
 //! | [`node`] | The node agent, its flows and run permits |
 //! | [`remote`] | Pairing, and moves between clusters |
@@ -74,9 +74,9 @@ pub use replicated::settings::{
 pub use replicated::state::migration_summary::MigrationSummary;
 pub use replicated::state::parse_mac;
 pub use replicated::state::{
-    Absence, Boot, Bus, CloudInit, ClusterInfo, ClusterState, DEVICE_DISK, Desired, Disk,
-    DiskSource, DiskSpec, Drain, DrainDeadline, DrainStrategy, Failback, FenceClass, Firmware,
-    GeneralRule, Image, ImageChange, ImageKind, Labels, Lease, Leftover, Liveness,
+    Absence, Boot, Bus, Capabilities, CloudInit, ClusterInfo, ClusterState, DEVICE_DISK, Desired,
+    Disk, DiskSource, DiskSpec, Drain, DrainDeadline, DrainStrategy, Failback, FenceClass,
+    Firmware, GeneralRule, Image, ImageChange, ImageKind, Labels, Lease, Leftover, Liveness,
     MaintenanceState, Migration, MigrationCause, MigrationOptions, MigrationState, Network,
     NicModel, NicSpec, Node, NodeFacts, NodeRole, OnEnd, OnIsolation, Os, Ownership,
     OwnershipCause, PowerAction, PowerRequests, Qemu, QemuConfig, QemuFacts, QemuVersion,

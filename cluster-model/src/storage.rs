@@ -1,5 +1,6 @@
-//! Snapshots, storage migration, the owners of shared files, and recovery from failed storage paths.
+//! Snapshots, storage migration, the owners of shared files, shared LUNs, and recovery from failed storage paths.
 
+pub mod lun;
 pub mod owner;
 pub mod paths;
 pub mod trash;

@@ -18,6 +18,7 @@ mod guest_support;
 pub mod host;
 pub mod join;
 mod kvm;
+mod multipath;
 pub mod node;
 mod qemu;
 #[cfg(test)]

@@ -11,6 +11,7 @@
 //!  definitions         reads the VM definitions on volumes, and the owners that they record
 //!  reserved_ports      connects monitors to NFS servers from ports below 1024
 //!  connection_limits   whether the cluster fits an NFS server's default limits
+//!  luns                connects the broker's servers of shared LUNs to the log
 //!  storage_paths       redirects storage I/O through other nodes, and relays it for them
 //!  retries             operations that keep failing, and why
 //!  images              tracks image imports, and cleans up abandoned ones
@@ -38,6 +39,7 @@ pub(crate) mod definitions;
 pub mod images;
 pub mod leftovers;
 pub mod logs;
+pub(crate) mod luns;
 pub mod monitor_config;
 pub mod monitors;
 pub mod networks;

@@ -1,10 +1,11 @@
 //! The broker daemon: the gRPC service through which `clusterd` manages volumes and disks.
 //!
-//! The daemon has no state of its own, because every answer comes from the volume. It can be restarted at any time, and every
+//! The daemon has no state of its own, because every answer comes from the volume or the log. It can be restarted at any time, and every
 //! request can be repeated.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cluster_model::ids::Token;
@@ -16,6 +17,7 @@ use crate::certify::{
     FLOOD_ROUNDS, FLOOD_ROUNDS_THOROUGH, certify_device, certify_directory, certify_export,
 };
 use crate::lease::Writers;
+use crate::luns::{self, Luns};
 use crate::parse::{files, path, to_status, token, volume};
 use crate::relay::{Admitted, Relay};
 use crate::{images, snapshots};
@@ -61,8 +63,10 @@ pub async fn serve(args: ServeArgs, stop: impl Future<Output = ()>) -> Result<()
         ..Dialer::default()
     };
     let files = crate::files::service(dialer.clone());
+    let luns = Arc::new(Luns::new(args.socket.with_file_name("")));
     let service = BrokerService {
-        relay: Relay::new(dialer.clone()),
+        relay: Relay::with_luns(dialer.clone(), luns.servers.clone()),
+        luns: luns.clone(),
         store: Store::new(dialer.clone()),
         dialer,
         writers: Writers::default(),
@@ -75,6 +79,7 @@ pub async fn serve(args: ServeArgs, stop: impl Future<Output = ()>) -> Result<()
         .initial_connection_window_size(4 * proto::unix::WINDOW_BYTES)
         .add_service(BrokerServer::new(service))
         .add_service(files)
+        .add_service(luns::service(luns))
         .serve_with_incoming_shutdown(incoming, stopping.clone().cancelled_owned());
     let deadline = async {
         stop.await;
@@ -104,6 +109,7 @@ struct BrokerService {
     store: Store,
     dialer: Dialer,
     relay: Relay,
+    luns: Arc<Luns>,
     writers: Writers,
 }
 
@@ -139,6 +145,9 @@ impl Broker for BrokerService {
             request.broker_uid,
         )
         .map_err(to_status)?;
+        if let Some(url) = volume.url.lun() {
+            return Ok(Response::new(self.luns.probe(url).await));
+        }
         let offers_tls = request.ask_tls && self.store.offers_tls(&volume).await;
         let looked = async {
             let is_new = matches!(&volume.url, VolumeUrl::Device(url) if url.id.is_none());
@@ -189,6 +198,14 @@ impl Broker for BrokerService {
         let volume = volume(request.volume)?;
         if request.volume_uuid.is_empty() || request.volume_uuid.len() > 100 {
             return Err(Status::invalid_argument("the request has no volume ID"));
+        }
+        if let Some(url) = volume.url.lun() {
+            let adopted = self.luns.adopt(
+                url,
+                (&volume.cluster_id, request.volume_uuid),
+                request.swaps,
+            );
+            return adopted.await.map(Response::new);
         }
         if !request
             .volume_uuid
@@ -501,14 +518,13 @@ impl Broker for BrokerService {
         let mut admitted = Admitted::new();
         for relayed in request.relayed {
             let ticket = parse_ticket(&relayed.ticket).ok_or_else(|| bad("a malformed ticket"))?;
-            let url = relayed
-                .url
-                .parse()
-                .map_err(|error| to_status(VolumeError::Url(error)))?;
-            let VolumeUrl::Nfs(url) = url else {
-                return Err(bad("a volume that has no server"));
+            let url = relayed.url.parse::<VolumeUrl>();
+            let target = match url.map_err(|error| to_status(VolumeError::Url(error)))? {
+                VolumeUrl::Nfs(url) => url.host,
+                url if url.is_served() => url.to_string(),
+                _ => return Err(bad("a volume that has no server")),
             };
-            admitted.insert(ticket, url.host);
+            admitted.insert(ticket, target);
         }
         let listen = request
             .listen

@@ -26,6 +26,7 @@ use storage_disk::store::{Store, VolumeError, VolumeRef};
 use storage_disk::volume::{DiskPath, VolumeUrl};
 use user_text::file;
 
+use crate::offline::{self, OfflineVolume};
 use listener::ExportListener;
 
 /// The default uid for requests from outside the cluster. Access depends on the token, not on the uid.
@@ -41,13 +42,13 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Clone, Debug, clap::Args)]
 #[group(skip)]
 pub struct ExportArgs {
-    /// Address of the volume, as given to `clusterctl volume add`: `nfs://HOST/EXPORT` or `dir:PATH`
+    /// Address of the volume, as given to `clusterctl volume add`: `nfs://HOST/EXPORT`, `lun:DEVICE` or `dir:PATH`
     #[arg(long, value_name = "URL")]
     pub volume: String,
     /// Path of the disk file on the volume
     #[arg(long, value_name = "PATH")]
     pub disk: DiskPath,
-    /// Current fencing token of the disk, as shown by `clusterctl volume files`
+    /// Current fencing token of the disk, as shown by `clusterctl volume files` or `storage-broker check-lun`
     #[arg(long, value_name = "TOKEN", value_parser = parse_token)]
     pub token: Token,
     /// User ID for requests to the storage server; must not be the owner of the volume's files
@@ -152,13 +153,18 @@ pub async fn export(
     };
     let url = user_text::volume::url(&args.volume);
     let volume = VolumeRef::parse(&url, &authority, "unknown", STRANGER_UID)?;
-    let owner = TokenCheck::find(volume.clone(), &args).await?;
+    if volume.url.lun().is_some() && !args.read_only {
+        return Err(offline::read_only(&volume.url).into());
+    }
+    let offline = OfflineVolume::open(volume).await?;
+    let volume = offline.volume.clone();
+    let owner = TokenCheck::new(&offline, &args)?;
     owner.check_token().await?;
     if !args.read_only {
         owner.check_no_snapshots().await?;
     }
     let spec = DiskSpec {
-        relay: None,
+        relay: volume.relay,
         arrives: false,
         size_bytes_max: u64::MAX,
         volume: volume.url,
@@ -227,21 +233,14 @@ struct TokenCheck {
 }
 
 impl TokenCheck {
-    async fn find(volume: VolumeRef, args: &ExportArgs) -> Result<TokenCheck, ExportError> {
-        let store = Store::new(Dialer::default());
-        // A probe needs no cluster ID, and reads the real one from the volume.
-        let found = store.probe(&volume).await?;
-        if matches!(volume.url, VolumeUrl::Nfs(_)) && found.owner_uid == args.uid {
+    fn new(offline: &OfflineVolume, args: &ExportArgs) -> Result<TokenCheck, ExportError> {
+        if matches!(offline.volume.url, VolumeUrl::Nfs(_)) && offline.volume.broker_uid == args.uid
+        {
             return Err(ExportError::OwnersUid { uid: args.uid });
         }
-        let volume = found.identity.map(|identity| VolumeRef {
-            cluster_id: identity.cluster_id,
-            broker_uid: found.owner_uid,
-            ..volume
-        });
         Ok(TokenCheck {
-            store,
-            volume,
+            store: Store::new(Dialer::default()),
+            volume: offline.has_cluster.then(|| offline.volume.clone()),
             path: args.disk.clone(),
             token: args.token,
         })

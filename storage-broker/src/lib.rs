@@ -7,6 +7,8 @@
 //! | `opener` | Opens files for a single call |
 //! | `certify` | Tests whether a server enforces fencing |
 //! | `relay` | Forwards storage connections for nodes that cannot reach a server |
+//! | `luns` | Attaches the shared LUNs that `clusterd` lists |
+//! | `offline` | Reads and checks a LUN without a cluster |
 //! | `images` | Fills and checksums unused disks |
 //! | `snapshots` | Reads, reverts and merges snapshots |
 //! | `files` | The `Files` gRPC service |
@@ -14,7 +16,8 @@
 //! | `export` | Serves a disk to NBD clients |
 //! | `fuzzing` | Entry points for the fuzzers |
 //!
-//! Volumes, disks and claims are implemented in `storage-disk`, and the embedded NFS server in `nfs-server`.
+//! Volumes, disks and claims are implemented in `storage-disk`, LUN servers in `lun-server`, and the
+//! embedded NFS server in `nfs-server`.
 
 #![forbid(unsafe_code)]
 
@@ -26,6 +29,8 @@ mod files;
 pub mod fuzzing;
 mod images;
 mod lease;
+mod luns;
+pub mod offline;
 mod opener;
 mod parse;
 pub mod relay;

@@ -4,10 +4,10 @@ use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::Context;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use storage_broker::daemon;
 use storage_broker::export::{self, STRANGER_UID};
+use storage_broker::offline::{self, OfflineVolume};
 use storage_disk::dialer::Dialer;
 use storage_disk::store::{Store, VolumeRef};
 use storage_disk::volume::DiskPath;
@@ -45,11 +45,19 @@ enum Command {
     Export(export::ExportArgs),
     /// List or download the cluster backups on a volume, without a running node.
     Backups(BackupsArgs),
+    /// Verify the layout of a shared LUN and list its files, without changing it.
+    ///
+    /// Exits with 1 if a record is damaged. While a cluster writes to the LUN, a file that is being deleted can look
+    /// damaged.
+    CheckLun {
+        /// Path of the device, or its `lun:` address.
+        device: String,
+    },
 }
 
 #[derive(Debug, clap::Args)]
 struct BackupsArgs {
-    /// Address of the volume, as given to `clusterctl volume add`: `nfs://HOST/EXPORT` or `dir:PATH`.
+    /// Address of the volume, as given to `clusterctl volume add`: `nfs://HOST/EXPORT`, `lun:DEVICE` or `dir:PATH`.
     url: String,
     /// Certificate authority that signs the storage server's certificate (PEM).
     #[arg(long, value_name = "FILE")]
@@ -69,22 +77,14 @@ async fn backups(args: BackupsArgs) -> anyhow::Result<()> {
         None => String::new(),
     };
     let store = Store::new(Dialer::default());
-    // A probe needs no cluster ID, and reads the real one from the volume.
-    let nobody = VolumeRef::parse(
-        &user_text::volume::url(&args.url),
-        &authority,
-        "unknown",
-        STRANGER_UID,
-    )?;
-    let found = store.probe(&nobody).await?;
-    let identity = found
-        .identity
-        .context("this volume belongs to no cluster: check its address")?;
-    let volume = VolumeRef {
-        cluster_id: identity.cluster_id,
-        broker_uid: found.owner_uid,
-        ..nobody
-    };
+    let url = user_text::volume::url(&args.url);
+    let offline =
+        OfflineVolume::open(VolumeRef::parse(&url, &authority, "unknown", STRANGER_UID)?).await?;
+    anyhow::ensure!(
+        offline.has_cluster,
+        "this volume belongs to no cluster: check its address"
+    );
+    let volume = offline.volume.clone();
     let Some(name) = args.get else {
         for kept in store.backups(&volume).await? {
             println!("{}  {} bytes", kept.name, kept.size_bytes);
@@ -147,6 +147,15 @@ async fn run(command: Command) -> anyhow::Result<()> {
         }
         Command::ServeNfs(config) => nfs_server::run(config).await,
         Command::Backups(args) => backups(args).await,
+        Command::CheckLun { device } => {
+            let report = offline::check_lun(&device).await?;
+            print!("{}", report.text);
+            anyhow::ensure!(
+                report.is_intact,
+                "the LUN is damaged; restore the affected disks from a backup. Its other files can still be used"
+            );
+            Ok(())
+        }
     }
 }
 

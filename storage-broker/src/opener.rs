@@ -5,7 +5,9 @@ use std::sync::{Arc, Mutex};
 use cluster_model::ids::Token;
 use host_util::lock::{LockResultExt, MutexExt};
 use storage_disk::dialer::Dialer;
-use storage_disk::disk::{Disk, DiskSpec, DiskState, DiskStatus, LocalDisk, open_disk};
+use storage_disk::disk::{
+    Disk, DiskSpec, DiskState, DiskStatus, LocalDisk, open_disk_beside_owner,
+};
 use storage_disk::store::{Store, VolumeRef};
 use storage_disk::volume::VolumeUrl;
 use tokio::sync::watch;
@@ -89,7 +91,7 @@ impl<'b> Opener<'b> {
             (Some(lease), VolumeUrl::Dir(_)) => LocalDisk::open(&spec)
                 .await
                 .map(|disk| Arc::new(disk.guarded_by(lease.clone())) as Arc<dyn Disk>),
-            _ => open_disk(&spec, self.dialer).await,
+            _ => open_disk_beside_owner(&spec, self.dialer).await,
         };
         let opened = opened.map_err(|error| Status::unavailable(error.to_string()))?;
         if self.lease.is_some() {

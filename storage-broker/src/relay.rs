@@ -1,19 +1,23 @@
 //! Forwards storage connections for nodes that cannot reach a server: the server side of [`storage_disk::relay`].
 //!
 //! Each update replaces the list of admitted tickets and disconnects clients that are no longer on it. Nothing is stored: a
-//! restarted relay has a new certificate, which its clients must fetch.
+//! restarted relay has a new certificate, which its clients must fetch. A ticket for a LUN leads to this broker's
+//! own server of it.
 
 use std::collections::HashMap;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
+use host_util::lock::MutexExt;
+use lun_server::LunServer;
 use rustls::ServerConfig;
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use socket2::{SockRef, TcpKeepalive};
 use storage_disk::dialer::Dialer;
+use storage_disk::lun::wire;
 use storage_disk::relay::{ALPN, NAME, REQUEST_BYTES, TICKET_BYTES, Ticket};
 use storage_disk::tls::{Stream, provider};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional_with_sizes};
@@ -24,6 +28,9 @@ use tokio_rustls::{TlsAcceptor, TlsStream};
 
 /// The limit on relayed connections. A disk has one or two, and a node a few hundred disks.
 const CONNECTIONS_MAX: usize = 1024;
+
+/// The limit for the monitors of this host, which keep a connection for each file on a LUN.
+const LOCAL_CONNECTIONS_MAX: usize = 16_384;
 
 /// The timeout for the client's request and the connection to the server together.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -37,7 +44,7 @@ const KEEPALIVE: Duration = Duration::from_secs(15);
 /// The pause after a failed accept, which avoids spinning when descriptors run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Maps each valid ticket to the host of its volume's server.
+/// Maps each valid ticket to the host of its volume's server, or to the address of a LUN.
 pub type Admitted = HashMap<Ticket, String>;
 
 /// The port and certificate that clients need to use the relay.
@@ -64,10 +71,27 @@ pub enum RelayServerError {
     Certificate(String),
 }
 
+/// The LUNs that this broker serves, by address. Clones share them.
+#[derive(Clone, Default)]
+pub(crate) struct LunServers(pub(crate) Arc<std::sync::Mutex<HashMap<String, Arc<LunServer>>>>);
+
+impl LunServers {
+    pub(crate) fn get(&self, url: &str) -> Option<Arc<LunServer>> {
+        self.0.locked().get(url).cloned()
+    }
+}
+
+impl std::fmt::Debug for LunServers {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_list().entries(self.0.locked().keys()).finish()
+    }
+}
+
 /// This node's relay. It starts listening when the first ticket is admitted.
 #[derive(Debug)]
 pub struct Relay {
     dialer: Dialer,
+    luns: LunServers,
     open: Mutex<Option<Open>>,
 }
 
@@ -82,8 +106,13 @@ struct Open {
 impl Relay {
     /// Creates a relay that reaches servers through `dialer`.
     pub fn new(dialer: Dialer) -> Relay {
+        Relay::with_luns(dialer, LunServers::default())
+    }
+
+    pub(crate) fn with_luns(dialer: Dialer, luns: LunServers) -> Relay {
         Relay {
             dialer,
+            luns,
             open: Mutex::default(),
         }
     }
@@ -110,11 +139,12 @@ impl Relay {
         }
         let (listener, port) = listen(address, ports).await?;
         let (acceptor, certificate) = identity()?;
-        tracing::info!(%address, port, "relaying storage connections for other nodes");
+        tracing::info!(%address, port, "accepting storage connections");
         let (sender, admitted) = watch::channel(Arc::new(admitted));
         let offer = Offer { port, certificate };
         let mut serving = JoinSet::new();
-        serving.spawn(serve(listener, acceptor, self.dialer.clone(), admitted));
+        let targets = (self.dialer.clone(), self.luns.clone());
+        serving.spawn(serve(listener, acceptor, targets, admitted));
         *open = Some(Open {
             offer: offer.clone(),
             admitted: sender,
@@ -170,21 +200,29 @@ fn identity() -> Result<(TlsAcceptor, String), RelayServerError> {
 async fn serve(
     listener: TcpListener,
     acceptor: TlsAcceptor,
-    dialer: Dialer,
+    targets: (Dialer, LunServers),
     admitted: watch::Receiver<Arc<Admitted>>,
 ) {
     let mut open = JoinSet::new();
+    let is_local = listener
+        .local_addr()
+        .is_ok_and(|it| it.ip() == Ipv4Addr::LOCALHOST);
+    let connections_max = if is_local {
+        LOCAL_CONNECTIONS_MAX
+    } else {
+        CONNECTIONS_MAX
+    };
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
             Some(_) = open.join_next() => continue,
         };
         match accepted {
-            Ok((_, from)) if open.len() >= CONNECTIONS_MAX => {
-                tracing::warn!(%from, "closing a connection: the limit of {CONNECTIONS_MAX} is reached");
+            Ok((_, from)) if open.len() >= connections_max => {
+                tracing::warn!(%from, "closing a connection: the limit of {connections_max} is reached");
             }
             Ok((stream, from)) => {
-                let passing = forward(stream, acceptor.clone(), dialer.clone(), admitted.clone());
+                let passing = forward(stream, acceptor.clone(), targets.clone(), admitted.clone());
                 open.spawn(async move {
                     if let Err(error) = passing.await {
                         tracing::debug!(%from, %error, "a relayed connection has ended");
@@ -202,30 +240,52 @@ async fn serve(
 async fn forward(
     stream: TcpStream,
     acceptor: TlsAcceptor,
-    dialer: Dialer,
+    targets: (Dialer, LunServers),
     mut admitted: watch::Receiver<Arc<Admitted>>,
 ) -> io::Result<()> {
-    let greeting = establish(stream, &acceptor, &dialer, &admitted);
+    let greeting = establish(stream, &acceptor, &targets, &admitted);
     let greeted = tokio::time::timeout(HANDSHAKE_TIMEOUT, greeting).await??;
-    let Some((ticket, host, mut client, mut server)) = greeted else {
+    let Some((ticket, host, mut client, server)) = greeted else {
         return Ok(());
     };
     let withdrawn = admitted.wait_for(|admitted| admitted.get(&ticket) != Some(&host));
-    tokio::select! {
-        copied = copy_bidirectional_with_sizes(&mut client, &mut server, BUFFER_BYTES, BUFFER_BYTES) => {
-            copied.map(drop)
+    let served = async {
+        match server {
+            Server::Remote(mut server) => {
+                let copied = copy_bidirectional_with_sizes(
+                    &mut client,
+                    &mut server,
+                    BUFFER_BYTES,
+                    BUFFER_BYTES,
+                );
+                copied.await.map(drop)
+            }
+            Server::Lun(lun, protocol) => {
+                let serving = lun.serve(wire::transport(client, protocol));
+                // A connection must not keep a detached LUN's server alive.
+                drop(lun);
+                serving.await
+            }
         }
+    };
+    tokio::select! {
+        served = served => served,
         _ = withdrawn => Ok(()),
     }
 }
 
-type Established = (Ticket, String, Stream, TcpStream);
+enum Server {
+    Remote(TcpStream),
+    Lun(Arc<LunServer>, u16),
+}
+
+type Established = (Ticket, String, Stream, Server);
 
 /// Reads a client's request and connects to the server. Returns `None` after sending a refusal.
 async fn establish(
     stream: TcpStream,
     acceptor: &TlsAcceptor,
-    dialer: &Dialer,
+    (dialer, luns): &(Dialer, LunServers),
     admitted: &watch::Receiver<Arc<Admitted>>,
 ) -> io::Result<Option<Established>> {
     stream.set_nodelay(true)?;
@@ -240,9 +300,16 @@ async fn establish(
     let port = u16::from_be_bytes([port[0], port[1]]);
     let host = admitted.borrow().get(&own).cloned();
     let connected = match &host {
+        // No host name has a slash.
+        Some(url) if url.contains('/') => match (luns.get(url), port) {
+            (Some(lun), wire::LOCAL | wire::REMOTE) => Ok(Server::Lun(lun, port)),
+            (Some(_), _) => Err("unknown protocol".to_owned()),
+            (None, _) => Err("its node has not attached the LUN".to_owned()),
+        },
         Some(host) => dialer
             .connect_plain(host, port)
             .await
+            .map(Server::Remote)
             .map_err(|error| error.to_string()),
         None => Err("unknown or revoked ticket".to_owned()),
     };
@@ -256,7 +323,9 @@ async fn establish(
         client.shutdown().await?;
         return Ok(None);
     };
-    keep_alive(&server)?;
+    if let Server::Remote(server) = &server {
+        keep_alive(server)?;
+    }
     Ok(Some((own, host, client, server)))
 }
 

@@ -24,6 +24,7 @@ mod reader;
 mod refusals;
 mod repair;
 mod sites;
+mod stored_file;
 mod world;
 
 use std::fmt::Write;
@@ -176,7 +177,7 @@ fn skip(world: &mut World, actions: &[&str], reason: &str) {
 
 /// Runs all steps and the final check, and returns the number of steps.
 fn run_steps(world: &mut World, options: &Options, deck: &Deck) -> anyhow::Result<usize> {
-    let initial_files = world.volume_files();
+    let initial_files = world.volume_files()?;
     let count = options
         .backups
         .or(options.steps)

@@ -10,7 +10,6 @@ use monitor_core::hypervisor::DiskFiles;
 use storage_disk::dialer::Dialer;
 use storage_disk::disk::{Disk, DiskSpec, LocalDisk, LocalFile, StorageRoutes, open_disk};
 use storage_disk::snapshot::SnapshotWriter;
-use storage_disk::volume::VolumeUrl;
 use storage_disk::watched::WatchedDisk;
 
 use crate::build_error::BuildError;
@@ -81,7 +80,7 @@ impl VolumeFiles {
     }
 
     async fn open_as(&self, open: &DiskSpec) -> Result<Arc<dyn Disk>, HostError> {
-        if matches!(open.volume, VolumeUrl::Nfs(_)) {
+        if open.volume.is_served() {
             return Ok(open_disk(open, &dialer(&self.spec)).await?);
         }
         let file = self.handed.take(open.path.as_str());

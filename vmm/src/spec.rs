@@ -237,8 +237,11 @@ fn check_disk(file: &MachineFile, index: usize, disk: &MachineDisk) -> Result<Di
         .parse()
         .map_err(|error| field(name("path"), format!("{error}")))?;
     let enforced = disk.fence_class == "gid-token";
-    if !enforced && !matches!(disk.fence_class.as_str(), "time" | "none") {
-        return Err(field(name("fence_class"), "use gid-token, time or none"));
+    if !enforced && !matches!(disk.fence_class.as_str(), "scsi-pr" | "time" | "none") {
+        return Err(field(
+            name("fence_class"),
+            "use gid-token, scsi-pr, time or none",
+        ));
     }
     if file.on_isolation == OnIsolation::RunUntilFenced && !enforced {
         return Err(field(

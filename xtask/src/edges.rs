@@ -11,13 +11,14 @@ use anyhow::{Context, bail, ensure};
 use crate::build;
 
 /// The checked source directories. `cli` is exempt, because all of it is a boundary.
-const DAEMONS: [&str; 11] = [
+const DAEMONS: [&str; 12] = [
     "cluster-model/src",
     "migration-core/src",
     "migration-core/rdma/src",
     "monitor-core/src",
     "storage-broker/src",
     "storage-broker/disk/src",
+    "storage-broker/lun-server/src",
     "storage-broker/nbd/src",
     "storage-broker/nfs-server/src",
     "vmm/src",
@@ -41,6 +42,7 @@ const EDGES: &[&str] = &[
     "clusterd/src/host/broker.rs",
     "clusterd/src/host/broker/",
     "clusterd/src/host/certify.rs", // requests fence tests
+    "clusterd/src/host/luns.rs",    // the broker's link to the log
     "clusterd/src/host/monitors/",
     "clusterd/src/host/volumes.rs", // asks the broker what it reaches
     "clusterd/src/host/relays.rs",  // configures relays in the broker and machine files
@@ -72,7 +74,9 @@ const EDGES: &[&str] = &[
     "storage-broker/src/daemon.rs",
     "storage-broker/src/files.rs",
     "storage-broker/src/fuzzing.rs",
-    "storage-broker/src/images.rs",    // RPCs that carry disk contents
+    "storage-broker/src/images.rs", // RPCs that carry disk contents
+    "storage-broker/src/luns.rs",
+    "storage-broker/src/luns/",
     "storage-broker/src/parse.rs",     // validates requests
     "storage-broker/src/snapshots.rs", // RPCs that carry snapshot contents
 ];
@@ -120,6 +124,7 @@ const CONFINED: [Confined; 5] = [
             "clusterd/src/host/reserved_ports/peer_lock.rs", // SO_LOCK_FILTER
             "clusterd/src/watchdog_device.rs",               // watchdog ioctls
             "migration-core/rdma/src/verbs.rs",              // libibverbs, and all below it
+            "storage-broker/lun-server/src/scsi.rs",         // SG_IO, below it
             "vmm/src/confine/privileges.rs",                 // capabilities, descriptors
             "vmm/src/tap.rs",                                // a tap's ioctls
             "vmm/src/async_fd.rs",                           // descriptors that the runtime watches

@@ -1,5 +1,7 @@
 //! `clusterctl dev`: runs a test cluster on this host, and simulates node failures.
 
+mod lun;
+
 use std::net::TcpListener;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -10,6 +12,7 @@ use proto::admin::admin_client::AdminClient;
 use proto::admin::{NodeListRequest, NodeView};
 use proto::token::AccessToken;
 
+pub(crate) use self::lun::AllCommands;
 use crate::Context;
 use crate::client::CliError;
 use crate::contexts::{self, Contexts, Entry};
@@ -256,6 +259,14 @@ fn adopt_names(cluster: &mut LocalCluster, nodes: &[NodeView]) {
 }
 
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
+    run_with(c, command, None).await
+}
+
+async fn run_with(
+    c: &Context,
+    command: Command,
+    lun_mib: Option<u64>,
+) -> Result<ExitCode, CliError> {
     match command {
         Command::Up {
             nodes,
@@ -275,6 +286,9 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             let _reservation = reserve_subnet(&mut plan)?;
             let cluster = LocalCluster::up(plan, nodes, |step| eprintln!("  {step}")).await?;
             let ask = save_context(&cluster);
+            if let Some(size_mib) = lun_mib {
+                lun::add(c, &cluster, size_mib).await?;
+            }
             match c.output {
                 Format::Json => output::json(&public_json(&cluster, ask.is_ok()))?,
                 Format::Table => output::text(summary_text(nodes, &cluster, ask))?,

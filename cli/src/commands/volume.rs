@@ -47,15 +47,20 @@ pub enum Command {
     #[command(after_help = "\
 Examples:
   clusterctl volume add vol-a nfs://10.9.0.10/srv/baton
+  clusterctl volume add san lun:/dev/disk/by-id/wwn-0x6001405f3a
   clusterctl volume add local-n1 dir:/srv/vm --nodes n1")]
     Add {
         /// The volume's name.
         name: String,
         /// The volume's location: `nfs://host[:port]/export[?mountport=N][&tls=require|off]`,
-        /// `host:/export`, `dir:/path` or `dev:/dev/disk/by-id/ID`.
+        /// `host:/export`, `lun:/dev/disk/by-id/ID`, `dir:/path` or `dev:/dev/disk/by-id/ID`.
+        ///
+        /// A `lun:` volume is a blank iSCSI, Fibre Channel or SAS LUN that all nodes see under
+        /// that path. Baton formats it, and stores many thin disks on it.
         ///
         /// A `dev:` volume is a whole device, either a local disk or a SAN LUN that the nodes can
-        /// access. The device serves as the disk of one VM: `vm create --disk NAME`.
+        /// access. The device serves as the disk of one VM: `vm create --disk NAME`. Append
+        /// `?fence=scsi-pr` to fence it with SCSI reservations, which allows automatic failover.
         url: String,
         /// Require TLS (RFC 9289), and verify the server against the CA certificates in this PEM
         /// file (at most 16 KiB).

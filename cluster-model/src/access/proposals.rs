@@ -237,6 +237,9 @@ impl ClusterState {
                 .volumes
                 .get(volume)
                 .is_some_and(|volume| volume.reaches(me)),
+            Command::Lun { volume, node, .. } => {
+                *node == me && self.volumes.get(volume).is_some_and(|it| it.reaches(me))
+            }
             Command::Activated { vm, node, .. }
             | Command::Rebooted { vm, node, .. }
             | Command::Release { vm, node, .. }
@@ -387,6 +390,7 @@ impl ClusterState {
             | Command::CertifyVolume { .. }
             | Command::LeaveFile { .. }
             | Command::Trash(_)
+            | Command::Lun { .. }
             | Command::FileGone { .. }
             | Command::VolumeMeasured { .. }
             | Command::StartVm { .. }
@@ -538,6 +542,7 @@ fn call_of(command: &Command) -> Option<Call> {
         | Command::Redirect { .. }
         | Command::SetAlert { .. }
         | Command::Recover { .. }
+        | Command::Lun { .. }
         | Command::FileGone { .. }
         | Command::VolumeMeasured { .. }
         | Command::FoundTrust { .. }

@@ -59,10 +59,19 @@ fn times(us: u64) -> u64 {
 }
 
 impl Volume {
-    fn settle_ms(&self, settings: &Settings) -> u32 {
+    /// The time for which the storage may still execute a write that it has accepted.
+    pub fn late_write_ms(&self, settings: &Settings) -> u32 {
         self.settle_ms
             .max(settings.settle_ms_min)
             .max(SETTLE_MS_MIN)
+    }
+
+    /// The wait after a claim. A brokered volume settles before it acknowledges the claim.
+    fn settle_ms(&self, settings: &Settings) -> u32 {
+        match self.capabilities().is_brokered {
+            true => SETTLE_MS_MIN,
+            false => self.late_write_ms(settings),
+        }
     }
 }
 

@@ -24,6 +24,7 @@ mod hotplug;
 mod identity;
 mod images;
 mod level0;
+mod luns;
 mod migrations;
 mod networks;
 mod node_names;

@@ -4,6 +4,7 @@
 //! Commands carry the values that their proposer saw, often as `expects`, so that `apply` can reject a stale command. A
 //! *monitor* is the process that runs a VM.
 
+mod luns;
 mod object;
 pub(crate) mod operations;
 mod preparation;
@@ -15,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+pub use self::luns::{FoundFile, LunStep};
 pub use self::preparation::PreparationStep;
 use self::remote::RemoteCommand;
 pub use self::scheduling::{HostStep, SchedulingCommand};
@@ -28,7 +30,7 @@ use crate::replicated::settings::Settings;
 use crate::replicated::state::migration_summary::MigrationSummary;
 use crate::replicated::state::recovery::RecoveryNode;
 use crate::replicated::state::{
-    Comparison, Desired, DiskSpec, FenceClass, HotplugStep, ImageChange, MigrationCause,
+    Comparison, Desired, DiskSpec, FenceClass, HostKey, HotplugStep, ImageChange, MigrationCause,
     MigrationOptions, Network, NodeFacts, NodeRole, PowerAction, Rule, SnapshotChange, VmChange,
     VmSpec,
 };
@@ -311,6 +313,13 @@ pub enum Command {
     },
     /// Restores or deletes files in the trash.
     Trash(TrashCommand),
+    /// A step of the host that uses a shared LUN under `key`.
+    Lun {
+        volume: VolumeId,
+        node: NodeId,
+        key: HostKey,
+        step: LunStep,
+    },
     /// Records that a leftover file has been deleted.
     FileGone {
         volume: VolumeId,

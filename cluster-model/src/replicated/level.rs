@@ -23,21 +23,27 @@ pub use crate::feature_levels::{
     ASKS_FOR_DISKS, CPU_FEATURES, DAILY_VERBS, DEVICE_OPTIONS, DEVICES, DISCARDS, DISK_BOOTS,
     EXCLUSIVE_EXPORTS, EXPORTS, FENCING, FIRST, FREE_PAGES, GROWTH, GUEST_ANNOUNCES,
     GUEST_TIMEOUTS, HARDWARE_REVISIONS, HOT_GUESTS, HOTPLUG, IDENTITY, IMAGES, IN_PLACE_MOVES,
-    LARGE_MEMBERSHIP, LEVELS, LOSSLESS_RECOVERY, Levels, MIGRATION_SUPPORT, OPERATIONS,
+    LARGE_MEMBERSHIP, LEVELS, LOSSLESS_RECOVERY, LUNS, Levels, MIGRATION_SUPPORT, OPERATIONS,
     PENDING_DISKS_FOLLOW, POST_COPY, REDIRECTS, REMOTES, RETAINED_EVENTS, REVISED_WORDING,
     SCHEDULER, SNAPSHOT_MERGES, SNAPSHOTS, STORAGE_MOVES, TEMPORARY_SNAPSHOTS, TRANSPORTS, TRASH,
     UNIQUE_FILE_NAMES, USED_TRANSPORTS, WATCHDOGS,
 };
 use crate::replicated::command::Command;
 use crate::replicated::rejection::Rejection;
-use crate::replicated::state::{ClusterState, HardwareRevision, Node};
+use crate::replicated::state::{Capabilities, ClusterState, HardwareRevision, Node};
 
 impl Command {
     /// The lowest level whose nodes can read this command: the maximum over all of its variants and fields.
     ///
     /// The level is checked before a command enters the log. `apply` does not use it.
     pub fn level(&self) -> u32 {
-        self.min_level()
+        match self {
+            // An older node could read the address, but would not create the LUN's record.
+            Command::AddVolume { url, fence, .. } if Capabilities::of(url, *fence).is_brokered => {
+                LUNS.max(self.min_level())
+            }
+            _ => self.min_level(),
+        }
     }
 
     /// Whether this command shows that a level 0 cluster has been upgraded.

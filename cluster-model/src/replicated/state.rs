@@ -12,6 +12,7 @@ mod hotplug;
 mod identity;
 mod images;
 mod lookup;
+mod luns;
 pub mod migration_summary;
 mod migrations;
 mod networks;
@@ -25,6 +26,7 @@ mod rejection_text;
 pub(crate) mod remotes;
 mod rules;
 mod scheduling;
+mod segment_set;
 mod shared_directories;
 mod sharing;
 mod snapshots;
@@ -32,6 +34,7 @@ mod stale_records;
 pub(crate) mod trash;
 mod vm_spec;
 mod vms;
+mod volume_kinds;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -50,6 +53,7 @@ pub use self::hardware::{CpuExtras, HardwareFacts, HardwareRevision, UnknownRevi
 pub use self::hotplug::{Device, Hotplug, HotplugStep};
 pub use self::identity::{InvalidUuid, VmUuid};
 pub use self::images::{Image, ImageChange, ImageKind};
+pub use self::luns::{FileStage, HostKey, LunFile, LunFileId, LunHost, LunRecord, Standing};
 pub use self::migrations::{
     Drain, DrainDeadline, Failback, Migration, MigrationCause, MigrationOptions, MigrationState,
     StorageMove,
@@ -68,6 +72,7 @@ pub use self::scheduling::{
     BootTimes, Disarmed, DrainStrategy, FAULT_DOMAIN, FailoverReport, Readiness, Restarted,
     Scheduling, SchedulingPolicy,
 };
+pub use self::segment_set::SegmentSet;
 pub use self::snapshots::{
     MergeChange, MergeStage, Quiesce, SavedMemory, Snapshot, SnapshotChange, SnapshotKind,
 };
@@ -79,6 +84,7 @@ pub use self::vm_spec::{
 };
 pub(crate) use self::vms::Key;
 pub use self::vms::Vms;
+pub use self::volume_kinds::Capabilities;
 pub use crate::ids::NodeRole;
 use crate::ids::{LogIndex, MigrationId, Name, NodeId, RequestId, Token, VmId, VolumeId};
 pub use crate::replicated::cpu_options::{CpuBaseline, CpuFlags, CpuSyntaxError};
@@ -119,6 +125,9 @@ pub struct ClusterState {
     pub token_last: Token,
     pub nodes: BTreeMap<NodeId, Node>,
     pub volumes: BTreeMap<VolumeId, Volume>,
+    /// The hosts, files and free space of each brokered volume.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub luns: BTreeMap<VolumeId, Arc<LunRecord>>,
     pub vms: Vms,
     /// Migrations queued, under way, and the last ones that ended.
     pub migrations: BTreeMap<MigrationId, Migration>,
@@ -342,7 +351,7 @@ impl ClusterState {
     /// Whether a VM may restart elsewhere while its host is alive: failover is enabled, and its storage rejects that
     /// host's late writes.
     pub fn may_leave(&self, vm: &Vm) -> bool {
-        vm.spec.failover && self.every_fence(vm, |fence| fence == FenceClass::GidToken)
+        vm.spec.failover && self.every_fence(vm, FenceClass::is_enforced)
     }
 
     fn every_fence(&self, vm: &Vm, is_good: impl Fn(FenceClass) -> bool) -> bool {

@@ -32,7 +32,7 @@ pub struct OwnerRecord {
 impl Volume {
     /// Whether the volume holds owner records. Only NFS volumes can be shared.
     pub fn records_owners(&self) -> bool {
-        self.url.starts_with("nfs:")
+        self.capabilities().can_share
     }
 }
 

@@ -11,6 +11,7 @@ const PRODUCTION: &[&str] = &[
     "clusterd/src",
     "storage-broker/src",
     "storage-broker/disk/src",
+    "storage-broker/lun-server/src",
     "storage-broker/nbd/src",
     "storage-broker/nfs-server/src",
     "monitor-core/src",

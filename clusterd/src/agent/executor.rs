@@ -26,6 +26,7 @@ use super::readiness_timer::ReadinessTimer;
 use super::step_error::StepError;
 use super::{AgentContext, permit, view};
 use crate::host::broker::{BrokerError, Writer};
+use crate::host::luns;
 use crate::host::monitor_config::{self, HostContext, Incoming};
 use crate::host::monitors::{self, Monitor};
 use crate::host::retries::Subject;
@@ -124,7 +125,16 @@ impl Executor {
         self.check_revert_files(act, &step).await?;
         let context = self.context.clone();
         match step {
-            Step::EnsureBroker => context.host.broker.ensure().await?,
+            Step::EnsureBroker => {
+                context.host.broker.ensure().await?;
+                let luns = luns::of_node(&self.state, context.me.node).map(|(it, _)| it.id);
+                context
+                    .host
+                    .broker
+                    .relays()
+                    .await_luns(Vec::from_iter(luns))
+                    .await;
+            }
             Step::MakeDisks {
                 vm,
                 token,

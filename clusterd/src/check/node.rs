@@ -11,14 +11,16 @@ use proto::machine_file::Measure;
 use proto::peer::peer_client::PeerClient;
 use proto::peer::{HostFactsReply, HostFactsRequest};
 
+use storage_disk::volume::VolumeUrl;
+
 use super::confinement::{self, Seen};
 use super::host::{self, Cpu, HostFacts};
 use super::{Finding, State};
 use crate::certificates::CertificateStore;
 use crate::clock::Clock;
 use crate::config::Config;
-use crate::host::Host;
 use crate::host::monitors::qemu_probe_with_cpu;
+use crate::host::{Host, luns};
 use crate::identity::Identity;
 use crate::log::Log;
 use crate::net::Dialer;
@@ -119,6 +121,12 @@ pub async fn check(
     }
     findings.extend(fence_names(&me.config, &state));
     findings.extend(volumes);
+    let fenced = luns::of_node(&state, me.node).filter(|(it, _)| it.fence.is_enforced());
+    let devices = fenced.filter_map(|(volume, _)| {
+        let lun = volume.url.parse::<VolumeUrl>().ok()?.lun()?;
+        Some((volume.name.to_string(), lun.device.path))
+    });
+    findings.extend(super::multipath::findings(&Vec::from_iter(devices)));
     let monitors = monitors(host);
     let of_each = monitors.iter().map(|monitor| monitor.measures.as_slice());
     findings.push(confinement::monitors(of_each));

@@ -1,26 +1,55 @@
-//! The nodes through which this node reaches storage servers, as determined by [`super::storage_paths`].
+//! The ways to volumes that this node does not reach directly: relays on other nodes, as determined by
+//! [`super::storage_paths`], and this host's broker for each LUN that [`super::luns`] has attached.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
+use std::time::Duration;
 
 use cluster_model::VolumeId;
-use host_util::lock::MutexExt;
 use proto::broker::Relay;
+use tokio::sync::watch;
 
-/// The relay of each redirected volume. Other volumes are reached directly. Clones share the map.
+/// The time that a broker needs to start and to list its LUNs, on a busy host.
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The relay of each redirected volume, and the server of each LUN. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub struct Relays(Arc<Mutex<BTreeMap<VolumeId, Relay>>>);
+pub struct Relays {
+    redirected: Arc<watch::Sender<BTreeMap<VolumeId, Relay>>>,
+    luns: Arc<watch::Sender<BTreeMap<VolumeId, Relay>>>,
+}
 
 impl Relays {
     pub fn to(&self, volume: VolumeId) -> Option<Relay> {
-        self.lock().get(&volume).cloned()
+        let local = || self.luns.borrow().get(&volume).cloned();
+        self.redirect_of(volume).or_else(local)
+    }
+
+    pub(super) fn redirect_of(&self, volume: VolumeId) -> Option<Relay> {
+        self.redirected.borrow().get(&volume).cloned()
     }
 
     pub(super) fn set(&self, relays: BTreeMap<VolumeId, Relay>) {
-        *self.lock() = relays;
+        self.redirected.send_replace(relays);
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<VolumeId, Relay>> {
-        self.0.locked()
+    pub(super) fn attach_luns(&self, servers: BTreeMap<VolumeId, Relay>) {
+        self.luns.send_replace(servers);
+    }
+
+    pub(super) fn detach_luns(&self) {
+        self.luns
+            .send_if_modified(|it| !std::mem::take(it).is_empty());
+    }
+
+    pub(super) fn watch_luns(&self) -> watch::Receiver<BTreeMap<VolumeId, Relay>> {
+        self.luns.subscribe()
+    }
+
+    /// Waits briefly until the broker has attached these LUNs. If it has not, the caller's next request says so.
+    pub(crate) async fn await_luns(&self, volumes: impl IntoIterator<Item = VolumeId>) {
+        let (mut luns, volumes) = (self.watch_luns(), Vec::from_iter(volumes));
+        let attached = luns.wait_for(|luns| volumes.iter().all(|id| luns.contains_key(id)));
+        let _ = tokio::time::timeout(ATTACH_TIMEOUT, attached).await;
     }
 }

@@ -77,6 +77,7 @@ pub async fn let_through(
 pub async fn keep(me: NodeId, config: Arc<Config>, log: Log, host: Host, dialer: Dialer) {
     let mut state = log.raft.state();
     let mut monitors = host.monitors.table();
+    let mut luns = host.broker.relays().watch_luns();
     let mut reconciler = PathReconciler {
         me,
         config,
@@ -101,6 +102,7 @@ pub async fn keep(me: NodeId, config: Arc<Config>, log: Log, host: Host, dialer:
         tokio::select! {
             changed = state.changed() => if changed.is_err() { return },
             changed = monitors.changed() => if changed.is_err() { return },
+            Ok(()) = luns.changed() => {}
             () = again => {}
         }
     }
@@ -142,7 +144,7 @@ impl PathReconciler {
         let ways = own.iter().filter_map(|(_, volume, redirect)| {
             // A node that does not answer may still be relaying, because its broker survives a daemon restart.
             let offer = offers.get(&redirect.through)?.as_ref();
-            let known = self.host.broker.relays().to(volume.id);
+            let known = self.host.broker.relays().redirect_of(volume.id);
             let relay = offer.map_or_else(
                 || known.filter(|known| known.ticket == redirect.ticket),
                 |(address, certificate)| {
@@ -156,17 +158,21 @@ impl PathReconciler {
             Some((volume.id, relay?))
         });
         let ways: BTreeMap<VolumeId, Relay> = ways.collect();
-        let for_monitors = ways.iter().filter_map(|(id, relay)| {
+        let relays = self.host.broker.relays();
+        let is_incomplete = ways.len() < own.len();
+        relays.set(ways);
+        // A LUN that is not attached yet is left out, and its disks then keep their route.
+        let for_monitors = state.volumes.values().filter_map(|volume| {
+            let relay = relays.to(volume.id)?;
             Some(Way {
-                volume: state.volumes.get(id)?.url.clone(),
-                relay: relay.address.clone(),
-                certificate: relay.certificate.clone(),
-                ticket: relay.ticket.clone(),
+                volume: volume.url.clone(),
+                relay: relay.address,
+                certificate: relay.certificate,
+                ticket: relay.ticket,
             })
         });
         let for_monitors: Vec<Way> = for_monitors.collect();
-        self.host.broker.relays().set(ways);
-        if for_monitors.len() < own.len() {
+        if is_incomplete {
             // An incomplete list could remove a working path that an earlier daemon gave the monitors.
             return Some(RETRY_INTERVAL);
         }

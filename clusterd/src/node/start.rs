@@ -21,7 +21,7 @@ use crate::host::images::{self, ImageImports};
 use crate::host::monitors::Monitors;
 use crate::host::reserved_ports::ReservedPorts;
 use crate::host::watchdog::{self, Watchdog};
-use crate::host::{Host, leftovers, logs, storage_paths, trash, volumes};
+use crate::host::{Host, leftovers, logs, luns, storage_paths, trash, volumes};
 use crate::identity::Identity;
 use crate::lease::heartbeat;
 use crate::lease::leader::{self, Leader};
@@ -322,6 +322,7 @@ impl NodeHandle {
             host.clone(),
             lease.clone(),
         ));
+        self.spawn(luns::keep(me.node, log.clone(), host.broker.clone()));
         self.spawn(storage_paths::keep(
             me.node,
             me.config.clone(),

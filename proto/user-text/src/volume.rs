@@ -7,7 +7,8 @@ pub fn url(text: &str) -> String {
     let Some((host, export)) = rest.unwrap_or(text).split_once(":/") else {
         return text.to_owned();
     };
-    let is_scheme = rest.is_none() && ["dir", "dev", "nfs"].contains(&host.to_lowercase().as_str());
+    let is_scheme =
+        rest.is_none() && ["dir", "dev", "lun", "nfs"].contains(&host.to_lowercase().as_str());
     if is_scheme || export.starts_with('/') || !is_host(host) {
         return text.to_owned();
     }
@@ -46,6 +47,7 @@ mod tests {
             "dir:/srv",
             "Dir:/srv",
             "dev:/dev/sdb",
+            "lun:/dev/sdb",
             "nfs:/nas/srv",
             "nfs://nas:2049/srv",
             "nfs://nas/a:/b",

@@ -7,12 +7,13 @@
 pub mod reserved;
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use nfs3_types::{mount as mount3, nfs3};
 use tokio::net::{TcpSocket, TcpStream};
 
+use crate::lun::wire;
 use crate::relay::{Relay, RelayError};
 use crate::tls::starttls::Answer;
 use crate::tls::{ClientTls, Stream, TlsError, handshake};
@@ -164,12 +165,29 @@ impl Dialer {
         }
     }
 
+    /// Connects to the broker that serves a LUN.
+    pub(crate) async fn connect_to_lun(&self, relay: &Relay) -> Result<Stream, RelayError> {
+        let is_local = relay.address.ip() == Ipv4Addr::LOCALHOST;
+        let protocol = if is_local { wire::LOCAL } else { wire::REMOTE };
+        let stream = self.ask_relay(relay, protocol).await?;
+        Ok(wire::transport(stream, protocol))
+    }
+
     async fn connect_through(
         &self,
         relay: &Relay,
         host: &str,
         port: u16,
     ) -> Result<Stream, DialError> {
+        let connected = self.ask_relay(relay, port).await;
+        connected.map_err(|source| DialError::Relay {
+            host: host.to_owned(),
+            port,
+            source,
+        })
+    }
+
+    async fn ask_relay(&self, relay: &Relay, port: u16) -> Result<Stream, RelayError> {
         let address = relay.address;
         let connecting = async {
             // A relay is not on the storage network. A source address is needed only to distinguish nodes that share a
@@ -186,13 +204,7 @@ impl Dialer {
         };
         // The relay needs time for its own connection to the server.
         let connected = tokio::time::timeout(2 * self.connect_timeout, connecting).await;
-        connected
-            .unwrap_or(Err(RelayError::Silent { relay: address }))
-            .map_err(|source| DialError::Relay {
-                host: host.to_owned(),
-                port,
-                source,
-            })
+        connected.unwrap_or(Err(RelayError::Silent { relay: address }))
     }
 
     /// Connects directly and without TLS.

@@ -1,4 +1,4 @@
-//! The [`Disk`] trait for a monitor's I/O: on NFS under the VM's fencing token, in a directory or on a device.
+//! The [`Disk`] trait for a monitor's I/O: on NFS under the VM's fencing token, on a LUN, in a directory or on a device.
 //!
 //! ```text
 //!                    hold                     refused · writes in doubt · verifier changed
@@ -18,6 +18,7 @@
 //! sent but never answered, so the server may still execute it. A *re-key* switches to a newer fencing token, which
 //! makes the server reject such writes, and then replays them in order.
 
+mod brokered;
 mod engine;
 mod fenced;
 mod local;
@@ -42,6 +43,8 @@ use crate::relay::Relay;
 use crate::tls::ClientTls;
 use crate::volume::{DiskPath, VolumeUrl};
 
+use brokered::BrokeredDisk;
+pub(crate) use brokered::dial as dial_lun;
 pub use fenced::FencedDisk;
 pub use local::{LocalDisk, LocalFile, WriteGuard};
 pub use open::OpenError;
@@ -104,7 +107,8 @@ impl DiskSpec {
     }
 }
 
-/// The relay through which each volume's server is reached. Other volumes are reached directly.
+/// The relay through which each volume's server is reached, or the broker that serves each LUN. Other volumes are
+/// reached directly.
 pub type StorageRoutes = HashMap<VolumeUrl, Relay>;
 
 /// The health of a disk, regardless of whether it is held.
@@ -332,12 +336,27 @@ pub trait Disk: Send + Sync + fmt::Debug {
 /// migration's destination opens disks before it owns them.
 pub async fn open_disk(spec: &DiskSpec, dialer: &Dialer) -> Result<Arc<dyn Disk>, OpenError> {
     match &spec.volume {
+        volume if volume.lun().is_some() => {
+            Ok(Arc::new(BrokeredDisk::open(spec, dialer, false).await?))
+        }
         VolumeUrl::Nfs(url) => {
             let dialer = dialer.with_tls(spec.tls.clone());
             let dialer = dialer.through(spec.relay.clone());
             Ok(Arc::new(FencedDisk::open(url, spec, &dialer).await?))
         }
         VolumeUrl::Dir(_) | VolumeUrl::Device(_) => Ok(Arc::new(LocalDisk::open(spec).await?)),
+    }
+}
+
+/// Like [`open_disk`], for a caller that is not the disk's owner. Its reads see the owner's writes even if this host has
+/// been evicted from a LUN without knowing it.
+pub async fn open_disk_beside_owner(
+    spec: &DiskSpec,
+    dialer: &Dialer,
+) -> Result<Arc<dyn Disk>, OpenError> {
+    match spec.volume.lun() {
+        Some(_) => Ok(Arc::new(BrokeredDisk::open(spec, dialer, true).await?)),
+        None => open_disk(spec, dialer).await,
     }
 }
 

@@ -2,12 +2,13 @@
 //!
 //! | Module | Purpose |
 //! |---|---|
-//! | `volume` | `nfs://…`, `dir:…` and `dev:…` addresses, the identity file, disk paths |
+//! | `volume` | `nfs://…`, `lun:…`, `dir:…` and `dev:…` addresses, the identity file, disk paths |
 //! | `latency` | Recent WRITE latencies |
 //! | `xdr` | Bounded XDR decoding |
 //! | `device` | Whole block devices: identity, exclusive access, direct I/O |
 //! | `tls` | RPC-with-TLS: probe, handshake, trust |
 //! | `relay` | Reaches a server through another node |
+//! | `lun` | The protocol of a broker that serves a shared LUN |
 //! | `dialer` | The only module that connects to storage servers |
 //! | `nfs` | A pipelined NFSv3 client: record marking, calls, MOUNT |
 //! | `fence` | Claims files for a fencing token and verifies them |
@@ -30,6 +31,7 @@ pub mod fence;
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod latency;
+pub mod lun;
 pub mod nfs;
 pub mod relay;
 pub mod snapshot;

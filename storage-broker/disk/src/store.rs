@@ -12,6 +12,7 @@ mod error;
 pub mod files;
 pub(crate) mod image;
 mod listing;
+mod lun;
 mod nfs;
 mod space;
 
@@ -206,6 +207,7 @@ impl Store {
 
     fn open(&self, volume: &VolumeRef) -> Arc<dyn Volume> {
         match &volume.url {
+            url if url.lun().is_some() => Arc::new(lun::LunVolume::new(volume, &self.dialer)),
             VolumeUrl::Dir(directory) => {
                 Arc::new(dir::DirVolume::new(directory.clone(), volume.clone()))
             }

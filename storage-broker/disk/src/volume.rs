@@ -1,10 +1,14 @@
 //! Volume addresses, the identity file that ties a volume to a cluster, and disk paths.
 
+mod lun_url;
+
 use std::fmt;
 use std::path::PathBuf;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
+
+pub use self::lun_url::LunUrl;
 
 /// The default NFS port.
 pub const NFS_PORT: u16 = 2049;
@@ -26,6 +30,8 @@ pub enum VolumeUrl {
     /// A directory of this host: a local disk, or a mount that several nodes have.
     Dir(PathBuf),
     /// A whole block device of this host: a local disk, or one of a SAN that several nodes see.
+    ///
+    /// A shared LUN is a block device too. Check [`VolumeUrl::lun`] first, because its `path` here is not a file name.
     Device(DeviceUrl),
 }
 
@@ -90,7 +96,7 @@ impl NfsUrl {
 /// An invalid volume address.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "`{text}` is not a volume address: {problem}; use nfs://HOST[:PORT]/EXPORT[?mountport=PORT][&tls=require], dir:/PATH or dev:/dev/PATH"
+    "`{text}` is not a volume address: {problem}; use nfs://HOST[:PORT]/EXPORT[?mountport=PORT][&tls=require], lun:/dev/PATH, dir:/PATH or dev:/dev/PATH"
 )]
 pub struct VolumeUrlError {
     /// The input, truncated for display.
@@ -120,7 +126,7 @@ enum UrlProblem {
     RelativeDirectory,
     #[error("the directory's path must not contain `..`")]
     ParentInDirectory,
-    #[error("it must begin with `nfs://`, `dir:` or `dev:`")]
+    #[error("it must begin with `nfs://`, `lun:`, `dir:` or `dev:`")]
     Scheme,
     #[error("the export path after the host is missing")]
     NoExport,
@@ -136,6 +142,8 @@ enum UrlProblem {
     DeviceId(String),
     #[error("a device path must begin with `/dev/` and must not contain `..`")]
     DevicePath,
+    #[error("a LUN's path must begin with `/` and must not contain `..`")]
+    LunPath,
     #[error("the bracket of the IPv6 address is not closed")]
     UnclosedBracket,
     #[error("the brackets do not contain an IPv6 address")]
@@ -171,6 +179,9 @@ fn parse(text: &str) -> Result<VolumeUrl, UrlProblem> {
             return Err(UrlProblem::ParentInDirectory);
         }
         return Ok(VolumeUrl::Dir(path));
+    }
+    if let Some(lun) = lun_url::parse(text) {
+        return lun.map(VolumeUrl::from);
     }
     if let Some(rest) = text.strip_prefix("dev:") {
         return parse_device(rest).map(VolumeUrl::Device);
@@ -219,7 +230,7 @@ const DEVICE_ID_BYTES_MAX: usize = 200;
 
 /// Normalizes the kernel's device identifier for use in an address: each run of other characters, such as SCSI padding,
 /// becomes `_`.
-pub(crate) fn device_id(text: &str) -> String {
+pub fn device_id(text: &str) -> String {
     let mut id = String::new();
     for c in text.chars() {
         let good = c.is_ascii_alphanumeric() || "-._:".contains(c);
@@ -234,14 +245,18 @@ pub(crate) fn device_id(text: &str) -> String {
     id.trim_matches('_').to_owned()
 }
 
-fn parse_device(text: &str) -> Result<DeviceUrl, UrlProblem> {
-    let (path, id) = match text.split_once('?') {
-        None => (text, None),
+fn split_id(text: &str) -> Result<(&str, Option<String>), UrlProblem> {
+    match text.split_once('?') {
+        None => Ok((text, None)),
         Some((path, query)) => match query.strip_prefix("id=") {
-            Some(id) if !id.is_empty() && device_id(id) == id => (path, Some(id.to_owned())),
-            _ => return Err(UrlProblem::DeviceId(query.to_owned())),
+            Some(id) if !id.is_empty() && device_id(id) == id => Ok((path, Some(id.to_owned()))),
+            _ => Err(UrlProblem::DeviceId(query.to_owned())),
         },
-    };
+    }
+}
+
+fn parse_device(text: &str) -> Result<DeviceUrl, UrlProblem> {
+    let (path, id) = split_id(text)?;
     let below = path.strip_prefix("/dev/").unwrap_or_default();
     if below.is_empty() || below.split('/').any(|part| part == "..") {
         return Err(UrlProblem::DevicePath);
@@ -298,6 +313,9 @@ fn parse_port(text: &str) -> Result<u16, UrlProblem> {
 
 impl fmt::Display for VolumeUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(lun) = self.lun() {
+            return lun.fmt(f);
+        }
         match self {
             VolumeUrl::Nfs(url) => url.fmt(f),
             VolumeUrl::Dir(path) => write!(f, "dir:{}", path.display()),
@@ -454,6 +472,10 @@ mod tests {
             "nfs://[::1]:2049/srv",
             "dir:/var/lib/vm",
             "dev:/dev/sdb",
+            "dev:/dev/sdb?fence=scsi-pr",
+            "dev:/dev/sdb?id=naa.6001405&fence=scsi-pr",
+            "lun:/dev/mapper/mpatha?id=naa.6001405",
+            "lun:/var/lib/lun.img",
             "dev:/dev/disk/by-id/wwn-0x6001405?id=naa.6001405",
         ] {
             assert_eq!(text.parse::<VolumeUrl>().unwrap().to_string(), text);
@@ -492,6 +514,8 @@ mod tests {
             ("dir:relative", "begin with `/`"),
             ("dir:/a/../b", "`..`"),
             ("dir:/a\0b", "control"),
+            ("lun:sdb", "begin with `/`"),
+            ("lun:/dev/sdb?fence=scsi-pr", "not a device identifier"),
             ("dev:/srv/disk", "`/dev/`"),
             ("dev:/dev/../etc/passwd", "`..`"),
             ("dev:/dev/sdb?id=a b", "not a device identifier"),

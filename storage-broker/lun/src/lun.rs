@@ -31,7 +31,29 @@ pub struct Lun {
 impl Lun {
     /// Formats a blank device. With the same identity, it completes an interrupted attempt, and keeps all files.
     pub fn format(device: Arc<dyn Device>, identity: Identity) -> Result<Lun> {
-        capacity(&*device)?;
+        let lun = Lun::label(device, identity)?;
+        lun.grow()?;
+        Ok(lun)
+    }
+
+    /// Checks that a device without a label can become a LUN.
+    pub fn check_blank(device: &dyn Device) -> Result<()> {
+        Lun::capacity(device)?;
+        check_blank(device)
+    }
+
+    /// Counts the segments that fit on a device.
+    pub fn capacity(device: &dyn Device) -> Result<u32> {
+        let size_bytes = device.size_bytes()?;
+        match u32::try_from(segments_in(size_bytes)) {
+            Ok(segments @ 1..=SEGMENTS_MAX) => Ok(segments),
+            _ => Err(LunError::DeviceSize(size_bytes)),
+        }
+    }
+
+    /// Labels a blank device, or opens one with this identity. A new LUN has no segments until it grows.
+    pub fn label(device: Arc<dyn Device>, identity: Identity) -> Result<Lun> {
+        Lun::capacity(&*device)?;
         match Label::read(&*device) {
             Err(LunError::NoLabel) => {
                 check_blank(&*device)?;
@@ -43,9 +65,7 @@ impl Lun {
             }
             label => drop(label?),
         }
-        let lun = Lun::open(device, identity)?;
-        lun.grow()?;
-        Ok(lun)
+        Lun::open(device, identity)
     }
 
     /// Reads a LUN's identity, for a recovery without the cluster's state.
@@ -67,8 +87,14 @@ impl Lun {
     /// Formats the space that the device has gained, and returns the number of segments. It also rewrites both copies
     /// of the label. Files may be in use, but only one host at a time may format or grow a LUN.
     pub fn grow(&self) -> Result<u32> {
+        self.grow_to(u32::MAX)
+    }
+
+    /// Like [`Lun::grow`], but formats only up to `segments_max`.
+    pub fn grow_to(&self, segments_max: u32) -> Result<u32> {
+        let wanted = Lun::capacity(&*self.device)?.min(segments_max);
         let mut first = Segment(self.read_segment_count()?);
-        let (identity, segments) = (self.identity, capacity(&*self.device)?.max(first.0));
+        let (identity, segments) = (self.identity, wanted.max(first.0));
         while first.0 < segments {
             let count = first.adjacent_records(BATCH_RECORDS, segments);
             self.write_pages(first, Buffer::zeroed(count as usize * PAGE_BYTES))?;
@@ -79,7 +105,8 @@ impl Lun {
         Ok(segments)
     }
 
-    pub(crate) fn read_segment_count(&self) -> Result<u32> {
+    /// Reads the number of formatted segments from the label, and checks the LUN's identity.
+    pub fn read_segment_count(&self) -> Result<u32> {
         let label = Label::read(&*self.device)?.of(self.identity)?;
         if segments_in(self.device.size_bytes()?) < label.segments.into() {
             return Err(LunError::Truncated);
@@ -147,14 +174,6 @@ impl Lun {
     fn write_pages(&self, first: Segment, mut pages: Buffer) -> Result<()> {
         sector::seal(&mut pages, self.identity.volume, first.record_offset());
         Ok(self.device.write_at(&pages, first.record_offset())?)
-    }
-}
-
-fn capacity(device: &dyn Device) -> Result<u32> {
-    let size_bytes = device.size_bytes()?;
-    match u32::try_from(segments_in(size_bytes)) {
-        Ok(segments @ 1..=SEGMENTS_MAX) => Ok(segments),
-        _ => Err(LunError::DeviceSize(size_bytes)),
     }
 }
 

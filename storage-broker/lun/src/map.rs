@@ -66,6 +66,26 @@ impl BlockMap {
         })
     }
 
+    /// Returns the start of the first mapped range at or after `offset`.
+    pub(crate) fn next_data(&self, offset: u64) -> Option<Range<u64>> {
+        /// Bounds the time of one call on a large, dense file.
+        const BLOCKS_MAX: usize = 1 << 14;
+        if offset >= self.size_bytes {
+            return None;
+        }
+        let block_bytes = self.block_size.bytes();
+        let mut blocks = self
+            .blocks_from((offset / block_bytes) as u32)
+            .map(u64::from);
+        let first = blocks.next()?;
+        let adjacent = blocks
+            .zip(first + 1..)
+            .take_while(|(block, next)| block == next);
+        let end = first + 1 + adjacent.take(BLOCKS_MAX).count() as u64;
+        let range = offset.max(first * block_bytes)..self.size_bytes.min(end * block_bytes);
+        (!range.is_empty()).then_some(range)
+    }
+
     /// Returns the blocks that a request touches, if it lies within the file.
     pub(crate) fn blocks_of(&self, offset: u64, length: u64) -> Result<Range<u32>> {
         let (size_bytes, block_bytes) = (self.size_bytes, self.block_size.bytes());

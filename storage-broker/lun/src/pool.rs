@@ -26,6 +26,11 @@ impl Pool {
         self.0.locked().len()
     }
 
+    /// Lists the remaining segments.
+    pub fn segments(&self) -> Vec<Segment> {
+        self.0.locked().iter().copied().collect()
+    }
+
     /// Takes a segment, zeroes it and replaces its record. Then it flushes the device.
     pub(crate) fn take(&self, lun: &Lun, record: Option<&Record>) -> Result<Segment> {
         loop {
@@ -61,7 +66,7 @@ impl Lun {
         Ok(unused)
     }
 
-    fn prepare(&self, segment: Segment, record: Option<&Record>) -> Result<()> {
+    pub(crate) fn prepare(&self, segment: Segment, record: Option<&Record>) -> Result<()> {
         // A log that was restored from a backup could grant a segment that has been used since.
         if self.is_used(segment)? {
             return Err(LunError::InUse(segment));

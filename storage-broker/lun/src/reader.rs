@@ -4,11 +4,12 @@ use std::ops::Range;
 
 use crate::chain::Chain;
 use crate::error::Result;
+use crate::geometry::SEGMENT_BYTES;
 use crate::lun::Lun;
 use crate::map::read_runs;
 use crate::record::FileId;
 
-/// Each call sees every write that was flushed before it.
+/// Each call sees every write that was saved or flushed before it.
 pub struct Reader {
     pub(crate) lun: Lun,
     pub(crate) chain: Chain,
@@ -47,25 +48,16 @@ impl Reader {
         }
     }
 
-    /// Returns the first allocated range at or after `offset`. The bytes before that range are zero.
+    /// Returns the first allocated range at or after `offset`, or a part of it. The bytes before that range are zero.
     pub fn next_data(&mut self, offset: u64) -> Result<Option<Range<u64>>> {
         self.refresh()?;
-        let map = &self.chain.map;
-        if offset >= map.size_bytes {
-            return Ok(None);
-        }
-        let block_bytes = map.block_size.bytes();
-        let mut blocks = map
-            .blocks_from((offset / block_bytes) as u32)
-            .map(u64::from);
-        let range = blocks.next().map(|first| {
-            let adjacent = blocks
-                .zip(first + 1..)
-                .take_while(|(block, next)| block == next);
-            let end = first + 1 + adjacent.count() as u64;
-            offset.max(first * block_bytes)..map.size_bytes.min(end * block_bytes)
-        });
-        Ok(range.filter(|range| !range.is_empty()))
+        Ok(self.chain.map.next_data(offset))
+    }
+
+    /// Returns the size of the file's segments.
+    pub fn used_bytes(&mut self) -> Result<u64> {
+        self.refresh()?;
+        Ok(self.chain.map.segments.len() as u64 * SEGMENT_BYTES)
     }
 
     pub(crate) fn refresh(&mut self) -> Result<()> {

@@ -4,6 +4,7 @@
 //! one without the other reads as the hole that was there before. A first write thus needs no flush of its own.
 
 use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, RwLock};
 
 use host_util::lock::{MutexExt, RwLockExt};
@@ -33,10 +34,30 @@ impl Lun {
             head: pool.take(self, None)?,
             uuid: Uuid::new_v4(),
         };
+        self.write_head(file, attributes, block_size).map(|()| file)
+    }
+
+    /// Like [`Lun::create`], in a free segment and with a UUID that the caller has chosen.
+    pub fn create_at(
+        &self,
+        file: FileId,
+        attributes: Attributes,
+        block_size: BlockSize,
+    ) -> Result<()> {
+        attributes.validate()?;
+        self.prepare(file.head, None)?;
+        self.write_head(file, attributes, block_size)
+    }
+
+    fn write_head(
+        &self,
+        file: FileId,
+        attributes: Attributes,
+        block_size: BlockSize,
+    ) -> Result<()> {
         let record = Record::empty(file, Role::Head(attributes), block_size);
         self.write_record(file.head, Some(&record))?;
-        self.device.flush()?;
-        Ok(file)
+        Ok(self.device.flush()?)
     }
 
     /// Deletes a file in one atomic step, and returns its segments. The caller counts as the file's writer. It may
@@ -75,6 +96,8 @@ pub struct Writer {
     map: Mutex<BlockMap>,
     /// A write of part of a sector holds this exclusively, because it rewrites the rest of that sector.
     sectors: RwLock<()>,
+    /// Set before a block is mapped, and cleared once its entry is on the device. Changed only under `tail`.
+    has_unsaved_entries: AtomicBool,
 }
 
 /// The last segment.
@@ -107,6 +130,7 @@ impl Writer {
             tail: tail.into(),
             map: map.into(),
             sectors: RwLock::default(),
+            has_unsaved_entries: AtomicBool::new(false),
         };
         writer.rekey(token)?;
         Ok(writer)
@@ -133,6 +157,31 @@ impl Writer {
         self.update(|old| Ok(Attributes { name, ..old }))
     }
 
+    /// Like [`Writer::rename`], and sets the size of a file that was created larger. The size must cover its blocks.
+    pub fn finish(&self, name: String, size_bytes: u64) -> Result<()> {
+        let beyond = {
+            let map = self.map.locked();
+            let end = map.blocks_of(0, size_bytes)?.end;
+            map.blocks_from(end).next()
+        };
+        if beyond.is_some() {
+            return Err(LunError::FileSize);
+        }
+        self.flush()?;
+        self.update(|old| {
+            Ok(Attributes {
+                name,
+                size_bytes,
+                ..old
+            })
+        })
+    }
+
+    /// See [`Reader::next_data`].
+    pub fn next_data(&self, offset: u64) -> Option<Range<u64>> {
+        self.map.locked().next_data(offset)
+    }
+
     pub fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<()> {
         let runs = self.runs(offset, buffer.len() as u64)?;
         read_runs(&*self.lun.device, runs, buffer)
@@ -154,6 +203,17 @@ impl Writer {
         self.runs(offset, length)?
             .iter()
             .try_for_each(|run| self.store(run, None))
+    }
+
+    /// Makes all completed writes visible to readers and to the next writer. Only a power loss can still undo them.
+    pub fn save(&self) -> Result<()> {
+        // Most writes need no entry, and must not wait for another one's new segment.
+        if self.has_unsaved_entries.load(Ordering::SeqCst) {
+            let mut tail = self.tail.locked();
+            tail.save(&self.lun)?;
+            self.has_unsaved_entries.store(false, Ordering::SeqCst);
+        }
+        Ok(())
     }
 
     /// Makes all completed writes durable, and visible to readers.
@@ -214,6 +274,7 @@ impl Writer {
             None => self.extend(&mut tail).map(|()| 0)?,
         };
         (tail.record.slots[slot], tail.is_dirty) = (Some(block), true);
+        self.has_unsaved_entries.store(true, Ordering::SeqCst);
         self.map.locked().insert(block, slot);
         Ok(())
     }

@@ -12,7 +12,8 @@ use super::client::{items, text};
 use super::export::Export;
 use super::guest;
 use super::model::{Devices, Mismatch, Pending, Target, Vm};
-use super::world::{CD_IMAGE, GUEST_IMAGE, World, file_names};
+use super::stored_file::{scan, top_files};
+use super::world::{CD_IMAGE, GUEST_IMAGE, LUN_VOLUME, World, file_names};
 
 /// The name under which `--skip` leaves out the count of snapshot files.
 pub const SNAPSHOT_FILES: &str = "snapshot-files";
@@ -58,8 +59,8 @@ impl World {
     pub fn check_files_of(&self, view: &Value) -> anyhow::Result<()> {
         for disk in items(view, "disks") {
             let file = self.disk_file(disk)?;
-            if !file.exists() {
-                let (file, vm) = (file.display(), text(view, "name"));
+            if file.size_bytes()?.is_none() {
+                let vm = text(view, "name");
                 bail!(Mismatch(format!("the disk {file} of {vm} was deleted")));
             }
         }
@@ -271,7 +272,7 @@ impl World {
                 }
                 let is_listed = |name: &String| files.iter().any(|file| text(file, "path") == name);
                 let foreign = self.foreign_files(volume)?;
-                let mut names = file_names(folder);
+                let mut names = top_files(folder)?;
                 names.retain(|name| !name.starts_with('.') && !is_listed(name) && !foreign.contains(name));
                 ensure!(names.is_empty(), "leaked on {volume}, and not listed: {names:?}");
             }
@@ -313,15 +314,37 @@ impl World {
     }
 
     /// The files at the top of every volume, hidden ones included.
-    pub fn volume_files(&self) -> BTreeSet<String> {
+    pub fn volume_files(&self) -> anyhow::Result<BTreeSet<String>> {
         let mut files = BTreeSet::new();
         for (volume, folder) in &self.cluster.volumes {
-            let names = file_names(folder).into_iter();
-            let names = names
-                .filter(|name| folder.join(name).is_file() && !self.sites.abandoned.contains(name));
+            let names = top_files(folder)?.into_iter();
+            let names = names.filter(|name| !self.sites.abandoned.contains(name));
             files.extend(names.map(|name| format!("{volume}:{name}")));
         }
-        files
+        Ok(files)
+    }
+
+    /// Checks that the LUN is intact, and that every unused segment is free in the log or in one of the nodes' pools.
+    fn check_lun_space(&self) -> anyhow::Result<()> {
+        /// One and a half of the largest grants for each node.
+        const POOLED_MAX: u64 = 3 * 48;
+        let volumes = self.cluster.client.list("volume list")?;
+        let Some(view) = volumes.iter().find(|it| it["name"] == LUN_VOLUME) else {
+            return Ok(());
+        };
+        let (_, found) = scan(&self.cluster.volumes[LUN_VOLUME])?;
+        ensure!(
+            found.damage.is_empty(),
+            "the LUN is damaged: {:?}",
+            found.damage
+        );
+        let free = view["free_bytes"].as_u64().unwrap_or(0) / lun_layout::SEGMENT_BYTES;
+        let unused = found.free.len() as u64;
+        ensure!(
+            (free..=free + POOLED_MAX).contains(&unused),
+            "the LUN has {unused} unused segments, and the log {free} free ones"
+        );
+        Ok(())
     }
 
     /// Compares every disk, snapshot and backup, then deletes all VMs and images. Only `initial` files may remain.
@@ -334,12 +357,12 @@ impl World {
         }
         self.compare_and_delete_all()?;
         self.cluster.client.eventually(|| {
-            let leaked = &self.volume_files() - initial;
+            let leaked = &self.volume_files()? - initial;
             ensure!(
                 leaked.is_empty(),
                 "leaked after everything was deleted: {leaked:?}"
             );
-            Ok(())
+            self.check_lun_space()
         })
     }
 

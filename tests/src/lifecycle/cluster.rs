@@ -29,7 +29,7 @@ pub struct Cluster {
     pub client: Client,
     /// Holds the nodes' data, the volumes and local backups.
     pub folder: PathBuf,
-    /// The directory of each volume.
+    /// The directory of each volume, or the file behind a LUN.
     pub volumes: BTreeMap<&'static str, PathBuf>,
     /// Runs NBD connections.
     pub runtime: Runtime,
@@ -146,6 +146,18 @@ impl Cluster {
         let mut args = vec!["volume", "add", name, &url];
         args.extend(node.into_iter().flat_map(|node| ["--nodes", node]));
         self.client.spawn_args(&args)?.finish()?;
+        self.volumes.insert(name, path);
+        Ok(())
+    }
+
+    /// Adds a sparse file as a `lun:` volume. Each file on it takes at least 32 MiB.
+    pub fn add_lun(&mut self, name: &'static str) -> anyhow::Result<()> {
+        let path = self.folder.join(format!("{name}.lun"));
+        fs::File::create(&path)?.set_len(16 << 30)?;
+        let url = format!("lun:{}", path.display());
+        self.client
+            .spawn_args(&["volume", "add", name, &url])?
+            .finish()?;
         self.volumes.insert(name, path);
         Ok(())
     }

@@ -11,9 +11,7 @@
 //! The guest drives the first virtio disk through the legacy interface, and sleeps while it waits. The BIOS would poll,
 //! which costs an emulated guest a third of a core.
 
-use std::fs::File;
-use std::os::unix::fs::FileExt;
-use std::path::Path;
+use super::stored_file::StoredFile;
 
 /// The guest owns this much at the start of its first disk.
 pub const AREA_BYTES: usize = 512 << 10;
@@ -101,8 +99,8 @@ pub fn writes_in(disk: &[u8]) -> u64 {
 }
 
 /// Reads the head from a running guest's disk file. The guest has made this many writes, or one more.
-pub fn peek_writes(file: &Path) -> std::io::Result<u64> {
+pub fn peek_writes(file: &StoredFile) -> anyhow::Result<u64> {
     let mut head = [0; 4];
-    File::open(file)?.read_exact_at(&mut head, SECTOR as u64)?;
+    file.read_at(&mut head, SECTOR as u64)?;
     Ok(2 * u64::from(u32::from_le_bytes(head)))
 }

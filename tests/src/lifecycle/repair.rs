@@ -4,15 +4,15 @@
 //! cluster the facts that a recovery may lose: whether a VM runs, its CD and NICs, and which images exist.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{bail, ensure};
 use serde_json::Value;
 
 use super::advice::{self, Administrator, Choice};
 use super::checks::devices;
 use super::client::{items, text};
 use super::model::{Mismatch, Pending};
+use super::stored_file::StoredFile;
 use super::world::{CD_IMAGE, GUEST_IMAGE, LOCAL_VOLUME, NODES, World, file_names};
 
 /// Alerts with these phrases end by themselves soon after a recovery.
@@ -79,16 +79,17 @@ impl World {
         };
         for disk in items(view, "disks") {
             let name = format!(".baton-vms/{}.json", uuid(view));
-            let path = self.disk_file(disk)?.with_file_name(name);
-            let stored =
-                fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
+            let path = StoredFile {
+                name,
+                ..self.disk_file(disk)?
+            };
+            let stored = path.read()?;
             let stored: Value = serde_json::from_slice(&stored)?;
             ensure!(
                 stored["name"] == view["name"]
                     && stored["superseded"].is_null()
                     && disks(&stored) == disks(view),
-                "{} does not define {} with {:?}: {stored}",
-                path.display(),
+                "{path} does not define {} with {:?}: {stored}",
                 view["name"],
                 files(view)
             );

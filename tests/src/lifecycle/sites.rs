@@ -17,7 +17,7 @@ use super::client::{items, text};
 use super::cluster::{Cluster, NFS_VOLUME};
 use super::model::Model;
 use super::network::NETWORK;
-use super::world::{VOLUMES, World};
+use super::world::World;
 
 /// The name under which each cluster is paired.
 const HOME: &str = "east";
@@ -126,7 +126,7 @@ impl World {
     /// This cluster's volumes for ordinary disks.
     pub fn volumes(&self) -> Vec<&'static str> {
         let borrows = self.cluster.volumes.contains_key(BORROWED_VOLUME);
-        VOLUMES
+        self.own_volumes()
             .into_iter()
             .chain(borrows.then_some(BORROWED_VOLUME))
             .collect()

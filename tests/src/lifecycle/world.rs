@@ -15,14 +15,17 @@ use super::cluster::{Cluster, NFS_VOLUME};
 use super::model::{Model, Pending, Target, Vm};
 use super::refusals::{self, Refusal, Remedy};
 use super::sites::Sites;
+use super::stored_file::StoredFile;
 use super::{guest, network};
 
 /// A directory that all nodes reach.
 pub const SHARED_VOLUME: &str = "shared";
 /// A directory that only the first node reaches.
 pub const LOCAL_VOLUME: &str = "local";
+/// A file that all nodes use as a shared LUN, if the build supports that.
+pub const LUN_VOLUME: &str = "san";
 /// The volumes for ordinary disks.
-pub const VOLUMES: [&str; 3] = [NFS_VOLUME, SHARED_VOLUME, LOCAL_VOLUME];
+const VOLUMES: [&str; 4] = [NFS_VOLUME, SHARED_VOLUME, LOCAL_VOLUME, LUN_VOLUME];
 pub const NODES: [&str; 3] = ["n1", "n2", "n3"];
 /// The image of the guest, and that of a CD. Neither is ever deleted.
 pub const GUEST_IMAGE: &str = "guest";
@@ -48,6 +51,9 @@ impl Setup {
         let mut cluster = start(&self.programs, folder, nodes, self.fast_leases)?;
         cluster.add_directory(SHARED_VOLUME, None)?;
         cluster.add_directory(LOCAL_VOLUME, Some(NODES[0]))?;
+        if cluster.client.supports("volume add", "lun:")? {
+            cluster.add_lun(LUN_VOLUME)?;
+        }
         let client = &cluster.client;
         fs::write(folder.join("guest.raw"), guest::area(0))?;
         let mut cd = vec![0; 64 << 10];
@@ -230,6 +236,14 @@ impl World {
         format!("{prefix}-{}", self.names)
     }
 
+    /// The volumes for ordinary disks that this cluster has added itself.
+    pub fn own_volumes(&self) -> Vec<&'static str> {
+        let volumes = VOLUMES.into_iter();
+        volumes
+            .filter(|it| self.cluster.volumes.contains_key(it))
+            .collect()
+    }
+
     /// Every place where this build can store backups. There are more than a VM has change trackers.
     pub fn targets(&self) -> Vec<Target> {
         let mut targets = ["backups-1", "backups-2", "backups-3"]
@@ -252,10 +266,14 @@ impl World {
     }
 
     /// The file behind an item of `disks` in `vm show`.
-    pub fn disk_file(&self, disk: &serde_json::Value) -> anyhow::Result<PathBuf> {
+    pub fn disk_file(&self, disk: &serde_json::Value) -> anyhow::Result<StoredFile> {
         let file = disk["volume"].as_str().zip(disk["path"].as_str());
-        let file =
-            file.and_then(|(volume, path)| Some(self.cluster.volumes.get(volume)?.join(path)));
+        let file = file.and_then(|(volume, name)| {
+            Some(StoredFile {
+                volume: self.cluster.volumes.get(volume)?.clone(),
+                name: name.into(),
+            })
+        });
         file.with_context(|| format!("the disk is on no known volume: {disk}"))
     }
 }

@@ -138,6 +138,7 @@ fn rule(command: &Command) -> Rule {
             TrashCommand::Reclaim { .. } => Rule::Own,
             TrashCommand::Age { .. } => Rule::Never,
         },
+        Command::Lun { .. } => Rule::Own,
         Command::Operation(_) => Rule::Machine(Role::Operator),
         Command::AbortMigration { .. } => Rule::OwnOrMachine(Role::Operator),
         Command::Snapshot { change, .. } => match change {

@@ -70,7 +70,7 @@ impl Owned<'_> {
     fn release_stopped(&self, monitor: &MonitorView, reason: ReleaseReason) -> Vec<Act> {
         let is_fenced = self.vm.disks.iter().all(|disk| {
             let volume = self.state.volumes.get(&disk.volume);
-            volume.is_some_and(|volume| volume.url.starts_with("nfs:"))
+            volume.is_some_and(|volume| volume.capabilities().checks_tokens)
         });
         let may_write = !is_fenced && (monitor.undrained || monitor.writes_unanswered);
         let end = may_write.then(|| kill(monitor, "it stopped without draining its disks"));

@@ -148,6 +148,7 @@ impl ClusterState {
         let Some(gone) = self.nodes.remove(&node) else {
             return;
         };
+        self.retire_lun_keys(entry.index, node, true);
         self.drains.remove(&node);
         self.scheduling.labels.remove(&node);
         self.scheduling.former_names.remove(&node);
@@ -532,6 +533,7 @@ impl ClusterState {
         node: NodeId,
         cause: OwnershipCause,
     ) -> Result<(), Rejection> {
+        self.retire_lun_keys(entry.index, node, cause == OwnershipCause::NodeRebooted);
         let owned: Vec<VmId> = self.owned_by(node).map(|vm| vm.id).collect();
         for &vm in &owned {
             self.change_owner(entry, vm, None, cause, true)?;

@@ -144,6 +144,12 @@ impl ClusterState {
                 true => self.delete_vm(entry, *vm, Disposal::Keep),
                 false => self.delete_vm(entry, *vm, Disposal::Trash),
             },
+            Command::Lun {
+                volume,
+                node,
+                key,
+                step,
+            } => self.apply_lun(entry, (*volume, *node), *key, step),
             Command::Trash(command) => self.apply_trash(entry, command),
             Command::LeaveFile {
                 volume,

@@ -39,6 +39,7 @@ impl ClusterState {
         }
         let name = known.name.clone();
         self.end_lost_writers(node);
+        self.retire_lun_keys(entry.index, node, true);
         let freed = self.free_unfenced(node, incarnation);
         let mut objects = vec![Object::Node(node)];
         objects.extend(freed.iter().map(|&vm| Object::Vm(vm)));

@@ -20,7 +20,7 @@ use crate::replicated::rules::file_names::copy_file;
 use crate::replicated::state::operations::{
     ENDED_MAX, Ending, Failure, Operation, SourceFiles, TargetFile, Task,
 };
-use crate::replicated::state::{ClusterState, Desired, FenceClass, Leftover, SnapshotChange};
+use crate::replicated::state::{ClusterState, Desired, Leftover, SnapshotChange};
 use crate::text::text;
 
 fn refuse<T>(problem: impl Into<String>) -> Result<T, Rejection> {
@@ -183,7 +183,7 @@ impl ClusterState {
         if operation.is_open() {
             let is_safe = |file: &TargetFile| {
                 let volume = self.volumes.get(&file.volume);
-                let is_fenced = volume.is_some_and(|it| it.fence == FenceClass::GidToken);
+                let is_fenced = volume.is_some_and(|it| it.fence.is_enforced());
                 file.complete || is_fenced || operation.last_runner == Some(node)
             };
             let kept: Vec<bool> = files.iter().map(is_safe).collect();

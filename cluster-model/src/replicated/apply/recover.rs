@@ -50,6 +50,9 @@ impl ClusterState {
         }
         self.forget_pending(entry);
         self.abandon_operations(entry);
+        for volume in self.luns.keys().copied().collect::<Vec<_>>() {
+            self.rescan_lun(entry.index, volume);
+        }
         let before: Vec<NodeId> = self.nodes.keys().copied().collect();
         for node in before {
             self.abort_migrations_of(entry, node, text!(ClusterWasRecovered));

@@ -20,13 +20,28 @@ use crate::text::text;
 const NAMED_MAX: usize = 10;
 
 impl ClusterState {
+    /// Checks that a volume can get the address `url` now. A device can only turn its reservations on or off.
+    pub fn check_new_address(&self, volume: &Volume, url: &str) -> Result<(), Rejection> {
+        let moved = Volume {
+            url: url.to_owned(),
+            ..volume.clone()
+        };
+        let changes_fence = volume.is_same_device(&moved)
+            && volume.device_path() == moved.device_path()
+            && volume.capabilities().is_brokered != moved.capabilities().is_brokered;
+        if volume.is_device() && !changes_fence {
+            return bad(
+                text!(FieldVolume),
+                text!(DeviceHasNoAddress, name = volume.name),
+            );
+        }
+        self.check_relocatable(volume)
+    }
+
     /// Checks that nothing has the volume open under its current address.
     pub fn check_relocatable(&self, volume: &Volume) -> Result<(), Rejection> {
         let refuse = |problem: String| bad(text!(FieldVolume), problem);
         let name = &volume.name;
-        if volume.is_device() {
-            return refuse(text!(DeviceHasNoAddress, name));
-        }
         if self.is_shared(volume.id) {
             return refuse(text!(SharedVolumeKeepsAddress, name));
         }
@@ -95,7 +110,7 @@ impl ClusterState {
                 what: id.to_string(),
             });
         };
-        self.check_relocatable(&before)?;
+        self.check_new_address(&before, url)?;
         let volume = Volume {
             url: url.to_owned(),
             tls_ca: tls_ca.clone(),
@@ -106,6 +121,7 @@ impl ClusterState {
         };
         check_limits(&volume)?;
         self.volumes.insert(id, volume);
+        self.rescan_lun(entry.index, id);
         // A copy may lack writes that the last backup contains, so the next backup must be a full one.
         for (vm, snapshot) in self.trackers_on(id) {
             self.change_snapshots(entry, vm, &SnapshotChange::Delete { snapshot })?;

@@ -53,6 +53,7 @@ impl ClusterState {
                 ..found.clone()
             };
         }
+        self.rescan_lun(entry.index, id);
         self.note(
             entry,
             Severity::Info,
@@ -109,6 +110,7 @@ impl ClusterState {
             None,
         );
         self.volumes.insert(id, volume);
+        self.rescan_lun(entry.index, id);
         Ok(Outcome::Volume(id))
     }
 
@@ -203,6 +205,7 @@ impl ClusterState {
         }
         self.check_not_lent(volume)?;
         self.volumes.remove(&volume);
+        self.luns.remove(&volume);
         self.remotes.shares.remove(&volume);
         let mut left = self.forget_files_on(volume).unwrap_or_default();
         if self.settings.backup_volume == name.as_str() {

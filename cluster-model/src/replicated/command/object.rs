@@ -52,7 +52,9 @@ impl Command {
             Command::LeaveFile { volume, path, .. } | Command::FileGone { volume, path, .. } => {
                 format!("{}/{path}", named_volume(state, *volume))
             }
-            Command::VolumeMeasured { volume, .. } => named_volume(state, *volume),
+            Command::VolumeMeasured { volume, .. } | Command::Lun { volume, .. } => {
+                named_volume(state, *volume)
+            }
             Command::Trash(command) => match command {
                 TrashCommand::PurgeVm { vm } => named_vm(state, *vm),
                 TrashCommand::RestoreVm { name, .. } => format!("vm/{name}"),

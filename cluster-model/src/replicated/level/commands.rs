@@ -2,8 +2,10 @@
 
 use super::table::levels;
 use crate::feature_levels::*;
-use crate::replicated::command::{Command, PreparationStep, ReleaseReason, TrashCommand};
-use crate::replicated::state::{Comparison, DiskChanges, is_device};
+use crate::replicated::command::{
+    Command, FoundFile, LunStep, PreparationStep, ReleaseReason, TrashCommand,
+};
+use crate::replicated::state::{Comparison, DiskChanges, LunFileId, is_device};
 
 levels! {
     enum Command {
@@ -39,6 +41,7 @@ levels! {
         DeleteVm { vm, keep_disks } = FIRST,
         LeaveFile { volume, path, size_bytes, token, keep } = FIRST,
         Trash(command) = TRASH,
+        Lun { volume, node, key, step } = LUNS,
         FileGone { volume, path, token } = FIRST,
         VolumeMeasured { volume, larger, comparison = COMPARED_RECORDS } = LOSSLESS_RECOVERY,
         SetDesired { vm, desired, forced, on } = FIRST,
@@ -96,6 +99,26 @@ levels! {
         Finish { node, expects, disks } = PREPARED_DISKS,
         Abandon { node, expects, failure } = PREPARED_DISKS,
     }
+    enum LunStep {
+        Join { drained } = LUNS,
+        Expel { host } = LUNS,
+        Evicted { host } = LUNS,
+        Reclaimed { host, unused } = LUNS,
+        Refill { grants, used } = LUNS,
+        Capacity { segments } = LUNS,
+        Keep = LUNS,
+        Found { files, free } = LUNS,
+        Scanned { segments, damaged } = LUNS,
+        Grown { since, segments } = LUNS,
+        Create { nonce, token } = LUNS,
+        Publish { file, name, replace } = LUNS,
+        Lock { file, token } = LUNS,
+        Unlock { file, since } = LUNS,
+        Remove { file, token } = LUNS,
+        Deleted { file, segments, is_last } = LUNS,
+    }
+    struct FoundFile = LUNS { id, name, token }
+    struct LunFileId = LUNS { head, serial, nonce }
     enum TrashCommand {
         PurgeVm { vm } = TRASH,
         RestoreVm { deletion, name } = TRASH,

@@ -8,7 +8,9 @@ use crate::ids::{
     Token, VmId, VolumeId,
 };
 use crate::replicated::cpu::CpuFeatures;
-use crate::replicated::state::{CpuBaseline, CpuFlags, FeatureMask, QemuVersion, VmUuid};
+use crate::replicated::state::{
+    CpuBaseline, CpuFlags, FeatureMask, HostKey, QemuVersion, SegmentSet, VmUuid,
+};
 use crate::replicated::trust::Sha256;
 
 /// A part of a log entry.
@@ -113,7 +115,7 @@ macro_rules! scalars {
 scalars! {
     bool, u8, u16, u32, u64, String, Name, Sha256, VmUuid, Token, Incarnation, LogIndex,
     DiskId, MigrationId, NodeId, OperationId, RequestId, SnapshotId, VmId, VolumeId,
-    CpuBaseline, CpuFlags, FeatureMask,
+    CpuBaseline, CpuFlags, FeatureMask, HostKey, SegmentSet,
 }
 
 impl Leveled for QemuVersion {

@@ -13,6 +13,9 @@ use crate::ids::{DiskId, MigrationId, Name, NodeId, Token, VolumeId};
 pub enum FenceClass {
     /// The file's group ID is the fencing token, so the server rejects other tokens.
     GidToken,
+    /// The array refuses the writes of a host whose SCSI reservation key has been preempted.
+    #[serde(rename = "scsi-pr")]
+    Reservation,
     /// Freeze, kill and hardware watchdog bound the old owner in time.
     Time,
     /// No fencing, and therefore no automatic failover.
@@ -24,6 +27,7 @@ impl FenceClass {
     pub fn as_str(self) -> &'static str {
         match self {
             FenceClass::GidToken => "gid-token",
+            FenceClass::Reservation => "scsi-pr",
             FenceClass::Time => "time",
             FenceClass::None => "none",
         }
@@ -31,9 +35,15 @@ impl FenceClass {
 
     /// The class of that name.
     pub fn parse(text: &str) -> Option<FenceClass> {
-        [FenceClass::GidToken, FenceClass::Time, FenceClass::None]
+        use FenceClass::{GidToken, Reservation, Time};
+        [GidToken, Reservation, Time, FenceClass::None]
             .into_iter()
             .find(|class| class.as_str() == text)
+    }
+
+    /// Whether the storage itself refuses a former owner's writes.
+    pub fn is_enforced(self) -> bool {
+        matches!(self, FenceClass::GidToken | FenceClass::Reservation)
     }
 }
 
@@ -41,7 +51,7 @@ impl FenceClass {
 pub struct Volume {
     pub id: VolumeId,
     pub name: Name,
-    /// `nfs://…`, `dir:/…` or `dev:/…`.
+    /// `nfs://…`, `lun:/…`, `dir:/…` or `dev:/…`.
     pub url: String,
     /// The identity that its identity file carries.
     pub uuid: String,
@@ -80,12 +90,12 @@ impl Volume {
 
     /// Whether a node can reach its server through another one: a directory's file system is its host's.
     pub fn can_be_redirected(&self) -> bool {
-        self.url.starts_with("nfs:")
+        self.capabilities().can_redirect
     }
 
     /// Whether the volume is a whole block device, which serves as one VM's disk.
     pub fn is_device(&self) -> bool {
-        is_device(&self.url)
+        !self.capabilities().has_files
     }
 
     /// Returns the host path, if the volume is a device.
@@ -98,12 +108,14 @@ impl Volume {
     pub(crate) fn is_same_device(&self, other: &Volume) -> bool {
         fn told(volume: &Volume) -> &str {
             let told = volume.url.split_once('?');
-            told.map_or(&volume.url, |(_, told)| told)
+            let told = told.and_then(|(_, options)| options.split('&').next());
+            told.unwrap_or(&volume.url)
         }
         let meet = self.nodes.is_empty()
             || other.nodes.is_empty()
             || !self.nodes.is_disjoint(&other.nodes);
-        self.is_device() && other.is_device() && meet && told(self) == told(other)
+        let is_block = |it: &Volume| it.is_device() || it.capabilities().is_brokered;
+        is_block(self) && is_block(other) && meet && told(self) == told(other)
     }
 }
 

@@ -31,6 +31,13 @@ messages! {
     ExportWithoutDisks "the VM has no disks"
     ExportRequested(name) "export of the disks of {name} requested"
 
+    // apply/luns.rs
+    LunHostEvicted(node, volume, key) "{node} can no longer write to {volume} under key {key}; its files pass to other hosts"
+    LunScanned(volume, files) "{volume} was scanned and is ready; files found: {files}"
+    LunDamaged(volume, files, damaged)
+        "{volume} was scanned; files found: {files}, damaged records: {damaged}. To list the affected files: storage-broker check-lun"
+    LunGrown(volume, before, segments) "{volume} has grown from {before} to {segments} segments of 32 MiB"
+
     // apply/files.rs
     InvalidFileName(path) "`{path}` is not a valid disk file name"
     FileIsDisk(path, name, vm) "{path} on {name} is a disk of {vm}"
@@ -151,7 +158,7 @@ messages! {
 
     // apply/volume_addresses.rs
     FieldVolume "volume"
-    DeviceHasNoAddress(name) "{name} is a device, whose address cannot change"
+    DeviceHasNoAddress(name) "{name} is a device, whose address cannot change, except by adding or removing `?fence=scsi-pr`"
     SharedVolumeKeepsAddress(name)
         "{name} is shared with another cluster, which would keep using the old address; end the share first: clusterctl volume unshare {name} --with REMOTE"
     VolumeHasActiveVms(name, vms)

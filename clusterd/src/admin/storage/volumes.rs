@@ -2,6 +2,7 @@
 
 mod address;
 mod definition_files;
+mod luns;
 pub(in crate::admin) mod maintenance;
 
 use std::collections::BTreeSet;
@@ -96,6 +97,9 @@ impl AdminService {
             .await
             .map_err(|error| broker_failed(&error))?;
         check_probe(&security.url, &cluster.id, cluster.broker_uid, &probe)?;
+        if luns::parse(&security.url).is_some() {
+            luns::check_new(&state, &probe)?;
+        }
         let url = if request.mount_in_clear || security.is_device {
             probe.url.clone()
         } else {
@@ -130,6 +134,7 @@ impl AdminService {
             })
             .await
             .map_err(|error| broker_failed(&error))?;
+        luns::check_fence(&url, &adopted)?;
         if taken.is_some_and(|orphan| orphan.uuid != adopted.volume_uuid) {
             let message = format!(
                 "{url} does not hold the files of the existing volume `{volume_name}`; check that the right storage is mounted there on this node, or add it as a new volume under another name"
@@ -157,6 +162,10 @@ impl AdminService {
             tls_ca: security.authority,
         };
         let (_, outcome) = self.propose(&change, command).await?;
+        let report = match outcome {
+            Outcome::Volume(id) => self.finish_lun(&change, id, adopted.report).await?,
+            _ => adopted.report,
+        };
         if let Outcome::Volume(id) = outcome
             && let Some(volume) = self.state().volumes.get(&id)
         {
@@ -167,7 +176,7 @@ impl AdminService {
                 ..recorded
             };
         }
-        let report = adopted.report + &connection_limits::report(&self.state(), &view.url);
+        let report = report + &connection_limits::report(&self.state(), &view.url);
         view.report = match notices.as_str() {
             "" => report,
             notices => format!("{}\n{notices}", report.trim_end()),
@@ -543,6 +552,9 @@ pub(in crate::admin) fn check_probe(
     uid: u32,
     probe: &VolumeProbe,
 ) -> Result<(), Status> {
+    if luns::parse(url).is_some() {
+        return luns::check_probe(url, cluster_id, probe);
+    }
     if !probe.reachable {
         return Err(status(
             Code::FailedPrecondition,

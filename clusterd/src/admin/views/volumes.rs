@@ -29,7 +29,9 @@ pub fn volume(state: &ClusterState, volume: &Volume) -> VolumeView {
         name: volume.name.to_string(),
         url: volume.url.clone(),
         fence_class: state.fence_of(volume).as_str().into(),
-        settle_ms: state.settle_ms_after_loss(volume),
+        settle_ms: state
+            .settle_ms_after_loss(volume)
+            .max(volume.late_write_ms(&state.settings)),
         state: VolumeState::Unknown.into(),
         size_bytes: volume.size_bytes,
         free_bytes: 0,

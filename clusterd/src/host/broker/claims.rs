@@ -15,6 +15,8 @@ use super::{Broker, PROBE_TIMEOUT};
 
 /// A claim that takes longer burns its token.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(5);
+/// A claim on a LUN may also have to expel and evict the host that holds the file.
+const EVICTION_TIMEOUT: Duration = Duration::from_secs(6);
 /// Verifying and committing flushes what the lost owner left in the server.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -42,6 +44,13 @@ impl Broker {
         files: Vec<&Disk>,
         token: Token,
     ) -> Result<(), BrokerError> {
+        let volumes = files
+            .iter()
+            .filter_map(|file| state.volumes.get(&file.volume));
+        let luns = volumes.filter(|volume| volume.capabilities().is_brokered);
+        let settle_ms = luns.map(|lun| lun.late_write_ms(&state.settings)).max();
+        let eviction = settle_ms.map(|ms| EVICTION_TIMEOUT + Duration::from_millis(ms.into()));
+        let within = CLAIM_TIMEOUT + eviction.unwrap_or_default();
         let files = wire_files(state, vm, files, &self.relays)?;
         if files.is_empty() {
             return Ok(());
@@ -50,7 +59,7 @@ impl Broker {
             files,
             token: token.0,
         };
-        let reply = self.call("claim", CLAIM_TIMEOUT, |mut client| async move {
+        let reply = self.call("claim", within, |mut client| async move {
             client.claim(request).await
         });
         match reply.await {

@@ -104,7 +104,7 @@ impl Monitor {
         kept.await.map(drop)
     }
 
-    /// Passes the descriptor of a local file, which the sandbox cannot open. Monitors open NFS files themselves.
+    /// Passes the descriptor of a local file, which the sandbox cannot open. Monitors open served files themselves.
     pub(crate) async fn hand_over(&self, volume: &str, file: &str) -> Result<(), MonitorError> {
         let refused = |why: String| MonitorError::Refused {
             vm: self.vm(),
@@ -115,7 +115,7 @@ impl Monitor {
         let url: VolumeUrl = volume
             .parse()
             .map_err(|error| refused(format!("{error}")))?;
-        if matches!(url, VolumeUrl::Nfs(_)) {
+        if url.is_served() {
             return Ok(());
         }
         let path = file.parse().map_err(|error| refused(format!("{error}")))?;

@@ -162,10 +162,11 @@ impl LocalDisk {
         Ok(LocalDisk::from_file(file, spec))
     }
 
-    /// Opens only the file or device, before a process loses the right to do so. Returns `None` for NFS. Blocks.
+    /// Opens only the file or device, before a process loses the right to do so. Returns `None` for a served volume. Blocks.
     pub fn open_file(spec: &DiskSpec) -> Result<Option<LocalFile>, OpenError> {
         match &spec.volume {
             VolumeUrl::Nfs(_) => Ok(None),
+            volume if volume.is_served() => Ok(None),
             VolumeUrl::Dir(directory) => open_in(directory, spec).map(Some),
             VolumeUrl::Device(url) => {
                 let (file, size_bytes) = device::open(url, spec.arrives)?;

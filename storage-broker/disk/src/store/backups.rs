@@ -19,7 +19,7 @@ use crate::nfs::{FileHandle, NfsClient, Status};
 use crate::volume::DiskPath;
 
 /// The name is reserved, so no disk can have it.
-const DIRECTORY: &str = ".baton-backups";
+pub(super) const DIRECTORY: &str = ".baton-backups";
 const MODE: u32 = 0o600;
 /// The suffix of an unfinished backup.
 const UNFINISHED: &str = ".new";

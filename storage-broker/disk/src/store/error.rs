@@ -7,6 +7,7 @@ use cluster_model::ids::Token;
 use super::ImageError;
 use crate::device::DeviceError;
 use crate::fence::{ClaimError, VerifyError};
+use crate::lun::wire::Failure;
 use crate::nfs::{MountError, NfsError, Status};
 use crate::tls::ClientTlsError;
 use crate::volume::{DiskPath, DiskPathError, VolumeUrlError};
@@ -122,8 +123,14 @@ fn nfs_advice(error: &NfsError) -> &'static str {
     }
 }
 
+fn lun_failure(error: &io::Error) -> Option<&Failure> {
+    error.get_ref()?.downcast_ref()
+}
+
 fn io_advice(error: &io::Error) -> &'static str {
     match error.kind() {
+        // These come with their own advice.
+        _ if lun_failure(error).is_some() => "",
         io::ErrorKind::FileTooLarge => TOO_LARGE,
         _ => "; check that the directory exists on this host and that this user can access it",
     }
@@ -172,6 +179,9 @@ impl VolumeError {
             | VolumeError::NotFound { .. }
             | VolumeError::BadIdentity { .. }
             | VolumeError::Device(_) => true,
+            VolumeError::Io { source, .. } => {
+                matches!(lun_failure(source), Some(Failure::Damaged(_)))
+            }
             VolumeError::Claim(ClaimError::Refused { for_good, .. }) => *for_good,
             // The group is correct, so the mode or the owner was changed.
             VolumeError::Verify(VerifyError::NotOurs { token, gid, .. }) => token.gid() == *gid,

@@ -78,7 +78,7 @@ impl PrivatePath {
         self.parts.last().map_or("", String::as_str)
     }
 
-    fn not_found(&self, volume: &str) -> VolumeError {
+    pub(super) fn not_found(&self, volume: &str) -> VolumeError {
         match self.name().parse::<DiskPath>() {
             Ok(path) => VolumeError::NotFound {
                 volume: volume.to_owned(),

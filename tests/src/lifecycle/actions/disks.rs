@@ -203,7 +203,10 @@ impl World {
             }
             if self.features.prepared_disks {
                 let view = self.cluster.client.query(&format!("vm show {name}"))?;
-                let found = self.disk_file(&view["disks"][disk])?.metadata()?.len();
+                let found = self
+                    .disk_file(&view["disks"][disk])?
+                    .size_bytes()?
+                    .unwrap_or(0);
                 ensure!(
                     found == size_bytes as u64,
                     "the resize returned at {found} bytes: {view}"
@@ -271,7 +274,7 @@ impl World {
         if self.request(name, &format!("vm set {name} --remove-disk {disk}"))? {
             let vm = self.vm(name);
             let (volume, data) = (vm.volumes.remove(disk), vm.contents.disks.remove(disk));
-            compare_bytes("the removed disk", &fs::read(self.disk_file(view)?)?, &data)?;
+            compare_bytes("the removed disk", &self.disk_file(view)?.read()?, &data)?;
             self.cluster.client.run(&format!(
                 "volume delete-file {volume} {}",
                 text(view, "path")

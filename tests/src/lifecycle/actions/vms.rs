@@ -5,7 +5,7 @@ use rand::Rng;
 use crate::lifecycle::client::{items, text};
 use crate::lifecycle::faults::Recovery;
 use crate::lifecycle::model::{Contents, Pending, Vm};
-use crate::lifecycle::world::{GUEST_IMAGE, LOCAL_VOLUME, NODES, VOLUMES, World};
+use crate::lifecycle::world::{GUEST_IMAGE, LOCAL_VOLUME, NODES, World};
 
 pub const VMS_MAX: usize = 3;
 /// Names are reused, so that a new VM meets the backups of an earlier one.
@@ -93,7 +93,7 @@ impl World {
         if self.one_in(2) {
             return String::new();
         }
-        let volume = self.pick(&VOLUMES);
+        let volume = self.pick(&self.own_volumes());
         volumes.fill(volume);
         format!(" --volume {volume}")
     }
@@ -200,7 +200,7 @@ impl World {
         let mut line = format!("migrate {name} --to {node}");
         let mut volumes = self.vm(&name).volumes.clone();
         if volumes.contains(&LOCAL_VOLUME) || self.one_in(4) {
-            let mut shared = VOLUMES.to_vec();
+            let mut shared = self.own_volumes();
             shared.retain(|volume| *volume != LOCAL_VOLUME);
             volumes.fill(self.pick(&shared));
             line += &format!(" --to-volume {}", volumes[0]);

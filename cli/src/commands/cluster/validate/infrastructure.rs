@@ -1,5 +1,6 @@
 //! Runs the host checks of each node, and the fence test of each volume.
 
+use cluster_model::{Capabilities, FenceClass};
 use proto::admin::{
     FindingState, NodeCheckRequest, NodeState, NodeView, VolumeCheckRequest, VolumeView,
 };
@@ -58,7 +59,7 @@ pub(super) async fn check_volumes(
 ) -> Result<(), CliError> {
     for volume in &plan.volumes {
         let mut tested = None;
-        let finding = if volume.url.starts_with("nfs:") {
+        let finding = if Capabilities::of(&volume.url, FenceClass::None).checks_tokens {
             let test = connection.api.volume_check(VolumeCheckRequest {
                 change: plan.change(),
                 name: volume.name.clone(),
@@ -76,7 +77,7 @@ pub(super) async fn check_volumes(
                 Err(error) => Finding::of_error(
                     "fence",
                     &error,
-                    "check the NFS server, its export and the storage network",
+                    "check the storage server or array, and the storage network",
                 ),
             }
         } else {
@@ -104,7 +105,7 @@ fn evaluate_fence(recorded: &VolumeView, tested: &VolumeView) -> Finding {
         "record the result: clusterctl volume check {}",
         recorded.name
     );
-    if tested.fence_class != "gid-token" {
+    if !FenceClass::parse(&tested.fence_class).is_some_and(FenceClass::is_enforced) {
         let failures: Vec<_> = tested
             .report
             .lines()
@@ -116,7 +117,14 @@ fn evaluate_fence(recorded: &VolumeView, tested: &VolumeView) -> Finding {
                 "the server does not fence former owners; these tests failed: {}",
                 failures.join("; ")
             ),
-            &format!("export it with sync and root_squash, without all_squash, then {record}"),
+            &match Capabilities::of(&recorded.url, FenceClass::None).is_brokered {
+                true => {
+                    format!("enable SCSI-3 persistent reservations on the array, then {record}")
+                }
+                false => format!(
+                    "export it with sync and root_squash, without all_squash, then {record}"
+                ),
+            },
         )
     } else if tested.fence_class != recorded.fence_class || tested.settle_ms > recorded.settle_ms {
         let detail = format!(

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
+use cluster_model::{Capabilities, FenceClass};
 use proto::admin::vm_spec::Boot;
 use proto::admin::{
     Firmware, MigrationView, NodeState, NodeView, OperationView, ValidationStartRequest,
@@ -91,9 +92,7 @@ fn reaches(node: &NodeView, volume: &VolumeView) -> bool {
 fn choose_volume<'p>(plan: &'p Plan<'_>, node: &NodeView) -> Option<&'p VolumeView> {
     let is_allowed = |volume: &&VolumeView| match &plan.args.volume {
         Some(name) => volume.name == *name,
-        None => ["nfs:", "dir:"]
-            .iter()
-            .any(|scheme| volume.url.starts_with(scheme)),
+        None => Capabilities::of(&volume.url, FenceClass::None).has_files,
     };
     let volumes = plan
         .volumes
@@ -110,7 +109,7 @@ fn choose_volume<'p>(plan: &'p Plan<'_>, node: &NodeView) -> Option<&'p VolumeVi
             is_down,
             Reverse(nodes),
             volume.borrowed,
-            volume.fence_class != "gid-token",
+            !FenceClass::parse(&volume.fence_class).is_some_and(FenceClass::is_enforced),
             volume.id,
         )
     })

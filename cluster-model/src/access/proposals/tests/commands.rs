@@ -351,6 +351,12 @@ pub(crate) fn every_command(node: NodeId, vm: VmId, migration: MigrationId) -> V
         }),
         image(ImageChange::Leave { token, keep: true }),
         image(ImageChange::Delete),
+        Command::Lun {
+            volume: VolumeId(3),
+            node,
+            key: crate::storage::lun::HostKey(1),
+            step: crate::storage::lun::LunStep::Keep,
+        },
         Command::Trash(TrashCommand::PurgeVm { vm }),
         Command::Trash(TrashCommand::RestoreVm {
             deletion: crate::ids::LogIndex(1),

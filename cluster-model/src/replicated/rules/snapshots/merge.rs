@@ -165,6 +165,6 @@ impl ClusterState {
     /// Whether the file's storage refuses access under any token but the claimed one.
     pub(crate) fn checks_tokens(&self, file: &Disk) -> bool {
         let volume = self.volumes.get(&file.volume);
-        volume.is_some_and(|volume| volume.url.starts_with("nfs:"))
+        volume.is_some_and(|volume| volume.capabilities().checks_tokens)
     }
 }

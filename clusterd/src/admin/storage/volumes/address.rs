@@ -1,18 +1,20 @@
 //! The API call that changes a volume's address.
 
-use cluster_model::{ClusterState, Command, Outcome, Volume};
+use cluster_model::{ClusterState, Command, FenceClass, Outcome, Volume};
 use proto::admin::{VolumeSetRequest, VolumeView};
 use proto::broker::ProbeVolumeRequest;
 use storage_disk::volume::{NfsTls, VolumeUrl};
 use tonic::{Code, Status};
 
 use super::definition_files::{FileSizes, file_sizes};
+use super::luns;
 use super::{broker_failed, check_probe};
 use crate::admin::error::{invalid, rejected, status};
 use crate::admin::principal::Principal;
 use crate::admin::service::{AdminService, parse_change, volume_named};
 use crate::admin::storage::volume_security::Security;
 use crate::admin::views;
+use crate::host::broker::Broker;
 use crate::host::certify::{USUAL, certify};
 
 fn refuse(message: String) -> Status {
@@ -32,9 +34,9 @@ impl AdminService {
         if let Some((_, Outcome::Volume(_))) = self.answered(&change)? {
             return Ok(views::volume(&state, known));
         }
-        let relocatable = state.check_relocatable(known);
-        relocatable.map_err(|rejection| rejected(&state, &rejection))?;
         let security = new_security(known, &request)?;
+        let relocatable = state.check_new_address(known, &security.url);
+        relocatable.map_err(|rejection| rejected(&state, &rejection))?;
 
         let (broker, owner) = (self.backend.broker()?, state.volume_owner(known.id));
         let probe = ProbeVolumeRequest {
@@ -47,7 +49,14 @@ impl AdminService {
         };
         let probe = broker.probe_volume(probe).await;
         let probe = probe.map_err(|error| broker_failed(&error))?;
-        if probe.reachable && probe.volume_uuid != known.uuid {
+        let is_block = luns::device_of(&known.url).is_some();
+        if probe.reachable && !known.is_device() && is_block && probe.volume_uuid != known.uuid {
+            return Err(refuse(format!(
+                "{} is not volume {}: its label is missing or belongs to another volume",
+                security.url, known.name
+            )));
+        }
+        if probe.reachable && !is_block && probe.volume_uuid != known.uuid {
             return Err(refuse(format!(
                 "{} is not volume {}: its .baton-volume.json is missing or belongs to another volume; check the address, and copy hidden files too",
                 security.url, known.name
@@ -55,7 +64,7 @@ impl AdminService {
         }
         check_probe(&security.url, &owner.cluster, owner.broker_uid, &probe)?;
         let moved = Volume {
-            url: match request.mount_in_clear {
+            url: match request.mount_in_clear || is_block {
                 true => probe.url,
                 false => security.url,
             },
@@ -63,40 +72,69 @@ impl AdminService {
             redirected: Default::default(),
             ..known.clone()
         };
-        let files = file_sizes(&broker, &state, &moved).await;
-        let files = files.map_err(|error| refuse(format!("cannot list {}: {error}", moved.url)))?;
-        check_complete(&state, &moved, &files)?;
-        let warning = missing_files_warning(&state, &moved, &files);
-
-        let tried = certify(&broker, &state, &moved, USUAL).await;
-        let tried = tried.map_err(|error| broker_failed(&error))?;
-        let settle_ms = match tried.command {
-            Some(Command::CertifyVolume { settle_ms, .. }) => settle_ms,
-            _ => moved.settle_ms,
+        let (fence, settle_ms, report) = match is_block {
+            // A LUN's files are known only after the scan that follows.
+            true => luns::certify_moved(&broker, &state, (known, &moved)).await?,
+            false => certify_copy(&broker, &state, &moved).await?,
         };
         let command = Command::RelocateVolume {
             volume: moved.id,
             url: moved.url,
             tls_ca: moved.tls_ca,
-            fence: tried.fence,
+            fence,
             settle_ms,
         };
         self.propose(&change, command).await?;
         let state = self.cluster_state()?;
         Ok(VolumeView {
-            report: warning.unwrap_or_default() + &tried.report,
+            report,
             ..views::volume(&state, volume_named(&state, &request.name)?)
         })
     }
 }
 
+/// Checks that a volume's files are at its new address, and returns its fence class, settle time and report there.
+async fn certify_copy(
+    broker: &Broker,
+    state: &ClusterState,
+    moved: &Volume,
+) -> Result<(FenceClass, u32, String), Status> {
+    let files = file_sizes(broker, state, moved).await;
+    let files = files.map_err(|error| refuse(format!("cannot list {}: {error}", moved.url)))?;
+    check_complete(state, moved, &files)?;
+    let warning = missing_files_warning(state, moved, &files).unwrap_or_default();
+
+    let tried = certify(broker, state, moved, USUAL).await;
+    let tried = tried.map_err(|error| broker_failed(&error))?;
+    let settle_ms = match tried.command {
+        Some(Command::CertifyVolume { settle_ms, .. }) => settle_ms,
+        _ => moved.settle_ms,
+    };
+    Ok((tried.fence, settle_ms, warning + &tried.report))
+}
+
 /// Parses the new address. A volume that requires TLS keeps its CA, unless the request replaces it or turns TLS off.
 fn new_security(known: &Volume, request: &VolumeSetRequest) -> Result<Security, Status> {
-    let url = user_text::volume::url(&request.url);
+    let mut url = user_text::volume::url(&request.url);
+    // A device keeps its identifier, so that the probe refuses any other device.
+    if let Some(id) = luns::device_of(&known.url).and_then(|it| it.id)
+        && known.is_device()
+        && luns::device_of(&url).is_some_and(|it| it.id.is_none())
+    {
+        url = match url.split_once('?') {
+            Some((path, options)) => format!("{path}?id={id}&{options}"),
+            None => format!("{url}?id={id}"),
+        };
+    }
     let parsed = url.parse::<VolumeUrl>();
     let parsed = parsed.map_err(|error| invalid(error.to_string()))?;
     // Each kind of volume stores fencing tokens in its own way.
-    let kind = |url: VolumeUrl| std::mem::discriminant(&url);
+    let kind = |url: VolumeUrl| {
+        (
+            std::mem::discriminant(&url),
+            url.lun().is_some_and(|it| !it.is_whole),
+        )
+    };
     if known.url.parse().ok().map(kind) != Some(kind(parsed.clone())) {
         return Err(invalid(format!(
             "{url} is another kind of storage than {}; add it as a new volume, then run: clusterctl vm move-storage",

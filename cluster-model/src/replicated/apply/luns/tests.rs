@@ -1,0 +1,213 @@
+use super::*;
+use crate::ids::Token;
+use crate::replicated::command::Command;
+use crate::replicated::event::Why;
+use crate::replicated::state::LunFileId;
+use crate::testing::{World, name};
+
+/// A scanned LUN of 100 segments. Node N has the key N.
+struct San {
+    world: World,
+    volume: VolumeId,
+}
+
+impl San {
+    fn new(fence: FenceClass) -> San {
+        let mut world = World::new(3, 1_024);
+        let added = world.done(Command::AddVolume {
+            name: name("san"),
+            url: "lun:/dev/sdb".into(),
+            uuid: "san".into(),
+            fence,
+            settle_ms: 1_000,
+            size_bytes: 1 << 32,
+            nodes: BTreeSet::new(),
+            tls_ca: None,
+        });
+        let Outcome::Volume(volume) = added else {
+            panic!("{added:?}");
+        };
+        let mut san = San { world, volume };
+        for host in 1..=3 {
+            san.step(host, san.record().join_step(NodeId(host)));
+        }
+        let (files, free) = (Vec::new(), (0..100).into());
+        san.step(1, LunStep::Keep);
+        san.step(1, LunStep::Found { files, free });
+        let (segments, damaged) = (100, 0);
+        san.step(1, LunStep::Scanned { segments, damaged });
+        san
+    }
+
+    fn record(&self) -> Arc<LunRecord> {
+        self.world.state.luns[&self.volume].clone()
+    }
+
+    fn step(&mut self, host: u64, step: LunStep) {
+        self.world.done(Command::Lun {
+            volume: self.volume,
+            node: NodeId(host),
+            key: HostKey(host),
+            step,
+        });
+    }
+
+    fn create(&mut self, host: u64, name: &str) -> LunFileId {
+        let (nonce, token) = (self.world.state.applied.0, Token(5));
+        self.step(host, LunStep::Create { nonce, token });
+        let record = self.record();
+        let mut ids = record.files.values().map(|file| file.id);
+        let file = ids.find(|id| id.nonce == nonce).unwrap();
+        let (name, replace) = (name.into(), false);
+        self.step(
+            host,
+            LunStep::Publish {
+                file,
+                name,
+                replace,
+            },
+        );
+        file
+    }
+
+    fn lose(&mut self, host: u64) {
+        let node = NodeId(host);
+        self.world.done(Command::NodeLost {
+            node,
+            incarnation: self.world.state.nodes[&node].incarnation,
+            why: Why::rule("test"),
+        });
+    }
+
+    fn holder(&self, file: LunFileId) -> Option<u64> {
+        self.record().file(file)?.holder.map(|key| key.0)
+    }
+}
+
+#[test]
+fn a_file_passes_on_only_when_its_holder_unlocks_it() {
+    let mut san = San::new(FenceClass::Reservation);
+    let file = san.create(1, "a.raw");
+    let since = san.record().file(file).unwrap().held_since;
+    san.step(
+        3,
+        LunStep::Lock {
+            file,
+            token: Token(4),
+        },
+    );
+    san.step(
+        2,
+        LunStep::Lock {
+            file,
+            token: Token(6),
+        },
+    );
+    san.step(2, LunStep::Evicted { host: HostKey(1) });
+    assert_eq!(san.holder(file), Some(1));
+    san.step(1, LunStep::Unlock { file, since });
+    assert_eq!(san.holder(file), Some(2));
+
+    let held = san.record().file(file).unwrap().held_since;
+    san.step(
+        1,
+        LunStep::Lock {
+            file,
+            token: Token(7),
+        },
+    );
+    san.step(2, LunStep::Unlock { file, since: held });
+    // A repeated report of the first turn does not end the second.
+    san.step(1, LunStep::Unlock { file, since });
+    assert_eq!(san.holder(file), Some(1));
+}
+
+#[test]
+fn without_a_fence_a_lost_host_keeps_its_files_until_it_is_off() {
+    for (fence, holder) in [(FenceClass::Reservation, 1), (FenceClass::None, 2)] {
+        let mut san = San::new(fence);
+        let file = san.create(2, "a.raw");
+        san.lose(2);
+        san.step(
+            1,
+            LunStep::Lock {
+                file,
+                token: Token(6),
+            },
+        );
+        san.step(1, LunStep::Evicted { host: HostKey(2) });
+        assert_eq!(san.holder(file), Some(holder));
+        san.world.done(Command::HostOff {
+            node: NodeId(2),
+            incarnation: san.world.state.nodes[&NodeId(2)].incarnation,
+            says: String::new(),
+        });
+        san.step(1, LunStep::Evicted { host: HostKey(2) });
+        assert_eq!(san.holder(file), Some(1));
+    }
+}
+
+#[test]
+fn a_segment_of_a_deleted_file_becomes_free_once() {
+    let mut san = San::new(FenceClass::Reservation);
+    let file = san.create(2, "a.raw");
+    let used = SegmentSet::default();
+    san.step(2, LunStep::Refill { grants: 0, used });
+    let pool = san.record().hosts[&HostKey(2)].pool.clone();
+    san.lose(2);
+    san.step(
+        1,
+        LunStep::Remove {
+            file,
+            token: Token(5),
+        },
+    );
+    san.step(1, LunStep::Evicted { host: HostKey(2) });
+    // The file's deletion on the LUN makes the whole pool look unused.
+    let reclaimed = LunStep::Reclaimed {
+        host: HostKey(2),
+        unused: pool.clone(),
+    };
+    san.step(3, reclaimed.clone());
+    assert_eq!(san.record().free.len(), 99 - pool.len());
+    let segments = pool.iter().take(1).chain([file.head]).collect();
+    san.step(
+        1,
+        LunStep::Deleted {
+            file,
+            segments,
+            is_last: true,
+        },
+    );
+    let used = SegmentSet::default();
+    san.step(1, LunStep::Refill { grants: 0, used });
+    san.step(3, reclaimed);
+    let record = san.record();
+    assert_eq!(
+        record.free.len() + record.hosts[&HostKey(1)].pool.len(),
+        100
+    );
+}
+
+#[test]
+fn the_first_file_of_a_name_wins() {
+    let mut san = San::new(FenceClass::None);
+    let (first, second) = (san.create(1, "a.raw"), san.create(2, "a.raw"));
+    assert_eq!(san.record().file_named("a.raw").unwrap().id, first);
+    assert_eq!(san.record().file(second).unwrap().stage, FileStage::Draft);
+}
+
+#[test]
+fn a_recovery_retires_every_key_and_requires_a_scan() {
+    let mut san = San::new(FenceClass::Reservation);
+    san.create(1, "a.raw");
+    san.world.done(Command::Recover {
+        gone: [NodeId(3)].into(),
+        heir: None,
+        leaves_out: 0,
+        says: String::new(),
+    });
+    let record = san.record();
+    assert!(!record.is_scanned && record.files.is_empty() && record.free.is_empty());
+    assert!((1..=3).all(|key| !record.is_member(HostKey(key))));
+}

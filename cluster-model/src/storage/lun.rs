@@ -1,0 +1,126 @@
+//! Decides what one host of a shared LUN may write, and what it has to do next.
+//!
+//! The storage broker and the simulation both act on these decisions. A host's copy of the record may be old. That is
+//! safe, because nothing that it holds passes on before it has drained its writes, or the array refuses them.
+
+use std::collections::BTreeSet;
+
+use crate::ids::{LogIndex, NodeId, Token};
+pub use crate::replicated::command::{FoundFile, LunStep};
+pub use crate::replicated::state::{
+    FileStage, HostKey, LunFile, LunFileId, LunHost, LunRecord, SegmentSet, Standing,
+};
+
+/// The answer to a request for a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Access {
+    /// The host may write, unless it has offered to unlock what it got at this entry.
+    Held {
+        since: LogIndex,
+    },
+    /// The host may read, and must lock the file to write.
+    Unheld,
+    /// The file has this other token.
+    Refused {
+        token: Token,
+    },
+    Missing,
+}
+
+/// Work that the record asks of a member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Duty {
+    /// Preempt the key if the LUN is fenced, wait for its accepted writes, and report [`LunStep::Evicted`].
+    Evict(HostKey),
+    /// Check the evicted key's pool on the LUN, and report [`LunStep::Reclaimed`].
+    Reclaim(HostKey),
+    /// Drain the writes to a file that another host wants, and report [`LunStep::Unlock`].
+    Yield(LunFileId),
+    /// Drain the writes to a file, delete it on the LUN, and report [`LunStep::Deleted`].
+    Delete(LunFileId),
+    /// Propose [`LunStep::Keep`].
+    Keep,
+    Scan,
+    /// Format the LUN up to [`LunRecord::common_capacity`], and report [`LunStep::Grown`].
+    Grow,
+}
+
+impl LunRecord {
+    /// Decides on a request that the host with `key` has received under `token`.
+    pub fn access(&self, key: HostKey, file: LunFileId, token: Token) -> Access {
+        match self.file(file).filter(|file| !file.is_deleted()) {
+            None => Access::Missing,
+            Some(file) if file.token != token => Access::Refused { token: file.token },
+            Some(file) if file.holder == Some(key) && self.is_member(key) => Access::Held {
+                since: file.held_since,
+            },
+            Some(_) => Access::Unheld,
+        }
+    }
+
+    /// Lists the work of a member. Several hosts may get the same duty, and the first report counts.
+    pub fn duties(&self, key: HostKey, is_fenced: bool) -> Vec<Duty> {
+        let mut duties = Vec::new();
+        if !self.is_member(key) {
+            return duties;
+        }
+        for (other, host) in &self.hosts {
+            if host.standing.can_be_evicted(is_fenced) {
+                duties.push(Duty::Evict(*other));
+            } else if host.standing == Standing::Evicted && !self.is_deleting() {
+                duties.push(Duty::Reclaim(*other));
+            }
+        }
+        let is_quiet = self
+            .hosts
+            .values()
+            .all(|it| it.standing == Standing::Member);
+        match (self.keeper, self.is_scanned) {
+            (None, false) if is_quiet => duties.push(Duty::Keep),
+            (None, true) if self.common_capacity() > self.segments => duties.push(Duty::Keep),
+            (Some(keeper), false) if keeper == key && is_quiet => duties.push(Duty::Scan),
+            (Some(keeper), true) if keeper == key => duties.push(Duty::Grow),
+            _ => {}
+        }
+        let held = self.files.values().filter(|file| file.holder == Some(key));
+        for file in held.filter(|_| self.is_scanned) {
+            if file.is_deleted() {
+                duties.push(Duty::Delete(file.id));
+            } else if file.successor.is_some() {
+                duties.push(Duty::Yield(file.id));
+            }
+        }
+        duties
+    }
+
+    /// The segments that every member can reach. A host learns of a larger LUN only when it is rescanned.
+    pub fn common_capacity(&self) -> u32 {
+        let hosts = self.hosts.values();
+        let members = hosts.filter(|host| host.standing == Standing::Member);
+        // A host that fails to register never reports, and must not keep the others from growing the LUN.
+        let reported = members.map(|host| host.capacity).filter(|it| *it > 0);
+        reported.min().unwrap_or(0)
+    }
+
+    /// Returns the step with which a node that has no write in flight replaces its keys.
+    pub fn join_step(&self, node: NodeId) -> LunStep {
+        let own = self.hosts.iter().filter(|(_, host)| host.node == node);
+        LunStep::Join {
+            drained: own.map(|(key, _)| *key).collect(),
+        }
+    }
+
+    /// Selects the registered keys to preempt. The record must have been confirmed *after* the keys were read. A key
+    /// that was registered then and is no member now never becomes one, so a late preempt is harmless.
+    pub fn keys_to_preempt(&self, registered: &BTreeSet<HostKey>) -> BTreeSet<HostKey> {
+        let keys = registered.iter().copied();
+        keys.filter(|key| !self.is_member(*key)).collect()
+    }
+
+    /// Whether another cluster, such as one restored from this cluster's backup, has preempted all hosts of this one.
+    /// The host that evicts a key is registered itself, so a known key always remains otherwise.
+    pub fn is_taken_over(&self, registered: &BTreeSet<HostKey>) -> bool {
+        let is_known = registered.iter().any(|key| self.hosts.contains_key(key));
+        self.is_scanned && !registered.is_empty() && !is_known
+    }
+}

@@ -1,0 +1,163 @@
+//! The steps of `volume add` and `volume set` that only LUNs and devices with reservations need.
+
+use cluster_model::replicated::level::LUNS;
+use cluster_model::{ClusterState, FenceClass, Rejection, Volume, VolumeId};
+use proto::broker::{AdoptVolumeReply, AdoptVolumeRequest, VolumeProbe};
+use storage_disk::volume::{DeviceUrl, LunUrl, VolumeUrl};
+use tonic::{Code, Status};
+
+use super::broker_failed;
+use crate::admin::error::{invalid, rejected, status};
+use crate::admin::service::{AdminService, ChangeRequest};
+use crate::host::broker::{self, Broker};
+use crate::host::certify::{USUAL, certify};
+use crate::host::luns;
+
+pub(super) fn parse(url: &str) -> Option<LunUrl> {
+    url.parse::<VolumeUrl>().ok()?.lun()
+}
+
+/// Returns the device behind a `lun:` or `dev:` address.
+pub(super) fn device_of(url: &str) -> Option<DeviceUrl> {
+    match (parse(url), url.parse()) {
+        (Some(lun), _) => Some(lun.device),
+        (None, Ok(VolumeUrl::Device(device))) => Some(device),
+        _ => None,
+    }
+}
+
+fn refuse(message: String) -> Status {
+    status(Code::FailedPrecondition, "E-VOLUME", message)
+}
+
+/// Refuses a LUN that is unusable or another cluster's.
+pub(super) fn check_probe(url: &str, cluster_id: &str, probe: &VolumeProbe) -> Result<(), Status> {
+    if !probe.reachable {
+        return Err(refuse(format!("cannot use {url}: {}", probe.error)));
+    }
+    if !probe.owner_cluster_id.is_empty() && probe.owner_cluster_id != cluster_id {
+        let message = format!(
+            "{url} is a volume of another cluster ({}). To recover that cluster's VMs, create a cluster with: clusterctl cluster init --takes-over {url}. If nothing on the LUN is needed, zero its first and last 64 MiB",
+            probe.owner_cluster_id
+        );
+        return Err(status(Code::FailedPrecondition, "E-FOREIGN", message));
+    }
+    Ok(())
+}
+
+/// Makes the checks that must precede the first write to a new LUN.
+pub(super) fn check_new(state: &ClusterState, probe: &VolumeProbe) -> Result<(), Status> {
+    if state.level < LUNS {
+        let (needs, level) = (LUNS, state.level);
+        return Err(rejected(state, &Rejection::TooNew { needs, level }));
+    }
+    let resolved = |url: &str| std::fs::canonicalize(device_of(url)?.path).ok();
+    let device = resolved(&probe.url);
+    // A `dev:` volume has no label, and may still be blank.
+    let is_same = |known: &&Volume| {
+        let is_here = known.nodes.is_empty() && device.is_some() && resolved(&known.url) == device;
+        (known.uuid == probe.volume_uuid || is_here) && !known.is_orphan(state)
+    };
+    match state.volumes.values().find(is_same) {
+        Some(known) => Err(status(
+            Code::AlreadyExists,
+            "E-EXISTS",
+            format!(
+                "this device is already volume `{}` ({})",
+                known.name, known.url
+            ),
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Refuses a `dev:` volume that asks for a fence which its array lacks.
+pub(super) fn check_fence(url: &str, adopted: &AdoptVolumeReply) -> Result<(), Status> {
+    let is_fenced = adopted.fence_class == FenceClass::Reservation.as_str();
+    match parse(url) {
+        Some(lun) if lun.is_whole && !is_fenced => {
+            let failure = adopted
+                .report
+                .lines()
+                .find_map(|it| it.strip_prefix("FAIL"));
+            Err(invalid(format!(
+                "{} cannot be fenced, because this check failed: {}; use it without `fence=scsi-pr`",
+                lun.device.path.display(),
+                failure.unwrap_or_default().trim()
+            )))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Returns the fence class, settle time and report of a device volume at a new address.
+pub(super) async fn certify_moved(
+    broker: &Broker,
+    state: &ClusterState,
+    (known, moved): (&Volume, &Volume),
+) -> Result<(FenceClass, u32, String), Status> {
+    let [before, after] = [known, moved].map(|it| device_of(&it.url));
+    let is_same_device = before.zip(after).is_some_and(|(before, after)| {
+        before == after || (before.id.is_some() && before.id == after.id)
+    });
+    match [known, moved].map(|it| it.capabilities().is_brokered) {
+        // This host's broker has the device open, so it cannot be tested as a new one.
+        [true, true] if is_same_device => Ok((known.fence, known.settle_ms, String::new())),
+        [true, false] => {
+            let warning = "WARNING: the device keeps its reservation, which locks out hosts without a key; remove it with: sg_persist --out --clear\n";
+            Ok((FenceClass::None, known.settle_ms, warning.into()))
+        }
+        _ => {
+            let request = AdoptVolumeRequest {
+                volume: Some(broker::volume(state, moved, &Default::default())),
+                volume_uuid: known.uuid.clone(),
+                swaps: 0,
+            };
+            let adopted = broker.adopt_volume(request).await;
+            let adopted = adopted.map_err(|error| broker_failed(&error))?;
+            check_fence(&moved.url, &adopted)?;
+            let fence = FenceClass::parse(&adopted.fence_class).unwrap_or(FenceClass::None);
+            Ok((fence, adopted.settle_ms, adopted.report))
+        }
+    }
+}
+
+impl AdminService {
+    /// Waits until a new LUN is formatted, and tests its fence with the help of another node. Returns the report of a
+    /// test that adds to `first`.
+    pub(super) async fn finish_lun(
+        &self,
+        change: &ChangeRequest<'_>,
+        id: VolumeId,
+        first: String,
+    ) -> Result<String, Status> {
+        let (state, (_, me), broker) = (self.state(), self.here()?, self.backend.broker()?);
+        let Some((volume, _)) = luns::of_node(&state, me).find(|(it, _)| it.id == id) else {
+            return Ok(first);
+        };
+        broker.relays().await_luns([id]).await;
+        // Without a fence there is nothing to test, and the shortest test only waits.
+        let is_fenced = volume.fence.is_enforced();
+        let tried = match certify(&broker, &state, volume, if is_fenced { USUAL } else { 1 }).await
+        {
+            Ok(tried) if is_fenced => tried,
+            Ok(_) => return Ok(first),
+            Err(error) => {
+                return Ok(format!(
+                    "{first}WARNING: the volume was added, but is not ready yet: {error}; to test it later: clusterctl volume check {}\n",
+                    volume.name
+                ));
+            }
+        };
+        if let Some(command) = tried.command {
+            let change = ChangeRequest {
+                principal: change.principal,
+                request: format!("{}/fence", change.request),
+                actor: change.actor.clone(),
+                reason: change.reason.clone(),
+            };
+            self.propose(&change, command).await?;
+        }
+        Ok(tried.report)
+    }
+}

@@ -1,0 +1,173 @@
+//! Connects the broker's servers of shared LUNs to the Raft log: sends them each LUN's record, and proposes their steps.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_model::storage::lun::{HostKey, LunRecord};
+use cluster_model::{ClusterState, Command, NodeId, NodeRole, Volume, VolumeId};
+use proto::broker::lun_message::Message;
+use proto::broker::luns_client::LunsClient;
+use proto::broker::{AttachedLun, LunAnswer, LunCall, LunUpdate};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::broker::{self, Broker, BrokerError};
+use super::relays::Relays;
+use crate::log::Log;
+
+/// The pause before the broker is started or attached again. Guests on LUNs wait meanwhile.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+#[derive(Debug, thiserror::Error)]
+enum LinkError {
+    #[error(transparent)]
+    Broker(#[from] BrokerError),
+    #[error(transparent)]
+    Read(#[from] crate::raft::ReadError),
+    #[error("the storage broker has failed: {}", .0.message())]
+    Stream(#[from] tonic::Status),
+    #[error("the storage broker has exited")]
+    Ended,
+}
+
+/// Lists the LUNs that this node attaches.
+pub(crate) fn of_node(
+    state: &ClusterState,
+    me: NodeId,
+) -> impl Iterator<Item = (&Volume, &Arc<LunRecord>)> {
+    let runs_vms = state
+        .nodes
+        .get(&me)
+        .is_some_and(|it| it.role != NodeRole::Witness);
+    let luns = state
+        .luns
+        .iter()
+        .filter_map(|(id, record)| Some((state.volumes.get(id)?, record)));
+    luns.filter(move |(volume, _)| runs_vms && volume.reaches(me))
+}
+
+/// Keeps the LUNs attached until the task is dropped.
+pub(crate) async fn keep(me: NodeId, log: Log, broker: Broker) {
+    let mut states = log.raft.state();
+    // A broker that has outlived an earlier daemon may still have LUNs that were removed since.
+    let mut may_have_luns = broker.socket().exists();
+    let mut reported = String::new();
+    loop {
+        let has_luns =
+            |state: &Arc<ClusterState>| may_have_luns || of_node(state, me).next().is_some();
+        if states.wait_for(has_luns).await.is_err() {
+            return;
+        }
+        may_have_luns = false;
+        broker.relays().detach_luns();
+        let Err(error) = link(me, &log, &broker).await;
+        if std::mem::replace(&mut reported, error.to_string()) != reported
+            && of_node(&log.state(), me).next().is_some()
+        {
+            tracing::warn!(%error, "cannot keep the LUNs attached");
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
+
+async fn link(
+    me: NodeId,
+    log: &Log,
+    broker: &Broker,
+) -> Result<std::convert::Infallible, LinkError> {
+    broker.ensure().await?;
+    // The broker may have seen a newer record through an earlier daemon, and must never get an older one.
+    log.raft.read_index().await?;
+    let (updates, queue) = mpsc::channel(1);
+    let mut client = LunsClient::new(proto::unix::channel(broker.socket()));
+    let mut messages = client
+        .attach(ReceiverStream::new(queue))
+        .await?
+        .into_inner();
+    let (mut states, mut calls) = (log.raft.state(), JoinSet::new());
+    let (mut sent, mut answers) = (None, Vec::new());
+    loop {
+        let state = states.borrow_and_update().clone();
+        let now: Sent = of_node(&state, me)
+            .map(|(volume, record)| (volume.id, (describe(&state, volume), record.clone())))
+            .collect();
+        if let Some(luns) = changes(sent.as_ref(), &now, !answers.is_empty()) {
+            let answers = std::mem::take(&mut answers);
+            let update = LunUpdate {
+                node: me.0,
+                luns,
+                answers,
+            };
+            updates.send(update).await.map_err(|_| LinkError::Ended)?;
+            sent = Some(now);
+        }
+        tokio::select! {
+            changed = states.changed() => changed.map_err(|_| LinkError::Ended)?,
+            Some(Ok(answer)) = calls.join_next() => answers.push(answer),
+            message = messages.message() => match message?.ok_or(LinkError::Ended)?.message {
+                Some(Message::Call(call)) => drop(calls.spawn(answer(me, log.clone(), call))),
+                Some(Message::Routes(routes)) => {
+                    let routes = routes.relays.into_iter();
+                    broker.relays().attach_luns(routes.map(|(id, relay)| (VolumeId(id), relay)).collect());
+                }
+                None => {}
+            },
+        }
+    }
+}
+
+/// Each LUN's description and record.
+type Sent = BTreeMap<VolumeId, (AttachedLun, Arc<LunRecord>)>;
+
+fn describe(state: &ClusterState, volume: &Volume) -> AttachedLun {
+    AttachedLun {
+        id: volume.id.0,
+        volume: Some(broker::volume(state, volume, &Relays::default())),
+        volume_uuid: volume.uuid.clone(),
+        settle_ms: volume.late_write_ms(&state.settings),
+        record: Default::default(),
+    }
+}
+
+/// Returns the LUNs of the next update, if one is needed. Unchanged records are left out.
+fn changes(sent: Option<&Sent>, now: &Sent, is_needed: bool) -> Option<Vec<AttachedLun>> {
+    let is_known = |id: &VolumeId, (lun, record): &(AttachedLun, Arc<LunRecord>)| {
+        let old = sent.and_then(|sent| sent.get(id));
+        old.is_some_and(|old| old.0 == *lun && old.1.changed == record.changed)
+    };
+    let is_same =
+        sent.map(Sent::len) == Some(now.len()) && now.iter().all(|(id, it)| is_known(id, it));
+    let luns = now.iter().map(|(id, entry)| AttachedLun {
+        record: match is_known(id, entry) {
+            true => Default::default(),
+            false => serde_json::to_vec(&entry.1).unwrap_or_default(),
+        },
+        ..entry.0.clone()
+    });
+    (is_needed || !is_same).then(|| luns.collect())
+}
+
+async fn answer(me: NodeId, log: Log, call: LunCall) -> LunAnswer {
+    let error = match call.step.is_empty() {
+        true => log.raft.read_index().await.err().map(|it| it.to_string()),
+        false => match serde_json::from_slice(&call.step) {
+            Ok(step) => {
+                let (volume, key) = (VolumeId(call.volume), HostKey(call.key));
+                let proposed = log.propose_own(Command::Lun {
+                    volume,
+                    node: me,
+                    key,
+                    step,
+                });
+                proposed.await.err().map(|it| it.to_string())
+            }
+            Err(error) => Some(error.to_string()),
+        },
+    };
+    LunAnswer {
+        call: call.id,
+        error: error.unwrap_or_default(),
+    }
+}

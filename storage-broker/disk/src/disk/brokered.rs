@@ -1,0 +1,335 @@
+//! A disk on a shared LUN, whose I/O a storage broker performs.
+//!
+//! The broker answers a write only once it is on the array, so nothing is ever replayed but the unanswered requests. A
+//! write that is lost with its connection may still be executed, so the disk then waits for a re-key, as on NFS.
+
+mod link;
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+use bytes::{Bytes, BytesMut};
+use cluster_model::ids::Token;
+use cluster_model::storage::lun::LunFileId;
+use tokio::sync::watch;
+use tokio_util::task::AbortOnDropHandle;
+
+use self::link::Link;
+pub(crate) use self::link::dial;
+use super::{
+    Disk, DiskError, DiskSpec, DiskState, DiskStatistics, DiskStatus, DrainError, Drained, Extent,
+    OpenError, RekeyError, RekeyReason, StorageRoutes, check_range,
+};
+use crate::dialer::Dialer;
+use crate::latency::LatencyHistogram;
+use crate::lun::connection::CallError;
+use crate::lun::wire::{Answer, DATA_BYTES_MAX, Failure, Request, Target};
+use crate::nfs::Status;
+use crate::volume::VolumeUrl;
+
+/// The pause after the broker has failed a request, for example because the LUN is full.
+const STALL_PAUSE: Duration = Duration::from_millis(250);
+/// The size of one request to zero. An array without WRITE SAME must finish it within the call timeout.
+const ZERO_BYTES_MAX: u64 = 128 << 20;
+
+#[derive(Debug)]
+pub(super) struct BrokeredDisk {
+    volume: VolumeUrl,
+    file: LunFileId,
+    size_bytes: AtomicU64,
+    is_guest: bool,
+    is_whole_device: bool,
+    link: Arc<Link>,
+    _dialing: AbortOnDropHandle<()>,
+    /// Counts unfinished requests.
+    open: watch::Sender<usize>,
+    read_bytes: AtomicU64,
+    written_bytes: AtomicU64,
+    latency: LatencyHistogram,
+}
+
+struct OpenRequest<'d>(&'d watch::Sender<usize>);
+
+impl Drop for OpenRequest<'_> {
+    fn drop(&mut self) {
+        self.0.send_modify(|count| *count -= 1);
+    }
+}
+
+impl BrokeredDisk {
+    /// Looks up the file without changing it, and lets the broker load its map.
+    pub(super) async fn open(
+        spec: &DiskSpec,
+        dialer: &Dialer,
+        is_beside_owner: bool,
+    ) -> Result<BrokeredDisk, OpenError> {
+        let lun = spec.volume.lun();
+        let (volume, path) = (spec.volume.to_string(), spec.path.clone());
+        let found = async {
+            let connection = dial(dialer, spec.relay.as_ref(), spec.call_timeout).await?;
+            let name = path.to_string();
+            let found = connection.call(Request::Lookup { name }, Bytes::new());
+            let (Answer::Files(mut files), _) = found.await? else {
+                return Err(Failure::NotFound);
+            };
+            let info = files.pop().ok_or(Failure::NotFound)?;
+            let measure = Request::Measure(info.target.file);
+            connection.call(measure, Bytes::new()).await?;
+            Ok((connection, info))
+        };
+        let (connection, info) = found.await.map_err(|failure| match failure {
+            Failure::NotFound => OpenError::NotFound { volume, path },
+            failure => OpenError::Io {
+                directory: lun.clone().map(|it| it.device.path).unwrap_or_default(),
+                path,
+                source: io::Error::other(failure),
+            },
+        })?;
+        let link = Arc::new(Link::new(spec, connection));
+        let dialing = link.clone().keep(dialer.clone(), spec.call_timeout);
+        Ok(BrokeredDisk {
+            volume: spec.volume.clone(),
+            file: info.target.file,
+            // During a resize, the file is larger than the size that the VM knows.
+            size_bytes: AtomicU64::new(info.size_bytes.min(spec.size_bytes_max)),
+            is_guest: !is_beside_owner,
+            is_whole_device: lun.is_some_and(|lun| lun.is_whole),
+            link,
+            _dialing: AbortOnDropHandle::new(tokio::spawn(dialing)),
+            open: watch::Sender::new(0),
+            read_bytes: AtomicU64::new(0),
+            written_bytes: AtomicU64::new(0),
+            latency: LatencyHistogram::new(Instant::now()),
+        })
+    }
+
+    /// Counts a request, after checking its range.
+    fn begin(&self, offset: u64, length: u64) -> Result<OpenRequest<'_>, DiskError> {
+        check_range(offset, length, self.size_bytes())?;
+        if self.is_whole_device && !crate::device::is_block_aligned(offset, length) {
+            return Err(DiskError::NotWhole { offset, length });
+        }
+        self.open.send_modify(|count| *count += 1);
+        Ok(OpenRequest(&self.open))
+    }
+
+    /// Repeats a request until it succeeds.
+    async fn run(
+        &self,
+        request: impl Fn(Target) -> Request,
+        data: Bytes,
+        ignores_hold: bool,
+    ) -> Result<(Answer, Bytes), DiskError> {
+        let mut stall = None;
+        loop {
+            let (file, mut is_write) = (self.file, false);
+            let request = |token| {
+                let request = request(Target { file, token });
+                is_write = request.is_write();
+                request
+            };
+            let (token, reply) = self.link.send(request, data.clone(), ignores_hold).await;
+            let failure = match reply {
+                Ok(reply) => return Ok(reply),
+                // The link's task decides whether the loss needs a re-key.
+                Err(CallError::Lost(_)) => continue,
+                Err(CallError::Failed(failure)) => failure,
+            };
+            match failure {
+                Failure::Refused(_) | Failure::NotFound => {
+                    let status = match failure {
+                        Failure::NotFound => Status::NFS3ERR_STALE,
+                        _ => Status::NFS3ERR_ACCES,
+                    };
+                    self.link
+                        .needs_rekey(token, RekeyReason::Refused { status });
+                }
+                Failure::Invalid(reason) => return Err(DiskError::Failed { reason }),
+                _ if is_write && self.link.gives_back() => return Err(DiskError::GivenBack),
+                _ => {
+                    let previous = stall.replace(self.link.stall(failure.to_string(), is_write));
+                    drop(previous);
+                    tokio::time::sleep(STALL_PAUSE).await;
+                }
+            }
+        }
+    }
+
+    async fn zero(&self, offset: u64, length: u64) -> Result<(), DiskError> {
+        let _open = self.begin(offset, length)?;
+        let end = offset + length;
+        for offset in (offset..end).step_by(ZERO_BYTES_MAX as usize) {
+            let length = (end - offset).min(ZERO_BYTES_MAX);
+            let request = |target| Request::Zero {
+                target,
+                offset,
+                length,
+            };
+            self.run(request, Bytes::new(), false).await?;
+        }
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl Disk for BrokeredDisk {
+    fn size_bytes(&self) -> u64 {
+        self.size_bytes.load(Ordering::Relaxed)
+    }
+
+    fn has_grown(&self, size_bytes: u64) {
+        self.size_bytes.fetch_max(size_bytes, Ordering::Relaxed);
+    }
+
+    async fn read(&self, offset: u64, length: u32) -> Result<Bytes, DiskError> {
+        let _open = self.begin(offset, length.into())?;
+        let mut whole = BytesMut::new();
+        for done in (0..length).step_by(DATA_BYTES_MAX) {
+            let request = |target| Request::Read {
+                target,
+                offset: offset + u64::from(done),
+                length: (length - done).min(DATA_BYTES_MAX as u32),
+                is_guest: self.is_guest,
+            };
+            let (_, data) = self.run(request, Bytes::new(), false).await?;
+            self.read_bytes
+                .fetch_add(data.len() as u64, Ordering::Relaxed);
+            if data.len() == length as usize {
+                return Ok(data);
+            }
+            whole.extend_from_slice(&data);
+        }
+        Ok(whole.freeze())
+    }
+
+    async fn write(&self, offset: u64, data: Bytes) -> Result<(), DiskError> {
+        let _open = self.begin(offset, data.len() as u64)?;
+        let began = Instant::now();
+        for done in (0..data.len()).step_by(DATA_BYTES_MAX) {
+            let part = data.slice(done..data.len().min(done + DATA_BYTES_MAX));
+            let offset = offset + done as u64;
+            self.run(|target| Request::Write { target, offset }, part, false)
+                .await?;
+        }
+        self.latency.record(Instant::now(), began.elapsed());
+        self.written_bytes
+            .fetch_add(data.len() as u64, Ordering::Relaxed);
+        Ok(())
+    }
+
+    async fn write_zeroes(&self, offset: u64, length: u64, _: bool) -> Result<(), DiskError> {
+        self.zero(offset, length).await
+    }
+
+    async fn discard(&self, offset: u64, length: u64) -> Result<(), DiskError> {
+        match self.can_discard() {
+            true => self.zero(offset, length).await,
+            false => check_range(offset, length, self.size_bytes()),
+        }
+    }
+
+    /// On an array without WRITE SAME, a guest's `mkfs` would overwrite a whole device with zeroes.
+    fn can_discard(&self) -> bool {
+        !self.is_whole_device
+    }
+
+    async fn extents(&self, offset: u64, length: u64) -> Result<Vec<Extent>, DiskError> {
+        check_range(offset, length, self.size_bytes())?;
+        let (_open, end, is_guest) = (self.begin(0, 0)?, offset + length, self.is_guest);
+        let request = |target| Request::NextData {
+            target,
+            offset,
+            is_guest,
+        };
+        let (start, stop) = match self.run(request, Bytes::new(), false).await?.0 {
+            Answer::Range(range) => range.unwrap_or((end, end)),
+            _ => (offset, end),
+        };
+        let (start, stop) = (start.clamp(offset, end), stop.clamp(offset, end));
+        let extents = [(start - offset, true), (stop.saturating_sub(start), false)];
+        let extents = extents.map(|(length, zeroes)| Extent { length, zeroes });
+        Ok(extents.into_iter().filter(|it| it.length > 0).collect())
+    }
+
+    async fn flush(&self) -> Result<(), DiskError> {
+        let _open = self.begin(0, 0)?;
+        self.run(Request::Flush, Bytes::new(), false)
+            .await
+            .map(drop)
+    }
+
+    fn hold(&self) {
+        self.link.change(|state| state.is_held = true);
+    }
+
+    fn release(&self) {
+        self.link.change(|state| state.is_held = false);
+    }
+
+    fn is_held(&self) -> bool {
+        self.link.state.borrow().is_held
+    }
+
+    fn give_back(&self, refused: bool) {
+        self.link.change(|state| state.gives_back = refused);
+    }
+
+    /// A list without this volume is incomplete, because a LUN has no direct route.
+    fn take_ways(&self, ways: &StorageRoutes) {
+        if let Some(route) = ways.get(&self.volume) {
+            self.link.change(|state| state.route = Some(route.clone()));
+        }
+    }
+
+    fn watch(&self) -> watch::Receiver<DiskStatus> {
+        self.link.status.subscribe()
+    }
+
+    fn writes_unanswered(&self) -> bool {
+        self.link.state.borrow().writes_unanswered()
+    }
+
+    async fn rekey(&self, token: Token, _timeout: Duration) -> Result<(), RekeyError> {
+        self.link.rekey(token)
+    }
+
+    async fn drain(&self, timeout: Duration) -> Result<Drained, DrainError> {
+        if self.is_held() && *self.open.borrow() > 0 {
+            return Err(DrainError::Held);
+        }
+        let drained = async {
+            let _ = self.open.subscribe().wait_for(|count| *count == 0).await;
+            // The broker may answer the flush before a write whose caller has given up.
+            while self.writes_unanswered() {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+            self.run(Request::Flush, Bytes::new(), true).await
+        };
+        let mut status = self.watch();
+        let needs_rekey = async {
+            loop {
+                if let DiskState::NeedsRekey { reason, .. } = &status.borrow_and_update().state {
+                    return reason.clone();
+                }
+                let _ = status.changed().await;
+            }
+        };
+        tokio::select! {
+            biased;
+            reason = needs_rekey => Err(DrainError::NeedsRekey(reason)),
+            flushed = drained => Ok(flushed.map(|_| Drained)?),
+            () = tokio::time::sleep(timeout) => Err(DrainError::TimedOut(timeout)),
+        }
+    }
+
+    fn statistics(&self) -> DiskStatistics {
+        DiskStatistics {
+            read_bytes: self.read_bytes.load(Ordering::Relaxed),
+            written_bytes: self.written_bytes.load(Ordering::Relaxed),
+            write_latency_p999: self.latency.p999(Instant::now()),
+        }
+    }
+}

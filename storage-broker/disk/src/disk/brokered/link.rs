@@ -1,0 +1,254 @@
+//! Keeps a brokered disk connected, and decides when its requests may be sent.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cluster_model::ids::Token;
+use tokio::sync::watch;
+
+use crate::dialer::Dialer;
+use crate::disk::{DiskSpec, DiskState, DiskStatus, RekeyError, RekeyReason};
+use crate::lun::connection::{CallError, Connection};
+use crate::lun::wire::{Answer, Failure, Request};
+use crate::relay::Relay;
+
+/// The pause between connection attempts. A new route ends it.
+const RECONNECT_PAUSE: Duration = Duration::from_millis(250);
+/// The time for outstanding replies before a new route is used. Unanswered writes then cost a re-key.
+const REROUTE_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Debug)]
+pub(super) struct Link {
+    pub(super) state: watch::Sender<LinkState>,
+    pub(super) status: watch::Sender<DiskStatus>,
+}
+
+#[derive(Debug)]
+pub(super) struct LinkState {
+    pub(super) is_held: bool,
+    pub(super) gives_back: bool,
+    pub(super) route: Option<Relay>,
+    token: Token,
+    /// The connection and its route, or the reason why there is none.
+    connection: Result<(Arc<Connection>, Option<Relay>), String>,
+    rekey: Option<RekeyReason>,
+    /// Whether a write under `token` was lost with its connection.
+    is_in_doubt: bool,
+    /// The numbers of failing reads or flushes and of failing writes, and the last reason.
+    stalls: [usize; 2],
+    stall_reason: String,
+}
+
+/// Marks the disk as stalled until it is dropped.
+pub(super) struct Stall<'l>(&'l Link, bool);
+
+impl Drop for Stall<'_> {
+    fn drop(&mut self) {
+        self.0
+            .change(|state| state.stalls[usize::from(self.1)] -= 1);
+    }
+}
+
+/// Connects to the broker that serves a LUN.
+pub(crate) async fn dial(
+    dialer: &Dialer,
+    route: Option<&Relay>,
+    call_timeout: Duration,
+) -> Result<Connection, Failure> {
+    let detached = "this node has not attached the LUN yet; see: clusterctl volume list";
+    let route = route.ok_or_else(|| Failure::Unavailable(detached.into()))?;
+    match dialer.connect_to_lun(route).await {
+        Ok(stream) => Ok(Connection::new(stream, call_timeout)),
+        Err(error) => Err(Failure::Unavailable(format!(
+            "cannot reach the storage broker that serves the LUN: {error}"
+        ))),
+    }
+}
+
+impl LinkState {
+    pub(super) fn writes_unanswered(&self) -> bool {
+        let connection = self.connection.as_ref();
+        self.is_in_doubt || connection.is_ok_and(|(it, _)| it.has_unanswered_writes())
+    }
+
+    /// Returns the connection, if a request may be sent now.
+    fn usable(&self, ignores_hold: bool) -> Option<&Arc<Connection>> {
+        let (connection, route) = self.connection.as_ref().ok()?;
+        let may_send = self.rekey.is_none() && (ignores_hold || !self.is_held);
+        (may_send && *route == self.route && connection.is_open()).then_some(connection)
+    }
+
+    fn status(&self) -> DiskStatus {
+        let state = match (&self.rekey, &self.connection, self.stalls) {
+            (Some(reason), ..) => DiskState::NeedsRekey {
+                reason: reason.clone(),
+                writes_unanswered: self.writes_unanswered(),
+            },
+            (None, Err(error), _) => DiskState::Reconnecting {
+                error: error.clone(),
+            },
+            (None, Ok(_), [0, 0]) => DiskState::Ready,
+            (None, Ok(_), [others, _]) => DiskState::Stalled {
+                reason: self.stall_reason.clone(),
+                unpromised: others == 0,
+            },
+        };
+        DiskStatus {
+            state,
+            token: self.token,
+        }
+    }
+}
+
+impl Link {
+    pub(super) fn new(spec: &DiskSpec, connection: Connection) -> Link {
+        let state = LinkState {
+            is_held: false,
+            gives_back: false,
+            route: spec.relay.clone(),
+            token: spec.token,
+            connection: Ok((Arc::new(connection), spec.relay.clone())),
+            rekey: None,
+            is_in_doubt: false,
+            stalls: [0, 0],
+            stall_reason: String::new(),
+        };
+        Link {
+            status: watch::Sender::new(state.status()),
+            state: watch::Sender::new(state),
+        }
+    }
+
+    pub(super) fn change(&self, change: impl FnOnce(&mut LinkState)) {
+        self.state.send_modify(|state| {
+            change(state);
+            let now = state.status();
+            self.status
+                .send_if_modified(|status| std::mem::replace(status, now) != *status);
+        });
+    }
+
+    /// Sends one request as soon as the state allows it, and returns its token and reply.
+    pub(super) async fn send(
+        &self,
+        request: impl FnOnce(Token) -> Request,
+        data: Bytes,
+        ignores_hold: bool,
+    ) -> (Token, Result<(Answer, Bytes), CallError>) {
+        let mut states = self.state.subscribe();
+        let (token, reply) = loop {
+            let usable = states.borrow_and_update().usable(ignores_hold).cloned();
+            let Some(connection) = usable else {
+                let _ = states.changed().await;
+                continue;
+            };
+            let turn = connection.turn().await;
+            // The borrow makes `hold` wait, so nothing is sent after it has returned.
+            let state = states.borrow();
+            if state
+                .usable(ignores_hold)
+                .is_some_and(|it| Arc::ptr_eq(it, &connection))
+            {
+                break (
+                    state.token,
+                    connection.send(turn, request(state.token), data),
+                );
+            }
+        };
+        (token, reply.await)
+    }
+
+    pub(super) fn gives_back(&self) -> bool {
+        self.state.borrow().gives_back
+    }
+
+    pub(super) fn stall(&self, reason: String, is_write: bool) -> Stall<'_> {
+        self.change(|state| {
+            state.stalls[usize::from(is_write)] += 1;
+            state.stall_reason = reason;
+        });
+        Stall(self, is_write)
+    }
+
+    /// Stops all I/O, unless the disk has left `token` behind already.
+    pub(super) fn needs_rekey(&self, token: Token, reason: RekeyReason) {
+        self.change(|state| {
+            if state.token == token {
+                state.rekey.get_or_insert(reason);
+            }
+        });
+    }
+
+    pub(super) fn rekey(&self, offered: Token) -> Result<(), RekeyError> {
+        let mut result = Ok(());
+        self.change(|state| {
+            let present = state.token;
+            if offered > present {
+                (state.token, state.rekey, state.is_in_doubt) = (offered, None, false);
+            } else if offered < present || state.rekey.is_some() {
+                result = Err(RekeyError::NotFresh { present, offered });
+            }
+        });
+        result
+    }
+
+    /// Replaces the connection whenever it ends or the route changes.
+    pub(super) async fn keep(self: Arc<Link>, dialer: Dialer, call_timeout: Duration) {
+        let mut states = self.state.subscribe();
+        loop {
+            let (current, wanted) = {
+                let state = states.borrow_and_update();
+                (state.connection.clone(), state.route.clone())
+            };
+            let route = current.as_ref().map_or(&wanted, |(_, route)| route);
+            let rerouted = async {
+                let _ = states.wait_for(|state| state.route != *route).await;
+            };
+            if let Ok((connection, _)) = &current {
+                tokio::select! {
+                    _ = connection.closed() => {}
+                    () = rerouted => finish_calls(connection).await,
+                }
+                let why = connection.closed().await;
+                self.change(|state| {
+                    if connection.has_unanswered_writes() {
+                        let why = why.clone();
+                        state.is_in_doubt = true;
+                        state
+                            .rekey
+                            .get_or_insert(RekeyReason::ConnectionLost { why });
+                    }
+                    state.connection = Err(why);
+                });
+                continue;
+            }
+            let attempt = async {
+                match dial(&dialer, wanted.as_ref(), call_timeout).await {
+                    Ok(new) => {
+                        self.change(|it| it.connection = Ok((Arc::new(new), wanted.clone())))
+                    }
+                    Err(failure) => {
+                        self.change(|state| state.connection = Err(failure.to_string()));
+                        tokio::time::sleep(RECONNECT_PAUSE).await;
+                    }
+                }
+            };
+            tokio::select! {
+                () = attempt => {}
+                () = rerouted => {}
+            }
+        }
+    }
+}
+
+/// Closes a connection that gets no new calls, once they are answered.
+async fn finish_calls(connection: &Connection) {
+    let idle = async {
+        while !connection.is_idle() {
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+    };
+    let _ = tokio::time::timeout(REROUTE_TIMEOUT, idle).await;
+    connection.close("the route to the LUN changed");
+}

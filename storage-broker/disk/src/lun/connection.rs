@@ -1,0 +1,224 @@
+//! One connection to a LUN's server, with overlapping calls.
+
+use std::collections::HashMap;
+use std::io;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use host_util::lock::MutexExt;
+use tokio::io::{AsyncReadExt, BufReader};
+use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use super::wire::{self, Answer, Failure, Frame, REPLY_BYTES_MAX, Reply, Request};
+use crate::tls::{ReadHalf, Stream};
+
+/// The limit on unanswered calls. Further ones wait.
+const CALLS_MAX: usize = 64;
+
+/// A call without a successful reply.
+#[derive(Debug)]
+pub(crate) enum CallError {
+    Failed(Failure),
+    /// The connection has ended. If the call was sent, the server may still execute it.
+    Lost(String),
+}
+
+impl From<CallError> for Failure {
+    fn from(error: CallError) -> Failure {
+        match error {
+            CallError::Failed(failure) => failure,
+            CallError::Lost(why) => Failure::Unavailable(why),
+        }
+    }
+}
+
+/// Dropping a connection closes it.
+#[derive(Debug)]
+pub(crate) struct Connection {
+    frames: mpsc::UnboundedSender<Frame<Request, Bytes>>,
+    calls: Arc<Mutex<Calls>>,
+    room: Arc<Semaphore>,
+    stop: CancellationToken,
+}
+
+#[derive(Debug)]
+struct Calls {
+    last_id: u64,
+    pending: HashMap<u64, Pending>,
+    /// The last reply, or the start of the first call after a pause.
+    progress: Instant,
+    closed: Option<String>,
+    /// Whether a write was unanswered when the connection ended.
+    has_lost_writes: bool,
+}
+
+#[derive(Debug)]
+struct Pending {
+    reply: oneshot::Sender<(Reply, Bytes)>,
+    is_write: bool,
+    _room: tokio::sync::OwnedSemaphorePermit,
+}
+
+/// The right to send one call without waiting.
+pub(crate) struct Turn(tokio::sync::OwnedSemaphorePermit);
+
+impl Connection {
+    /// Starts the connection's task. It closes the connection if calls get no reply for `timeout`.
+    pub(crate) fn new(stream: Stream, timeout: Duration) -> Connection {
+        let (frames, queue) = mpsc::unbounded_channel();
+        let connection = Connection {
+            frames,
+            calls: Arc::new(Mutex::new(Calls {
+                last_id: 0,
+                pending: HashMap::new(),
+                progress: Instant::now(),
+                closed: None,
+                has_lost_writes: false,
+            })),
+            room: Arc::new(Semaphore::new(CALLS_MAX)),
+            stop: CancellationToken::new(),
+        };
+        let (calls, stop) = (connection.calls.clone(), connection.stop.clone());
+        let (input, output) = stream.into_split();
+        tokio::spawn(async move {
+            let why = tokio::select! {
+                Err(error) = receive(input, &calls) => error.to_string(),
+                Err(error) = wire::write_frames(output, queue) => error.to_string(),
+                () = silence(&calls, timeout) => format!("no reply for {} s", timeout.as_secs()),
+                () = stop.cancelled() => return,
+            };
+            calls.locked().close(&why);
+            stop.cancel();
+        });
+        connection
+    }
+
+    pub(crate) async fn call(
+        &self,
+        request: Request,
+        data: Bytes,
+    ) -> Result<(Answer, Bytes), CallError> {
+        self.send(self.turn().await, request, data).await
+    }
+
+    pub(crate) async fn turn(&self) -> Turn {
+        let permit = self.room.clone().acquire_owned().await;
+        Turn(permit.expect("the semaphore is never closed"))
+    }
+
+    /// Sends a call before it returns. Dropping the future abandons only the reply.
+    pub(crate) fn send(
+        &self,
+        Turn(_room): Turn,
+        message: Request,
+        data: Bytes,
+    ) -> impl Future<Output = Result<(Answer, Bytes), CallError>> + use<> {
+        let (reply, replied) = oneshot::channel();
+        let mut calls = self.calls.locked();
+        if calls.closed.is_none() {
+            if calls.pending.is_empty() {
+                calls.progress = Instant::now();
+            }
+            calls.last_id += 1;
+            let (id, is_write) = (calls.last_id, message.is_write());
+            calls.pending.insert(
+                id,
+                Pending {
+                    reply,
+                    is_write,
+                    _room,
+                },
+            );
+            // If the task has ended, it is about to fail the call.
+            let _ = self.frames.send(Frame { id, message, data });
+        }
+        let calls = self.calls.clone();
+        async move {
+            match replied.await {
+                Ok((reply, data)) => Ok((reply.map_err(CallError::Failed)?, data)),
+                Err(_) => Err(CallError::Lost(
+                    calls.locked().closed.clone().unwrap_or_default(),
+                )),
+            }
+        }
+    }
+
+    pub(crate) fn close(&self, why: &str) {
+        self.calls.locked().close(why);
+        self.stop.cancel();
+    }
+
+    /// Waits until the connection has ended, and returns the reason.
+    pub(crate) async fn closed(&self) -> String {
+        self.stop.cancelled().await;
+        self.calls.locked().closed.clone().unwrap_or_default()
+    }
+
+    pub(crate) fn is_open(&self) -> bool {
+        self.calls.locked().closed.is_none()
+    }
+
+    pub(crate) fn is_idle(&self) -> bool {
+        self.calls.locked().pending.is_empty()
+    }
+
+    /// Whether the server may still execute a write.
+    pub(crate) fn has_unanswered_writes(&self) -> bool {
+        let calls = self.calls.locked();
+        calls.has_lost_writes || calls.pending.values().any(|call| call.is_write)
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.close("it was closed");
+    }
+}
+
+impl Calls {
+    fn close(&mut self, why: &str) {
+        let why = || format!("the connection to the LUN's storage broker ended: {why}");
+        self.closed.get_or_insert_with(why);
+        self.has_lost_writes |= self.pending.values().any(|call| call.is_write);
+        self.pending.clear();
+    }
+}
+
+async fn receive(input: ReadHalf, calls: &Mutex<Calls>) -> io::Result<()> {
+    let mut input = BufReader::with_capacity(16 << 10, input);
+    loop {
+        let frame = wire::read_message::<Reply>(&mut input, REPLY_BYTES_MAX).await?;
+        let mut data = BytesMut::with_capacity(frame.data);
+        let mut rest = (&mut input).take(frame.data as u64);
+        while data.len() < frame.data {
+            if rest.read_buf(&mut data).await? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+        let mut calls = calls.locked();
+        calls.progress = Instant::now();
+        if let Some(call) = calls.pending.remove(&frame.id) {
+            let _ = call.reply.send((frame.message, data.freeze()));
+        }
+    }
+}
+
+async fn silence(calls: &Mutex<Calls>, timeout: Duration) {
+    loop {
+        let since = {
+            let calls = calls.locked();
+            if calls.pending.is_empty() {
+                Instant::now()
+            } else {
+                calls.progress
+            }
+        };
+        if since.elapsed() >= timeout {
+            return;
+        }
+        tokio::time::sleep_until(since + timeout).await;
+    }
+}

@@ -1,0 +1,75 @@
+//! The errors of a LUN's server.
+
+use std::io;
+use std::path::PathBuf;
+
+use lun_layout::LunError;
+use storage_disk::device::DeviceError;
+use storage_disk::lun::wire::Failure;
+
+pub(crate) type Result<T> = std::result::Result<T, ServerError>;
+
+/// A failure to use a LUN.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ServerError {
+    #[error(transparent)]
+    Device(#[from] DeviceError),
+    #[error(transparent)]
+    Layout(LunError),
+    #[error("the device failed: {0}")]
+    Io(#[from] io::Error),
+    #[error(
+        "{} is in use on this host: it is mounted, a path of a multipath device, another volume, or still has writes of an exited storage broker queued (see: lsblk, multipath -ll)",
+        .0.display()
+    )]
+    InUse(PathBuf),
+    #[error("the device has no SCSI persistent reservations on this host")]
+    NoReservations,
+    #[error(
+        "the array has not kept this host's key or the reservation; check it with: sg_persist --read-full-status DEVICE"
+    )]
+    NotRegistered,
+    #[error("the array has not removed the keys of evicted hosts")]
+    NotPreempted,
+    #[error(
+        "only other hosts are registered with the LUN, so another cluster is using it; if they are off for good, remove their keys with: sg_persist --out --clear"
+    )]
+    TakenOver,
+    #[error("the cluster did not answer: {0}")]
+    Log(String),
+    #[error("the cluster has retired this host's key")]
+    Retired,
+}
+
+impl From<LunError> for ServerError {
+    fn from(error: LunError) -> ServerError {
+        match error {
+            LunError::Io(error) => ServerError::Io(error),
+            error => ServerError::Layout(error),
+        }
+    }
+}
+
+impl From<ServerError> for Failure {
+    fn from(error: ServerError) -> Failure {
+        let reason = error.to_string();
+        match error {
+            ServerError::Layout(LunError::Full) => Failure::Full,
+            ServerError::Layout(LunError::NotFound) => Failure::NotFound,
+            ServerError::Layout(LunError::Damaged(_)) => Failure::Damaged(reason),
+            ServerError::Layout(
+                LunError::Name | LunError::FileSize | LunError::OutOfRange { .. },
+            ) => Failure::Invalid(reason),
+            _ => Failure::Unavailable(reason),
+        }
+    }
+}
+
+/// Runs device I/O on a blocking thread. It continues if the caller gives up.
+pub(crate) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
+    let worked = tokio::task::spawn_blocking(work).await;
+    worked.unwrap_or_else(|error| Err(io::Error::other(error).into()))
+}

@@ -1,0 +1,309 @@
+//! Opens a LUN of this host, and finds its identity and its paths in sysfs.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File, Metadata, OpenOptions, TryLockError};
+use std::io;
+use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use cluster_model::storage::lun::HostKey;
+use lun_layout::{Device, DirectFile, Identity, Lun, LunError};
+use storage_disk::device::{self, DeviceError};
+use storage_disk::volume::{LunUrl, device_id};
+
+use crate::array::{Array, Attach, Registrations};
+use crate::error::{Result, ServerError};
+use crate::scsi::{ScsiPath, is_conflict};
+
+/// A volume's device on this host.
+#[derive(Clone, Debug)]
+pub struct HostDevice {
+    pub url: LunUrl,
+    pub usage: Use,
+}
+
+/// The purpose for which a device is opened.
+#[derive(Clone, Debug)]
+pub enum Use {
+    /// Reads beside any server. Writes fail, and there are no reservations.
+    Read,
+    /// Excludes every other writer on this host. A block device does that itself; a regular file, which all hosts of a
+    /// development cluster share, needs this lock file.
+    Write { lock: PathBuf },
+}
+
+/// The facts about a device that need no write.
+#[derive(Clone, Debug)]
+pub struct Inspected {
+    /// The address with the device's identifier, if it has one.
+    pub url: LunUrl,
+    /// Whether that identifier is globally unique.
+    pub is_unique: bool,
+    pub size_bytes: u64,
+    pub label: Option<Identity>,
+}
+
+struct OpenDevice {
+    data: DirectFile,
+    path: PathBuf,
+    metadata: Metadata,
+    is_writable: bool,
+    /// The kernel releases it when the last thread of this process has exited, and so after its last write.
+    _lock: Option<File>,
+}
+
+impl HostDevice {
+    /// Identifies the device, and reads its label. Fails if it has neither a label nor blank ends. Blocks.
+    pub fn inspect(url: &LunUrl) -> Result<Inspected> {
+        let host = HostDevice {
+            url: url.clone(),
+            usage: Use::Read,
+        };
+        let (device, mut url) = (host.open()?, url.clone());
+        let is_unique;
+        (url.device.id, is_unique) = host.identify(&device.metadata)?;
+        let label = match url.is_whole {
+            true => None,
+            false => match Lun::identify(&device) {
+                Err(LunError::NoLabel) => Lun::check_blank(&device).map(|()| None)?,
+                label => Some(label?),
+            },
+        };
+        Ok(Inspected {
+            url,
+            is_unique,
+            size_bytes: device.size_bytes()?,
+            label,
+        })
+    }
+
+    /// Returns the identifier and whether it is unique. Fails if the address has another.
+    fn identify(&self, metadata: &Metadata) -> Result<(Option<String>, bool)> {
+        let url = &self.url.device;
+        if self.url.is_whole {
+            let info = device::inspect(url)?;
+            return Ok((Some(info.id), info.is_unique));
+        }
+        let is_partition = sysfs(metadata).is_some_and(|it| it.join("partition").exists());
+        if is_partition || !(metadata.is_file() || metadata.file_type().is_block_device()) {
+            let what = if is_partition {
+                "a partition"
+            } else {
+                "not a block device"
+            };
+            let path = url.path.clone();
+            return Err(DeviceError::NotWhole { path, what }.into());
+        }
+        // The paths have the array's identifier, whether or not this host uses multipath. A label alone would not
+        // distinguish the LUN from an array's snapshot of it.
+        let mut ids = scsi_paths(metadata).into_iter().chain(sysfs(metadata));
+        let found = ids
+            .find_map(|path| attribute(&path, "device/wwid").or_else(|| attribute(&path, "wwid")));
+        let found = found.map(|id| device_id(&id));
+        match &url.id {
+            Some(expected) if found.as_ref() != Some(expected) => Err(DeviceError::Another {
+                path: url.path.clone(),
+                found: found
+                    .unwrap_or_else(|| "a device without an identifier or a working path".into()),
+                expected: expected.clone(),
+            }
+            .into()),
+            _ => Ok((found.clone(), found.is_some())),
+        }
+    }
+
+    fn open(&self) -> Result<OpenDevice> {
+        let path = &self.url.device.path;
+        let failed = |source: io::Error| match source.raw_os_error() {
+            Some(libc::EBUSY) => ServerError::InUse(path.clone()),
+            _ => DeviceError::Io {
+                path: path.clone(),
+                what: "open",
+                source,
+            }
+            .into(),
+        };
+        // Opening a FIFO or a terminal could block, or have an effect.
+        let metadata = fs::metadata(path).map_err(failed)?;
+        self.identify(&metadata)?;
+        let (mut options, mut lock) = (OpenOptions::new(), None);
+        match &self.usage {
+            Use::Read => {}
+            Use::Write { lock: path } if metadata.is_file() => {
+                let file = lock.insert(File::create(path).map_err(failed)?);
+                if let Err(TryLockError::WouldBlock) = file.try_lock() {
+                    return Err(ServerError::InUse(self.url.device.path.clone()));
+                }
+                options.write(true);
+            }
+            Use::Write { .. } => drop(options.write(true).custom_flags(libc::O_EXCL)),
+        }
+        let file = options.read(true).open(path).map_err(failed)?;
+        if !is_same(&file.metadata()?, &metadata) {
+            return Err(failed(io::Error::other(
+                "it was replaced by another device",
+            )));
+        }
+        Ok(OpenDevice {
+            data: DirectFile::new(file).map_err(failed)?,
+            path: path.clone(),
+            metadata,
+            is_writable: !matches!(self.usage, Use::Read),
+            _lock: lock,
+        })
+    }
+}
+
+impl Attach for HostDevice {
+    fn attach(&self) -> Result<Arc<dyn Array>> {
+        Ok(Arc::new(self.open()?))
+    }
+}
+
+fn is_same(one: &Metadata, other: &Metadata) -> bool {
+    match one.is_file() {
+        true => (one.dev(), one.ino()) == (other.dev(), other.ino()),
+        false => one.rdev() == other.rdev(),
+    }
+}
+
+fn sysfs(metadata: &Metadata) -> Option<PathBuf> {
+    let (major, minor) = (libc::major(metadata.rdev()), libc::minor(metadata.rdev()));
+    let is_device = metadata.file_type().is_block_device();
+    fs::canonicalize(format!("/sys/dev/block/{major}:{minor}"))
+        .ok()
+        .filter(|_| is_device)
+}
+
+fn attribute(directory: &Path, name: &str) -> Option<String> {
+    let text = fs::read(directory.join(name)).ok()?;
+    Some(String::from_utf8_lossy(&text).trim().to_owned()).filter(|text| !text.is_empty())
+}
+
+/// Lists the sysfs directories of a SCSI disk, or of the paths of a multipath device.
+fn scsi_paths(metadata: &Metadata) -> Vec<PathBuf> {
+    let Some(own) = sysfs(metadata) else {
+        return Vec::new();
+    };
+    // Multipath is the only request-based target. A logical volume has SCSI disks below it too, but a reservation
+    // would cover more than the volume.
+    let is_named = attribute(&own, "dm/uuid").is_some_and(|uuid| uuid.starts_with("mpath-"));
+    let is_multipath = own.join("dm").exists() && (is_named || own.join("mq").exists());
+    let mut paths = match is_multipath {
+        true => {
+            let slaves = fs::read_dir(own.join("slaves")).into_iter().flatten();
+            slaves.flatten().map(|entry| entry.path()).collect()
+        }
+        false => vec![own],
+    };
+    paths.retain(|path| path.join("device/scsi_disk").exists());
+    paths.sort();
+    paths
+}
+
+impl OpenDevice {
+    /// Runs a command on the first path that answers.
+    fn on_any_path<T>(&self, command: impl Fn(&ScsiPath) -> io::Result<T>) -> io::Result<T> {
+        let mut result = Err(no_path());
+        for name in self.paths() {
+            result = open_path(&name).and_then(|path| command(&path));
+            if result.is_ok() {
+                break;
+            }
+        }
+        result
+    }
+}
+
+fn no_path() -> io::Error {
+    io::Error::other("no path to the LUN is working")
+}
+
+fn open_path(name: &str) -> io::Result<ScsiPath> {
+    ScsiPath::open(&Path::new("/dev").join(name))
+}
+
+impl Array for OpenDevice {
+    fn registrations(&self) -> io::Result<Option<Registrations>> {
+        if !self.is_writable || scsi_paths(&self.metadata).is_empty() {
+            return Ok(None);
+        }
+        let read = self.on_any_path(|path| {
+            Ok(Registrations {
+                keys: path.keys()?,
+                is_reserved: path.is_reserved()?,
+            })
+        });
+        match read {
+            Err(error) if error.kind() == io::ErrorKind::Unsupported => Ok(None),
+            read => read.map(Some),
+        }
+    }
+
+    // A path that fails here refuses a write later, which makes the server register again.
+    fn register(&self, key: HostKey) -> io::Result<()> {
+        let paths = self.paths().into_iter();
+        let results = paths.map(|name| open_path(&name)?.register(key));
+        results
+            .reduce(io::Result::or)
+            .unwrap_or_else(|| Err(no_path()))?;
+        match self.on_any_path(ScsiPath::is_reserved)? {
+            true => Ok(()),
+            false => self.on_any_path(|path| path.reserve(key)),
+        }
+    }
+
+    fn is_persistent(&self) -> io::Result<bool> {
+        self.on_any_path(ScsiPath::is_persistent)
+    }
+
+    fn preempt(&self, key: HostKey, victim: HostKey) -> io::Result<()> {
+        match self.on_any_path(|path| path.preempt(key, victim)) {
+            // Another host may have been faster.
+            Err(error) if is_conflict(&error) => Ok(()),
+            result => result,
+        }
+    }
+
+    fn paths(&self) -> BTreeSet<String> {
+        let mut paths = scsi_paths(&self.metadata);
+        paths.retain(|path| attribute(path, "device/state").is_some_and(|it| it == "running"));
+        let names = paths.iter().filter_map(|path| path.file_name()?.to_str());
+        names.map(str::to_owned).collect()
+    }
+
+    fn is_replaced(&self) -> bool {
+        fs::metadata(&self.path).is_ok_and(|now| !is_same(&self.metadata, &now))
+    }
+}
+
+impl Device for OpenDevice {
+    fn size_bytes(&self) -> io::Result<u64> {
+        self.data.size_bytes()
+    }
+
+    fn sector_bytes(&self) -> u64 {
+        self.data.sector_bytes()
+    }
+
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        self.data.read_at(buffer, offset)
+    }
+
+    fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
+        self.data.write_at(data, offset)
+    }
+
+    fn zero(&self, offset: u64, length: u64) -> io::Result<()> {
+        self.data.zero(offset, length)
+    }
+
+    // An array refuses SYNCHRONIZE CACHE from a host that is not registered.
+    fn flush(&self) -> io::Result<()> {
+        match self.is_writable {
+            true => self.data.flush(),
+            false => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! Reads the requests of one connection, and sends their replies.
+
+use std::collections::HashMap;
+use std::io;
+use std::ops::Deref;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use host_util::lock::MutexExt;
+use lun_layout::Buffer;
+use storage_disk::lun::wire::{self, Frame, REQUEST_BYTES_MAX, Reply, Request};
+use storage_disk::tls::Stream;
+use tokio::io::{AsyncReadExt, BufReader};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::task::JoinSet;
+
+use super::Shared;
+use crate::session::Slot;
+
+/// The limit on the memory of one connection's requests and unsent replies, in KiB.
+const PENDING_KIB_MAX: u32 = 64 << 10;
+/// The cost of a request without data, which limits their number.
+const REQUEST_KIB: u32 = 256;
+/// The longest wait for a session. It is shorter than a disk's call timeout, which would cost a re-key.
+const SESSION_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// A reply's data, which counts against the connection's limit until it is sent.
+struct Data {
+    buffer: Option<Buffer>,
+    _room: OwnedSemaphorePermit,
+}
+
+impl Deref for Data {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        self.buffer.as_deref().unwrap_or_default()
+    }
+}
+
+impl Shared {
+    pub(super) async fn serve(self: Arc<Shared>, stream: Stream) -> io::Result<()> {
+        let (input, output) = stream.into_split();
+        let (replies, queue) = mpsc::unbounded_channel::<Frame<Reply, Data>>();
+        // Dropping a request leaves its system call running, and that keeps its file locked.
+        let mut requests = JoinSet::new();
+        let receive = async {
+            let mut input = BufReader::with_capacity(16 << 10, input);
+            let room = Arc::new(Semaphore::new(PENDING_KIB_MAX as usize));
+            let files = Arc::new(Mutex::new(HashMap::new()));
+            loop {
+                let Frame { id, message, data } =
+                    wire::read_message(&mut input, REQUEST_BYTES_MAX).await?;
+                let bytes = match message {
+                    Request::Read { length, .. } => wire::DATA_BYTES_MAX.min(length as usize),
+                    _ => data,
+                };
+                let room = room
+                    .clone()
+                    .acquire_many_owned(REQUEST_KIB + (bytes >> 10) as u32);
+                let _room = room.await.map_err(io::Error::other)?;
+                let mut buffer = (data > 0).then(|| Buffer::zeroed(data));
+                input
+                    .read_exact(buffer.as_deref_mut().unwrap_or_default())
+                    .await?;
+                let (shared, replies, files) = (self.clone(), replies.clone(), files.clone());
+                while requests.try_join_next().is_some() {}
+                requests.spawn(async move {
+                    let keep = |id, slot: &Arc<Slot>| drop(files.locked().insert(id, slot.clone()));
+                    let executed = async {
+                        let session = shared.ready(SESSION_TIMEOUT).await?;
+                        session.execute(message, &mut buffer, keep).await
+                    };
+                    let message = executed.await;
+                    let buffer = buffer.filter(|_| message.is_ok());
+                    let _ = replies.send(Frame {
+                        id,
+                        message,
+                        data: Data { buffer, _room },
+                    });
+                });
+            }
+        };
+        tokio::select! {
+            ended = receive => ended,
+            ended = wire::write_frames(output, queue) => ended,
+            () = self.stop.cancelled() => Ok(()),
+        }
+    }
+}

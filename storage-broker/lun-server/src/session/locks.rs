@@ -1,0 +1,214 @@
+//! Takes files over and gives them up, so that each has one writer in the cluster.
+
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use cluster_model::storage::lun::{Access, HostKey, LunFileId, LunRecord, LunStep, Standing};
+use cluster_model::{LogIndex, Token};
+use host_util::lock::MutexExt;
+use lun_layout::Reader;
+use storage_disk::lun::wire::{Failure, Target};
+use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
+
+use super::Session;
+use crate::content::HeldFile;
+use crate::error::Result;
+
+/// A live holder gives a file up within milliseconds. One that takes this long has lost its paths or its daemon.
+const EXPEL_AFTER: Duration = Duration::from_secs(3);
+/// The longest wait for a holder that is being evicted, in addition to the settle time.
+const EVICTION_TIMEOUT: Duration = Duration::from_secs(6);
+
+/// This host's state of one file.
+#[derive(Default)]
+pub(crate) struct Slot {
+    /// Requests share this until their system calls have returned, so the exclusive lock drains them.
+    state: Arc<RwLock<Holding>>,
+    pub(super) reader: Mutex<Option<Reader>>,
+    pub(super) had_client: AtomicBool,
+    /// The queue for the reader.
+    pub(super) reading: Arc<tokio::sync::Mutex<()>>,
+    /// The holder's entry for which this host is waiting, and the start of that wait.
+    waiting: Mutex<Option<(LogIndex, Instant)>>,
+}
+
+#[derive(Default)]
+pub(super) struct Holding {
+    open: Option<(HeldFile, LogIndex, Token)>,
+    /// The last turn that this host has offered to end. It writes nothing more in it, even if the offer was lost.
+    ended: LogIndex,
+}
+
+/// The right to write a file during one request.
+pub(super) type Writing = OwnedRwLockReadGuard<Holding, HeldFile>;
+
+impl Slot {
+    /// Whether the host has offered to end the turn that began at `since`.
+    pub(super) fn has_ended(&self, since: LogIndex) -> bool {
+        self.state
+            .try_read()
+            .is_ok_and(|state| state.ended >= since)
+    }
+}
+
+impl Session {
+    fn access(&self, target: Target) -> Access {
+        self.views
+            .borrow()
+            .record
+            .access(self.key, target.file, target.token)
+    }
+
+    /// Checks the token. Only the current state of the log can refuse a newer token or an unknown file.
+    pub(super) async fn check(&self, target: Target) -> std::result::Result<(), Failure> {
+        match self.access(target) {
+            Access::Held { .. } | Access::Unheld => return Ok(()),
+            Access::Refused { token } if token > target.token => {}
+            Access::Refused { .. } | Access::Missing => drop(self.confirm().await?),
+        }
+        match self.access(target) {
+            Access::Held { .. } | Access::Unheld => Ok(()),
+            Access::Refused { token } => Err(Failure::Refused(token)),
+            Access::Missing => Err(Failure::NotFound),
+        }
+    }
+
+    /// Returns the file if this host has it open under the token.
+    pub(super) async fn if_held(&self, slot: &Slot, target: Target) -> Option<Writing> {
+        let state = slot.state.clone().read_owned().await;
+        let Access::Held { since } = self.access(target) else {
+            return None;
+        };
+        let open = OwnedRwLockReadGuard::try_map(state, |state| match &state.open {
+            Some((file, turn, token)) if (*turn, *token) == (since, target.token) => Some(file),
+            _ => None,
+        });
+        open.ok()
+    }
+
+    /// Takes the file over if necessary. Fails if that needs more than `patience`.
+    pub(super) async fn hold(
+        &self,
+        slot: &Arc<Slot>,
+        target: Target,
+        patience: Option<Duration>,
+    ) -> std::result::Result<Writing, Failure> {
+        let (mut views, mut deadline) = (None, None);
+        loop {
+            if let Some(file) = self.if_held(slot, target).await {
+                return Ok(file);
+            }
+            self.check(target).await?;
+            let views = views.get_or_insert_with(|| self.views.clone());
+            let view = views.borrow_and_update().clone();
+            let patience = patience.unwrap_or(EXPEL_AFTER + EVICTION_TIMEOUT + view.settle);
+            let deadline = *deadline.get_or_insert_with(|| Instant::now() + patience);
+            let (record, Target { file, token }) = (self.as_member()?, target);
+            let Some(known) = record.file(file) else {
+                continue;
+            };
+            if Instant::now() >= deadline {
+                return Err(held_elsewhere(&record, known.holder, view.is_fenced));
+            }
+            match known.holder {
+                Some(holder) if holder == self.key => {
+                    if self.open(slot, target).await? {
+                        continue;
+                    }
+                }
+                Some(holder) if known.successor == Some(self.key) => {
+                    let is_overdue = slot.waited(known.held_since) >= EXPEL_AFTER;
+                    if is_overdue && view.is_fenced && record.is_member(holder) {
+                        tracing::warn!(%holder, file = known.name(), "expelling a host that does not give up a file");
+                        self.propose(LunStep::Expel { host: holder }).await?;
+                    }
+                }
+                _ => {
+                    let after = self.propose(LunStep::Lock { file, token }).await?;
+                    if after
+                        .file(file)
+                        .is_none_or(|it| it.holder == Some(self.key))
+                    {
+                        continue;
+                    }
+                }
+            }
+            let _ = tokio::time::timeout(EXPEL_AFTER / 10, views.changed()).await;
+        }
+    }
+
+    /// Opens a file that the log gives to this host, or switches it to a new token once older writes have ended.
+    /// Returns `false` if the host must wait for its next turn.
+    async fn open(&self, slot: &Arc<Slot>, target: Target) -> Result<bool> {
+        let mut state = slot.state.clone().write_owned().await;
+        let Access::Held { since } = self.access(target) else {
+            return Ok(true);
+        };
+        if state.ended >= since {
+            return Ok(false);
+        }
+        let Target { file, token } = target;
+        if matches!(state.open, Some((_, turn, old)) if turn == since && old != token) {
+            self.gate.settled().await;
+        }
+        let (slot, pool) = (slot.clone(), self.pool.clone());
+        self.work(move |content| {
+            match &mut state.open {
+                Some((_, turn, old)) if (*turn, *old) == (since, token) => {}
+                Some((held, turn, old)) if *turn == since => {
+                    held.rekey(token).map(|()| *old = token)?
+                }
+                open => {
+                    let reader = slot.reader.locked().take();
+                    *open = Some((content.hold(file, reader, pool, token)?, since, token));
+                }
+            }
+            Ok(true)
+        })
+        .await
+    }
+
+    /// Waits for a file's writes, and starts none any more in the turn that began at `since`.
+    pub(super) async fn end_turn(
+        &self,
+        id: LunFileId,
+        since: LogIndex,
+    ) -> OwnedRwLockWriteGuard<Holding> {
+        let mut state = self.slot(id).state.clone().write_owned().await;
+        state.open.take_if(|(_, turn, _)| *turn <= since);
+        state.ended = state.ended.max(since);
+        self.gate.settled().await;
+        state
+    }
+
+    /// Locks a new draft against its own deletion while its first record is written.
+    pub(super) async fn lock_draft(
+        &self,
+        slot: &Slot,
+        target: Target,
+    ) -> Option<OwnedRwLockWriteGuard<Holding>> {
+        let state = slot.state.clone().write_owned().await;
+        matches!(self.access(target), Access::Held { .. }).then_some(state)
+    }
+}
+
+impl Slot {
+    fn waited(&self, turn: LogIndex) -> Duration {
+        let mut waiting = self.waiting.locked();
+        waiting.take_if(|(known, _)| *known != turn);
+        waiting
+            .get_or_insert_with(|| (turn, Instant::now()))
+            .1
+            .elapsed()
+    }
+}
+
+fn held_elsewhere(record: &LunRecord, holder: Option<HostKey>, is_fenced: bool) -> Failure {
+    let host = holder.and_then(|key| record.hosts.get(&key));
+    let is_lost = host.is_some_and(|host| host.standing == Standing::Retired { is_drained: false });
+    Failure::Unavailable(match is_lost && !is_fenced {
+        true => "a lost node may still write the file, and the LUN has no fence; if that host is off: clusterctl node confirm-off NODE",
+        false => "another node has not given up the file yet",
+    }.into())
+}

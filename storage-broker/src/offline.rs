@@ -1,0 +1,185 @@
+//! Opens a volume without a cluster, for recovery tools, and checks the layout of a LUN.
+
+use std::fmt::Write as _;
+use std::io;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_model::NodeId;
+use host_util::lock::MutexExt;
+use lun_layout::{Identity, Lun, LunError, SEGMENT_BYTES};
+use lun_server::{Attach, Format, HostDevice, LocalLedger, LunServer, ServerError, Use};
+use storage_disk::dialer::Dialer;
+use storage_disk::lun::wire::Failure;
+use storage_disk::relay::{self, Ticket};
+use storage_disk::store::{Store, VolumeError, VolumeRef};
+use storage_disk::volume::{LunUrl, VolumeUrl};
+use user_text::escape;
+
+use crate::relay::{LunServers, Relay};
+
+/// Enough to read the tables of the largest LUN.
+const SCAN_TIMEOUT: Duration = Duration::from_secs(3_600);
+
+/// A volume with the identity that it carries itself.
+#[derive(Debug)]
+pub struct OfflineVolume {
+    pub volume: VolumeRef,
+    /// Whether a cluster has adopted it.
+    pub has_cluster: bool,
+    /// Serves a LUN's files as they were listed when it was opened.
+    _server: Option<Relay>,
+}
+
+/// The result of [`check_lun`].
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct LunReport {
+    pub text: String,
+    pub is_intact: bool,
+}
+
+fn failed(url: &dyn std::fmt::Display, what: &str, error: &dyn std::fmt::Display) -> VolumeError {
+    VolumeError::Io {
+        volume: url.to_string(),
+        what: what.into(),
+        source: io::Error::other(Failure::Unavailable(error.to_string())),
+    }
+}
+
+pub(crate) fn read_only(url: &VolumeUrl) -> VolumeError {
+    let advice =
+        "only the cluster can write to a LUN; add --read-only, or use: clusterctl vm export";
+    failed(url, "export a disk for writing", &advice)
+}
+
+/// Opens a labeled LUN for reading, and runs `work` on it.
+async fn with_lun<T: Send + 'static>(
+    url: &LunUrl,
+    work: impl FnOnce(Lun, Identity) -> Result<T, LunError> + Send + 'static,
+) -> Result<T, VolumeError> {
+    let device = HostDevice {
+        url: url.clone(),
+        usage: Use::Read,
+    };
+    let worked = tokio::task::spawn_blocking(move || {
+        let array = device.attach()?;
+        let identity = Lun::identify(&*array)?;
+        Ok::<_, ServerError>(work(Lun::open(array, identity)?, identity)?)
+    });
+    let worked = worked
+        .await
+        .unwrap_or_else(|error| Err(ServerError::Io(error.into())));
+    worked.map_err(|error| failed(url, "read the LUN", &error))
+}
+
+impl OfflineVolume {
+    /// Reads the volume's identity. A LUN is scanned, and can only be read.
+    pub async fn open(volume: VolumeRef) -> Result<OfflineVolume, VolumeError> {
+        if let Some(url) = volume.url.lun() {
+            return OfflineVolume::open_lun(volume, url).await;
+        }
+        let found = Store::new(Dialer::default()).probe(&volume).await?;
+        Ok(OfflineVolume {
+            has_cluster: found.identity.is_some(),
+            volume: VolumeRef {
+                cluster_id: found.identity.map_or(volume.cluster_id, |it| it.cluster_id),
+                broker_uid: found.owner_uid,
+                ..volume
+            },
+            _server: None,
+        })
+    }
+
+    async fn open_lun(volume: VolumeRef, url: LunUrl) -> Result<OfflineVolume, VolumeError> {
+        let failed = |error: &dyn std::fmt::Display| failed(&url, "scan the LUN", error);
+        let identity = with_lun(&url, |_, identity| Ok(identity)).await?;
+        let device = HostDevice {
+            url: url.clone(),
+            usage: Use::Read,
+        };
+        let ledger = LocalLedger {
+            node: NodeId(1),
+            view: Default::default(),
+        };
+        let server =
+            LunServer::read_only(Arc::new(device), Format::Layout(identity), Arc::new(ledger));
+        server
+            .ready(SCAN_TIMEOUT)
+            .await
+            .map_err(|error| failed(&error))?;
+        let (servers, ticket): (_, Ticket) = (LunServers::default(), rand::random());
+        servers.0.locked().insert(url.to_string(), Arc::new(server));
+        let listener = Relay::with_luns(Dialer::default(), servers);
+        let admitted = listener.admit(
+            [(ticket, url.to_string())].into(),
+            Ipv4Addr::LOCALHOST.into(),
+            0..=0,
+        );
+        let offer = admitted.await.map_err(|error| failed(&error))?;
+        let relay = offer.map(|offer| {
+            let address = format!("{}:{}", Ipv4Addr::LOCALHOST, offer.port);
+            relay::Relay::parse(&address, &offer.certificate, &hex::encode(ticket))
+        });
+        Ok(OfflineVolume {
+            volume: VolumeRef {
+                cluster_id: identity.cluster.to_string(),
+                relay: relay.transpose().map_err(|error| failed(&error))?,
+                ..volume
+            },
+            has_cluster: true,
+            _server: Some(listener),
+        })
+    }
+}
+
+/// Verifies every record of a LUN, given its path or address, and lists its files.
+pub async fn check_lun(device: &str) -> Result<LunReport, VolumeError> {
+    let path = device.strip_prefix("lun:").unwrap_or(device);
+    let path =
+        std::path::absolute(path).map_err(|error| failed(&device, "read the LUN", &error))?;
+    let url: VolumeUrl = format!("lun:{}", path.display()).parse()?;
+    let url = url
+        .lun()
+        .ok_or_else(|| failed(&url, "read the LUN", &"it is not a LUN"))?;
+    let scanned = with_lun(&url, |lun, identity| {
+        Ok((identity, lun.read_segment_count()?, lun.scan()?))
+    });
+    let (identity, segments, mut scan) = scanned.await?;
+    let mib = |segments: u64| (segments * SEGMENT_BYTES) >> 20;
+    let mut text = format!(
+        "Volume {} of cluster {}: {} MiB, of which {} MiB are free\n{:>10} {:>16} {:>10}  NAME\n",
+        identity.volume,
+        identity.cluster,
+        mib(segments.into()),
+        mib(scan.free.len() as u64),
+        "TOKEN",
+        "SIZE (BYTES)",
+        "USED (MiB)"
+    );
+    scan.files
+        .sort_by(|one, other| one.attributes.name.cmp(&other.attributes.name));
+    for file in &scan.files {
+        let (token, size_bytes) = (
+            format!("t{}", file.attributes.token),
+            file.attributes.size_bytes,
+        );
+        let used = file
+            .used_bytes
+            .map_or("DAMAGED".into(), |bytes| (bytes >> 20).to_string());
+        let name = escape::line(&file.attributes.name);
+        let _ = writeln!(text, "{token:>10} {size_bytes:>16} {used:>10}  {name}");
+    }
+    for damage in &scan.damage {
+        let _ = writeln!(text, "DAMAGED: {damage}");
+    }
+    if scan.is_label_damaged {
+        text += "DAMAGED: one of the two copies of the label; the cluster rewrites it when the LUN grows\n";
+    }
+    let is_intact = scan.damage.is_empty() && !scan.is_label_damaged;
+    if is_intact {
+        text += "No damage found.\n";
+    }
+    Ok(LunReport { text, is_intact })
+}
