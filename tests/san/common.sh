@@ -126,8 +126,9 @@ start_lio() {
 
 stop_lio() {
   local target=$LIO/iscsi/$IQN:lio group
-  for group in "$target"/tpgt_*; do echo 0 >"$group/enable"; done
+  # The initiators reconnect at once. The portals close first, so that no login races with the teardown.
   rmdir "$target"/tpgt_*/np/*
+  for group in "$target"/tpgt_*; do echo 0 >"$group/enable"; done
   rm "$target"/tpgt_*/acls/*/lun_*/link "$target"/tpgt_*/lun/*/link
   rmdir "$target"/tpgt_*/acls/*/lun_* "$target"/tpgt_*/{acls,lun}/* "$target"/tpgt_* "$target" "${BACKSTORES[@]}"
 }
