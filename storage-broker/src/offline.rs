@@ -109,29 +109,35 @@ impl OfflineVolume {
             .ready(SCAN_TIMEOUT)
             .await
             .map_err(|error| failed(&error))?;
-        let (servers, ticket): (_, Ticket) = (LunServers::default(), rand::random());
-        servers.0.locked().insert(url.to_string(), Arc::new(server));
-        let listener = Relay::with_luns(Dialer::default(), servers);
-        let admitted = listener.admit(
-            [(ticket, url.to_string())].into(),
-            Ipv4Addr::LOCALHOST.into(),
-            0..=0,
-        );
-        let offer = admitted.await.map_err(|error| failed(&error))?;
-        let relay = offer.map(|offer| {
-            let address = format!("{}:{}", Ipv4Addr::LOCALHOST, offer.port);
-            relay::Relay::parse(&address, &offer.certificate, &hex::encode(ticket))
-        });
+        let (listener, relay) = listen(&url, server).await?;
         Ok(OfflineVolume {
             volume: VolumeRef {
                 cluster_id: identity.cluster.to_string(),
-                relay: relay.transpose().map_err(|error| failed(&error))?,
+                relay: Some(relay),
                 ..volume
             },
             has_cluster: true,
             _server: Some(listener),
         })
     }
+}
+
+/// Offers a LUN's server to this process. Returns the listener, which keeps the server running, and the route to it.
+pub async fn listen(url: &LunUrl, server: LunServer) -> Result<(Relay, relay::Relay), VolumeError> {
+    let failed = |error: &dyn std::fmt::Display| failed(url, "serve the LUN", error);
+    let (servers, ticket): (_, Ticket) = (LunServers::default(), rand::random());
+    servers.0.locked().insert(url.to_string(), Arc::new(server));
+    let listener = Relay::with_luns(Dialer::default(), servers);
+    let admitted = listener.admit(
+        [(ticket, url.to_string())].into(),
+        Ipv4Addr::LOCALHOST.into(),
+        0..=0,
+    );
+    let offer = admitted.await.map_err(|error| failed(&error))?;
+    let offer = offer.ok_or_else(|| failed(&"the listener did not start"))?;
+    let address = format!("{}:{}", Ipv4Addr::LOCALHOST, offer.port);
+    let relay = relay::Relay::parse(&address, &offer.certificate, &hex::encode(ticket));
+    Ok((listener, relay.map_err(|error| failed(&error))?))
 }
 
 /// Verifies every record of a LUN, given its path or address, and lists its files.
@@ -149,14 +155,15 @@ pub async fn check_lun(device: &str) -> Result<LunReport, VolumeError> {
     let (identity, segments, mut scan) = scanned.await?;
     let mib = |segments: u64| (segments * SEGMENT_BYTES) >> 20;
     let mut text = format!(
-        "Volume {} of cluster {}: {} MiB, of which {} MiB are free\n{:>10} {:>16} {:>10}  NAME\n",
+        "Volume {} of cluster {}: {} MiB, of which {} MiB are free\n{:>10} {:>16} {:>10} {:>13}  NAME\n",
         identity.volume,
         identity.cluster,
         mib(segments.into()),
         mib(scan.free.len() as u64),
         "TOKEN",
         "SIZE (BYTES)",
-        "USED (MiB)"
+        "USED (MiB)",
+        "FIRST SEGMENT"
     );
     scan.files
         .sort_by(|one, other| one.attributes.name.cmp(&other.attributes.name));
@@ -169,7 +176,11 @@ pub async fn check_lun(device: &str) -> Result<LunReport, VolumeError> {
             .used_bytes
             .map_or("DAMAGED".into(), |bytes| (bytes >> 20).to_string());
         let name = escape::line(&file.attributes.name);
-        let _ = writeln!(text, "{token:>10} {size_bytes:>16} {used:>10}  {name}");
+        let _ = writeln!(
+            text,
+            "{token:>10} {size_bytes:>16} {used:>10} {:>13}  {name}",
+            file.id.head.0
+        );
     }
     for damage in &scan.damage {
         let _ = writeln!(text, "DAMAGED: {damage}");

@@ -128,7 +128,7 @@ enum Task {
     /// Run the storage conformance suite. NFS-Ganesha and loop devices need root.
     Fence {
         /// The kind of volume [default: all].
-        #[arg(value_parser = ["nfs", "dir", "dev"])]
+        #[arg(value_parser = ["nfs", "dir", "dev", "lun"])]
         kind: Option<String>,
     },
     /// Run KVM tests in emulated AMD-V hosts with Debian's kernel (root, Debian; needs no /dev/kvm).

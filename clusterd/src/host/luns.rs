@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_model::storage::lun::{HostKey, LunRecord};
-use cluster_model::{ClusterState, Command, NodeId, NodeRole, Volume, VolumeId};
+use cluster_model::{ClusterState, Command, Incarnation, NodeId, NodeRole, Volume, VolumeId};
 use proto::broker::lun_message::Message;
 use proto::broker::luns_client::LunsClient;
 use proto::broker::{AttachedLun, LunAnswer, LunCall, LunUpdate};
@@ -49,8 +49,18 @@ pub(crate) fn of_node(
 }
 
 /// Keeps the LUNs attached until the task is dropped.
-pub(crate) async fn keep(me: NodeId, log: Log, broker: Broker) {
+pub(crate) async fn keep(me: NodeId, incarnation: Incarnation, log: Log, broker: Broker) {
     let mut states = log.raft.state();
+    // The registration after a reboot tells the log that none of this node's keys has a write left.
+    let is_registered = |state: &Arc<ClusterState>| {
+        state
+            .nodes
+            .get(&me)
+            .is_some_and(|it| it.incarnation == incarnation)
+    };
+    if states.wait_for(is_registered).await.is_err() {
+        return;
+    }
     // A broker that has outlived an earlier daemon may still have LUNs that were removed since.
     let mut may_have_luns = broker.socket().exists();
     let mut reported = String::new();

@@ -322,7 +322,12 @@ impl NodeHandle {
             host.clone(),
             lease.clone(),
         ));
-        self.spawn(luns::keep(me.node, log.clone(), host.broker.clone()));
+        self.spawn(luns::keep(
+            me.node,
+            me.incarnation,
+            log.clone(),
+            host.broker.clone(),
+        ));
         self.spawn(storage_paths::keep(
             me.node,
             me.config.clone(),

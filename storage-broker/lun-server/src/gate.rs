@@ -1,5 +1,6 @@
 //! The gate through which every write of a session passes, so that all of them can be stopped and awaited.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -13,6 +14,8 @@ use crate::scsi::is_conflict;
 
 /// A write that takes this long may have been sent again on another path, while the array still had the original.
 const SLOW_WRITE: Duration = Duration::from_secs(2);
+/// A faster write cannot have failed over to another path, and does not pay for a look at the paths.
+const FAST_WRITE: Duration = Duration::from_millis(10);
 
 /// A device that refuses writes while it is closed, as it is at first.
 pub(crate) struct Gate {
@@ -26,6 +29,7 @@ struct State {
     is_open: bool,
     writes: usize,
     settle: Duration,
+    paths: BTreeSet<String>,
     /// The last sign that a command of this host may still be inside the array.
     doubt: Option<Instant>,
 }
@@ -36,6 +40,7 @@ impl Gate {
             is_open: false,
             writes: 0,
             settle: Duration::ZERO,
+            paths: array.paths(),
             doubt: None,
         };
         Gate {
@@ -80,13 +85,29 @@ impl Gate {
         }
     }
 
-    /// Records that a path has failed.
-    pub(crate) fn doubt(&self) {
-        self.state.locked().doubt = Some(Instant::now());
+    /// Returns the working paths, and records whether one has failed since the last call.
+    pub(crate) fn paths(&self) -> BTreeSet<String> {
+        let paths = self.array.paths();
+        let mut state = self.state.locked();
+        if !std::mem::replace(&mut state.paths, paths.clone()).is_subset(&paths) {
+            state.doubt = Some(Instant::now());
+        }
+        paths
+    }
+
+    /// Whether the kernel may have sent a write twice.
+    fn may_have_repeated(&self, began: Instant) -> bool {
+        let took = began.elapsed();
+        if took < FAST_WRITE {
+            return false;
+        }
+        self.paths();
+        took >= SLOW_WRITE || self.state.locked().doubt >= Some(began)
     }
 
     /// Waits until the array has executed any original of a completed write. Call this before passing anything on.
     pub(crate) async fn settled(&self) {
+        self.paths();
         let until = {
             let state = self.state.locked();
             state.doubt.map(|since| since + state.settle)
@@ -107,16 +128,19 @@ impl Gate {
         };
         let began = Instant::now();
         let result = write();
-        match &result {
-            Err(error) if is_conflict(error) => self.close(),
-            // The layout and the clients repeat a failed write, so it must not land after it has been reported.
-            Err(error) if error.kind() != io::ErrorKind::StorageFull => std::thread::sleep(settle),
-            _ => {}
+        let has_failed = match &result {
+            Err(error) if is_conflict(error) => {
+                self.close();
+                false
+            }
+            Err(error) => error.kind() != io::ErrorKind::StorageFull,
+            Ok(()) => false,
+        };
+        // The next write to the same place may follow at once, so no copy of this one may land after the report.
+        if has_failed || self.may_have_repeated(began) {
+            std::thread::sleep(settle);
         }
         let mut state = self.state.locked();
-        if began.elapsed() >= SLOW_WRITE {
-            state.doubt = Some(Instant::now());
-        }
         state.writes -= 1;
         if state.writes == 0 && !state.is_open {
             self.changed.notify_waiters();

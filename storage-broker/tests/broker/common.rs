@@ -1,8 +1,9 @@
 //! A broker daemon in this process, on a socket of its own, and its client.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::sync::OnceLock;
+use std::sync::{Mutex, OnceLock};
 
 use nfs_server::ServerTls;
 use nfs_server::TlsArgs;
@@ -184,8 +185,20 @@ pub fn volume(url: &str) -> wire::Volume {
         cluster_id: CLUSTER.into(),
         broker_uid: BROKER_UID,
         tls_ca: authority_of(url),
+        relay: relay(url),
         ..Default::default()
     }
+}
+
+/// The brokers that serve LUNs, by address.
+static RELAYS: Mutex<BTreeMap<String, wire::Relay>> = Mutex::new(BTreeMap::new());
+
+pub fn set_relay(url: &str, relay: wire::Relay) {
+    RELAYS.lock().unwrap().insert(url.into(), relay);
+}
+
+pub fn relay(url: &str) -> Option<wire::Relay> {
+    RELAYS.lock().unwrap().get(url).cloned()
 }
 
 /// Returns the directory of the certificate that this process's servers share.

@@ -5,11 +5,14 @@
 
 mod cases;
 mod link;
+mod luns;
 
 use std::path::PathBuf;
 
 use nfs_server::{Config, Server};
+use proto::broker::AdoptVolumeReply;
 
+use crate::common::Daemon;
 use crate::devices::{Loop, devices};
 use crate::ganesha::server::{Ganesha, with_ganesha};
 use link::Link;
@@ -24,9 +27,6 @@ struct Place {
 
 /// Storage under test.
 trait Fixture {
-    /// The class that certification must assign.
-    const CLASS: &str;
-
     /// The disk that changes owners, and a neighbor that does not.
     fn places(&self) -> [Place; 2];
 
@@ -34,6 +34,37 @@ trait Fixture {
     fn link(&self) -> Option<&Link> {
         None
     }
+
+    /// Adopts and tests the volume.
+    async fn certify(&mut self, broker: &mut Daemon) -> AdoptVolumeReply {
+        broker.adopt(&self.places()[0].new_host).await.unwrap()
+    }
+
+    /// Whether an old token is refused even without a fence, as long as the hosts cooperate.
+    fn checks_tokens(&self) -> bool {
+        false
+    }
+
+    fn has_server(&self) -> bool {
+        self.link().is_some()
+    }
+
+    /// Cuts the old host off from the cluster, or ends that. Returns whether the fence acts on whole hosts.
+    fn freeze_old_host(&self, _is_frozen: bool) -> bool {
+        false
+    }
+
+    /// Queues the old host's requests, or delivers them.
+    fn set_stalled(&self, is_stalled: bool) {
+        self.link().unwrap().set_stalled(is_stalled);
+    }
+
+    fn disconnect(&self) {
+        self.link().unwrap().disconnect();
+    }
+
+    /// Keeps accepted writes inside the server for a while, if it can.
+    fn delay_writes(&self, _is_delayed: bool) {}
 
     /// Restarts the server, if there is one.
     async fn restart(&mut self) {}
@@ -54,8 +85,6 @@ struct Embedded {
 }
 
 impl Fixture for Embedded {
-    const CLASS: &str = "gid-token";
-
     fn places(&self) -> [Place; 2] {
         two_files(&self.link.url, &self.server.as_ref().unwrap().url())
     }
@@ -82,7 +111,7 @@ async fn nfs_embedded() {
         server: Some(server),
         root: root.path().into(),
     };
-    cases::run_all(fixture).await;
+    cases::run_all(fixture, "gid-token").await;
 }
 
 struct External<'a> {
@@ -91,8 +120,6 @@ struct External<'a> {
 }
 
 impl Fixture for External<'_> {
-    const CLASS: &'static str = "gid-token";
-
     fn places(&self) -> [Place; 2] {
         two_files(&self.link.url, &self.server.url())
     }
@@ -110,15 +137,13 @@ impl Fixture for External<'_> {
 fn nfs_ganesha() {
     with_ganesha("nfs_ganesha", async |server| {
         let link = Link::to_nfs(&server.url()).await;
-        cases::run_all(External { server, link }).await;
+        cases::run_all(External { server, link }, "gid-token").await;
     });
 }
 
 struct Unfenced([Place; 2]);
 
 impl Fixture for Unfenced {
-    const CLASS: &str = "none";
-
     fn places(&self) -> [Place; 2] {
         self.0.clone()
     }
@@ -128,7 +153,7 @@ impl Fixture for Unfenced {
 async fn dir_local() {
     let root = tempfile::tempdir().unwrap();
     let url = format!("dir:{}", root.path().display());
-    cases::run_all(Unfenced(two_files(&url, &url))).await;
+    cases::run_all(Unfenced(two_files(&url, &url)), "none").await;
 }
 
 #[tokio::test]
@@ -143,5 +168,5 @@ async fn dev_loop() {
         new_host: new.url(),
         path: "device",
     };
-    cases::run_all(Unfenced([place(&disk.0), place(&neighbor.0)])).await;
+    cases::run_all(Unfenced([place(&disk.0), place(&neighbor.0)]), "none").await;
 }

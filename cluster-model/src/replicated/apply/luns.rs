@@ -14,7 +14,8 @@ use crate::replicated::event::{Object, Severity};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::{
-    ClusterState, FenceClass, FileStage, HostKey, LunHost, LunRecord, SegmentSet, Standing,
+    ClusterState, FenceClass, FileStage, HostKey, Liveness, LunHost, LunRecord, SegmentSet,
+    Standing,
 };
 use crate::text::text;
 
@@ -33,7 +34,7 @@ impl ClusterState {
         key: HostKey,
         step: &LunStep,
     ) -> Applied {
-        self.node(node)?;
+        let is_up = self.node(node)?.liveness == Liveness::Up;
         let (Some(volume), Some(record)) = (self.volumes.get(&id), self.luns.get_mut(&id)) else {
             return Err(Rejection::Unknown {
                 kind: "LUN".into(),
@@ -41,7 +42,15 @@ impl ClusterState {
             });
         };
         let (before, is_fenced) = (record.clone(), volume.fence == FenceClass::Reservation);
-        Arc::make_mut(record).apply(entry.index, is_fenced, (node, key), step);
+        let changing = Arc::make_mut(record);
+        match step {
+            // Such a node cannot be declared lost again, so nothing would retire a new key.
+            LunStep::Join { drained } if !is_up => {
+                changing.retire_drained(node, drained);
+                changing.changed = entry.index;
+            }
+            _ => changing.apply(entry.index, is_fenced, (node, key), step),
+        }
         let (after, volume) = (record.clone(), volume.name.clone());
         let segments = after.segments;
         let (severity, kind, detail) = match *step {
@@ -116,8 +125,14 @@ impl LunRecord {
         match step {
             LunStep::Join { drained } => self.join(node, key, drained),
             _ if !is_own || !self.is_member(key) => {}
-            LunStep::Expel { host } if *host == key => self.retire(|other, _| other == key, true),
-            LunStep::Expel { host } => self.retire(|key, _| is_fenced && key == *host, false),
+            LunStep::Leave => self.retire(|other, _| other == key, true),
+            LunStep::Expel { file, since } => {
+                let wanted = self
+                    .file(*file)
+                    .filter(|it| is_fenced && (it.successor, it.held_since) == (Some(key), *since));
+                let holder = wanted.and_then(|it| it.holder);
+                self.retire(|other, _| Some(other) == holder, false);
+            }
             LunStep::Evicted { host } => self.evict(index, is_fenced, key, *host),
             LunStep::Reclaimed { host, unused } => self.reclaim(*host, unused),
             LunStep::Capacity { segments } => {
@@ -158,6 +173,14 @@ impl LunRecord {
             LunStep::Lock { file, token } => self.lock(index, key, *file, *token),
             LunStep::Unlock { file, since } => self.unlock(index, key, *file, *since),
             LunStep::Remove { file, token } => self.remove(index, key, *file, *token),
+            LunStep::Abandon { file } => {
+                let draft = self
+                    .file(*file)
+                    .filter(|it| it.stage == FileStage::Draft && it.holder == Some(key));
+                if let Some(token) = draft.map(|it| it.token) {
+                    self.remove(index, key, *file, token);
+                }
+            }
             LunStep::Deleted {
                 file,
                 segments,
@@ -175,10 +198,7 @@ impl LunRecord {
         if is_late || key.0 == 0 || self.hosts.contains_key(&key) || self.hosts.len() >= HOSTS_MAX {
             return;
         }
-        self.retire(
-            |key, host| host.node == node && drained.contains(&key),
-            true,
-        );
+        self.retire_drained(node, drained);
         let host = LunHost {
             node,
             standing: Standing::Member,
@@ -188,6 +208,13 @@ impl LunRecord {
             granted: SegmentSet::default(),
         };
         self.hosts.insert(key, host);
+    }
+
+    fn retire_drained(&mut self, node: NodeId, drained: &BTreeSet<HostKey>) {
+        self.retire(
+            |key, host| host.node == node && drained.contains(&key),
+            true,
+        );
     }
 
     fn retire(&mut self, matches: impl Fn(HostKey, &LunHost) -> bool, is_drained: bool) {

@@ -17,8 +17,10 @@ use crate::replicated::state::{HostKey, LunFileId, SegmentSet};
 pub enum LunStep {
     /// Makes the key a member, and retires the node's earlier keys, under which it has no write left.
     Join { drained: BTreeSet<HostKey> },
-    /// Retires the host's own key after it has drained or, on a fenced LUN, that of a host which keeps a wanted file.
-    Expel { host: HostKey },
+    /// Retires the host's own key after it has drained.
+    Leave,
+    /// On a fenced LUN, retires the key that has held a file since the entry `since`, if this host is waiting for it.
+    Expel { file: LunFileId, since: LogIndex },
     /// Reports that a retired key is preempted or drained, and that its last writes have settled.
     Evicted { host: HostKey },
     /// Frees the segments of an evicted key's pool that no file uses.
@@ -52,6 +54,8 @@ pub enum LunStep {
     Unlock { file: LunFileId, since: LogIndex },
     /// Starts to delete a file, if it still has this token.
     Remove { file: LunFileId, token: Token },
+    /// Starts to delete a file that the host holds, if it is still a draft.
+    Abandon { file: LunFileId },
     /// Reports segments of a file whose deletion is durable on the LUN. They become free with the last report.
     Deleted {
         file: LunFileId,

@@ -101,7 +101,9 @@ levels! {
     }
     enum LunStep {
         Join { drained } = LUNS,
-        Expel { host } = LUNS,
+        Leave = LUNS,
+        Expel { file, since } = LUNS,
+        Abandon { file } = LUNS,
         Evicted { host } = LUNS,
         Reclaimed { host, unused } = LUNS,
         Refill { grants, used } = LUNS,

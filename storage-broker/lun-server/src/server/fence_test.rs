@@ -88,9 +88,7 @@ impl Shared {
                 return Ok(certificate);
             }
         }
-        self.ledger
-            .propose(key, LunStep::Expel { host: key })
-            .await?;
+        self.ledger.propose(key, LunStep::Leave).await?;
         let mut views = self.ledger.views();
         let evicted = views.wait_for(|view| {
             let host = view.record.hosts.get(&key);

@@ -173,11 +173,8 @@ impl Shared {
         let (mut registered, key) = (registered.clone(), session.key);
         for count in 1u32.. {
             let array = session.gate.array.clone();
-            let paths = array.paths();
-            if !registered.is_subset(&paths) {
-                session.gate.doubt();
-                registered.retain(|path| paths.contains(path));
-            }
+            let paths = session.gate.paths();
+            registered.retain(|path| paths.contains(path));
             let reads_keys = session.view().is_fenced && count.is_multiple_of(CHECKS_PER_READ);
             let has_segments = self.format != Format::Whole && !self.is_read_only;
             let check = self.checked(blocking(move || {

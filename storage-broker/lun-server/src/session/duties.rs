@@ -125,10 +125,9 @@ impl Session {
                     Some((turn, segments)) if turn == since => Ok(segments),
                     _ => Ok(grown.insert((since, content.grow_to(wanted)?)).1),
                 });
-                LunStep::Grown {
-                    since,
-                    segments: segments.await?,
-                }
+                let segments = segments.await?;
+                self.gate.settled().await;
+                LunStep::Grown { since, segments }
             }
             Job::Duty(Duty::Grow) => return Ok(()),
             Job::Duty(Duty::Reclaim(host)) => {
@@ -149,13 +148,7 @@ impl Session {
                 LunStep::Unlock { file, since }
             }
             Job::Duty(Duty::Delete(file)) => return self.delete(file).await,
-            Job::Abandon(file) => match held(file).filter(|it| it.stage == FileStage::Draft) {
-                Some(draft) => LunStep::Remove {
-                    file,
-                    token: draft.token,
-                },
-                None => return Ok(()),
-            },
+            Job::Abandon(file) => LunStep::Abandon { file },
         };
         self.propose(step).await.map(drop)
     }
@@ -188,6 +181,7 @@ impl Session {
             content.delete(file)
         });
         let mut pages: Vec<_> = deleted.await?.pages().collect();
+        self.gate.settled().await;
         let last = pages.pop().unwrap_or_default();
         for (segments, is_last) in pages
             .into_iter()

@@ -237,7 +237,13 @@ impl Session {
         };
         match self.propose(step).await? {
             record if is_taken(&record) && !replace => Err(Failure::Exists),
-            record if record.file_named(&name).is_none() => Err(Failure::NotFound),
+            record
+                if record
+                    .file_named(&name)
+                    .is_none_or(|it| it.id != target.file) =>
+            {
+                Err(Failure::NotFound)
+            }
             _ => Ok(()),
         }
     }

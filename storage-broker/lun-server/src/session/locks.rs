@@ -29,8 +29,8 @@ pub(crate) struct Slot {
     pub(super) had_client: AtomicBool,
     /// The queue for the reader.
     pub(super) reading: Arc<tokio::sync::Mutex<()>>,
-    /// The holder's entry for which this host is waiting, and the start of that wait.
-    waiting: Mutex<Option<(LogIndex, Instant)>>,
+    /// The holder's entry and the token with which this host is waiting, and the start of that wait.
+    waiting: Mutex<Option<((LogIndex, Token), Instant)>>,
 }
 
 #[derive(Default)]
@@ -118,10 +118,13 @@ impl Session {
                     }
                 }
                 Some(holder) if known.successor == Some(self.key) => {
-                    let is_overdue = slot.waited(known.held_since) >= EXPEL_AFTER;
-                    if is_overdue && view.is_fenced && record.is_member(holder) {
+                    let since = known.held_since;
+                    if view.is_fenced
+                        && record.is_member(holder)
+                        && self.is_overdue(slot, (since, token)).await
+                    {
                         tracing::warn!(%holder, file = known.name(), "expelling a host that does not give up a file");
-                        self.propose(LunStep::Expel { host: holder }).await?;
+                        self.propose(LunStep::Expel { file, since }).await?;
                     }
                 }
                 _ => {
@@ -136,6 +139,18 @@ impl Session {
             }
             let _ = tokio::time::timeout(EXPEL_AFTER / 10, views.changed()).await;
         }
+    }
+
+    /// Whether the holder has had enough time. It cannot give a file up while the log is unavailable.
+    async fn is_overdue(&self, slot: &Slot, wait: (LogIndex, Token)) -> bool {
+        if slot.waited(wait) < EXPEL_AFTER / 10 {
+            return false;
+        }
+        let confirmed = tokio::time::timeout(EXPEL_AFTER / 3, self.ledger.confirm()).await;
+        if !matches!(confirmed, Ok(Ok(()))) {
+            *slot.waiting.locked() = None;
+        }
+        slot.waited(wait) >= EXPEL_AFTER
     }
 
     /// Opens a file that the log gives to this host, or switches it to a new token once older writes have ended.
@@ -194,7 +209,7 @@ impl Session {
 }
 
 impl Slot {
-    fn waited(&self, turn: LogIndex) -> Duration {
+    fn waited(&self, turn: (LogIndex, Token)) -> Duration {
         let mut waiting = self.waiting.locked();
         waiting.take_if(|(known, _)| *known != turn);
         waiting

@@ -7,15 +7,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster_model::ids::Token;
+use proto::broker::StatDisksRequest;
 use storage_disk::dialer::Dialer;
 use storage_disk::disk::{
     Disk, DiskError, DiskSpec, DiskState, DrainError, RekeyReason, open_disk,
 };
+use storage_disk::relay::Relay;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 use super::{Fixture, Place};
-use crate::common::Daemon;
+use crate::common::{self, Daemon};
 
 const DISK_BYTES: u64 = 1 << 20;
 const BLOCK_BYTES: u32 = 4_096;
@@ -28,14 +30,14 @@ const NEW_UID: u32 = 60_002;
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Clone, Copy, Debug)]
-enum Write {
+pub enum Write {
     Data,
     Zeroes { may_free: bool },
     Discard,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Case {
+pub enum Case {
     AfterEviction(Write),
     InProgress,
     Queued,
@@ -44,10 +46,9 @@ enum Case {
     IgnoredLease,
 }
 
-pub async fn run_all<F: Fixture>(fixture: F) {
-    let mut suite = Suite::certify(fixture).await;
-    let neighbor = open(&suite.neighbor.old_host, &suite.neighbor, OLD_UID, 1).await;
-    for case in [
+/// `class` is the fence class that certification must assign.
+pub async fn run_all<F: Fixture>(fixture: F, class: &str) {
+    let cases = [
         Case::AfterEviction(Write::Data),
         Case::AfterEviction(Write::Zeroes { may_free: false }),
         Case::AfterEviction(Write::Zeroes { may_free: true }),
@@ -57,7 +58,14 @@ pub async fn run_all<F: Fixture>(fixture: F) {
         Case::Reconnect,
         Case::ServerRestart,
         Case::IgnoredLease,
-    ] {
+    ];
+    run(fixture, class, &cases).await;
+}
+
+pub async fn run<F: Fixture>(fixture: F, class: &str, cases: &[Case]) {
+    let mut suite = Suite::certify(fixture, class).await;
+    let neighbor = open(&suite.neighbor.old_host, &suite.neighbor, OLD_UID, 1).await;
+    for &case in cases {
         println!("{case:?}");
         let run = async {
             suite.run(case).await;
@@ -82,14 +90,15 @@ struct Suite<F> {
 }
 
 impl<F: Fixture> Suite<F> {
-    async fn certify(fixture: F) -> Suite<F> {
+    async fn certify(mut fixture: F, class: &str) -> Suite<F> {
         let (mut broker, [disk, neighbor]) = (Daemon::start().await, fixture.places());
-        let certificate = broker.adopt(&disk.new_host).await.unwrap();
-        assert_eq!(certificate.fence_class, F::CLASS, "{}", certificate.report);
+        let certificate = fixture.certify(&mut broker).await;
+        assert_eq!(certificate.fence_class, class, "{}", certificate.report);
         for Place { new_host, path, .. } in [&disk, &neighbor] {
             if !broker.stat(new_host, path).await.found {
                 broker.create(new_host, path, DISK_BYTES, 1).await.unwrap();
             }
+            assert!(broker.claim(new_host, path, 1).await.acknowledged);
         }
         Suite {
             fixture,
@@ -104,47 +113,92 @@ impl<F: Fixture> Suite<F> {
 
     async fn run(&mut self, case: Case) {
         let needs_server = matches!(case, Case::Queued | Case::Reconnect | Case::ServerRestart);
-        if needs_server && self.fixture.link().is_none() {
+        if needs_server && !self.fixture.has_server() {
             return println!("  does not apply without a server");
         }
         self.claim().await;
-        let old = open(&self.disk.old_host, &self.disk, OLD_UID, self.token).await;
+        let mut old = open(&self.disk.old_host, &self.disk, OLD_UID, self.token).await;
         fill(&old, blocks(OLD_DATA, BLOCKS)).await;
 
         let mut writes = JoinSet::new();
         match case {
-            Case::InProgress => flood(&old, &mut writes).await,
+            Case::InProgress => {
+                self.fixture.delay_writes(true);
+                flood(&old, &mut writes).await;
+            }
             Case::Queued => {
-                self.fixture.link().unwrap().set_stalled(true);
+                self.fixture.set_stalled(true);
                 writes.spawn(write(old.clone(), Write::Data));
                 until(async || old.writes_unanswered()).await;
             }
             _ => {}
         }
+        let is_frozen = self.is_fenced && self.fixture.freeze_old_host(true);
         let new = self.take_over(&old, matches!(case, Case::InProgress)).await;
         match case {
-            Case::InProgress => {}
-            Case::Queued => self.fixture.link().unwrap().set_stalled(false),
+            Case::InProgress => self.fixture.delay_writes(false),
+            Case::Queued => {
+                // A host that has learned of its eviction tries to rejoin while the write is still queued.
+                self.fixture.freeze_old_host(false);
+                if is_frozen {
+                    self.broker.stat(&self.disk.old_host, self.disk.path).await;
+                }
+                self.fixture.set_stalled(false);
+            }
             Case::AfterEviction(kind) => drop(writes.spawn(write(old.clone(), kind))),
             Case::Reconnect | Case::ServerRestart => {
                 match case {
-                    Case::Reconnect => self.fixture.link().unwrap().disconnect(),
+                    Case::Reconnect => self.fixture.disconnect(),
                     _ => self.fixture.restart().await,
                 }
                 // Only a new connection shows the server's decision. The broken one would leave the write in doubt.
-                let old = open(&self.disk.old_host, &self.disk, OLD_UID, self.token - 1).await;
+                if !is_frozen {
+                    old = open(&self.disk.old_host, &self.disk, OLD_UID, self.token - 1).await;
+                }
                 writes.spawn(write(old.clone(), Write::Data));
-                self.wait_for_outcome(&old, &mut writes).await;
-                return assert!(read(&new).await == self.new_data());
             }
             Case::IgnoredLease => {
                 old.release();
                 writes.spawn(write(old.clone(), Write::Data));
             }
         }
-        self.wait_for_outcome(&old, &mut writes).await;
+        if is_frozen {
+            // The host does not know of its eviction, so only the array can have stopped its write.
+            self.wait_for_outcome(&old, &mut writes, |state| *state != DiskState::Ready)
+                .await;
+            assert!(read(&new).await == self.new_data());
+            self.fixture.freeze_old_host(false);
+        }
+        let is_refused = |state: &DiskState| match state {
+            DiskState::NeedsRekey {
+                reason: RekeyReason::Refused { .. },
+                ..
+            } => true,
+            // The wait for a queued write may exceed the call timeout.
+            DiskState::NeedsRekey { .. } => is_frozen,
+            _ => false,
+        };
+        if !writes.is_empty() {
+            self.wait_for_outcome(&old, &mut writes, is_refused).await;
+        }
+        if is_frozen {
+            // This is answered only after the host has drained its writes and rejoined.
+            until(async || {
+                self.broker
+                    .client
+                    .clone()
+                    .stat_disks(stat(&self.disk))
+                    .await
+                    .unwrap()
+                    .get_ref()
+                    .stats[0]
+                    .found
+            })
+            .await;
+        }
         // The overwrite on an unfenced volume also proves that this check can fail.
-        let is_protected = self.is_fenced || !matches!(case, Case::IgnoredLease);
+        let is_protected =
+            self.is_fenced || self.fixture.checks_tokens() || !matches!(case, Case::IgnoredLease);
         assert_eq!(read(&new).await == self.new_data(), is_protected);
         writes.shutdown().await;
     }
@@ -184,17 +238,14 @@ impl<F: Fixture> Suite<F> {
     }
 
     /// Waits until a write of the old owner has completed, is refused by the server, or waits for its held disk.
-    async fn wait_for_outcome(&self, old: &Arc<dyn Disk>, writes: &mut Writes) {
+    async fn wait_for_outcome(
+        &self,
+        old: &Arc<dyn Disk>,
+        writes: &mut Writes,
+        is_refused: impl Fn(&DiskState) -> bool,
+    ) {
         let mut status = old.watch();
-        let refused = status.wait_for(|status| {
-            matches!(
-                status.state,
-                DiskState::NeedsRekey {
-                    reason: RekeyReason::Refused { .. },
-                    ..
-                }
-            )
-        });
+        let refused = status.wait_for(|status| is_refused(&status.state));
         let waits = until(async || old.drain(TIMEOUT).await == Err(DrainError::Held));
         tokio::select! {
             Some(ended) = writes.join_next() => ended.unwrap().unwrap(),
@@ -212,13 +263,24 @@ impl<F: Fixture> Suite<F> {
 type Writes = JoinSet<Result<(), DiskError>>;
 
 async fn open(url: &str, place: &Place, uid: u32, token: u32) -> Arc<dyn Disk> {
-    let spec = DiskSpec::new(
-        url.parse().unwrap(),
-        place.path.parse().unwrap(),
-        uid,
-        Token(token),
-    );
+    let relay = common::relay(url)
+        .map(|it| Relay::parse(&it.address, &it.certificate, &it.ticket).unwrap());
+    let spec = DiskSpec {
+        relay,
+        ..DiskSpec::new(
+            url.parse().unwrap(),
+            place.path.parse().unwrap(),
+            uid,
+            Token(token),
+        )
+    };
     open_disk(&spec, &Dialer::default()).await.unwrap()
+}
+
+fn stat(place: &Place) -> StatDisksRequest {
+    StatDisksRequest {
+        files: vec![common::file(&place.old_host, place.path)],
+    }
 }
 
 fn blocks(value: u8, count: u32) -> Bytes {

@@ -211,3 +211,44 @@ fn a_recovery_retires_every_key_and_requires_a_scan() {
     assert!(!record.is_scanned && record.files.is_empty() && record.free.is_empty());
     assert!((1..=3).all(|key| !record.is_member(HostKey(key))));
 }
+
+#[test]
+fn a_late_abandonment_leaves_a_published_file() {
+    let mut san = San::new(FenceClass::Reservation);
+    let file = san.create(1, "a.raw");
+    san.step(1, LunStep::Abandon { file });
+    assert_eq!(san.record().file(file).unwrap().name(), Some("a.raw"));
+}
+
+#[test]
+fn a_holder_is_expelled_only_during_the_turn_that_was_awaited() {
+    let mut san = San::new(FenceClass::Reservation);
+    let (file, token) = (san.create(1, "a.raw"), Token(6));
+    let turn = |san: &San| san.record().file(file).unwrap().held_since;
+    let since = turn(&san);
+    san.step(2, LunStep::Lock { file, token });
+    san.step(3, LunStep::Expel { file, since });
+    san.step(1, LunStep::Unlock { file, since });
+    san.step(2, LunStep::Expel { file, since });
+    assert!((1..=3).all(|key| san.record().is_member(HostKey(key))));
+
+    san.step(3, LunStep::Lock { file, token });
+    let since = turn(&san);
+    san.step(3, LunStep::Expel { file, since });
+    assert!(!san.record().is_member(HostKey(2)));
+}
+
+#[test]
+fn a_lost_node_can_give_up_its_keys_but_gets_no_new_one() {
+    let mut san = San::new(FenceClass::None);
+    san.lose(1);
+    san.world.done(Command::Lun {
+        volume: san.volume,
+        node: NodeId(1),
+        key: HostKey(11),
+        step: san.record().join_step(NodeId(1)),
+    });
+    let record = san.record();
+    assert!(!record.hosts.contains_key(&HostKey(11)));
+    assert!(record.hosts[&HostKey(1)].standing.can_be_evicted(false));
+}

@@ -1,0 +1,284 @@
+//! Fixtures for shared LUNs: a broker for each of two hosts, and a stand-in for the cluster's log.
+//!
+//! The ignored tests need the targets of `tests/san/lab`: `cargo xtask fence lun`.
+
+use std::collections::BTreeMap;
+use std::process::Command;
+use std::sync::Arc;
+
+use cluster_model::storage::lun::{HostKey, LunRecord};
+use cluster_model::{LogIndex, NodeId};
+use proto::broker::lun_message::Message;
+use proto::broker::luns_client::LunsClient;
+use proto::broker::{self as wire};
+use tokio::sync::{mpsc, watch};
+use tokio_stream::wrappers::UnboundedReceiverStream;
+
+use super::cases::{self, Case, Write};
+use super::{Fixture, Place};
+use crate::common::{self, Daemon};
+
+const CLUSTER: &str = "0f1e2d3c-0000-4000-8000-000000000001";
+
+type Log = watch::Sender<BTreeMap<u64, LunRecord>>;
+
+struct Host {
+    broker: Daemon,
+    /// The host's address of each volume.
+    urls: Vec<String>,
+    /// While this is set, its broker hears nothing from the log.
+    is_frozen: watch::Sender<bool>,
+}
+
+struct Luns {
+    /// The old host, then the new one.
+    hosts: [Host; 2],
+    is_in_lab: bool,
+    is_whole: bool,
+}
+
+fn volume(url: &str, class: &str) -> Option<wire::Volume> {
+    Some(wire::Volume {
+        cluster_id: CLUSTER.into(),
+        fence_class: class.into(),
+        ..common::volume(url)
+    })
+}
+
+impl Host {
+    async fn adopt(&mut self, number: usize, swaps: u32) -> wire::AdoptVolumeReply {
+        let request = wire::AdoptVolumeRequest {
+            volume: volume(&self.urls[number], ""),
+            volume_uuid: uuid::Uuid::new_v4().to_string(),
+            swaps,
+        };
+        self.broker
+            .client
+            .adopt_volume(request)
+            .await
+            .unwrap()
+            .into_inner()
+    }
+
+    /// Does the work of `clusterd`, and returns once the broker has attached the volumes.
+    async fn attach(&self, node: u64, log: Log, adopted: Arc<[wire::AdoptVolumeReply]>) {
+        let (updates, queue) = mpsc::unbounded_channel();
+        let mut client = LunsClient::new(proto::unix::channel(self.broker.args().socket));
+        let mut messages = client
+            .attach(UnboundedReceiverStream::new(queue))
+            .await
+            .unwrap()
+            .into_inner();
+        let (urls, mut is_frozen) = (self.urls.clone(), self.is_frozen.subscribe());
+        let (attached, mut is_attached) = watch::channel(false);
+        tokio::spawn(async move {
+            let (mut records, mut answers) = (log.subscribe(), Vec::new());
+            while is_frozen.wait_for(|it| !it).await.is_ok() {
+                let describe = |(id, record): (&u64, &LunRecord)| {
+                    let adopted = &adopted[*id as usize];
+                    wire::AttachedLun {
+                        id: *id,
+                        volume: volume(&urls[*id as usize], &adopted.fence_class),
+                        volume_uuid: adopted.volume_uuid.clone(),
+                        settle_ms: adopted.settle_ms,
+                        record: serde_json::to_vec(record).unwrap(),
+                    }
+                };
+                let luns = records.borrow_and_update().iter().map(describe).collect();
+                let answers_now = std::mem::take(&mut answers);
+                let _ = updates.send(wire::LunUpdate {
+                    node,
+                    luns,
+                    answers: answers_now,
+                });
+                let message = tokio::select! {
+                    _ = records.changed() => continue,
+                    message = messages.message() => message.ok().flatten().and_then(|it| it.message),
+                };
+                let _ = is_frozen.wait_for(|it| !it).await;
+                match message {
+                    Some(Message::Routes(routes)) => {
+                        for (id, relay) in routes.relays {
+                            common::set_relay(&urls[id as usize], relay);
+                        }
+                        attached.send_replace(true);
+                    }
+                    Some(Message::Call(call)) => {
+                        if let Ok(step) = serde_json::from_slice(&call.step) {
+                            let is_fenced = adopted[call.volume as usize].fence_class == "scsi-pr";
+                            log.send_modify(|records| {
+                                let record = records.get_mut(&call.volume).unwrap();
+                                let index = LogIndex(record.changed.0 + 1);
+                                record.apply(
+                                    index,
+                                    is_fenced,
+                                    (NodeId(node), HostKey(call.key)),
+                                    &step,
+                                );
+                            });
+                        }
+                        answers.push(wire::LunAnswer {
+                            call: call.id,
+                            error: String::new(),
+                        });
+                    }
+                    None => return,
+                }
+            }
+        });
+        is_attached.wait_for(|it| *it).await.unwrap();
+    }
+}
+
+impl Luns {
+    /// `urls` has the addresses of the volumes on the old host and on the new one.
+    async fn new(urls: [Vec<String>; 2], is_in_lab: bool) -> Luns {
+        let host = async |urls: &Vec<String>| Host {
+            broker: Daemon::start().await,
+            urls: urls.clone(),
+            is_frozen: watch::Sender::new(false),
+        };
+        Luns {
+            hosts: [host(&urls[0]).await, host(&urls[1]).await],
+            is_in_lab,
+            is_whole: urls[0].len() > 1,
+        }
+    }
+
+    /// The lab's LUN of this name, on n1 and n2.
+    async fn in_lab(name: &str) -> Luns {
+        Luns::new(
+            ["n1", "n2"].map(|host| vec![format!("lun:/run/san/{host}/{name}")]),
+            true,
+        )
+        .await
+    }
+
+    fn san(&self, arguments: &str) {
+        let status = Command::new("san").args(arguments.split(' ')).status();
+        assert!(status.unwrap().success(), "san {arguments}");
+    }
+}
+
+impl Fixture for Luns {
+    fn places(&self) -> [Place; 2] {
+        [
+            (0, "disk.raw"),
+            (usize::from(self.is_whole), "neighbor.raw"),
+        ]
+        .map(|(volume, path)| Place {
+            old_host: self.hosts[0].urls[volume].clone(),
+            new_host: self.hosts[1].urls[volume].clone(),
+            path: if self.is_whole { "device" } else { path },
+        })
+    }
+
+    async fn certify(&mut self, _: &mut Daemon) -> wire::AdoptVolumeReply {
+        let mut adopted = Vec::new();
+        for number in 0..self.hosts[1].urls.len() {
+            adopted.push(self.hosts[1].adopt(number, 0).await);
+        }
+        let log = Log::new(
+            (0..adopted.len() as u64)
+                .map(|id| (id, LunRecord::default()))
+                .collect(),
+        );
+        for (host, node) in self.hosts.iter().zip(1..) {
+            host.attach(node, log.clone(), adopted.clone().into()).await;
+        }
+        // As in `volume add`, the other host then helps to test a fence.
+        match adopted[0].fence_class.as_str() {
+            "none" => adopted.remove(0),
+            _ => {
+                let tested = self.hosts[1].adopt(0, 2).await;
+                assert_eq!(
+                    tested.report.contains("ok   the array refuses the zeroing"),
+                    !self.is_whole,
+                    "{tested:?}"
+                );
+                tested
+            }
+        }
+    }
+
+    fn checks_tokens(&self) -> bool {
+        true
+    }
+
+    fn has_server(&self) -> bool {
+        self.is_in_lab
+    }
+
+    fn freeze_old_host(&self, is_frozen: bool) -> bool {
+        self.hosts[0].is_frozen.send_replace(is_frozen);
+        true
+    }
+
+    fn set_stalled(&self, is_stalled: bool) {
+        self.san(if is_stalled { "cut n1" } else { "restore n1" });
+    }
+
+    fn disconnect(&self) {
+        self.san("reconnect n1");
+    }
+
+    fn delay_writes(&self, is_delayed: bool) {
+        if self.is_in_lab {
+            self.san(if is_delayed {
+                "delay-writes 1500"
+            } else {
+                "delay-writes 0"
+            });
+        }
+    }
+
+    async fn restart(&mut self) {
+        self.san("restart-target");
+    }
+}
+
+#[tokio::test]
+async fn lun_file() {
+    let directory = tempfile::tempdir().unwrap();
+    let paths = ["lun", "link"].map(|name| directory.path().join(name));
+    std::fs::File::create(&paths[0])
+        .unwrap()
+        .set_len(1 << 30)
+        .unwrap();
+    std::os::unix::fs::symlink(&paths[0], &paths[1]).unwrap();
+    let urls = paths.map(|path| vec![format!("lun:{}", path.display())]);
+    cases::run_all(Luns::new(urls, false).await, "none").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the SAN lab"]
+async fn lun_lio() {
+    cases::run_all(Luns::in_lab("lun512").await, "scsi-pr").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the SAN lab"]
+async fn lun_sample_lio_4k() {
+    let cases = [Case::AfterEviction(Write::Discard), Case::Queued];
+    cases::run(Luns::in_lab("lun4k").await, "scsi-pr", &cases).await;
+}
+
+/// `tgt` forgets its reservations at a restart, and lets an evicted host discard.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the SAN lab"]
+async fn lun_sample_tgt_is_not_certified() {
+    let cases = [Case::AfterEviction(Write::Discard), Case::IgnoredLease];
+    cases::run(Luns::in_lab("tgt").await, "none", &cases).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the SAN lab"]
+async fn dev_reserved() {
+    // A `dev:` address must lie below /dev.
+    let url = |host, name| {
+        let path = std::fs::canonicalize(format!("/run/san/{host}/{name}")).unwrap();
+        format!("dev:{}?fence=scsi-pr", path.display())
+    };
+    let urls = ["n1", "n2"].map(|host| vec![url(host, "lun512"), url(host, "disk")]);
+    cases::run_all(Luns::new(urls, true).await, "scsi-pr").await;
+}
