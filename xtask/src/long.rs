@@ -232,6 +232,12 @@ const SUITES: &[Suite] = &[
         figures: "figure: ",
     },
     Suite {
+        name: "san",
+        description: "the conformance suite and a QEMU guest on iSCSI LUNs with multipath, in emulated hosts",
+        tasks: &["san fence-lun", "san fence-dev", "san manual", "san faults"],
+        figures: " passed in ",
+    },
+    Suite {
         name: "rdma",
         description: "RDMA migration between two software devices (Soft-RoCE), in an emulated host",
         tasks: &["rdma"],

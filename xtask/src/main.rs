@@ -14,6 +14,7 @@ mod long;
 mod package;
 mod rdma;
 mod retries;
+mod san;
 mod sim;
 mod slowness;
 mod test;
@@ -125,7 +126,7 @@ enum Task {
     Attack,
     /// Test failure scenarios known from other cluster managers, through `clusterctl`.
     Field,
-    /// Run the storage conformance suite. NFS-Ganesha and loop devices need root.
+    /// Run the storage conformance suite. NFS-Ganesha, loop devices and SCSI targets need root.
     Fence {
         /// The kind of volume [default: all].
         #[arg(value_parser = ["nfs", "dir", "dev", "lun"])]
@@ -137,6 +138,11 @@ enum Task {
     Host(host::HostArgs),
     /// Test RDMA migration between two software devices in an emulated host (root, Debian).
     Rdma,
+    /// Test LUNs on iSCSI targets with multipath in an emulated host (root, Debian).
+    San {
+        #[arg(required = true)]
+        trials: Vec<san::Trial>,
+    },
     /// Test a rolling upgrade from the last release with running guests (needs QEMU).
     Upgrade(upgrade::ReleaseArgs),
     /// Record the compatibility fixtures of a release; see tests/releases/README.md.
@@ -186,6 +192,7 @@ fn main() -> anyhow::Result<ExitCode> {
         Task::Field => test::field(),
         Task::Emulated(args) => emulated::run(&args),
         Task::Host(args) => host::run(&args),
+        Task::San { trials } => san::run(&trials),
         Task::Rdma => rdma::run(),
         Task::Upgrade(args) => upgrade::run(&args),
         Task::RecordRelease(args) => upgrade::record(&args),

@@ -10,6 +10,7 @@ use anyhow::{Context, bail};
 use clap::Args;
 
 use crate::retries::{self, Results, StatusLine, TestId};
+use crate::san::{self, Trial};
 use crate::{build, edges, emulated, guest, layers};
 
 /// Marks the line that `host_util::skip!` prints when a test lacks a prerequisite.
@@ -48,8 +49,18 @@ pub fn fence(kind: Option<&str>) -> anyhow::Result<()> {
     let kind = kind.unwrap_or_default();
     run_some(&[
         "-E",
-        &format!("binary(broker) & test(/^conformance::{kind}/)"),
-    ])
+        &format!("binary(broker) & test(/^conformance::(.*::)?{kind}[a-z_]*$/)"),
+    ])?;
+    match kind {
+        "nfs" | "dir" => Ok(()),
+        _ if !is_root() => {
+            println!("{SKIPPED}: the SCSI targets need root");
+            Ok(())
+        }
+        "dev" => san::run(&[Trial::FenceDev]),
+        "lun" => san::run(&[Trial::Sample, Trial::FenceLun]),
+        _ => san::run(&[Trial::Sample, Trial::FenceLun, Trial::FenceDev]),
+    }
 }
 
 /// Runs the operator scenarios, including the slow ones.

@@ -1,24 +1,39 @@
-//! Compares a file in the LUN layout with direct I/O on the same loop device, and scans a large LUN.
+//! Compares a monitor's disk on a `lun:` volume with direct I/O on the same loop device, and scans a large LUN.
 
 use std::fs::File;
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use bytes::Bytes;
 use clap::Parser;
+use cluster_model::{NodeId, Token};
 use lun_layout::{
-    Attributes, BlockSize, Buffer, Device, DirectFile, FileId, Identity, Lun, Pool, Reader,
-    SEGMENT_BYTES, Segment, Writer,
+    Attributes, BlockSize, Buffer, Device, DirectFile, Identity, Lun, Pool, Reader, Segment, Writer,
 };
+use lun_server::{Format, HostDevice, LocalLedger, LunServer, Use};
+use storage_broker::offline;
+use storage_broker::relay::Relay;
+use storage_disk::dialer::Dialer;
+use storage_disk::disk::{Disk, DiskSpec, open_disk};
+use storage_disk::store::{NewDisk, Store, VolumeRef};
+use storage_disk::volume::DiskPath;
 use tests::figures::{self, percentile};
 use tests::measure::peak_mib;
+use tokio::runtime::Runtime;
+use uuid::Uuid;
 
 const MIB: u64 = 1 << 20;
 const DISK_BYTES: u64 = 512 * MIB;
-/// The data of segment 0. Both sides use the same part of the device.
-const DATA_OFFSET: u64 = 2 * SEGMENT_BYTES;
+/// Direct I/O uses the end of the sparse device, which the layout allocates last.
+const RAW_OFFSET: u64 = 256 << 30;
+const UID: u32 = 60_001;
+const IDENTITY: Identity = Identity {
+    volume: Uuid::nil(),
+    cluster: Uuid::nil(),
+};
 
 #[derive(Parser)]
 struct Options {
@@ -26,7 +41,7 @@ struct Options {
     #[arg(long)]
     json: bool,
     /// Measure each side this often.
-    #[arg(long, default_value_t = 9, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, default_value_t = 9, value_parser = clap::value_parser!(u32).range(1..100))]
     rounds: u32,
 }
 
@@ -85,64 +100,87 @@ const LOADS: [(&str, Load); 5] = [
     ),
 ];
 
-enum Target<'a> {
-    Layout(&'a Writer),
-    Raw(&'a DirectFile),
-}
-
-impl Target<'_> {
-    fn request(&self, load: Load, number: u64, buffer: &mut [u8]) -> anyhow::Result<()> {
-        let offset = number * load.stride_bytes % DISK_BYTES;
-        match (self, load.flush_interval) {
-            (Target::Layout(file), None) => file.read_at(buffer, offset)?,
-            (Target::Layout(file), Some(_)) => file.write_at(buffer, offset)?,
-            (Target::Raw(device), None) => device.read_at(buffer, DATA_OFFSET + offset)?,
-            (Target::Raw(device), Some(_)) => device.write_at(buffer, DATA_OFFSET + offset)?,
-        }
-        if load
-            .flush_interval
-            .is_some_and(|it| (number + 1).is_multiple_of(it))
-        {
-            match self {
-                Target::Layout(file) => file.flush()?,
-                Target::Raw(device) => device.flush()?,
-            }
-        }
-        Ok(())
+impl Load {
+    fn offset(self, number: u64) -> u64 {
+        number * self.stride_bytes % DISK_BYTES
     }
 
-    fn seconds(&self, load: Load) -> anyhow::Result<f64> {
+    fn flushes_after(self, number: u64) -> bool {
+        self.flush_interval
+            .is_some_and(|it| (number + 1).is_multiple_of(it))
+    }
+
+    /// Hands the requests out to the workers that share `next`.
+    fn numbers(self, next: &AtomicU64) -> impl Iterator<Item = u64> {
+        std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed))
+            .take_while(move |number| *number < self.requests)
+    }
+
+    fn raw_seconds(self, device: &DirectFile) -> anyhow::Result<f64> {
         let (next, began) = (AtomicU64::new(0), Instant::now());
         let work = || {
-            let mut buffer = Buffer::zeroed(load.request_bytes as usize);
+            let mut buffer = Buffer::zeroed(self.request_bytes as usize);
             buffer.fill(1);
-            std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed))
-                .take_while(|number| *number < load.requests)
-                .try_for_each(|number| self.request(load, number, &mut buffer))
+            for number in self.numbers(&next) {
+                let offset = RAW_OFFSET + self.offset(number);
+                match self.flush_interval {
+                    None => device.read_at(&mut buffer, offset)?,
+                    Some(_) => device.write_at(&buffer, offset)?,
+                }
+                if self.flushes_after(number) {
+                    device.flush()?;
+                }
+            }
+            anyhow::Ok(())
         };
         std::thread::scope(|scope| {
-            let threads: Vec<_> = (0..load.depth).map(|_| scope.spawn(work)).collect();
+            let threads: Vec<_> = (0..self.depth).map(|_| scope.spawn(work)).collect();
             threads
                 .into_iter()
                 .try_for_each(|it| it.join().expect("a worker panicked"))
         })?;
         Ok(began.elapsed().as_secs_f64())
     }
+
+    async fn disk_seconds(self, disk: &dyn Disk) -> anyhow::Result<f64> {
+        let data = Bytes::from(vec![1; self.request_bytes as usize]);
+        let (next, began) = (AtomicU64::new(0), Instant::now());
+        let work = async |_| {
+            for number in self.numbers(&next) {
+                match self.flush_interval {
+                    None => drop(disk.read(self.offset(number), data.len() as u32).await?),
+                    Some(_) => disk.write(self.offset(number), data.clone()).await?,
+                }
+                if self.flushes_after(number) {
+                    disk.flush().await?;
+                }
+            }
+            anyhow::Ok(())
+        };
+        futures::future::try_join_all((0..self.depth).map(work)).await?;
+        Ok(began.elapsed().as_secs_f64())
+    }
 }
 
 fn main() -> anyhow::Result<()> {
     let options = Options::parse();
-    let device = Arc::new(loop_device().context("cannot create a loop device; run this as root")?);
+    let (path, device) = loop_device().context("cannot create a loop device; run this as root")?;
     let mut result = figures::Result::new("lun");
     measure_scan(&mut result)?;
-    measure_io(&mut result, device, options.rounds)?;
+    // The broker and the monitor each have their own threads, as their processes do.
+    let broker = Runtime::new()?;
+    let (_listener, volume) = broker.block_on(serve(&path, device.clone()))?;
+    let monitor = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    monitor.block_on(measure_io(&mut result, (&device, &volume), options.rounds))?;
     result.print(options.json);
     Ok(())
 }
 
-fn loop_device() -> anyhow::Result<DirectFile> {
+fn loop_device() -> anyhow::Result<(String, Arc<DirectFile>)> {
     let file = tempfile::NamedTempFile::new()?;
-    file.as_file().set_len(DATA_OFFSET + DISK_BYTES)?;
+    file.as_file().set_len(RAW_OFFSET + DISK_BYTES)?;
     let attached = Command::new("losetup")
         .args(["--find", "--show", "--direct-io=on"])
         .arg(file.path())
@@ -161,70 +199,100 @@ fn loop_device() -> anyhow::Result<DirectFile> {
             .status()?
             .success()
     );
-    Ok(DirectFile::new(device?)?)
+    Ok((path.into(), Arc::new(DirectFile::new(device?)?)))
 }
 
-fn format(device: Arc<dyn Device>) -> anyhow::Result<(Lun, Pool)> {
-    let identity = Identity {
-        volume: Default::default(),
-        cluster: Default::default(),
+/// Labels the device and serves it as a storage broker does, with a log in memory.
+async fn serve(path: &str, device: Arc<DirectFile>) -> anyhow::Result<(Relay, VolumeRef)> {
+    Lun::format(device, IDENTITY)?;
+    let volume = VolumeRef::parse(
+        &format!("lun:{path}"),
+        "",
+        &IDENTITY.cluster.to_string(),
+        UID,
+    )?;
+    let url = volume.url.lun().context("not a LUN")?;
+    let host = HostDevice {
+        url: url.clone(),
+        usage: Use::Write {
+            lock: Default::default(),
+        },
     };
-    let (lun, pool) = (Lun::format(device, identity)?, Pool::default());
-    pool.grant((0..lun.grow()?).map(Segment));
-    Ok((lun, pool))
-}
-
-fn create(lun: &Lun, pool: &Pool, size_bytes: u64) -> anyhow::Result<(FileId, Writer)> {
-    let attributes = Attributes {
-        name: "disk.raw".into(),
-        size_bytes,
-        token: 1,
+    let ledger = LocalLedger {
+        node: NodeId(1),
+        view: Default::default(),
     };
-    let file = lun.create(pool, attributes, BlockSize::Large)?;
-    Ok((
-        file,
-        Writer::claim(Reader::open(lun, file)?, pool.clone(), 1)?,
-    ))
+    let server = LunServer::start(Arc::new(host), Format::Layout(IDENTITY), Arc::new(ledger));
+    server.ready(Duration::from_secs(60)).await?;
+    let (listener, relay) = offline::listen(&url, server).await?;
+    let relay = Some(relay);
+    Ok((listener, VolumeRef { relay, ..volume }))
 }
 
-fn measure_io(
+async fn create(volume: &VolumeRef, name: &str) -> anyhow::Result<Arc<dyn Disk>> {
+    let (token, path) = (Token(1), name.parse::<DiskPath>()?);
+    let disk = NewDisk {
+        path: path.clone(),
+        size_bytes: DISK_BYTES,
+        token,
+        since: token,
+        source: None,
+    };
+    Store::new(Dialer::default())
+        .create_disk(volume, &disk)
+        .await?;
+    let spec = DiskSpec {
+        relay: volume.relay.clone(),
+        ..DiskSpec::new(volume.url.clone(), path, UID, token)
+    };
+    Ok(open_disk(&spec, &Dialer::default()).await?)
+}
+
+async fn measure_io(
     result: &mut figures::Result,
-    device: Arc<DirectFile>,
+    (device, volume): (&DirectFile, &VolumeRef),
     rounds: u32,
 ) -> anyhow::Result<()> {
-    let ((lun, pool), raw) = (format(device.clone())?, Target::Raw(&device));
-    compare(result, "lun_first_write_over_raw", rounds, |is_raw| {
-        device.zero(DATA_OFFSET, DISK_BYTES)?;
-        let (file, writer) = create(&lun, &pool, DISK_BYTES)?;
-        let seconds = if is_raw {
-            raw.seconds(SEQUENTIAL)
-        } else {
-            Target::Layout(&writer).seconds(SEQUENTIAL)
-        };
-        pool.grant(lun.delete(file, 1)?);
+    let next = AtomicU64::new(0);
+    let first_writes = async |is_raw| {
+        if is_raw {
+            device.zero(RAW_OFFSET, DISK_BYTES)?;
+            return SEQUENTIAL.raw_seconds(device);
+        }
+        let disk = create(
+            volume,
+            &format!("{}.raw", next.fetch_add(1, Ordering::Relaxed)),
+        )
+        .await?;
+        let seconds = SEQUENTIAL.disk_seconds(&*disk).await;
+        disk.discard(0, DISK_BYTES).await?;
         seconds
-    })?;
-    let layout = Target::Layout(&create(&lun, &pool, DISK_BYTES)?.1);
-    layout.seconds(SEQUENTIAL)?;
+    };
+    compare(result, "lun_first_write_over_raw", rounds, first_writes).await?;
+    let disk = create(volume, "allocated.raw").await?;
+    SEQUENTIAL.disk_seconds(&*disk).await?;
     let mut worst = f64::INFINITY;
     for (name, load) in LOADS {
-        let seconds = |is_raw| if is_raw { &raw } else { &layout }.seconds(load);
-        worst = worst.min(compare(result, name, rounds, seconds)?);
+        let seconds = async |is_raw| match is_raw {
+            true => load.raw_seconds(device),
+            false => load.disk_seconds(&*disk).await,
+        };
+        worst = worst.min(compare(result, name, rounds, seconds).await?);
     }
     result.add("lun_over_raw_device", worst, "×");
     Ok(())
 }
 
 /// Measures both sides in alternating order, and returns the median ratio of their rates.
-fn compare(
+async fn compare(
     result: &mut figures::Result,
     name: &str,
     rounds: u32,
-    seconds: impl Fn(bool) -> anyhow::Result<f64>,
+    seconds: impl AsyncFn(bool) -> anyhow::Result<f64>,
 ) -> anyhow::Result<f64> {
     let mut ratios = Vec::new();
     for is_raw_first in (0..rounds).map(|round| round.is_multiple_of(2)) {
-        let ratio = seconds(is_raw_first)? / seconds(!is_raw_first)?;
+        let ratio = seconds(is_raw_first).await? / seconds(!is_raw_first).await?;
         ratios.push(if is_raw_first { ratio } else { ratio.recip() });
     }
     for (suffix, share) in [("", 0.5), ("_min", 0.0), ("_max", 1.0)] {
@@ -239,10 +307,20 @@ fn measure_scan(result: &mut figures::Result) -> anyhow::Result<()> {
     let file = tempfile::tempfile()?;
     // The largest file on ext4.
     file.set_len((16 << 40) - 4096)?;
-    let (lun, pool) = format(Arc::new(DirectFile::new(file)?))?;
+    let (lun, pool) = (
+        Lun::format(Arc::new(DirectFile::new(file)?), IDENTITY)?,
+        Pool::default(),
+    );
+    pool.grant((0..lun.grow()?).map(Segment));
     let page = Buffer::zeroed(4096);
     for _ in 0..DISKS {
-        let writer = create(&lun, &pool, 64 << 30)?.1;
+        let attributes = Attributes {
+            name: "disk.raw".into(),
+            size_bytes: 64 << 30,
+            token: 1,
+        };
+        let file = lun.create(&pool, attributes, BlockSize::Large)?;
+        let writer = Writer::claim(Reader::open(&lun, file)?, pool.clone(), 1)?;
         (0..64).try_for_each(|gib| writer.write_at(&page, gib << 30))?;
         writer.flush()?;
     }

@@ -26,7 +26,10 @@ async fn machine(cluster: &TestCluster) -> anyhow::Result<()> {
 }
 
 /// Starts `vm export`, which runs until its standard input closes, and connects to the second disk.
-async fn export(cluster: &TestCluster, socket: &Path) -> anyhow::Result<(Child, NbdDisk)> {
+pub(super) async fn export(
+    cluster: &TestCluster,
+    socket: &Path,
+) -> anyhow::Result<(Child, NbdDisk)> {
     let path = socket.display().to_string();
     let until = ["--on", "n1", "--socket", &path, "--run", "cat"];
     let exports = cluster.ctl_open(&[&["vm", "export", "db"], &until[..]].concat())?;

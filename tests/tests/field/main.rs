@@ -21,6 +21,7 @@ mod identity;
 mod images;
 mod imports;
 mod knfsd;
+mod luns;
 mod members;
 mod migrations;
 mod nfs_exports;

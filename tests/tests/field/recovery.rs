@@ -219,6 +219,14 @@ async fn restored_cluster_runs_its_vms() -> anyhow::Result<()> {
 /// Kills and erases all nodes, and creates a cluster on n1 that takes over the volume without a backup.
 async fn start_successor(cluster: &mut TestCluster) -> anyhow::Result<()> {
     let url = cluster.local.volume_url();
+    start_successor_on(cluster, url).await
+}
+
+/// Like [`start_successor`], for any volume, which becomes `vol-a`.
+pub(super) async fn start_successor_on(
+    cluster: &mut TestCluster,
+    url: String,
+) -> anyhow::Result<()> {
     for at in 0..cluster.local.nodes.len() {
         cluster.local.kill_node(at);
         std::fs::remove_dir_all(&cluster.local.nodes[at].folder)?;

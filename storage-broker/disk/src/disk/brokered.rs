@@ -150,7 +150,8 @@ impl BrokeredDisk {
                 Failure::Invalid(reason) => return Err(DiskError::Failed { reason }),
                 _ if is_write && self.link.gives_back() => return Err(DiskError::GivenBack),
                 _ => {
-                    let previous = stall.replace(self.link.stall(failure.to_string(), is_write));
+                    let reason = format!("volume {}: {failure}", self.volume);
+                    let previous = stall.replace(self.link.stall(reason, is_write));
                     drop(previous);
                     tokio::time::sleep(STALL_PAUSE).await;
                 }

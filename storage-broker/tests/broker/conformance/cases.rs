@@ -246,7 +246,9 @@ impl<F: Fixture> Suite<F> {
     ) {
         let mut status = old.watch();
         let refused = status.wait_for(|status| is_refused(&status.state));
-        let waits = until(async || old.drain(TIMEOUT).await == Err(DrainError::Held));
+        // A drain that begins before the write arrives would wait for it.
+        let glance = Duration::from_millis(100);
+        let waits = until(async || old.drain(glance).await == Err(DrainError::Held));
         tokio::select! {
             Some(ended) = writes.join_next() => ended.unwrap().unwrap(),
             refused = refused => drop(refused.unwrap()),

@@ -1,0 +1,203 @@
+//! A `lun:` volume on a file, which has the layout and the locks of a real one but no fence. See also `tests/san`.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+
+use anyhow::{Context, ensure};
+use bytes::Bytes;
+use clusterctl::local::{processes_of, program};
+use nbd::NbdDisk;
+use nix::sys::signal::Signal;
+use nix::unistd::Pid;
+use proto::admin::VolumeView;
+use tests::chaos::checker::check_blocks;
+use tests::cluster::faults::kill;
+use tests::cluster::{Setup, TestCluster, TestVm};
+use tests::{ctl, ensure_data};
+use tokio::net::UnixStream;
+
+use super::exports::export;
+use super::recovery::start_successor_on;
+use super::{alert, alert_ends, setup};
+
+const MIB: u64 = 1 << 20;
+
+struct Lun {
+    file: File,
+    path: PathBuf,
+    folder: tempfile::TempDir,
+}
+
+impl Lun {
+    fn new(mib: u64) -> anyhow::Result<Lun> {
+        let folder = tempfile::tempdir()?;
+        let path = folder.path().join("lun");
+        let file = File::create_new(&path)?;
+        file.set_len(mib * MIB)?;
+        Ok(Lun { file, path, folder })
+    }
+
+    fn url(&self) -> String {
+        format!("lun:{}", self.path.display())
+    }
+
+    async fn check(&self) -> anyhow::Result<ctl::CommandOutput> {
+        ctl::run("storage-broker", &["check-lun", &self.url()]).await
+    }
+
+    /// Returns a column of the checker's line for a file.
+    async fn listed(&self, name: &str, column: usize) -> anyhow::Result<String> {
+        let listing = self.check().await?.out;
+        let line = listing.lines().find(|it| it.ends_with(&format!(" {name}")));
+        let found = line.and_then(|it| it.split_whitespace().nth(column));
+        Ok(found.with_context(|| listing.clone())?.into())
+    }
+}
+
+async fn start(nodes: u8, lun: &Lun) -> anyhow::Result<TestCluster> {
+    let cluster = TestCluster::start(Setup { nodes, ..setup() }).await?;
+    let add = format!("volume add san {}", lun.url());
+    cluster.does(&add).await?;
+    Ok(cluster)
+}
+
+fn on_lun(name: &str) -> TestVm {
+    TestVm {
+        volume: "san".into(),
+        ..TestVm::small(name)
+    }
+}
+
+async fn san(cluster: &TestCluster) -> anyhow::Result<VolumeView> {
+    let volumes: Vec<VolumeView> =
+        serde_json::from_str(&cluster.does("-o json volume list").await?)?;
+    volumes
+        .into_iter()
+        .find(|it| it.name == "san")
+        .context("no volume")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn full_lun_pauses_its_writer_until_it_grows() -> anyhow::Result<()> {
+    const BLOCKS: u64 = 256;
+    let lun = Lun::new(320)?;
+    let cluster = start(1, &lun).await?;
+    ensure!(san(&cluster).await?.fence_class == "none");
+    cluster
+        .does("vm create db --no-start --disk san:1MiB --disk san:1GiB")
+        .await?;
+    let (_export, disk) = export(&cluster, &lun.folder.path().join("db.nbd")).await?;
+    // Each write allocates 1 MiB.
+    let block = |number: u64| Bytes::from((number + 1).to_le_bytes().repeat(512));
+    let write = async {
+        for number in 0..BLOCKS {
+            disk.write(number * MIB, block(number)).await?;
+        }
+        anyhow::Ok(disk.flush().await?)
+    };
+    let grow = async {
+        let text = alert(&cluster, "storage-refuses").await?;
+        ensure!(text.contains(&format!("{}: the LUN is full", lun.url())), "{text}");
+        cluster
+            .refuses("vm create more --no-start --disk san:1MiB", "full")
+            .await?;
+        anyhow::Ok(lun.file.set_len(1024 * MIB)?)
+    };
+    tokio::try_join!(write, grow)?;
+    alert_ends(&cluster, "storage-refuses").await?;
+    for number in 0..BLOCKS {
+        ensure_data!(disk.read(number * MIB, 4096).await? == block(number));
+    }
+    cluster.does("vm prepare more").await?;
+    lun.check().await?.ended(0).map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn vm_survives_its_broker_and_then_its_cluster() -> anyhow::Result<()> {
+    let lun = Lun::new(1024)?;
+    let mut cluster = start(2, &lun).await?;
+    let id = cluster.create_on(&on_lun("db"), Some("n1")).await?.id;
+    let brokers = processes_of(&cluster.local.nodes[0].folder.join("broker.sock"));
+    ensure!(!brokers.is_empty());
+    for pid in brokers {
+        kill(Pid::from_raw(pid), Signal::SIGKILL)?;
+    }
+    cluster.wait_progress("db").await?;
+    cluster.migrate("db", "n2").await?;
+    let guest = cluster.wait_progress("db").await?;
+    ensure_data!(guest.errors == 0 && guest.found_at_boot == 0, "{guest:?}");
+
+    start_successor_on(&mut cluster, lun.url()).await?;
+    let (token, socket) = (
+        lun.listed("db.raw", 0).await?,
+        lun.folder.path().join("nbd"),
+    );
+    let _export = tokio::process::Command::new(program("storage-broker")?)
+        .args(["export", "--read-only", "--disk", "db.raw"])
+        .args(["--volume", &lun.url(), "--token", &token, "--socket"])
+        .arg(&socket)
+        .kill_on_drop(true)
+        .spawn()?;
+    let connected = async || Ok(UnixStream::connect(&socket).await.ok());
+    let disk = NbdDisk::connect(cluster.wait("the export", connected).await?, "").await?;
+    let content = disk.read(0, on_lun("db").disk_bytes as u32).await?;
+    check_blocks(&content, id, cluster.witness("db")?)?;
+
+    cluster.does("-y cluster recover --scan vol-a").await?;
+    cluster.does("vm start db").await?;
+    cluster.wait_running("db").await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn foreign_and_damaged_contents_are_left_alone() -> anyhow::Result<()> {
+    let lun = Lun::new(512)?;
+    let cluster = start(1, &lun).await?;
+    let other = TestCluster::start(Setup {
+        nodes: 1,
+        ..setup()
+    })
+    .await?;
+    let add = format!("volume add san {}", lun.url());
+    other.refuses(&add, "another cluster").await?;
+
+    // A partition table, an ext4 superblock, and the backup of a GPT.
+    for offset in [510, 1080, 512 * MIB - 512] {
+        let used = Lun::new(512)?;
+        used.file.write_all_at(b"EF", offset)?;
+        let before = used.file.metadata()?.modified()?;
+        let add = format!("volume add used {}", used.url());
+        cluster.refuses(&add, "has data at byte").await?;
+        ensure_data!(used.file.metadata()?.modified()? == before);
+    }
+
+    cluster
+        .does("vm create db --no-start --disk san:1MiB")
+        .await?;
+    cluster
+        .does("vm create web --no-start --disk san:1MiB")
+        .await?;
+    let path = cluster.vm("db").await?.disks[0].path.clone();
+    let record = 32 * MIB + 4096 * lun.listed(&path, 3).await?.parse::<u64>()?;
+    let mut intact = [0; 512];
+    lun.file.read_exact_at(&mut intact, record)?;
+    lun.file.write_all_at(b"X", record + 33)?;
+    let report = lun.check().await?;
+    ensure!(
+        report.code != 0 && report.out.contains("DAMAGED"),
+        "{report:?}"
+    );
+    cluster.refuses("vm start db", "damaged").await?;
+    cluster.does("vm start web").await?;
+    lun.file.write_all_at(&intact, record)?;
+    cluster.does("vm start db").await?;
+
+    // Follow the advice of the refusal.
+    drop(cluster);
+    for offset in [0, 448 * MIB] {
+        lun.file.write_all_at(&vec![0; 64 << 20], offset)?;
+    }
+    other.does(&add).await?;
+    other.does("vm create db --disk san:1MiB").await?;
+    lun.check().await?.ended(0).map(drop)
+}

@@ -1,0 +1,56 @@
+//! Runs tests against real SCSI targets, each in a new emulated host. See tests/san/README.md.
+
+use std::process::Command;
+use std::time::Instant;
+
+use anyhow::Context;
+use clap::ValueEnum;
+
+use crate::build::{self, Profile};
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub enum Trial {
+    /// Two conformance cases on Linux LIO, and the rejection of `tgt`.
+    Sample,
+    /// The conformance suite on a `lun:` volume.
+    FenceLun,
+    /// The conformance suite on `dev:` volumes with reservations.
+    FenceDev,
+    /// Migration, drain, backup and failover of a QEMU guest.
+    Manual,
+    /// Path failures, a target restart, growth, 4 KiB sectors, and the failover of a `dev:` volume.
+    Faults,
+}
+
+pub fn run(trials: &[Trial]) -> anyhow::Result<()> {
+    let directory = build::root().join("tests/san");
+    for trial in trials {
+        let mut lab = Command::new(directory.join("lab"));
+        let (filter, script) = match trial {
+            Trial::Sample => ("luns::lun_sample", None),
+            Trial::FenceLun => ("luns::lun_lio", None),
+            Trial::FenceDev => ("luns::dev_reserved", None),
+            Trial::Manual => ("", Some("lun")),
+            Trial::Faults => ("", Some("lun-faults")),
+        };
+        match script {
+            Some(script) => lab
+                .env(
+                    "BATON_PROGRAMS",
+                    build::installed_and(Profile::Dev, "clusterctl")?,
+                )
+                .arg(directory.join(script)),
+            None => lab
+                .env("EMULATED_CLOCK", "real")
+                .arg(build::test_with("broker", "")?)
+                .args(["--ignored", "--test-threads=1", "--color=never", filter]),
+        };
+        let began = Instant::now();
+        build::run(&mut lab).with_context(|| format!("the SAN trial {trial:?} failed"))?;
+        println!(
+            "SAN trial {trial:?} passed in {} s",
+            began.elapsed().as_secs()
+        );
+    }
+    Ok(())
+}
