@@ -34,6 +34,7 @@ pub mod bounds;
 pub mod check;
 pub mod duplicate;
 pub mod handover;
+pub mod holders;
 pub mod host;
 pub mod log;
 pub mod mutants;

@@ -1,5 +1,6 @@
-//! A model of fencing hosts from a shared LUN with SCSI-3 persistent reservations. The product does not implement this
-//! protocol yet. docs/design/reservations.md lists its rules, and the model's assumptions and limits.
+//! A model of fencing hosts from a shared LUN with SCSI-3 persistent reservations. The product shares its rules for
+//! registration and eviction, but passes files on as `holders.rs` models. docs/design/reservations.md lists the rules,
+//! and the model's assumptions and limits.
 //!
 //! ```text
 //!  takeover   start ► revoke at the coordinator ► preempt ► read back ► settle ► confirm ► run

@@ -25,6 +25,7 @@ mod hypervisor;
 mod invariants;
 mod leader;
 mod leases;
+pub mod lun;
 pub mod matrix;
 mod membership;
 mod monitor;

@@ -1,5 +1,7 @@
 //! `sim`: runs many seeds, or replays one with its timeline.
 
+mod lun_runs;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::process::ExitCode;
@@ -35,6 +37,9 @@ struct Args {
     /// With --seed: replay that cell of the crash matrix, such as Quiet/Sent/LinkCut/stays.
     #[arg(long, requires = "seed")]
     cell: Option<String>,
+    /// Simulate hosts that share a LUN, instead of a cluster on NFS.
+    #[arg(long, conflicts_with_all = ["matrix", "cell", "json"])]
+    lun: bool,
     /// Print one JSON object.
     #[arg(long)]
     json: bool,
@@ -48,6 +53,9 @@ fn mutant(name: &str) -> Option<Mutant> {
 
 fn main() -> ExitCode {
     let args = Args::parse();
+    if args.lun {
+        return lun_runs::run(&args);
+    }
     // An assertion of the code under test is a violation like any other, and is reported as one.
     // A replay also prints where it failed.
     if args.seed.is_none() {

@@ -92,7 +92,7 @@ pub fn log(nodes: usize, disks: &[Vec<DiskSpec>], until_fenced: Option<usize>) -
 }
 
 /// Returns the commands that create a join token and join a node with it.
-fn join(number: usize) -> [Command; 2] {
+pub(crate) fn join(number: usize) -> [Command; 2] {
     let node = name(&format!("n{number}"));
     let hash = Sha256([number as u8; 32]);
     [

@@ -1,5 +1,6 @@
 //! Tests of the simulation. Small samples run by default; `cargo xtask sim --tests` runs all tests, optimized.
 
 mod histories;
+mod lun;
 mod matrix;
 mod two_logs;
