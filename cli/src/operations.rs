@@ -302,3 +302,10 @@ async fn give_up(c: &Context, connection: &mut Connection, id: &str, error: &Cli
     };
     let _ = connection.operations.operation_cancel(request).await;
 }
+
+/// Prints the warnings in the reply that started an operation.
+pub(crate) fn print_warnings(started: &OperationView) {
+    for warning in &started.warnings {
+        eprintln!("warning: {warning}");
+    }
+}

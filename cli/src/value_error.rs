@@ -6,6 +6,8 @@ use user_text::quantity::QuantityError;
 pub(crate) enum ValueError {
     #[error(transparent)]
     Quantity(#[from] QuantityError),
+    #[error(transparent)]
+    SanName(#[from] cluster_model::replicated::state::InvalidSanName),
     /// The value does not have the described form.
     #[error("expected {0}")]
     Expected(&'static str),

@@ -175,6 +175,9 @@ pub(crate) const LEARNER_SHUTDOWN: u32 = 4;
 /// The disk files of a stopped VM are created and grown without starting it.
 pub(crate) const PREPARED_DISKS: u32 = 4;
 
+/// VMs can have pass-through LUNs and virtual Fibre Channel adapters.
+pub(crate) const PASSED_LUNS: u32 = 4;
+
 /// A silent guest agent can count as a crash.
 pub(crate) const AGENT_TIMEOUT: u32 = 4;
 

@@ -41,6 +41,7 @@ use tokio::task::JoinSet;
 
 use crate::host::Host;
 use crate::host::monitors::Table;
+use crate::host::san::San;
 use crate::identity::Identity;
 use crate::log::Log;
 use crate::member;
@@ -65,9 +66,16 @@ pub struct AgentContext {
 
 /// Runs the agent until its task is dropped.
 pub async fn run(context: AgentContext) {
+    let san = San::new(Default::default(), &context.me.config.data_dir);
+    run_with_san(context, san).await;
+}
+
+/// Like [`run`], for a host that may have Fibre Channel fabrics.
+pub(crate) async fn run_with_san(context: AgentContext, san: San) {
     let (ended_tx, mut ended) = mpsc::channel(ENDED_MAX);
     let mut agent = Agent {
         context: context.clone(),
+        san,
         memory: Memory::default(),
         limits: limits::Limits::default(),
         tasks: JoinSet::new(),
@@ -108,6 +116,7 @@ pub async fn run(context: AgentContext) {
 
 struct Agent {
     context: AgentContext,
+    san: San,
     memory: Memory,
     limits: limits::Limits,
     tasks: JoinSet<()>,
@@ -127,9 +136,10 @@ impl Agent {
     fn begin(&mut self, work: Work, state: &Arc<ClusterState>) {
         let flow = Flow::new(self.context.me.node, work, state.clone(), Safeguards::ALL);
         let (context, ended) = (self.context.clone(), self.ended.clone());
+        let san = self.san.clone();
         self.tasks.spawn(async move {
             // The agent is gone only when the daemon stops.
-            let _ = ended.send(executor::run(context, flow).await).await;
+            let _ = ended.send(executor::run(context, san, flow).await).await;
         });
     }
 }

@@ -12,6 +12,7 @@
 //!  reserved_ports      connects monitors to NFS servers from ports below 1024
 //!  connection_limits   whether the cluster fits an NFS server's default limits
 //!  luns                connects the broker's servers of shared LUNs to the log
+//!  san                 virtual Fibre Channel ports, and the devices of pass-through LUNs
 //!  storage_paths       redirects storage I/O through other nodes, and relays it for them
 //!  retries             operations that keep failing, and why
 //!  images              tracks image imports, and cleans up abandoned ones
@@ -48,6 +49,7 @@ pub mod process;
 pub mod relays;
 pub mod reserved_ports;
 pub mod retries;
+pub(crate) mod san;
 pub mod storage_paths;
 pub mod taps;
 pub(crate) mod trash;

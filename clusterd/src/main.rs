@@ -62,8 +62,8 @@ fn parse_arguments() -> (Cli, Option<NewerAction>) {
 /// Loads the configuration and runs the daemon or a subcommand.
 #[tokio::main]
 async fn configured(cli: Cli, newer: Option<NewerAction>) -> ExitCode {
-    let config = match cli.load() {
-        Ok(config) => config,
+    let (config, fabrics) = match cli.load_with_fabrics() {
+        Ok(loaded) => loaded,
         Err(error) => {
             report(&error);
             return ExitCode::from(EXIT_CONFIG);
@@ -81,7 +81,7 @@ async fn configured(cli: Cli, newer: Option<NewerAction>) -> ExitCode {
         return ExitCode::from(EXIT_CONFIG);
     }
     let ended = match (cli.action, newer) {
-        (None, None) => run(config).await,
+        (None, None) => run(config, fabrics).await,
         (None, Some(action)) => act_newer(&config, action).await,
         (Some(action), _) => act(&config, cli.config.as_deref(), action).await,
     };
@@ -180,12 +180,14 @@ fn check_config(config: &Config, file: Option<&Path>) -> String {
     )
 }
 
-async fn run(config: Config) -> anyhow::Result<ExitCode> {
+async fn run(config: Config, fabrics: clusterd::option_types::Fabrics) -> anyhow::Result<ExitCode> {
     clusterd::telemetry::init();
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let ended = loop {
-        let node = Node::start(config.clone(), clusterd::admin::serve).await?;
+        let node =
+            Node::start_with_fabrics(config.clone(), fabrics.clone(), clusterd::admin::serve)
+                .await?;
         tokio::select! {
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}

@@ -30,7 +30,10 @@ const WORDS: [(&str, &str); 24] = [
     ("JoinTokenView.state", "join_token_state"),
 ];
 /// Messages that people write as JSON: what they leave out has its usual value, and what is not known is refused.
-const WRITTEN: [&str; 12] = [
+const WRITTEN: [&str; 15] = [
+    "San",
+    "SanLun",
+    "FcAdapter",
     "SchedulingPolicy",
     "CloudInit",
     "CloudInitOptions",
@@ -49,6 +52,8 @@ const WRITTEN: [&str; 12] = [
 const OMITTED_IF_UNSET: &[&str] = &[
     "VmSpec.scheduling",
     "VmSpec.protected",
+    "VmSpec.san",
+    "VmView.wwpn_set",
     "SchedulingPolicy.drain",
     "SchedulingPolicy.auto_migrate",
     "SchedulingPolicy.preemptible",

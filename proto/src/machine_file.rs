@@ -39,6 +39,9 @@ pub const VERSION_WITH_UUID: u32 = 5;
 /// them.
 pub const VERSION_WITH_DEVICE_OPTIONS: u32 = 6;
 
+/// The version for a VM with pass-through LUNs or Fibre Channel adapters, which an older monitor cannot provide.
+pub const VERSION_WITH_SAN: u32 = 7;
+
 /// The file's contents.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MachineFile {
@@ -136,6 +139,9 @@ pub struct MachineQemu {
     /// The VM generation ID, from hardware revision 2 on; `None`: QEMU picks a random one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub generation_id: Option<VmUuid>,
+    /// The block devices of each pass-through LUN, one for each path that the guest sees.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lun_devices: Vec<Vec<PathBuf>>,
 }
 
 /// A file that a VM only reads.
@@ -384,7 +390,7 @@ pub enum ReadMachineFileError {
     #[error("malformed: {0}")]
     Malformed(#[from] serde_json::Error),
     #[error(
-        "of version {found}, but this monitor supports versions up to {VERSION_WITH_DEVICE_OPTIONS}; install `clusterd` and `vmm` from the same release"
+        "of version {found}, but this monitor supports versions up to {VERSION_WITH_SAN}; install `clusterd` and `vmm` from the same release"
     )]
     Version { found: u32 },
 }
@@ -403,7 +409,7 @@ impl MachineFile {
             version: u32,
         }
         let Versioned { version } = serde_json::from_slice(text)?;
-        if !(VERSION..=VERSION_WITH_DEVICE_OPTIONS).contains(&version) {
+        if !(VERSION..=VERSION_WITH_SAN).contains(&version) {
             return Err(ReadMachineFileError::Version { found: version });
         }
         Ok(serde_json::from_slice(text)?)
@@ -470,7 +476,7 @@ mod tests {
 
     #[test]
     fn unknown_version_is_refused_first() {
-        for found in [0, VERSION_WITH_DEVICE_OPTIONS + 1, 77] {
+        for found in [0, VERSION_WITH_SAN + 1, 77] {
             let refused = read(&json!({"version": found, "machine": "of another kind"}));
             let error = refused.unwrap_err();
             assert!(matches!(error, ReadMachineFileError::Version { found: it } if it == found));

@@ -1,4 +1,4 @@
-//! Starts a VM's QEMU and swtpm while this process is still privileged, and releases them after it has confined itself.
+//! Starts a VM's QEMU, swtpm and qemu-pr-helper while this process is still privileged, and releases them after it has confined itself.
 //!
 //! ```text
 //!  started ─► confines itself ─► reports the result ─► waits ···· firmware and NVRAM are read ···► executes its program
@@ -11,6 +11,7 @@ mod cpu_models;
 mod devices;
 mod firmware;
 pub mod installed;
+mod luns;
 mod not_installed;
 pub mod probe;
 mod process;
@@ -227,6 +228,8 @@ impl Starter<'_> {
             .then(|| File::options().read(true).write(true).open(VSOCK))
             .transpose();
         let vsock = vsock.map_err(|_| NotInstalled::Vsock)?;
+        let luns =
+            luns::open_all(&pc.san.luns, &self.qemu.lun_devices).map_err(io::Error::other)?;
         let inherited = Inherited {
             qmp: qmp.1,
             serial: serial.1,
@@ -241,6 +244,9 @@ impl Starter<'_> {
             seed: self.seed()?.map(|seed| lent.lend(seed)).transpose()?,
             tpm: far_tpm.map(|far| lent.lend(far)).transpose()?,
             vsock: vsock.map(|device| lent.lend(device)).transpose()?,
+            luns: (luns.iter())
+                .map(|paths| paths.iter().map(|path| lent.lend(&path.file)).collect())
+                .collect::<Result<_, _>>()?,
         };
         let CommandLine {
             arguments,
@@ -252,22 +258,30 @@ impl Starter<'_> {
                 .write(true)
                 .open(USER_FAULTS)
                 .is_ok();
-        let (pid, waiting) = Launch {
+        let (pid, mut waiting) = Launch {
             kvm: self.qemu.kvm,
             user_faults,
             sockets: true,
+            attributes: luns.iter().flatten().map(|it| it.segment_limit()).collect(),
             ..self.launch(program, arguments)
         }
         .spawn("qemu")?;
         let sockets = process::last_child_path(&format!("root{SOCKETS}"));
         let sockets = sockets.filter(|_| waiting.is_isolated()).map(PathBuf::from);
+        let process = Process::last_child(pid);
+        // The helper must not inherit QEMU's descriptors.
+        drop(lent);
+        if pc.san.luns.iter().any(|lun| lun.reservations) {
+            let helper = self.start_reservation_helper(sockets.as_deref())?;
+            waiting.reservation_helper = Some(Box::new(helper));
+        }
         let listen = |directory| MigrationListener::open(directory, file.confinement.uid);
         let incoming = sockets.as_deref().filter(|_| file.incoming.is_some());
         Ok(PreparedQemu {
             listener: sockets.as_deref().map(listen).transpose()?,
             dialer: incoming.map(MigrationDialer::prepare).transpose()?,
             has_user_faults: user_faults && (waiting.has_root() || file.confinement.uid.is_none()),
-            process: Process::last_child(pid),
+            process,
             waiting,
             hardware,
             qmp: qmp.0,
@@ -331,6 +345,20 @@ impl Starter<'_> {
         ))
     }
 
+    /// Starts qemu-pr-helper, which listens in QEMU's directory for `sockets`. The kernel accepts reservation commands
+    /// only with CAP_SYS_RAWIO, which QEMU must not have.
+    fn start_reservation_helper(&self, sockets: Option<&Path>) -> io::Result<ConfinedChild> {
+        let unconfined = "reservations need a sandboxed QEMU; see: clusterctl node check";
+        let sockets = sockets.ok_or_else(|| io::Error::other(unconfined))?;
+        let listener = sockets::listen_for_reservations(sockets, self.spec.file().confinement.uid)?;
+        let mut lent = InheritedFds::default();
+        let launch = Launch {
+            reservations: Some(lent.lend(listener)?),
+            ..self.launch(installed::reservation_helper()?, Vec::new())
+        };
+        Ok(launch.spawn("qemu-pr-helper")?.1)
+    }
+
     fn launch(&self, program: PathBuf, arguments: Vec<String>) -> Launch {
         Launch {
             program,
@@ -339,6 +367,8 @@ impl Starter<'_> {
             written: None,
             user_faults: false,
             sockets: false,
+            attributes: Vec::new(),
+            reservations: None,
             uid: self.spec.file().confinement.uid,
             folder: self.folder.to_owned(),
         }

@@ -19,6 +19,7 @@ mod migrate;
 pub(crate) mod power;
 mod query;
 pub(crate) mod restore;
+mod san;
 mod scheduling;
 mod screen;
 mod set;

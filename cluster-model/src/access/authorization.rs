@@ -9,7 +9,7 @@ use std::fmt;
 use crate::access::Call;
 use crate::access::call::Scope;
 use crate::ids::{Name, NodeId};
-use crate::replicated::state::{ClusterState, DiskSource, DiskSpec, Vm, VmSpec};
+use crate::replicated::state::{ClusterState, DiskSource, DiskSpec, San, Vm, VmSpec};
 use crate::replicated::trust::{Role, Sha256};
 
 /// The caller's identity, as authenticated by the listener that accepted the request.
@@ -210,7 +210,8 @@ impl ClusterState {
     ///
     /// # Errors
     /// A token that is limited to tags may not attach a kept file or a device, which can hold anyone's data,
-    /// and may not remove a tag that it does not have.
+    /// and may not remove a tag that it does not have. Only an admin without tags may attach a LUN or a Fibre Channel
+    /// adapter.
     pub fn authorize_spec(
         &self,
         who: &CallerIdentity,
@@ -220,6 +221,18 @@ impl ClusterState {
     ) -> Result<(), Denied> {
         let call = before.map_or(Call::VmCreate, |_| Call::VmSet);
         authorise_new(who, spec, new_disks).map_err(|denied| Denied { call, ..denied })?;
+        let none = San::default();
+        let [had, wanted] = [before, Some(spec)]
+            .map(|it| it.and_then(|it| it.boot.pc()).map_or(&none, |pc| &pc.san));
+        let lacks = match who.narrowed_to() {
+            _ if wanted.is_within(had) => None,
+            _ if who.role() < Some(Role::Admin) => Some(Needs::Role(Role::Admin)),
+            tags => tags.cloned().map(Needs::Unnarrowed),
+        };
+        if let Some(needs) = lacks {
+            let who = who.to_string();
+            return Err(Denied { who, call, needs });
+        }
         let Some(tags) = who.narrowed_to() else {
             return Ok(());
         };

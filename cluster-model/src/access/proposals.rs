@@ -175,8 +175,8 @@ impl ClusterState {
             Command::DefineVm {
                 vm, spec, disks, ..
             } => authorise_tagged(who, call, self.tags_touched(command)).and_then(|()| {
-                let before = self.vms.get(vm).map(|vm| &vm.spec);
-                self.authorize_spec(who, before, spec, &self.new_disks(*vm, disks))
+                let before = self.vms.get(vm).map(|vm| vm.wanted().spec);
+                self.authorize_spec(who, before.as_ref(), spec, &self.new_disks(*vm, disks))
             }),
             _ => authorise_tagged(who, call, self.tags_touched(command)),
         }

@@ -18,5 +18,6 @@ pub(crate) mod preparation;
 pub mod qemu;
 pub mod quorum;
 pub mod requirements;
+mod san;
 pub mod snapshots;
 pub mod storage_migration;

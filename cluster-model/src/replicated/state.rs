@@ -25,6 +25,7 @@ pub(crate) mod recovery;
 mod rejection_text;
 pub(crate) mod remotes;
 mod rules;
+mod san;
 mod scheduling;
 mod segment_set;
 mod shared_directories;
@@ -68,6 +69,7 @@ pub use self::qemu_config::{
 };
 use self::remotes::Remotes;
 pub use self::rules::{GeneralRule, Labels, Rule, RuleEffect, RuleTerms};
+pub use self::san::{FcAdapter, InvalidSanName, PassedLun, San, VirtualPort, Wwid, Wwn, WwpnSet};
 pub use self::scheduling::{
     BootTimes, Disarmed, DrainStrategy, FAULT_DOMAIN, FailoverReport, Readiness, Restarted,
     Scheduling, SchedulingPolicy,
@@ -343,7 +345,7 @@ impl ClusterState {
             .saturating_sub(self.memory_committed_mib(node.id))
     }
 
-    /// Whether every volume of a VM can fence its former owner automatically.
+    /// Whether every volume of a VM can fence its former owner automatically. A pass-through LUN cannot.
     pub fn fence_allows_failover(&self, vm: &Vm) -> bool {
         self.every_fence(vm, |fence| fence != FenceClass::None)
     }
@@ -355,10 +357,11 @@ impl ClusterState {
     }
 
     fn every_fence(&self, vm: &Vm, is_good: impl Fn(FenceClass) -> bool) -> bool {
-        vm.disks.iter().all(|disk| {
-            let volume = self.volumes.get(&disk.volume);
-            volume.is_some_and(|volume| is_good(self.fence_of(volume)))
-        })
+        !vm.has_passed_luns()
+            && vm.disks.iter().all(|disk| {
+                let volume = self.volumes.get(&disk.volume);
+                volume.is_some_and(|volume| is_good(self.fence_of(volume)))
+            })
     }
 }
 

@@ -72,8 +72,11 @@ impl Mobility {
 
     /// Returns the reason why the scheduler may not move the VM.
     pub(crate) fn obstacle(&self, fleet: &Fleet<'_>, vm: &Vm) -> Option<&'static str> {
+        let mut luns = vm.pc().into_iter().flat_map(|pc| &pc.san.luns);
         if !vm.spec.scheduling.auto_migrate {
             Some("automatic migration is turned off for it")
+        } else if luns.any(|lun| lun.reservations) {
+            Some("its SCSI reservations would not follow it")
         } else if fleet.is_moving(vm.id) {
             Some("it is already migrating")
         } else if self.paused.contains(&vm.id) {

@@ -95,10 +95,11 @@ impl<'s> Reserve<'s> {
                 FailoverOutcome::StaysOff
             }
             Some(vm)
-                if vm
-                    .disks
-                    .iter()
-                    .any(|disk| self.unfenced_volumes.contains(&disk.volume)) =>
+                if vm.has_passed_luns()
+                    || vm
+                        .disks
+                        .iter()
+                        .any(|disk| self.unfenced_volumes.contains(&disk.volume)) =>
             {
                 FailoverOutcome::Unfenced
             }

@@ -30,6 +30,7 @@ const NOT_STORED: &[&str] = &[
     // Parse errors.
     "a SHA-256 hash",
     "expected a UUID",
+    "expected a WW",
     "unknown hardware revision",
 ];
 

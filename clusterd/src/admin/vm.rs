@@ -8,6 +8,7 @@ mod migrate;
 pub(super) mod migrations;
 mod preparation;
 pub(super) mod printable;
+pub(super) mod san;
 pub(super) mod scheduling_policy;
 pub(super) mod snapshots;
 pub(super) mod spec;
@@ -94,6 +95,7 @@ impl AdminService {
         spec::check_bounds(&spec)?;
         proto::os_profile::apply(&mut spec).map_err(|error| invalid(error.to_string()))?;
         mac_addresses::assign(&state, &mut spec);
+        san::complete(&mut spec, None);
         spec::generate_cloud_init(&mut spec)?;
         let needs_blank_disks = test_guest::needs_blank_disks(&spec);
         let (mut spec, mut disks) = spec::parse(spec::with_revision(spec, &state, None))?;

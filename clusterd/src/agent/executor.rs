@@ -30,6 +30,7 @@ use crate::host::luns;
 use crate::host::monitor_config::{self, HostContext, Incoming};
 use crate::host::monitors::{self, Monitor};
 use crate::host::retries::Subject;
+use crate::host::san::San;
 use crate::host::watchdog::WatchedCall;
 
 /// The time for a monitor to report its migration statistics before it is stopped.
@@ -39,13 +40,14 @@ const FINAL_STATUS_TIMEOUT: Duration = Duration::from_millis(300);
 const TOKEN_GAP_MAX: u32 = 1 << 20;
 
 /// Runs a flow to its end, including its final pause.
-pub(super) async fn run(context: AgentContext, mut flow: Flow) -> Ended {
+pub(super) async fn run(context: AgentContext, san: San, mut flow: Flow) -> Ended {
     let (retries, subject) = (context.host.retries.clone(), Subject::Vm(flow.vm()));
     let mut attempted = BTreeSet::new();
     let mut executor = Executor {
         state: flow.state().clone(),
         context,
         building: None,
+        san,
         asked_ready: None,
     };
     let mut answer = Answer::Begin;
@@ -94,6 +96,7 @@ pub(super) async fn run(context: AgentContext, mut flow: Flow) -> Ended {
 /// The resources of one flow.
 pub(super) struct Executor {
     pub(super) context: AgentContext,
+    san: San,
     /// The state that the acts were decided in.
     pub(super) state: Arc<ClusterState>,
     building: Option<JoinHandle<Result<Monitor, StepError>>>,
@@ -483,7 +486,7 @@ impl Executor {
             None => monitors::name_of_start(vm.id, token),
         };
         let bridges = &self.context.me.config.bridges;
-        let file = monitor_config::write(
+        let mut file = monitor_config::write(
             &self.state,
             vm,
             token,
@@ -492,9 +495,17 @@ impl Executor {
             incoming,
         )?;
         let monitors = self.context.host.monitors.clone();
+        let connection = vm.pc().filter(|pc| !pc.san.is_empty()).map(|pc| {
+            let ports = vm.virtual_ports(migration.is_some());
+            self.san.clone().connect(pc.san.luns.clone(), ports)
+        });
         // The task outlives its flow, because cancelling it could leave a process untracked until the daemon restarts.
         // The monitor always enters the table, and the agent's next pass stops it if no flow needs it.
         self.building = Some(tokio::spawn(async move {
+            // A destination is ready only once its monitor exists, so no memory is sent unless it has every LUN.
+            if let Some(connection) = connection {
+                file.set_lun_devices(connection.await?);
+            }
             Ok(monitors.spawn(&name, file, migration.is_some()).await?)
         }));
         Ok(())

@@ -8,6 +8,7 @@ use host_util::failpoint::Tripped;
 use crate::host::broker::BrokerError;
 use crate::host::definitions::OwnerError;
 use crate::host::monitors::MonitorError;
+use crate::host::san::SanError;
 use crate::host::watchdog::NotArmed;
 use crate::log::CommandError;
 use crate::raft::ReadError;
@@ -57,6 +58,8 @@ pub(super) enum StepError {
     Undecided,
     #[error(transparent)]
     Owner(#[from] OwnerError),
+    #[error(transparent)]
+    San(#[from] SanError),
 }
 
 impl StepError {
@@ -90,6 +93,7 @@ impl StepError {
             | StepError::SharedFile { .. }
             | StepError::NotArmed(_)
             | StepError::Fetch(_)
+            | StepError::San(_)
             | StepError::BadTicket => FailureKind::Host,
         };
         Failure::new(kind, chain(self))

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use super::options::{Options, read_file};
 use super::{Config, ConfigError};
+use crate::option_types::Fabrics;
 
 /// The configuration file that `clusterd` reads by default.
 pub const DEFAULT_FILE: &str = "/etc/baton/clusterd.toml";
@@ -121,10 +122,17 @@ impl Cli {
 
     /// Merges the flags, the file and the host's defaults in that order of precedence, and validates the result.
     pub fn load(&self) -> Result<Config, ConfigError> {
+        Ok(self.load_with_fabrics()?.0)
+    }
+
+    /// Like [`Cli::load`], and also returns the host's Fibre Channel fabrics.
+    pub fn load_with_fabrics(&self) -> Result<(Config, Fabrics), ConfigError> {
         let file = match &self.config {
             Some(path) => read_file(path)?,
             None => Options::default(),
         };
-        self.options.clone().over(file).check()
+        let options = self.options.clone().over(file);
+        let fabrics = options.fabrics()?;
+        Ok((options.check()?, fabrics))
     }
 }

@@ -15,7 +15,7 @@ use super::values::{Addresses, Bridge, Mib, PortRange, transport};
 use super::{Config, ConfigError, OnHostStop, WebConfig};
 use crate::fencing::FenceAgent;
 use crate::option_types::accel::Accel;
-use crate::option_types::{MONITOR_UIDS, UidRange, WebhookConfig};
+use crate::option_types::{Fabric, Fabrics, MONITOR_UIDS, UidRange, WebhookConfig};
 use crate::watchdog_device;
 
 /// The default QEMU executable, which is searched in PATH.
@@ -113,6 +113,11 @@ pub(super) struct Options {
     #[arg(long, value_name = "NAME=BRIDGE")]
     #[serde(default)]
     bridge: Vec<Bridge>,
+    /// Map the name of a Fibre Channel fabric to the WWPN of this host's port in it, such as
+    /// `a=10:00:00:90:fa:12:34:56`. Can be repeated. Default: no virtual Fibre Channel.
+    #[arg(long, value_name = "NAME=WWPN")]
+    #[serde(default)]
+    fabric: Vec<Fabric>,
     /// The user ID range for VMM processes, one ID per VM. Applies only when clusterd runs as root.
     /// Default: 805306368-1073741823.
     #[arg(long, value_name = "FIRST-LAST")]
@@ -179,12 +184,21 @@ impl Options {
             qemu: self.qemu.or(file.qemu),
             qemu_accel: self.qemu_accel.or(file.qemu_accel),
             fence: file.fence,
+            fabric: if self.fabric.is_empty() {
+                file.fabric
+            } else {
+                self.fabric
+            },
             bridge: if self.bridge.is_empty() {
                 file.bridge
             } else {
                 self.bridge
             },
         }
+    }
+
+    pub(super) fn fabrics(&self) -> Result<Fabrics, ConfigError> {
+        Fabrics::new(&self.fabric).map_err(|error| value("fabric", error.to_string()))
     }
 
     pub(super) fn check(self) -> Result<Config, ConfigError> {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cluster_model::replicated::level::{DISCARDS, FREE_PAGES, GUEST_ANNOUNCES};
@@ -41,6 +41,12 @@ impl MachineFile {
         } else {
             0
         })
+    }
+
+    pub(crate) fn set_lun_devices(&mut self, devices: Vec<Vec<PathBuf>>) {
+        if let Some(qemu) = &mut self.contents.qemu {
+            qemu.lun_devices = devices;
+        }
     }
 
     /// Adds the confinement and serializes the file.
@@ -172,6 +178,7 @@ impl Files<'_> {
             memory: memory.transpose()?.map(|file| MachineImage { file, token }),
             uuid: self.vm.spec.uuid.map(VmUuid::in_guest),
             generation_id: Some(self.generation_id()),
+            lun_devices: Vec::new(),
         }))
     }
 
@@ -273,6 +280,7 @@ pub fn write(
         || nics.iter().any(|nic| nic.link_down);
     let version = match vm.written_snapshots().next() {
         _ if vm.exported => machine_file::VERSION_OF_EXPORTS,
+        _ if vm.pc().is_some_and(|pc| !pc.san.is_empty()) => machine_file::VERSION_WITH_SAN,
         _ if has_device_options => machine_file::VERSION_WITH_DEVICE_OPTIONS,
         _ if vm.pc().is_some() && vm.spec.uuid.is_some() => machine_file::VERSION_WITH_UUID,
         _ if vm.pc().is_some() || has_vlan || vm.wishes.paused => machine_file::VERSION_OF_PCS,

@@ -50,6 +50,7 @@ pub struct NodeHandle {
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) config: Arc<Config>,
+    pub(crate) fabrics: crate::option_types::Fabrics,
     pub(crate) clock: Clock,
     pub(crate) keeper: CertificateStore,
     pub(crate) tls_listener: TlsListener,

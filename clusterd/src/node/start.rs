@@ -20,6 +20,7 @@ use crate::host::confine::Confiner;
 use crate::host::images::{self, ImageImports};
 use crate::host::monitors::Monitors;
 use crate::host::reserved_ports::ReservedPorts;
+use crate::host::san::San;
 use crate::host::watchdog::{self, Watchdog};
 use crate::host::{Host, leftovers, logs, luns, storage_paths, trash, volumes};
 use crate::identity::Identity;
@@ -31,6 +32,7 @@ use crate::member::deferred_service::DeferredService;
 use crate::member::{Measurements, Member, NodeError, NodeHandle, Shared};
 use crate::net::{Dialer, TlsListener};
 use crate::node_lease::Lease;
+use crate::option_types::Fabrics;
 use crate::{agent, controllers, event_logger, peer_service, raft, trust};
 
 /// A running node.
@@ -46,6 +48,15 @@ impl Node {
     /// Starts a node's services, and resumes its membership if it has one. `more` can add services to those for peers.
     pub async fn start(
         config: Config,
+        more: impl FnOnce(&NodeHandle, Routes) -> Routes,
+    ) -> Result<Node, NodeError> {
+        Node::start_with_fabrics(config, Fabrics::default(), more).await
+    }
+
+    /// Like [`Node::start`], for a host with Fibre Channel fabrics.
+    pub async fn start_with_fabrics(
+        config: Config,
+        fabrics: Fabrics,
         more: impl FnOnce(&NodeHandle, Routes) -> Routes,
     ) -> Result<Node, NodeError> {
         let data_dir = config.data_dir.clone();
@@ -76,6 +87,7 @@ impl Node {
                 tasks: Mutex::default(),
                 sign_in_links: Default::default(),
                 config: Arc::new(config),
+                fabrics,
             }),
         };
         let config = &handle.shared.config;
@@ -251,7 +263,15 @@ impl NodeHandle {
                 async move { node.reports_of(&Default::default()).await.ok() }
             },
         ));
-        self.spawn(heartbeat::register(me.clone(), log.clone(), lease.clone()));
+        let fabrics = &self.shared.fabrics;
+        self.spawn(heartbeat::register_with_fabrics(
+            me.clone(),
+            fabrics.names(),
+            log.clone(),
+            lease.clone(),
+        ));
+        let san = San::new(fabrics.clone(), &me.config.data_dir);
+        self.spawn(san.clone().delete_unneeded_ports(me.node, log.clone()));
         self.spawn(crate::lease::removal::watch(
             me.clone(),
             log.clone(),
@@ -373,13 +393,16 @@ impl NodeHandle {
                 tracing::warn!(%error, "the storage broker is not available yet");
             }
         });
-        self.spawn(agent::run(agent::AgentContext {
-            me,
-            log,
-            host,
-            lease,
-            dialer,
-            measured,
-        }));
+        self.spawn(agent::run_with_san(
+            agent::AgentContext {
+                me,
+                log,
+                host,
+                lease,
+                dialer,
+                measured,
+            },
+            san,
+        ));
     }
 }

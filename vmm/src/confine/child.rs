@@ -1,5 +1,5 @@
-//! Sandboxes a monitor's children, QEMU and swtpm. `vmm` runs itself again for each, drops all privileges, and then executes the
-//! child's program.
+//! Sandboxes a monitor's children: QEMU, swtpm and qemu-pr-helper. `vmm` runs itself again for each, drops its privileges,
+//! and then executes the child's program.
 //!
 //! ```text
 //!  PID namespace ─► empty network ─► root with libraries ─► the VM's uid, no capabilities ─► Landlock ─► seccomp ─► waits ─► execve
@@ -10,7 +10,7 @@
 use std::convert::Infallible;
 use std::fs::File;
 use std::io::{self, Write};
-use std::os::fd::OwnedFd;
+use std::os::fd::{OwnedFd, RawFd};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -69,6 +69,12 @@ pub struct Launch {
     /// Whether it may use Unix sockets in [`SOCKETS`]. That needs a private root and network, which hide all other sockets.
     #[serde(default)]
     pub sockets: bool,
+    /// Files in sysfs that it may read.
+    #[serde(default)]
+    pub attributes: Vec<PathBuf>,
+    /// Set for qemu-pr-helper, which keeps CAP_SYS_RAWIO: the inherited socket that it listens on.
+    #[serde(default)]
+    pub reservations: Option<RawFd>,
     /// The VM's user.
     pub uid: Option<u32>,
     /// The mount point for the private root.
@@ -84,6 +90,8 @@ pub struct ConfinedChild {
     pub measures: Vec<Measure>,
     /// An argument that is known only after confinement; may be empty.
     pub last_argument: String,
+    /// The helper that must be released before this QEMU.
+    pub(crate) reservation_helper: Option<Box<ConfinedChild>>,
 }
 
 impl ConfinedChild {
@@ -151,6 +159,7 @@ impl Launch {
                 socket,
                 measures,
                 last_argument: String::new(),
+                reservation_helper: None,
             },
         ))
     }
@@ -164,6 +173,12 @@ impl Launch {
     }
 
     fn execute(self) -> io::Result<Infallible> {
+        // The socket activation of systemd (sd_listen_fds(3)).
+        let mut activation = Vec::new();
+        if let Some(listener) = self.reservations {
+            privileges::make_first_descriptor(listener)?;
+            activation.extend([("LISTEN_FDS", 1), ("LISTEN_PID", std::process::id())]);
+        }
         let measures = self.confine()?;
         // Set after the user change, which clears it. If the monitor died earlier, the exchange below fails.
         nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)?;
@@ -180,6 +195,7 @@ impl Launch {
             .args(last.split_whitespace())
             .env_clear()
             .envs(passed_on)
+            .envs(activation.iter().map(|(name, it)| (name, it.to_string())))
             .exec())
     }
 
@@ -191,6 +207,7 @@ impl Launch {
             .iter()
             .map(PathBuf::from)
             .chain(own)
+            .chain(self.attributes.iter().cloned())
             .chain([self.program.clone()]);
         let mut all: Vec<PathBuf> = all.filter(|path| path.exists()).collect();
         all.sort();
@@ -229,9 +246,18 @@ impl Launch {
         };
         devices.extend(self.written.as_deref().filter(|_| has_root(&measures)));
         let sockets = (self.sockets && is_isolated(&measures)).then_some(SOCKETS);
-        measures.push(become_user(self.uid).map_err(io::Error::other)?);
-        privileges::drop_all()?;
-        measures.push(holds("capabilities", "none, and none can be gained"));
+        let switch_user = || become_user(self.uid).map_err(io::Error::other);
+        if self.reservations.is_some() {
+            measures.push(privileges::keep_for_reservations(switch_user)?);
+            measures.push(holds(
+                "capabilities",
+                "CAP_SYS_RAWIO, for reservation commands",
+            ));
+        } else {
+            measures.push(switch_user()?);
+            privileges::drop_all()?;
+            measures.push(holds("capabilities", "none, and none can be gained"));
+        }
         measures.push(measure(
             "landlock",
             files::restrict_program(&readable, &devices, sockets),

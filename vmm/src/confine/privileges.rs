@@ -2,9 +2,11 @@
 #![allow(unsafe_code)]
 
 use std::io;
+use std::os::fd::RawFd;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
+use nix::errno::Errno;
 use nix::unistd::{Gid, Uid, setgroups, setresgid, setresuid};
 
 /// `_LINUX_CAPABILITY_VERSION_3` (linux/capability.h).
@@ -70,18 +72,61 @@ pub(super) fn become_user(uid: u32) -> io::Result<()> {
 /// Gives up every capability, and the right to gain one by executing a file.
 pub(super) fn drop_all() -> io::Result<()> {
     drop_bounding_set();
+    limit_to(0)
+}
+
+/// Leaves the next program CAP_SYS_RAWIO, and the three capabilities with which qemu-pr-helper drops all others before it
+/// accepts a request.
+pub(super) fn keep_for_reservations<T>(
+    become_user: impl FnOnce() -> io::Result<T>,
+) -> io::Result<T> {
+    /// CAP_SETGID, CAP_SETUID, CAP_SETPCAP and CAP_SYS_RAWIO (linux/capability.h).
+    const KEPT: [libc::c_ulong; 4] = [6, 7, 8, 17];
+    let kept = KEPT
+        .iter()
+        .fold(0, |mask, capability| mask | (1 << capability));
+    // A capability becomes inheritable only while it is in the bounding set.
+    limit_to(kept)?;
+    drop_bounding_set();
+    nix::sys::prctl::set_keepcaps(true)?;
+    let user = become_user()?;
+    limit_to(kept)?;
+    for capability in KEPT {
+        // SAFETY: the call takes numbers alone and changes nothing but this process's ambient set.
+        Errno::result(unsafe {
+            libc::prctl(
+                libc::PR_CAP_AMBIENT,
+                libc::PR_CAP_AMBIENT_RAISE as libc::c_ulong,
+                capability,
+                0_u64,
+                0_u64,
+            )
+        })?;
+    }
+    Ok(user)
+}
+
+/// Moves an inherited descriptor to number 3. Only for a process in which nothing owns either number.
+pub(super) fn make_first_descriptor(inherited: RawFd) -> io::Result<()> {
+    // SAFETY: nothing in this process owns a descriptor yet, so none is replaced under its owner.
+    Errno::result(unsafe { libc::dup2(inherited, 3) })?;
+    Ok(())
+}
+
+/// Keeps only the capabilities in a mask of the first 32, and gives up the right to gain others.
+fn limit_to(mask: u32) -> io::Result<()> {
     let header = CapabilityHeader {
         version: CAPABILITY_VERSION,
         pid: 0,
     };
-    let none = [CapabilityData {
-        effective: 0,
-        permitted: 0,
-        inheritable: 0,
-    }; 2];
+    let sets = [mask, 0].map(|mask| CapabilityData {
+        effective: mask,
+        permitted: mask,
+        inheritable: mask,
+    });
     // SAFETY: both structures are those of version 3 of the call, which reads them and writes neither.
     let answer =
-        unsafe { libc::syscall(libc::SYS_capset, std::ptr::from_ref(&header), none.as_ptr()) };
+        unsafe { libc::syscall(libc::SYS_capset, std::ptr::from_ref(&header), sets.as_ptr()) };
     if answer != 0 {
         return Err(io::Error::last_os_error());
     }

@@ -83,6 +83,10 @@ async fn build(
         measures.append(&mut tpm.waiting.measures);
         parts.tpm(tpm).await?;
     }
+    if let Some(mut helper) = qemu.waiting.reservation_helper.take() {
+        measures.append(&mut helper.measures);
+        StderrLog::of("qemu-pr-helper", helper.let_go()?)?;
+    }
     let media = parts.media(&mut qemu).await?;
     parts.firmware(&mut qemu, named.firmware.as_ref()).await?;
     let Parts {

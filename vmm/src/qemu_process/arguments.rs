@@ -21,7 +21,8 @@ use proto::machine_file::{MachineFile, MachineQemu};
 
 use super::cpu_argument::cpu;
 use super::devices::DeviceModels;
-use super::slots;
+use super::{slots, sockets};
+use crate::confine::child::SOCKETS;
 
 /// The numbers of the descriptors that QEMU inherits.
 #[derive(Clone, Debug, Default)]
@@ -41,6 +42,8 @@ pub(super) struct Inherited {
     /// swtpm's control channel.
     pub tpm: Option<RawFd>,
     pub vsock: Option<RawFd>,
+    /// The paths of each pass-through LUN.
+    pub luns: Vec<Vec<RawFd>>,
 }
 
 /// The descriptors of one NIC.
@@ -78,6 +81,7 @@ impl CommandLine {
         let models = DeviceModels::of(file, pc);
         line.io_threads(&models, qemu);
         line.drives((file, pc), &models, inherited);
+        line.luns(pc, inherited);
         line.cards(file, &models, inherited);
         line.host("-chardev", format!("socket,id=qmp,fd={}", inherited.qmp));
         line.host("-mon", "chardev=qmp,mode=control");
@@ -268,7 +272,7 @@ impl CommandLine {
             slots::disk(revision, disk.bus, disk.slot.map_or(number, usize::from)).1
         });
         let mut controllers: BTreeSet<String> = needed.collect();
-        if controllers.remove(slots::SCSI) || cdroms_on_scsi {
+        if controllers.remove(slots::SCSI) || cdroms_on_scsi || !pc.san.luns.is_empty() {
             self.device(
                 &format!("{}{}", slots::SCSI, models.queues("num_queues")),
                 &models.io_thread(0),
@@ -318,6 +322,35 @@ impl CommandLine {
             let address = slots::seed(revision, controllers.contains(slots::BRIDGE));
             let queues = models.queues("num-queues");
             self.device(&format!("virtio-blk-pci,drive=seed,{address}{queues},serial=cloud-init,cyls=2,heads=16,secs=63"), "");
+        }
+    }
+
+    fn luns(&mut self, pc: &QemuConfig, inherited: &Inherited) {
+        if pc.san.luns.iter().any(|lun| lun.reservations) {
+            let path = format!("{SOCKETS}/{}", sockets::RESERVATIONS);
+            self.host("-object", format!("pr-manager-helper,id=pr,path={path}"));
+        }
+        for (number, (lun, paths)) in pc.san.luns.iter().zip(&inherited.luns).enumerate() {
+            // A destination with another LUN in this place refuses the migration.
+            self.hardware.push(format!("lun {}", lun.wwid));
+            let manager = if lun.reservations {
+                ",pr-manager=pr"
+            } else {
+                ""
+            };
+            for (path, fd) in paths.iter().enumerate() {
+                let id = slots::lun(number, path);
+                // QEMU's user may not open the device again through /proc.
+                self.host("-add-fd", format!("fd={fd},set={id}"));
+                self.host(
+                    "-blockdev",
+                    format!("driver=host_device,node-name=lun{id},filename=/dev/fdset/{id},cache.direct=on,locking=off{manager}"),
+                );
+                self.device(
+                    &format!("scsi-block,bus=scsi.0,scsi-id={id},lun=0,drive=lun{id},bootindex={id},werror=report,rerror=report"),
+                    "",
+                );
+            }
         }
     }
 
@@ -388,6 +421,7 @@ mod tests {
             seed: some,
             tpm: some,
             vsock: some,
+            luns: vec![vec![number; 2]],
             disks: vec![number; 4],
             cdroms: vec![number; cdroms],
             taps: vec![InheritedTap {
@@ -424,6 +458,28 @@ mod tests {
             boot: cluster_model::Boot::Disk(Box::new(pc)),
             ..windows()
         }
+    }
+
+    #[test]
+    fn a_lun_adds_one_device_for_each_path() {
+        let mut file = linux(HardwareRevision::V5);
+        let plain = hardware(&file, 3, 1);
+        let cluster_model::Boot::Disk(pc) = &mut file.boot else {
+            unreachable!()
+        };
+        pc.san = serde_json::from_value(json!({"luns": [{"wwid": "5001405abcdef012"}]})).unwrap();
+        let mut added = hardware(&file, 3, 1);
+        assert_eq!(added, hardware(&file, 9, 1));
+        added.retain(|option| !plain.contains(option));
+        let device = |id| {
+            format!(
+                "-device scsi-block,bus=scsi.0,scsi-id={id},lun=0,drive=lun{id},bootindex={id},werror=report,rerror=report"
+            )
+        };
+        assert_eq!(
+            added,
+            ["lun naa.5001405abcdef012".into(), device(64), device(96)]
+        );
     }
 
     #[test]

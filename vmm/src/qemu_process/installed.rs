@@ -49,6 +49,12 @@ pub(super) fn swtpm() -> Result<PathBuf, NotInstalled> {
     find("swtpm".as_ref()).ok_or(NotInstalled::Swtpm)
 }
 
+pub(super) fn reservation_helper() -> std::io::Result<PathBuf> {
+    let missing =
+        "qemu-pr-helper is not installed on this node: apt-get install qemu-system-common";
+    find("qemu-pr-helper".as_ref()).ok_or_else(|| std::io::Error::other(missing))
+}
+
 /// Queries a QEMU's capabilities under KVM or emulation.
 pub fn facts(program: &Path, kvm: bool) -> Result<QemuFacts, HostError> {
     let (near, far) = UnixStream::pair()?;
@@ -105,6 +111,8 @@ fn ask(qmp: &Qmp, kvm: bool) -> Result<QemuFacts, QmpError> {
         tpm: swtpm().is_ok(),
         vsock: Path::new(VSOCK).exists(),
         hardware: HardwareFacts {
+            // They come from the node's configuration.
+            fabrics: Default::default(),
             cpu,
             uefi_kib: firmware::sizes_kib(Firmware::Uefi),
             uefi_secure_kib: firmware::sizes_kib(Firmware::UefiSecure),

@@ -2,7 +2,7 @@
 //! removing a device moves no other.
 
 use cluster_model::replicated::limits::{CDROMS, DISKS_MAX};
-use cluster_model::replicated::state::{Bus, HardwareRevision};
+use cluster_model::replicated::state::{Bus, HardwareRevision, San};
 
 const FIRST_NIC: usize = 0x08;
 const FIRST_VIRTIO: usize = 0x10;
@@ -73,6 +73,13 @@ pub(super) fn disk(revision: HardwareRevision, bus: Bus, slot: usize) -> (String
             )
         }
     }
+}
+
+/// The SCSI target of one path to a pass-through LUN, which is also its place in the boot order.
+pub(super) fn lun(number: usize, path: usize) -> usize {
+    /// Above the targets and boot indexes of all disks and CD drives.
+    const FIRST: usize = 64;
+    FIRST + path * San::LUNS_MAX + number
 }
 
 pub(super) fn cdrom(number: usize, on_scsi: bool) -> String {

@@ -1,4 +1,4 @@
-//! The Unix sockets for QEMU's multifd migration, which cannot use inherited descriptors.
+//! The Unix sockets for QEMU's multifd migration and reservation helper, which cannot use inherited descriptors.
 //!
 //! They are in a directory of QEMU's private root. A confined monitor can neither create Unix sockets nor name that
 //! directory, so it prepares both while it is privileged.
@@ -17,6 +17,22 @@ use crate::confine::child::SOCKETS;
 
 const OUTGOING: &str = "outgoing";
 const INCOMING: &str = "incoming";
+pub(super) const RESERVATIONS: &str = "reservations";
+
+fn listen(path: &Path, user: Option<u32>) -> io::Result<UnixListener> {
+    let listener = UnixListener::bind(path)?;
+    listener.set_nonblocking(true)?;
+    std::os::unix::fs::lchown(path, user, user)?;
+    Ok(listener)
+}
+
+/// Creates the socket of qemu-pr-helper in `directory`, as the host names it.
+pub(super) fn listen_for_reservations(
+    directory: &Path,
+    user: Option<u32>,
+) -> io::Result<UnixListener> {
+    listen(&directory.join(RESERVATIONS), user)
+}
 
 /// Accepts the connections of QEMU's outgoing migrations.
 #[derive(Debug)]
@@ -25,11 +41,7 @@ pub struct MigrationListener(UnixListener);
 impl MigrationListener {
     /// Listens in `directory`, as the host names it.
     pub(super) fn open(directory: &Path, user: Option<u32>) -> io::Result<MigrationListener> {
-        let path = directory.join(OUTGOING);
-        let listener = UnixListener::bind(&path)?;
-        listener.set_nonblocking(true)?;
-        std::os::unix::fs::lchown(&path, user, user)?;
-        Ok(MigrationListener(listener))
+        listen(&directory.join(OUTGOING), user).map(MigrationListener)
     }
 
     /// Closes the connections that a cancelled migration has left behind.

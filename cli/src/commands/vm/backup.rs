@@ -73,6 +73,7 @@ pub async fn run(c: &Context, args: BackupArgs) -> Result<ExitCode, CliError> {
                 .vm_backup_create(request)
                 .await?
                 .into_inner();
+            operations::print_warnings(&started);
             if c.no_wait {
                 return c.print(&started, operations::started(&started));
             }

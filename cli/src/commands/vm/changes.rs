@@ -82,11 +82,18 @@ fn fields(spec: &VmSpec) -> BTreeMap<String, String> {
             disk.slot?.to_string(),
         ))
     });
-    let mut fields = disks.chain(nics).chain(first).chain(slots).collect();
+    let san = spec.san.iter().flat_map(super::san::fields);
+    let mut fields = disks
+        .chain(nics)
+        .chain(first)
+        .chain(slots)
+        .chain(san)
+        .collect();
     let rest = VmSpec {
         disks: Vec::new(),
         nics: Vec::new(),
         nic_slots: Vec::new(),
+        san: None,
         ..spec.clone()
     };
     flatten("", &serde_json::json!(rest), &mut fields);

@@ -44,6 +44,7 @@ pub async fn run(c: &Context, args: CloneArgs) -> Result<ExitCode, CliError> {
         start: !args.no_start,
     };
     let started = connection.operations.vm_clone(request).await?.into_inner();
+    operations::print_warnings(&started);
     await_creation(c, &mut connection, started, !args.no_start).await
 }
 

@@ -63,6 +63,8 @@ pub struct CreateArgs {
     #[command(flatten)]
     pc: QemuArgs,
     #[command(flatten)]
+    san: super::san::SanArgs,
+    #[command(flatten)]
     cloud_init: CloudInitArgs,
     /// Boot this Linux kernel (ELF vmlinux or bzImage) directly. The path must exist on every node.
     #[arg(long)]
@@ -167,7 +169,8 @@ fn spec(args: &CreateArgs, on_device: bool) -> Result<VmSpec, CliError> {
     let nics: Vec<NicSpec> = args.nic.iter().map(|nic| nic.to_spec(model)).collect();
     let cloud_init = args.cloud_init.build(&nics)?;
     let disks: Vec<DiskSpec> = args.disk.iter().map(|disk| disk.to_spec(bus)).collect();
-    let asks_for_pc = args.pc.are_given() || args.image.is_some() || cloud_init.is_some();
+    let asks_for_pc =
+        args.pc.are_given() || args.san.are_given() || args.image.is_some() || cloud_init.is_some();
     if asks_for_pc && args.self_check {
         return Err(CliError::Local(
             "--self-check cannot be combined with --image, firmware or cloud-init options".into(),
@@ -364,6 +367,7 @@ pub(super) async fn run(c: &Context, args: &CreateArgs) -> Result<ExitCode, CliE
     let mut connection = c.connect().await?;
     let on_device = has_device(&mut connection, args).await?;
     let mut spec = spec(args, on_device)?;
+    args.san.apply(&mut spec);
     choose_firmware(c, &mut connection, args, on_device, &mut spec).await?;
     apply_qemu_options(c, &mut connection, args, &mut spec).await?;
     if spec.nics.iter().any(|nic| nic.vlan.is_some()) {

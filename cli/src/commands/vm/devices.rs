@@ -246,6 +246,13 @@ pub(super) async fn require_level_4_options(
     const LEVEL: u32 = 4;
     let option = match &spec.boot {
         Some(Boot::Disk(pc)) if pc.agent_timeout_s() != 0 => "the agent timeout",
+        _ if spec
+            .san
+            .as_ref()
+            .is_some_and(|san| *san != Default::default()) =>
+        {
+            "LUN pass-through"
+        }
         _ if spec.protected() => "deletion protection",
         _ => return Ok(()),
     };

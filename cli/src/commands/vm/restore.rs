@@ -83,9 +83,7 @@ async fn start(
         .vm_restore(request)
         .await?
         .into_inner();
-    for warning in &started.warnings {
-        eprintln!("warning: {warning}");
-    }
+    operations::print_warnings(&started);
     Ok(started)
 }
 

@@ -104,6 +104,8 @@ pub struct SetArgs {
     new_nvram: bool,
     #[command(flatten)]
     pc: QemuArgs,
+    #[command(flatten)]
+    san: super::san::SanChanges,
     /// Only show the changes and when each would apply.
     #[arg(long)]
     dry_run: bool,
@@ -176,6 +178,7 @@ impl SetArgs {
         if let Some(proto::admin::vm_spec::Boot::SelfCheck(guest)) = &mut spec.boot {
             guest.overwrite_disks = self.self_check;
         }
+        self.san.apply(spec)?;
         if self.eject {
             qemu_config(spec)?.cdroms.clear();
         }

@@ -227,6 +227,7 @@ fn hardware(vm: &VmView) -> Vec<String> {
             if known.read_only() { ", read-only" } else { "" }
         ));
     }
+    lines.extend((spec.san.iter()).flat_map(|san| super::san::lines(san, vm.wwpn_set())));
     let nics = spec.nics.iter().enumerate();
     lines.extend(
         nics.map(|(number, nic)| format!("nic {number}        {} {}", nic.mac, describe_nic(nic))),

@@ -90,6 +90,9 @@ impl ClusterState {
             .is_some_and(|migration| migration.cause == MigrationCause::Asked || home == Some(to));
         let known = self.vm_mut(vm)?;
         known.moved_at_ms = at_ms;
+        if !known.virtual_ports(true).is_empty() {
+            known.wwpn_set = known.wwpn_set.other();
+        }
         if settled {
             known.home = None;
         }

@@ -156,6 +156,9 @@ impl ClusterState {
 
     /// Validates a VM from another cluster like a new one. Its hardware is fixed, so nothing is filled in.
     pub(super) fn check_arriving(&self, vm: &Vm) -> Result<(), Rejection> {
+        if vm.uses_san() {
+            return bad("san", text!(SanCannotLeave, vm = vm.name));
+        }
         let mut disks = Vec::new();
         for disk in &vm.disks {
             let volume = self.volumes.get(&disk.volume);
@@ -193,6 +196,9 @@ impl ClusterState {
             limits::check_disk_options(&spec.boot, number, disk.bus, options)?;
         }
         check_policy(spec)?;
+        if let Some(problem) = self.san_problem(vm, spec) {
+            return bad("san", problem);
+        }
         for (number, nic) in spec.nics.iter().enumerate() {
             self.check_nic(number, nic)?;
             self.check_mac((vm, spec), number, nic)?;

@@ -87,6 +87,7 @@ impl Vm {
             acquired: None,
             lost_host_is_off: false,
             preparation: Default::default(),
+            wwpn_set: Default::default(),
         }
     }
 

@@ -88,6 +88,9 @@ impl ClusterState {
             }
         }
         check_limits(&volume)?;
+        if let Some(problem) = self.passed_lun_conflict(&volume.url) {
+            return super::specs::bad("url", problem);
+        }
         if let Some(id) = again {
             return self.attach_again(entry, id, volume);
         }

@@ -9,7 +9,7 @@ use crate::ids::{
 };
 use crate::replicated::cpu::CpuFeatures;
 use crate::replicated::state::{
-    CpuBaseline, CpuFlags, FeatureMask, HostKey, QemuVersion, SegmentSet, VmUuid,
+    CpuBaseline, CpuFlags, FeatureMask, HostKey, QemuVersion, SegmentSet, VmUuid, Wwid, Wwn,
 };
 use crate::replicated::trust::Sha256;
 
@@ -115,7 +115,7 @@ macro_rules! scalars {
 scalars! {
     bool, u8, u16, u32, u64, String, Name, Sha256, VmUuid, Token, Incarnation, LogIndex,
     DiskId, MigrationId, NodeId, OperationId, RequestId, SnapshotId, VmId, VolumeId,
-    CpuBaseline, CpuFlags, FeatureMask, HostKey, SegmentSet,
+    CpuBaseline, CpuFlags, FeatureMask, HostKey, SegmentSet, Wwid, Wwn,
 }
 
 impl Leveled for QemuVersion {

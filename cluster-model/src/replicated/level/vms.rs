@@ -5,10 +5,11 @@ use crate::feature_levels::*;
 use crate::replicated::cpu::CpuModel;
 use crate::replicated::state::{
     Boot, Bus, CatalogModel, CloudInit, CpuCatalog, CpuExtras, Desired, Device, Disk, DiskSource,
-    DiskSpec, DrainStrategy, FenceClass, Firmware, HardwareFacts, HardwareRevision, HotplugStep,
-    ImageChange, ImageKind, MergeChange, MergeStage, NicModel, NicSpec, OnEnd, OnIsolation, Os,
-    PowerAction, Qemu, QemuConfig, QemuFacts, Quiesce, Readiness, Redirect, SavedMemory,
-    SchedulingPolicy, Snapshot, SnapshotChange, SnapshotKind, VmChange, VmSpec, Volume,
+    DiskSpec, DrainStrategy, FcAdapter, FenceClass, Firmware, HardwareFacts, HardwareRevision,
+    HotplugStep, ImageChange, ImageKind, MergeChange, MergeStage, NicModel, NicSpec, OnEnd,
+    OnIsolation, Os, PassedLun, PowerAction, Qemu, QemuConfig, QemuFacts, Quiesce, Readiness,
+    Redirect, San, SavedMemory, SchedulingPolicy, Snapshot, SnapshotChange, SnapshotKind, VmChange,
+    VmSpec, Volume,
 };
 
 levels! {
@@ -115,6 +116,7 @@ levels! {
         cpu, uefi_kib, uefi_secure_kib, lacks_hpet,
         cpu_catalog = CPU_BASELINES,
         lacks_vhost_net = CPU_BASELINES,
+        fabrics = PASSED_LUNS,
     }
     struct CpuCatalog = CPU_BASELINES {
         amd, names, supported, optional, controls, immunities, nested, models,
@@ -131,7 +133,11 @@ levels! {
         freeze_timeout_s = GUEST_TIMEOUTS,
         agent_timeout_s = AGENT_TIMEOUT,
         smbios_serial = DEVICE_OPTIONS,
+        san = PASSED_LUNS,
     }
+    struct San = PASSED_LUNS { luns, adapters }
+    struct PassedLun = PASSED_LUNS { wwid, shared, reservations }
+    struct FcAdapter = PASSED_LUNS { fabric, wwnn, wwpn_a, wwpn_b }
     enum NicModel { Virtio = DAILY_VERBS, E1000e = DAILY_VERBS }
     enum DrainStrategy {
         Live = SCHEDULER,

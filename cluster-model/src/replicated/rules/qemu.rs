@@ -93,6 +93,10 @@ pub fn offers<'n>(node: &'n Node, pc: &QemuConfig) -> Result<&'n QemuFacts, Stri
     if pc.vsock && !facts.vsock {
         return lacks("/dev/vhost-vsock", text!(LoadVsock));
     }
+    let mut fabrics = pc.san.adapters.iter().map(|adapter| &adapter.fabric);
+    if let Some(fabric) = fabrics.find(|it| !facts.hardware.fabrics.contains(it)) {
+        return Err(text!(NoFabric, fabric));
+    }
     has(
         facts,
         text!(MachineType),

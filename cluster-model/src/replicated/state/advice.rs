@@ -40,6 +40,7 @@ impl ClusterState {
         };
         let node = self.node_label(host.node);
         Some(match self.is_lost(&host) {
+            true if vm.has_passed_luns() => text!(HeldWithLuns, vm = vm.name, node),
             true => text!(HeldUnfenced, vm = vm.name, node),
             false => text!(HeldForReturnedHost, vm = vm.name, node),
         })

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::cpu_catalog::CpuCatalog;
+use crate::ids::Name;
 use crate::text::text;
 
 /// A version of the QEMU command line. Any change that a guest can observe needs a new revision.
@@ -112,4 +113,7 @@ pub struct HardwareFacts {
     /// Whether QEMU uses KVM, but `/dev/vhost-net` cannot be opened.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lacks_vhost_net: bool,
+    /// The Fibre Channel fabrics in which the node can create virtual ports.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub fabrics: BTreeSet<Name>,
 }

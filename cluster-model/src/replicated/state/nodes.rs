@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::qemu_config::QemuFacts;
 use crate::feature_levels::{
     CPU_BASELINES, CPU_FEATURES, DISK_BOOTS, HARDWARE_REVISIONS, Levels, MIGRATION_SUPPORT,
-    TRANSPORTS,
+    PASSED_LUNS, TRANSPORTS,
 };
 use crate::ids::{Incarnation, LogIndex, Name, NodeId, NodeRole};
 use crate::replicated::cpu::CpuFeatures;
@@ -107,6 +107,11 @@ impl NodeFacts {
         {
             qemu.hardware.cpu_catalog = None;
             qemu.hardware.lacks_vhost_net = false;
+        }
+        if level < PASSED_LUNS
+            && let Some(qemu) = &mut self.qemu
+        {
+            qemu.hardware.fabrics.clear();
         }
         if level < DISK_BOOTS {
             self.qemu = None;

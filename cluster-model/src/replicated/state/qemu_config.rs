@@ -5,6 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::hardware::{HardwareFacts, HardwareRevision};
+use super::san::San;
 use crate::ids::Name;
 use crate::replicated::cpu_options::CpuFlags;
 
@@ -72,6 +73,9 @@ pub struct QemuConfig {
     /// The system serial number in its SMBIOS tables.
     #[serde(skip_serializing_if = "is_default")]
     pub smbios_serial: Option<String>,
+    /// Its pass-through LUNs and virtual Fibre Channel adapters.
+    #[serde(skip_serializing_if = "is_default")]
+    pub san: San,
 }
 
 impl QemuConfig {

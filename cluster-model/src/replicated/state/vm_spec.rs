@@ -451,6 +451,9 @@ pub struct Vm {
     /// The progress of creating or growing its disk files while it is stopped.
     #[serde(default, skip_serializing_if = "is_default")]
     pub preparation: super::Preparation,
+    /// The port names that its Fibre Channel adapters use on its owner.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub wwpn_set: super::WwpnSet,
 }
 
 impl Vm {

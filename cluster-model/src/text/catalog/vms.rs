@@ -1,6 +1,22 @@
 //! Messages about VMs and their specifications.
 
 messages! {
+    // rules/san.rs
+    SanTooLarge(luns_max, adapters_max) "use at most {luns_max} LUNs and {adapters_max} adapters"
+    LunsNeedFreeze "nothing can fence a pass-through LUN; set on_isolation to freeze"
+    LunRepeated(wwid) "LUN {wwid} is listed twice"
+    LunIsVolume(wwid, volume) "LUN {wwid} is volume {volume}; use another LUN, or put a disk on that volume"
+    LunIsPassed(wwid, vm) "LUN {wwid} is passed through to {vm}; detach it first: clusterctl vm set {vm} --remove-lun {wwid}"
+    LunNotShared(wwid, vm) "LUN {wwid} is attached to {vm}; for a guest cluster, mark it as shared in both VMs, and restart {vm} if it runs"
+    FabricRepeated(fabric) "a VM can have only one adapter in fabric {fabric}"
+    WwpnRepeated(wwpn) "WWPN {wwpn} is used twice; omit it to get a new one"
+    WwpnTaken(wwpn, vm) "WWPN {wwpn} belongs to {vm}; omit it to get a new one"
+    NoFabric(fabric) "it has no adapter in fabric {fabric}; set `fabric` in its clusterd.toml"
+    SanCannotLeave(vm) "{vm} has pass-through LUNs or Fibre Channel adapters, which cannot move between clusters; remove them first"
+    MemorySnapshotWithLuns(vm) "the saved memory would not match the pass-through LUNs of {vm}, which no snapshot includes; take a snapshot without memory"
+    HeldWithLuns(vm, node)
+        "{vm} has pass-through LUNs, so {node} may still write to them; make sure that {node} is powered off, then run: clusterctl node confirm-off {node} (or, for this VM only: clusterctl vm start {vm})"
+
     // apply/definitions.rs
     SnapshotsBeingRemoved "the VM's deleted snapshots are still being removed; try again shortly"
     SnapshotsFixDisks "cannot add or remove disks while the VM has snapshots; delete them first"

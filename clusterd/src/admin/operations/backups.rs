@@ -150,13 +150,18 @@ impl OperationsService {
         }
         let volume = Some(request.volume.as_str()).filter(|name| !name.is_empty());
         let volume = volume.map(|name| volume_named(&state, name)).transpose()?;
+        let vm = vm_named(principal, &state, &request.vm)?;
         let task = Task::Backup {
-            vm: vm_named(principal, &state, &request.vm)?.id,
+            vm: vm.id,
             to: volume.map(|volume| volume.id),
             full: request.full,
         };
-        self.start_or_resume(&change, task, &request.client_key, request.resume)
-            .await
+        let started = self.start_or_resume(&change, task, &request.client_key, request.resume);
+        let mut operation = started.await?;
+        operation
+            .warnings
+            .extend(crate::admin::vm::san::copy_warning(vm));
+        Ok(operation)
     }
 
     pub(super) async fn vm_backup_list(

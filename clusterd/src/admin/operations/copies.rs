@@ -70,7 +70,11 @@ impl OperationsService {
             source: source.id,
             target: self.copy_of(principal, copy, &request.volume, request.start)?,
         };
-        self.start(&change, task).await
+        let mut operation = self.start(&change, task).await?;
+        operation
+            .warnings
+            .extend(crate::admin::vm::san::copy_warning(source));
+        Ok(operation)
     }
 
     pub(super) async fn vm_import(

@@ -10,7 +10,7 @@ use proto::monitor::{MonitorStatus, Phase};
 
 use super::migration;
 use crate::admin::soft_state::SoftState;
-use crate::admin::vm::spec;
+use crate::admin::vm::{san, spec};
 
 /// A VM as `vm list` and `vm show` show it.
 pub fn vm(state: &ClusterState, soft: &SoftState, vm: &Vm) -> VmView {
@@ -36,6 +36,7 @@ pub fn vm(state: &ClusterState, soft: &SoftState, vm: &Vm) -> VmView {
     VmView {
         preparing,
         unprepared,
+        wwpn_set: san::active_set(vm),
         id: vm.id.0,
         name: vm.name.to_string(),
         state: vm_state(state, vm, monitor).into(),

@@ -6,7 +6,7 @@ use proto::admin as wire;
 use proto::admin::{VmReply, VmSetRequest, VmWishRequest};
 use tonic::Status;
 
-use super::{mac_addresses, scheduling_policy, spec, test_guest};
+use super::{mac_addresses, san, scheduling_policy, spec, test_guest};
 use crate::admin::error::{invalid, rejected};
 use crate::admin::principal::Principal;
 use crate::admin::service::{AdminService, name, parse_change, vm_named};
@@ -101,6 +101,7 @@ impl AdminService {
         // A NIC keeps its slot by its MAC address, while the list may be stale after NICs were added or removed.
         written.nic_slots.clear();
         mac_addresses::assign(state, &mut written);
+        san::complete(&mut written, Some(&before.spec));
         spec::generate_cloud_init(&mut written)?;
         let needs_blank_disks = test_guest::needs_blank_disks(&written);
         let written = spec::with_revision(written, state, before.spec.boot.pc());

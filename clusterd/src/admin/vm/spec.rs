@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use cluster_model::replicated::level::{HARDWARE_REVISIONS, IDENTITY};
 use cluster_model::replicated::limits::{NICS_MAX, QEMU_DISKS_MAX, parse_mac};
-use cluster_model::replicated::state::HardwareRevision;
+use cluster_model::replicated::state::{HardwareRevision, San};
 use cluster_model::{
     Boot, Bus, CloudInit, ClusterState, CpuModel, Disk, DiskSource, DiskSpec, HotGuest, Name,
     NicSpec, OnEnd, OnIsolation, QemuConfig, Transport, Vm, VmChange, VmId, VmSpec, VmUuid,
@@ -22,7 +22,15 @@ pub fn parse(spec: wire::VmSpec) -> Result<(VmSpec, Vec<DiskSpec>), Status> {
     let (on_isolation, on_reboot, on_crash) =
         (spec.on_isolation(), spec.on_reboot(), spec.on_crash());
     let cpu_model = cpu_model(spec.cpu_model());
+    let san = super::san::parse(spec.san.unwrap_or_default())?;
     let boot = match spec.boot {
+        Some(wire::vm_spec::Boot::SelfCheck(_) | wire::vm_spec::Boot::Linux(_))
+            if !san.is_empty() =>
+        {
+            return Err(invalid(
+                "san: LUNs and Fibre Channel adapters need a VM that boots through firmware",
+            ));
+        }
         Some(wire::vm_spec::Boot::SelfCheck(guest)) => Boot::SelfCheck {
             working_set_mib: guest.working_set_mib,
             dirty_mib_s: guest.dirty_mib_s,
@@ -32,7 +40,7 @@ pub fn parse(spec: wire::VmSpec) -> Result<(VmSpec, Vec<DiskSpec>), Status> {
             initrd: linux.initrd,
             cmdline: linux.cmdline,
         },
-        Some(wire::vm_spec::Boot::Disk(disk)) => Boot::Disk(Box::new(pc(disk)?)),
+        Some(wire::vm_spec::Boot::Disk(disk)) => Boot::Disk(Box::new(pc(disk, san)?)),
         None => {
             return Err(invalid(
                 "the VM has nothing to boot: set `boot` to a disk, a Linux kernel or the self-checking guest",
@@ -154,7 +162,7 @@ pub fn check_revision(spec: &VmSpec, disks: &[DiskSpec]) -> Result<(), Status> {
     }
 }
 
-fn pc(boot: wire::DiskBoot) -> Result<QemuConfig, Status> {
+fn pc(boot: wire::DiskBoot, san: San) -> Result<QemuConfig, Status> {
     let revision = boot.hardware_revision.map(HardwareRevision::try_from);
     let revision = revision
         .transpose()
@@ -163,6 +171,7 @@ fn pc(boot: wire::DiskBoot) -> Result<QemuConfig, Status> {
         .cpu_flags()
         .parse::<cluster_model::replicated::state::CpuFlags>();
     Ok(QemuConfig {
+        san,
         cpu_flags: cpu_flags.map_err(|error| invalid(error.to_string()))?,
         nested: boot.nested(),
         hardware_revision: revision.unwrap_or_default(),
@@ -464,6 +473,7 @@ pub(in crate::admin) fn describe(
         uuid: spec.uuid.map(String::from),
         scheduling: super::scheduling_policy::of(&spec.scheduling),
         protected: spec.protected.then_some(true),
+        san: super::san::describe(spec),
         nic_slots,
         os_defaults: None,
     }
@@ -523,6 +533,7 @@ pub(in crate::admin) fn forget_identity(spec: &mut wire::VmSpec) {
     }
     spec.witness = None;
     spec.protected = None;
+    spec.san = None;
     spec.uuid = None;
 }
 

@@ -49,6 +49,7 @@ pub(super) async fn back_up(
         .vm_backup_create(request)
         .await?
         .into_inner();
+    operations::print_warnings(&started);
     let write = async |connection: &mut Connection| {
         let operation = operations::watch(connection, started.clone(), |it| it.transfer.is_some());
         let operation = tokio::time::timeout(c.timeout, operation)

@@ -66,6 +66,9 @@ impl ClusterState {
             let device = self.volume_label(disk.volume);
             return refuse(text!(DeviceCannotLeave, name, device));
         }
+        if vm.uses_san() {
+            return refuse(text!(SanCannotLeave, vm = name));
+        }
         if self.preparing_node(vm).is_some() {
             return busy(text!(VmBusy, vm = name, doing = text!(BusyPreparing)));
         }

@@ -76,6 +76,9 @@ impl ClusterState {
         let (Some(_), Some(facts)) = (known.pc(), &owner.facts.qemu) else {
             return bad("snapshot", text!(MemorySnapshotNeedsFirmware));
         };
+        if known.has_passed_luns() {
+            return bad("snapshot", text!(MemorySnapshotWithLuns, vm = known.name));
+        }
         if self.open_migration(vm).is_some() || known.snapshots.iter().any(|other| !other.taken) {
             return bad("snapshot", text!(MemorySnapshotBusy, vm = known.name));
         }

@@ -22,10 +22,17 @@ pub(super) fn keys_of(vm: &Vm) -> impl Iterator<Item = Key> + '_ {
         let bridge = Key::Bridge(digest(nic.bridge.as_bytes()));
         [parse_mac(&nic.mac).map(Key::Mac), Some(bridge)]
     });
+    let sans = vm.specs().filter_map(|spec| Some(&spec.boot.pc()?.san));
+    let san = sans.flat_map(|san| {
+        let wwpns = san.adapters.iter().flat_map(|adapter| adapter.wwpns());
+        let luns = san.luns.iter().map(|lun| Key::lun(&lun.wwid));
+        luns.chain(wwpns.map(|wwpn| Key::Wwpn(wwpn.0)))
+    });
     let snapshots = vm.snapshots.iter().flat_map(|known| &known.files);
     let files = vm.reserved_disks().chain(snapshots);
     (single.into_iter().chain(nics).flatten())
         .chain(files.map(|disk| Key::file(disk.volume, &disk.path)))
         .chain((vm.left_behind.iter()).map(|left| Key::file(left.volume, &left.path)))
         .chain(vm.spec.tags.iter().map(Key::tag))
+        .chain(san)
 }

@@ -1,7 +1,7 @@
 //! Defines the keys by which VMs are indexed.
 
 use crate::ids::{Name, NodeId, VolumeId};
-use crate::replicated::state::VmUuid;
+use crate::replicated::state::{VmUuid, Wwid};
 
 /// A property of a VM that can be looked up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -24,6 +24,8 @@ pub(crate) enum Key {
     File(u64),
     Tag(u64),
     Bridge(u64),
+    Lun(u64),
+    Wwpn(u64),
 }
 
 impl Key {
@@ -33,6 +35,10 @@ impl Key {
 
     pub(crate) fn file(volume: VolumeId, path: &str) -> Key {
         Key::File(digest(path.as_bytes()) ^ volume.0)
+    }
+
+    pub(crate) fn lun(wwid: &Wwid) -> Key {
+        Key::Lun(digest(wwid.digits().as_bytes()))
     }
 
     pub(crate) fn tag(tag: &Name) -> Key {
