@@ -2474,6 +2474,28 @@ export interface components {
             summary: string;
             vms: components["schemas"]["VmOutcome"][];
         };
+        /** @description A virtual Fibre Channel adapter (NPIV). Its two port names alternate at each live migration, so both must be zoned. */
+        FcAdapter: {
+            /** @description The fabric, as the nodes' configurations name it. Required. */
+            fabric: string;
+            /** @description The node name, as 16 hexadecimal digits with optional colons. Default: the current one in this fabric, or a random one. */
+            wwnn: string;
+            /** @description The port name of set A, with the same format and default. */
+            wwpn_a: string;
+            /** @description The port name of set B, with the same format and default. */
+            wwpn_b: string;
+        };
+        /** @description A virtual Fibre Channel adapter (NPIV). Its two port names alternate at each live migration, so both must be zoned. */
+        FcAdapterInput: {
+            /** @description The fabric, as the nodes' configurations name it. Required. */
+            fabric?: string;
+            /** @description The node name, as 16 hexadecimal digits with optional colons. Default: the current one in this fabric, or a random one. */
+            wwnn?: string;
+            /** @description The port name of set A, with the same format and default. */
+            wwpn_a?: string;
+            /** @description The port name of set B, with the same format and default. */
+            wwpn_b?: string;
+        };
         /**
          * @description The use of a file on a volume.
          * @enum {string}
@@ -3183,6 +3205,38 @@ export interface components {
         RuleListReply: {
             rules: components["schemas"]["Rule"][];
         };
+        /** @description A VM's direct access to a storage network. Snapshots, backups and clones do not include the LUNs, and nothing fences them. */
+        San: {
+            /** @description The adapters, up to 4. The guest gets one path to every LUN through each. Default: the hosts' own ports are used. */
+            adapters: components["schemas"]["FcAdapter"][];
+            /** @description The LUNs, up to 32. */
+            luns: components["schemas"]["SanLun"][];
+        };
+        /** @description A VM's direct access to a storage network. Snapshots, backups and clones do not include the LUNs, and nothing fences them. */
+        SanInput: {
+            /** @description The adapters, up to 4. The guest gets one path to every LUN through each. Default: the hosts' own ports are used. */
+            adapters?: components["schemas"]["FcAdapterInput"][];
+            /** @description The LUNs, up to 32. */
+            luns?: components["schemas"]["SanLunInput"][];
+        };
+        /** @description A LUN that receives the guest's SCSI commands. */
+        SanLun: {
+            /** @description Allows the guest to use SCSI persistent reservations. */
+            reservations: boolean;
+            /** @description Allows other VMs to have the LUN, if they set this too. */
+            shared: boolean;
+            /** @description The worldwide identifier, as sysfs (`naa.600a…`), `lsblk` (`0x600a…`) or `multipath` (`3600a…`) shows it. Required. */
+            wwid: string;
+        };
+        /** @description A LUN that receives the guest's SCSI commands. */
+        SanLunInput: {
+            /** @description Allows the guest to use SCSI persistent reservations. */
+            reservations?: boolean;
+            /** @description Allows other VMs to have the LUN, if they set this too. */
+            shared?: boolean;
+            /** @description The worldwide identifier, as sysfs (`naa.600a…`), `lsblk` (`0x600a…`) or `multipath` (`3600a…`) shows it. Required. */
+            wwid?: string;
+        };
         /** @description Reply to Operations.ScheduleList. */
         ScheduleListReply: {
             schedules: components["schemas"]["ScheduleView"][];
@@ -3730,6 +3784,8 @@ export interface components {
             priority: number | null;
             /** @description Refuse to delete the VM. A clone is not protected. Default: the VM's current setting, or false for a new VM. Needs format level 4. */
             protected: boolean | null;
+            /** @description Pass-through LUNs and virtual Fibre Channel adapters, for a VM that boots from disk. Only an admin without tags may add them. `VmSet` keeps the current ones if this is unset, and removes them if this is empty. Needs format level 4. */
+            san: components["schemas"]["San"] | null;
             /** @description How drains, the load balancer and failover treat the VM. Needs level 3. */
             scheduling: components["schemas"]["SchedulingPolicy"] | null;
             /** @description Labels that access tokens and backup schedules can select. */
@@ -3783,6 +3839,8 @@ export interface components {
             priority?: number | null;
             /** @description Refuse to delete the VM. A clone is not protected. Default: the VM's current setting, or false for a new VM. Needs format level 4. */
             protected?: boolean | null;
+            /** @description Pass-through LUNs and virtual Fibre Channel adapters, for a VM that boots from disk. Only an admin without tags may add them. `VmSet` keeps the current ones if this is unset, and removes them if this is empty. Needs format level 4. */
+            san?: components["schemas"]["SanInput"] | null;
             /** @description How drains, the load balancer and failover treat the VM. Needs level 3. */
             scheduling?: components["schemas"]["SchedulingPolicyInput"] | null;
             /** @description Labels that access tokens and backup schedules can select. */
@@ -3886,6 +3944,8 @@ export interface components {
             warnings: string[];
             /** @description Whether the last power action or CD change is still pending. */
             wish_waits: boolean;
+            /** @description The port names that its Fibre Channel adapters use: `a` or `b`. Unset without adapters. */
+            wwpn_set: string | null;
         };
         /** @description Request for Admin.VolumeAdd. */
         VolumeAddRequestInput: {
@@ -3898,7 +3958,7 @@ export interface components {
             nodes?: string[];
             /** @description The CA certificates (PEM) for the server. If set, all connections require TLS. */
             tls_ca?: string;
-            /** @description The location of an NFS export (`nfs:`), a directory (`dir:`) or a block device (`dev:`), as for `clusterctl volume add`. */
+            /** @description The location of an NFS export (`nfs:`), a shared LUN (`lun:`), a directory (`dir:`) or a block device (`dev:`), as for `clusterctl volume add`. */
             url?: string;
         };
         /** @description A file on a volume. */
@@ -3936,7 +3996,7 @@ export interface components {
         VolumeView: {
             /** @description Whether it belongs to the cluster in `shared_with`. */
             borrowed: boolean;
-            /** @description How a lost owner is kept from writing: `gid-token` (by the server), `time` (by timeouts and watchdogs) or `none`. */
+            /** @description How a lost owner is kept from writing: `gid-token` (by the server), `scsi-pr` (by SCSI reservations), `time` (by timeouts and watchdogs) or `none`. */
             fence_class: string;
             free_bytes: number;
             id: number;
@@ -7947,7 +8007,7 @@ export interface operations {
                     nodes?: string[];
                     /** @description The CA certificates (PEM) for the server. If set, all connections require TLS. */
                     tls_ca?: string;
-                    /** @description The location of an NFS export (`nfs:`), a directory (`dir:`) or a block device (`dev:`), as for `clusterctl volume add`. */
+                    /** @description The location of an NFS export (`nfs:`), a shared LUN (`lun:`), a directory (`dir:`) or a block device (`dev:`), as for `clusterctl volume add`. */
                     url?: string;
                 };
             };

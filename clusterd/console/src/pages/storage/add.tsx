@@ -43,7 +43,8 @@ export function AddVolumeDialog() {
         placeholder="nfs://10.9.0.10/srv/baton"
         hint={
           <>
-            <code>nfs://HOST/EXPORT</code>, <code>dir:/PATH</code> or <code>dev:/dev/disk/by-id/ID</code>.
+            <code>nfs://HOST/EXPORT</code>, <code>lun:/dev/disk/by-id/ID</code>, <code>dir:/PATH</code> or{" "}
+            <code>dev:/dev/disk/by-id/ID</code>.
             {uid !== undefined && ` The user ID ${uid} must own the root directory of an NFS export.`}
           </>
         }

@@ -20,6 +20,7 @@ const FILES_EVERY_MS = 30_000;
 
 const FENCING: Record<string, [Tone, string] | undefined> = {
   "gid-token": ["ok", "By the server"],
+  "scsi-pr": ["ok", "By the array"],
   time: ["info", "By timeout"],
   none: ["warn", "None"],
 };

@@ -58,6 +58,11 @@ export function Hardware({ vm }: { vm: Vm }) {
               Firmware: pc && (pc.firmware_image ?? FIRMWARE_NAMES[pc.firmware]),
               TPM: pc && (pc.tpm ? "Version 2.0" : "None"),
               "Machine type": pc?.machine_type,
+              "Pass-through LUNs": vm.spec?.san?.luns.map((lun) => lun.wwid).join(", ") || undefined,
+              "Fibre Channel":
+                vm.spec?.san?.adapters
+                  .map((it) => `${it.fabric}: ${vm.wwpn_set === "b" ? it.wwpn_b : it.wwpn_a}`)
+                  .join(", ") || undefined,
               "Hardware revision": pc?.hardware_revision,
               Clock: pc && (pc.local_time ? "Local time" : "UTC"),
               Kernel: kernel && <code>{kernel.kernel}</code>,
