@@ -290,7 +290,7 @@ where
 }
 
 fn check_pc(pc: &QemuConfig, disks: usize) -> Result<(), OutOfLimits> {
-    if disks == 0 && pc.cdroms.is_empty() {
+    if disks == 0 && pc.cdroms.is_empty() && pc.san.luns.is_empty() {
         return out("disks", text!(NoBootDevice));
     }
     if pc.cdroms.len() > CDROMS {

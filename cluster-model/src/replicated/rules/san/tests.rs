@@ -141,6 +141,16 @@ fn invalid_requests_are_refused() {
 }
 
 #[test]
+fn a_lun_is_enough_to_boot_from() {
+    world().done(Command::CreateVm {
+        name: name("db"),
+        spec: spec(&[lun(false)], &[]),
+        disks: Vec::new(),
+        desired: Desired::Running,
+    });
+}
+
+#[test]
 fn luns_and_fabrics_need_level_4() {
     assert_eq!(creation(spec(&[lun(false)], &[])).level(), 4);
     let facts = world().state.nodes[&NODES[0]].facts.clone();
