@@ -25,7 +25,8 @@ use crate::option_types::Fabrics;
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(20);
 /// The host's own LUNs are already there, but udev may have one open briefly.
 const HOST_TIMEOUT: Duration = Duration::from_secs(2);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Each poll reads the attributes of every SCSI disk.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The interval between attempts to delete a port.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 

@@ -32,7 +32,7 @@ pub(super) struct OpenLun {
 impl OpenLun {
     /// The file from which QEMU derives the largest request that it announces to the guest. The kernel does not split
     /// pass-through requests.
-    pub fn segment_limit(&self) -> PathBuf {
+    pub(super) fn segment_limit(&self) -> PathBuf {
         self.attributes.join("queue/max_segments")
     }
 }

@@ -36,12 +36,12 @@ pub(super) struct SanChanges {
 }
 
 impl SanArgs {
-    pub fn are_given(&self) -> bool {
+    pub(super) fn are_given(&self) -> bool {
         !self.lun.is_empty() || !self.fc_adapter.is_empty()
     }
 
     /// Adds the LUNs and adapters, or replaces those that the VM already has.
-    pub fn apply(&self, spec: &mut VmSpec) {
+    pub(super) fn apply(&self, spec: &mut VmSpec) {
         for lun in &self.lun {
             let luns = &mut spec.san.get_or_insert_default().luns;
             put(luns, lun, |it| &it.wwid);
@@ -54,7 +54,7 @@ impl SanArgs {
 }
 
 impl SanChanges {
-    pub fn apply(&self, spec: &mut VmSpec) -> Result<(), CliError> {
+    pub(super) fn apply(&self, spec: &mut VmSpec) -> Result<(), CliError> {
         for wwid in &self.remove_lun {
             let luns = &mut spec.san.get_or_insert_default().luns;
             remove(luns, ("LUN", &wwid.to_string()), |it| &it.wwid)?;

@@ -24,7 +24,7 @@ pub(super) struct Ports {
 }
 
 impl Ports {
-    pub fn new(sysfs: Sysfs, fabrics: Fabrics, data_dir: &Path) -> Ports {
+    pub(super) fn new(sysfs: Sysfs, fabrics: Fabrics, data_dir: &Path) -> Ports {
         Ports {
             sysfs,
             fabrics,
@@ -33,13 +33,13 @@ impl Ports {
         }
     }
 
-    pub fn recorded(&self) -> Vec<Wwn> {
+    pub(super) fn recorded(&self) -> Vec<Wwn> {
         let records = entries(&self.records);
         records.iter().filter_map(|it| it.0.parse().ok()).collect()
     }
 
     /// Waits until a port is recorded.
-    pub async fn created(&self) {
+    pub(super) async fn created(&self) {
         self.created.notified().await;
     }
 
@@ -53,7 +53,7 @@ impl Ports {
     }
 
     /// Creates a port unless it exists.
-    pub fn create(&self, port: &VirtualPort) -> Result<(), SanError> {
+    pub(super) fn create(&self, port: &VirtualPort) -> Result<(), SanError> {
         let physical = self.fabrics.port(&port.fabric);
         let physical = physical.ok_or_else(|| SanError::NoFabric(port.fabric.clone()))?;
         let parent = self.sysfs.host(physical);
@@ -78,7 +78,7 @@ impl Ports {
     }
 
     /// Deletes recorded ports, and returns whether all are gone.
-    pub fn delete_all(&self, wwpns: &[Wwn]) -> bool {
+    pub(super) fn delete_all(&self, wwpns: &[Wwn]) -> bool {
         let errors = wwpns.iter().filter_map(|wwpn| self.delete(*wwpn).err());
         let errors = errors.inspect(|error| tracing::warn!(%error, "a virtual port remains"));
         errors.count() == 0

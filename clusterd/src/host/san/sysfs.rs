@@ -54,12 +54,12 @@ fn host_of(address: &str) -> Option<u32> {
 }
 
 impl Sysfs {
-    pub fn below(root: &Path) -> Sysfs {
+    pub(super) fn below(root: &Path) -> Sysfs {
         Sysfs { root: root.into() }
     }
 
     /// Finds the SCSI host number of a physical or virtual port.
-    pub fn host(&self, wwpn: Wwn) -> Option<u32> {
+    pub(super) fn host(&self, wwpn: Wwn) -> Option<u32> {
         let hosts = entries(&self.root.join("sys/class/fc_host"));
         hosts.iter().find_map(|(name, path)| {
             let found: Wwn = attribute(path, "port_name")?.parse().ok()?;
@@ -68,14 +68,20 @@ impl Sysfs {
     }
 
     /// Writes a port's names to `vport_create` or `vport_delete` of a physical port.
-    pub fn command(&self, host: u32, file: &str, wwpn: Wwn, wwnn: Wwn) -> std::io::Result<()> {
+    pub(super) fn command(
+        &self,
+        host: u32,
+        file: &str,
+        wwpn: Wwn,
+        wwnn: Wwn,
+    ) -> std::io::Result<()> {
         let path = self
             .root
             .join(format!("sys/class/fc_host/host{host}/{file}"));
         fs::write(path, format!("{:016x}:{:016x}\n", wwpn.0, wwnn.0))
     }
 
-    pub fn vports(&self) -> Vec<Vport> {
+    pub(super) fn vports(&self) -> Vec<Vport> {
         let vport = |(name, path): &(String, PathBuf)| {
             Some(Vport {
                 wwpn: attribute(path, "port_name")?.parse().ok()?,
@@ -88,7 +94,7 @@ impl Sysfs {
         vports.iter().filter_map(vport).collect()
     }
 
-    pub fn disks(&self) -> Vec<ScsiDisk> {
+    pub(super) fn disks(&self) -> Vec<ScsiDisk> {
         let (block, dev) = (self.root.join("sys/block"), self.root.join("dev"));
         let is_map = |name: &String| {
             attribute(&block.join(name), "dm/uuid").is_some_and(|it| it.starts_with("mpath-"))
