@@ -69,7 +69,9 @@ impl VolumeFiles {
         let mut open = known.snapshot(path.parse()?, token);
         open.arrives = false;
         if let Some(ways) = ways {
-            open.relay = ways.get(&open.volume).cloned();
+            // A LUN has no direct route, so a list without it is outdated.
+            let known = open.relay.take().filter(|_| open.volume.lun().is_some());
+            open.relay = ways.get(&open.volume).cloned().or(known);
         }
         self.open_as(&open).await
     }

@@ -87,7 +87,10 @@ const SUITES: &[Suite] = &[
     Suite {
         name: "simulation",
         description: "the simulation's tests, and 2,000 seeds that differ for each commit",
-        tasks: &["sim --tests --seeds 2000 --first commit"],
+        tasks: &[
+            "sim --tests --seeds 2000 --first commit",
+            "sim --lun --seeds 2000",
+        ],
         figures: " seeds in ",
     },
     Suite {

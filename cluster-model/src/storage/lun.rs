@@ -5,8 +5,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::ids::{LogIndex, NodeId, Token};
+use crate::ids::{LogIndex, NodeId, Token, VmId, VolumeId};
 pub use crate::replicated::command::{FoundFile, LunStep};
+use crate::replicated::state::{ClusterState, Vm};
 pub use crate::replicated::state::{
     FileStage, HostKey, LunFile, LunFileId, LunHost, LunRecord, SegmentSet, Standing,
 };
@@ -122,5 +123,25 @@ impl LunRecord {
     pub fn is_taken_over(&self, registered: &BTreeSet<HostKey>) -> bool {
         let is_known = registered.iter().any(|key| self.hosts.contains_key(key));
         self.is_scanned && !registered.is_empty() && !is_known
+    }
+}
+
+impl ClusterState {
+    /// Whether a VM's monitor gets the route to a volume. A LUN's ticket opens all its files, and a monitor from before
+    /// level 4 rejects a list that has one.
+    pub fn may_know_route(&self, vm: VmId, volume: VolumeId) -> bool {
+        let is_used = |vm: &Vm| {
+            let moving = self
+                .active_migration(vm.id)
+                .into_iter()
+                .flat_map(|it| &it.disks);
+            let cdroms = vm.pc().into_iter().flat_map(|pc| &pc.cdroms);
+            let mut images = cdroms.filter_map(|name| self.images.get(name));
+            vm.reserved_disks()
+                .chain(moving)
+                .any(|disk| disk.volume == volume)
+                || images.any(|image| image.volume == volume)
+        };
+        !self.luns.contains_key(&volume) || self.vms.get(&vm).is_some_and(is_used)
     }
 }

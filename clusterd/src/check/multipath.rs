@@ -88,6 +88,14 @@ fn judge(subject: &str, map: &Map, settings: &Settings) -> Finding {
             ),
             format!("multipathd unsetprkey map {name}"),
         ),
+        _ if settings.hasty_failover.is_some() => Finding::warning(
+            subject,
+            format!(
+                "{} sets fast_io_fail_tmo below 2 s; if that applies to {name}, a write could be repeated on another path unnoticed",
+                settings.hasty_failover.as_deref().unwrap_or_default()
+            ),
+            "set it to 2 or more; then: multipathd reconfigure",
+        ),
         Some(Setting { key: Key::File, .. }) => Finding::ok(
             subject,
             format!("the prkeys file has no key for {name}; do not register one with mpathpersist"),
@@ -203,6 +211,8 @@ struct Settings {
     defaults: Option<Setting>,
     overrides: Option<Setting>,
     by_wwid: BTreeMap<String, Setting>,
+    /// The place of a `fast_io_fail_tmo` that is shorter than the broker assumes.
+    hasty_failover: Option<String>,
     config_dir: Option<String>,
     prkeys_file: Option<String>,
     /// The contents of the prkeys files.
@@ -276,6 +286,9 @@ impl Settings {
                 }
                 (Some("multipath"), "reservation_key") if setting.is_some() => entry.1 = setting,
                 (Some("multipath"), "wwid") if value.is_some() => entry.0 = value,
+                (Some(_), "fast_io_fail_tmo") if matches!(value, Some("0" | "1")) => {
+                    self.hasty_failover = Some(format!("{file}:{}", index + 1));
+                }
                 (Some("defaults"), "config_dir") => self.config_dir = value.map(str::to_owned),
                 (Some("defaults"), "prkeys_file") => self.prkeys_file = value.map(str::to_owned),
                 _ => {}
@@ -397,6 +410,14 @@ mod tests {
         let device = root.path().join("device");
         fs::write(&device, "").unwrap();
         findings_below(root.path(), &[("san".to_owned(), device)]).remove(0)
+    }
+
+    #[test]
+    fn a_hasty_failover_is_reported() {
+        for (seconds, expected) in [(1, State::Warning), (5, State::Ok)] {
+            let text = defaults(&format!("fast_io_fail_tmo {seconds}"));
+            assert_eq!(check(&MAP, &[(MAIN_FILE, &text)]).state, expected);
+        }
     }
 
     #[test]

@@ -164,19 +164,20 @@ impl PathReconciler {
         // A LUN that is not attached yet is left out, and its disks then keep their route.
         let for_monitors = state.volumes.values().filter_map(|volume| {
             let relay = relays.to(volume.id)?;
-            Some(Way {
+            let way = Way {
                 volume: volume.url.clone(),
                 relay: relay.address,
                 certificate: relay.certificate,
                 ticket: relay.ticket,
-            })
+            };
+            Some((volume.id, way))
         });
-        let for_monitors: Vec<Way> = for_monitors.collect();
+        let for_monitors: Vec<_> = for_monitors.collect();
         if is_incomplete {
             // An incomplete list could remove a working path that an earlier daemon gave the monitors.
             return Some(RETRY_INTERVAL);
         }
-        let all_updated = self.update_monitors(&for_monitors).await;
+        let all_updated = self.update_monitors(state, &for_monitors).await;
         (!own.is_empty() || self.is_relaying || !all_updated).then_some(POLL_INTERVAL)
     }
 
@@ -202,22 +203,28 @@ impl PathReconciler {
     }
 
     /// Sends the paths to the monitors that lack them, and returns whether all are up to date.
-    async fn update_monitors(&mut self, ways: &[Way]) -> bool {
+    async fn update_monitors(&mut self, state: &ClusterState, all: &[(VolumeId, Way)]) -> bool {
         let table = self.host.monitors.table().borrow().clone();
         self.sent.retain(|nonce, _| table.contains_key(nonce));
         let mut telling = JoinSet::new();
         for (nonce, monitor) in table.iter() {
-            if self.sent.get(nonce).is_some_and(|sent| sent == ways) {
+            let ways = all
+                .iter()
+                .filter(|(volume, _)| state.may_know_route(monitor.vm(), *volume));
+            let ways: Vec<Way> = ways.map(|(_, way)| way.clone()).collect();
+            if self.sent.get(nonce) == Some(&ways) {
                 continue;
             }
-            let (nonce, monitor, ways) = (*nonce, monitor.clone(), ways.to_vec());
-            telling.spawn(async move { (nonce, monitor.take_ways(ways).await) });
+            let (nonce, monitor) = (*nonce, monitor.clone());
+            telling.spawn(
+                async move { (nonce, monitor.take_ways(ways.clone()).await.map(|()| ways)) },
+            );
         }
         let mut all = true;
         while let Some(sent) = telling.join_next().await {
             match sent {
-                Ok((nonce, Ok(()))) => {
-                    self.sent.insert(nonce, ways.to_vec());
+                Ok((nonce, Ok(ways))) => {
+                    self.sent.insert(nonce, ways);
                 }
                 Ok((_, Err(error))) => {
                     all = false;

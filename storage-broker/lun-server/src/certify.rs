@@ -112,6 +112,7 @@ pub fn adopt(array: Arc<dyn Array>, format: Format) -> Result<Certificate> {
             Err(LunError::NoLabel) => Lun::check_blank(&*array).map(|()| true)?,
             lun => lun.map(|_| false)?,
         },
+        Format::Whole if Lun::identify(&*array).is_ok() => return Err(ServerError::HasLayout),
         // Nothing shows whose the keys are, and a recovery must be able to take the device over.
         Format::Whole => false,
     };
@@ -123,8 +124,16 @@ pub fn adopt(array: Arc<dyn Array>, format: Format) -> Result<Certificate> {
     if certificate.check_support(&*array)? {
         certificate.check_registration(&*array, key)?;
     }
-    if let Format::Layout(identity) = format {
-        Lun::label(array, identity)?;
+    let had_keys = registered.is_some_and(|it| !it.keys.is_empty());
+    match format {
+        Format::Layout(identity) => drop(Lun::label(array, identity)?),
+        // The volume will be refused, and a reservation would lock the other hosts out. The key 0 unregisters.
+        Format::Whole if !certificate.is_fenced => drop(array.register(HostKey(0))),
+        Format::Whole if had_keys => certificate.note(
+            "note",
+            "the device had reservation keys; hosts outside this cluster lose their access",
+        ),
+        Format::Whole => {}
     }
     Ok(certificate)
 }

@@ -36,6 +36,8 @@ pub enum ServerError {
         "only other hosts are registered with the LUN, so another cluster is using it; if they are off for good, remove their keys with: sg_persist --out --clear"
     )]
     TakenOver,
+    #[error("the device holds the disks of a `lun:` volume; add it with `lun:`, or erase it first")]
+    HasLayout,
     #[error("the cluster did not answer: {0}")]
     Log(String),
     #[error("the cluster has retired this host's key")]

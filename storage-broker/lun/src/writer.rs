@@ -293,6 +293,8 @@ impl Writer {
         };
         (tail.record.next, tail.is_dirty) = (Some(segment), true);
         tail.save(&self.lun)?;
+        // If the array lost the link under a writer that continues, every later segment would be lost with it.
+        self.lun.device.flush()?;
         self.map.locked().segments.push(segment);
         *tail = Tail {
             segment,

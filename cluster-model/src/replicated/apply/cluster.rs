@@ -117,6 +117,12 @@ impl ClusterState {
                 reason: text!(NodeHasMigrations).into(),
             });
         }
+        if self.may_write_unfenced_lun(node) {
+            return Err(Rejection::NodeInUse {
+                node,
+                reason: text!(NodeMayWriteLun, name),
+            });
+        }
         if self.nodes.len() == 1 {
             return Err(Rejection::NodeInUse {
                 node,

@@ -87,6 +87,18 @@ impl ClusterState {
         Ok(Outcome::Nothing)
     }
 
+    /// Whether a lost node has a key that no host can evict.
+    pub(super) fn may_write_unfenced_lun(&self, node: NodeId) -> bool {
+        self.luns.iter().any(|(id, record)| {
+            let is_fenced = self
+                .volumes
+                .get(id)
+                .is_some_and(|it| it.fence == FenceClass::Reservation);
+            let mut keys = record.hosts.values().filter(|host| host.node == node);
+            keys.any(|host| !is_fenced && host.standing == Standing::Retired { is_drained: false })
+        })
+    }
+
     /// Retires a node's keys on every LUN.
     pub(super) fn retire_lun_keys(&mut self, index: LogIndex, node: NodeId, is_drained: bool) {
         for record in self.luns.values_mut() {

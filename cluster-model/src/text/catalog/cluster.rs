@@ -33,6 +33,7 @@ messages! {
     ClusterCreated(name, node_name) "cluster {name} with its first node {node_name}"
     NodeRunsVms(vms, name) "still runs {vms}; drain it first: clusterctl drain {name}"
     NodeServesMemory(vm) "still serves memory to {vm} after a post-copy migration; wait until that has finished"
+    NodeMayWriteLun(name) "may still write to a LUN that has no fence; power its host off, then run: clusterctl node confirm-off {name}"
     NodeHasMigrations "has migrations in progress; wait for them: clusterctl migration list"
     LastNode "is the last node of the cluster"
     NodeLeaving(name) "removing {name} from the cluster, starting with its vote"

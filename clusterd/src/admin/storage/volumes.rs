@@ -98,7 +98,7 @@ impl AdminService {
             .map_err(|error| broker_failed(&error))?;
         check_probe(&security.url, &cluster.id, cluster.broker_uid, &probe)?;
         if luns::parse(&security.url).is_some() {
-            luns::check_new(&state, &probe)?;
+            luns::check_new(&state, self.here()?.1, &probe)?;
         }
         let url = if request.mount_in_clear || security.is_device {
             probe.url.clone()

@@ -252,3 +252,31 @@ fn a_lost_node_can_give_up_its_keys_but_gets_no_new_one() {
     assert!(!record.hosts.contains_key(&HostKey(11)));
     assert!(record.hosts[&HostKey(1)].standing.can_be_evicted(false));
 }
+
+#[test]
+fn a_lost_node_stays_while_it_may_write_an_unfenced_lun() {
+    for (fence, may_go) in [(FenceClass::None, false), (FenceClass::Reservation, true)] {
+        let mut san = San::new(fence);
+        san.lose(3);
+        let remove = Command::RemoveNode { node: NodeId(3) };
+        match may_go {
+            true => drop(san.world.done(remove)),
+            false => assert!(
+                san.world
+                    .refused(remove)
+                    .to_string()
+                    .contains("confirm-off")
+            ),
+        }
+    }
+}
+
+#[test]
+fn a_monitor_learns_only_of_its_own_luns() {
+    let mut san = San::new(FenceClass::None);
+    let (vm, own) = (san.world.create("db", 64), san.world.volume());
+    let state = &mut san.world.state;
+    assert!(state.may_know_route(vm, own) && !state.may_know_route(vm, san.volume));
+    state.luns.insert(own, Arc::default());
+    assert!(state.may_know_route(vm, own));
+}

@@ -72,7 +72,7 @@ impl AdminService {
             redirected: Default::default(),
             ..known.clone()
         };
-        let (fence, settle_ms, report) = match is_block {
+        let (fence, settle_ms, mut report) = match is_block {
             // A LUN's files are known only after the scan that follows.
             true => luns::certify_moved(&broker, &state, (known, &moved)).await?,
             false => certify_copy(&broker, &state, &moved).await?,
@@ -85,6 +85,9 @@ impl AdminService {
             settle_ms,
         };
         self.propose(&change, command).await?;
+        if is_block && !known.is_device() {
+            report += &self.check_moved(known).await?;
+        }
         let state = self.cluster_state()?;
         Ok(VolumeView {
             report,
@@ -154,7 +157,11 @@ fn new_security(known: &Volume, request: &VolumeSetRequest) -> Result<Security, 
 }
 
 /// Refuses an unfinished copy, in which a disk is missing or short, or a snapshot's file is missing.
-fn check_complete(state: &ClusterState, volume: &Volume, files: &FileSizes) -> Result<(), Status> {
+pub(super) fn check_complete(
+    state: &ClusterState,
+    volume: &Volume,
+    files: &FileSizes,
+) -> Result<(), Status> {
     for vm in state.vms.values() {
         let disks = vm.reserved_disks().map(|disk| (disk, disk.size_bytes));
         let snapshots = vm.snapshots.iter().filter(|it| !it.deleted);
@@ -175,7 +182,7 @@ fn check_complete(state: &ClusterState, volume: &Volume, files: &FileSizes) -> R
 }
 
 /// Names the images and unused files that a copy lacks. They must not keep the VMs from running if the old server is gone.
-fn missing_files_warning(
+pub(super) fn missing_files_warning(
     state: &ClusterState,
     volume: &Volume,
     files: &FileSizes,

@@ -1,17 +1,24 @@
 //! The steps of `volume add` and `volume set` that only LUNs and devices with reservations need.
 
+use std::time::Duration;
+
 use cluster_model::replicated::level::LUNS;
-use cluster_model::{ClusterState, FenceClass, Rejection, Volume, VolumeId};
+use cluster_model::{ClusterState, FenceClass, NodeId, Rejection, Volume, VolumeId};
 use proto::broker::{AdoptVolumeReply, AdoptVolumeRequest, VolumeProbe};
 use storage_disk::volume::{DeviceUrl, LunUrl, VolumeUrl};
 use tonic::{Code, Status};
 
+use super::address::{check_complete, missing_files_warning};
 use super::broker_failed;
+use super::definition_files::file_sizes;
 use crate::admin::error::{invalid, rejected, status};
 use crate::admin::service::{AdminService, ChangeRequest};
 use crate::host::broker::{self, Broker};
 use crate::host::certify::{USUAL, certify};
 use crate::host::luns;
+
+/// The time that `volume set` waits for the scan of a LUN.
+const SCAN_TIMEOUT: Duration = Duration::from_secs(40);
 
 pub(super) fn parse(url: &str) -> Option<LunUrl> {
     url.parse::<VolumeUrl>().ok()?.lun()
@@ -46,17 +53,25 @@ pub(super) fn check_probe(url: &str, cluster_id: &str, probe: &VolumeProbe) -> R
 }
 
 /// Makes the checks that must precede the first write to a new LUN.
-pub(super) fn check_new(state: &ClusterState, probe: &VolumeProbe) -> Result<(), Status> {
+pub(super) fn check_new(
+    state: &ClusterState,
+    me: NodeId,
+    probe: &VolumeProbe,
+) -> Result<(), Status> {
     if state.level < LUNS {
         let (needs, level) = (LUNS, state.level);
         return Err(rejected(state, &Rejection::TooNew { needs, level }));
     }
     let resolved = |url: &str| std::fs::canonicalize(device_of(url)?.path).ok();
     let device = resolved(&probe.url);
+    let id = device_of(&probe.url).and_then(|it| it.id);
     // A `dev:` volume has no label, and may still be blank.
     let is_same = |known: &&Volume| {
-        let is_here = known.nodes.is_empty() && device.is_some() && resolved(&known.url) == device;
-        (known.uuid == probe.volume_uuid || is_here) && !known.is_orphan(state)
+        // Any other path may lead to different devices on different hosts.
+        let is_meant = known.reaches(me) || known.url.contains(":/dev/disk/by-id/");
+        let is_here = is_meant && device.is_some() && resolved(&known.url) == device;
+        let has_same_id = id.as_ref() == Some(&known.uuid);
+        (known.uuid == probe.volume_uuid || is_here || has_same_id) && !known.is_orphan(state)
     };
     match state.volumes.values().find(is_same) {
         Some(known) => Err(status(
@@ -123,6 +138,39 @@ pub(super) async fn certify_moved(
 }
 
 impl AdminService {
+    /// Compares a LUN at a new address with the records, once it is scanned. Returns a warning if it lacks files.
+    pub(super) async fn check_moved(&self, old: &Volume) -> Result<String, Status> {
+        let scanned = async {
+            while self
+                .state()
+                .luns
+                .get(&old.id)
+                .is_some_and(|it| !it.is_scanned)
+            {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        };
+        let is_scanned = tokio::time::timeout(SCAN_TIMEOUT, scanned).await.is_ok();
+        let (state, broker) = (self.state(), self.backend.broker()?);
+        let moved = state.volumes.get(&old.id).filter(|_| is_scanned);
+        let files = match moved {
+            Some(moved) => file_sizes(&broker, &state, moved).await.ok(),
+            None => None,
+        };
+        let Some((moved, files)) = moved.zip(files) else {
+            return Ok(
+                "WARNING: the LUN is not scanned yet, so its files were not checked\n".into(),
+            );
+        };
+        Ok(match check_complete(&state, moved, &files) {
+            Ok(()) => missing_files_warning(&state, moved, &files).unwrap_or_default(),
+            Err(_) => format!(
+                "WARNING: this copy of the LUN is outdated: disks or snapshots are missing or short. To go back before a VM starts: clusterctl volume set {} --url '{}'\n",
+                old.name, old.url
+            ),
+        })
+    }
+
     /// Waits until a new LUN is formatted, and tests its fence with the help of another node. Returns the report of a
     /// test that adds to `first`.
     pub(super) async fn finish_lun(
