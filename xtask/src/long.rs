@@ -237,7 +237,13 @@ const SUITES: &[Suite] = &[
     Suite {
         name: "san",
         description: "the conformance suite and a QEMU guest on iSCSI LUNs with multipath, in emulated hosts",
-        tasks: &["san fence-lun", "san fence-dev", "san manual", "san faults"],
+        tasks: &[
+            "san fence-lun",
+            "san fence-dev",
+            "san manual",
+            "san faults",
+            "san fibre-channel",
+        ],
         figures: " passed in ",
     },
     Suite {

@@ -20,18 +20,27 @@ pub enum Trial {
     Manual,
     /// Path failures, a target restart, growth, 4 KiB sectors, and the failover of a `dev:` volume.
     Faults,
+    /// LUN pass-through, guest reservations and virtual ports.
+    FibreChannel,
 }
 
 pub fn run(trials: &[Trial]) -> anyhow::Result<()> {
     let directory = build::root().join("tests/san");
     for trial in trials {
-        let mut lab = Command::new(directory.join("lab"));
+        // That script starts the lab itself, with more modules.
+        let is_own_lab = matches!(trial, Trial::FibreChannel);
+        let mut lab = Command::new(if is_own_lab {
+            "bash".into()
+        } else {
+            directory.join("lab")
+        });
         let (filter, script) = match trial {
             Trial::Sample => ("luns::lun_sample", None),
             Trial::FenceLun => ("luns::lun_lio", None),
             Trial::FenceDev => ("luns::dev_reserved", None),
             Trial::Manual => ("", Some("lun")),
             Trial::Faults => ("", Some("lun-faults")),
+            Trial::FibreChannel => ("", Some("fibre-channel")),
         };
         match script {
             Some(script) => lab

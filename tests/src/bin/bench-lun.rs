@@ -25,6 +25,9 @@ use tests::measure::peak_mib;
 use tokio::runtime::Runtime;
 use uuid::Uuid;
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 const MIB: u64 = 1 << 20;
 const DISK_BYTES: u64 = 512 * MIB;
 /// Direct I/O uses the end of the sparse device, which the layout allocates last.

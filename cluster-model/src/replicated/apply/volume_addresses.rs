@@ -39,7 +39,7 @@ impl ClusterState {
     }
 
     /// Checks that nothing has the volume open under its current address.
-    pub fn check_relocatable(&self, volume: &Volume) -> Result<(), Rejection> {
+    pub(crate) fn check_relocatable(&self, volume: &Volume) -> Result<(), Rejection> {
         let refuse = |problem: String| bad(text!(FieldVolume), problem);
         let name = &volume.name;
         if self.is_shared(volume.id) {

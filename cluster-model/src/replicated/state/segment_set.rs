@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 /// Segments of a LUN. The ranges are sorted, and neither touch nor overlap.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "Vec<(u32, u32)>")]
+#[serde(from = "Vec<(u32,u32)>")]
 pub struct SegmentSet(Vec<(u32, u32)>);
 
 impl From<Vec<(u32, u32)>> for SegmentSet {

@@ -62,6 +62,9 @@ pub(super) fn check_new(
         let (needs, level) = (LUNS, state.level);
         return Err(rejected(state, &Rejection::TooNew { needs, level }));
     }
+    if let Some(problem) = state.passed_lun_conflict(&probe.url) {
+        return Err(invalid(cluster_model::worded(&problem)));
+    }
     let resolved = |url: &str| std::fs::canonicalize(device_of(url)?.path).ok();
     let device = resolved(&probe.url);
     let id = device_of(&probe.url).and_then(|it| it.id);
