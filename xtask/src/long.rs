@@ -242,6 +242,7 @@ const SUITES: &[Suite] = &[
             "san fence-dev",
             "san manual",
             "san faults",
+            "san device",
             "san fibre-channel",
         ],
         figures: " passed in ",

@@ -18,8 +18,10 @@ pub enum Trial {
     FenceDev,
     /// Migration, drain, backup and failover of a QEMU guest.
     Manual,
-    /// Path failures, a target restart, growth, 4 KiB sectors, and the failover of a `dev:` volume.
+    /// Path failures, a target restart, growth, 4 KiB sectors, and `tgt`.
     Faults,
+    /// The failover of a `dev:` volume with reservations.
+    Device,
     /// LUN pass-through, guest reservations and virtual ports.
     FibreChannel,
 }
@@ -40,6 +42,7 @@ pub fn run(trials: &[Trial]) -> anyhow::Result<()> {
             Trial::FenceDev => ("luns::dev_reserved", None),
             Trial::Manual => ("", Some("lun")),
             Trial::Faults => ("", Some("lun-faults")),
+            Trial::Device => ("", Some("device")),
             Trial::FibreChannel => ("", Some("fibre-channel")),
         };
         match script {

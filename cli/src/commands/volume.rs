@@ -466,7 +466,7 @@ fn row(volume: &VolumeView) -> Vec<String> {
         },
         format!("{} ms", volume.settle_ms),
         output::bytes(volume.size_bytes),
-        if volume.free_bytes > 0 {
+        if volume.free_bytes > 0 || volume.url.starts_with("lun:") {
             output::bytes(volume.free_bytes)
         } else {
             String::new()

@@ -130,13 +130,7 @@ impl Executor {
         match step {
             Step::EnsureBroker => {
                 context.host.broker.ensure().await?;
-                let luns = luns::of_node(&self.state, context.me.node).map(|(it, _)| it.id);
-                context
-                    .host
-                    .broker
-                    .relays()
-                    .await_luns(Vec::from_iter(luns))
-                    .await;
+                self.await_luns(None).await;
             }
             Step::MakeDisks {
                 vm,
@@ -191,7 +185,10 @@ impl Executor {
                 vm,
                 token,
                 incoming,
-            } => self.spawn_monitor(vm, token, incoming)?,
+            } => {
+                self.await_luns(Some(vm)).await;
+                self.spawn_monitor(vm, token, incoming)?
+            }
             Step::Revert {
                 vm,
                 token,
@@ -449,6 +446,14 @@ impl Executor {
             });
         }
         Ok(())
+    }
+
+    /// Waits for the routes to this node's LUNs, or to those of one VM. A node that has just started lacks them.
+    async fn await_luns(&self, vm: Option<VmId>) {
+        let luns = luns::of_node(&self.state, self.context.me.node).map(|(it, _)| it.id);
+        let luns = luns.filter(|id| vm.is_none_or(|vm| self.state.may_know_route(vm, *id)));
+        let relays = self.context.host.broker.relays();
+        relays.await_luns(Vec::from_iter(luns)).await;
     }
 
     pub(super) fn host_context(&self) -> HostContext<'_> {

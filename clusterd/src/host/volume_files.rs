@@ -79,6 +79,11 @@ impl VolumeFiles {
         state: &ClusterState,
         url: &str,
     ) -> io::Result<VolumeFiles> {
+        if url.starts_with("lun:") {
+            return Err(io::Error::other(
+                "a LUN cannot be read by its address; add it as a volume, in a cluster that was created with: clusterctl cluster init NAME --takes-over URL",
+            ));
+        }
         let cluster = state.cluster.as_ref();
         let request = wire::ProbeVolumeRequest {
             url: url.to_owned(),

@@ -41,7 +41,11 @@ impl Certificate {
 
     pub(crate) fn check_support(&mut self, array: &dyn Array) -> Result<bool> {
         let is_supported = array.registrations()?.is_some();
-        Ok(self.check(is_supported, "the device has SCSI persistent reservations"))
+        let what = match is_supported {
+            true => "the device has SCSI persistent reservations",
+            false => "the device lacks SCSI persistent reservations",
+        };
+        Ok(self.check(is_supported, what))
     }
 
     /// Registers `key`. The host must have no write in flight.

@@ -71,7 +71,7 @@ impl ClusterState {
                 (severity, "volume.scanned", detail)
             }
             LunStep::Grown { .. } if segments > before.segments => {
-                let detail = text!(LunGrown, volume, before = before.segments, segments);
+                let detail = text!(LunGrown, volume, mib = u64::from(segments) * 32);
                 (Severity::Info, "volume.grown", detail)
             }
             _ => return Ok(Outcome::Nothing),

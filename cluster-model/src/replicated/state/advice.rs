@@ -39,7 +39,17 @@ impl ClusterState {
             return Some(text!(HeldForFormerHost, vm = vm.name));
         };
         let node = self.node_label(host.node);
+        let mut luns = vm
+            .disks
+            .iter()
+            .filter_map(|disk| self.luns.get(&disk.volume));
+        let is_locked = luns.any(|lun| {
+            lun.hosts
+                .iter()
+                .any(|(key, it)| it.node == host.node && lun.may_be_writing(*key))
+        });
         Some(match self.is_lost(&host) {
+            true if is_locked => text!(HeldOnLun, vm = vm.name, node),
             true if vm.has_passed_luns() => text!(HeldWithLuns, vm = vm.name, node),
             true => text!(HeldUnfenced, vm = vm.name, node),
             false => text!(HeldForReturnedHost, vm = vm.name, node),

@@ -56,6 +56,8 @@ messages! {
     NodeQuarantined(name, recent)
         "{name} was lost {recent} times within an hour and is quarantined; to release it: clusterctl node uncordon {name}"
     NodeWasLost(name) "{name} was lost"
+    HeldOnLun(vm, node)
+        "{vm} has a disk on a LUN that {node} may still write to; make sure that {node} is powered off, then run: clusterctl node confirm-off {node}"
     HeldUnfenced(vm, node)
         "{vm} is on a volume of fence class none, so {node} may still write to it; make sure that {node} is powered off, then run: clusterctl node confirm-off {node} (or, for this VM only: clusterctl vm start {vm})"
     FailoverDisabled

@@ -32,11 +32,11 @@ messages! {
     ExportRequested(name) "export of the disks of {name} requested"
 
     // apply/luns.rs
-    LunHostEvicted(node, volume, key) "{node} can no longer write to {volume} under key {key}; its files pass to other hosts"
+    LunHostEvicted(node, volume, key) "the writes of {node} to {volume} under key {key} have ended; its files pass to other hosts"
     LunScanned(volume, files) "{volume} was scanned and is ready; files found: {files}"
     LunDamaged(volume, files, damaged)
         "{volume} was scanned; files found: {files}, damaged records: {damaged}. To list the affected files: storage-broker check-lun"
-    LunGrown(volume, before, segments) "{volume} has grown from {before} to {segments} segments of 32 MiB"
+    LunGrown(volume, mib) "{volume} now has {mib} MiB for files"
 
     // apply/files.rs
     InvalidFileName(path) "`{path}` is not a valid disk file name"

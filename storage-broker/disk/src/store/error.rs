@@ -48,7 +48,7 @@ pub enum VolumeError {
     #[error("cannot {what}: volume {volume} is read-only; export or mount it read-write")]
     ReadOnly { volume: String, what: String },
     #[error(
-        "cannot {what}: volume {volume} is full; free space on it or raise the quota, then try again"
+        "cannot {what}: volume {volume} is full; free space on it, grow it or raise the quota, then try again"
     )]
     Full { volume: String, what: String },
     #[error(

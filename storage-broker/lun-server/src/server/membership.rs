@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use cluster_model::storage::lun::{HostKey, LunStep};
 use host_util::lock::MutexExt;
-use lun_layout::{Buffer, Lun};
+use lun_layout::{Buffer, Lun, LunError};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{Absence, Shared};
@@ -177,11 +177,15 @@ impl Shared {
             registered.retain(|path| paths.contains(path));
             let reads_keys = session.view().is_fenced && count.is_multiple_of(CHECKS_PER_READ);
             let has_segments = self.format != Format::Whole && !self.is_read_only;
+            let formatted = session.record().segments;
             let check = self.checked(blocking(move || {
                 array.read_at(&mut Buffer::zeroed(4096), 0)?;
                 let is_own = |now: Registrations| now.is_reserved && now.keys.contains(&key);
                 let is_registered = !reads_keys || array.registrations()?.is_some_and(is_own);
                 let capacity = has_segments.then(|| Lun::capacity(&*array)).transpose()?;
+                if capacity.is_some_and(|it| it < formatted) {
+                    return Err(LunError::Truncated.into());
+                }
                 Ok((is_registered, capacity))
             }));
             let (is_registered, capacity) = check.await.unwrap_or((true, None));

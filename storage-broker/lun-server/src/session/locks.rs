@@ -223,7 +223,7 @@ fn held_elsewhere(record: &LunRecord, holder: Option<HostKey>, is_fenced: bool) 
     let host = holder.and_then(|key| record.hosts.get(&key));
     let is_lost = host.is_some_and(|host| host.standing == Standing::Retired { is_drained: false });
     Failure::Unavailable(match is_lost && !is_fenced {
-        true => "a lost node may still write the file, and the LUN has no fence; if that host is off: clusterctl node confirm-off NODE",
+        true => "a lost node may still write the file, and the LUN has no fence; if that host is off, confirm that with clusterctl node confirm-off",
         false => "another node has not given up the file yet",
     }.into())
 }

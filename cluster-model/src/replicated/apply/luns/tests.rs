@@ -3,7 +3,8 @@ use crate::ids::Token;
 use crate::replicated::command::Command;
 use crate::replicated::event::Why;
 use crate::replicated::state::LunFileId;
-use crate::testing::{World, name};
+use crate::testing::{World, disk, name, spec};
+use crate::worded;
 
 /// A scanned LUN of 100 segments. Node N has the key N.
 struct San {
@@ -279,4 +280,18 @@ fn a_monitor_learns_only_of_its_own_luns() {
     assert!(state.may_know_route(vm, own) && !state.may_know_route(vm, san.volume));
     state.luns.insert(own, Arc::default());
     assert!(state.may_know_route(vm, own));
+}
+
+#[test]
+fn a_held_vm_is_not_advised_to_start_while_its_lun_is_locked() {
+    let mut san = San::new(FenceClass::None);
+    let mut spec = spec(64);
+    spec.disks.push(disk("db"));
+    spec.disks[0].volume = name("san");
+    let vm = san.world.create_with("db", spec);
+    san.world.start(vm, NodeId(1));
+    san.create(1, "db.raw");
+    san.lose(1);
+    let advice = worded(&san.world.state.hold_reason(san.world.vm(vm)).unwrap());
+    assert!(advice.ends_with("confirm-off n1"), "{advice}");
 }
