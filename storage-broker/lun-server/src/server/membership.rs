@@ -96,8 +96,11 @@ impl Shared {
     async fn join(&self, attachment: &mut Attachment) -> Result<Arc<Session>> {
         let _joining = self.joining.lock().await;
         if let Some(session) = &attachment.session {
-            self.checked(async { Ok(session.gate.drain().await) })
-                .await?;
+            let drained = async {
+                session.gate.drain().await;
+                Ok(())
+            };
+            self.checked(drained).await?;
             session.gate.settled().await;
         }
         if attachment.array.as_ref().is_some_and(|it| it.is_replaced()) {

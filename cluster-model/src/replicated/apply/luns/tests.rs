@@ -3,7 +3,7 @@ use crate::ids::Token;
 use crate::replicated::command::Command;
 use crate::replicated::event::Why;
 use crate::replicated::state::LunFileId;
-use crate::testing::{World, disk, name, spec};
+use crate::testing::{World, name};
 use crate::worded;
 
 /// A scanned LUN of 100 segments. Node N has the key N.
@@ -285,10 +285,8 @@ fn a_monitor_learns_only_of_its_own_luns() {
 #[test]
 fn a_held_vm_is_not_advised_to_start_while_its_lun_is_locked() {
     let mut san = San::new(FenceClass::None);
-    let mut spec = spec(64);
-    spec.disks.push(disk("db"));
-    spec.disks[0].volume = name("san");
-    let vm = san.world.create_with("db", spec);
+    let vm = san.world.create("db", 64);
+    san.world.state.vms.get_mut(&vm).unwrap().disks[0].volume = san.volume;
     san.world.start(vm, NodeId(1));
     san.create(1, "db.raw");
     san.lose(1);
