@@ -50,7 +50,8 @@ impl Task {
                 };
                 let disks = existing.map(|vm| state.new_disks(vm.id, &target.disks));
                 let disks = disks.as_ref().unwrap_or(&target.disks);
-                state.authorize_spec(who, existing.map(|vm| &vm.spec), &target.spec, disks)
+                let before = existing.map(|vm| vm.wanted().spec);
+                state.authorize_spec(who, before.as_ref(), &target.spec, disks)
             }
             _ => Ok(()),
         }

@@ -262,7 +262,11 @@ impl ClusterState {
             self.relocate_new_disks(known, &mut disks);
         }
         let other_disks = !are_same_disks(&disks, &known.disks);
-        if other_disks && let Some(why) = self.keeps_its_disks(known, &disks) {
+        let other_luns = spec.boot.pc().map(|pc| &pc.san) != known.pc().map(|pc| &pc.san);
+        let for_disks = other_disks
+            .then(|| self.keeps_its_disks(known, &disks))
+            .flatten();
+        if let Some(why) = for_disks.or_else(|| self.keeps_its_luns(known).filter(|_| other_luns)) {
             let detail = text!(ChangesPending, vm = known.name, why);
             return self.note(
                 entry,

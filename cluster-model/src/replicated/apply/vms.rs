@@ -223,6 +223,9 @@ impl ClusterState {
         {
             return Err(Rejection::Owned { vm, owner });
         }
+        if let Some(why) = self.keeps_its_luns(known) {
+            return bad(text!(FieldVm), why);
+        }
         let name = known.name.clone();
         let files = known.disks.len() * (1 + known.snapshots.len());
         if self.leftovers.len() + files > LEFTOVERS_MAX {

@@ -35,6 +35,9 @@ impl ClusterState {
                 text!(DeviceHasNoAddress, name = volume.name),
             );
         }
+        if let Some(problem) = self.passed_lun_conflict(url) {
+            return bad("url", problem);
+        }
         self.check_relocatable(volume)
     }
 

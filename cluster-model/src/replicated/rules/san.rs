@@ -59,6 +59,16 @@ impl ClusterState {
         })
     }
 
+    /// Explains why a VM cannot give up its LUNs, which another VM or a volume could then get.
+    pub(crate) fn keeps_its_luns(&self, vm: &Vm) -> Option<String> {
+        let node = self.unconfirmed_host(vm).filter(|_| vm.has_passed_luns())?;
+        Some(text!(
+            LunsStillWritten,
+            vm = vm.name,
+            node = self.node_label(node)
+        ))
+    }
+
     /// Returns the first problem with the LUNs and adapters that `spec` requests for a VM.
     pub(crate) fn san_problem(&self, vm: VmId, spec: &VmSpec) -> Option<String> {
         let San { luns, adapters } = &spec.boot.pc()?.san;

@@ -14,6 +14,8 @@ messages! {
     NoFabric(fabric) "it has no adapter in fabric {fabric}; set `fabric` in its clusterd.toml"
     SanCannotLeave(vm) "{vm} has pass-through LUNs or Fibre Channel adapters, which cannot move between clusters; remove them first"
     MemorySnapshotWithLuns(vm) "the saved memory would not match the pass-through LUNs of {vm}, which no snapshot includes; take a snapshot without memory"
+    LunsStillWritten(vm, node)
+        "{node} may still write to the pass-through LUNs of {vm}; make sure that {node} is powered off, then run: clusterctl node confirm-off {node}"
     HeldWithLuns(vm, node)
         "{vm} has pass-through LUNs, so {node} may still write to them; make sure that {node} is powered off, then run: clusterctl node confirm-off {node} (or, for this VM only: clusterctl vm start {vm})"
 

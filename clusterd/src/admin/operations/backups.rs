@@ -367,6 +367,12 @@ fn restored_spec(
     }
     spec::infer_uuid(&mut spec);
     let mut warnings = Vec::new();
+    // The original may still run in another cluster on the same SAN.
+    if spec.san.take().is_some_and(|san| san != Default::default()) {
+        warnings.push(format!(
+            "{name} is restored without its LUNs and Fibre Channel adapters; once no other VM uses them, attach them with: clusterctl vm set {name} --lun WWID"
+        ));
+    }
     let macs: Vec<_> = spec.nics.iter().map(|nic| parse_mac(&nic.mac)).collect();
     let original = state.vms.values().find(|vm| {
         let mut nics = vm.spec.nics.iter();

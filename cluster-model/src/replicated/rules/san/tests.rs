@@ -97,6 +97,23 @@ fn a_vm_with_luns_is_held_after_a_node_loss() {
     assert!(!world.vm(plain).is_held());
     let reason = worded(&world.state.hold_reason(world.vm(vm)).unwrap());
     assert!(reason.contains("pass-through LUNs") && reason.contains("confirm-off n1"));
+
+    let known = world.state.vms.get_mut(&vm).unwrap();
+    known.desired = Desired::Stopped;
+    let expects = known.defined;
+    world.done(Command::DefineVm {
+        vm,
+        expects,
+        name: name("db"),
+        spec: spec(&[], &[]),
+        disks: vec![disk("db")],
+    });
+    assert!(world.vm(vm).has_passed_luns());
+    let refused = world.refused(Command::DeleteVm {
+        vm,
+        keep_disks: false,
+    });
+    assert!(refused.to_string().contains("confirm-off n1"), "{refused}");
 }
 
 #[test]

@@ -63,6 +63,10 @@ impl AdminService {
             )));
         }
         check_probe(&security.url, &owner.cluster, owner.broker_uid, &probe)?;
+        // The probe has added the device's identifier.
+        if let Some(problem) = state.passed_lun_conflict(&probe.url) {
+            return Err(invalid(cluster_model::worded(&problem)));
+        }
         let moved = Volume {
             url: match request.mount_in_clear || is_block {
                 true => probe.url,
