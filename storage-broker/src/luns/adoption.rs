@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use cluster_model::FenceClass;
 use cluster_model::replicated::settings::SETTLE_MS_MIN;
-use lun_server::{Array, Attach, Certificate, Format, HostDevice, Inspected, ServerError};
+use lun_server::{Array, Attach, Certificate, Format, HostDevice, Inspected, ServerError, Use};
 use proto::broker as wire;
 use storage_disk::volume::LunUrl;
 use tonic::Status;
@@ -126,7 +126,12 @@ impl Luns {
                     .or(own_id)
                     .unwrap_or(uuid);
                 let format = format(&url, cluster, &uuid)?;
-                let device = self.device(url, format);
+                // An attached copy of a file has the same label, and so the same lock.
+                let lock = self.directory.join("adoption.lock");
+                let device = HostDevice {
+                    url,
+                    usage: Use::Write { lock },
+                };
                 let adopted = blocking(move || lun_server::adopt(attach(&device)?, format));
                 (adopted.await.map_err(refused)?, uuid)
             }

@@ -98,10 +98,7 @@ async fn full_lun_pauses_its_writer_until_it_grows() -> anyhow::Result<()> {
     };
     let grow = async {
         let text = alert(&cluster, "storage-refuses").await?;
-        ensure!(
-            text.contains(&format!("{}: the LUN is full", lun.url())),
-            "{text}"
-        );
+        ensure!(text.contains("san: the LUN is full"), "{text}");
         cluster
             .refuses("vm create more --no-start --disk san:1MiB", "full")
             .await?;

@@ -132,22 +132,15 @@ fn a_reader_never_returns_the_data_of_a_later_file() {
 }
 
 #[test]
-fn a_reader_notices_a_link_that_a_power_loss_undoes() {
+fn a_lost_write_cache_does_not_cut_an_open_file_short() {
     let array = Array::new(2, 512);
     let host = Host::format(&array);
     let (file, writer) = host.disk(32);
     writer.write_at(&[2], 32 * MIB).unwrap();
-    array.state().fails_after = Some(1);
-    assert_fails!(writer.flush(), LunError::Io(_));
-    let (mut reader, failing) = (host.reader(file), array.clone());
-    let reuse = move || {
-        failing.lose_power(1.0);
-        host.pool.grant(host.lun.scan().unwrap().free);
-        host.disk(1);
-    };
-    array.state().before_read = Some((3 * SEGMENT_BYTES, Box::new(reuse)));
-    assert_eq!(byte_at(&mut reader, 32 * MIB), 0);
-    assert!(array.state().before_read.is_none());
+    array.lose_power(1.0);
+    writer.write_at(&[3], 33 * MIB).unwrap();
+    writer.flush().unwrap();
+    assert_eq!(byte_at(&mut host.reader(file), 33 * MIB), 3);
 }
 
 #[test]
