@@ -81,7 +81,7 @@ impl VolumeFiles {
     ) -> io::Result<VolumeFiles> {
         if url.starts_with("lun:") {
             return Err(io::Error::other(
-                "a LUN cannot be read by its address; add it as a volume, in a cluster that was created with: clusterctl cluster init NAME --takes-over URL",
+                "a LUN cannot be read by its address; if its cluster is permanently gone, add it as a volume to a cluster that was created with: clusterctl cluster init NAME --takes-over URL",
             ));
         }
         let cluster = state.cluster.as_ref();

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 
 use crate::error::Result;
 
-/// What a host knows of a LUN. A later view never has an older record.
+/// A host's copy of a LUN's state. A later view never has an older record.
 #[derive(Clone, Debug, Default)]
 pub struct View {
     pub record: Arc<LunRecord>,

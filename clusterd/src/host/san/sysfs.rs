@@ -11,7 +11,7 @@ pub(super) struct Sysfs {
     root: PathBuf,
 }
 
-/// A virtual port, whoever created it.
+/// A virtual port that Baton or another program has created.
 pub(super) struct Vport {
     pub wwpn: Wwn,
     pub wwnn: Wwn,

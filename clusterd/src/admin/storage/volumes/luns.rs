@@ -44,7 +44,7 @@ pub(super) fn check_probe(url: &str, cluster_id: &str, probe: &VolumeProbe) -> R
     }
     if !probe.owner_cluster_id.is_empty() && probe.owner_cluster_id != cluster_id {
         let message = format!(
-            "{url} is a volume of another cluster ({}). To recover that cluster's VMs, create a cluster with: clusterctl cluster init NAME --takes-over {url}. If nothing on the LUN is needed, zero its first and last 64 MiB",
+            "{url} is a volume of another cluster ({}). If that cluster is permanently gone and you need its VMs, create a cluster with: clusterctl cluster init NAME --takes-over {url}. If nothing on the LUN is needed, zero its first and last 64 MiB",
             probe.owner_cluster_id
         );
         return Err(status(Code::FailedPrecondition, "E-FOREIGN", message));
