@@ -1,0 +1,1 @@
+//! A Ceph cluster with one monitor and one OSD.

@@ -1,0 +1,1 @@
+//! Samba as a file server, or as an Active Directory domain controller.
