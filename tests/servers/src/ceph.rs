@@ -1,1 +1,237 @@
 //! A Ceph cluster with one monitor and one OSD.
+//!
+//! The monitor's first map already contains the OSD and the pool, because each later change costs a round of
+//! consensus and a start of the slow `ceph` command.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use tempfile::TempDir;
+
+use crate::host::{self, Server, run, wait_for_port, wait_until};
+
+/// The pool that [`Ceph::start`] creates.
+pub const POOL: &str = "vms";
+/// The name of the client that is limited to [`POOL`].
+pub const USER: &str = "baton";
+/// The monitor capabilities that the manual advises. `profile rbd` can add blocklist entries, but cannot remove them.
+pub const MON_CAPS: &str = r#"profile rbd, allow command "osd blocklist" with blocklistop=rm"#;
+
+const MONITOR_PORT: u16 = 3300;
+/// The file is sparse.
+const DEVICE_BYTES: u64 = 16 << 30;
+const CLUSTER_ID: &str = "6261746f-6e00-4000-8000-000000000001";
+const OSD_ID: &str = "6261746f-6e00-4000-8000-000000000002";
+
+/// A running cluster. Its processes and files are removed when it is dropped.
+pub struct Ceph {
+    osd: Option<Server>,
+    _monitor: Server,
+    monitor: String,
+    directory: TempDir,
+}
+
+impl Ceph {
+    /// Returns the prerequisite that this host lacks, if any.
+    pub fn missing() -> Option<String> {
+        let tools = ["ceph", "rbd", "ceph-authtool", "monmaptool"];
+        host::missing(&["ceph-mon", "ceph-osd"]).or_else(|| host::missing(&tools))
+    }
+
+    /// Starts a cluster on 127.0.0.1. Call it inside [`host::isolated`].
+    pub fn start() -> Ceph {
+        Ceph::start_on("127.0.0.1")
+    }
+
+    /// Starts a cluster on an IPv4 address that the current network namespace already has.
+    pub fn start_on(ip: &str) -> Ceph {
+        let directory = tempfile::Builder::new().prefix("ceph-").tempdir();
+        let directory = directory.expect("a temporary directory");
+        let root = directory.path();
+        let monitor = format!("{ip}:{MONITOR_PORT}");
+        fs::write(root.join("ceph.conf"), configuration(root, ip)).expect("ceph.conf");
+        create_keys(root);
+        run(tool(root, "monmaptool")
+            .args(["--create", "--fsid", CLUSTER_ID, "--addv", "a"])
+            .args([&format!("[v2:{monitor}]"), "monmap"]));
+        let monitor_server = std::thread::scope(|scope| {
+            scope.spawn(|| format_osd(root));
+            run(tool(root, "ceph-mon").args(["--mkfs", "-i", "a", "--monmap", "monmap"]));
+            let server = daemon(root, "ceph-mon", "a");
+            wait_for_port(&monitor, true);
+            scope.spawn(|| run(tool(root, "ceph").args(["osd", "create", OSD_ID])));
+            scope.spawn(|| run(tool(root, "ceph").args(["osd", "pool", "create", POOL, "8"])));
+            server
+        });
+        let ceph = Ceph {
+            osd: Some(daemon(root, "ceph-osd", "0")),
+            _monitor: monitor_server,
+            monitor,
+            directory,
+        };
+        ceph.rbd(&["pool", "init", POOL]);
+        ceph
+    }
+
+    /// The argument of `clusterctl volume add`.
+    pub fn url(&self) -> String {
+        format!("rbd:{POOL}?mon={}", self.monitor)
+    }
+
+    /// The monitor's `IP:PORT`.
+    pub fn monitor(&self) -> String {
+        self.monitor.clone()
+    }
+
+    /// The keyring of [`USER`].
+    pub fn keyring(&self) -> PathBuf {
+        self.directory.path().join("baton.keyring")
+    }
+
+    /// The `ceph.conf`. Its keyring has the keys of `client.admin` and [`USER`].
+    pub fn config(&self) -> PathBuf {
+        self.directory.path().join("ceph.conf")
+    }
+
+    /// Runs `ceph` as the administrator, and returns its output. The command must succeed.
+    pub fn ceph(&self, arguments: &[&str]) -> String {
+        run(self.command("ceph").args(arguments))
+    }
+
+    /// Runs `rbd` as the administrator, and returns its output. The command must succeed.
+    pub fn rbd(&self, arguments: &[&str]) -> String {
+        run(self.command("rbd").args(arguments))
+    }
+
+    /// Prepares one of Ceph's programs to run as the administrator.
+    pub fn command(&self, program: &str) -> Command {
+        tool(self.directory.path(), program)
+    }
+
+    /// Kills the OSD, starts it again with its data, and waits until it serves requests.
+    pub fn crash_and_restart(&mut self) {
+        let process = Path::new("/proc").join(self.osd_pid().to_string());
+        self.osd = None;
+        // The device stays locked until the last thread has exited.
+        wait_until("the OSD's exit", || {
+            fs::read_dir(process.join("task")).map_or(true, |threads| threads.count() <= 1)
+        });
+        self.osd = Some(daemon(self.directory.path(), "ceph-osd", "0"));
+        self.rbd(&["ls", POOL]);
+    }
+
+    /// Suspends the OSD, so that requests get no answer. The monitor keeps running.
+    pub fn pause(&self) {
+        kill(self.osd_pid(), Signal::SIGSTOP).expect("the OSD runs");
+    }
+
+    /// Undoes [`Ceph::pause`].
+    pub fn resume(&self) {
+        kill(self.osd_pid(), Signal::SIGCONT).expect("the OSD runs");
+    }
+
+    /// The OSD's own PID file is useless, because it runs in another PID namespace.
+    fn osd_pid(&self) -> Pid {
+        let config = self.config();
+        let wanted = format!("ceph-osd\0-c\0{}\0", config.display());
+        let processes = fs::read_dir("/proc").expect("/proc").flatten();
+        let mut matching = processes.filter(|process| {
+            let arguments = fs::read(process.path().join("cmdline"));
+            arguments.is_ok_and(|it| it.starts_with(wanted.as_bytes()))
+        });
+        let pid = matching.find_map(|process| process.file_name().to_str()?.parse().ok());
+        Pid::from_raw(pid.expect("the OSD runs"))
+    }
+}
+
+fn tool(root: &Path, program: &str) -> Command {
+    let mut command = Command::new(program);
+    command.current_dir(root).env_remove("CEPH_ARGS");
+    command.env("CEPH_CONF", root.join("ceph.conf"));
+    command
+}
+
+fn daemon(root: &Path, program: &str, id: &str) -> Server {
+    let config = root.join("ceph.conf").display().to_string();
+    let log = root.join(format!("{program}.log"));
+    Server::start(&log, &[program, "-c", &config, "-f", "-i", id])
+}
+
+fn create_keys(root: &Path) {
+    let (user, pool_caps) = (format!("client.{USER}"), format!("profile rbd pool={POOL}"));
+    let entities = [
+        ("mon", "mon.", "allow *", "allow *"),
+        ("admin", "client.admin", "allow *", "allow *"),
+        ("osd", "osd.0", "allow profile osd", "allow *"),
+        (USER, &user, MON_CAPS, &pool_caps),
+    ];
+    let keyrings = entities.map(|(stem, name, mon_caps, osd_caps)| {
+        let path = root.join(format!("{stem}.keyring"));
+        run(tool(root, "ceph-authtool")
+            .arg("--create-keyring")
+            .arg(&path)
+            .args(["--gen-key", "--name", name])
+            .args(["--cap", "mon", mon_caps, "--cap", "osd", osd_caps]));
+        fs::read_to_string(path).expect("the new keyring")
+    });
+    fs::write(root.join("keyring"), keyrings.concat()).expect("the cluster's keyring");
+}
+
+fn format_osd(root: &Path) {
+    fs::create_dir(root.join("osd")).expect("the OSD's directory");
+    let device = File::create(root.join("osd/block")).and_then(|it| it.set_len(DEVICE_BYTES));
+    device.expect("the OSD's device");
+    run(tool(root, "ceph-osd").args([
+        "-i",
+        "0",
+        "--mkfs",
+        "--no-mon-config",
+        "--osd-uuid",
+        OSD_ID,
+    ]));
+}
+
+fn configuration(root: &Path, ip: &str) -> String {
+    let root = root.display();
+    format!(
+        "[global]
+fsid = {CLUSTER_ID}
+mon host = v2:{ip}:{MONITOR_PORT}
+public addr = {ip}
+keyring = {root}/keyring
+run dir = {root}
+crash dir = {root}
+admin socket =
+log file =
+mon cluster log file =
+osd pool default size = 1
+osd pool default pg autoscale mode = off
+osd crush chooseleaf type = 0
+
+[client]
+public addr =
+
+[mon]
+mon data = {root}/mon
+mon data avail crit = 0
+mon allow pool delete = true
+auth allow insecure global id reclaim = false
+# By default, the monitor collects changes for a second.
+paxos propose interval = 0.01
+paxos min wait = 0.001
+
+[osd]
+osd data = {root}/osd
+osd objectstore = bluestore
+osd memory target = 1073741824
+osd op num shards = 2
+osd class update on start = false
+bluestore fsck on mkfs = false
+# Ceph 17 and later would benchmark the device at the first start.
+osd op queue = wpq
+"
+    )
+}
