@@ -1,8 +1,54 @@
-//! Disks on an SMB 3 share.
+//! Disks on an SMB 3 share, as sparse raw files. An exclusive open is a disk's lock, and a sign-in that names the
+//! holder's session as its predecessor is an eviction.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `status` | What the server's status codes mean |
+//! | `layout` | The names of the files in a volume |
+//! | `request` | The requests on files |
+//! | `socket` | TCP connections, and the framing of SMB messages |
+//! | `link` | One connection, which any doubt ends for good |
+//! | `keytab` | Reads keytab files |
+//! | `kerberos` | Gets a ticket for the file server |
+//! | `account` | The credentials, and the limit on bad attempts |
+//! | `sign_in` | Negotiates the protocol and sets up a session |
+//! | `tree` | Connects a session to the share |
+//! | `handle` | An open file on the server |
+//! | `contents` | Reads, writes and zeroes a file's bytes |
+//! | `directory` | Lists, creates, renames and deletes |
+//! | `token` | The file that holds a disk's fencing token |
+//! | `lock` | A disk's lock, and the markers that name its holder |
+//! | `disk` | An open disk |
+//! | `private_file` | An open private file |
+//! | `draft` | A file without a name |
+//! | `session` | The operations of one sign-in |
+//! | `storage` | A share with its credentials |
 
 #![forbid(unsafe_code)]
 
+mod account;
+mod contents;
+mod directory;
+mod disk;
+mod draft;
+mod handle;
+mod kerberos;
+mod keytab;
+mod layout;
+mod link;
+mod lock;
+mod private_file;
+mod request;
+mod session;
+mod sign_in;
+mod socket;
+mod status;
+mod storage;
+mod token;
+mod tree;
+
 use std::net::IpAddr;
+use std::sync::Arc;
 
 /// A share, and the account for it.
 #[derive(Clone)]
@@ -34,6 +80,6 @@ pub enum SmbSecret {
 }
 
 /// Returns the storage of a share. Nothing connects yet.
-pub fn open(_config: SmbConfig) -> session_store::Result<std::sync::Arc<dyn session_store::Storage>> {
-    Err(session_store::StoreError::NotFound)
+pub fn open(config: SmbConfig) -> session_store::Result<Arc<dyn session_store::Storage>> {
+    Ok(Arc::new(storage::SmbStorage::new(config)?))
 }
