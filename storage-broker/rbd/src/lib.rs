@@ -1,22 +1,58 @@
-//! Disks in a Ceph RBD pool.
+//! Disks in a Ceph RBD pool. Each disk is an ordinary image, and each session is one librados client.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `ffi` | A safe interface to librados and librbd, which are loaded on first use |
+//! | `config` | The settings of a pool, and their validation |
+//! | `sign_in` | Configures and connects a client |
+//! | `connection` | One session's client: deadlines, errors and its end |
+//! | `catalog` | RBD's directory and image headers, with the token |
+//! | `liveness` | Decides whether a former client can still send a write |
+//! | `registry` | The list of Baton's clients |
+//! | `blocklist` | The cluster's blocklist |
+//! | `eviction` | Takes a lock away from another session |
+//! | `lock` | A disk's lock and the record of its holder |
+//! | `reader` | Reads an image without its lock |
+//! | `removal` | Deletes images |
+//! | `disk` | An open disk |
+//! | `disk_draft` | A new disk |
+//! | `chunks` | The contents of a private file |
+//! | `index` | The names of private files |
+//! | `private` | An open private file, and the draft of one |
+//! | `report` | A pool's capacity, and what the key may do |
+//! | `tidy` | Removes what ended sessions have left |
+//! | `session` | Implements the storage and its sessions |
 
-/// A pool, and the client for it.
-#[derive(Clone)]
-pub struct RbdConfig {
-    pub pool: String,
-    /// Empty for the default namespace.
-    pub namespace: String,
-    /// The `HOST[:PORT]` of each Ceph monitor. If there is none, they come from `/etc/ceph/ceph.conf`.
-    pub monitors: Vec<String>,
-    /// The client's name, with or without `client.`. With a keyring, an empty one means its only client.
-    pub user: String,
-    /// A keyring file's contents, or a bare key.
-    pub key: String,
-    /// Identifies this storage broker's place, across its restarts and reboots. No other broker has the same.
-    pub host_id: String,
-}
+mod blocklist;
+mod catalog;
+mod chunks;
+mod config;
+mod connection;
+mod disk;
+mod disk_draft;
+mod eviction;
+mod ffi;
+mod index;
+mod liveness;
+mod lock;
+mod private;
+mod reader;
+mod registry;
+mod removal;
+mod report;
+mod session;
+mod sign_in;
+mod tidy;
+
+use std::sync::Arc;
+
+pub use config::RbdConfig;
 
 /// Returns the storage of a pool. Nothing connects yet.
-pub fn open(_config: RbdConfig) -> session_store::Result<std::sync::Arc<dyn session_store::Storage>> {
-    Err(session_store::StoreError::NotFound)
+///
+/// # Errors
+/// [`session_store::StoreError::Invalid`] for a malformed name, user or key.
+pub fn open(config: RbdConfig) -> session_store::Result<Arc<dyn session_store::Storage>> {
+    let pool = connection::Pool::new(config::Settings::new(config)?);
+    Ok(Arc::new(session::RbdStorage(Arc::new(pool))))
 }

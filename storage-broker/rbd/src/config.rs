@@ -1,0 +1,194 @@
+//! The settings of a pool, and their validation.
+
+use session_store::{Result, StoreError};
+
+/// The base64 length of the shortest cephx key: a header of 12 bytes and a secret of 16.
+const KEY_LENGTH_MIN: usize = 40;
+
+/// A pool, and the client for it.
+#[derive(Clone)]
+pub struct RbdConfig {
+    pub pool: String,
+    /// Empty for the default namespace.
+    pub namespace: String,
+    /// The `HOST[:PORT]` of each Ceph monitor. If there is none, they come from `/etc/ceph/ceph.conf`.
+    pub monitors: Vec<String>,
+    /// The client's name, with or without `client.`. With a keyring, an empty one means its only client.
+    pub user: String,
+    /// A keyring file's contents, or a bare key.
+    pub key: String,
+    /// Identifies this storage broker's place, across its restarts and reboots. No other broker has the same.
+    pub host_id: String,
+}
+
+/// A validated [`RbdConfig`]. It has no `Debug`, because of the key.
+pub struct Settings {
+    pub pool: String,
+    pub namespace: String,
+    pub monitors: Vec<String>,
+    /// Begins with `client.`.
+    pub user: String,
+    /// In base64.
+    pub key: String,
+    pub host_id: String,
+}
+
+/// No variant quotes the input, which could be a key in the wrong place.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum KeyError {
+    #[error(
+        "the Ceph key is neither a keyring nor a base64 key: use the output of `ceph auth get client.NAME`"
+    )]
+    Malformed,
+    #[error(
+        "a bare Ceph key needs a user: name the client, or use the output of `ceph auth get client.NAME`"
+    )]
+    NoUser,
+    #[error("the Ceph user is not a valid client name: use letters, digits, `.`, `_`, `-` and `@`")]
+    BadUser,
+    #[error("the keyring has several clients: name the user")]
+    SeveralClients,
+    #[error("the keyring has no key for that user: use the output of `ceph auth get client.NAME`")]
+    UnknownUser,
+}
+
+impl Settings {
+    pub fn new(config: RbdConfig) -> Result<Settings> {
+        let invalid = |text: &str| StoreError::Invalid(text.into());
+        if config.pool.is_empty()
+            || [&config.pool, &config.namespace]
+                .iter()
+                .any(|it| it.contains(['\0', '/', '@']))
+        {
+            return Err(invalid(
+                "name a Ceph pool and optionally a namespace, each without `/` or `@`",
+            ));
+        }
+        if config
+            .monitors
+            .iter()
+            .any(|it| it.is_empty() || it.contains(['\0', ' ']))
+        {
+            return Err(invalid("write each Ceph monitor as HOST or HOST:PORT"));
+        }
+        let (user, key) =
+            credentials(&config.user, &config.key).map_err(|it| invalid(&it.to_string()))?;
+        Ok(Settings {
+            pool: config.pool,
+            namespace: config.namespace,
+            monitors: config.monitors,
+            user,
+            key,
+            host_id: config.host_id,
+        })
+    }
+
+    /// `POOL` or `POOL/NAMESPACE`, as the `rbd` command writes it.
+    pub fn place(&self) -> String {
+        match self.namespace.as_str() {
+            "" => self.pool.clone(),
+            namespace => format!("{}/{namespace}", self.pool),
+        }
+    }
+
+    /// The command that gives the client exactly the capabilities that it needs.
+    pub fn caps_command(&self) -> String {
+        let namespace = match self.namespace.as_str() {
+            "" => String::new(),
+            namespace => format!(" namespace={namespace}"),
+        };
+        let monitor = r#"profile rbd, allow command "osd blocklist" with blocklistop=rm"#;
+        format!(
+            "`ceph auth caps {} mon '{monitor}' osd 'profile rbd pool={}{namespace}'`",
+            self.user, self.pool
+        )
+    }
+}
+
+/// Returns the client's full name and its key.
+fn credentials(user: &str, text: &str) -> std::result::Result<(String, String), KeyError> {
+    let user = user.strip_prefix("client.").unwrap_or(user);
+    let text = text.trim_start_matches('\u{feff}').trim();
+    let (user, key) = match (is_key(text), user) {
+        (true, "") => return Err(KeyError::NoUser),
+        (true, _) => (user, text),
+        (false, _) => match (keyring_clients(text).as_slice(), user) {
+            ([], _) => return Err(KeyError::Malformed),
+            ([only], "") => *only,
+            (_, "") => return Err(KeyError::SeveralClients),
+            (clients, _) => *clients
+                .iter()
+                .find(|it| it.0 == user)
+                .ok_or(KeyError::UnknownUser)?,
+        },
+    };
+    if user.is_empty()
+        || !user
+            .chars()
+            .all(|it| it.is_ascii_alphanumeric() || "._-@".contains(it))
+    {
+        return Err(KeyError::BadUser);
+    }
+    if !is_key(key) {
+        return Err(KeyError::Malformed);
+    }
+    Ok((format!("client.{user}"), key.to_owned()))
+}
+
+fn keyring_clients(keyring: &str) -> Vec<(&str, &str)> {
+    let (mut clients, mut client) = (Vec::new(), None);
+    for line in keyring.lines().map(str::trim) {
+        if let Some(section) = line.strip_prefix('[').and_then(|it| it.strip_suffix(']')) {
+            client = section.trim().strip_prefix("client.");
+        } else if let (Some(client), Some((name, value))) = (client, line.split_once('='))
+            && name.trim() == "key"
+        {
+            clients.push((client, value.trim().trim_matches('"')));
+        }
+    }
+    clients
+}
+
+/// A key begins with its cipher, a small number that base64 writes as `A`.
+fn is_key(text: &str) -> bool {
+    let digits = text.trim_end_matches('=');
+    text.starts_with('A')
+        && text.len() >= KEY_LENGTH_MIN
+        && text.len().is_multiple_of(4)
+        && text.len() - digits.len() <= 2
+        && digits
+            .chars()
+            .all(|it| it.is_ascii_alphanumeric() || "+/".contains(it))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const KEY: &str = "AQAAAAAAAAAAABAAAAAAAAAAAAAAAAAAAAAAAA==";
+
+    #[test]
+    fn keys_are_read_from_keyrings_and_bare_text() {
+        let one = format!(
+            "\u{feff}[client.a]\r\n\tkey = {KEY}\r\n\tcaps osd = \"profile rbd pool=vms\"\r\n"
+        );
+        let two = format!("[mon.]\nkey = x\n[client.b]\nkey = y\n[client.a]\nkey={KEY}");
+        let cases = [
+            ("a", format!("{KEY}\n"), None),
+            ("client.a", one.clone(), None),
+            ("", one.clone(), None),
+            ("a", two.clone(), None),
+            ("", two.clone(), Some(KeyError::SeveralClients)),
+            ("b", two, Some(KeyError::Malformed)),
+            ("c", one, Some(KeyError::UnknownUser)),
+            ("", KEY.into(), Some(KeyError::NoUser)),
+            (KEY, KEY.into(), Some(KeyError::BadUser)),
+            ("a", KEY[..36].into(), Some(KeyError::Malformed)),
+            ("a", String::new(), Some(KeyError::Malformed)),
+        ];
+        for (user, text, error) in cases {
+            let expected = error.map_or(Ok(("client.a".into(), KEY.into())), Err);
+            assert_eq!(credentials(user, &text), expected, "{user} {text}");
+        }
+    }
+}
