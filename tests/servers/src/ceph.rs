@@ -1,7 +1,6 @@
 //! A Ceph cluster with one monitor and one OSD.
 //!
-//! The monitor's first map already contains the OSD and the pool, because each later change costs a round of
-//! consensus and a start of the slow `ceph` command.
+//! It also has a manager without modules, because only a manager reports capacity and makes quotas take effect.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -29,7 +28,7 @@ const OSD_ID: &str = "6261746f-6e00-4000-8000-000000000002";
 /// A running cluster. Its processes and files are removed when it is dropped.
 pub struct Ceph {
     osd: Option<Server>,
-    _monitor: Server,
+    _monitor_and_manager: [Server; 2],
     monitor: String,
     directory: TempDir,
 }
@@ -38,7 +37,7 @@ impl Ceph {
     /// Returns the prerequisite that this host lacks, if any.
     pub fn missing() -> Option<String> {
         let tools = ["ceph", "rbd", "ceph-authtool", "monmaptool"];
-        host::missing(&["ceph-mon", "ceph-osd"]).or_else(|| host::missing(&tools))
+        host::missing(&["ceph-mon", "ceph-mgr", "ceph-osd"]).or_else(|| host::missing(&tools))
     }
 
     /// Starts a cluster on 127.0.0.1. Call it inside [`host::isolated`].
@@ -53,26 +52,31 @@ impl Ceph {
         let root = directory.path();
         let monitor = format!("{ip}:{MONITOR_PORT}");
         fs::write(root.join("ceph.conf"), configuration(root, ip)).expect("ceph.conf");
+        fs::create_dir(root.join("mgr")).expect("the manager's directory");
         create_keys(root);
         run(tool(root, "monmaptool")
             .args(["--create", "--fsid", CLUSTER_ID, "--addv", "a"])
             .args([&format!("[v2:{monitor}]"), "monmap"]));
-        let monitor_server = std::thread::scope(|scope| {
+        let servers = std::thread::scope(|scope| {
             scope.spawn(|| format_osd(root));
             run(tool(root, "ceph-mon").args(["--mkfs", "-i", "a", "--monmap", "monmap"]));
             let server = daemon(root, "ceph-mon", "a");
             wait_for_port(&monitor, true);
             scope.spawn(|| run(tool(root, "ceph").args(["osd", "create", OSD_ID])));
             scope.spawn(|| run(tool(root, "ceph").args(["osd", "pool", "create", POOL, "8"])));
-            server
+            [server, daemon(root, "ceph-mgr", "a")]
         });
         let ceph = Ceph {
             osd: Some(daemon(root, "ceph-osd", "0")),
-            _monitor: monitor_server,
+            _monitor_and_manager: servers,
             monitor,
             directory,
         };
         ceph.rbd(&["pool", "init", POOL]);
+        wait_until("the pool's statistics", || {
+            let usage = ceph.ceph(&["df", "--format", "json"]);
+            usage.contains(POOL) && !usage.contains(r#""max_avail":0"#)
+        });
         ceph
     }
 
@@ -165,6 +169,7 @@ fn create_keys(root: &Path) {
     let entities = [
         ("mon", "mon.", "allow *", "allow *"),
         ("admin", "client.admin", "allow *", "allow *"),
+        ("mgr", "mgr.a", "allow profile mgr", "allow *"),
         ("osd", "osd.0", "allow profile osd", "allow *"),
         (USER, &user, MON_CAPS, &pool_caps),
     ];
@@ -210,6 +215,9 @@ mon cluster log file =
 osd pool default size = 1
 osd pool default pg autoscale mode = off
 osd crush chooseleaf type = 0
+mgr initial modules =
+mgr stats period = 1
+mgr tick period = 1
 
 [client]
 public addr =
@@ -222,6 +230,11 @@ auth allow insecure global id reclaim = false
 # By default, the monitor collects changes for a second.
 paxos propose interval = 0.01
 paxos min wait = 0.001
+mon tick interval = 1
+
+[mgr]
+mgr data = {root}/mgr
+mgr module path = {root}/mgr
 
 [osd]
 osd data = {root}/osd
