@@ -1,6 +1,8 @@
 //! `protocol-model`: checks every history within bounds, or finds a counterexample for each disabled rule.
 
 mod reservations;
+mod sessions;
+mod suite;
 
 use std::process::ExitCode;
 
@@ -8,7 +10,9 @@ use clap::Parser;
 use protocol_model::{Bounds, Counterexample, DEEP, DEFAULT, Mutant, Outcome, exhaust, hunt};
 use serde_json::{Value, json};
 
-use crate::reservations::{Report, Rule};
+use crate::reservations::Reservations;
+use crate::sessions::Sessions;
+use crate::suite::{Report, Suite};
 
 /// Checks the cutover and the storage fence in every order of their steps.
 #[derive(Parser)]
@@ -22,7 +26,10 @@ struct Args {
     mutants: Option<Option<Mutant>>,
     /// Check only the model of SCSI reservations, or print the history that breaks it without one rule.
     #[arg(long, value_name = "RULE", num_args = 0..=1, ignore_case = true, conflicts_with_all = ["deep", "mutants"])]
-    reservations: Option<Option<Rule>>,
+    reservations: Option<Option<reservations::Rule>>,
+    /// Check only the model of SMB and RBD sessions, or print the history that breaks it without one rule.
+    #[arg(long, value_name = "RULE", num_args = 0..=1, ignore_case = true, conflicts_with_all = ["deep", "mutants", "reservations"])]
+    sessions: Option<Option<sessions::Rule>>,
     /// Print one JSON object on stdout.
     #[arg(long)]
     json: bool,
@@ -30,12 +37,14 @@ struct Args {
 
 fn main() -> ExitCode {
     let args = Args::parse();
-    let holds = match (args.mutants, args.reservations) {
-        (Some(Some(mutant)), _) => history(mutant, args.json),
-        (Some(None), _) => mutants(args.json),
-        (None, Some(Some(rule))) => reservation_history(rule, args.json),
-        (None, Some(None)) => reservation_report(args.json),
-        (None, None) => bounds(if args.deep { &DEEP } else { &DEFAULT }, args.json),
+    let holds = match (args.mutants, args.reservations, args.sessions) {
+        (Some(Some(mutant)), ..) => history(mutant, args.json),
+        (Some(None), ..) => mutants(args.json),
+        (None, Some(Some(rule)), _) => rule_history::<Reservations>(rule, args.json),
+        (None, Some(None), _) => suite_report::<Reservations>(args.json),
+        (None, None, Some(Some(rule))) => rule_history::<Sessions>(rule, args.json),
+        (None, None, Some(None)) => suite_report::<Sessions>(args.json),
+        (None, None, None) => bounds(if args.deep { &DEEP } else { &DEFAULT }, args.json),
     };
     if holds {
         ExitCode::SUCCESS
@@ -49,9 +58,10 @@ fn threads() -> usize {
 }
 
 fn bounds(all: &[Bounds], json: bool) -> bool {
-    let reservations = Report::run(threads());
+    let reservations = Report::run::<Reservations>(threads());
+    let sessions = Report::run::<Sessions>(threads());
     if !json {
-        println!("{reservations}\n");
+        println!("{reservations}\n\n{sessions}\n");
         println!(
             "{:<32} {:>4} {:>6} {:>6} {:>6} {:>6} {:>11} {:>11} {:>5} {:>7}  result",
             "bounds",
@@ -88,6 +98,7 @@ fn bounds(all: &[Bounds], json: bool) -> bool {
         ]);
         let mut all = json!({ "bench": "protocol-model", "machine": of, "figures": figures, "checks": checks });
         all["reservations"] = reservations.json();
+        all["sessions"] = sessions.json();
         println!("{all}");
     } else {
         println!(
@@ -95,7 +106,7 @@ fn bounds(all: &[Bounds], json: bool) -> bool {
             outcomes.len()
         );
     }
-    held == outcomes.len() && reservations.holds()
+    held == outcomes.len() && reservations.holds() && sessions.holds()
 }
 
 fn row(outcome: &Outcome) {
@@ -214,8 +225,8 @@ fn history(mutant: Mutant, json: bool) -> bool {
     found.is_some()
 }
 
-fn reservation_report(json: bool) -> bool {
-    let report = Report::run(threads());
+fn suite_report<M: Suite>(json: bool) -> bool {
+    let report = Report::run::<M>(threads());
     if json {
         println!("{}", report.json());
     } else {
@@ -224,8 +235,8 @@ fn reservation_report(json: bool) -> bool {
     report.holds()
 }
 
-fn reservation_history(rule: Rule, json: bool) -> bool {
-    let found = reservations::hunt(rule);
+fn rule_history<M: Suite>(rule: M::Rule, json: bool) -> bool {
+    let found = suite::hunt::<M>(rule);
     match &found {
         Some(found) if json => {
             let name = format!("{rule:?}");

@@ -14,7 +14,6 @@
 //! The target sees neither tokens nor VMs: it accepts a write if its path has any registration. Every step can wait for any
 //! length of time, which is how a host stalls. A crashed host is one that never takes another step.
 
-mod check;
 mod properties;
 mod rules;
 mod scenarios;
@@ -23,15 +22,16 @@ mod steps;
 
 use stateright::{Model, Property};
 
-pub(crate) use check::{Report, hunt};
 pub(crate) use rules::Rule;
 use scenarios::Scenario;
 use state::State;
 use steps::Step;
 
+use crate::suite::Suite;
+
 /// The model's parameters.
 #[derive(Clone, Copy)]
-struct Reservations {
+pub(crate) struct Reservations {
     scenario: Scenario,
     /// The rule that is left out.
     without: Option<Rule>,
@@ -40,6 +40,28 @@ struct Reservations {
 impl Reservations {
     fn keeps(&self, rule: Rule) -> bool {
         self.without != Some(rule)
+    }
+}
+
+impl Suite for Reservations {
+    type Rule = Rule;
+
+    const HEADING: &'static str = "reservation scenario";
+
+    fn scenarios() -> Vec<(&'static str, Self)> {
+        let without = None;
+        Vec::from(scenarios::ALL.map(|scenario| (scenario.name, Self { scenario, without })))
+    }
+
+    fn without(rule: Rule) -> Self {
+        Self {
+            // A history in which the VM changes hosts is easier to read.
+            scenario: Scenario {
+                restarts_in_place: false,
+                ..rule.scenario()
+            },
+            without: Some(rule),
+        }
     }
 }
 

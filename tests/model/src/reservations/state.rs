@@ -17,7 +17,7 @@ pub(super) type Key = u8;
 pub(super) type Keys = [Key; HOSTS_MAX];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct State {
+pub(crate) struct State {
     pub(super) log: Log,
     pub(super) hosts: [Host; HOSTS_MAX],
     pub(super) target: Target,

@@ -8,7 +8,7 @@ use super::{Reservations, Rule};
 
 /// A step. A write is named by its guest's host and VM.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub(crate) enum Step {
     LeaseExpires(HostId),
     LeaseRenewed(HostId),
     /// The log retires the host's key and releases its VMs.
@@ -50,7 +50,7 @@ pub(super) enum Step {
 
 /// The effect of PREEMPT AND ABORT on the evicted host's accepted writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Abort {
+pub(crate) enum Abort {
     Works,
     /// As on Linux LIO, and as with a plain PREEMPT.
     Misses,

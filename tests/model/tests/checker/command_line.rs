@@ -53,6 +53,15 @@ fn new_registration_admits_a_queued_write() {
     }
 }
 
+#[test]
+fn late_flush_reply_cuts_a_replay_short() {
+    let output = protocol_model(&["--sessions", "RepeatFlushAfterRekey"]);
+    assert!(output.status.success());
+    let said = text(&output.stdout);
+    assert!(said.contains("h0 replays write 1"), "{said}");
+    assert!(said.contains("broken: a guest reads its"), "{said}");
+}
+
 /// The longest expected counterexample.
 const STEPS_MAX: u64 = 30;
 

@@ -1,20 +1,39 @@
-//! Checks the scenarios, finds a counterexample without each rule, and reports both.
+//! Checks a model's scenarios, finds a counterexample without each rule, and reports both.
 
 use std::fmt;
+use std::hash::Hash;
 use std::time::Instant;
 
 use clap::ValueEnum;
 use serde_json::{Value, json};
-use stateright::{Checker, HasDiscoveries, Model};
+use stateright::{Checker, Expectation, HasDiscoveries, Model};
 
-use super::scenarios::{self, Scenario};
-use super::steps::Step;
-use super::{Reservations, Rule, properties};
+/// A model with scenarios that must hold, and rules that can be left out.
+pub(crate) trait Suite:
+    Model<
+        State: Clone + Hash + PartialEq + Send + Sync + 'static,
+        Action: Clone + PartialEq + fmt::Display,
+    > + Copy
+    + Send
+    + Sync
+    + 'static
+{
+    type Rule: ValueEnum + Copy + fmt::Debug;
+
+    /// The heading of the scenarios' column.
+    const HEADING: &'static str;
+
+    fn scenarios() -> Vec<(&'static str, Self)>;
+
+    /// Returns the model without a rule. Its only property is the invariant that must fail.
+    fn without(rule: Self::Rule) -> Self;
+}
 
 /// The result of the whole check.
 pub(crate) struct Report {
+    heading: &'static str,
     outcomes: Vec<Outcome>,
-    rules: Vec<(Rule, Option<Counterexample>)>,
+    rules: Vec<(String, Option<Counterexample>)>,
     seconds: f64,
 }
 
@@ -28,17 +47,20 @@ struct Outcome {
 /// A history that breaks an invariant.
 pub(crate) struct Counterexample {
     property: &'static str,
-    steps: Vec<Step>,
+    steps: Vec<String>,
 }
 
 impl Report {
-    pub(crate) fn run(threads: usize) -> Report {
+    pub(crate) fn run<M: Suite>(threads: usize) -> Report {
         let begun = Instant::now();
-        let outcomes = scenarios::ALL.map(|scenario| exhaust(scenario, threads));
-        let rules = Rule::value_variants().iter();
+        let outcomes = M::scenarios().into_iter();
+        let outcomes = outcomes.map(|(name, model)| exhaust(name, model, threads));
+        let rules = M::Rule::value_variants().iter();
+        let rules = rules.map(|&rule| (format!("{rule:?}"), hunt::<M>(rule)));
         Report {
-            outcomes: outcomes.into(),
-            rules: rules.map(|&rule| (rule, hunt(rule))).collect(),
+            heading: M::HEADING,
+            outcomes: outcomes.collect(),
+            rules: rules.collect(),
             seconds: begun.elapsed().as_secs_f64(),
         }
     }
@@ -54,7 +76,7 @@ impl Report {
             json!({ "scenario": it.scenario, "states": it.states, "broken": broken, "unreached": it.unreached })
         });
         let rules = self.rules.iter().map(|(rule, found)| {
-            json!({ "rule": format!("{rule:?}"), "counterexample": found.as_ref().map(Counterexample::json) })
+            json!({ "rule": rule, "counterexample": found.as_ref().map(Counterexample::json) })
         });
         json!({
             "holds": self.holds(),
@@ -72,33 +94,37 @@ impl Outcome {
 }
 
 impl Counterexample {
-    fn of(checker: &impl Checker<Reservations>, property: &'static str) -> Option<Counterexample> {
+    fn of<M: Suite>(checker: &impl Checker<M>, property: &'static str) -> Option<Counterexample> {
         let steps = checker.discovery(property)?.into_actions();
+        let steps = steps.iter().map(ToString::to_string).collect();
         Some(Counterexample { property, steps })
     }
 
     pub(crate) fn json(&self) -> Value {
-        let steps = Value::from_iter(self.steps.iter().map(ToString::to_string));
-        json!({ "property": self.property, "length": self.steps.len(), "steps": steps })
+        json!({ "property": self.property, "length": self.steps.len(), "steps": self.steps })
     }
 }
 
-fn search(model: Reservations, threads: usize) -> impl Checker<Reservations> {
+fn search<M: Suite>(model: M, threads: usize) -> impl Checker<M> {
     let builder = model.checker().threads(threads);
     let builder = builder.finish_when(HasDiscoveries::AnyFailures);
     builder.spawn_bfs().join()
 }
 
-fn exhaust(scenario: Scenario, threads: usize) -> Outcome {
-    let without = None;
-    let checker = search(Reservations { scenario, without }, threads);
-    let invariants = properties::INVARIANTS.iter();
-    let broken = Vec::from_iter(invariants.filter_map(|it| Counterexample::of(&checker, it.0)));
+fn exhaust<M: Suite>(scenario: &'static str, model: M, threads: usize) -> Outcome {
+    let checker = search(model, threads);
+    let properties = model.properties().into_iter();
+    let (invariants, goals): (Vec<_>, Vec<_>) =
+        properties.partition(|it| matches!(it.expectation, Expectation::Always));
+    let broken = invariants
+        .iter()
+        .map(|it| Counterexample::of(&checker, it.name));
+    let broken = Vec::from_iter(broken.flatten());
     // A violation ends the search early, so a missing goal then means nothing.
-    let goals = scenario.goals.iter().map(|(name, _)| *name);
+    let goals = goals.iter().map(|it| it.name);
     let unreached = goals.filter(|name| broken.is_empty() && checker.discovery(name).is_none());
     Outcome {
-        scenario: scenario.name,
+        scenario,
         states: checker.unique_state_count(),
         unreached: unreached.collect(),
         broken,
@@ -106,21 +132,14 @@ fn exhaust(scenario: Scenario, threads: usize) -> Outcome {
 }
 
 /// Finds a history that does harm without the rule. One thread always finds the same one.
-pub(crate) fn hunt(rule: Rule) -> Option<Counterexample> {
-    let model = Reservations {
-        // A history in which the VM changes hosts is easier to read.
-        scenario: Scenario {
-            restarts_in_place: false,
-            ..rule.scenario()
-        },
-        without: Some(rule),
-    };
-    Counterexample::of(&search(model, 1), rule.harm().0)
+pub(crate) fn hunt<M: Suite>(rule: M::Rule) -> Option<Counterexample> {
+    let model = M::without(rule);
+    Counterexample::of(&search(model, 1), model.properties()[0].name)
 }
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "{:<32} {:>8}  result", "reservation scenario", "states")?;
+        writeln!(f, "{:<32} {:>8}  result", self.heading, "states")?;
         for it in &self.outcomes {
             let result = if it.holds() { "holds" } else { "BROKEN" };
             writeln!(f, "{:<32} {:>8}  {result}", it.scenario, it.states)?;
@@ -132,8 +151,7 @@ impl fmt::Display for Report {
             }
         }
         writeln!(f, "{:<32} {:>8}  what breaks", "without rule", "steps")?;
-        for (rule, found) in &self.rules {
-            let name = format!("{rule:?}");
+        for (name, found) in &self.rules {
             match found {
                 Some(it) => writeln!(f, "{name:<32} {:>8}  {}", it.steps.len(), it.property)?,
                 None => writeln!(f, "{name}: MISSED")?,
