@@ -41,6 +41,17 @@ pub struct Held {
     pub geometry: Geometry,
 }
 
+impl Held {
+    /// Makes a change of the header depend on our still being its holder.
+    fn guard<'a>(&'a self, change: Change<'a>) -> [Change<'a>; 3] {
+        [
+            Change::RequireObject,
+            Change::Expect(HOLDER_KEY, self.record.as_bytes()),
+            change,
+        ]
+    }
+}
+
 impl Writer {
     pub async fn open(connection: &Arc<Connection>, id: &str) -> Result<Writer> {
         // An unregistered watcher would look like another program.
@@ -88,23 +99,39 @@ impl Writer {
         if held.token > token {
             return Err(StoreError::NewerToken(held.token));
         }
-        self.update_as_holder(held, Change::Set(TOKEN_KEY, &token_value(token, &self.id)))
-            .await?;
+        let (connection, header) = (&self.connection, header_object(&self.id));
+        let value = token_value(token, &self.id);
+        let changes = held.guard(Change::Set(TOKEN_KEY, &value));
+        if !connection
+            .change(connection.client.update(&header, &changes))
+            .await?
+        {
+            return Err(self.lost());
+        }
         held.token = token;
         Ok(())
     }
 
     /// No write may be in flight. A failure ends the session, because the lock's state is then unknown.
     pub async fn unlock(&self, held: Held) -> Result<()> {
+        let (connection, header) = (&self.connection, header_object(&self.id));
         let record = format!("{NOBODY} {}", random_id());
-        let recorded = self
-            .update_as_holder(&held, Change::Set(HOLDER_KEY, record.as_bytes()))
-            .await;
-        recorded.map_err(|error| {
-            self.connection
-                .end(&format!("cannot release a lock: {error}"))
-        })?;
-        self.release().await
+        let changes = held.guard(Change::Set(HOLDER_KEY, record.as_bytes()));
+        let unlocked = async {
+            // The lock is on the same object, so its release cannot overtake the record and need not wait for it.
+            let recorded = connection
+                .change(connection.client.send_update(&header, &changes))
+                .await?;
+            let (is_recorded, released) = tokio::join!(connection.change(recorded), self.release());
+            if is_recorded? {
+                released
+            } else {
+                Err(self.lost())
+            }
+        };
+        unlocked
+            .await
+            .map_err(|error| connection.end(&format!("cannot release a lock: {error}")))
     }
 
     /// Fails if another session has had the lock since this one took it.
@@ -215,22 +242,6 @@ impl Writer {
             .change(client.update(&object, &changes))
             .await?
             .then_some(record))
-    }
-
-    async fn update_as_holder(&self, held: &Held, change: Change<'_>) -> Result<()> {
-        let changes = [
-            Change::RequireObject,
-            Change::Expect(HOLDER_KEY, held.record.as_bytes()),
-            change,
-        ];
-        let (connection, header) = (&self.connection, header_object(&self.id));
-        match connection
-            .change(connection.client.update(&header, &changes))
-            .await?
-        {
-            true => Ok(()),
-            false => Err(self.lost()),
-        }
     }
 
     /// QEMU takes the lock only at its first write, and not at all without the feature, but it always watches.

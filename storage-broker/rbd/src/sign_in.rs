@@ -37,8 +37,8 @@ const OPTIONS: &[(&str, &str)] = &[
     ("rbd_plugins", ""),
     ("rbd_read_from_replica_policy", "default"),
     ("rbd_clone_copy_on_read", "false"),
-    // A request owns its immutable buffer until librbd has released it.
-    ("rbd_disable_zero_copy_writes", "false"),
+    // Without its copy of the data, librbd 16 never completes a write that it refuses for want of the lock.
+    ("rbd_disable_zero_copy_writes", "true"),
     // librbd's own entry would expire after an hour. `lock` adds a lasting one.
     ("rbd_blocklist_on_break_lock", "false"),
     // Removing a disk must free its space.

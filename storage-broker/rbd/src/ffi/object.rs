@@ -6,6 +6,8 @@ use std::ptr::{null, null_mut};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, AtomicU8, Ordering};
 
+use futures::FutureExt;
+
 use super::completion::{Kind, Slot};
 use super::{Answer, Client, Errno, Handle, Library, c_string, check};
 
@@ -55,6 +57,15 @@ struct OmapRead {
 impl Client {
     /// Applies all `changes` or none. Returns `false` if an expectation was not met.
     pub async fn update(self: &Arc<Self>, object: &str, changes: &[Change<'_>]) -> Answer<bool> {
+        self.send_update(object, changes).await?.await
+    }
+
+    /// Sends an update, and returns the future of its answer. The OSD applies a client's changes to one object in order.
+    pub async fn send_update(
+        self: &Arc<Self>,
+        object: &str,
+        changes: &[Change<'_>],
+    ) -> Answer<impl Future<Output = Answer<bool>> + use<>> {
         let (slot, object, library) = (Slot::reserve(self).await, c_string(object)?, self.library);
         // SAFETY: the call has no preconditions.
         let handle = unsafe { (library.rados_create_write_op)() };
@@ -69,11 +80,12 @@ impl Client {
         let mut start =
             |done| unsafe { operate(handle, self.pool(), done, object.as_ptr(), null_mut(), 0) };
         // SAFETY: `start` makes one librados call. The operation has copied its inputs, and owns its output.
-        match unsafe { slot.submit(Kind::Rados, operation, &mut start) }.await {
+        let answer = unsafe { slot.submit(Kind::Rados, operation, &mut start) };
+        Ok(answer.map(|answer| match answer {
             Ok(_) => Ok(true),
             Err(Errno(libc::ECANCELED | MISMATCH_BASE..)) => Ok(false),
             Err(error) => Err(error),
-        }
+        }))
     }
 
     /// Reads `length` bytes, or fewer at the end of the object.
