@@ -4,6 +4,7 @@ mod events;
 mod references;
 mod settings;
 mod vm_spec;
+mod volume_kinds;
 
 use std::collections::BTreeSet;
 use std::fmt::Write;

@@ -166,6 +166,9 @@ pub(crate) const QUALIFIED_UUIDS: u32 = 4;
 /// Hosts can share a LUN ([`crate::storage::lun`]).
 pub const LUNS: u32 = 4;
 
+/// Volumes can be SMB shares and RBD pools, which have accounts.
+pub const STORAGE_ACCOUNTS: u32 = 4;
+
 /// A node can be renamed.
 pub(crate) const NODE_NAMES: u32 = 4;
 

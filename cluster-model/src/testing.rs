@@ -510,3 +510,13 @@ impl World {
         self.done(Command::SetSettings { settings });
     }
 }
+
+/// An account whose secret is under `key`.
+pub(crate) fn account(key: &str) -> crate::replicated::state::Account {
+    crate::replicated::state::Account {
+        user: "baton".into(),
+        method: crate::replicated::state::SignInMethod::Password,
+        key: key.into(),
+        sealed: "c2VhbGVk".into(),
+    }
+}

@@ -11,7 +11,8 @@
 //!  definitions         reads the VM definitions on volumes, and the owners that they record
 //!  reserved_ports      connects monitors to NFS servers from ports below 1024
 //!  connection_limits   whether the cluster fits an NFS server's default limits
-//!  luns                connects the broker's servers of shared LUNs to the log
+//!  accounts            decrypts the credentials of SMB and RBD volumes, and fetches their keys
+//!  luns                connects the broker's servers of LUNs, shares and pools to the log
 //!  san                 virtual Fibre Channel ports, and the devices of pass-through LUNs
 //!  storage_paths       redirects storage I/O through other nodes, and relays it for them
 //!  retries             operations that keep failing, and why
@@ -30,6 +31,7 @@ use tokio::sync::watch;
 
 use crate::clock::Clock;
 
+pub(crate) mod accounts;
 pub mod bridges;
 pub mod broker;
 pub mod certify;

@@ -5,22 +5,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_model::access::Sha256;
-use cluster_model::{ClusterState, Envelope, MigrationId, NodeId, VmId};
+use cluster_model::{ClusterState, Envelope, MigrationId, NodeId, VmId, VolumeId};
 use proto::peer::peer_server::{Peer, PeerServer};
 use proto::peer::{
-    AnnounceReply, AnnounceRequest, HeartbeatReply, HeartbeatRequest, HostFactsReply,
-    HostFactsRequest, IssuingKeyReply, IssuingKeyRequest, JoinCheckReply, JoinCheckRequest,
-    JoinReply, JoinRequest, LetThroughReply, LetThroughRequest, LogEndReply, LogEndRequest,
-    ObservedReply, ObservedRequest, PrepareIncomingReply, PrepareIncomingRequest, ProposeReply,
-    ProposeRequest, ReadIndexReply, ReadIndexRequest, RenewReply, RenewRequest,
-    SourceProgressReply, SourceProgressRequest,
+    AccountKeyReply, AccountKeyRequest, AnnounceReply, AnnounceRequest, HeartbeatReply,
+    HeartbeatRequest, HostFactsReply, HostFactsRequest, IssuingKeyReply, IssuingKeyRequest,
+    JoinCheckReply, JoinCheckRequest, JoinReply, JoinRequest, LetThroughReply, LetThroughRequest,
+    LogEndReply, LogEndRequest, ObservedReply, ObservedRequest, PrepareIncomingReply,
+    PrepareIncomingRequest, ProposeReply, ProposeRequest, ReadIndexReply, ReadIndexRequest,
+    RenewReply, RenewRequest, SourceProgressReply, SourceProgressRequest,
 };
 use tonic::{Request, Response, Status};
 
 use crate::agent::summary;
 use crate::host::monitors::{MonitorError, Monitors};
 use crate::host::networks::addresses_on;
-use crate::host::storage_paths;
+use crate::host::{accounts, storage_paths};
 use crate::identity::Identity;
 use crate::lease::{announcement, leader};
 use crate::member::{Member, NodeHandle};
@@ -267,6 +267,23 @@ impl Peer for PeerService {
             request.get_ref(),
             &caller,
         )))
+    }
+
+    async fn account_key(
+        &self,
+        request: Request<AccountKeyRequest>,
+    ) -> Result<Response<AccountKeyReply>, Status> {
+        let member = self.member()?;
+        let (state, volume) = (member.state(), VolumeId(request.get_ref().volume));
+        let account = match caller(&request)?.shown {
+            Credential::Node(identity) => accounts::for_node(&state, identity.node, volume),
+            _ => None,
+        };
+        let account = account
+            .ok_or_else(|| Status::permission_denied("the caller does not use that volume"))?;
+        let key = member.keeper.account_key(account);
+        let key = key.ok_or_else(|| Status::not_found("this node lacks the key too"))?;
+        Ok(Response::new(AccountKeyReply { key: key.to_vec() }))
     }
 
     async fn observed(

@@ -123,6 +123,12 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut config = tonic_prost_build::configure()
         // The same message has the same bytes.
         .btree_map(".")
+        // See `src/secrets.rs`.
+        .skip_debug([
+            ".baton.admin.v1.StorageCredentials",
+            ".baton.broker.v1.Account",
+            ".baton.peer.v1.AccountKeyReply",
+        ])
         // What `-o json` prints is the wire's own objects, under the same names; monitors' status
         // rides in heartbeats the same way.
         .type_attribute(

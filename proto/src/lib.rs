@@ -7,6 +7,7 @@
 //! | [`instant`] | Timestamps in JSON |
 //! | [`words`] | Names of enum values in JSON and tables |
 //! | `hardware` | Converts hardware enums to and from the model |
+//! | `secrets` | Hides secrets from debug output |
 //! | [`confirm`] | Metadata for quorum-confirmed reads |
 //! | [`pages`] | Reads paginated lists |
 //! | [`pipe`] | Byte streams over gRPC |
@@ -62,6 +63,7 @@ pub mod os_profile;
 pub mod pages;
 pub mod pipe;
 pub mod plans;
+mod secrets;
 pub mod tls;
 pub mod token;
 pub mod typeahead;

@@ -63,7 +63,10 @@ pub async fn serve(args: ServeArgs, stop: impl Future<Output = ()>) -> Result<()
         ..Dialer::default()
     };
     let files = crate::files::service(dialer.clone());
-    let luns = Arc::new(Luns::new(args.socket.with_file_name("")));
+    let luns = Arc::new(Luns::new(
+        args.socket.with_file_name(""),
+        args.source_address,
+    ));
     let service = BrokerService {
         relay: Relay::with_luns(dialer.clone(), luns.servers.clone()),
         luns: luns.clone(),
@@ -148,6 +151,15 @@ impl Broker for BrokerService {
         if let Some(url) = volume.url.lun() {
             return Ok(Response::new(self.luns.probe(url).await));
         }
+        if let Some(url) = volume.url.session() {
+            return Ok(Response::new(match self.luns.session_server(&url) {
+                Ok(server) => server.probe().await,
+                Err(status) => wire::VolumeProbe {
+                    error: status.message().to_owned(),
+                    ..Default::default()
+                },
+            }));
+        }
         let offers_tls = request.ask_tls && self.store.offers_tls(&volume).await;
         let looked = async {
             let is_new = matches!(&volume.url, VolumeUrl::Device(url) if url.id.is_none());
@@ -215,6 +227,14 @@ impl Broker for BrokerService {
             return Err(Status::invalid_argument(
                 "the volume ID may contain only letters, digits and `-`",
             ));
+        }
+        if let Some(url) = volume.url.session() {
+            let wanted = storage_disk::volume::Identity {
+                cluster_id: volume.cluster_id,
+                volume_uuid: request.volume_uuid,
+            };
+            let adopted = self.luns.session_server(&url)?.adopt(wanted, request.swaps);
+            return adopted.await.map(Response::new);
         }
         let adopted = self.store.adopt(&volume, &request.volume_uuid).await;
         let (adopted, volume_uuid) = adopted.map_err(to_status)?;

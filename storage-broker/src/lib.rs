@@ -6,8 +6,9 @@
 //! | `lease` | Binds the broker's writes to the node lease |
 //! | `opener` | Opens files for a single call |
 //! | `certify` | Tests whether a server enforces fencing |
+//! | `sessions` | Serves an SMB share or RBD pool |
 //! | `relay` | Forwards storage connections for nodes that cannot reach a server |
-//! | `luns` | Attaches the shared LUNs that `clusterd` lists |
+//! | `luns` | Attaches the LUNs, shares and pools that `clusterd` lists |
 //! | `offline` | Reads and checks a LUN without a cluster |
 //! | `images` | Fills and checksums unused disks |
 //! | `snapshots` | Reads, reverts and merges snapshots |
@@ -34,4 +35,5 @@ pub mod offline;
 mod opener;
 mod parse;
 pub mod relay;
+mod sessions;
 mod snapshots;

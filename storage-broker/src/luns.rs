@@ -1,10 +1,11 @@
-//! Runs a server for each shared LUN that `clusterd` lists, and gives the monitors of this host a way to it.
+//! Runs a server for each LUN, share and pool that `clusterd` lists, and gives the monitors of this host a way to it.
 
+mod accounts;
 mod adoption;
 mod ledger;
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,6 +27,7 @@ use uuid::Uuid;
 
 use self::ledger::{Calls, RemoteLedger};
 use crate::relay::{LunServers, Relay};
+use crate::sessions::Origin;
 
 /// Enough for the records of several LUNs with the most files.
 const UPDATE_BYTES_MAX: usize = 256 << 20;
@@ -35,8 +37,15 @@ pub(crate) struct Luns {
     /// The directory for lock files.
     directory: PathBuf,
     local: Relay,
-    attached: Mutex<BTreeMap<u64, Attached>>,
+    attached: Mutex<Volumes>,
     calls: Arc<Calls>,
+    origin: Origin,
+}
+
+#[derive(Default)]
+struct Volumes {
+    luns: BTreeMap<u64, Attached>,
+    accounts: accounts::Served,
 }
 
 struct Attached {
@@ -68,9 +77,14 @@ fn format(url: &LunUrl, cluster: &str, volume: &str) -> Result<Format, Status> {
 }
 
 impl Luns {
-    pub(crate) fn new(directory: PathBuf) -> Luns {
+    pub(crate) fn new(directory: PathBuf, source: Option<IpAddr>) -> Luns {
         let servers = LunServers::default();
+        // Cloned hosts share a machine ID, and the nodes of a development cluster a host name too.
+        let host = ["/etc/machine-id", "/proc/sys/kernel/hostname"].map(std::fs::read_to_string);
+        let place = format!("{:?}", (host.map(Result::ok), &directory, source));
+        let host_id = hex::encode(&proto::tls::sha256(place.as_bytes())[..16]);
         Luns {
+            origin: Origin { source, host_id },
             local: Relay::with_luns(Dialer::default(), servers.clone()),
             servers,
             directory,
@@ -97,17 +111,25 @@ impl Luns {
         stream: u64,
         update: wire::LunUpdate,
     ) -> Result<wire::LunRoutes, Status> {
-        let mut attached = self.attached.lock().await;
+        let mut volumes = self.attached.lock().await;
+        let Volumes {
+            luns: attached,
+            accounts,
+        } = &mut *volumes;
         if !self.calls.is_current(stream) {
             return Err(Status::aborted("a newer daemon has attached the LUNs"));
         }
-        let mut wanted = BTreeMap::new();
+        let (mut wanted, mut listed) = (BTreeMap::new(), Vec::new());
         for lun in update.luns {
             let is_fenced = lun
                 .volume
                 .as_ref()
                 .is_some_and(|it| it.fence_class == FenceClass::Reservation.as_str());
-            let volume = crate::parse::volume(lun.volume)?;
+            let volume = crate::parse::volume(lun.volume.clone())?;
+            if let Some(url) = volume.url.session() {
+                listed.push((url, lun));
+                continue;
+            }
             let url = volume
                 .url
                 .lun()
@@ -144,7 +166,7 @@ impl Luns {
                 .is_some_and(|(source, _)| *source == known.source);
             if !stays {
                 self.servers
-                    .0
+                    .luns
                     .locked()
                     .remove(&known.source.url.to_string());
             }
@@ -161,27 +183,38 @@ impl Luns {
                 !is_same
             });
         }
+        self.list_accounts(accounts, listed);
         self.calls.answer(update.answers);
-        let tickets = attached
-            .values()
-            .map(|it| (it.ticket, it.source.url.to_string()));
+        let route = self.admit(&volumes).await?;
+        let luns = volumes.luns.iter().map(|(id, it)| (*id, it.ticket));
+        let accounts = volumes.accounts.values();
+        let tickets = luns.chain(accounts.filter_map(|it| Some((it.listed?, it.ticket))));
+        let relays = tickets.filter_map(|(id, ticket)| Some((id, route(ticket)?)));
+        Ok(wire::LunRoutes {
+            relays: relays.collect(),
+        })
+    }
+
+    /// Admits the tickets of all volumes, and returns a function that gives the route for one.
+    async fn admit(
+        &self,
+        volumes: &Volumes,
+    ) -> Result<impl Fn(Ticket) -> Option<wire::Relay> + use<>, Status> {
+        let luns = volumes.luns.values();
+        let luns = luns.map(|it| (it.ticket, it.source.url.to_string()));
+        let accounts = volumes.accounts.iter();
+        let tickets = luns.chain(accounts.map(|(url, it)| (it.ticket, url.clone())));
         let offer = self
             .local
             .admit(tickets.collect(), Ipv4Addr::LOCALHOST.into(), 0..=0)
             .await;
         let offer = offer.map_err(|error| Status::unavailable(error.to_string()))?;
-        let relays = offer.iter().flat_map(|offer| {
-            attached.iter().map(|(id, known)| {
-                let relay = wire::Relay {
-                    address: format!("{}:{}", Ipv4Addr::LOCALHOST, offer.port),
-                    certificate: offer.certificate.clone(),
-                    ticket: hex::encode(known.ticket),
-                };
-                (*id, relay)
+        Ok(move |ticket| {
+            offer.as_ref().map(|offer| wire::Relay {
+                address: format!("{}:{}", Ipv4Addr::LOCALHOST, offer.port),
+                certificate: offer.certificate.clone(),
+                ticket: hex::encode(ticket),
             })
-        });
-        Ok(wire::LunRoutes {
-            relays: relays.collect(),
         })
     }
 
@@ -197,7 +230,7 @@ impl Luns {
         let server = LunServer::start(Arc::new(device), source.format, Arc::new(ledger));
         tracing::info!(volume = %VolumeUrl::from(source.url.clone()), "attaching a LUN");
         self.servers
-            .0
+            .luns
             .locked()
             .insert(source.url.to_string(), Arc::new(server));
         Attached {
@@ -217,6 +250,16 @@ pub(crate) fn service(luns: Arc<Luns>) -> LunsServer<LunService> {
 #[tonic::async_trait]
 impl luns_server::Luns for LunService {
     type AttachStream = UnboundedReceiverStream<Result<wire::LunMessage, Status>>;
+
+    async fn sign_in(
+        &self,
+        request: Request<wire::SignInRequest>,
+    ) -> Result<Response<wire::SignInReply>, Status> {
+        self.0
+            .sign_in(request.into_inner())
+            .await
+            .map(Response::new)
+    }
 
     async fn attach(
         &self,

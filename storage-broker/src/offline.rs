@@ -80,6 +80,14 @@ impl OfflineVolume {
         if let Some(url) = volume.url.lun() {
             return OfflineVolume::open_lun(volume, url).await;
         }
+        if volume.url.session().is_some() {
+            let advice = "its disks are ordinary files or images, so read them with smbclient or `rbd export`";
+            return Err(VolumeError::Io {
+                volume: volume.url.to_string(),
+                what: "export it without a cluster".into(),
+                source: std::io::Error::other(Failure::Invalid(advice.into())),
+            });
+        }
         let found = Store::new(Dialer::default()).probe(&volume).await?;
         Ok(OfflineVolume {
             has_cluster: found.identity.is_some(),
@@ -126,7 +134,10 @@ impl OfflineVolume {
 pub async fn listen(url: &LunUrl, server: LunServer) -> Result<(Relay, relay::Relay), VolumeError> {
     let failed = |error: &dyn std::fmt::Display| failed(url, "serve the LUN", error);
     let (servers, ticket): (_, Ticket) = (LunServers::default(), rand::random());
-    servers.0.locked().insert(url.to_string(), Arc::new(server));
+    servers
+        .luns
+        .locked()
+        .insert(url.to_string(), Arc::new(server));
     let listener = Relay::with_luns(Dialer::default(), servers);
     let admitted = listener.admit(
         [(ticket, url.to_string())].into(),

@@ -1,7 +1,7 @@
 //! Forwards storage connections for nodes that cannot reach a server: the server side of [`storage_disk::relay`].
 //!
 //! Each update replaces the list of admitted tickets and disconnects clients that are no longer on it. Nothing is stored: a
-//! restarted relay has a new certificate, which its clients must fetch. A ticket for a LUN leads to this broker's
+//! restarted relay has a new certificate, which its clients must fetch. A ticket for a LUN, share or pool leads to this broker's
 //! own server of it.
 
 use std::collections::HashMap;
@@ -20,11 +20,14 @@ use storage_disk::dialer::Dialer;
 use storage_disk::lun::wire;
 use storage_disk::relay::{ALPN, NAME, REQUEST_BYTES, TICKET_BYTES, Ticket};
 use storage_disk::tls::{Stream, provider};
+use storage_disk::volume::VolumeUrl;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional_with_sizes};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
 use tokio_rustls::{TlsAcceptor, TlsStream};
+
+use crate::sessions::SessionServer;
 
 /// The limit on relayed connections. A disk has one or two, and a node a few hundred disks.
 const CONNECTIONS_MAX: usize = 1024;
@@ -44,7 +47,7 @@ const KEEPALIVE: Duration = Duration::from_secs(15);
 /// The pause after a failed accept, which avoids spinning when descriptors run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Maps each valid ticket to the host of its volume's server, or to the address of a LUN.
+/// Maps each valid ticket to the host of its volume's server, or to the address of a volume that this broker serves.
 pub type Admitted = HashMap<Ticket, String>;
 
 /// The port and certificate that clients need to use the relay.
@@ -71,19 +74,24 @@ pub enum RelayServerError {
     Certificate(String),
 }
 
-/// The LUNs that this broker serves, by address. Clones share them.
+/// The volumes that this broker serves, by address. Clones share them.
 #[derive(Clone, Default)]
-pub(crate) struct LunServers(pub(crate) Arc<std::sync::Mutex<HashMap<String, Arc<LunServer>>>>);
+pub(crate) struct LunServers {
+    pub(crate) luns: ByAddress<LunServer>,
+    pub(crate) sessions: ByAddress<SessionServer>,
+}
+
+type ByAddress<T> = Arc<std::sync::Mutex<HashMap<String, Arc<T>>>>;
 
 impl LunServers {
     pub(crate) fn get(&self, url: &str) -> Option<Arc<LunServer>> {
-        self.0.locked().get(url).cloned()
+        self.luns.locked().get(url).cloned()
     }
 }
 
 impl std::fmt::Debug for LunServers {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_list().entries(self.0.locked().keys()).finish()
+        f.debug_list().entries(self.luns.locked().keys()).finish()
     }
 }
 
@@ -266,6 +274,11 @@ async fn forward(
                 drop(lun);
                 serving.await
             }
+            Server::Sessions(server, protocol) => {
+                let serving = server.serve(wire::transport(client, protocol));
+                drop(server);
+                serving.await
+            }
         }
     };
     tokio::select! {
@@ -277,6 +290,7 @@ async fn forward(
 enum Server {
     Remote(TcpStream),
     Lun(Arc<LunServer>, u16),
+    Sessions(Arc<SessionServer>, u16),
 }
 
 type Established = (Ticket, String, Stream, Server);
@@ -300,12 +314,14 @@ async fn establish(
     let port = u16::from_be_bytes([port[0], port[1]]);
     let host = admitted.borrow().get(&own).cloned();
     let connected = match &host {
-        // No host name has a slash.
-        Some(url) if url.contains('/') => match (luns.get(url), port) {
-            (Some(lun), wire::LOCAL | wire::REMOTE) => Ok(Server::Lun(lun, port)),
-            (Some(_), _) => Err("unknown protocol".to_owned()),
-            (None, _) => Err("its node has not attached the LUN".to_owned()),
-        },
+        Some(url) if url.parse::<VolumeUrl>().is_ok() => {
+            match (luns.get(url), luns.sessions.locked().get(url)) {
+                _ if ![wire::LOCAL, wire::REMOTE].contains(&port) => Err("unknown protocol".into()),
+                (Some(lun), _) => Ok(Server::Lun(lun, port)),
+                (_, Some(server)) => Ok(Server::Sessions(server.clone(), port)),
+                (None, None) => Err("its node has not attached the volume".to_owned()),
+            }
+        }
         Some(host) => dialer
             .connect_plain(host, port)
             .await

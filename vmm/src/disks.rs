@@ -69,8 +69,8 @@ impl VolumeFiles {
         let mut open = known.snapshot(path.parse()?, token);
         open.arrives = false;
         if let Some(ways) = ways {
-            // A LUN has no direct route, so a list without it is outdated.
-            let known = open.relay.take().filter(|_| open.volume.lun().is_some());
+            // A brokered volume has no direct route, so a list without it is outdated.
+            let known = open.relay.take().filter(|_| open.volume.is_brokered());
             open.relay = ways.get(&open.volume).cloned().or(known);
         }
         self.open_as(&open).await

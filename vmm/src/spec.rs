@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use cluster_model::FenceClass;
 use cluster_model::SnapshotKind;
 use cluster_model::ids::{SnapshotId, Token};
 use cluster_model::replicated::limits::{self, VmDimensions};
@@ -236,11 +237,11 @@ fn check_disk(file: &MachineFile, index: usize, disk: &MachineDisk) -> Result<Di
         .path
         .parse()
         .map_err(|error| field(name("path"), format!("{error}")))?;
-    let enforced = disk.fence_class == "gid-token";
-    if !enforced && !matches!(disk.fence_class.as_str(), "scsi-pr" | "time" | "none") {
+    let enforced = FenceClass::parse(&disk.fence_class).is_some_and(FenceClass::stores_tokens);
+    if FenceClass::parse(&disk.fence_class).is_none() {
         return Err(field(
             name("fence_class"),
-            "use gid-token, scsi-pr, time or none",
+            "use gid-token, smb-session, rbd-blocklist, scsi-pr, time or none",
         ));
     }
     if file.on_isolation == OnIsolation::RunUntilFenced && !enforced {

@@ -11,7 +11,7 @@ use anyhow::{Context, bail, ensure};
 use crate::build;
 
 /// The checked source directories. `cli` is exempt, because all of it is a boundary.
-const DAEMONS: [&str; 12] = [
+const DAEMONS: [&str; 14] = [
     "cluster-model/src",
     "migration-core/src",
     "migration-core/rdma/src",
@@ -21,6 +21,8 @@ const DAEMONS: [&str; 12] = [
     "storage-broker/lun-server/src",
     "storage-broker/nbd/src",
     "storage-broker/nfs-server/src",
+    "storage-broker/rbd/src",
+    "storage-broker/smb/src",
     "vmm/src",
     "clusterd/raft/src",
     "clusterd/src",
@@ -39,6 +41,7 @@ const EDGES: &[&str] = &[
     "clusterd/src/check/answer.rs",
     "clusterd/src/check/join.rs", // asks members about a host that wants to join
     "clusterd/src/check/node.rs", // asks the other nodes and the broker
+    "clusterd/src/host/accounts.rs", // describes accounts for the broker, and asks for their keys
     "clusterd/src/host/broker.rs",
     "clusterd/src/host/broker/",
     "clusterd/src/host/certify.rs", // requests fence tests
@@ -77,8 +80,10 @@ const EDGES: &[&str] = &[
     "storage-broker/src/images.rs", // RPCs that carry disk contents
     "storage-broker/src/luns.rs",
     "storage-broker/src/luns/",
-    "storage-broker/src/parse.rs",     // validates requests
-    "storage-broker/src/snapshots.rs", // RPCs that carry snapshot contents
+    "storage-broker/src/sessions.rs",        // takes an account
+    "storage-broker/src/sessions/volume.rs", // answers probes and adoptions
+    "storage-broker/src/parse.rs",           // validates requests
+    "storage-broker/src/snapshots.rs",       // RPCs that carry snapshot contents
 ];
 
 /// Other modules that may use generated types.
@@ -125,12 +130,13 @@ const CONFINED: [Confined; 5] = [
             "clusterd/src/watchdog_device.rs",               // watchdog ioctls
             "migration-core/rdma/src/verbs.rs",              // libibverbs, and all below it
             "storage-broker/lun-server/src/scsi.rs",         // SG_IO, below it
-            "vmm/src/confine/privileges.rs",                 // capabilities, descriptors
-            "vmm/src/tap.rs",                                // a tap's ioctls
-            "vmm/src/async_fd.rs",                           // descriptors that the runtime watches
-            "vmm/src/builtin/kvm.rs",                        // KVM's ioctls, and all below it
-            "vmm/src/builtin/memory.rs",                     // `madvise` on the guest's memory
-            "vmm/src/builtin/userfault.rs",                  // userfaultfd's system calls
+            "storage-broker/rbd/src/ffi.rs", // librados and librbd, and all below it
+            "vmm/src/confine/privileges.rs", // capabilities, descriptors
+            "vmm/src/tap.rs",                // a tap's ioctls
+            "vmm/src/async_fd.rs",           // descriptors that the runtime watches
+            "vmm/src/builtin/kvm.rs",        // KVM's ioctls, and all below it
+            "vmm/src/builtin/memory.rs",     // `madvise` on the guest's memory
+            "vmm/src/builtin/userfault.rs",  // userfaultfd's system calls
             "vmm/src/builtin/usermode.rs", // a guest's code on threads of this process, and all below it
         ],
     },
@@ -153,6 +159,7 @@ const CONFINED: [Confined; 5] = [
             "migration-core/src/net.rs",               // memory channels
             "proto/src/unix.rs",                       // to a socket of the same host
             "storage-broker/disk/src/dialer.rs",       // to storage
+            "storage-broker/smb/src/socket.rs",        // to SMB and Kerberos servers
             "vmm/src/passed_files.rs",                 // passes a monitor its taps
         ],
     },

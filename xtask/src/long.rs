@@ -39,6 +39,7 @@ struct Suite {
 #[rustfmt::skip]
 macro_rules! lifecycle {
     ($seed:literal) => { lifecycle!("lifecycle-", $seed, "", "on a real cluster") };
+    (servers $seed:literal) => { lifecycle!("lifecycle-", $seed, " --servers", "on a real cluster with Samba and Ceph") };
     (extended $seed:literal) => { lifecycle!("two-sites-", $seed, " --extended", "and disasters on two clusters") };
     ($name:literal, $seed:literal, $flag:literal, $scope:literal) => {
         Suite {
@@ -167,8 +168,8 @@ const SUITES: &[Suite] = &[
     lifecycle!(6),
     lifecycle!(7),
     lifecycle!(8),
-    lifecycle!(9),
-    lifecycle!(10),
+    lifecycle!(servers 9),
+    lifecycle!(servers 10),
     lifecycle!(extended 1),
     lifecycle!(extended 2),
     lifecycle!(extended 3),
@@ -296,6 +297,14 @@ const SUITES: &[Suite] = &[
         name: "redfish",
         description: "a lost node's host is switched off by Debian's `fence_redfish` (apt-get install fence-agents)",
         tasks: &["test --all --run-ignored only -E test(by_redfish)"],
+        figures: " run: ",
+    },
+    Suite {
+        name: "smb-rbd",
+        description: "QEMU guests on Samba and Ceph migrate and fail over; Kerberos against a Samba domain controller",
+        tasks: &[
+            "test --all --run-ignored only -E test(sessions::long::)|package(smb-store)|package(rbd-store)",
+        ],
         figures: " run: ",
     },
     Suite {

@@ -87,7 +87,7 @@ enum Task {
     },
     /// Compare the scheduler with a brute-force search in 100,000 small clusters.
     Oracle,
-    /// Model-check the ownership and cutover protocol: `--mutants`, `--deep`, `--reservations`, `--json`.
+    /// Model-check the ownership and cutover protocol: `--mutants`, `--deep`, `--reservations`, `--sessions`, `--json`.
     Model {
         /// Arguments for the model checker.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
@@ -104,7 +104,7 @@ enum Task {
         args: Vec<String>,
     },
     /// Compare a real cluster with a model along a random sequence of actions and faults (needs QEMU):
-    /// `--seed 7 --steps 500`, `--extended`, `--backups 400`, `--programs DIR`.
+    /// `--seed 7 --steps 500`, `--extended`, `--servers`, `--backups 400`, `--programs DIR`.
     Lifecycle {
         /// Test release builds, which need about half the CPU time.
         #[arg(long)]
@@ -126,10 +126,10 @@ enum Task {
     Attack,
     /// Test failure scenarios known from other cluster managers, through `clusterctl`.
     Field,
-    /// Run the storage conformance suite. NFS-Ganesha, loop devices and SCSI targets need root.
+    /// Run the storage conformance suite. NFS-Ganesha, Samba, Ceph, loop devices and SCSI targets need root.
     Fence {
         /// The kind of volume [default: all].
-        #[arg(value_parser = ["nfs", "dir", "dev", "lun"])]
+        #[arg(value_parser = ["nfs", "smb", "rbd", "dir", "dev", "lun"])]
         kind: Option<String>,
     },
     /// Run KVM tests in emulated AMD-V hosts with Debian's kernel (root, Debian; needs no /dev/kvm).

@@ -52,7 +52,7 @@ pub fn fence(kind: Option<&str>) -> anyhow::Result<()> {
         &format!("binary(broker) & test(/^conformance::(.*::)?{kind}[a-z_]*$/)"),
     ])?;
     match kind {
-        "nfs" | "dir" => Ok(()),
+        "nfs" | "smb" | "rbd" | "dir" => Ok(()),
         _ if !is_root() => {
             println!("{SKIPPED}: the SCSI targets need root");
             Ok(())
@@ -66,7 +66,7 @@ pub fn fence(kind: Option<&str>) -> anyhow::Result<()> {
 /// Runs the operator scenarios, including the slow ones.
 pub fn field() -> anyhow::Result<()> {
     // These have suites of their own.
-    let tests = "binary(field) & !test(/^(cloud_image|knfsd|compat|qemu)::/)";
+    let tests = "binary(field) & !test(/^(cloud_image|knfsd|compat|qemu|sessions)::/)";
     run_some(&["--run-ignored", "all", "-E", tests])
 }
 

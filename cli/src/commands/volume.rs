@@ -1,18 +1,20 @@
 //! `clusterctl volume`: manages storage volumes and their files.
 
+pub(super) mod credentials;
 mod set;
 pub(super) mod trash;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use clap::Subcommand;
+use clap::{ArgMatches, Args, FromArgMatches, Subcommand};
 use proto::admin::{
     FileState, TrashedFile, VolumeAddRequest, VolumeAddSharedRequest, VolumeCheckRequest,
     VolumeFile, VolumeFileLeaveRequest, VolumeFilesRequest, VolumeListRequest, VolumeRemoveRequest,
     VolumeShareRequest, VolumeView,
 };
 
+use self::credentials::CredentialArgs;
 use crate::Context;
 use crate::client::{CliError, Connection};
 use crate::output::{self, Format};
@@ -21,8 +23,8 @@ use crate::output::{self, Format};
 #[derive(Debug, Subcommand)]
 pub(crate) enum AllCommands {
     #[command(flatten)]
-    Released(Command),
-    /// Change a volume's address, after its server was renumbered or replaced by a copy.
+    Released(Released),
+    /// Change a volume's credentials, or its address after its server was renumbered or replaced.
     Set(set::Args),
     /// List, restore or permanently delete the disks in the trash.
     #[command(subcommand)]
@@ -32,10 +34,47 @@ pub(crate) enum AllCommands {
 impl AllCommands {
     pub(crate) async fn run(self, c: &Context) -> Result<ExitCode, CliError> {
         match self {
-            AllCommands::Released(command) => run(c, command).await,
+            AllCommands::Released(Released(command, credentials)) => {
+                run_with(c, command, &credentials).await
+            }
             AllCommands::Set(args) => set::run(c, args).await,
             AllCommands::Trash(command) => trash::run(c, command).await,
         }
+    }
+}
+
+/// A [`Command`], with the options that `add` has in addition to its public fields.
+#[derive(Debug)]
+pub(crate) struct Released(Command, CredentialArgs);
+
+impl FromArgMatches for Released {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Released, clap::Error> {
+        let credentials = matches
+            .subcommand_matches("add")
+            .map(CredentialArgs::from_arg_matches);
+        let credentials = credentials.transpose()?.unwrap_or_default();
+        Ok(Released(Command::from_arg_matches(matches)?, credentials))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        Released::from_arg_matches(matches).map(|new| *self = new)
+    }
+}
+
+impl Subcommand for Released {
+    fn augment_subcommands(volume: clap::Command) -> clap::Command {
+        Command::augment_subcommands(volume).mut_subcommands(|command| match command.get_name() {
+            "add" => CredentialArgs::augment_args(command),
+            _ => command,
+        })
+    }
+
+    fn augment_subcommands_for_update(volume: clap::Command) -> clap::Command {
+        Released::augment_subcommands(volume)
+    }
+
+    fn has_subcommand(name: &str) -> bool {
+        Command::has_subcommand(name)
     }
 }
 
@@ -47,13 +86,17 @@ pub enum Command {
     #[command(after_help = "\
 Examples:
   clusterctl volume add vol-a nfs://10.9.0.10/srv/baton
+  clusterctl volume add share smb://nas.example.com/vms --user baton
+  clusterctl volume add ceph rbd:vms --keyring ceph.client.baton.keyring
   clusterctl volume add san lun:/dev/disk/by-id/wwn-0x6001405f3a
   clusterctl volume add local-n1 dir:/srv/vm --nodes n1")]
     Add {
         /// The volume's name.
         name: String,
         /// The volume's location: `nfs://host[:port]/export[?mountport=N][&tls=require|off]`,
-        /// `host:/export`, `lun:/dev/disk/by-id/ID`, `dir:/path` or `dev:/dev/disk/by-id/ID`.
+        /// `host:/export`, `smb://server/share[/dir][?encrypt=require][&kdc=HOST]`, `\\server\share`,
+        /// `rbd:pool[/namespace][?mon=HOST,HOST]`, `lun:/dev/disk/by-id/ID`, `dir:/path` or
+        /// `dev:/dev/disk/by-id/ID`.
         ///
         /// A `lun:` volume is a blank iSCSI, Fibre Channel or SAS LUN that all nodes see under
         /// that path. Baton formats it, and stores many thin disks on it.
@@ -77,7 +120,7 @@ Examples:
         #[arg(long, value_name = "REMOTE")]
         shared_by: Option<String>,
     },
-    /// Let a paired cluster add an NFS volume, so that VMs move there without copying their disks.
+    /// Let a paired cluster add an NFS, SMB or RBD volume, so that VMs move there without copying their disks.
     ///
     /// The other cluster can then read and write every file on the volume.
     #[command(after_help = "\
@@ -122,7 +165,8 @@ Examples:
         #[arg(long)]
         orphans: bool,
     },
-    /// Retain an orphaned file for later use with `vm create --disk VOLUME:existing:FILE`.
+    /// Retain an orphaned file, or an existing RBD image or file on a share, for use with
+    /// `vm create --disk VOLUME:existing:FILE`.
     Adopt {
         /// The volume's name.
         volume: String,
@@ -206,6 +250,14 @@ fn print_fence(c: &Context, view: &VolumeView) -> Result<(), CliError> {
 }
 
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
+    run_with(c, command, &CredentialArgs::default()).await
+}
+
+async fn run_with(
+    c: &Context,
+    command: Command,
+    credentials: &CredentialArgs,
+) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     match command {
         Command::Add {
@@ -220,6 +272,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             let request = VolumeAddRequest {
                 change: c.change(),
                 name,
+                credentials: credentials.read(&url)?,
                 url,
                 nodes,
                 dry_run: false,
@@ -240,8 +293,13 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             let volumes = connection.api.volume_list(VolumeListRequest {}).await?;
             let mut volumes = volumes.into_inner().volumes.into_iter();
             let url = volumes.find(|it| it.name == name).unwrap_or_default().url;
+            let account = match url.split_once(':') {
+                Some(("smb", _)) => "\n  Add --keytab or --user for the same account as here.",
+                Some(("rbd", _)) => " --keyring FILE",
+                _ => "",
+            };
             let text = format!(
-                "✔ {name} is shared with {with}; there, run this with its name for this cluster as REMOTE:\n  clusterctl volume add {name} '{url}' --shared-by REMOTE"
+                "✔ {name} is shared with {with}; there, run this with its name for this cluster as REMOTE:\n  clusterctl volume add {name} '{url}' --shared-by REMOTE{account}"
             );
             let request = VolumeShareRequest {
                 change: c.change(),

@@ -237,7 +237,7 @@ impl ClusterState {
                 .volumes
                 .get(volume)
                 .is_some_and(|volume| volume.reaches(me)),
-            Command::Lun { volume, node, .. } => {
+            Command::Lun { volume, node, .. } | Command::SignedIn { volume, node, .. } => {
                 *node == me && self.volumes.get(volume).is_some_and(|it| it.reaches(me))
             }
             Command::Activated { vm, node, .. }
@@ -306,6 +306,7 @@ impl ClusterState {
             | Command::EndFailback { .. }
             | Command::AddVolume { .. }
             | Command::RelocateVolume { .. }
+            | Command::SetAccount { .. }
             | Command::RemoveVolume { .. }
             | Command::CertifyVolume { .. }
             | Command::CreateVm { .. }
@@ -386,11 +387,13 @@ impl ClusterState {
             | Command::EndFailback { .. }
             | Command::AddVolume { .. }
             | Command::RelocateVolume { .. }
+            | Command::SetAccount { .. }
             | Command::RemoveVolume { .. }
             | Command::CertifyVolume { .. }
             | Command::LeaveFile { .. }
             | Command::Trash(_)
             | Command::Lun { .. }
+            | Command::SignedIn { .. }
             | Command::FileGone { .. }
             | Command::VolumeMeasured { .. }
             | Command::StartVm { .. }
@@ -480,7 +483,7 @@ fn call_of(command: &Command) -> Option<Call> {
         Command::StartDrain { .. } => Some(Call::NodeDrain),
         Command::Uncordon { .. } => Some(Call::NodeUncordon),
         Command::AddVolume { .. } => Some(Call::VolumeAdd),
-        Command::RelocateVolume { .. } => Some(Call::VolumeSet),
+        Command::RelocateVolume { .. } | Command::SetAccount { .. } => Some(Call::VolumeSet),
         Command::RemoveVolume { .. } => Some(Call::VolumeRemove),
         Command::CertifyVolume { .. } => Some(Call::VolumeCheck),
         Command::CreateVm { .. } => Some(Call::VmCreate),
@@ -543,6 +546,7 @@ fn call_of(command: &Command) -> Option<Call> {
         | Command::SetAlert { .. }
         | Command::Recover { .. }
         | Command::Lun { .. }
+        | Command::SignedIn { .. }
         | Command::FileGone { .. }
         | Command::VolumeMeasured { .. }
         | Command::FoundTrust { .. }

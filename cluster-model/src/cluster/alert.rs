@@ -285,6 +285,9 @@ pub fn of_state(state: &ClusterState) -> Vec<AlertDescription> {
     for (kind, says) in of_hardware(state).into_iter().chain(of_schedules(state)) {
         say(kind, says);
     }
+    for refusal in (state.accounts.keys()).filter_map(|id| state.account_refusal(*id)) {
+        say("storage-refuses", worded(&refusal));
+    }
     if let Some(disarmed) = &state.scheduling.disarmed {
         let says = format!(
             "failover was disarmed by {}; to arm it: clusterctl ha arm",

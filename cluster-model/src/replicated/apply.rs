@@ -3,6 +3,7 @@
 //! The rules are deterministic and total: they read no clock and never fail or panic. A rejected command changes only
 //! the stored replies, so that a repeated request gets the same reply.
 
+mod accounts;
 mod alerts;
 mod audit;
 mod certification;

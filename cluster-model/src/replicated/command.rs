@@ -30,9 +30,9 @@ use crate::replicated::settings::Settings;
 use crate::replicated::state::migration_summary::MigrationSummary;
 use crate::replicated::state::recovery::RecoveryNode;
 use crate::replicated::state::{
-    Comparison, Desired, DiskSpec, FenceClass, HostKey, HotplugStep, ImageChange, MigrationCause,
-    MigrationOptions, Network, NodeFacts, NodeRole, PowerAction, Rule, SnapshotChange, VmChange,
-    VmSpec,
+    Account, Comparison, Desired, DiskSpec, FenceClass, HostKey, HotplugStep, ImageChange,
+    MigrationCause, MigrationOptions, Network, NodeFacts, NodeRole, PowerAction, Rule,
+    SnapshotChange, VmChange, VmSpec,
 };
 use crate::replicated::trust::{
     AuditContext, Authority, Issuing, Role, Root, Sha256, TrustedCluster,
@@ -319,6 +319,18 @@ pub enum Command {
         node: NodeId,
         key: HostKey,
         step: LunStep,
+    },
+    /// Sets or replaces the account of an SMB or RBD volume.
+    SetAccount {
+        volume: VolumeId,
+        account: Account,
+    },
+    /// Reports that the server has refused the account whose secret is under `key`, or accepts it again.
+    SignedIn {
+        volume: VolumeId,
+        node: NodeId,
+        key: String,
+        refusal: Option<String>,
     },
     /// Records that a leftover file has been deleted.
     FileGone {

@@ -25,8 +25,8 @@ pub use crate::feature_levels::{
     GUEST_TIMEOUTS, HARDWARE_REVISIONS, HOT_GUESTS, HOTPLUG, IDENTITY, IMAGES, IN_PLACE_MOVES,
     LARGE_MEMBERSHIP, LEVELS, LOSSLESS_RECOVERY, LUNS, Levels, MIGRATION_SUPPORT, OPERATIONS,
     PENDING_DISKS_FOLLOW, POST_COPY, REDIRECTS, REMOTES, RETAINED_EVENTS, REVISED_WORDING,
-    SCHEDULER, SNAPSHOT_MERGES, SNAPSHOTS, STORAGE_MOVES, TEMPORARY_SNAPSHOTS, TRANSPORTS, TRASH,
-    UNIQUE_FILE_NAMES, USED_TRANSPORTS, WATCHDOGS,
+    SCHEDULER, SNAPSHOT_MERGES, SNAPSHOTS, STORAGE_ACCOUNTS, STORAGE_MOVES, TEMPORARY_SNAPSHOTS,
+    TRANSPORTS, TRASH, UNIQUE_FILE_NAMES, USED_TRANSPORTS, WATCHDOGS,
 };
 use crate::replicated::command::Command;
 use crate::replicated::rejection::Rejection;
@@ -41,6 +41,9 @@ impl Command {
             // An older node could read the address, but would not create the LUN's record.
             Command::AddVolume { url, fence, .. } if Capabilities::of(url, *fence).is_brokered => {
                 LUNS.max(self.min_level())
+            }
+            Command::AddVolume { url, fence, .. } if Capabilities::of(url, *fence).has_account => {
+                STORAGE_ACCOUNTS.max(self.min_level())
             }
             _ => self.min_level(),
         }

@@ -3,6 +3,7 @@
 //! Only [`ClusterState::apply`] changes the state. Its timestamps (`at_ms`, milliseconds since the Unix epoch) come
 //! from commands, and no safety decision depends on them.
 
+mod accounts;
 mod advice;
 mod cpu_catalog;
 mod disks;
@@ -42,6 +43,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::accounts::{Account, AccountRecord, SignInMethod};
 pub use self::cpu_catalog::CpuCatalog;
 pub(crate) use self::cpu_catalog::{CatalogModel, FeatureMask};
 pub(crate) use self::disks::is_device;
@@ -130,6 +132,9 @@ pub struct ClusterState {
     /// The hosts, files and free space of each brokered volume.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub luns: BTreeMap<VolumeId, Arc<LunRecord>>,
+    /// The account of each SMB or RBD volume.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub accounts: BTreeMap<VolumeId, Arc<AccountRecord>>,
     pub vms: Vms,
     /// Migrations queued, under way, and the last ones that ended.
     pub migrations: BTreeMap<MigrationId, Migration>,

@@ -127,7 +127,7 @@ impl LunRecord {
 }
 
 impl ClusterState {
-    /// Whether a VM's monitor gets the route to a volume. A LUN's ticket opens all its files, and a monitor from before
+    /// Whether a VM's monitor gets the route to a volume. A broker's ticket opens all its files, and a monitor from before
     /// level 4 rejects a list that has one.
     pub fn may_know_route(&self, vm: VmId, volume: VolumeId) -> bool {
         let is_used = |vm: &Vm| {
@@ -142,6 +142,8 @@ impl ClusterState {
                 .any(|disk| disk.volume == volume)
                 || images.any(|image| image.volume == volume)
         };
-        !self.luns.contains_key(&volume) || self.vms.get(&vm).is_some_and(is_used)
+        let known = self.volumes.get(&volume);
+        let has_account = known.is_some_and(|it| it.capabilities().has_account);
+        !(has_account || self.luns.contains_key(&volume)) || self.vms.get(&vm).is_some_and(is_used)
     }
 }

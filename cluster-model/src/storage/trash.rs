@@ -3,7 +3,7 @@
 use crate::ids::{LogIndex, VolumeId};
 use crate::replicated::command::{Command, TrashCommand};
 use crate::replicated::state::trash::TRASH_FILES_MAX;
-use crate::replicated::state::{ClusterState, FenceClass, Leftover};
+use crate::replicated::state::{ClusterState, Leftover};
 
 /// Bounds the time that a file's age loses when the leader changes.
 const AGE_INTERVAL_S_MAX: u32 = 600;
@@ -58,6 +58,6 @@ pub fn to_fence(state: &ClusterState) -> impl Iterator<Item = &Leftover> {
     let files = state.trash().filter(|(_, trashed)| trashed.writer_lost);
     files.map(|(file, _)| file).filter(|file| {
         let volume = state.volumes.get(&file.volume);
-        volume.is_some_and(|it| it.fence == FenceClass::GidToken && !state.is_shared(it.id))
+        volume.is_some_and(|it| it.fence.stores_tokens() && !state.is_shared(it.id))
     })
 }

@@ -21,6 +21,7 @@ use super::access::visibility::Hidden;
 use super::error::invalid;
 use super::principal::Principal;
 use super::service::{AdminService, name, parse_change};
+use super::storage::credentials;
 use super::storage::volume_security::Security;
 use crate::lease::announcement;
 use crate::member::OldVolume;
@@ -69,8 +70,12 @@ impl AdminService {
         let takes_over = match request.takes_over_url.as_str() {
             "" => None,
             url => {
-                let security = Security::settle(url.to_owned(), &request.tls_ca)
+                let security = Security::settle(user_text::volume::url(url), &request.tls_ca)
                     .map_err(|error| invalid(error.to_string()))?;
+                if let Some(account) = credentials::parse(&security.url, request.credentials)? {
+                    let broker = self.backend.node()?.broker_without_cluster();
+                    credentials::sign_in(&broker, &security.url, &account, false).await?;
+                }
                 Some(OldVolume {
                     url: security.url,
                     tls_ca: security.authority.unwrap_or_default(),

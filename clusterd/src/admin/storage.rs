@@ -1,5 +1,6 @@
 //! API calls for volumes, images and disk contents.
 
+pub(super) mod credentials;
 pub(super) mod disk_parts;
 mod forwarding;
 pub(super) mod images;

@@ -450,7 +450,7 @@ impl Executor {
 
     /// Waits for the routes to this node's LUNs, or to those of one VM. A node that has just started lacks them.
     async fn await_luns(&self, vm: Option<VmId>) {
-        let luns = luns::of_node(&self.state, self.context.me.node).map(|(it, _)| it.id);
+        let luns = luns::of_node(&self.state, self.context.me.node).map(|it| it.id);
         let luns = luns.filter(|id| vm.is_none_or(|vm| self.state.may_know_route(vm, *id)));
         let relays = self.context.host.broker.relays();
         relays.await_luns(Vec::from_iter(luns)).await;

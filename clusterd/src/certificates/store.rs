@@ -1,5 +1,7 @@
 //! Stores this node's keys and certificates on disk, and builds its TLS configurations from them.
 
+mod account_keys;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -126,6 +128,8 @@ struct Inner {
     issuing: Mutex<Option<Arc<IssuingKey>>>,
     /// A key that this node created for a rotation, until the log activates it.
     next: Mutex<Option<Arc<IssuingKey>>>,
+    /// The keys to the secrets of storage accounts, oldest first.
+    account_keys: watch::Sender<Vec<account_keys::AccountKey>>,
     addresses: Mutex<AddressBook>,
     /// Set and replaced whenever the certificates change.
     outdated: Mutex<Arc<AtomicBool>>,
@@ -185,6 +189,7 @@ impl CertificateStore {
         }
         *keeper.inner.issuing.locked() = keeper.open_issuing(ISSUING)?.map(Arc::new);
         *keeper.inner.next.locked() = keeper.open_issuing(NEXT)?.map(Arc::new);
+        keeper.load_account_keys(&folder)?;
         Ok(keeper)
     }
 
@@ -259,6 +264,7 @@ impl CertificateStore {
                 current: watch::channel(None).0,
                 issuing: Mutex::default(),
                 next: Mutex::default(),
+                account_keys: Default::default(),
                 addresses: Mutex::default(),
                 outdated: Mutex::default(),
                 remotes: RemoteAnchors::default(),

@@ -121,8 +121,8 @@ pub async fn check(
     }
     findings.extend(fence_names(&me.config, &state));
     findings.extend(volumes);
-    let fenced = luns::of_node(&state, me.node).filter(|(it, _)| it.fence.is_enforced());
-    let devices = fenced.filter_map(|(volume, _)| {
+    let fenced = luns::of_node(&state, me.node).filter(|it| it.fence.is_enforced());
+    let devices = fenced.filter_map(|volume| {
         let lun = volume.url.parse::<VolumeUrl>().ok()?.lun()?;
         Some((volume.name.to_string(), lun.device.path))
     });

@@ -1,4 +1,5 @@
-//! Connects the broker's servers of shared LUNs to the Raft log: sends them each LUN's record, and proposes their steps.
+//! Connects the broker's servers of LUNs, shares and pools to the Raft log: sends them each volume's record or account,
+//! and proposes their steps.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,13 +9,15 @@ use cluster_model::storage::lun::{HostKey, LunRecord};
 use cluster_model::{ClusterState, Command, Incarnation, NodeId, NodeRole, Volume, VolumeId};
 use proto::broker::lun_message::Message;
 use proto::broker::luns_client::LunsClient;
-use proto::broker::{AttachedLun, LunAnswer, LunCall, LunUpdate};
+use proto::broker::{AttachedLun, LunAnswer, LunCall, LunUpdate, SignedIn};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
 
+use super::accounts;
 use super::broker::{self, Broker, BrokerError};
 use super::relays::Relays;
+use crate::certificates::CertificateStore;
 use crate::log::Log;
 
 /// The pause before the broker is started or attached again. Guests on LUNs wait meanwhile.
@@ -32,24 +35,25 @@ enum LinkError {
     Ended,
 }
 
-/// Lists the LUNs that this node attaches.
-pub(crate) fn of_node(
-    state: &ClusterState,
-    me: NodeId,
-) -> impl Iterator<Item = (&Volume, &Arc<LunRecord>)> {
+/// Lists the volumes that this node's broker serves.
+pub(crate) fn of_node(state: &ClusterState, me: NodeId) -> impl Iterator<Item = &Volume> {
     let runs_vms = state
         .nodes
         .get(&me)
         .is_some_and(|it| it.role != NodeRole::Witness);
-    let luns = state
-        .luns
-        .iter()
-        .filter_map(|(id, record)| Some((state.volumes.get(id)?, record)));
-    luns.filter(move |(volume, _)| runs_vms && volume.reaches(me))
+    let is_served = |it: &&Volume| state.luns.contains_key(&it.id) || it.capabilities().has_account;
+    let served = state.volumes.values().filter(is_served);
+    served.filter(move |volume| runs_vms && volume.reaches(me))
 }
 
 /// Keeps the LUNs attached until the task is dropped.
-pub(crate) async fn keep(me: NodeId, incarnation: Incarnation, log: Log, broker: Broker) {
+pub(crate) async fn keep(
+    me: NodeId,
+    incarnation: Incarnation,
+    log: Log,
+    broker: Broker,
+    keeper: CertificateStore,
+) {
     let mut states = log.raft.state();
     // The registration after a reboot tells the log that none of this node's keys has a write left.
     let is_registered = |state: &Arc<ClusterState>| {
@@ -72,11 +76,11 @@ pub(crate) async fn keep(me: NodeId, incarnation: Incarnation, log: Log, broker:
         }
         may_have_luns = false;
         broker.relays().detach_luns();
-        let Err(error) = link(me, &log, &broker).await;
+        let Err(error) = link(me, &log, &broker, &keeper).await;
         if std::mem::replace(&mut reported, error.to_string()) != reported
             && of_node(&log.state(), me).next().is_some()
         {
-            tracing::warn!(%error, "cannot keep the LUNs attached");
+            tracing::warn!(%error, "cannot keep the volumes attached");
         }
         tokio::time::sleep(RETRY_PAUSE).await;
     }
@@ -86,6 +90,7 @@ async fn link(
     me: NodeId,
     log: &Log,
     broker: &Broker,
+    keeper: &CertificateStore,
 ) -> Result<std::convert::Infallible, LinkError> {
     broker.ensure().await?;
     // The broker may have seen a newer record through an earlier daemon, and must never get an older one.
@@ -97,12 +102,15 @@ async fn link(
         .await?
         .into_inner();
     let (mut states, mut calls) = (log.raft.state(), JoinSet::new());
+    let mut keys = keeper.watch_account_keys();
     let (mut sent, mut answers) = (None, Vec::new());
     loop {
         let state = states.borrow_and_update().clone();
-        let now: Sent = of_node(&state, me)
-            .map(|(volume, record)| (volume.id, (describe(&state, volume), record.clone())))
-            .collect();
+        let described = of_node(&state, me).map(|volume| {
+            let record = state.luns.get(&volume.id).cloned().unwrap_or_default();
+            (volume.id, (describe(&state, volume, me, keeper), record))
+        });
+        let now: Sent = described.collect();
         if let Some(luns) = changes(sent.as_ref(), &now, !answers.is_empty()) {
             let answers = std::mem::take(&mut answers);
             let update = LunUpdate {
@@ -115,6 +123,7 @@ async fn link(
         }
         tokio::select! {
             changed = states.changed() => changed.map_err(|_| LinkError::Ended)?,
+            Ok(()) = keys.changed() => {}
             Some(Ok(answer)) = calls.join_next() => answers.push(answer),
             message = messages.message() => match message?.ok_or(LinkError::Ended)?.message {
                 Some(Message::Call(call)) => drop(calls.spawn(answer(me, log.clone(), call))),
@@ -122,6 +131,7 @@ async fn link(
                     let routes = routes.relays.into_iter();
                     broker.relays().attach_luns(routes.map(|(id, relay)| (VolumeId(id), relay)).collect());
                 }
+                Some(Message::SignedIn(verdict)) => drop(tokio::spawn(report(me, log.clone(), verdict))),
                 None => {}
             },
         }
@@ -131,13 +141,35 @@ async fn link(
 /// Each LUN's description and record.
 type Sent = BTreeMap<VolumeId, (AttachedLun, Arc<LunRecord>)>;
 
-fn describe(state: &ClusterState, volume: &Volume) -> AttachedLun {
+fn describe(
+    state: &ClusterState,
+    volume: &Volume,
+    me: NodeId,
+    keeper: &CertificateStore,
+) -> AttachedLun {
+    let known = state.accounts.get(&volume.id);
     AttachedLun {
         id: volume.id.0,
         volume: Some(broker::volume(state, volume, &Relays::default())),
         volume_uuid: volume.uuid.clone(),
         settle_ms: volume.late_write_ms(&state.settings),
         record: Default::default(),
+        account: known.map(|it| accounts::open(keeper, &it.account)),
+        is_refused: known.is_some_and(|it| it.refusal.is_some()),
+        suspension: known.and_then(|it| it.suspension(me)).map(str::to_owned),
+    }
+}
+
+/// The broker repeats a verdict that has not reached the log.
+async fn report(me: NodeId, log: Log, verdict: SignedIn) {
+    let command = Command::SignedIn {
+        volume: VolumeId(verdict.volume),
+        node: me,
+        key: verdict.key,
+        refusal: verdict.refusal,
+    };
+    if let Err(error) = log.propose_own(command).await {
+        tracing::debug!(%error, "cannot record the result of a sign-in");
     }
 }
 

@@ -108,6 +108,33 @@ impl VolumeFiles {
         Ok(VolumeFiles::on(broker, volume))
     }
 
+    /// The files of another cluster's SMB share or RBD pool, accessed with one of this cluster's accounts.
+    pub(crate) async fn foreign_as(
+        broker: &Broker,
+        url: &str,
+        account: wire::Account,
+    ) -> io::Result<VolumeFiles> {
+        let request = wire::SignInRequest {
+            url: url.to_owned(),
+            account: Some(account),
+            writes: false,
+        };
+        let reply = broker.sign_in(request).await.map_err(io::Error::other)?;
+        let probe = reply.probe.unwrap_or_default();
+        if probe.owner_cluster_id.is_empty() {
+            return Err(io::Error::other(format!(
+                "{url} is not a volume of any cluster"
+            )));
+        }
+        let volume = wire::Volume {
+            url: url.to_owned(),
+            cluster_id: probe.owner_cluster_id,
+            relay: reply.relay,
+            ..Default::default()
+        };
+        Ok(VolumeFiles::on(broker, volume))
+    }
+
     fn file(&self, path: &str) -> wire::File {
         wire::File {
             volume: Some(self.volume.clone()),

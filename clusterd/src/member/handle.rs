@@ -22,6 +22,7 @@ use super::deferred_service::DeferredService;
 use crate::certificates::CertificateStore;
 use crate::clock::Clock;
 use crate::config::Config;
+use crate::host::broker::Broker;
 use crate::host::monitors::Monitor;
 use crate::lease::report::Reports;
 use crate::log::{CommandError, Log};
@@ -68,6 +69,16 @@ pub(crate) struct Shared {
 }
 
 impl NodeHandle {
+    /// Returns a client of this host's storage broker, for use before the node is a member.
+    pub(crate) fn broker_without_cluster(&self) -> Broker {
+        let config = &self.shared.config;
+        Broker::new(
+            config.broker.clone(),
+            &config.data_dir,
+            config.storage_source(),
+        )
+    }
+
     /// The unused sign-in links of this node's web console.
     pub(crate) fn sign_in_links(&self) -> &web::SignInLinks {
         &self.shared.sign_in_links

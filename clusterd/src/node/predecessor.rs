@@ -4,7 +4,6 @@ use cluster_model::{Command, Name};
 use proto::broker::{ProbeVolumeRequest, VolumeProbe};
 
 use super::takeover;
-use crate::host::broker::Broker;
 use crate::member::{BeginError, NodeHandle, OldVolume};
 use crate::option_types::BROKER_UIDS;
 
@@ -101,16 +100,11 @@ impl NodeHandle {
 
     /// Probes a volume of the lost cluster.
     pub(super) async fn predecessor(&self, old: &OldVolume) -> Result<Predecessor, BeginError> {
-        let config = &self.shared.config;
         let failed = |why: String| BeginError::Predecessor {
             url: old.url.clone(),
             why,
         };
-        let broker = Broker::new(
-            config.broker.clone(),
-            &config.data_dir,
-            config.storage_source(),
-        );
+        let broker = self.broker_without_cluster();
         let request = ProbeVolumeRequest {
             url: old.url.clone(),
             cluster_id: "unknown".into(),

@@ -22,7 +22,7 @@ use crate::host::monitors::Monitors;
 use crate::host::reserved_ports::ReservedPorts;
 use crate::host::san::San;
 use crate::host::watchdog::{self, Watchdog};
-use crate::host::{Host, leftovers, logs, luns, storage_paths, trash, volumes};
+use crate::host::{Host, accounts, leftovers, logs, luns, storage_paths, trash, volumes};
 use crate::identity::Identity;
 use crate::lease::heartbeat;
 use crate::lease::leader::{self, Leader};
@@ -347,6 +347,13 @@ impl NodeHandle {
             me.incarnation,
             log.clone(),
             host.broker.clone(),
+            member.keeper.clone(),
+        ));
+        self.spawn(accounts::fetch_keys(
+            me.node,
+            log.clone(),
+            member.keeper.clone(),
+            dialer.clone(),
         ));
         self.spawn(storage_paths::keep(
             me.node,

@@ -10,6 +10,7 @@ use vm_backup::Directory;
 
 use super::Fault;
 use super::attempt::files_of;
+use crate::host::accounts;
 use crate::host::volume_files::{Chunks, VolumeFiles};
 use crate::member::Member;
 
@@ -29,7 +30,11 @@ pub(crate) async fn files(member: &Member, repository: &Repository) -> Result<Vo
     match repository {
         Repository::Volume(volume) => files_of(member, *volume),
         Repository::Foreign { url, .. } => {
-            Ok(VolumeFiles::foreign(&member.host.broker, &member.state(), url).await?)
+            let (broker, state) = (&member.host.broker, member.state());
+            Ok(match accounts::for_address(&state, &member.keeper, url)? {
+                Some(account) => VolumeFiles::foreign_as(broker, url, account).await?,
+                None => VolumeFiles::foreign(broker, &state, url).await?,
+            })
         }
     }
 }

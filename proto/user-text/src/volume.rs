@@ -1,18 +1,36 @@
-//! Converts an NFS location as `mount` and `/etc/fstab` write it to a volume URL.
+//! Converts a location as `mount`, `/etc/fstab` and Windows write it to a volume URL.
 
-/// Rewrites `server:/export` and `nfs://server:/export` as `nfs://server/export`. Other text stays as it is, for the
-/// URL parser to judge.
+/// Rewrites `server:/export` and `nfs://server:/export` as `nfs://server/export`, and `\\server\share` and
+/// `//server/share` as `smb://server/share`. Other text stays as it is, for the URL parser to judge.
 pub fn url(text: &str) -> String {
+    if let Some(share) = smb_share(text) {
+        return format!("smb://{share}");
+    }
     let rest = text.strip_prefix("nfs://");
     let Some((host, export)) = rest.unwrap_or(text).split_once(":/") else {
         return text.to_owned();
     };
-    let is_scheme =
-        rest.is_none() && ["dir", "dev", "lun", "nfs"].contains(&host.to_lowercase().as_str());
+    let is_scheme = rest.is_none()
+        && ["dir", "dev", "lun", "nfs", "rbd", "smb"].contains(&host.to_lowercase().as_str());
     if is_scheme || export.starts_with('/') || !is_host(host) {
         return text.to_owned();
     }
     format!("nfs://{host}/{export}")
+}
+
+fn smb_share(text: &str) -> Option<String> {
+    let text = text.trim().trim_matches('"');
+    // A shell turns the two leading backslashes into one.
+    if text.starts_with('\\') {
+        return Some(
+            text.trim_start_matches('\\')
+                .replace('\\', "/")
+                .replace('%', "%25"),
+        );
+    }
+    let (scheme, rest) = text.split_once("//")?;
+    let is_smb = ["", "smb:", "cifs:"].contains(&scheme.to_lowercase().as_str());
+    is_smb.then(|| rest.to_owned())
 }
 
 fn is_host(text: &str) -> bool {
@@ -36,6 +54,11 @@ mod tests {
             ("10.0.0.5:/", "nfs://10.0.0.5/"),
             ("[fd00::5]:/vm?tls=off", "nfs://[fd00::5]/vm?tls=off"),
             ("nfs://nas:/srv", "nfs://nas/srv"),
+            (r"\\nas\vms\100%", "smb://nas/vms/100%25"),
+            (r"\nas\vms", "smb://nas/vms"),
+            (r#""\\nas\My VMs" "#, "smb://nas/My VMs"),
+            ("//nas/vms", "smb://nas/vms"),
+            ("CIFS://nas/vms", "smb://nas/vms"),
         ] {
             assert_eq!(url(text), expected);
         }

@@ -1,4 +1,4 @@
-//! The [`Disk`] trait for a monitor's I/O: on NFS under the VM's fencing token, on a LUN, in a directory or on a device.
+//! The [`Disk`] trait for a monitor's I/O: on NFS under the VM's fencing token, through a broker, in a directory or on a device.
 //!
 //! ```text
 //!                    hold                     refused · writes in doubt · verifier changed
@@ -107,7 +107,7 @@ impl DiskSpec {
     }
 }
 
-/// The relay through which each volume's server is reached, or the broker that serves each LUN. Other volumes are
+/// The relay through which each volume's server is reached, or the broker that serves it. Other volumes are
 /// reached directly.
 pub type StorageRoutes = HashMap<VolumeUrl, Relay>;
 
@@ -145,7 +145,7 @@ pub enum RekeyReason {
     /// The server rejects the token or the file handle.
     #[error("the server rejected the fencing token: {status}")]
     Refused { status: Status },
-    #[error("the connection was lost with WRITEs in flight: {why}")]
+    #[error("the connection was lost after WRITEs: {why}")]
     ConnectionLost { why: String },
     /// The server restarted after accepting data that it had not committed.
     #[error("the server's write verifier changed: it may have lost uncommitted data")]
@@ -336,7 +336,7 @@ pub trait Disk: Send + Sync + fmt::Debug {
 /// migration's destination opens disks before it owns them.
 pub async fn open_disk(spec: &DiskSpec, dialer: &Dialer) -> Result<Arc<dyn Disk>, OpenError> {
     match &spec.volume {
-        volume if volume.lun().is_some() => {
+        volume if volume.is_brokered() => {
             Ok(Arc::new(BrokeredDisk::open(spec, dialer, false).await?))
         }
         VolumeUrl::Nfs(url) => {
@@ -354,9 +354,9 @@ pub async fn open_disk_beside_owner(
     spec: &DiskSpec,
     dialer: &Dialer,
 ) -> Result<Arc<dyn Disk>, OpenError> {
-    match spec.volume.lun() {
-        Some(_) => Ok(Arc::new(BrokeredDisk::open(spec, dialer, true).await?)),
-        None => open_disk(spec, dialer).await,
+    match spec.volume.is_brokered() {
+        true => Ok(Arc::new(BrokeredDisk::open(spec, dialer, true).await?)),
+        false => open_disk(spec, dialer).await,
     }
 }
 

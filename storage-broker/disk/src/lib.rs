@@ -2,13 +2,13 @@
 //!
 //! | Module | Purpose |
 //! |---|---|
-//! | `volume` | `nfs://…`, `lun:…`, `dir:…` and `dev:…` addresses, the identity file, disk paths |
+//! | `volume` | Volume addresses, the identity file, disk paths |
 //! | `latency` | Recent WRITE latencies |
 //! | `xdr` | Bounded XDR decoding |
 //! | `device` | Whole block devices: identity, exclusive access, direct I/O |
 //! | `tls` | RPC-with-TLS: probe, handshake, trust |
 //! | `relay` | Reaches a server through another node |
-//! | `lun` | The protocol of a broker that serves a shared LUN |
+//! | `lun` | The protocol of a broker that serves a shared LUN, an SMB share or an RBD pool |
 //! | `dialer` | The only module that connects to storage servers |
 //! | `nfs` | A pipelined NFSv3 client: record marking, calls, MOUNT |
 //! | `fence` | Claims files for a fencing token and verifies them |

@@ -207,7 +207,7 @@ impl Store {
 
     fn open(&self, volume: &VolumeRef) -> Arc<dyn Volume> {
         match &volume.url {
-            url if url.lun().is_some() => Arc::new(lun::LunVolume::new(volume, &self.dialer)),
+            url if url.is_brokered() => Arc::new(lun::LunVolume::new(volume, &self.dialer)),
             VolumeUrl::Dir(directory) => {
                 Arc::new(dir::DirVolume::new(directory.clone(), volume.clone()))
             }

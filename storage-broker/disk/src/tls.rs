@@ -135,6 +135,7 @@ impl ClientTls {
             },
             VolumeUrl::Dir(_) | VolumeUrl::Device(_) if authority.is_empty() => return Ok(None),
             VolumeUrl::Dir(_) => "that is a directory",
+            _ if url.session().is_some() => "that is not an NFS volume",
             VolumeUrl::Device(_) => "that is a device",
         };
         Err(ClientTlsError::Pointless { why })

@@ -1,6 +1,7 @@
 //! Volume addresses, the identity file that ties a volume to a cluster, and disk paths.
 
 mod lun_url;
+mod session_url;
 
 use std::fmt;
 use std::path::PathBuf;
@@ -9,6 +10,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 pub use self::lun_url::LunUrl;
+pub use self::session_url::{RbdUrl, SessionUrl, SmbUrl};
 
 /// The default NFS port.
 pub const NFS_PORT: u16 = 2049;
@@ -31,7 +33,7 @@ pub enum VolumeUrl {
     Dir(PathBuf),
     /// A whole block device of this host: a local disk, or one of a SAN that several nodes see.
     ///
-    /// A shared LUN is a block device too. Check [`VolumeUrl::lun`] first, because its `path` here is not a file name.
+    /// Check [`VolumeUrl::is_brokered`] first, because the `path` of such a volume is not a file name.
     Device(DeviceUrl),
 }
 
@@ -96,7 +98,7 @@ impl NfsUrl {
 /// An invalid volume address.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "`{text}` is not a volume address: {problem}; use nfs://HOST[:PORT]/EXPORT[?mountport=PORT][&tls=require], lun:/dev/PATH, dir:/PATH or dev:/dev/PATH"
+    "`{text}` is not a volume address: {problem}; use nfs://HOST[:PORT]/EXPORT[?mountport=PORT][&tls=require], smb://SERVER/SHARE, rbd:POOL, lun:/dev/PATH, dir:/PATH or dev:/dev/PATH"
 )]
 pub struct VolumeUrlError {
     /// The input, truncated for display.
@@ -108,6 +110,10 @@ impl FromStr for VolumeUrl {
     type Err = VolumeUrlError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
+        if let Some(text) = session_url::redact(text) {
+            let problem = UrlProblem::Credentials.to_string();
+            return Err(VolumeUrlError { text, problem });
+        }
         parse(text).map_err(|problem| VolumeUrlError {
             text: text.chars().take(100).collect(),
             problem: problem.to_string(),
@@ -126,8 +132,18 @@ enum UrlProblem {
     RelativeDirectory,
     #[error("the directory's path must not contain `..`")]
     ParentInDirectory,
-    #[error("it must begin with `nfs://`, `lun:`, `dir:` or `dev:`")]
+    #[error("it must begin with `nfs://`, `smb://`, `rbd:`, `lun:`, `dir:` or `dev:`")]
     Scheme,
+    #[error("it must not contain credentials, which belong in --user and its companion options")]
+    Credentials,
+    #[error("the share after the server is missing")]
+    NoShare,
+    #[error("`{0}` is not the name of a share or directory")]
+    SmbName(String),
+    #[error("a pool and its namespace need names of letters, digits, `-`, `.` and `_`")]
+    PoolName,
+    #[error("it has an unknown option (known: {0})")]
+    SessionOption(&'static str),
     #[error("the export path after the host is missing")]
     NoExport,
     #[error("the export must not contain `..`")]
@@ -179,6 +195,9 @@ fn parse(text: &str) -> Result<VolumeUrl, UrlProblem> {
             return Err(UrlProblem::ParentInDirectory);
         }
         return Ok(VolumeUrl::Dir(path));
+    }
+    if let Some(url) = session_url::parse(text) {
+        return url.map(VolumeUrl::from);
     }
     if let Some(lun) = lun_url::parse(text) {
         return lun.map(VolumeUrl::from);
@@ -315,6 +334,9 @@ impl fmt::Display for VolumeUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some(lun) = self.lun() {
             return lun.fmt(f);
+        }
+        if let Some(url) = self.session() {
+            return url.fmt(f);
         }
         match self {
             VolumeUrl::Nfs(url) => url.fmt(f),

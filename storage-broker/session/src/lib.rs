@@ -84,7 +84,10 @@ pub struct FileInfo {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NewFile {
     /// A sparse disk that reads as zeroes.
-    Disk { size_bytes: u64, token: u32 },
+    Disk {
+        size_bytes: u64,
+        token: u32,
+    },
     Private,
 }
 
@@ -159,6 +162,7 @@ pub trait File: Send + Sync {
     /// Makes a range read as zeroes, and frees its space if the storage can.
     async fn zero(&self, offset: u64, length: u64) -> Result<()>;
 
+    /// If this fails, or the flush within another method does, the session ends: the server may have dropped the data.
     async fn flush(&self) -> Result<()>;
 
     /// Durably extends the disk. It never shortens it.

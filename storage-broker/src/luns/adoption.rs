@@ -67,6 +67,7 @@ impl Luns {
             .attached
             .lock()
             .await
+            .luns
             .values()
             .find(|it| it.source.url == url)
             .map(|it| it.source.format);

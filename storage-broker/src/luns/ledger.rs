@@ -44,6 +44,14 @@ impl Calls {
         }
     }
 
+    /// Sends a message that needs no answer, if a daemon is connected.
+    pub(super) fn send(&self, message: Message) {
+        if let Some(messages) = &self.0.locked().messages {
+            let message = Some(message);
+            let _ = messages.send(Ok(wire::LunMessage { message }));
+        }
+    }
+
     pub(super) fn is_current(&self, stream: u64) -> bool {
         self.0.locked().stream == stream
     }

@@ -6,6 +6,7 @@
 mod cases;
 mod link;
 mod luns;
+mod sessions;
 
 use std::path::PathBuf;
 
@@ -42,6 +43,11 @@ trait Fixture {
 
     /// Whether an old token is refused even without a fence, as long as the hosts cooperate.
     fn checks_tokens(&self) -> bool {
+        false
+    }
+
+    /// Whether a disk that loses its connection needs a new token, even with no write in doubt.
+    fn has_sessions(&self) -> bool {
         false
     }
 

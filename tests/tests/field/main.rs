@@ -35,6 +35,7 @@ mod redirection;
 mod remotes;
 mod requests;
 mod scheduling;
+mod sessions;
 mod site_changes;
 mod snapshot_merges;
 mod snapshots;

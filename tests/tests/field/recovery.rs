@@ -227,6 +227,20 @@ pub(super) async fn start_successor_on(
     cluster: &mut TestCluster,
     url: String,
 ) -> anyhow::Result<()> {
+    start_successor_with(cluster, url, "").await
+}
+
+/// Like [`start_successor_on`], for a volume that needs credentials.
+pub(super) async fn start_successor_with(
+    cluster: &mut TestCluster,
+    url: String,
+    credentials: &str,
+) -> anyhow::Result<()> {
+    let location = Vec::from_iter(
+        [url.as_str()]
+            .into_iter()
+            .chain(credentials.split_whitespace()),
+    );
     for at in 0..cluster.local.nodes.len() {
         cluster.local.kill_node(at);
         std::fs::remove_dir_all(&cluster.local.nodes[at].folder)?;
@@ -245,12 +259,12 @@ pub(super) async fn start_successor_on(
         strange.refuses_with(&["never belonged to a cluster"]),
         "{strange:?}"
     );
-    let init = [&["-y", "-o", "json"][..], &init[..], &[url.as_str()]].concat();
+    let init = [&["-y", "-o", "json"][..], &init[..], &location].concat();
     let made = cluster.ctl_at("n1", &init).await?.ended(0)?.json()?;
     let token = made["access_token"].as_str().context("an access token")?;
     cluster.local.access_token = Some(Secret::from_text(token));
     cluster
-        .ctl(&["volume", "add", "vol-a", &url])
+        .ctl(&[&["volume", "add", "vol-a"][..], &location].concat())
         .await?
         .ended(0)?;
     Ok(())

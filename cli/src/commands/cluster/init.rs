@@ -10,6 +10,7 @@ use proto::admin::{
 
 use crate::Context;
 use crate::client::{CliError, Connection};
+use crate::commands::volume::credentials::CredentialArgs;
 use crate::commands::volume::read_authority;
 use crate::output::{self, Format};
 
@@ -35,6 +36,8 @@ pub struct Args {
     /// A PEM file with the CA certificate for the server of the --takes-over volume.
     #[arg(long, value_name = "FILE", requires = "takes_over")]
     tls_ca: Option<PathBuf>,
+    #[command(flatten)]
+    credentials: CredentialArgs,
 }
 
 pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
@@ -60,6 +63,10 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
         loopback: args.loopback,
         takes_over_url: args.takes_over.clone().unwrap_or_default(),
         tls_ca: tls_ca.unwrap_or_default(),
+        credentials: args
+            .takes_over
+            .as_ref()
+            .map_or(Ok(None), |url| args.credentials.read(url))?,
     };
     let reply = connection.api.cluster_init(request).await?.into_inner();
     match c.output {

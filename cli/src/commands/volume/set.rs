@@ -1,10 +1,11 @@
-//! `clusterctl volume set`: changes a volume's address.
+//! `clusterctl volume set`: changes a volume's address or credentials.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use proto::admin::VolumeSetRequest;
 
+use super::credentials::CredentialArgs;
 use super::{print_fence, read_authority};
 use crate::Context;
 use crate::client::CliError;
@@ -12,20 +13,23 @@ use crate::client::CliError;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  clusterctl volume set vol-a --url nfs://10.9.0.11/srv/baton")]
+  clusterctl volume set vol-a --url nfs://10.9.0.11/srv/baton
+  clusterctl volume set share --keytab baton.keytab")]
 pub(crate) struct Args {
-    /// The volume's name. Its VMs must be stopped.
+    /// The volume's name.
     name: String,
-    /// The new location, in the format of `volume add`.
-    #[arg(long)]
-    url: String,
+    /// The new location, in the format of `volume add`. The volume's VMs must be stopped.
+    #[arg(long, required_unless_present_any = ["user", "keytab", "keyring"])]
+    url: Option<String>,
     /// Require TLS, and verify the server against the CA certificates in this PEM file. Default: the
     /// current ones, unless the URL has `tls=off`.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", requires = "url")]
     tls_ca: Option<PathBuf>,
     /// Send one unencrypted MOUNT request, as for `volume add`.
-    #[arg(long)]
+    #[arg(long, requires = "url")]
     mount_in_clear: bool,
+    #[command(flatten)]
+    credentials: CredentialArgs,
 }
 
 pub(super) async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
@@ -33,7 +37,11 @@ pub(super) async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
     let request = VolumeSetRequest {
         change: c.change(),
         name: args.name,
-        url: args.url,
+        // Only an SMB share takes a user without a file.
+        credentials: args
+            .credentials
+            .read(args.url.as_deref().unwrap_or("smb:"))?,
+        url: args.url.unwrap_or_default(),
         tls_ca: tls_ca.unwrap_or_default(),
         mount_in_clear: args.mount_in_clear,
     };

@@ -138,7 +138,7 @@ fn rule(command: &Command) -> Rule {
             TrashCommand::Reclaim { .. } => Rule::Own,
             TrashCommand::Age { .. } => Rule::Never,
         },
-        Command::Lun { .. } => Rule::Own,
+        Command::Lun { .. } | Command::SignedIn { .. } => Rule::Own,
         Command::Operation(_) => Rule::Machine(Role::Operator),
         Command::AbortMigration { .. } => Rule::OwnOrMachine(Role::Operator),
         Command::Snapshot { change, .. } => match change {
@@ -188,6 +188,7 @@ fn rule(command: &Command) -> Rule {
         | Command::RenameNode { .. }
         | Command::AddVolume { .. }
         | Command::RelocateVolume { .. }
+        | Command::SetAccount { .. }
         | Command::RemoveVolume { .. }
         | Command::LeaveFile { .. }
         | Command::SetSettings { .. }

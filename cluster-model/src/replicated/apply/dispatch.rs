@@ -150,6 +150,13 @@ impl ClusterState {
                 key,
                 step,
             } => self.apply_lun(entry, (*volume, *node), *key, step),
+            Command::SetAccount { volume, account } => self.set_account(entry, *volume, account),
+            Command::SignedIn {
+                volume,
+                node,
+                key,
+                refusal,
+            } => self.record_sign_in(entry, (*volume, *node), key, refusal.as_deref()),
             Command::Trash(command) => self.apply_trash(entry, command),
             Command::LeaveFile {
                 volume,

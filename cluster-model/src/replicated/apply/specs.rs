@@ -6,9 +6,9 @@ use crate::replicated::limits::{self, NVRAM_BYTES, VLANS};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::rules::{placement, qemu};
 use crate::replicated::state::{
-    Boot, Bus, ClusterState, DEVICE_DISK, Definition, Disk, DiskSource, DiskSpec, FenceClass,
-    HardwareRevision, ImageKind, Key, Leftover, NicModel, NicSpec, OnIsolation, QemuConfig, Vm,
-    VmSpec, Volume, own_file,
+    Boot, Bus, ClusterState, DEVICE_DISK, Definition, Disk, DiskSource, DiskSpec, HardwareRevision,
+    ImageKind, Key, Leftover, NicModel, NicSpec, OnIsolation, QemuConfig, Vm, VmSpec, Volume,
+    own_file,
 };
 use crate::replicated::trust::TAGS_MAX;
 use crate::text::text;
@@ -168,7 +168,7 @@ impl ClusterState {
             let needs_fence = vm
                 .specs()
                 .any(|it| it.on_isolation == OnIsolation::RunUntilFenced);
-            if needs_fence && volume.fence != FenceClass::GidToken {
+            if needs_fence && !volume.fence.stores_tokens() {
                 let problem = text!(ArrivalNeedsFencing, volume = volume.name);
                 return bad("on_isolation", problem);
             }
@@ -338,7 +338,7 @@ impl ClusterState {
                 what: disk.volume.to_string(),
             });
         };
-        let fenced = volume.fence == FenceClass::GidToken;
+        let fenced = volume.fence.stores_tokens();
         if spec.on_isolation == OnIsolation::RunUntilFenced && !fenced {
             return bad(
                 "on_isolation",

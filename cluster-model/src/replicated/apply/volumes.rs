@@ -209,6 +209,7 @@ impl ClusterState {
         self.check_not_lent(volume)?;
         self.volumes.remove(&volume);
         self.luns.remove(&volume);
+        self.accounts.remove(&volume);
         self.remotes.shares.remove(&volume);
         let mut left = self.forget_files_on(volume).unwrap_or_default();
         if self.settings.backup_volume == name.as_str() {

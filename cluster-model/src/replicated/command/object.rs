@@ -48,6 +48,8 @@ impl Command {
             Command::RemoveVolume { volume }
             | Command::CertifyVolume { volume, .. }
             | Command::RelocateVolume { volume, .. }
+            | Command::SetAccount { volume, .. }
+            | Command::SignedIn { volume, .. }
             | Command::Redirect { volume, .. } => named_volume(state, *volume),
             Command::LeaveFile { volume, path, .. } | Command::FileGone { volume, path, .. } => {
                 format!("{}/{path}", named_volume(state, *volume))

@@ -5,7 +5,9 @@ use crate::feature_levels::*;
 use crate::replicated::command::{
     Command, FoundFile, LunStep, PreparationStep, ReleaseReason, TrashCommand,
 };
-use crate::replicated::state::{Comparison, DiskChanges, LunFileId, is_device};
+use crate::replicated::state::{
+    Account, Comparison, DiskChanges, LunFileId, SignInMethod, is_device,
+};
 
 levels! {
     enum Command {
@@ -42,6 +44,8 @@ levels! {
         LeaveFile { volume, path, size_bytes, token, keep } = FIRST,
         Trash(command) = TRASH,
         Lun { volume, node, key, step } = LUNS,
+        SetAccount { volume, account } = STORAGE_ACCOUNTS,
+        SignedIn { volume, node, key, refusal } = STORAGE_ACCOUNTS,
         FileGone { volume, path, token } = FIRST,
         VolumeMeasured { volume, larger, comparison = COMPARED_RECORDS } = LOSSLESS_RECOVERY,
         SetDesired { vm, desired, forced, on } = FIRST,
@@ -119,6 +123,8 @@ levels! {
         Remove { file, token } = LUNS,
         Deleted { file, segments, is_last } = LUNS,
     }
+    struct Account = STORAGE_ACCOUNTS { user, method, key, sealed }
+    enum SignInMethod { Password = STORAGE_ACCOUNTS, Keytab = STORAGE_ACCOUNTS, CephKey = STORAGE_ACCOUNTS }
     struct FoundFile = LUNS { id, name, token }
     struct LunFileId = LUNS { head, serial, nonce }
     enum TrashCommand {

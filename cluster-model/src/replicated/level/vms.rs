@@ -13,7 +13,10 @@ use crate::replicated::state::{
 };
 
 levels! {
-    enum FenceClass { GidToken = FIRST, Reservation = LUNS, Time = FIRST, None = FIRST }
+    enum FenceClass {
+        GidToken = FIRST, SmbSession = STORAGE_ACCOUNTS, RbdBlocklist = STORAGE_ACCOUNTS, Reservation = LUNS,
+        Time = FIRST, None = FIRST,
+    }
     struct VmSpec = FIRST {
         vcpus, memory_mib, boot, nics, priority, failover, on_isolation, on_reboot, on_crash,
         downtime_max_ms, witness, tags,

@@ -15,8 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::replicated::limits::QEMU_DISKS_MAX;
 use crate::replicated::state::{
-    Bus, ClusterState, Desired, Device, Disk, FenceClass, HardwareRevision, NicSpec, OnIsolation,
-    Os, Vm,
+    Bus, ClusterState, Desired, Device, Disk, HardwareRevision, NicSpec, OnIsolation, Os, Vm,
 };
 
 const _: () = assert!(QEMU_DISKS_MAX <= u32::BITS as usize);
@@ -167,6 +166,6 @@ impl ClusterState {
         // Copying an image would occupy the VM's only flow, which a thaw may need.
         disk.image.is_none()
             && volume.reaches(owner)
-            && (vm.spec.on_isolation == OnIsolation::Freeze || volume.fence == FenceClass::GidToken)
+            && (vm.spec.on_isolation == OnIsolation::Freeze || volume.fence.stores_tokens())
     }
 }

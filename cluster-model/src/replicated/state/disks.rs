@@ -13,6 +13,10 @@ use crate::ids::{DiskId, MigrationId, Name, NodeId, Token, VolumeId};
 pub enum FenceClass {
     /// The file's group ID is the fencing token, so the server rejects other tokens.
     GidToken,
+    /// The SMB server ends the old owner's session, and lets one session at a time write a disk.
+    SmbSession,
+    /// Ceph refuses the old owner's client for good, and lets one client at a time write a disk.
+    RbdBlocklist,
     /// The array refuses the writes of a host whose SCSI reservation key has been preempted.
     #[serde(rename = "scsi-pr")]
     Reservation,
@@ -27,6 +31,8 @@ impl FenceClass {
     pub fn as_str(self) -> &'static str {
         match self {
             FenceClass::GidToken => "gid-token",
+            FenceClass::SmbSession => "smb-session",
+            FenceClass::RbdBlocklist => "rbd-blocklist",
             FenceClass::Reservation => "scsi-pr",
             FenceClass::Time => "time",
             FenceClass::None => "none",
@@ -35,15 +41,28 @@ impl FenceClass {
 
     /// The class of that name.
     pub fn parse(text: &str) -> Option<FenceClass> {
-        use FenceClass::{GidToken, Reservation, Time};
-        [GidToken, Reservation, Time, FenceClass::None]
-            .into_iter()
-            .find(|class| class.as_str() == text)
+        use FenceClass::{GidToken, RbdBlocklist, Reservation, SmbSession, Time};
+        [
+            GidToken,
+            SmbSession,
+            RbdBlocklist,
+            Reservation,
+            Time,
+            FenceClass::None,
+        ]
+        .into_iter()
+        .find(|class| class.as_str() == text)
     }
 
     /// Whether the storage itself refuses a former owner's writes.
     pub fn is_enforced(self) -> bool {
-        matches!(self, FenceClass::GidToken | FenceClass::Reservation)
+        self.stores_tokens() || self == FenceClass::Reservation
+    }
+
+    /// Whether the storage keeps each disk's token, so that a claim stops its former owner, in whichever cluster.
+    pub fn stores_tokens(self) -> bool {
+        use FenceClass::{GidToken, RbdBlocklist, SmbSession};
+        matches!(self, GidToken | SmbSession | RbdBlocklist)
     }
 }
 
@@ -51,7 +70,7 @@ impl FenceClass {
 pub struct Volume {
     pub id: VolumeId,
     pub name: Name,
-    /// `nfs://…`, `lun:/…`, `dir:/…` or `dev:/…`.
+    /// `nfs://…`, `smb://…`, `rbd:…`, `lun:/…`, `dir:/…` or `dev:/…`.
     pub url: String,
     /// The identity that its identity file carries.
     pub uuid: String,

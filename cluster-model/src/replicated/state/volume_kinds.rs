@@ -16,6 +16,8 @@ pub struct Capabilities {
     pub can_share: bool,
     /// Each host's storage broker performs the I/O, and the log has a [`LunRecord`](super::LunRecord) of it.
     pub is_brokered: bool,
+    /// Each host's storage broker signs in with an [`Account`](super::Account), and performs the I/O.
+    pub has_account: bool,
 }
 
 /// The option with which a `dev:` volume asks for SCSI reservations.
@@ -29,14 +31,21 @@ impl Capabilities {
         let is_brokered =
             scheme == "lun" || (scheme == "dev" && options.any(|it| it == RESERVED_DEVICE));
         let is_nfs = scheme == "nfs";
+        let has_account = matches!(scheme, "smb" | "rbd");
         Capabilities {
             has_files: scheme != "dev",
-            checks_tokens: is_nfs || is_brokered,
+            checks_tokens: is_nfs || is_brokered || has_account,
             // The coordinator must be able to evict the node, whose kernel may still have writes queued.
-            can_redirect: is_nfs || (is_brokered && fence == FenceClass::Reservation),
-            can_share: is_nfs,
+            can_redirect: is_nfs || ((is_brokered || has_account) && fence.is_enforced()),
+            can_share: is_nfs || has_account,
             is_brokered,
+            has_account,
         }
+    }
+
+    /// Whether monitors reach the volume through a storage broker.
+    pub fn needs_broker(&self) -> bool {
+        self.is_brokered || self.has_account
     }
 }
 

@@ -149,7 +149,7 @@ messages! {
     // apply/remotes/shares.rs
     VolumeOfOtherCluster(name, owner) "{name} belongs to {owner}; change its sharing there"
     VolumeNotShareable(name, class)
-        "{name} has fence class {class}; only an NFS volume of class gid-token can be shared"
+        "{name} has fence class {class}; only a fenced NFS export, SMB share or RBD pool can be shared"
     SharingStarted(name, peer) "{name} is shared with {peer}"
     SharingEnded(name, peer) "{name} is no longer shared with {peer}"
     NotShared(name, peer) "{name} is not shared with {peer}"

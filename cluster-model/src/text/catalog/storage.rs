@@ -1,6 +1,14 @@
 //! Messages about volumes, disks, images and snapshots.
 
 messages! {
+    // apply/accounts.rs
+    VolumeHasNoAccount(name) "{name} is neither an SMB share nor an RBD pool, so it takes no credentials"
+    LimitAccount "volume's credentials (bytes)"
+    AccountSet(volume) "{volume} has new credentials"
+    AccountRefused(volume, node, reason)
+        "the server of {volume} refused the sign-in of {node}: {reason}. Further attempts are suspended, so that the account is not locked. Set new credentials with `clusterctl volume set {volume}`, or try again with: clusterctl volume check {volume}"
+    AccountAccepted(volume) "the server of {volume} accepts the account again"
+
     // apply/certification.rs
     LimitSettleTime "volume's settle time (ms)"
     VolumeCertified(volume, class, former_class, settle_ms, settled_ms)

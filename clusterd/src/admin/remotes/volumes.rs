@@ -66,7 +66,8 @@ impl RemotesService {
             .await
             .map_err(refused)?
             .lent;
-        let settle = |authority: &str| Security::settle(request.url.clone(), authority);
+        let settle =
+            |authority: &str| Security::settle(user_text::volume::url(&request.url), authority);
         // The owner's CA is the default. A URL with `tls=off` contradicts it, and is used as it is.
         let without_options = |url: &str| url.split('?').next().unwrap_or(url).to_owned();
         let inherited = lent
@@ -85,6 +86,10 @@ impl RemotesService {
             ))
         };
         let broker_uid = lent.first().ok_or_else(not_shared)?.broker_uid;
+        let account = self
+            .admin
+            .try_credentials(&state, &security.url, request.credentials.clone())
+            .await?;
         let probe = ProbeVolumeRequest {
             url: security.url.clone(),
             cluster_id: cluster.clone(),
@@ -97,8 +102,8 @@ impl RemotesService {
         let probe = probe.map_err(|error| broker_failed(&error))?;
         let shared = lent.iter().find(|it| it.uuid == probe.volume_uuid);
         // A remote must not be able to claim a volume of this cluster, or of a third one.
-        let shared =
-            shared.filter(|_| probe.owner_cluster_id == cluster && probe.owner_uid == broker_uid);
+        let has_owner_uid = account.is_some() || probe.owner_uid == broker_uid;
+        let shared = shared.filter(|_| probe.owner_cluster_id == cluster && has_owner_uid);
         if probe.reachable && shared.is_none() {
             return Err(not_shared());
         }
@@ -135,6 +140,9 @@ impl RemotesService {
             };
             if let (_, Outcome::Volume(id)) = self.admin.propose(&change, command.into()).await? {
                 volume.id = id;
+                if let Some(account) = &account {
+                    self.admin.record_account(&change, id, account).await?;
+                }
             }
         }
         Ok(VolumeView {

@@ -35,6 +35,8 @@ impl Security {
             });
         };
         let tls = ClientTls::of_volume(&parsed, authority)?;
+        // The broker finds the server of a share or pool by one spelling.
+        let url = parsed.session().map_or(url, |it| it.to_string());
         let (mut off, mut is_nfs) = (false, false);
         if let VolumeUrl::Nfs(nfs) = &mut parsed {
             is_nfs = true;

@@ -22,6 +22,7 @@ use proto::broker::{
 use storage_disk::volume::VolumeUrl;
 use tonic::{Code, Status};
 
+use super::credentials;
 use super::forwarding::forwarded;
 use super::images;
 use super::owners::unreadable;
@@ -52,6 +53,11 @@ impl AdminService {
         let state = self.cluster_state()?;
         if let Some((_, Outcome::Volume(id))) = self.answered(&change)? {
             let known = state.volumes.get(&id);
+            if let Some(volume) = known.filter(|_| !state.accounts.contains_key(&id))
+                && let Some(account) = credentials::parse(&volume.url, request.credentials)?
+            {
+                self.record_account(&change, id, &account).await?;
+            }
             return Ok(
                 known.map_or_else(VolumeView::default, |volume| views::volume(&state, volume))
             );
@@ -85,6 +91,9 @@ impl AdminService {
         }
         let tls_ca = security.authority.clone().unwrap_or_default();
         let broker = self.backend.broker()?;
+        let account = self
+            .try_credentials(&state, &security.url, request.credentials)
+            .await?;
         let probe = broker
             .probe_volume(ProbeVolumeRequest {
                 url: security.url.clone(),
@@ -162,6 +171,9 @@ impl AdminService {
             tls_ca: security.authority,
         };
         let (_, outcome) = self.propose(&change, command).await?;
+        if let (Outcome::Volume(id), Some(account)) = (&outcome, &account) {
+            self.record_account(&change, *id, account).await?;
+        }
         let report = match outcome {
             Outcome::Volume(id) => self.finish_lun(&change, id, adopted.report).await?,
             _ => adopted.report,
@@ -437,9 +449,14 @@ impl AdminService {
             size_bytes: file.size_bytes,
             token: file.token.0,
         });
+        let foreign = match request.keep {
+            true => self.foreign_disk(&state, volume, &request.path).await,
+            false => None,
+        };
         let Some(disk) = disks
             .into_iter()
             .chain(recorded)
+            .chain(foreign)
             .find(|disk| disk.path == request.path)
         else {
             return Err(status(
@@ -498,6 +515,29 @@ impl AdminService {
         };
         let (index, _) = self.propose(&change, command).await?;
         Ok(Done { log_index: index.0 })
+    }
+
+    /// Finds an RBD image or a file on a share that has no token yet, and is therefore not listed.
+    async fn foreign_disk(
+        &self,
+        state: &ClusterState,
+        volume: &Volume,
+        path: &str,
+    ) -> Option<ListedDisk> {
+        let broker = self
+            .backend
+            .broker()
+            .ok()
+            .filter(|_| volume.capabilities().has_account)?;
+        let size_bytes = VolumeFiles::new(&broker, state, volume)
+            .disk_bytes(path)
+            .await
+            .ok()?;
+        Some(ListedDisk {
+            path: path.to_owned(),
+            size_bytes,
+            token: 0,
+        })
     }
 
     pub(super) async fn disks_on(
@@ -566,7 +606,15 @@ pub(in crate::admin) fn check_probe(
             },
         ));
     }
-    if !probe.owner_cluster_id.is_empty() && probe.owner_cluster_id != cluster_id {
+    let is_foreign = !probe.owner_cluster_id.is_empty() && probe.owner_cluster_id != cluster_id;
+    if is_foreign && url.starts_with("rbd:") {
+        let message = format!(
+            "{url} is a volume of another cluster ({}); if that is a remote that shares it, add --shared-by REMOTE; if it is permanently gone and you need its VMs, create a cluster with: clusterctl cluster init NAME --takes-over URL; otherwise use another pool or namespace",
+            probe.owner_cluster_id
+        );
+        return Err(status(Code::FailedPrecondition, "E-FOREIGN", message));
+    }
+    if is_foreign {
         return Err(status(
             Code::FailedPrecondition,
             "E-FOREIGN",

@@ -15,7 +15,7 @@ use super::{Broker, PROBE_TIMEOUT};
 
 /// A claim that takes longer burns its token.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(5);
-/// A claim on a LUN may also have to expel and evict the host that holds the file.
+/// A claim on a brokered volume may also have to evict the host that holds the file.
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(6);
 /// Verifying and committing flushes what the lost owner left in the server.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -47,7 +47,7 @@ impl Broker {
         let volumes = files
             .iter()
             .filter_map(|file| state.volumes.get(&file.volume));
-        let luns = volumes.filter(|volume| volume.capabilities().is_brokered);
+        let luns = volumes.filter(|volume| volume.capabilities().needs_broker());
         let settle_ms = luns.map(|lun| lun.late_write_ms(&state.settings)).max();
         let eviction = settle_ms.map(|ms| EVICTION_TIMEOUT + Duration::from_millis(ms.into()));
         let within = CLAIM_TIMEOUT + eviction.unwrap_or_default();

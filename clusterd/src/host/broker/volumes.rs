@@ -9,6 +9,7 @@ use proto::broker as wire;
 use super::error::BrokerError;
 use super::requests::volume as wire_volume;
 use super::{Broker, CALL_TIMEOUT};
+use crate::host::relays::Relays;
 
 /// Certifying a volume floods it with writes for a while.
 const ADOPT_TIMEOUT: Duration = Duration::from_secs(120);
@@ -80,6 +81,27 @@ impl Broker {
             client.probe_volume(request).await
         })
         .await
+    }
+
+    /// Tries the account of an SMB share or RBD pool once.
+    pub(crate) async fn sign_in(
+        &self,
+        request: wire::SignInRequest,
+    ) -> Result<wire::SignInReply, BrokerError> {
+        self.ensure().await?;
+        let mut client = wire::luns_client::LunsClient::new(proto::unix::channel(self.socket()));
+        self.call("sign in", ADOPT_TIMEOUT, |_| client.sign_in(request))
+            .await
+    }
+
+    /// Returns a client that reaches one volume by `route`, and no other.
+    pub(crate) fn with_route(&self, volume: cluster_model::VolumeId, route: wire::Relay) -> Broker {
+        let relays = Relays::default();
+        relays.attach_luns([(volume, route)].into());
+        Broker {
+            relays,
+            ..self.clone()
+        }
     }
 
     /// Makes a volume this cluster's and certifies its fence.

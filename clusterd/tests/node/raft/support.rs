@@ -154,6 +154,12 @@ impl Peer for LogPeer {
     ) -> Result<Response<IssuingKeyReply>, Status> {
         Err(Status::unimplemented("this peer has only a log"))
     }
+    async fn account_key(
+        &self,
+        _: Request<proto::peer::AccountKeyRequest>,
+    ) -> Result<Response<proto::peer::AccountKeyReply>, Status> {
+        Err(Status::unimplemented("this peer has only a log"))
+    }
     async fn source_progress(
         &self,
         _: Request<SourceProgressRequest>,

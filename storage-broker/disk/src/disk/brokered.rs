@@ -1,9 +1,11 @@
-//! A disk on a shared LUN, whose I/O a storage broker performs.
+//! A disk whose I/O a storage broker performs: on a shared LUN, an SMB share or an RBD pool.
 //!
-//! The broker answers a write only once it is on the array, so nothing is ever replayed but the unanswered requests. A
-//! write that is lost with its connection may still be executed, so the disk then waits for a re-key, as on NFS.
+//! A write that is lost with its connection may still be executed, so the disk then waits for a re-key, as on NFS. An SMB
+//! server can also lose answered writes until they are flushed. The disk keeps those, and replays them after a re-key.
 
+mod journal;
 mod link;
+mod requests;
 
 use std::io;
 use std::sync::Arc;
@@ -13,37 +15,30 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use cluster_model::ids::Token;
-use cluster_model::storage::lun::LunFileId;
 use tokio::sync::watch;
-use tokio_util::task::AbortOnDropHandle;
+use tokio::task::JoinSet;
 
-use self::link::Link;
+use self::journal::Change;
 pub(crate) use self::link::dial;
+use self::link::{Link, Priority};
 use super::{
     Disk, DiskError, DiskSpec, DiskState, DiskStatistics, DiskStatus, DrainError, Drained, Extent,
-    OpenError, RekeyError, RekeyReason, StorageRoutes, check_range,
+    OpenError, RekeyError, StorageRoutes, check_range,
 };
 use crate::dialer::Dialer;
 use crate::latency::LatencyHistogram;
-use crate::lun::connection::CallError;
-use crate::lun::wire::{Answer, DATA_BYTES_MAX, Failure, Request, Target};
-use crate::nfs::Status;
-use crate::volume::VolumeUrl;
+use crate::lun::wire::{Answer, DATA_BYTES_MAX, Failure, Request};
 
-/// The pause after the broker has failed a request, for example because the LUN is full.
-const STALL_PAUSE: Duration = Duration::from_millis(250);
 /// The size of one request to zero. An array without WRITE SAME must finish it within the call timeout.
 const ZERO_BYTES_MAX: u64 = 128 << 20;
 
 #[derive(Debug)]
 pub(super) struct BrokeredDisk {
-    volume: VolumeUrl,
-    file: LunFileId,
     size_bytes: AtomicU64,
     is_guest: bool,
     is_whole_device: bool,
     link: Arc<Link>,
-    _dialing: AbortOnDropHandle<()>,
+    _tasks: JoinSet<()>,
     /// Counts unfinished requests.
     open: watch::Sender<usize>,
     read_bytes: AtomicU64,
@@ -60,7 +55,6 @@ impl Drop for OpenRequest<'_> {
 }
 
 impl BrokeredDisk {
-    /// Looks up the file without changing it, and lets the broker load its map.
     pub(super) async fn open(
         spec: &DiskSpec,
         dialer: &Dialer,
@@ -70,35 +64,32 @@ impl BrokeredDisk {
         let (volume, path) = (spec.volume.to_string(), spec.path.clone());
         let found = async {
             let connection = dial(dialer, spec.relay.as_ref(), spec.call_timeout).await?;
-            let name = path.to_string();
-            let found = connection.call(Request::Lookup { name }, Bytes::new());
-            let (Answer::Files(mut files), _) = found.await? else {
-                return Err(Failure::NotFound);
-            };
-            let info = files.pop().ok_or(Failure::NotFound)?;
-            let measure = Request::Measure(info.target.file);
-            connection.call(measure, Bytes::new()).await?;
+            let info = link::find(&connection, spec, !is_beside_owner).await?;
             Ok((connection, info))
         };
         let (connection, info) = found.await.map_err(|failure| match failure {
             Failure::NotFound => OpenError::NotFound { volume, path },
             failure => OpenError::Io {
-                directory: lun.clone().map(|it| it.device.path).unwrap_or_default(),
+                directory: lun.clone().map_or(volume.into(), |it| it.device.path),
                 path,
                 source: io::Error::other(failure),
             },
         })?;
-        let link = Arc::new(Link::new(spec, connection));
-        let dialing = link.clone().keep(dialer.clone(), spec.call_timeout);
+        let link = Arc::new(Link::new(spec, info.target.file, connection));
+        let mut tasks = JoinSet::new();
+        tasks.spawn(
+            link.clone()
+                .keep(dialer.clone(), spec.clone(), !is_beside_owner),
+        );
+        tasks.spawn(link.clone().keep_journal_small());
+        tasks.spawn(link.clone().keep_replaying());
         Ok(BrokeredDisk {
-            volume: spec.volume.clone(),
-            file: info.target.file,
             // During a resize, the file is larger than the size that the VM knows.
             size_bytes: AtomicU64::new(info.size_bytes.min(spec.size_bytes_max)),
             is_guest: !is_beside_owner,
             is_whole_device: lun.is_some_and(|lun| lun.is_whole),
             link,
-            _dialing: AbortOnDropHandle::new(tokio::spawn(dialing)),
+            _tasks: tasks,
             open: watch::Sender::new(0),
             read_bytes: AtomicU64::new(0),
             written_bytes: AtomicU64::new(0),
@@ -116,60 +107,12 @@ impl BrokeredDisk {
         Ok(OpenRequest(&self.open))
     }
 
-    /// Repeats a request until it succeeds.
-    async fn run(
-        &self,
-        request: impl Fn(Target) -> Request,
-        data: Bytes,
-        ignores_hold: bool,
-    ) -> Result<(Answer, Bytes), DiskError> {
-        let mut stall = None;
-        loop {
-            let (file, mut is_write) = (self.file, false);
-            let request = |token| {
-                let request = request(Target { file, token });
-                is_write = request.is_write();
-                request
-            };
-            let (token, reply) = self.link.send(request, data.clone(), ignores_hold).await;
-            let failure = match reply {
-                Ok(reply) => return Ok(reply),
-                // The link's task decides whether the loss needs a re-key.
-                Err(CallError::Lost(_)) => continue,
-                Err(CallError::Failed(failure)) => failure,
-            };
-            match failure {
-                Failure::Refused(_) | Failure::NotFound => {
-                    let status = match failure {
-                        Failure::NotFound => Status::NFS3ERR_STALE,
-                        _ => Status::NFS3ERR_ACCES,
-                    };
-                    self.link
-                        .needs_rekey(token, RekeyReason::Refused { status });
-                }
-                Failure::Invalid(reason) => return Err(DiskError::Failed { reason }),
-                _ if is_write && self.link.gives_back() => return Err(DiskError::GivenBack),
-                _ => {
-                    let reason = format!("volume {}: {failure}", self.volume);
-                    let previous = stall.replace(self.link.stall(reason, is_write));
-                    drop(previous);
-                    tokio::time::sleep(STALL_PAUSE).await;
-                }
-            }
-        }
-    }
-
     async fn zero(&self, offset: u64, length: u64) -> Result<(), DiskError> {
         let _open = self.begin(offset, length)?;
         let end = offset + length;
         for offset in (offset..end).step_by(ZERO_BYTES_MAX as usize) {
             let length = (end - offset).min(ZERO_BYTES_MAX);
-            let request = |target| Request::Zero {
-                target,
-                offset,
-                length,
-            };
-            self.run(request, Bytes::new(), false).await?;
+            self.link.apply(Change::Zero { offset, length }).await?;
         }
         Ok(())
     }
@@ -195,7 +138,7 @@ impl Disk for BrokeredDisk {
                 length: (length - done).min(DATA_BYTES_MAX as u32),
                 is_guest: self.is_guest,
             };
-            let (_, data) = self.run(request, Bytes::new(), false).await?;
+            let (_, data, _) = (self.link.run(request, Bytes::new(), Priority::Guest)).await?;
             self.read_bytes
                 .fetch_add(data.len() as u64, Ordering::Relaxed);
             if data.len() == length as usize {
@@ -210,10 +153,9 @@ impl Disk for BrokeredDisk {
         let _open = self.begin(offset, data.len() as u64)?;
         let began = Instant::now();
         for done in (0..data.len()).step_by(DATA_BYTES_MAX) {
-            let part = data.slice(done..data.len().min(done + DATA_BYTES_MAX));
+            let data = data.slice(done..data.len().min(done + DATA_BYTES_MAX));
             let offset = offset + done as u64;
-            self.run(|target| Request::Write { target, offset }, part, false)
-                .await?;
+            self.link.apply(Change::Write { offset, data }).await?;
         }
         self.latency.record(Instant::now(), began.elapsed());
         self.written_bytes
@@ -245,7 +187,8 @@ impl Disk for BrokeredDisk {
             offset,
             is_guest,
         };
-        let (start, stop) = match self.run(request, Bytes::new(), false).await?.0 {
+        let found = self.link.run(request, Bytes::new(), Priority::Guest);
+        let (start, stop) = match found.await?.0 {
             Answer::Range(range) => range.unwrap_or((end, end)),
             _ => (offset, end),
         };
@@ -257,9 +200,7 @@ impl Disk for BrokeredDisk {
 
     async fn flush(&self) -> Result<(), DiskError> {
         let _open = self.begin(0, 0)?;
-        self.run(Request::Flush, Bytes::new(), false)
-            .await
-            .map(drop)
+        self.link.flush_with(Request::Flush, Priority::Guest).await
     }
 
     fn hold(&self) {
@@ -278,9 +219,9 @@ impl Disk for BrokeredDisk {
         self.link.change(|state| state.gives_back = refused);
     }
 
-    /// A list without this volume is incomplete, because a LUN has no direct route.
+    /// A list without this volume is incomplete, because it has no direct route.
     fn take_ways(&self, ways: &StorageRoutes) {
-        if let Some(route) = ways.get(&self.volume) {
+        if let Some(route) = ways.get(&self.link.volume) {
             self.link.change(|state| state.route = Some(route.clone()));
         }
     }
@@ -293,8 +234,8 @@ impl Disk for BrokeredDisk {
         self.link.state.borrow().writes_unanswered()
     }
 
-    async fn rekey(&self, token: Token, _timeout: Duration) -> Result<(), RekeyError> {
-        self.link.rekey(token)
+    async fn rekey(&self, token: Token, timeout: Duration) -> Result<(), RekeyError> {
+        self.link.rekey(token, timeout).await
     }
 
     async fn drain(&self, timeout: Duration) -> Result<Drained, DrainError> {
@@ -307,7 +248,11 @@ impl Disk for BrokeredDisk {
             while self.writes_unanswered() {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
-            self.run(Request::Flush, Bytes::new(), true).await
+            let last = match self.link.has_sessions {
+                true => Request::Release,
+                false => Request::Flush,
+            };
+            self.link.flush_with(last, Priority::Drain).await
         };
         let mut status = self.watch();
         let needs_rekey = async {

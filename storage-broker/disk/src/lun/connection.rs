@@ -1,4 +1,4 @@
-//! One connection to a LUN's server, with overlapping calls.
+//! One connection to the broker that serves a volume, with overlapping calls.
 
 use std::collections::HashMap;
 use std::io;
@@ -180,7 +180,7 @@ impl Drop for Connection {
 
 impl Calls {
     fn close(&mut self, why: &str) {
-        let why = || format!("the connection to the LUN's storage broker ended: {why}");
+        let why = || format!("the connection to the volume's storage broker ended: {why}");
         self.closed.get_or_insert_with(why);
         self.has_lost_writes |= self.pending.values().any(|call| call.is_write);
         self.pending.clear();

@@ -1,4 +1,4 @@
-//! The protocol between a LUN's server and its clients. Monitors outlive upgrades, so messages may only gain fields.
+//! The protocol between the broker that serves a volume and its clients. Monitors outlive upgrades, so messages may only gain fields.
 //!
 //! A connection starts like one through a [relay](crate::relay), with the protocol's number in place of the port.
 //! Requests then overlap, and their replies arrive in any order:
@@ -85,7 +85,7 @@ pub enum Request {
         offset: u64,
         is_guest: bool,
     },
-    /// Writes the frame's data. On return it is on the array, so it survives a crash of the server's host.
+    /// Writes the frame's data. Unless the answer is [`Answer::Unflushed`], it survives a crash of the broker's host.
     Write {
         target: Target,
         offset: u64,
@@ -96,6 +96,15 @@ pub enum Request {
         length: u64,
     },
     Flush(Target),
+    /// On an SMB share or RBD pool: dedicates the connection to one disk, and returns it. For a guest, the broker
+    /// prepares to lock it.
+    Open {
+        name: String,
+        token: Token,
+        is_guest: bool,
+    },
+    /// On an SMB share or RBD pool: flushes and unlocks the disk, so that another host need not evict this one.
+    Release(Target),
 }
 
 impl Request {
@@ -114,6 +123,8 @@ pub enum Answer {
     Files(Vec<FileInfo>),
     Bytes(u64),
     Range(Option<(u64, u64)>),
+    /// The change is done, but the client must be able to repeat it until a flush succeeds.
+    Unflushed,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -143,6 +154,15 @@ pub enum Failure {
     Damaged(String),
     #[error("{0}")]
     Invalid(String),
+    /// The session that had the disk's lock has ended. The client needs a new token, and its write may still land
+    /// until that is claimed.
+    #[error("{0}")]
+    Lost(String),
+    /// The disk's lock is taken, and evicting its holder has not freed it.
+    #[error("{0}")]
+    Locked(String),
+    #[error("{0}")]
+    NoSpace(String),
 }
 
 pub type Reply = Result<Answer, Failure>;

@@ -180,7 +180,10 @@ impl VolumeError {
             | VolumeError::BadIdentity { .. }
             | VolumeError::Device(_) => true,
             VolumeError::Io { source, .. } => {
-                matches!(lun_failure(source), Some(Failure::Damaged(_)))
+                matches!(
+                    lun_failure(source),
+                    Some(Failure::Damaged(_) | Failure::Locked(_))
+                )
             }
             VolumeError::Claim(ClaimError::Refused { for_good, .. }) => *for_good,
             // The group is correct, so the mode or the owner was changed.

@@ -1,4 +1,4 @@
-//! The volume interface on a shared LUN, through the broker that serves it.
+//! The volume interface on a shared LUN, an SMB share or an RBD pool, through the broker that serves it.
 
 mod private_files;
 
@@ -86,7 +86,7 @@ impl LunVolume {
 
     fn failed(&self, what: &str, failure: Failure) -> VolumeError {
         let kind = match failure {
-            Failure::Full => io::ErrorKind::StorageFull,
+            Failure::Full | Failure::NoSpace(_) => io::ErrorKind::StorageFull,
             Failure::Invalid(_) => io::ErrorKind::InvalidInput,
             Failure::Exists => io::ErrorKind::AlreadyExists,
             _ => io::ErrorKind::Other,
@@ -164,9 +164,10 @@ impl LunVolume {
     }
 
     fn only_on_its_host(&self) -> VolumeError {
-        let failure =
-            Failure::Invalid("only the storage broker of a host can do that with a LUN".into());
-        self.failed("inspect the device", failure)
+        let failure = Failure::Invalid(
+            "only the storage broker of a host can do that with this volume".into(),
+        );
+        self.failed("inspect the storage", failure)
     }
 }
 
@@ -330,7 +331,7 @@ impl Space for LunVolume {
     }
 }
 
-/// The log's record of the host that may write a file, and of its token.
+/// The record of the host that may write a file, and of its token.
 struct FileLock {
     volume: LunVolume,
     path: DiskPath,

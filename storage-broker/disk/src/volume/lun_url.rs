@@ -53,7 +53,7 @@ impl From<LunUrl> for VolumeUrl {
 }
 
 impl VolumeUrl {
-    /// Returns the address of a volume whose I/O the storage broker performs.
+    /// Returns the address of a block device whose I/O the storage broker performs.
     pub fn lun(&self) -> Option<LunUrl> {
         let VolumeUrl::Device(url) = self else {
             return None;
@@ -70,9 +70,14 @@ impl VolumeUrl {
         })
     }
 
+    /// Whether a storage broker performs the I/O.
+    pub fn is_brokered(&self) -> bool {
+        self.lun().is_some() || self.session().is_some()
+    }
+
     /// Whether its disks are reached over a connection, so that a monitor needs no file descriptor for them.
     pub fn is_served(&self) -> bool {
-        matches!(self, VolumeUrl::Nfs(_)) || self.lun().is_some()
+        matches!(self, VolumeUrl::Nfs(_)) || self.is_brokered()
     }
 }
 

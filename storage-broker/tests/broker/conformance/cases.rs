@@ -71,9 +71,17 @@ pub async fn run<F: Fixture>(fixture: F, class: &str, cases: &[Case]) {
             suite.run(case).await;
             // The old host's other disk keeps working under its first token. A read comes first, because a write on a
             // connection that has just broken would be in doubt.
-            read(&neighbor).await;
-            fill(&neighbor, suite.new_data()).await;
-            assert!(read(&neighbor).await == suite.new_data());
+            let data = suite.new_data();
+            let works = async {
+                read(&neighbor).await;
+                fill(&neighbor, data.clone()).await;
+                assert!(read(&neighbor).await == data);
+            };
+            let may_rekey = matches!(case, Case::Reconnect | Case::ServerRestart);
+            tokio::select! {
+                () = works => {}
+                () = suite.rekey(&neighbor), if may_rekey && suite.fixture.has_sessions() => {}
+            }
         };
         tokio::time::timeout(TIMEOUT, run).await.unwrap();
     }
@@ -174,8 +182,8 @@ impl<F: Fixture> Suite<F> {
                 reason: RekeyReason::Refused { .. },
                 ..
             } => true,
-            // The wait for a queued write may exceed the call timeout.
-            DiskState::NeedsRekey { .. } => is_frozen,
+            // The wait for a queued write may exceed the call timeout, and an ended session need not learn why.
+            DiskState::NeedsRekey { .. } => is_frozen || self.fixture.has_sessions(),
             _ => false,
         };
         if !writes.is_empty() {
@@ -201,6 +209,18 @@ impl<F: Fixture> Suite<F> {
             self.is_fenced || self.fixture.checks_tokens() || !matches!(case, Case::IgnoredLease);
         assert_eq!(read(&new).await == self.new_data(), is_protected);
         writes.shutdown().await;
+    }
+
+    /// Gives the neighbor a new token whenever it needs one, for ever.
+    async fn rekey(&mut self, neighbor: &Arc<dyn Disk>) {
+        let (mut status, Place { old_host, path, .. }) = (neighbor.watch(), &self.neighbor);
+        loop {
+            let lost = status.wait_for(|it| matches!(it.state, DiskState::NeedsRekey { .. }));
+            let token = lost.await.unwrap().token.0 + 1;
+            let claim = self.broker.claim(old_host, path, token).await;
+            assert!(claim.acknowledged, "{claim:?}");
+            neighbor.rekey(Token(token), TIMEOUT).await.unwrap();
+        }
     }
 
     async fn claim(&mut self) {
@@ -264,7 +284,7 @@ impl<F: Fixture> Suite<F> {
 
 type Writes = JoinSet<Result<(), DiskError>>;
 
-async fn open(url: &str, place: &Place, uid: u32, token: u32) -> Arc<dyn Disk> {
+pub async fn open(url: &str, place: &Place, uid: u32, token: u32) -> Arc<dyn Disk> {
     let relay = common::relay(url)
         .map(|it| Relay::parse(&it.address, &it.certificate, &it.ticket).unwrap());
     let spec = DiskSpec {

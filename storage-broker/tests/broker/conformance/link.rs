@@ -19,9 +19,18 @@ impl Link {
             panic!("not NFS")
         };
         let server = (url.host.clone(), url.nfs_port());
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         url.mount_port.get_or_insert(server.1);
-        url.port = Some(listener.local_addr().unwrap().port());
+        let through = |port| {
+            url.port = Some(port);
+            VolumeUrl::Nfs(url).to_string()
+        };
+        Link::to(server, through).await
+    }
+
+    /// `url` returns the volume's address for the link's port.
+    pub async fn to(server: (String, u16), url: impl FnOnce(u16) -> String) -> Link {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = url(listener.local_addr().unwrap().port());
         let (is_stalled, stalls) = watch::channel(false);
         let connections = watch::Sender::new(());
         let breaks = connections.clone();
@@ -38,7 +47,7 @@ impl Link {
             }
         });
         Link {
-            url: VolumeUrl::Nfs(url).to_string(),
+            url,
             is_stalled,
             connections,
         }

@@ -82,6 +82,7 @@ impl Host {
                         volume_uuid: adopted.volume_uuid.clone(),
                         settle_ms: adopted.settle_ms,
                         record: serde_json::to_vec(record).unwrap(),
+                        ..Default::default()
                     }
                 };
                 let luns = records.borrow_and_update().iter().map(describe).collect();
@@ -122,7 +123,7 @@ impl Host {
                             error: String::new(),
                         });
                     }
-                    None => return,
+                    Some(Message::SignedIn(_)) | None => return,
                 }
             }
         });

@@ -357,6 +357,16 @@ pub(crate) fn every_command(node: NodeId, vm: VmId, migration: MigrationId) -> V
             key: crate::storage::lun::HostKey(1),
             step: crate::storage::lun::LunStep::Keep,
         },
+        Command::SetAccount {
+            volume: VolumeId(1),
+            account: crate::testing::account("00"),
+        },
+        Command::SignedIn {
+            volume: VolumeId(3),
+            node,
+            key: "00".into(),
+            refusal: None,
+        },
         Command::Trash(TrashCommand::PurgeVm { vm }),
         Command::Trash(TrashCommand::RestoreVm {
             deletion: crate::ids::LogIndex(1),

@@ -12,7 +12,7 @@ use crate::replicated::event::{Object, Severity};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::remotes::{Share, VolumeOwner};
-use crate::replicated::state::{ClusterState, FenceClass, Volume};
+use crate::replicated::state::{ClusterState, Volume};
 use crate::text::text;
 
 impl ClusterState {
@@ -38,7 +38,7 @@ impl ClusterState {
         };
         let detail = if is_lent {
             self.paired(cluster)?;
-            if volume.fence != FenceClass::GidToken {
+            if !volume.fence.stores_tokens() {
                 return refuse(text!(
                     VolumeNotShareable,
                     name,

@@ -1,4 +1,4 @@
-//! The API call that changes a volume's address.
+//! The API call that changes a volume's address or credentials.
 
 use cluster_model::{ClusterState, Command, FenceClass, Outcome, Volume};
 use proto::admin::{VolumeSetRequest, VolumeView};
@@ -11,7 +11,8 @@ use super::luns;
 use super::{broker_failed, check_probe};
 use crate::admin::error::{invalid, rejected, status};
 use crate::admin::principal::Principal;
-use crate::admin::service::{AdminService, parse_change, volume_named};
+use crate::admin::service::{AdminService, ChangeRequest, parse_change, volume_named};
+use crate::admin::storage::credentials;
 use crate::admin::storage::volume_security::Security;
 use crate::admin::views;
 use crate::host::broker::Broker;
@@ -34,11 +35,28 @@ impl AdminService {
         if let Some((_, Outcome::Volume(_))) = self.answered(&change)? {
             return Ok(views::volume(&state, known));
         }
+        if request.url.is_empty() {
+            return self.replace_credentials(&change, known, request).await;
+        }
         let security = new_security(known, &request)?;
+        if security.url == known.url && request.credentials.is_some() {
+            return self.replace_credentials(&change, known, request).await;
+        }
         let relocatable = state.check_new_address(known, &security.url);
         relocatable.map_err(|rejection| rejected(&state, &rejection))?;
 
-        let (broker, owner) = (self.backend.broker()?, state.volume_owner(known.id));
+        let (mut broker, owner) = (self.backend.broker()?, state.volume_owner(known.id));
+        let given = match &request.credentials {
+            None => None,
+            given => credentials::parse(&security.url, given.clone())?,
+        };
+        if known.capabilities().has_account {
+            let account = given
+                .clone()
+                .map_or_else(|| self.current_account(&state, known), Ok)?;
+            let signed_in = credentials::sign_in(&broker, &security.url, &account, true).await?;
+            broker = broker.with_route(known.id, signed_in.relay.unwrap_or_default());
+        }
         let probe = ProbeVolumeRequest {
             url: security.url.clone(),
             cluster_id: owner.cluster.clone(),
@@ -89,6 +107,9 @@ impl AdminService {
             settle_ms,
         };
         self.propose(&change, command).await?;
+        if let Some(account) = given {
+            self.record_account(&change, known.id, &account).await?;
+        }
         if is_block && !known.is_device() {
             report += &self.check_moved(known).await?;
         }
@@ -96,6 +117,37 @@ impl AdminService {
         Ok(VolumeView {
             report,
             ..views::volume(&state, volume_named(&state, &request.name)?)
+        })
+    }
+
+    /// Records new credentials, once they have written to the volume.
+    async fn replace_credentials(
+        &self,
+        change: &ChangeRequest<'_>,
+        known: &Volume,
+        request: VolumeSetRequest,
+    ) -> Result<VolumeView, Status> {
+        let given = request
+            .credentials
+            .map(|it| credentials::parse(&known.url, Some(it)));
+        let Some(account) = given.transpose()?.flatten() else {
+            return Err(invalid("specify a new address (--url) or new credentials"));
+        };
+        let broker = self.backend.broker()?;
+        let signed_in = credentials::sign_in(&broker, &known.url, &account, true).await?;
+        if signed_in
+            .probe
+            .is_none_or(|it| it.volume_uuid != known.uuid)
+        {
+            return Err(refuse(format!(
+                "this account does not find volume {} at {}",
+                known.name, known.url
+            )));
+        }
+        self.record_account(change, known.id, &account).await?;
+        Ok(VolumeView {
+            report: "the nodes now sign in with the new credentials\n".into(),
+            ..views::volume(&self.state(), known)
         })
     }
 }
@@ -140,6 +192,7 @@ fn new_security(known: &Volume, request: &VolumeSetRequest) -> Result<Security, 
         (
             std::mem::discriminant(&url),
             url.lun().is_some_and(|it| !it.is_whole),
+            url.session().map(|it| std::mem::discriminant(&it)),
         )
     };
     if known.url.parse().ok().map(kind) != Some(kind(parsed.clone())) {

@@ -28,6 +28,7 @@ pub(super) fn parse(url: &str) -> Option<LunUrl> {
 pub(super) fn device_of(url: &str) -> Option<DeviceUrl> {
     match (parse(url), url.parse()) {
         (Some(lun), _) => Some(lun.device),
+        (None, Ok(url @ VolumeUrl::Device(_))) if url.is_brokered() => None,
         (None, Ok(VolumeUrl::Device(device))) => Some(device),
         _ => None,
     }
@@ -183,10 +184,13 @@ impl AdminService {
         first: String,
     ) -> Result<String, Status> {
         let (state, (_, me), broker) = (self.state(), self.here()?, self.backend.broker()?);
-        let Some((volume, _)) = luns::of_node(&state, me).find(|(it, _)| it.id == id) else {
+        let Some(volume) = luns::of_node(&state, me).find(|it| it.id == id) else {
             return Ok(first);
         };
         broker.relays().await_luns([id]).await;
+        if volume.capabilities().has_account {
+            return Ok(first);
+        }
         // Without a fence there is nothing to test, and the shortest test only waits.
         let is_fenced = volume.fence.is_enforced();
         let tried = match certify(&broker, &state, volume, if is_fenced { USUAL } else { 1 }).await

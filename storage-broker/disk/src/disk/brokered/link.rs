@@ -1,17 +1,22 @@
 //! Keeps a brokered disk connected, and decides when its requests may be sent.
 
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use cluster_model::ids::Token;
-use tokio::sync::watch;
+use cluster_model::storage::lun::LunFileId;
+use host_util::lock::MutexExt;
+use tokio::sync::{Notify, watch};
 
+use super::journal::Journal;
 use crate::dialer::Dialer;
 use crate::disk::{DiskSpec, DiskState, DiskStatus, RekeyError, RekeyReason};
 use crate::lun::connection::{CallError, Connection};
-use crate::lun::wire::{Answer, Failure, Request};
+use crate::lun::wire::{Answer, Failure, FileInfo, Request};
 use crate::relay::Relay;
+use crate::volume::VolumeUrl;
 
 /// The pause between connection attempts. A new route ends it.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(250);
@@ -20,6 +25,15 @@ const REROUTE_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(super) struct Link {
+    pub(super) volume: VolumeUrl,
+    pub(super) file: LunFileId,
+    /// Whether the storage fences sessions, so that no write may follow another on a new connection without a re-key.
+    pub(super) has_sessions: bool,
+    /// Whether a write was sent under the current token.
+    has_written: AtomicBool,
+    pub(super) journal: Mutex<Journal>,
+    pub(super) journal_grew: Notify,
+    pub(super) journal_shrank: Notify,
     pub(super) state: watch::Sender<LinkState>,
     pub(super) status: watch::Sender<DiskStatus>,
 }
@@ -29,7 +43,11 @@ pub(super) struct LinkState {
     pub(super) is_held: bool,
     pub(super) gives_back: bool,
     pub(super) route: Option<Relay>,
-    token: Token,
+    pub(super) token: Token,
+    /// Whether the journal must be sent under `token` before anything else.
+    pub(super) is_replaying: bool,
+    /// Increases while a replay makes progress.
+    pub(super) replayed: u64,
     /// The connection and its route, or the reason why there is none.
     connection: Result<(Arc<Connection>, Option<Relay>), String>,
     rekey: Option<RekeyReason>,
@@ -38,6 +56,16 @@ pub(super) struct LinkState {
     /// The numbers of failing reads or flushes and of failing writes, and the last reason.
     stalls: [usize; 2],
     stall_reason: String,
+}
+
+/// The conditions under which a request waits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Priority {
+    Guest,
+    /// Passes a hold.
+    Drain,
+    /// Passes a hold, and is sent only under this token.
+    Replay(Token),
 }
 
 /// Marks the disk as stalled until it is dropped.
@@ -50,20 +78,50 @@ impl Drop for Stall<'_> {
     }
 }
 
-/// Connects to the broker that serves a LUN.
+/// Connects to the broker that serves a volume.
 pub(crate) async fn dial(
     dialer: &Dialer,
     route: Option<&Relay>,
     call_timeout: Duration,
 ) -> Result<Connection, Failure> {
-    let detached = "this node has not attached the LUN yet; see: clusterctl volume list";
+    let detached = "this node has not attached the volume yet; see: clusterctl volume list";
     let route = route.ok_or_else(|| Failure::Unavailable(detached.into()))?;
     match dialer.connect_to_lun(route).await {
         Ok(stream) => Ok(Connection::new(stream, call_timeout)),
         Err(error) => Err(Failure::Unavailable(format!(
-            "cannot reach the storage broker that serves the LUN: {error}"
+            "cannot reach the storage broker that serves the volume: {error}"
         ))),
     }
+}
+
+/// Looks a disk up without changing it, and lets the broker prepare its I/O.
+pub(super) async fn find(
+    connection: &Connection,
+    spec: &DiskSpec,
+    is_guest: bool,
+) -> Result<FileInfo, Failure> {
+    let (name, token, is_lun) = (
+        spec.path.to_string(),
+        spec.token,
+        spec.volume.lun().is_some(),
+    );
+    let request = match is_lun {
+        true => Request::Lookup { name },
+        false => Request::Open {
+            name,
+            token,
+            is_guest,
+        },
+    };
+    let (Answer::Files(mut files), _) = connection.call(request, Bytes::new()).await? else {
+        return Err(Failure::NotFound);
+    };
+    let info = files.pop().ok_or(Failure::NotFound)?;
+    if is_lun {
+        let measure = Request::Measure(info.target.file);
+        connection.call(measure, Bytes::new()).await?;
+    }
+    Ok(info)
 }
 
 impl LinkState {
@@ -73,9 +131,14 @@ impl LinkState {
     }
 
     /// Returns the connection, if a request may be sent now.
-    fn usable(&self, ignores_hold: bool) -> Option<&Arc<Connection>> {
+    fn usable(&self, priority: Priority) -> Option<&Arc<Connection>> {
         let (connection, route) = self.connection.as_ref().ok()?;
-        let may_send = self.rekey.is_none() && (ignores_hold || !self.is_held);
+        let is_due = match priority {
+            Priority::Guest => !self.is_replaying && !self.is_held,
+            Priority::Drain => !self.is_replaying,
+            Priority::Replay(token) => token == self.token,
+        };
+        let may_send = self.rekey.is_none() && is_due;
         (may_send && *route == self.route && connection.is_open()).then_some(connection)
     }
 
@@ -102,12 +165,14 @@ impl LinkState {
 }
 
 impl Link {
-    pub(super) fn new(spec: &DiskSpec, connection: Connection) -> Link {
+    pub(super) fn new(spec: &DiskSpec, file: LunFileId, connection: Connection) -> Link {
         let state = LinkState {
             is_held: false,
             gives_back: false,
             route: spec.relay.clone(),
             token: spec.token,
+            is_replaying: false,
+            replayed: 0,
             connection: Ok((Arc::new(connection), spec.relay.clone())),
             rekey: None,
             is_in_doubt: false,
@@ -115,6 +180,13 @@ impl Link {
             stall_reason: String::new(),
         };
         Link {
+            volume: spec.volume.clone(),
+            file,
+            has_sessions: spec.volume.session().is_some(),
+            has_written: AtomicBool::new(false),
+            journal: Mutex::default(),
+            journal_grew: Notify::new(),
+            journal_shrank: Notify::new(),
             status: watch::Sender::new(state.status()),
             state: watch::Sender::new(state),
         }
@@ -134,11 +206,11 @@ impl Link {
         &self,
         request: impl FnOnce(Token) -> Request,
         data: Bytes,
-        ignores_hold: bool,
+        priority: Priority,
     ) -> (Token, Result<(Answer, Bytes), CallError>) {
         let mut states = self.state.subscribe();
         let (token, reply) = loop {
-            let usable = states.borrow_and_update().usable(ignores_hold).cloned();
+            let usable = states.borrow_and_update().usable(priority).cloned();
             let Some(connection) = usable else {
                 let _ = states.changed().await;
                 continue;
@@ -147,13 +219,13 @@ impl Link {
             // The borrow makes `hold` wait, so nothing is sent after it has returned.
             let state = states.borrow();
             if state
-                .usable(ignores_hold)
+                .usable(priority)
                 .is_some_and(|it| Arc::ptr_eq(it, &connection))
             {
-                break (
-                    state.token,
-                    connection.send(turn, request(state.token), data),
-                );
+                let request = request(state.token);
+                self.has_written
+                    .fetch_or(request.is_write(), Ordering::Relaxed);
+                break (state.token, connection.send(turn, request, data));
             }
         };
         (token, reply.await)
@@ -180,21 +252,61 @@ impl Link {
         });
     }
 
-    pub(super) fn rekey(&self, offered: Token) -> Result<(), RekeyError> {
+    /// Switches to a new token, and waits for the replay.
+    pub(super) async fn rekey(&self, offered: Token, timeout: Duration) -> Result<(), RekeyError> {
         let mut result = Ok(());
         self.change(|state| {
             let present = state.token;
             if offered > present {
                 (state.token, state.rekey, state.is_in_doubt) = (offered, None, false);
+                // The broker may have lost its session without this disk noticing.
+                state.is_replaying = !self.journal.locked().is_empty();
+                self.has_written.store(false, Ordering::Relaxed);
             } else if offered < present || state.rekey.is_some() {
                 result = Err(RekeyError::NotFresh { present, offered });
             }
         });
-        result
+        result?;
+        let mut states = self.state.subscribe();
+        loop {
+            let replayed = match &*states.borrow_and_update() {
+                state if !state.is_replaying => return Ok(()),
+                LinkState {
+                    rekey: Some(reason),
+                    token,
+                    ..
+                } => {
+                    let (token, reason) = (*token, reason.clone());
+                    return Err(RekeyError::Again { token, reason });
+                }
+                state => state.replayed,
+            };
+            let moved =
+                |it: &LinkState| it.replayed != replayed || !it.is_replaying || it.rekey.is_some();
+            let waited = tokio::time::timeout(timeout, states.wait_for(moved)).await;
+            waited
+                .map(drop)
+                .map_err(|_| RekeyError::TimedOut(timeout))?;
+        }
+    }
+
+    /// Connects, and opens the disk again if the broker needs that.
+    async fn redial(
+        &self,
+        dialer: &Dialer,
+        mut spec: DiskSpec,
+        is_guest: bool,
+    ) -> Result<Connection, Failure> {
+        let connection = dial(dialer, spec.relay.as_ref(), spec.call_timeout).await?;
+        if self.has_sessions {
+            spec.token = self.state.borrow().token;
+            find(&connection, &spec, is_guest).await?;
+        }
+        Ok(connection)
     }
 
     /// Replaces the connection whenever it ends or the route changes.
-    pub(super) async fn keep(self: Arc<Link>, dialer: Dialer, call_timeout: Duration) {
+    pub(super) async fn keep(self: Arc<Link>, dialer: Dialer, spec: DiskSpec, is_guest: bool) {
         let mut states = self.state.subscribe();
         loop {
             let (current, wanted) = {
@@ -212,9 +324,10 @@ impl Link {
                 }
                 let why = connection.closed().await;
                 self.change(|state| {
-                    if connection.has_unanswered_writes() {
+                    state.is_in_doubt |= connection.has_unanswered_writes();
+                    let has_written = self.has_written.load(Ordering::Relaxed);
+                    if state.is_in_doubt || (self.has_sessions && has_written) {
                         let why = why.clone();
-                        state.is_in_doubt = true;
                         state
                             .rekey
                             .get_or_insert(RekeyReason::ConnectionLost { why });
@@ -224,7 +337,11 @@ impl Link {
                 continue;
             }
             let attempt = async {
-                match dial(&dialer, wanted.as_ref(), call_timeout).await {
+                let spec = DiskSpec {
+                    relay: wanted.clone(),
+                    ..spec.clone()
+                };
+                match self.redial(&dialer, spec, is_guest).await {
                     Ok(new) => {
                         self.change(|it| it.connection = Ok((Arc::new(new), wanted.clone())))
                     }
@@ -250,5 +367,5 @@ async fn finish_calls(connection: &Connection) {
         }
     };
     let _ = tokio::time::timeout(REROUTE_TIMEOUT, idle).await;
-    connection.close("the route to the LUN changed");
+    connection.close("the route to the volume changed");
 }

@@ -1,4 +1,4 @@
-//! Private files and cluster backups on a LUN. Its namespace is flat, so a directory is a prefix of names.
+//! Private files and cluster backups on a brokered volume. A directory is a prefix of names.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -65,10 +65,15 @@ impl LunVolume {
         offset: u64,
         length: u32,
     ) -> std::result::Result<Bytes, Failure> {
-        let length = file.size_bytes.saturating_sub(offset).min(length.into()) as u32;
+        // A share or pool reads by name, so the file may be a longer one by now. It ends the read by itself.
+        let end = match self.reference.url.lun() {
+            Some(_) => file.size_bytes,
+            None => u64::MAX,
+        };
+        let length = end.saturating_sub(offset).min(length.into()) as u32;
         let request = Request::Read {
             target: file.target,
-            offset: offset.min(file.size_bytes),
+            offset: offset.min(end),
             length,
             is_guest: false,
         };

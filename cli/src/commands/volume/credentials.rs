@@ -1,0 +1,94 @@
+//! Reads the credentials of an SMB share or RBD pool. No option takes a secret, because other users can see arguments.
+
+use std::io::Read;
+use std::path::{Path, PathBuf};
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use proto::admin::StorageCredentials;
+
+use crate::client::CliError;
+use crate::prompt;
+
+/// The variable that may hold a password.
+const PASSWORD: &str = "BATON_STORAGE_PASSWORD";
+/// The cluster's own limit. It also stops the reading of a wrong, large file.
+const FILE_BYTES_MAX: u64 = 16 << 10;
+
+#[derive(Clone, Debug, Default, clap::Args)]
+#[command(next_help_heading = "Credentials (SMB and RBD)")]
+pub(crate) struct CredentialArgs {
+    /// The account: `name`, `DOMAIN\name` or `name@REALM`, or a Ceph client. Optional if the keytab
+    /// or keyring has only one.
+    #[arg(long, value_name = "NAME")]
+    user: Option<String>,
+    /// Sign in to an SMB share with the password in this file (NTLMv2); `-` reads standard input.
+    /// Default: `BATON_STORAGE_PASSWORD`, then a prompt.
+    #[arg(long, value_name = "FILE", requires = "user", conflicts_with_all = ["keytab", "keyring"])]
+    password_file: Option<PathBuf>,
+    /// Sign in to an SMB share with Kerberos, using this keytab.
+    #[arg(long, value_name = "FILE", conflicts_with = "keyring")]
+    keytab: Option<PathBuf>,
+    /// Sign in to Ceph with the key in this file, which is a keyring or only the key.
+    #[arg(long, value_name = "FILE")]
+    keyring: Option<PathBuf>,
+}
+
+impl CredentialArgs {
+    /// Returns `None` if no option is given. The server checks whether the credentials suit `url`.
+    pub(crate) fn read(&self, url: &str) -> Result<Option<StorageCredentials>, CliError> {
+        let mut credentials = StorageCredentials {
+            user: self.user.clone().unwrap_or_default(),
+            ..Default::default()
+        };
+        if let Some(path) = &self.keytab {
+            credentials.keytab = BASE64_STANDARD.encode(read(path)?);
+        } else if let Some(path) = &self.keyring {
+            credentials.keyring = read_text(path)?;
+        } else if let Some(path) = &self.password_file {
+            // Spaces may belong to a password.
+            let text = read_text(path)?;
+            credentials.password = text.trim_end_matches(['\r', '\n']).to_owned();
+            if credentials.password.contains('\n') {
+                let path = path.display();
+                return Err(CliError::Local(format!(
+                    "{path} must hold only the password, on one line"
+                )));
+            }
+        } else if self.user.is_none() {
+            return Ok(None);
+        } else if user_text::volume::url(url).starts_with("smb:") {
+            credentials.password = std::env::var(PASSWORD).or_else(|_| {
+                let other_ways =
+                    "--password-file FILE, or BATON_STORAGE_PASSWORD in the environment";
+                prompt::secret("password (not shown)", other_ways)
+            })?;
+        }
+        Ok(Some(credentials))
+    }
+}
+
+fn read(path: &Path) -> Result<Vec<u8>, CliError> {
+    let failed = |why: &dyn std::fmt::Display| {
+        CliError::Local(format!("cannot read {}: {why}", path.display()))
+    };
+    let input: Box<dyn Read> = match path == Path::new("-") {
+        true => Box::new(std::io::stdin()),
+        false => Box::new(std::fs::File::open(path).map_err(|error| failed(&error))?),
+    };
+    let mut bytes = Vec::new();
+    let length = input.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes);
+    match length.map_err(|error| failed(&error))? as u64 {
+        0 => Err(failed(&"it is empty")),
+        ..=FILE_BYTES_MAX => Ok(bytes),
+        _ => Err(failed(&format!(
+            "it is larger than {} KiB",
+            FILE_BYTES_MAX >> 10
+        ))),
+    }
+}
+
+fn read_text(path: &Path) -> Result<String, CliError> {
+    user_text::file::decode(&read(path)?)
+        .map_err(|error| CliError::Local(format!("cannot read {}: {error}", path.display())))
+}

@@ -1,0 +1,123 @@
+//! Decrypts the accounts of SMB shares and RBD pools for the broker, and exchanges their keys with the other nodes.
+
+use std::io;
+use std::time::Duration;
+
+use cluster_model::replicated::state::{Account, SignInMethod};
+use cluster_model::{ClusterState, NodeId, NodeRole, VolumeId};
+use futures::future::select_ok;
+use proto::broker::{self as wire, account::Secret};
+use proto::peer::AccountKeyRequest;
+use proto::peer::peer_client::PeerClient;
+use storage_disk::volume::{SessionUrl, VolumeUrl};
+
+use crate::certificates::CertificateStore;
+use crate::log::Log;
+use crate::net::Dialer;
+
+const ASK_TIMEOUT: Duration = Duration::from_secs(2);
+/// The pause between attempts to get a key. The first attempts can precede the other nodes' copy of the entry.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(3);
+
+/// Describes an account for the broker. It has no secret if this node lacks the key.
+pub(crate) fn open(keeper: &CertificateStore, account: &Account) -> wire::Account {
+    let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
+    wire::Account {
+        user: account.user.clone(),
+        key: account.key.clone(),
+        secret: keeper.open_account(account).map(|it| match account.method {
+            SignInMethod::Password => Secret::Password(text(it)),
+            SignInMethod::Keytab => Secret::Keytab(it.into()),
+            SignInMethod::CephKey => Secret::CephKey(text(it)),
+        }),
+    }
+}
+
+/// Whether the state has an account under this key.
+pub(crate) fn is_used(state: &ClusterState, key: &str) -> bool {
+    state.accounts.values().any(|it| it.account.key == key)
+}
+
+/// Returns a volume's account if the node needs it.
+pub(crate) fn for_node(state: &ClusterState, node: NodeId, volume: VolumeId) -> Option<&Account> {
+    let is_user = state.nodes.get(&node)?.role != NodeRole::Witness
+        && state.volumes.get(&volume)?.reaches(node);
+    Some(&state.accounts.get(&volume).filter(|_| is_user)?.account)
+}
+
+/// Returns the account for another cluster's share or pool: that of a volume on the same server, which is the only one
+/// that may see it. Returns `None` for an address that needs no account.
+pub(crate) fn for_address(
+    state: &ClusterState,
+    keeper: &CertificateStore,
+    url: &str,
+) -> io::Result<Option<wire::Account>> {
+    let server = |url: &str| {
+        Some(match url.parse::<VolumeUrl>().ok()?.session()? {
+            SessionUrl::Smb(url) => (Some((url.host.to_lowercase(), url.port)), url.kdcs),
+            SessionUrl::Rbd(url) => (None, url.monitors),
+        })
+    };
+    let Some(wanted) = server(url) else {
+        return Ok(None);
+    };
+    let volumes = state.volumes.values();
+    let beside = volumes.filter(|it| server(&it.url).as_ref() == Some(&wanted));
+    let records = beside.filter_map(|it| state.accounts.get(&it.id));
+    let mut accounts = records
+        .filter(|it| it.refusal.is_none())
+        .map(|it| open(keeper, &it.account));
+    accounts.find(|it| it.secret.is_some()).map(Some).ok_or_else(|| {
+        io::Error::other(format!(
+            "this cluster has no account for {url}; first add a volume on the same server, such as another directory of the share, with an account that can read both"
+        ))
+    })
+}
+
+/// Gets the keys that this node lacks, until the task is dropped.
+pub(crate) async fn fetch_keys(me: NodeId, log: Log, keeper: CertificateStore, dialer: Dialer) {
+    let (mut states, mut pause) = (log.raft.state(), RETRY_PAUSE);
+    loop {
+        let state = states.borrow_and_update().clone();
+        let needed = state.accounts.keys();
+        let needed = needed.filter_map(|id| Some((*id, for_node(&state, me, *id)?)));
+        let mut is_complete = true;
+        for (volume, account) in needed.filter(|(_, it)| keeper.account_key(it).is_none()) {
+            let others = state.nodes.values().filter(|node| node.id != me);
+            let asks = others.map(|node| Box::pin(ask(&dialer, &node.address, volume, account)));
+            let asks: Vec<_> = asks.collect();
+            let key = match asks.is_empty() {
+                true => None,
+                false => select_ok(asks).await.ok().map(|(key, _)| key),
+            };
+            let kept = key.map(|key| keeper.keep_account_key(key, |it| is_used(&state, it)));
+            if let Some(Err(error)) = &kept {
+                tracing::warn!(%error, "cannot save the key to a volume's credentials");
+            }
+            is_complete &= matches!(kept, Some(Ok(())));
+        }
+        if is_complete {
+            pause = RETRY_PAUSE;
+            if states.changed().await.is_err() {
+                return;
+            }
+        } else {
+            tokio::time::sleep(pause).await;
+            pause = RETRY_PAUSE_MAX.min(2 * pause);
+        }
+    }
+}
+
+async fn ask(
+    dialer: &Dialer,
+    address: &str,
+    volume: VolumeId,
+    account: &Account,
+) -> Result<[u8; 32], ()> {
+    let mut client = PeerClient::new(dialer.channel(address).map_err(drop)?);
+    let asked = client.account_key(AccountKeyRequest { volume: volume.0 });
+    let reply = tokio::time::timeout(ASK_TIMEOUT, asked).await;
+    let reply = reply.map_err(drop)?.map_err(drop)?;
+    CertificateStore::parse_account_key(account, &reply.get_ref().key).ok_or(())
+}

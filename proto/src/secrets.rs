@@ -1,0 +1,22 @@
+//! Keeps the secrets in messages out of debug output.
+
+use std::fmt;
+
+use crate::{admin, broker, peer};
+
+macro_rules! hide {
+    ($($message:ty),+) => {$(
+        impl fmt::Debug for $message {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str(concat!(stringify!($message), "(secret)"))
+            }
+        }
+    )+};
+}
+
+hide!(
+    admin::StorageCredentials,
+    broker::Account,
+    broker::account::Secret,
+    peer::AccountKeyReply
+);
