@@ -29,7 +29,7 @@ const SEARCH_BYTES: [u64; 4] = [16 << 20, 256 << 20, 4 << 30, 1 << 40];
 impl Handle {
     /// Reads `length` bytes, or fewer at the end of the file.
     pub(crate) async fn read(&self, offset: u64, length: u32) -> Result<Bytes> {
-        let chunks = split(offset, length.into(), self.tree.chunk_bytes().into())?;
+        let chunks = split(offset, length.into(), self.tree.chunk_bytes.into())?;
         let reads = chunks.map(|chunk| async move {
             let length = (chunk.end - chunk.start) as u32;
             let request = request::read(self.id, chunk.start, length);
@@ -53,7 +53,7 @@ impl Handle {
     }
 
     pub(crate) async fn write(&self, offset: u64, data: Bytes) -> Result<()> {
-        let chunks = split(offset, data.len() as u64, self.tree.chunk_bytes().into())?;
+        let chunks = split(offset, data.len() as u64, self.tree.chunk_bytes.into())?;
         let writes = chunks.map(|chunk| {
             let part = (chunk.start - offset) as usize..(chunk.end - offset) as usize;
             self.write_chunk(chunk.start, data.slice(part))

@@ -11,7 +11,7 @@ use std::time::Duration;
 use host_util::lock::MutexExt;
 use session_store::{Result, StoreError};
 use smb2::crypto::encryption::Cipher;
-use smb2::crypto::kdf::{DerivedKeys, PreauthHasher, derive_session_keys};
+use smb2::crypto::kdf::{DerivedKeys, derive_session_keys};
 use smb2::crypto::signing::{algorithm_for_dialect, verify_signature};
 use smb2::msg::session_setup::{
     SessionSetupRequest, SessionSetupRequestFlags, SessionSetupResponse,
@@ -50,7 +50,6 @@ pub(crate) async fn sign_in(
     let (link, params) = negotiate(config).await?;
     let mut turn = Some(account.turn(began_after).await?);
     let setup = Setup {
-        hasher: link.connection.preauth_hasher(),
         previous_session_id: evicted.unwrap_or(0),
         account,
         link,
@@ -89,7 +88,7 @@ impl SignedIn {
         let mut connection = self.link.connection.clone();
         let Some(cipher) = self.params.cipher else {
             return Err(StoreError::Invalid(format!(
-                "{} offers no SMB 3.1.1 encryption; enable it on the server, or do not require encryption",
+                "{} offers no encryption; enable it on the server, or do not require encryption",
                 self.link.server
             )));
         };
@@ -119,7 +118,7 @@ async fn negotiate(config: &SmbConfig) -> Result<(Arc<Link>, NegotiatedParams)> 
         ))
     };
     match (negotiated, connection.params()) {
-        (Ok(()), Some(it)) if it.dialect >= Dialect::Smb3_0 => Ok((link, it)),
+        (Ok(()), Some(it)) if it.dialect >= Dialect::Smb3_0 => Ok((link, with_cipher(it))),
         (Ok(()), _) => Err(too_old("SMB 2")),
         (Err(smb2::Error::Protocol { status, .. }), _) if status::is_unsupported(status) => {
             Err(too_old("SMB 1"))
@@ -131,16 +130,24 @@ async fn negotiate(config: &SmbConfig) -> Result<(Arc<Link>, NegotiatedParams)> 
     }
 }
 
+/// Before SMB 3.1.1, a capability stands for the only cipher.
+fn with_cipher(mut params: NegotiatedParams) -> NegotiatedParams {
+    if params.dialect < Dialect::Smb3_1_1 && params.capabilities.contains(Capabilities::ENCRYPTION)
+    {
+        params.cipher = Some(Cipher::Aes128Ccm);
+    }
+    params
+}
+
 struct Setup<'a> {
     account: &'a Account,
     link: Arc<Link>,
     params: NegotiatedParams,
-    hasher: PreauthHasher,
     previous_session_id: u64,
 }
 
 impl Setup<'_> {
-    async fn run(mut self) -> Result<SignedIn> {
+    async fn run(self) -> Result<SignedIn> {
         let (reply, key) = match &self.account.method {
             Method::Ntlm(password) => self.present_password(password).await?,
             Method::Kerberos(kerberos) => self.present_ticket(kerberos).await?,
@@ -172,7 +179,7 @@ impl Setup<'_> {
     }
 
     /// Returns the final reply and the session key.
-    async fn present_password(&mut self, password: &Password) -> Result<(Frame, Vec<u8>)> {
+    async fn present_password(&self, password: &Password) -> Result<(Frame, Vec<u8>)> {
         let mut ntlm = password.authenticator();
         let reply = self.round(ntlm.negotiate()).await?;
         self.expect(&reply, NtStatus::MORE_PROCESSING_REQUIRED)?;
@@ -184,7 +191,7 @@ impl Setup<'_> {
     }
 
     /// Returns the final reply and the session key.
-    async fn present_ticket(&mut self, kerberos: &Kerberos) -> Result<(Frame, Vec<u8>)> {
+    async fn present_ticket(&self, kerberos: &Kerberos) -> Result<(Frame, Vec<u8>)> {
         let ticket = kerberos.ticket().await?;
         let reply = self.round(ticket.token()).await?;
         let status = reply.header.status;
@@ -204,7 +211,7 @@ impl Setup<'_> {
         Ok((reply, ticket.session_key(&answer)?))
     }
 
-    async fn round(&mut self, security_buffer: Vec<u8>) -> Result<Frame> {
+    async fn round(&self, security_buffer: Vec<u8>) -> Result<Frame> {
         let signing = SecurityMode::SIGNING_ENABLED | SecurityMode::SIGNING_REQUIRED;
         let body = SessionSetupRequest {
             flags: SessionSetupRequestFlags(0),
@@ -216,11 +223,6 @@ impl Setup<'_> {
         };
         let request = Request::new(Command::SessionSetup, body);
         let reply = self.link.send_one(None, request).await?;
-        let sent = std::mem::take(&mut *self.link.traffic.setup_request.locked());
-        self.hasher.update(&sent);
-        if reply.header.status.is_more_processing_required() {
-            self.hasher.update(&reply.raw);
-        }
         let mut connection = self.link.connection.clone();
         connection.set_session_id(reply.header.session_id);
         Ok(reply)
@@ -231,10 +233,8 @@ impl Setup<'_> {
         match status::rejection(status) {
             _ if status == expected => Ok(()),
             Some(cause) => Err(self.rejected(cause)),
-            None if status == NtStatus::ACCESS_DENIED => Err(self.rejected(
-                "access is denied; check the account's rights, and that a server that requires encryption offers \
-                 SMB 3.1.1",
-            )),
+            None if status == NtStatus::ACCESS_DENIED => Err(self
+                .rejected("access is denied; check that the account may sign in from the network")),
             None => Err(StoreError::Unavailable(format!(
                 "{server} could not check the account ({status}); check that it can reach a domain controller"
             ))),
@@ -247,7 +247,8 @@ impl Setup<'_> {
     }
 
     fn derive_keys(&self, key: &[u8]) -> DerivedKeys {
-        let (dialect, hash) = (self.params.dialect, Some(self.hasher.value()));
+        let hasher = self.link.traffic.preauth.locked();
+        let (dialect, hash) = (self.params.dialect, Some(hasher.value()));
         let short = derive_session_keys(&key[..key.len().min(KEY_BYTES)], dialect, hash, 128);
         match self.params.cipher {
             Some(Cipher::Aes256Ccm | Cipher::Aes256Gcm) => DerivedKeys {

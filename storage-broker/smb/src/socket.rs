@@ -2,6 +2,7 @@
 //!
 //! The library gets a connected socket and no address, so it cannot connect again.
 
+use std::borrow::Cow;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -12,10 +13,12 @@ use async_trait::async_trait;
 use bytes::{Buf, BufMut};
 use futures::stream::{FuturesUnordered, StreamExt};
 use host_util::lock::MutexExt;
+use smb2::crypto::kdf::PreauthHasher;
 use smb2::msg::header::Header;
 use smb2::pack::{ReadCursor, Unpack};
 use smb2::transport::{TransportReceive, TransportSend};
 use smb2::types::Command;
+use smb2::types::flags::{Capabilities, SecurityMode};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpSocket, TcpStream};
@@ -87,8 +90,8 @@ async fn connect_after(
 pub(crate) struct Traffic {
     /// Set whenever bytes arrive.
     pub(crate) has_received: AtomicBool,
-    /// The last SESSION_SETUP request as it was sent. The session's keys depend on it.
-    pub(crate) setup_request: std::sync::Mutex<Vec<u8>>,
+    /// The hash of the messages so far on which the session's keys depend (MS-SMB2 3.2.5.2 and 3.2.5.3).
+    pub(crate) preauth: std::sync::Mutex<PreauthHasher>,
 }
 
 /// Splits a connection into the library's two directions.
@@ -113,12 +116,16 @@ pub(crate) struct Sender {
 #[async_trait]
 impl TransportSend for Sender {
     async fn send(&self, message: &[u8]) -> smb2::Result<()> {
-        let header = Header::unpack(&mut ReadCursor::new(message));
-        if header.is_ok_and(|it| it.command == Command::SessionSetup) {
-            *self.traffic.setup_request.locked() = message.to_vec();
+        let mut message = Cow::Borrowed(message);
+        let command = header(&message).map(|it| it.command);
+        if command == Some(Command::Negotiate) {
+            amend_negotiation(message.to_mut());
+        }
+        if let Some(Command::Negotiate | Command::SessionSetup) = command {
+            self.traffic.preauth.locked().update(&message);
         }
         let length = (message.len() as u32).to_be_bytes();
-        let mut frame = Buf::chain(length.as_slice(), message);
+        let mut frame = Buf::chain(length.as_slice(), &*message);
         Ok(self.writer.lock().await.write_all_buf(&mut frame).await?)
     }
 }
@@ -143,6 +150,27 @@ impl TransportReceive for Receiver {
             }
             self.traffic.has_received.store(true, Ordering::Relaxed);
         }
-        Ok(message.into_inner())
+        let message = message.into_inner();
+        let is_hashed = |it: Header| {
+            it.command == Command::Negotiate || it.status.is_more_processing_required()
+        };
+        if header(&message).is_some_and(is_hashed) {
+            self.traffic.preauth.locked().update(&message);
+        }
+        Ok(message)
     }
+}
+
+/// Returns the header of a message that is not encrypted.
+fn header(message: &[u8]) -> Option<Header> {
+    Header::unpack(&mut ReadCursor::new(message)).ok()
+}
+
+/// Sets two flags in the library's NEGOTIATE request (MS-SMB2 2.2.3), for which it has no option. Without the
+/// capability, Samba and all servers of SMB 3.0 offer no encryption.
+fn amend_negotiation(request: &mut [u8]) {
+    const SECURITY_MODE: usize = Header::SIZE + 4;
+    const CAPABILITIES: usize = Header::SIZE + 8;
+    request[SECURITY_MODE] |= SecurityMode::SIGNING_REQUIRED as u8;
+    request[CAPABILITIES] |= Capabilities::ENCRYPTION as u8;
 }

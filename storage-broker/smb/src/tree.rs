@@ -25,7 +25,7 @@ use crate::{SmbConfig, status};
 /// The largest read or write. The library copies each message several times, which is cheap within the CPU's cache.
 const CHUNK_BYTES_MAX: u32 = 512 << 10;
 /// The reads and writes in flight, in credits of 64 KiB. It bounds the copies in memory, and the wait of other requests.
-const TRANSFER_CREDITS_MAX: usize = 256;
+const TRANSFER_CREDITS_MAX: u16 = 256;
 
 /// A session that is connected to the share.
 pub(crate) struct Tree {
@@ -35,6 +35,9 @@ pub(crate) struct Tree {
     pub(crate) root: SharePath,
     pub(crate) is_writable: bool,
     id: Option<TreeId>,
+    /// The size of one read or write.
+    pub(crate) chunk_bytes: u32,
+    /// The credits that reads and writes may use.
     pub(crate) transfers: Arc<Semaphore>,
 }
 
@@ -69,13 +72,16 @@ impl Tree {
                 "{name} restricts exclusive opens, which Baton's locks need; turn that option of the share off"
             )));
         }
+        // The rest is for other requests, because the library logs every wait for credits.
+        let credits = (link.connection.credits() / 2).clamp(1, TRANSFER_CREDITS_MAX);
         Ok(Arc::new(Tree {
+            chunk_bytes: chunk_bytes(&session.params, credits),
             link: session.link,
             params: session.params,
             root,
             is_writable: share.maximal_access & FileAccessMask::FILE_WRITE_DATA != 0,
             id: reply.header.tree_id,
-            transfers: Arc::new(Semaphore::new(TRANSFER_CREDITS_MAX)),
+            transfers: Arc::new(Semaphore::new(credits.into())),
         }))
     }
 
@@ -89,19 +95,6 @@ impl Tree {
             return Err(StoreError::Invalid("a file's name cannot be empty".into()));
         }
         self.root.join(name)
-    }
-
-    /// Returns the size of one read or write, within the server's limits on size and credits.
-    pub(crate) fn chunk_bytes(&self) -> u32 {
-        let params = &self.params;
-        if !params.capabilities.contains(Capabilities::LARGE_MTU) {
-            return CREDIT_BYTES;
-        }
-        // Half of the server's window leaves room for the other requests of a compound.
-        let credits = self.link.connection.credit_ceiling().unwrap_or(u16::MAX) / 2;
-        CHUNK_BYTES_MAX
-            .min(params.max_read_size.min(params.max_write_size))
-            .min(u32::from(credits.max(1)) * CREDIT_BYTES)
     }
 
     /// Sends a compound request, and returns its replies whatever their status. The future may be dropped.
@@ -133,6 +126,15 @@ impl Tree {
     }
 }
 
+fn chunk_bytes(params: &NegotiatedParams, credits: u16) -> u32 {
+    if !params.capabilities.contains(Capabilities::LARGE_MTU) {
+        return CREDIT_BYTES;
+    }
+    CHUNK_BYTES_MAX
+        .min(params.max_read_size.min(params.max_write_size))
+        .min(u32::from(credits) * CREDIT_BYTES)
+}
+
 async fn connect_to(link: &Link, path: String) -> Result<Frame> {
     let flags = TreeConnectRequestFlags(0);
     let request = Request::new(Command::TreeConnect, TreeConnectRequest { flags, path });
@@ -147,7 +149,7 @@ fn refusal(status: NtStatus, share: &str) -> StoreError {
         ),
         NtStatus::ACCESS_DENIED => format!(
             "the account has no permission for the share {share}; allow it to read and write the share, and check \
-             that the share is not guest-only and needs no encryption that the server does not offer in SMB 3.1.1"
+             that the share is not guest-only"
         ),
         _ => format!("the server refused the share {share} with {status}; check its log"),
     })

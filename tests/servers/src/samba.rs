@@ -48,6 +48,9 @@ impl Samba {
     pub fn start_with(lines: &[&str]) -> Samba {
         let site = Site::new();
         let port = NEXT_PORT.fetch_add(1, Ordering::Relaxed);
+        // A share takes its defaults from the lines above it.
+        let global_lines = lines.iter().take_while(|it| !it.starts_with('[')).count();
+        let (global, sections) = lines.split_at(global_lines);
         let mut config = String::from("[global]\n");
         for (setting, name) in [
             ("private dir", "private"),
@@ -62,11 +65,12 @@ impl Samba {
         }
         config += &format!(
             "server role = standalone server\nsmb ports = {port}\ninterfaces = 127.0.0.1\n\
-             bind interfaces only = yes\ndisable netbios = yes\nload printers = no\nread only = no\n{}\n",
-            lines.join("\n")
+             bind interfaces only = yes\ndisable netbios = yes\nload printers = no\nread only = no\n{}\n\
+             [vms]\npath = {}\n{}\n",
+            global.join("\n"),
+            site.file("vms"),
+            sections.join("\n")
         );
-        // A share takes its defaults from the lines above it.
-        config += &format!("[vms]\npath = {}\n", site.file("vms"));
         site.write("smb.conf", &config);
         site.write("delay.c", include_str!("samba/delay.c"));
         host::run(

@@ -30,14 +30,14 @@ pub(super) struct Kdc {
 }
 
 pub(super) enum Answer {
-    Granted(KdcRep),
+    Granted(Box<KdcRep>),
     Error(Box<KrbError>),
 }
 
 impl Answer {
     pub(super) fn granted(self) -> std::result::Result<KdcRep, Box<KrbError>> {
         match self {
-            Answer::Granted(reply) => Ok(reply),
+            Answer::Granted(reply) => Ok(*reply),
             Answer::Error(error) => Err(error),
         }
     }
@@ -84,7 +84,10 @@ impl Kdc {
                 Err(io::Error::other("it is not ready"))
             }
             Ok(error) => Ok(Answer::Error(Box::new(error))),
-            Err(_) => (parse_kdc_rep(&reply).map(Answer::Granted)).map_err(io::Error::other),
+            Err(_) => {
+                let reply = parse_kdc_rep(&reply).map_err(io::Error::other)?;
+                Ok(Answer::Granted(Box::new(reply)))
+            }
         }
     }
 }

@@ -8,6 +8,8 @@ use super::site::Site;
 use super::{PASSWORD, USER};
 use crate::host::{self, Server};
 
+/// Where provisioning writes the configuration.
+const CONFIG: &str = "dc/etc/smb.conf";
 /// The shortest ticket lifetime that Samba can be configured with.
 const TICKET_LIFETIME: Duration = Duration::from_secs(3600);
 /// Kerberos's usual tolerance for clock differences.
@@ -40,7 +42,8 @@ impl Domain {
         let hosts = format!("127.0.0.1 localhost {} baton.test\n", Domain::HOST);
         site.write("hosts", &hosts);
         host::run(Command::new("mount").args(["-n", "--bind", &site.file("hosts"), "/etc/hosts"]));
-        site.write("smb.conf", "");
+        std::fs::create_dir_all(site.file("dc/etc")).expect("the domain's directory");
+        site.write(CONFIG, "");
         let mut domain = Domain {
             server: None,
             site,
@@ -75,7 +78,7 @@ impl Domain {
 
     /// Runs `samba-tool` on the domain's database, and returns its output.
     pub fn tool(&self, arguments: &[&str]) -> String {
-        let config = ["--configfile", &self.site.file("smb.conf")];
+        let config = ["--configfile", &self.site.file(CONFIG)];
         self.site
             .run(&[&["samba-tool"], arguments, &config].concat())
     }
@@ -126,7 +129,7 @@ impl Domain {
         );
         self.site.write("krb5.conf", &kerberos);
         self.site.write("dc/private/krb5.conf", &kerberos);
-        let config = self.site.file("smb.conf");
+        let config = self.site.file(CONFIG);
         self.server = Some(self.site.start(&[
             "env",
             &format!("KRB5_CONFIG={}", self.site.file("krb5.conf")),
@@ -174,7 +177,7 @@ impl Domain {
             &format!("--adminpass={PASSWORD}"),
             &format!("--targetdir={}", self.site.file("dc")),
         ]);
-        let config = std::fs::read_to_string(self.site.file("smb.conf"));
+        let config = std::fs::read_to_string(self.site.file(CONFIG));
         let config = format!(
             "{}\n[global]\ninterfaces = 127.0.0.1\nbind interfaces only = yes\ndisable netbios = yes\n\
              load printers = no\nserver services = s3fs, kdc, rpc, winbindd\nold password allowed period = 0\n\
@@ -182,7 +185,7 @@ impl Domain {
             config.expect("the provisioned configuration"),
             self.site.file("vms")
         );
-        self.site.write("smb.conf", &config);
+        self.site.write(CONFIG, &config);
     }
 
     fn export_keytab(&self) {
