@@ -9,6 +9,7 @@
 //! the cluster chooses, so a failure that depends on these may need several replays.
 //!
 //! An *extended* run adds a second cluster, disasters and wrong clocks, and follows the advice of alerts and errors.
+//! With `--servers`, Samba and Ceph provide two more volumes.
 
 mod actions;
 mod advice;
@@ -20,9 +21,12 @@ mod faults;
 mod guest;
 mod model;
 mod network;
+mod pool;
 mod reader;
 mod refusals;
 mod repair;
+mod servers;
+mod share;
 mod sites;
 mod stored_file;
 mod world;
@@ -36,8 +40,10 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 
 use actions::Deck;
+use client::Client;
 use faults::{SMALL_VOLUME, SmallFileSystem};
 use model::Mismatch;
+use servers::Servers;
 use world::{Setup, World};
 
 /// A failure shows the commands of this many steps, and the titles of the earlier ones.
@@ -58,6 +64,9 @@ pub struct Options {
     /// Add a second cluster, disasters, backup schedules, clock steps, discards and NICs.
     #[arg(long, conflicts_with = "backups")]
     extended: bool,
+    /// Add an SMB share and an RBD pool, with their faults. This needs root, Samba and Ceph.
+    #[arg(long)]
+    servers: bool,
     /// Run only these actions.
     #[arg(
         long,
@@ -82,7 +91,7 @@ pub struct Options {
 
 /// Runs the test and returns its summary.
 pub fn run(options: &Options) -> anyhow::Result<String> {
-    let deck = Deck::new(options.extended, &options.only)?;
+    let deck = Deck::new(options.extended, options.servers, &options.only)?;
     let names: Vec<&str> = actions::names().chain([checks::SNAPSHOT_FILES]).collect();
     for name in &options.skip {
         ensure!(
@@ -121,14 +130,25 @@ fn attempt(options: &Options, deck: &Deck, fast_leases: bool) -> anyhow::Result<
         .canonicalize()
         .context("cannot find the programs")?;
     let folder = tempfile::Builder::new().prefix("baton-life-").tempdir()?;
+    let isolated = options.servers.then(servers::isolate);
     let small = SmallFileSystem::mount(&folder.path().join(SMALL_VOLUME));
     let bridge = options.extended.then(network::create_bridge);
+    // The servers must start in the last network namespace that this thread enters.
+    let servers = match isolated {
+        Some(Ok(())) => Servers::start(&Client::new(&programs, folder.path())),
+        Some(Err(error)) => {
+            eprintln!("leaving out the SMB share and the RBD pool: {error:#}");
+            Servers::default()
+        }
+        None => Servers::default(),
+    };
     let setup = Setup {
         programs,
         fast_leases,
         patience: Duration::from_secs(options.patience),
         is_extended: options.extended,
         has_bridge: matches!(bridge, Some(Ok(()))),
+        servers,
     };
     let mut world = World::start(setup, folder.path())?;
     world.skipped.extend(options.skip.iter().cloned());
@@ -138,6 +158,13 @@ fn attempt(options: &Options, deck: &Deck, fast_leases: bool) -> anyhow::Result<
     match &small {
         Ok(_) => world.cluster.add_directory(SMALL_VOLUME, None)?,
         Err(error) => skip(&mut world, &["fill-volume"], &format!("{error:#}")),
+    }
+    if options.servers && world.cluster.servers.share.is_none() {
+        skip(&mut world, &["crash-smb-server"], "there is no SMB share");
+    }
+    if options.servers && world.cluster.servers.names().is_empty() {
+        let actions = ["change-credentials", "kill-broker"];
+        skip(&mut world, &actions, "there is no SMB share or RBD pool");
     }
     if !world.features.backup_commands {
         skip(
@@ -151,11 +178,12 @@ fn attempt(options: &Options, deck: &Deck, fast_leases: bool) -> anyhow::Result<
     }
     match run_steps(&mut world, options, deck) {
         Ok(steps) => Ok(format!(
-            "lifecycle seed {}: {steps} steps passed in {:.0} s, with {} comparisons and {} documented refusals",
+            "lifecycle seed {}: {steps} steps passed in {:.0} s, with {} comparisons and {} documented refusals, on {}",
             options.seed,
             began.elapsed().as_secs_f64(),
             world.comparisons,
-            world.refusals
+            world.refusals,
+            world.own_volumes().join(", ")
         )),
         Err(error) => {
             let is_stall = !error.is::<Mismatch>() && world.lost_a_node_without_fault();
@@ -241,6 +269,12 @@ fn report(
 ) -> anyhow::Result<String> {
     let log = world.cluster.client.log.borrow();
     std::fs::write(folder.join("steps.log"), log.join("\n"))?;
+    let other = world.sites.other.as_ref().map(|site| &site.cluster);
+    for cluster in other.into_iter().chain([&world.cluster]) {
+        if let Err(error) = cluster.save_servers() {
+            eprintln!("cannot keep the servers' files: {error:#}");
+        }
+    }
     let is_title = |at: &usize| !log[*at].starts_with(' ');
     let detailed = (0..log.len())
         .rev()
@@ -266,6 +300,9 @@ fn report(
     }
     if options.extended {
         write!(report, " --extended")?;
+    }
+    if options.servers {
+        write!(report, " --servers")?;
     }
     if !options.only.is_empty() {
         write!(report, " --only {}", options.only.join(","))?;

@@ -8,6 +8,7 @@ mod clocks;
 mod disasters;
 mod disks;
 mod moves;
+mod servers;
 mod snapshots;
 mod vms;
 
@@ -91,9 +92,17 @@ const EXTENDED: &[Action] = &[
     action("lose-quorum", 1, World::lose_quorum),
 ];
 
+/// The additional actions of a run with an SMB share and an RBD pool.
+const WITH_SERVERS: &[Action] = &[
+    action("crash-smb-server", 1, World::crash_smb_server),
+    action("change-credentials", 2, World::change_credentials),
+    action("kill-broker", 1, World::kill_broker),
+];
+
 /// The names of all actions.
 pub fn names() -> impl Iterator<Item = &'static str> {
-    BASIC.iter().chain(EXTENDED).map(|action| action.name)
+    let actions = BASIC.iter().chain(EXTENDED).chain(WITH_SERVERS);
+    actions.map(|action| action.name)
 }
 
 /// The actions of one round.
@@ -101,9 +110,10 @@ pub struct Deck(Vec<&'static Action>);
 
 impl Deck {
     /// A deck of the actions in `only`, or of all if that is empty.
-    pub fn new(is_extended: bool, only: &[String]) -> anyhow::Result<Deck> {
+    pub fn new(is_extended: bool, has_servers: bool, only: &[String]) -> anyhow::Result<Deck> {
         let extended = EXTENDED.iter().filter(|_| is_extended);
-        let mut actions: Vec<&Action> = BASIC.iter().chain(extended).collect();
+        let with_servers = WITH_SERVERS.iter().filter(|_| has_servers);
+        let mut actions: Vec<&Action> = BASIC.iter().chain(extended).chain(with_servers).collect();
         let available: Vec<&str> = actions.iter().map(|action| action.name).collect();
         for name in only {
             let name = name.as_str();
@@ -112,7 +122,11 @@ impl Deck {
                 "there is no action {name}; choose from {}",
                 available.join(", ")
             );
-            ensure!(available.contains(&name), "{name} needs --extended");
+            let option = match EXTENDED.iter().any(|action| action.name == name) {
+                true => "--extended",
+                false => "--servers",
+            };
+            ensure!(available.contains(&name), "{name} needs {option}");
         }
         actions.retain(|action| only.is_empty() || only.iter().any(|name| name == action.name));
         let copies = |action: &'static Action| std::iter::repeat_n(action, action.copies);
@@ -143,12 +157,13 @@ mod tests {
     #[test]
     fn a_deck_has_only_the_selected_actions() {
         let only = ["stop".to_owned(), "unpair".to_owned()];
-        let deck = Deck::new(true, &only).unwrap();
+        let deck = Deck::new(true, false, &only).unwrap();
         let mut dealt: Vec<&str> = deck.sequence(1).take(4).map(|it| it.name).collect();
         dealt.sort_unstable();
         assert_eq!(dealt, ["stop", "stop", "unpair", "unpair"]);
-        assert!(Deck::new(false, &only).is_err());
-        assert!(Deck::new(true, &["nothing".to_owned()]).is_err());
+        assert!(Deck::new(false, true, &only).is_err());
+        assert!(Deck::new(true, false, &["kill-broker".to_owned()]).is_err());
+        assert!(Deck::new(true, false, &["nothing".to_owned()]).is_err());
     }
 
     #[test]

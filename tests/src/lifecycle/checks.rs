@@ -12,7 +12,7 @@ use super::client::{items, text};
 use super::export::Export;
 use super::guest;
 use super::model::{Devices, Mismatch, Pending, Target, Vm};
-use super::stored_file::{scan, top_files};
+use super::stored_file::scan;
 use super::world::{CD_IMAGE, GUEST_IMAGE, LUN_VOLUME, World, file_names};
 
 /// The name under which `--skip` leaves out the count of snapshot files.
@@ -259,7 +259,7 @@ impl World {
         self.cluster.client.eventually(|| {
             let views = self.cluster.client.list("vm list")?;
             let mut files_by_vm = BTreeMap::new();
-            for (volume, folder) in &self.cluster.volumes {
+            for (volume, store) in self.cluster.stores() {
                 let files = self.cluster.client.list(&format!("volume files {volume}"))?;
                 for file in &files {
                     let owner = text(file, "vm");
@@ -272,7 +272,7 @@ impl World {
                 }
                 let is_listed = |name: &String| files.iter().any(|file| text(file, "path") == name);
                 let foreign = self.foreign_files(volume)?;
-                let mut names = top_files(folder)?;
+                let mut names = store.top_files()?;
                 names.retain(|name| !name.starts_with('.') && !is_listed(name) && !foreign.contains(name));
                 ensure!(names.is_empty(), "leaked on {volume}, and not listed: {names:?}");
             }
@@ -316,8 +316,8 @@ impl World {
     /// The files at the top of every volume, hidden ones included.
     pub fn volume_files(&self) -> anyhow::Result<BTreeSet<String>> {
         let mut files = BTreeSet::new();
-        for (volume, folder) in &self.cluster.volumes {
-            let names = top_files(folder)?.into_iter();
+        for (volume, store) in self.cluster.stores() {
+            let names = store.top_files()?.into_iter();
             let names = names.filter(|name| !self.sites.abandoned.contains(name));
             files.extend(names.map(|name| format!("{volume}:{name}")));
         }

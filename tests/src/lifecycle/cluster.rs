@@ -16,6 +16,8 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::client::{Client, INTERRUPTED, items, text};
 use super::reader::Reader;
+use super::servers::{POOL_VOLUME, ServerVolumes};
+use super::stored_file::Store;
 
 /// The NFS volume that `dev up` creates.
 pub const NFS_VOLUME: &str = "vol-a";
@@ -29,8 +31,9 @@ pub struct Cluster {
     pub client: Client,
     /// Holds the nodes' data, the volumes and local backups.
     pub folder: PathBuf,
-    /// The directory of each volume, or the file behind a LUN.
+    /// The directory of each volume, or the file behind a LUN. A pool has neither; see `Cluster::stores`.
     pub volumes: BTreeMap<&'static str, PathBuf>,
+    pub(super) servers: ServerVolumes,
     /// Runs NBD connections.
     pub runtime: Runtime,
     pub(super) local: LocalCluster,
@@ -110,6 +113,7 @@ impl Cluster {
             client,
             folder: folder.into(),
             volumes: BTreeMap::from([(NFS_VOLUME, local.nfs_root())]),
+            servers: ServerVolumes::default(),
             runtime,
             local,
             clock_shift_s: 0,
@@ -160,6 +164,19 @@ impl Cluster {
             .finish()?;
         self.volumes.insert(name, path);
         Ok(())
+    }
+
+    /// Every volume, with the place where it keeps its files.
+    pub(super) fn stores(&self) -> BTreeMap<&'static str, Store> {
+        let store = |path: &PathBuf| match path.is_dir() {
+            true => Store::Directory(path.clone()),
+            false => Store::Lun(path.clone()),
+        };
+        let paths = self.volumes.iter().map(|(name, path)| (*name, store(path)));
+        let pool = self.servers.pool.clone();
+        paths
+            .chain(pool.map(|it| (POOL_VOLUME, Store::Pool(it))))
+            .collect()
     }
 
     /// The program name and process ID of every process of a node.
@@ -220,7 +237,7 @@ impl Cluster {
         for node in 1..self.local.nodes.len() {
             self.join(node)?;
         }
-        Ok(())
+        self.supply_credentials()
     }
 
     /// Loses every node but `survivor`, which is off, and rebuilds the cluster from its log.

@@ -152,6 +152,7 @@ impl World {
         cluster.client.note(match victim {
             Victim::Client => "kill the client".into(),
             Victim::NfsServer => "kill the NFS server".into(),
+            Victim::SmbServer => "kill the SMB server".into(),
             Victim::Node => format!("kill node {}", NODES[node]),
             Victim::Process(program) => format!("kill {program} on {}", NODES[node]),
         });
@@ -161,6 +162,7 @@ impl World {
                 cluster.kill_nfs_server();
                 cluster.local.start_nfs()?;
             }
+            Victim::SmbServer => cluster.restart_smb_server()?,
             Victim::Process("clusterd") => {
                 cluster.kill_program(node, "clusterd");
                 cluster.local.kill_clusterd(node);
@@ -233,15 +235,30 @@ impl World {
 
     /// Kills one process.
     pub fn kill_process(&mut self) -> anyhow::Result<()> {
-        let victim = self.pick(&PROCESSES);
+        let victim = self.pick(&self.killable_processes());
         self.kill_near_running_vm(victim)
     }
 
     fn kill_near_running_vm(&mut self, victim: Victim) -> anyhow::Result<()> {
         let vm = self.any_vm()?;
         self.start_vm(&vm)?;
-        let node = self.choose_node(&vm)?;
+        self.kill_near(&vm, victim)
+    }
+
+    /// Kills the victim, in most cases on the node of `vm`, and waits for a healthy cluster.
+    pub fn kill_near(&mut self, vm: &str, victim: Victim) -> anyhow::Result<()> {
+        let node = self.choose_node(vm)?;
         self.kill_and_recover(victim, node)
+    }
+
+    fn killable_processes(&self) -> Vec<Victim> {
+        let smb_server = self
+            .cluster
+            .servers
+            .share
+            .is_some()
+            .then_some(Victim::SmbServer);
+        PROCESSES.into_iter().chain(smb_server).collect()
     }
 
     /// Kills the client during a command.
@@ -251,7 +268,7 @@ impl World {
 
     /// Kills a process or a node during a command.
     pub fn interrupt(&mut self) -> anyhow::Result<()> {
-        let process = self.pick(&PROCESSES);
+        let process = self.pick(&self.killable_processes());
         let victim = if self.one_in(5) {
             Victim::Node
         } else {
@@ -376,7 +393,7 @@ impl World {
             return self.delete_unused_files();
         }
         let client = &self.cluster.client;
-        for volume in self.cluster.volumes.keys() {
+        for volume in self.cluster.stores().into_keys() {
             for file in client.list(&format!("volume files {volume}"))? {
                 if !matches!(text(&file, "state"), "disk" | "image" | "deleting") {
                     client.run(&format!(

@@ -328,7 +328,7 @@ impl World {
     /// Deletes every file that the cluster lists as unused, and waits until all deletions have ended.
     pub fn delete_unused_files(&mut self) -> anyhow::Result<()> {
         let client = &self.cluster.client;
-        for volume in self.cluster.volumes.keys() {
+        for volume in self.cluster.stores().into_keys() {
             client.eventually(|| {
                 let mut unused = client.list(&format!("volume files {volume}"))?;
                 unused.retain(|file| !matches!(text(file, "state"), "disk" | "image"));

@@ -1,4 +1,4 @@
-//! Reads a volume's files past the cluster: in its directory, or in the layout of a LUN.
+//! Reads a volume's files past the cluster: in its directory, in the layout of a LUN, or in an RBD pool.
 
 use std::fmt;
 use std::fs::{self, File};
@@ -10,9 +10,20 @@ use std::sync::Arc;
 use anyhow::Context;
 use lun_layout::{Device, DirectFile, FileSummary, Lun, Reader, Scan};
 
-/// A file on a volume. `volume` is a directory, or the file behind a LUN.
+use super::pool::Pool;
+
+/// The place where a volume keeps its files.
+pub enum Store {
+    /// Also the directory that an NFS or SMB server exports.
+    Directory(PathBuf),
+    /// The file behind a LUN.
+    Lun(PathBuf),
+    Pool(Arc<Pool>),
+}
+
+/// A file on a volume.
 pub struct StoredFile {
-    pub volume: PathBuf,
+    pub volume: Store,
     pub name: String,
 }
 
@@ -57,24 +68,28 @@ pub fn scan(path: &Path) -> anyhow::Result<(Lun, Scan)> {
     }
 }
 
-/// The names of the files at the top of a volume, hidden ones included.
-pub fn top_files(volume: &Path) -> anyhow::Result<Vec<String>> {
-    if volume.is_dir() {
-        let mut names = super::world::file_names(volume);
-        names.retain(|name| volume.join(name).is_file());
-        return Ok(names);
+impl Store {
+    /// The names of the files at the top of the volume, hidden ones included.
+    pub fn top_files(&self) -> anyhow::Result<Vec<String>> {
+        match self {
+            Store::Directory(folder) => {
+                let mut names = super::world::file_names(folder);
+                names.retain(|name| folder.join(name).is_file());
+                Ok(names)
+            }
+            Store::Lun(path) => {
+                let files = scan(path)?.1.files.into_iter();
+                let names = files.map(|it| it.attributes.name);
+                Ok(names.filter(|name| !name.contains('/')).collect())
+            }
+            Store::Pool(pool) => pool.top_files(),
+        }
     }
-    let names = scan(volume)?
-        .1
-        .files
-        .into_iter()
-        .map(|it| it.attributes.name);
-    Ok(names.filter(|name| !name.contains('/')).collect())
 }
 
 impl StoredFile {
-    fn on_lun(&self) -> anyhow::Result<(Lun, Option<FileSummary>)> {
-        let (lun, scan) = scan(&self.volume)?;
+    fn on_lun(&self, path: &Path) -> anyhow::Result<(Lun, Option<FileSummary>)> {
+        let (lun, scan) = scan(path)?;
         let named = scan
             .files
             .into_iter()
@@ -84,21 +99,27 @@ impl StoredFile {
 
     /// Returns `None` if the file does not exist.
     pub fn size_bytes(&self) -> anyhow::Result<Option<u64>> {
-        Ok(match self.volume.is_dir() {
-            true => fs::metadata(self.volume.join(&self.name))
+        Ok(match &self.volume {
+            Store::Directory(folder) => fs::metadata(folder.join(&self.name))
                 .ok()
                 .map(|it| it.len()),
-            false => self.on_lun()?.1.map(|it| it.attributes.size_bytes),
+            Store::Lun(path) => self.on_lun(path)?.1.map(|it| it.attributes.size_bytes),
+            Store::Pool(pool) => pool.size_bytes(&self.name)?,
         })
     }
 
     pub fn read_at(&self, buffer: &mut [u8], offset: u64) -> anyhow::Result<()> {
-        if self.volume.is_dir() {
-            return Ok(File::open(self.volume.join(&self.name))?.read_exact_at(buffer, offset)?);
+        match &self.volume {
+            Store::Directory(folder) => {
+                Ok(File::open(folder.join(&self.name))?.read_exact_at(buffer, offset)?)
+            }
+            Store::Lun(path) => {
+                let (lun, file) = self.on_lun(path)?;
+                let file = file.with_context(|| format!("{self} does not exist"))?;
+                Ok(Reader::open(&lun, file.id)?.read_at(buffer, offset)?)
+            }
+            Store::Pool(pool) => pool.read_at(&self.name, buffer, offset),
         }
-        let (lun, file) = self.on_lun()?;
-        let file = file.with_context(|| format!("{self} does not exist"))?;
-        Ok(Reader::open(&lun, file.id)?.read_at(buffer, offset)?)
     }
 
     pub fn read(&self) -> anyhow::Result<Vec<u8>> {
@@ -112,6 +133,9 @@ impl StoredFile {
 
 impl fmt::Display for StoredFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.volume.join(&self.name).display().fmt(f)
+        match &self.volume {
+            Store::Directory(path) | Store::Lun(path) => path.join(&self.name).display().fmt(f),
+            Store::Pool(pool) => write!(f, "rbd:{}/{}", pool.place(), self.name),
+        }
     }
 }

@@ -14,6 +14,7 @@ use super::client::CommandError;
 use super::cluster::{Cluster, NFS_VOLUME};
 use super::model::{Model, Pending, Target, Vm};
 use super::refusals::{self, Refusal, Remedy};
+use super::servers::{POOL_VOLUME, SHARE_VOLUME, Servers};
 use super::sites::Sites;
 use super::stored_file::StoredFile;
 use super::{guest, network};
@@ -25,7 +26,14 @@ pub const LOCAL_VOLUME: &str = "local";
 /// A file that all nodes use as a shared LUN, if the build supports that.
 pub const LUN_VOLUME: &str = "san";
 /// The volumes for ordinary disks.
-const VOLUMES: [&str; 4] = [NFS_VOLUME, SHARED_VOLUME, LOCAL_VOLUME, LUN_VOLUME];
+const VOLUMES: [&str; 6] = [
+    NFS_VOLUME,
+    SHARED_VOLUME,
+    LOCAL_VOLUME,
+    LUN_VOLUME,
+    SHARE_VOLUME,
+    POOL_VOLUME,
+];
 pub const NODES: [&str; 3] = ["n1", "n2", "n3"];
 /// The image of the guest, and that of a CD. Neither is ever deleted.
 pub const GUEST_IMAGE: &str = "guest";
@@ -39,6 +47,7 @@ pub struct Setup {
     pub is_extended: bool,
     /// Whether VMs can have NICs.
     pub has_bridge: bool,
+    pub servers: Servers,
 }
 
 impl Setup {
@@ -54,6 +63,7 @@ impl Setup {
         if cluster.client.supports("volume add", "lun:")? {
             cluster.add_lun(LUN_VOLUME)?;
         }
+        self.servers.add_volumes(&mut cluster)?;
         let client = &cluster.client;
         fs::write(folder.join("guest.raw"), guest::area(0))?;
         let mut cd = vec![0; 64 << 10];
@@ -101,6 +111,7 @@ pub enum Victim {
     Process(&'static str),
     Node,
     NfsServer,
+    SmbServer,
 }
 
 /// The state of a run.
@@ -225,6 +236,16 @@ impl World {
         choice.expect("there is a choice").clone()
     }
 
+    /// One of the volumes in `choices`. Those on real servers are preferred, because only some runs have them.
+    pub fn pick_volume(&mut self, choices: &[&'static str]) -> &'static str {
+        let mut preferred = self.cluster.servers.names();
+        preferred.retain(|it| choices.contains(it));
+        match !preferred.is_empty() && self.one_in(3) {
+            true => self.pick(&preferred),
+            false => self.pick(choices),
+        }
+    }
+
     /// True once in `times`.
     pub fn one_in(&mut self, times: u32) -> bool {
         self.random.random_ratio(1, times)
@@ -238,9 +259,10 @@ impl World {
 
     /// The volumes for ordinary disks that this cluster has added itself.
     pub fn own_volumes(&self) -> Vec<&'static str> {
-        let volumes = VOLUMES.into_iter();
-        volumes
-            .filter(|it| self.cluster.volumes.contains_key(it))
+        let stores = self.cluster.stores();
+        VOLUMES
+            .into_iter()
+            .filter(|it| stores.contains_key(it))
             .collect()
     }
 
@@ -251,6 +273,8 @@ impl World {
             .to_vec();
         if self.features.volume_backups {
             targets.extend([NFS_VOLUME, SHARED_VOLUME].map(Target::Volume));
+            let share = self.cluster.servers.share.as_ref();
+            targets.extend(share.map(|_| Target::Volume(SHARE_VOLUME)));
         }
         targets
     }
@@ -270,7 +294,7 @@ impl World {
         let file = disk["volume"].as_str().zip(disk["path"].as_str());
         let file = file.and_then(|(volume, name)| {
             Some(StoredFile {
-                volume: self.cluster.volumes.get(volume)?.clone(),
+                volume: self.cluster.stores().remove(volume)?,
                 name: name.into(),
             })
         });

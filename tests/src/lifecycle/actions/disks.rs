@@ -226,7 +226,7 @@ impl World {
 
     fn add_disk_to(&mut self, name: &str) -> anyhow::Result<()> {
         let (volume, extra_bytes) = (
-            self.pick(&self.volumes()),
+            self.pick_volume(&self.volumes()),
             self.random.random_range(32..256) * 4096,
         );
         let mut sources = vec![(String::new(), Vec::new())];
@@ -299,10 +299,9 @@ impl World {
         if self.model.images.len() >= IMAGES_MAX {
             self.delete_image()?;
         }
-        let (name, volume) = (
-            self.unique_name("image"),
-            self.pick(&[NFS_VOLUME, SHARED_VOLUME]),
-        );
+        let mut volumes = vec![NFS_VOLUME, SHARED_VOLUME];
+        volumes.extend(self.cluster.servers.names());
+        let (name, volume) = (self.unique_name("image"), self.pick_volume(&volumes));
         let length = self.random.random_range(64..256) * 4096;
         let mut data = random_data(&mut self.random, length);
         data[64 << 10..192 << 10].fill(0);

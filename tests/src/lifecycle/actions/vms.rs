@@ -49,7 +49,7 @@ impl World {
 
     pub fn create(&mut self) -> anyhow::Result<()> {
         let name = self.make_room("")?;
-        let volume = self.pick(&self.volumes());
+        let volume = self.pick_volume(&self.volumes());
         // Most sizes end in the middle of a snapshot block.
         let size_bytes = self.random.random_range(256..768) * 4096;
         self.create_vm(&name, volume, size_bytes)
@@ -93,7 +93,7 @@ impl World {
         if self.one_in(2) {
             return String::new();
         }
-        let volume = self.pick(&self.own_volumes());
+        let volume = self.pick_volume(&self.own_volumes());
         volumes.fill(volume);
         format!(" --volume {volume}")
     }
@@ -202,7 +202,7 @@ impl World {
         if volumes.contains(&LOCAL_VOLUME) || self.one_in(4) {
             let mut shared = self.own_volumes();
             shared.retain(|volume| *volume != LOCAL_VOLUME);
-            volumes.fill(self.pick(&shared));
+            volumes.fill(self.pick_volume(&shared));
             line += &format!(" --to-volume {}", volumes[0]);
             self.wait_for_merges(&name)?;
         }
@@ -232,7 +232,7 @@ impl World {
         let mut volumes = self.vm(&name).volumes.clone();
         let mut choices = self.volumes();
         choices.retain(|choice| volumes.iter().any(|volume| volume != choice));
-        volumes.fill(self.pick(&choices));
+        volumes.fill(self.pick_volume(&choices));
         self.wait_for_merges(&name)?;
         let line = match volumes[0] {
             // Only the first node reaches this volume, so a running VM may have to migrate as well.
