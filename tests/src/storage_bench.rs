@@ -1,5 +1,7 @@
 //! Helpers for storage benchmarks: an NFS server process, and requests at a fixed queue depth.
 
+pub mod qemu_img;
+
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};

@@ -41,6 +41,10 @@ enum Bench {
     Nbd,
     /// The LUN layout compared with direct I/O, and the scan of a 16 TiB LUN; needs root and 3 GiB of disk space.
     Lun,
+    /// An SMB share compared with `smbclient`, and its downtime and failover with NFS; needs root, samba and smbclient.
+    Smb,
+    /// An RBD pool compared with QEMU's driver, and its downtime and failover with NFS; needs root, Ceph and qemu-block-extra.
+    Rbd,
     /// QEMU VMs compared with plain QEMU: start, downtime, stream, freeze, disk (the last needs root).
     Guest,
     /// Backup and restore compared with `qemu-img convert`, their memory use, and the cost of snapshots for writes.
@@ -72,6 +76,8 @@ pub fn run(args: &BenchArgs) -> anyhow::Result<()> {
         Bench::Plan => "bench-plan",
         Bench::Nbd => return standalone("bench-nbd", &args.args),
         Bench::Lun => return standalone("bench-lun", &args.args),
+        Bench::Smb => return sessions("smb", &args.args),
+        Bench::Rbd => return sessions("rbd", &args.args),
         Bench::NfsTls => "bench-nfs-tls",
         Bench::Storage => "bench-storage",
     };
@@ -82,6 +88,12 @@ pub fn run(args: &BenchArgs) -> anyhow::Result<()> {
 fn standalone(program: &str, args: &[String]) -> anyhow::Result<()> {
     let programs = build::programs(Profile::Release, &[program])?;
     run_beside(&programs, program, args)
+}
+
+/// Runs the benchmark of SMB shares or of RBD pools, which share one program.
+fn sessions(kind: &str, args: &[String]) -> anyhow::Result<()> {
+    let args = [&[kind.to_owned()], args].concat();
+    with_cluster(Profile::Release, "bench-sessions", &args)
 }
 
 /// Runs the soak program.
