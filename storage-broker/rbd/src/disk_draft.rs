@@ -29,6 +29,7 @@ impl DiskDraft {
         token: u32,
     ) -> Result<DiskDraft> {
         registry::register(&connection).await?;
+        removal::prepare_trash(&connection).await?;
         let hidden = format!("{DRAFT_PREFIX}{}-{}", connection.id, random_id());
         let mut draft = DiskDraft {
             connection: connection.clone(),

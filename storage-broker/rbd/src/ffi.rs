@@ -3,6 +3,7 @@
 //! | Module | Purpose |
 //! |---|---|
 //! | `library` | Loads both libraries |
+//! | `exit` | Keeps the process's exit from crashing in Ceph's threads |
 //! | `completion` | Turns an asynchronous call into a future |
 //! | `client` | A connection to one pool |
 //! | `object` | Reads and changes RADOS objects |
@@ -15,6 +16,7 @@
 
 mod client;
 mod completion;
+mod exit;
 mod image;
 mod library;
 mod object;

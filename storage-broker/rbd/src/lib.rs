@@ -11,9 +11,9 @@
 //! | `registry` | The list of Baton's clients |
 //! | `blocklist` | The cluster's blocklist |
 //! | `eviction` | Takes a lock away from another session |
+//! | `removal` | Deletes images |
 //! | `lock` | A disk's lock and the record of its holder |
 //! | `reader` | Reads an image without its lock |
-//! | `removal` | Deletes images |
 //! | `disk` | An open disk |
 //! | `disk_draft` | A new disk |
 //! | `chunks` | The contents of a private file |

@@ -19,7 +19,7 @@ use crate::catalog::{self, HOLDER_KEY, Header, TOKEN_KEY, header_object, token_v
 use crate::connection::{Connection, random_id};
 use crate::eviction::{fence, in_foreign_use, lock_owner};
 use crate::ffi::{Change, EXCLUSIVE_LOCK, Errno, Geometry, Image};
-use crate::registry;
+use crate::{registry, removal};
 
 /// Each further attempt means that another session held the lock in the meantime.
 const ATTEMPTS_MAX: usize = 4;
@@ -216,6 +216,7 @@ impl Writer {
         }
         if header.token == 0 {
             self.refuse_foreign_watchers().await?;
+            removal::prepare_trash(connection).await?;
         }
         if header.features & EXCLUSIVE_LOCK == 0 {
             self.enable_lock(name).await?;

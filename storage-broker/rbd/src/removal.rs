@@ -17,6 +17,19 @@ use crate::ffi::{Change, Errno, optional};
 const FOREGROUND: Duration = Duration::from_secs(2);
 /// The header entry of an image in an RBD group.
 const GROUP_KEY: &str = "rbd_group_ref";
+/// librbd moves an image to RBD's trash while it deletes it.
+const TRASH: &str = "rbd_trash";
+
+/// Creates RBD's trash while there is space. librbd 16 cannot delete from a full pool that has none.
+pub async fn prepare_trash(connection: &Connection) -> Result<()> {
+    match connection
+        .change(connection.client.update(TRASH, &[Change::Create]))
+        .await
+    {
+        Ok(_) | Err(StoreError::Full(_)) => Ok(()),
+        Err(error) => Err(error),
+    }
+}
 
 /// Refuses an image that librbd would not delete.
 pub async fn check_removable(connection: &Connection, name: &str, id: &str) -> Result<()> {
@@ -115,11 +128,11 @@ pub async fn wait_briefly(deletions: impl IntoIterator<Item = JoinHandle<()>>) {
     let _ = tokio::time::timeout(FOREGROUND, futures::future::join_all(deletions)).await;
 }
 
-/// Returns the hidden images whose deletion was interrupted. librbd moves an image to RBD's trash while it deletes it.
+/// Returns the hidden images whose deletion was interrupted.
 pub async fn interrupted(connection: &Connection) -> Result<Vec<String>> {
     /// An entry begins with two versions, a length and the reason for the move.
     const NAME_OFFSET: usize = 7;
-    let entries = connection.entries("rbd_trash", "id_").await?.into_values();
+    let entries = connection.entries(TRASH, "id_").await?.into_values();
     let names = entries.filter_map(|entry| decode_string(entry.get(NAME_OFFSET..)?));
     Ok(names
         .filter(|name| name.starts_with(REMOVED_PREFIX))

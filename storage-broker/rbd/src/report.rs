@@ -36,6 +36,8 @@ struct Statistics {
 struct Quota {
     /// 0 for none.
     quota_max_bytes: u64,
+    /// Unlike `stored`, this includes the holes within objects.
+    current_num_bytes: Option<u64>,
 }
 
 #[derive(Deserialize)]
@@ -54,17 +56,18 @@ pub async fn space(connection: &Connection) -> Result<Space> {
             "Ceph has no statistics for the pool {pool} yet: check with `ceph status` that a manager is running"
         )));
     };
-    let size_bytes = match (
-        stats.stored.saturating_add(stats.max_avail),
-        quota.quota_max_bytes,
-    ) {
-        (capacity, 0) => capacity,
-        (capacity, quota) => capacity.min(quota),
+    let mut space = Space {
+        size_bytes: stats.stored.saturating_add(stats.max_avail),
+        free_bytes: stats.max_avail,
     };
-    Ok(Space {
-        size_bytes,
-        free_bytes: size_bytes.saturating_sub(stats.stored),
-    })
+    if quota.quota_max_bytes != 0 {
+        let charged_bytes = quota.current_num_bytes.unwrap_or(stats.stored);
+        space.size_bytes = space.size_bytes.min(quota.quota_max_bytes);
+        space.free_bytes = space
+            .free_bytes
+            .min(quota.quota_max_bytes.saturating_sub(charged_bytes));
+    }
+    Ok(space)
 }
 
 pub async fn describe(connection: &Connection) -> Result<Vec<String>> {

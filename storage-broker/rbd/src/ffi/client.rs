@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use tokio::sync::Semaphore;
 
+use super::exit::ExitGuard;
 use super::{
     Answer, Handle, Library, c_string, check, close_in_background, count, plain_address, text_of,
 };
@@ -21,6 +22,7 @@ const IMAGE_LOCK: &CStr = c"rbd_lock";
 pub struct Cluster {
     library: &'static Library,
     handle: Handle,
+    _exit_guard: ExitGuard,
 }
 
 struct PoolContext {
@@ -58,9 +60,14 @@ impl Cluster {
     /// Creates a client with the default configuration. `user` includes `client.`.
     pub fn new(library: &'static Library, user: &str) -> Answer<Cluster> {
         let (user, mut handle) = (c_string(user)?, Handle::NULL);
+        let _exit_guard = ExitGuard::new();
         // SAFETY: the strings are NUL-terminated, and `handle` is writable.
         check(unsafe { (library.rados_create2)(&mut handle, c"ceph".as_ptr(), user.as_ptr(), 0) })?;
-        Ok(Cluster { library, handle })
+        Ok(Cluster {
+            library,
+            handle,
+            _exit_guard,
+        })
     }
 
     pub fn read_configuration(&mut self, path: &str) -> Answer<()> {
