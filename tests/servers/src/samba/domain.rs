@@ -135,9 +135,8 @@ impl Domain {
             &format!("KRB5_CONFIG={}", self.site.file("krb5.conf")),
             "FAKETIME_SKIP_CMDS=smbd,winbindd",
             "FAKETIME_DONT_FAKE_MONOTONIC=1",
-            // The dynamic loader expands `$LIB`. The `faketime` program would leave shared memory behind when killed.
+            // The dynamic loader expands `$LIB`.
             "LD_PRELOAD=/usr/$LIB/faketime/libfaketimeMT.so.1",
-            "FAKETIME_DISABLE_SHM=1",
             &format!("FAKETIME=-{}", self.kdc_behind.as_secs()),
             "samba",
             "--foreground",

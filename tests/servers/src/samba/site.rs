@@ -15,7 +15,7 @@ use crate::host::{self, Server};
 /// The shell stays as the first process of a server's PID namespace. If that were smbd, its children would see it die,
 /// and close their files in an orderly way, which a crash does not.
 const ENTER: &str = r#"set -e
-for place in /run /var/lib/samba /var/log/samba /var/cache/samba; do
+for place in /run /dev/shm /var/lib/samba /var/log/samba /var/cache/samba; do
     if [ -d $place ]; then mount -n -t tmpfs tmpfs $place; fi
 done
 mount -n --bind "${0%/*}/passwd" /etc/passwd
