@@ -354,7 +354,11 @@ impl Broker for BrokerService {
         let disk = DiskToDelete {
             path,
             file: (!file.is_empty()).then(|| FileHandle(file.into())),
-            token: token(request.token)?,
+            token: match request.token {
+                // An adopted image or file has no token until a VM claims it.
+                0 if volume.url.session().is_some() => Token::NONE,
+                value => token(value)?,
+            },
             since: Token(request.since),
         };
         self.store

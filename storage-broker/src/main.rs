@@ -100,12 +100,13 @@ async fn backups(args: BackupsArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-#[tokio::main]
-async fn main() -> ExitCode {
+fn main() -> ExitCode {
     host_util::core_dump::rule_out();
     let log = tracing_subscriber::fmt()
         .with_env_filter(
-            tracing_subscriber::EnvFilter::try_from_default_env().unwrap_or_else(|_| "info".into()),
+            // The SMB library logs every sign-in, and an eviction as an error. The broker reports what matters.
+            tracing_subscriber::EnvFilter::try_from_default_env()
+                .unwrap_or_else(|_| "info,smb2=off".into()),
         )
         .with_ansi(std::io::stderr().is_terminal())
         .with_writer(std::io::stderr);
@@ -114,7 +115,15 @@ async fn main() -> ExitCode {
     } else {
         log.fmt_fields(escape::LogFields).init();
     }
-    match run(parse_arguments().command).await {
+    let ended = tokio::runtime::Runtime::new()
+        .map_err(Into::into)
+        .and_then(|runtime| {
+            let ended = runtime.block_on(run(parse_arguments().command));
+            // A call to a Ceph cluster that does not answer never returns.
+            runtime.shutdown_timeout(std::time::Duration::from_secs(5));
+            ended
+        });
+    match ended {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             // Each error's message already includes its cause.

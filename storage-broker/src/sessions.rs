@@ -103,6 +103,12 @@ impl SessionServer {
         }
     }
 
+    /// Stops signing in until the next account is set. Established sessions continue.
+    pub(crate) fn forget_account(&self) {
+        *self.account.locked() = None;
+        self.shared.pool.forget_storage();
+    }
+
     pub(crate) fn set_policy(&self, policy: Policy) {
         self.shared.pool.set_policy(policy);
     }

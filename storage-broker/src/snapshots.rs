@@ -252,8 +252,10 @@ pub(crate) async fn merge(
         let needed_bytes = SnapshotKind::blocks_at(disk_bytes) + before;
         let merged_bytes = source.file.size_bytes().saturating_sub(needed_bytes);
         if merged_bytes > 0 {
-            let discarded = source.file.discard(needed_bytes, merged_bytes).await;
-            discarded.map_err(failed)?;
+            // The most recently merged blocks come first. Terabytes of holes behind them must not stall the merge.
+            let discard = source.file.discard(needed_bytes, merged_bytes);
+            let discarded = tokio::time::timeout(WORK_BUDGET, discard).await;
+            discarded.unwrap_or(Ok(())).map_err(failed)?;
             let truncated = store.truncate(&volume, &source_path, needed_bytes).await;
             truncated.map_err(to_status)?;
         }

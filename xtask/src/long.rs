@@ -301,7 +301,7 @@ const SUITES: &[Suite] = &[
     },
     Suite {
         name: "smb-rbd",
-        description: "QEMU guests on Samba and Ceph migrate and fail over; Kerberos against a Samba domain controller",
+        description: "QEMU guests on Samba and Ceph migrate and fail over; Kerberos against a Samba domain controller (apt-get install samba-ad-provision samba-dsdb-modules samba-vfs-modules winbind)",
         tasks: &[
             "test --all --run-ignored only -E test(sessions::long::)|package(smb-store)|package(rbd-store)",
         ],

@@ -117,6 +117,7 @@ pub struct SharedVolume {
     pub uuid: String,
     /// The uid that owns its files.
     pub broker_uid: u32,
+    /// `gid-token` stands for every class that stores tokens, because older peers cannot decode the others.
     pub fence: FenceClass,
     pub settle_ms: u32,
     /// The URL in the owning cluster.

@@ -528,7 +528,11 @@ fn status(state: &ClusterState, cluster: &str) -> Option<Status> {
                 name: volume.name.clone(),
                 uuid: volume.uuid.clone(),
                 broker_uid: state.volume_owner(*id).broker_uid,
-                fence: volume.fence,
+                fence: if volume.fence.stores_tokens() {
+                    crate::FenceClass::GidToken
+                } else {
+                    volume.fence
+                },
                 settle_ms: volume.settle_ms,
                 url: volume.url.clone(),
                 tls_ca: volume.tls_ca.clone(),

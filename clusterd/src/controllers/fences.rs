@@ -25,11 +25,9 @@ pub async fn run(log: Log, broker: Broker) {
     loop {
         tokio::time::sleep(PAUSE).await;
         let state = log.state();
-        for volume in state
-            .volumes
-            .values()
-            .filter(|one| Volume::can_be_redirected(one))
-        {
+        // On a share or pool, each takeover proves its own eviction, and a test could try a refused password.
+        let needs_test = |it: &&Volume| it.can_be_redirected() && !it.capabilities().has_account;
+        for volume in state.volumes.values().filter(needs_test) {
             if !leads(&log, &mut led).await {
                 break;
             }

@@ -156,7 +156,7 @@ fn describe(
         record: Default::default(),
         account: known.map(|it| accounts::open(keeper, &it.account)),
         is_refused: known.is_some_and(|it| it.refusal.is_some()),
-        suspension: known.and_then(|it| it.suspension(me)).map(str::to_owned),
+        suspension: state.sign_in_suspension(volume.id, me).map(str::to_owned),
     }
 }
 

@@ -24,6 +24,10 @@ const OPTIONS: &[(&str, &str)] = &[
     ("err_to_syslog", "false"),
     // There is one client for each VM.
     ("ms_async_op_threads", "1"),
+    // By default, a client with an old map waits up to 15 s before it asks where a restarted OSD is.
+    ("objecter_tick_interval", "1"),
+    ("objecter_timeout", "2"),
+    ("ms_max_backoff", "1"),
     ("client_mount_timeout", "5"),
     ("rados_mon_op_timeout", "8"),
     // A write that timed out could still land.

@@ -48,6 +48,13 @@ pub(crate) async fn sign_in(
 ) -> Result<SignedIn> {
     let began_after = account.finished_attempts();
     let (link, params) = negotiate(config).await?;
+    // Older dialects derive their keys from the ticket alone, so a recorded session could be replayed.
+    if matches!(config.secret, crate::SmbSecret::Keytab(_)) && params.dialect < Dialect::Smb3_1_1 {
+        return Err(StoreError::Invalid(format!(
+            "Kerberos needs SMB 3.1.1, which {} does not offer; enable it, or use a password",
+            link.server
+        )));
+    }
     let mut turn = Some(account.turn(began_after).await?);
     let setup = Setup {
         previous_session_id: evicted.unwrap_or(0),

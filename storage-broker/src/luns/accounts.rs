@@ -72,16 +72,19 @@ impl Luns {
                     refusal: refusal.map(str::to_owned),
                 }));
             };
-            // Without the new secret, the old one is the best that this node has.
-            if let Some(account) = volume.account.filter(|it| it.secret.is_some()) {
-                entry.server.set_account(&account);
-            }
-            entry.server.set_policy(Policy {
+            // The old secret may be wrong by now, and its refusal would count against the new one.
+            let policy = Policy {
                 uuid: volume.volume_uuid,
                 is_refused: volume.is_refused,
                 suspension: volume.suspension,
                 verdicts: Some(Arc::new(verdicts)),
-            });
+            };
+            match volume.account {
+                Some(account) if account.secret.is_none() => entry.server.forget_account(),
+                Some(account) => entry.server.set_account(&account),
+                None => {}
+            }
+            entry.server.set_policy(policy);
         }
         self.publish(served);
     }

@@ -5,6 +5,7 @@
 use std::collections::HashMap;
 use std::io;
 use std::ops::Deref;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use bytes::{Bytes, BytesMut};
@@ -56,6 +57,7 @@ impl Deref for Data {
 struct Client {
     shared: Arc<Shared>,
     opened: OnceLock<Arc<Known>>,
+    is_guest: AtomicBool,
     files: Mutex<HashMap<LunFileId, Arc<Known>>>,
     drafts: Mutex<HashMap<LunFileId, Arc<Box<dyn Draft>>>>,
 }
@@ -73,6 +75,7 @@ pub(super) async fn serve(shared: Arc<Shared>, stream: Stream) -> io::Result<()>
     let client = Arc::new(Client {
         shared,
         opened: OnceLock::new(),
+        is_guest: AtomicBool::new(false),
         files: Mutex::default(),
         drafts: Mutex::default(),
     });
@@ -128,7 +131,8 @@ fn is_private(name: &str) -> bool {
 fn check_name(name: &str) -> Result<()> {
     let is_valid = match is_private(name) {
         true => PrivatePath::parse(name).is_ok_and(|it| it.has_parent()),
-        false => name.parse::<DiskPath>().is_ok(),
+        // An SMB server ignores case.
+        false => name.to_lowercase().parse::<DiskPath>().is_ok(),
     };
     let invalid = || Failure::Invalid("the file's name is invalid".into());
     is_valid.then_some(()).ok_or_else(invalid)
@@ -244,6 +248,7 @@ impl Client {
                 let (info, known) = self.lookup(&name).await?.ok_or(Failure::NotFound)?;
                 let known = self.opened.get_or_init(|| known);
                 if is_guest {
+                    self.is_guest.store(true, Ordering::Relaxed);
                     known.writer()?.prepare(token).await?;
                 }
                 return Ok(Answer::Files(vec![info]));
@@ -395,6 +400,7 @@ impl Client {
             return Err(Failure::Invalid("the read is too long".into()));
         }
         let data = if is_guest {
+            known.writer()?.check_owner(target.token).await?;
             let access = (target.token, Access::Read);
             let read = known.writer()?.run(access, |it| it.read(offset, length));
             read.await?.unwrap_or_default()
@@ -426,14 +432,15 @@ impl Client {
         })
     }
 
-    /// Whoever unlocks a disk flushes it, and so does its next holder. An unlocked one needs nothing.
+    /// A guest's unlocked disk needs nothing, because its writes were flushed with the unlock. The broker's own flushes
+    /// must also cover those of a writer that was killed, which only the lock's holder can.
     async fn flush(&self, target: Target) -> Result<()> {
         let known = self.known(target.file)?;
-        if self.opened.get().is_none() {
-            let (stored, _) = self.lookup(&known.name).await?.ok_or(Failure::NotFound)?;
-            if stored.target.token != target.token {
-                return Err(Failure::Refused(stored.target.token));
-            }
+        if !self.is_guest.load(Ordering::Relaxed) {
+            let locks = known
+                .writer()?
+                .run((target.token, Access::Write), |_| async { Ok(()) }.boxed());
+            locks.await?;
         }
         let access = (target.token, Access::Flush);
         known.writer()?.run(access, |it| it.flush()).await.map(drop)

@@ -103,6 +103,11 @@ impl Pool {
         state.sessions.clear();
     }
 
+    pub(super) fn forget_storage(&self) {
+        let mut state = self.state.locked();
+        (state.storage, state.refusal) = (Err(StoreError::Unavailable(NO_ACCOUNT.into())), None);
+    }
+
     pub(super) fn set_policy(&self, policy: Policy) {
         let mut state = self.state.locked();
         if state.policy.is_refused && !policy.is_refused {

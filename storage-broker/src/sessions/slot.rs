@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use cluster_model::Token;
 use futures::future::BoxFuture;
+use host_util::lock::MutexExt;
 use session_store::{File, StoreError};
 use storage_disk::lun::wire::Failure;
 use tokio::sync::{Mutex, RwLock};
@@ -27,6 +28,8 @@ use super::pool::{Pool, Purpose, SignedIn};
 const EVICT_AFTER: Duration = Duration::from_millis(300);
 /// The time for the lock to become free after an eviction.
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(4);
+/// The time for which a guest reads an unlocked disk without a look at its token.
+const OWNER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const LOCK_PAUSE: Duration = Duration::from_millis(25);
 
 type Result<T> = std::result::Result<T, Failure>;
@@ -67,6 +70,7 @@ pub(super) struct Writer {
     slot: Arc<Slot>,
     /// The losses before this client came, which cannot have cost it a write.
     losses: u64,
+    checked: std::sync::Mutex<Instant>,
 }
 
 impl Slot {
@@ -86,6 +90,7 @@ impl Slot {
         Writer {
             slot: self.clone(),
             losses: self.losses.load(Ordering::SeqCst),
+            checked: Instant::now().into(),
         }
     }
 
@@ -218,16 +223,24 @@ impl Slot {
         Ok(())
     }
 
-    /// Tells a client whose lock was lost whether the disk has a new owner.
-    async fn explain_loss(&self, token: Token, why: String) -> Failure {
+    /// Refuses `token` if the storage shows a newer one. A storage that does not answer soon refuses nothing.
+    async fn check_stored(&self, token: Token) -> Result<()> {
         let stored = async {
             let session = self.pool.session(Purpose::Metadata).await.ok()?.session;
             session.stat(&self.name).await.ok()?
         };
         match tokio::time::timeout(Duration::from_secs(1), stored).await {
-            Ok(Some(found)) if found.token > token.0 => Failure::Refused(Token(found.token)),
-            _ => Failure::Lost(why),
+            Ok(Some(found)) if found.token > token.0 => Err(Failure::Refused(Token(found.token))),
+            _ => Ok(()),
         }
+    }
+
+    /// Tells a client whose lock was lost whether the disk has a new owner.
+    async fn explain_loss(&self, token: Token, why: String) -> Failure {
+        self.check_stored(token)
+            .await
+            .err()
+            .unwrap_or(Failure::Lost(why))
     }
 }
 
@@ -242,6 +255,20 @@ impl Writer {
     pub(super) async fn claim(&self, token: Token) -> Result<()> {
         let mut state = self.slot.state.write().await;
         self.slot.lock(&mut state, token, true).await
+    }
+
+    /// Stops a guest that only reads, and therefore has no lock whose loss would show that the disk has a new owner.
+    pub(super) async fn check_owner(&self, token: Token) -> Result<()> {
+        let is_due = {
+            let mut checked = self.checked.locked();
+            let is_due = checked.elapsed() >= OWNER_CHECK_INTERVAL;
+            *checked = if is_due { Instant::now() } else { *checked };
+            is_due
+        };
+        match is_due && self.slot.state.read().await.locked.is_none() {
+            true => self.slot.check_stored(token).await,
+            false => Ok(()),
+        }
     }
 
     /// Returns the reason why this client must not continue under `token`.

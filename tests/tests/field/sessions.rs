@@ -230,6 +230,9 @@ fn a_changed_password_suspends_sign_ins_until_it_is_entered() -> anyhow::Result<
             cluster.create_on(&on_volume("db"), Some("n1")).await?;
             keeps_running(&cluster).await?;
 
+            cluster
+                .refuses("volume adopt store DB.RAW", "no disk file")
+                .await?;
             server.set_password("Another-one-2");
             server.crash_and_restart();
             let text = alert(&cluster, "storage-refuses").await?;
@@ -288,6 +291,13 @@ fn an_existing_image_is_adopted_and_exported() -> anyhow::Result<()> {
             std::fs::remove_file(&raw)?;
             server.rbd(&["export", "vms/vm-100-disk-0", &raw]);
             ensure_data!(std::fs::read(&raw)?[511..513] == [9, 7]);
+
+            server.rbd(&["create", "--size", "1M", "vms/unused"]);
+            cluster.does("volume adopt store unused").await?;
+            cluster.does("-y volume delete-file store unused").await?;
+            let is_gone =
+                async || Ok((!server.rbd(&["ls", "vms"]).contains("unused")).then_some(()));
+            cluster.wait("the deletion", is_gone).await?;
             Ok(())
         },
     )

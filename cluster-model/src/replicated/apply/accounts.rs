@@ -132,8 +132,9 @@ mod tests {
         };
         let suspended = |world: &World| {
             [1, 2].map(|node| {
-                world.state.accounts[&volume]
-                    .suspension(NodeId(node))
+                world
+                    .state
+                    .sign_in_suspension(volume, NodeId(node))
                     .is_some()
             })
         };
@@ -141,6 +142,9 @@ mod tests {
         world.done(refused(1, "old"));
         world.done(refused(2, "old"));
         assert_eq!(suspended(&world), [false, true]);
+        let mut without_it = world.state.clone();
+        without_it.nodes.remove(&NodeId(1));
+        assert_eq!(without_it.sign_in_suspension(volume, NodeId(2)), None);
         world.done(set(volume, "new"));
         world.done(refused(2, "old"));
         assert_eq!(suspended(&world), [false, false]);

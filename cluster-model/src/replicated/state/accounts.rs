@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::NodeId;
+use super::{ClusterState, Liveness, NodeRole};
+use crate::ids::{NodeId, VolumeId};
 
 /// The kind of an account's secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,11 +36,16 @@ pub struct AccountRecord {
     pub refusal: Option<(NodeId, String)>,
 }
 
-impl AccountRecord {
-    /// Returns the refusal that keeps a node from signing in. Only the refused node tries again, so that the number of
-    /// failed attempts does not grow with the cluster.
-    pub fn suspension(&self, node: NodeId) -> Option<&str> {
-        let (refused, reason) = self.refusal.as_ref()?;
-        (*refused != node).then_some(reason)
+impl ClusterState {
+    /// Returns the refusal that keeps a node from signing in to a volume. Only one node tries again, so that the number
+    /// of failed attempts does not grow with the cluster: the refused one, or another if that is gone.
+    pub fn sign_in_suspension(&self, volume: VolumeId, node: NodeId) -> Option<&str> {
+        let (refused, reason) = self.accounts.get(&volume)?.refusal.as_ref()?;
+        let volume = self.volumes.get(&volume)?;
+        let able = self.nodes.values().filter(|it| {
+            it.liveness != Liveness::Lost && it.role != NodeRole::Witness && volume.reaches(it.id)
+        });
+        let retrying = able.map(|it| it.id).min_by_key(|it| it != refused);
+        (retrying != Some(node)).then_some(reason)
     }
 }

@@ -3534,6 +3534,17 @@ export interface components {
             /** @description Space that its files occupy. Set only by VmSnapshot with SNAPSHOT_ACTION_MEASURE. */
             used_bytes: number | null;
         };
+        /** @description The account for an SMB share or RBD pool, with exactly one secret. The cluster stores the secret encrypted, and never returns it. */
+        StorageCredentialsInput: {
+            /** @description For an RBD pool: the contents of a keyring file, or only the key. */
+            keyring?: string;
+            /** @description For an SMB share, with Kerberos: the contents of a keytab file, in Base64. */
+            keytab?: string;
+            /** @description For an SMB share, with NTLMv2. */
+            password?: string;
+            /** @description `name`, `DOMAIN\name` or `name@REALM`, or a Ceph client's name. Optional if the keytab or keyring has only one. */
+            user?: string;
+        };
         /** @description Reply to Admin.TokenCreate. */
         TokenCreateReply: {
             /** Format: date-time */
@@ -3949,6 +3960,8 @@ export interface components {
         };
         /** @description Request for Admin.VolumeAdd. */
         VolumeAddRequestInput: {
+            /** @description Required for an SMB share or RBD pool. */
+            credentials?: components["schemas"]["StorageCredentialsInput"] | null;
             /** @description Only probe the volume. */
             dry_run?: boolean;
             /** @description For a server without TLS for MOUNT: send one unencrypted MOUNT request now, and record the root file handle. */
@@ -3958,7 +3971,7 @@ export interface components {
             nodes?: string[];
             /** @description The CA certificates (PEM) for the server. If set, all connections require TLS. */
             tls_ca?: string;
-            /** @description The location of an NFS export (`nfs:`), a shared LUN (`lun:`), a directory (`dir:`) or a block device (`dev:`), as for `clusterctl volume add`. */
+            /** @description The location of an NFS export (`nfs:`), an SMB share (`smb:`), an RBD pool (`rbd:`), a shared LUN (`lun:`), a directory (`dir:`) or a block device (`dev:`), as for `clusterctl volume add`. */
             url?: string;
         };
         /** @description A file on a volume. */
@@ -3996,7 +4009,7 @@ export interface components {
         VolumeView: {
             /** @description Whether it belongs to the cluster in `shared_with`. */
             borrowed: boolean;
-            /** @description How a lost owner is kept from writing: `gid-token` (by the server), `scsi-pr` (by SCSI reservations), `time` (by timeouts and watchdogs) or `none`. */
+            /** @description How a lost owner is kept from writing: `gid-token`, `smb-session` or `rbd-blocklist` (by the server), `scsi-pr` (by SCSI reservations), `time` (by timeouts and watchdogs) or `none`. */
             fence_class: string;
             free_bytes: number;
             id: number;
@@ -7998,6 +8011,8 @@ export interface operations {
         requestBody?: {
             content: {
                 "application/json": {
+                    /** @description Required for an SMB share or RBD pool. */
+                    credentials?: components["schemas"]["StorageCredentialsInput"] | null;
                     /** @description Only probe the volume. */
                     dry_run?: boolean;
                     /** @description For a server without TLS for MOUNT: send one unencrypted MOUNT request now, and record the root file handle. */
@@ -8007,7 +8022,7 @@ export interface operations {
                     nodes?: string[];
                     /** @description The CA certificates (PEM) for the server. If set, all connections require TLS. */
                     tls_ca?: string;
-                    /** @description The location of an NFS export (`nfs:`), a shared LUN (`lun:`), a directory (`dir:`) or a block device (`dev:`), as for `clusterctl volume add`. */
+                    /** @description The location of an NFS export (`nfs:`), an SMB share (`smb:`), an RBD pool (`rbd:`), a shared LUN (`lun:`), a directory (`dir:`) or a block device (`dev:`), as for `clusterctl volume add`. */
                     url?: string;
                 };
             };
@@ -8103,11 +8118,13 @@ export interface operations {
         requestBody?: {
             content: {
                 "application/json": {
+                    /** @description New credentials for an SMB share or RBD pool. Its VMs may keep running. */
+                    credentials?: components["schemas"]["StorageCredentialsInput"] | null;
                     /** @description Send one unencrypted MOUNT request, and store the root file handle in the URL. */
                     mount_in_clear?: boolean;
                     /** @description The CA certificates for the server, in PEM. Default: the current ones, unless the URL has `tls=off`. */
                     tls_ca?: string;
-                    /** @description The new address, in the format of VolumeAddRequest. */
+                    /** @description The new address, in the format of VolumeAddRequest. Empty: change only the credentials. */
                     url?: string;
                 };
             };

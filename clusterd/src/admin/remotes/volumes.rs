@@ -1,9 +1,10 @@
 //! API calls that share volumes between clusters.
 
 use cluster_model::remote::{RemoteCommand, VolumeOwner};
-use cluster_model::{Outcome, Volume, VolumeId};
+use cluster_model::{FenceClass, Outcome, Volume, VolumeId};
 use proto::admin::{Done, VolumeAddSharedRequest, VolumeShareRequest, VolumeView};
 use proto::broker::ProbeVolumeRequest;
+use storage_disk::volume::{SessionUrl, VolumeUrl};
 use tonic::Status;
 
 use super::{RemotesService, peer_named, refused};
@@ -114,6 +115,16 @@ impl RemotesService {
                 "{remote} uses TLS for this volume; add --tls-ca FILE, or append ?tls=off to the URL"
             )));
         }
+        let session = security
+            .url
+            .parse::<VolumeUrl>()
+            .ok()
+            .and_then(|it| it.session());
+        let fence = match (shared.fence, session) {
+            (FenceClass::GidToken, Some(SessionUrl::Smb(_))) => FenceClass::SmbSession,
+            (FenceClass::GidToken, Some(SessionUrl::Rbd(_))) => FenceClass::RbdBlocklist,
+            (fence, _) => fence,
+        };
         let mut volume = Volume {
             id: VolumeId::default(),
             name: name(&request.name)?,
@@ -123,7 +134,7 @@ impl RemotesService {
                 security.url
             },
             uuid: shared.uuid.clone(),
-            fence: shared.fence,
+            fence,
             settle_ms: shared.settle_ms,
             nodes,
             size_bytes: probe.size_bytes,

@@ -1,4 +1,4 @@
-//! The steps that only SMB shares and RBD pools need: checking, testing and recording their credentials.
+//! The steps that only SMB shares and RBD pools need: their credentials, and disks that other programs have made.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -6,7 +6,7 @@ use cluster_model::replicated::level::STORAGE_ACCOUNTS;
 use cluster_model::replicated::state::SignInMethod;
 use cluster_model::{ClusterState, Command, Rejection, Volume, VolumeId};
 use proto::admin::StorageCredentials;
-use proto::broker::{Account, SignInReply, SignInRequest, account::Secret};
+use proto::broker::{Account, ListedDisk, SignInReply, SignInRequest, account::Secret};
 use storage_disk::volume::{SessionUrl, VolumeUrl};
 use tonic::{Code, Status};
 
@@ -117,23 +117,6 @@ impl AdminService {
         Ok(Some(account))
     }
 
-    /// Returns a volume's present account with its secret.
-    pub(in crate::admin) fn current_account(
-        &self,
-        state: &ClusterState,
-        volume: &Volume,
-    ) -> Result<Account, Status> {
-        let known = state.accounts.get(&volume.id);
-        let keeper = self.keeper()?;
-        let opened = known.map(|it| accounts::open(&keeper, &it.account));
-        opened.filter(|it| it.secret.is_some()).ok_or_else(|| {
-            invalid(format!(
-                "this node lacks the credentials of {}; specify them too",
-                volume.name
-            ))
-        })
-    }
-
     /// Encrypts an account, and records it for a volume.
     pub(in crate::admin) async fn record_account(
         &self,
@@ -154,6 +137,35 @@ impl AdminService {
         self.propose_part(change, "account", command)
             .await
             .map(drop)
+    }
+
+    /// Finds an RBD image or a file on a share that has no token yet, and is therefore not listed.
+    pub(in crate::admin) async fn foreign_disk(
+        &self,
+        state: &ClusterState,
+        volume: &Volume,
+        path: &str,
+    ) -> Option<ListedDisk> {
+        // An SMB server ignores case and trailing dots, and knows short names. None may lead to a recorded file.
+        let disks = state
+            .vms
+            .values()
+            .flat_map(|vm| vm.reserved_disks())
+            .map(|it| (it.volume, &it.path));
+        let mut recorded = disks.chain(state.leftovers.values().map(|it| (it.volume, &it.path)));
+        let lower = path.to_lowercase();
+        let is_alias = |part: &str| part.contains('~') || part.ends_with(['.', ' ']);
+        if path.split('/').any(is_alias)
+            || recorded.any(|(id, known)| id == volume.id && known.to_lowercase() == lower)
+        {
+            return None;
+        }
+        let broker = self.backend.broker().ok()?;
+        Some(ListedDisk {
+            path: path.to_owned(),
+            size_bytes: broker.size_without_token(state, volume, path).await?,
+            token: 0,
+        })
     }
 
     fn keeper(&self) -> Result<crate::certificates::CertificateStore, Status> {

@@ -449,7 +449,7 @@ impl AdminService {
             size_bytes: file.size_bytes,
             token: file.token.0,
         });
-        let foreign = match request.keep {
+        let foreign = match request.keep && volume.capabilities().has_account {
             true => self.foreign_disk(&state, volume, &request.path).await,
             false => None,
         };
@@ -515,29 +515,6 @@ impl AdminService {
         };
         let (index, _) = self.propose(&change, command).await?;
         Ok(Done { log_index: index.0 })
-    }
-
-    /// Finds an RBD image or a file on a share that has no token yet, and is therefore not listed.
-    async fn foreign_disk(
-        &self,
-        state: &ClusterState,
-        volume: &Volume,
-        path: &str,
-    ) -> Option<ListedDisk> {
-        let broker = self
-            .backend
-            .broker()
-            .ok()
-            .filter(|_| volume.capabilities().has_account)?;
-        let size_bytes = VolumeFiles::new(&broker, state, volume)
-            .disk_bytes(path)
-            .await
-            .ok()?;
-        Some(ListedDisk {
-            path: path.to_owned(),
-            size_bytes,
-            token: 0,
-        })
     }
 
     pub(super) async fn disks_on(

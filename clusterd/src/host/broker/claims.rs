@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use cluster_model::{ClusterState, Disk, Leftover, Token, Vm, VmId};
+use cluster_model::{ClusterState, Disk, Leftover, Token, Vm, VmId, Volume};
 use proto::broker as wire;
 
 use super::error::BrokerError;
@@ -136,6 +136,21 @@ impl Broker {
             .stat(vec![file(state, vm, disk, &self.relays)?])
             .await?;
         Ok(stats.first().and_then(|stat| Token::from_gid(stat.gid)))
+    }
+
+    /// Returns the size of a file that exists, but has never been claimed.
+    pub(crate) async fn size_without_token(
+        &self,
+        state: &ClusterState,
+        known: &Volume,
+        path: &str,
+    ) -> Option<u64> {
+        let file = wire::File {
+            volume: Some(volume(state, known, &self.relays)),
+            path: path.to_owned(),
+        };
+        let stat = self.stat(vec![file]).await.ok()?.pop()?;
+        (stat.found && stat.gid == Token::NONE.gid()).then_some(stat.size_bytes)
     }
 
     /// Reads the files' attributes. Fails if any server does not respond.

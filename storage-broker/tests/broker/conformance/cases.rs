@@ -207,7 +207,12 @@ impl<F: Fixture> Suite<F> {
         // The overwrite on an unfenced volume also proves that this check can fail.
         let is_protected =
             self.is_fenced || self.fixture.checks_tokens() || !matches!(case, Case::IgnoredLease);
-        assert_eq!(read(&new).await == self.new_data(), is_protected);
+        let expected = self.new_data();
+        if matches!(case, Case::ServerRestart) && self.fixture.has_sessions() {
+            self.claim().await;
+            new.rekey(Token(self.token), TIMEOUT).await.unwrap();
+        }
+        assert_eq!(read(&new).await == expected, is_protected);
         writes.shutdown().await;
     }
 

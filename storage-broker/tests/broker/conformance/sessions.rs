@@ -77,7 +77,10 @@ fn run(name: &str, missing: Option<String>, test: impl AsyncFnOnce() + Send) {
     if let Some(why) = missing {
         return host_util::skip!(name, "{why}");
     }
-    isolated(|| tokio::runtime::Runtime::new().unwrap().block_on(test()));
+    // Dropping the runtime would wait for calls to a server that has ended.
+    isolated(|| {
+        std::mem::ManuallyDrop::new(tokio::runtime::Runtime::new().unwrap()).block_on(test())
+    });
 }
 
 fn password() -> Account {
@@ -187,6 +190,27 @@ fn smb_writes_that_the_server_lost_are_replayed_after_a_rekey() {
     });
 }
 
+#[test]
+fn smb_guest_that_only_reads_learns_of_a_new_owner() {
+    run("smb_guest_that_only_reads", Samba::missing(), async || {
+        let (server, mut broker) = (Samba::start(), Daemon::start().await);
+        let (url, [place, _]) = (server.url(), two_files("", ""));
+        let old_url = format!("{url}?encrypt=require");
+        adopt(&mut broker, &url, &password()).await;
+        broker.create(&url, place.path, 8192, 1).await.unwrap();
+        let _old = OldHost::start(&old_url, &password()).await;
+        let disk = cases::open(&old_url, &place, 1, 1).await;
+        assert!(broker.claim(&url, place.path, 2).await.acknowledged);
+        let mut status = disk.watch();
+        let is_refused = status.wait_for(|it| matches!(it.state, DiskState::NeedsRekey { .. }));
+        let reads = async { while disk.read(0, 512).await.is_ok() {} };
+        tokio::select! {
+            () = reads => panic!("a read failed"),
+            refused = tokio::time::timeout(Duration::from_secs(60), is_refused) => drop(refused.unwrap()),
+        }
+    });
+}
+
 struct Pool {
     server: Ceph,
     account: Account,
@@ -215,10 +239,8 @@ impl Fixture for Pool {
         self.old.set_frozen(is_stalled);
     }
 
-    fn disconnect(&self) {
-        // Every client reconnects to an OSD that was marked down.
-        self.server.ceph(&["osd", "down", "0"]);
-    }
+    /// A Ceph client keeps its identity across connections, so only the case's new open makes a difference.
+    fn disconnect(&self) {}
 
     async fn restart(&mut self) {
         self.server.crash_and_restart();

@@ -1,5 +1,5 @@
 // The actions on a volume, and their dialogs.
-import { Share2, ShieldCheck, Trash2, Unlink } from "lucide-preact";
+import { KeyRound, Share2, ShieldCheck, Trash2, Unlink } from "lucide-preact";
 import { call } from "../../api/client";
 import { useRemoteNames } from "../../api/names";
 import type { Schema } from "../../api/types";
@@ -9,11 +9,12 @@ import { confirm } from "../../ui/confirm";
 import { Dialog, FormDialog, openDialog } from "../../ui/dialog";
 import { CheckField, SelectField, useForm } from "../../ui/form";
 import { Menu, MenuItem } from "../../ui/menu";
+import { accountKind, CredentialsDialog } from "./credentials";
 
 export type Volume = Schema<"VolumeView">;
 
 export function VolumeActions({ volume, small }: { volume: Volume; small?: boolean }) {
-  const { name, borrowed, shared_with } = volume;
+  const { name, url, borrowed, shared_with } = volume;
   const notOurs = borrowed && "Another cluster owns this volume";
   const remove = () =>
     confirm({
@@ -34,6 +35,15 @@ export function VolumeActions({ volume, small }: { volume: Volume; small?: boole
       <MenuItem icon={ShieldCheck} operation="VolumeCheck" onClick={() => openDialog(<CheckDialog name={name} />)}>
         Test fencing
       </MenuItem>
+      {accountKind(url) && (
+        <MenuItem
+          icon={KeyRound}
+          operation="VolumeSet"
+          onClick={() => openDialog(<CredentialsDialog name={name} url={url} />)}
+        >
+          Change credentials
+        </MenuItem>
+      )}
       <MenuItem
         icon={Share2}
         operation="VolumeShare"

@@ -7,6 +7,7 @@ import { href, navigate } from "../../lib/router";
 import { FormDialog } from "../../ui/dialog";
 import { Advanced, CheckField, ChoicesField, SelectField, TextField, useForm } from "../../ui/form";
 import { toast } from "../../ui/toast";
+import { useCredentials } from "./credentials";
 
 export function AddVolumeDialog() {
   const uid = useQuery("VolumeList", {}, ONCE).data?.owner_uid;
@@ -19,7 +20,8 @@ export function AddVolumeDialog() {
     mount_in_clear: false,
     remote: "",
   });
-  const { remote, ...body } = values;
+  const { fields, credentials, flags } = useCredentials(values.url);
+  const { remote, ...body } = { ...values, credentials };
   const { name, url, nodes, tls_ca } = body;
 
   const submit = async () => {
@@ -28,6 +30,7 @@ export function AddVolumeDialog() {
     navigate(href("storage", "volumes", name));
   };
   const command = clusterctl("volume add", [name || "NAME", url || "URL"], {
+    ...flags,
     nodes: nodes.join(),
     "tls-ca": tls_ca && "ca.pem",
     "mount-in-clear": body.mount_in_clear,
@@ -43,13 +46,14 @@ export function AddVolumeDialog() {
         placeholder="nfs://10.9.0.10/srv/baton"
         hint={
           <>
-            <code>nfs://HOST/EXPORT</code>, <code>lun:/dev/disk/by-id/ID</code>, <code>dir:/PATH</code> or{" "}
-            <code>dev:/dev/disk/by-id/ID</code>.
-            {uid !== undefined && ` The user ID ${uid} must own the root directory of an NFS export.`}
+            <code>nfs://HOST/EXPORT</code>, <code>smb://SERVER/SHARE</code>, <code>rbd:POOL?mon=HOST</code>,{" "}
+            <code>lun:/dev/disk/by-id/ID</code>, <code>dir:/PATH</code> or <code>dev:/dev/disk/by-id/ID</code>.
+            {uid !== undefined && !fields && ` The user ID ${uid} must own the root directory of an NFS export.`}
           </>
         }
         {...field("url")}
       />
+      {fields}
       <ChoicesField
         label="Nodes that can access it"
         hint="If none is selected, all nodes can."

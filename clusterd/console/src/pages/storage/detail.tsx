@@ -20,6 +20,8 @@ const FILES_EVERY_MS = 30_000;
 
 const FENCING: Record<string, [Tone, string] | undefined> = {
   "gid-token": ["ok", "By the server"],
+  "smb-session": ["ok", "By the server"],
+  "rbd-blocklist": ["ok", "By Ceph"],
   "scsi-pr": ["ok", "By the array"],
   time: ["info", "By timeout"],
   none: ["warn", "None"],

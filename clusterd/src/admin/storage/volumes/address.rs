@@ -33,6 +33,11 @@ impl AdminService {
         let state = self.cluster_state()?;
         let known = volume_named(&state, &request.name)?;
         if let Some((_, Outcome::Volume(_))) = self.answered(&change)? {
+            if request.credentials.is_some()
+                && let Some(account) = credentials::parse(&known.url, request.credentials)?
+            {
+                self.record_account(&change, known.id, &account).await?;
+            }
             return Ok(views::volume(&state, known));
         }
         if request.url.is_empty() {
@@ -46,15 +51,10 @@ impl AdminService {
         relocatable.map_err(|rejection| rejected(&state, &rejection))?;
 
         let (mut broker, owner) = (self.backend.broker()?, state.volume_owner(known.id));
-        let given = match &request.credentials {
-            None => None,
-            given => credentials::parse(&security.url, given.clone())?,
-        };
-        if known.capabilities().has_account {
-            let account = given
-                .clone()
-                .map_or_else(|| self.current_account(&state, known), Ok)?;
-            let signed_in = credentials::sign_in(&broker, &security.url, &account, true).await?;
+        // The stored secret is never shown to another address.
+        let given = credentials::parse(&security.url, request.credentials.clone())?;
+        if let Some(account) = &given {
+            let signed_in = credentials::sign_in(&broker, &security.url, account, true).await?;
             broker = broker.with_route(known.id, signed_in.relay.unwrap_or_default());
         }
         let probe = ProbeVolumeRequest {
