@@ -9,7 +9,7 @@
 //! | `sessions` | Serves an SMB share or RBD pool |
 //! | `relay` | Forwards storage connections for nodes that cannot reach a server |
 //! | `luns` | Attaches the LUNs, shares and pools that `clusterd` lists |
-//! | `offline` | Reads and checks a LUN without a cluster |
+//! | `offline` | Reads a volume, and checks a LUN, without a cluster |
 //! | `images` | Fills and checksums unused disks |
 //! | `snapshots` | Reads, reverts and merges snapshots |
 //! | `files` | The `Files` gRPC service |

@@ -57,7 +57,8 @@ enum Command {
 
 #[derive(Debug, clap::Args)]
 struct BackupsArgs {
-    /// Address of the volume, as given to `clusterctl volume add`: `nfs://HOST/EXPORT`, `lun:DEVICE` or `dir:PATH`.
+    /// Address of the volume, as given to `clusterctl volume add`: `nfs://HOST/EXPORT`, `smb://SERVER/SHARE`, `rbd:POOL`,
+    /// `lun:DEVICE` or `dir:PATH`.
     url: String,
     /// Certificate authority that signs the storage server's certificate (PEM).
     #[arg(long, value_name = "FILE")]
@@ -68,6 +69,8 @@ struct BackupsArgs {
     /// Write the backup to this new file [default: the backup's name, in the current directory].
     #[arg(long, value_name = "FILE", requires = "get")]
     to: Option<PathBuf>,
+    #[command(flatten)]
+    credentials: storage_broker::offline::CredentialFiles,
 }
 
 async fn backups(args: BackupsArgs) -> anyhow::Result<()> {
@@ -78,8 +81,8 @@ async fn backups(args: BackupsArgs) -> anyhow::Result<()> {
     };
     let store = Store::new(Dialer::default());
     let url = user_text::volume::url(&args.url);
-    let offline =
-        OfflineVolume::open(VolumeRef::parse(&url, &authority, "unknown", STRANGER_UID)?).await?;
+    let volume = VolumeRef::parse(&url, &authority, "unknown", STRANGER_UID)?;
+    let offline = OfflineVolume::open_with(volume, &args.credentials).await?;
     anyhow::ensure!(
         offline.has_cluster,
         "this volume belongs to no cluster: check its address"

@@ -1,5 +1,7 @@
 //! Opens a volume without a cluster, for recovery tools, and checks the layout of a LUN.
 
+mod credentials;
+
 use std::fmt::Write as _;
 use std::io;
 use std::net::Ipv4Addr;
@@ -17,7 +19,9 @@ use storage_disk::store::{Store, VolumeError, VolumeRef};
 use storage_disk::volume::{LunUrl, VolumeUrl};
 use user_text::escape;
 
+pub use self::credentials::CredentialFiles;
 use crate::relay::{LunServers, Relay};
+use crate::sessions::{Origin, SessionServer};
 
 /// Enough to read the tables of the largest LUN.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(3_600);
@@ -28,7 +32,7 @@ pub struct OfflineVolume {
     pub volume: VolumeRef,
     /// Whether a cluster has adopted it.
     pub has_cluster: bool,
-    /// Serves a LUN's files as they were listed when it was opened.
+    /// Serves a share or pool, or a LUN's files as they were listed when it was opened.
     _server: Option<Relay>,
 }
 
@@ -82,11 +86,7 @@ impl OfflineVolume {
         }
         if volume.url.session().is_some() {
             let advice = "its disks are ordinary files or images, so read them with smbclient or `rbd export`";
-            return Err(VolumeError::Io {
-                volume: volume.url.to_string(),
-                what: "export it without a cluster".into(),
-                source: std::io::Error::other(Failure::Invalid(advice.into())),
-            });
+            return Err(failed(&volume.url, "export it without a cluster", &advice));
         }
         let found = Store::new(Dialer::default()).probe(&volume).await?;
         Ok(OfflineVolume {
@@ -97,6 +97,41 @@ impl OfflineVolume {
                 ..volume
             },
             _server: None,
+        })
+    }
+
+    /// Like [`OfflineVolume::open`], but signs in to an SMB share or RBD pool.
+    pub async fn open_with(
+        volume: VolumeRef,
+        credentials: &CredentialFiles,
+    ) -> Result<OfflineVolume, VolumeError> {
+        let Some(url) = volume.url.session() else {
+            return OfflineVolume::open(volume).await;
+        };
+        let refused = |error: &dyn std::fmt::Display| failed(&url, "sign in", error);
+        let origin = Origin {
+            source: None,
+            host_id: "offline".into(),
+        };
+        let server = SessionServer::new(url.clone(), origin);
+        server.set_account(&credentials.read().map_err(|error| refused(&error))?);
+        let probe = server.probe().await;
+        if !probe.reachable {
+            return Err(refused(&probe.error));
+        }
+        let servers = LunServers::default();
+        servers
+            .sessions
+            .locked()
+            .insert(url.to_string(), Arc::new(server));
+        let (listener, relay) = offer(&url.to_string(), servers).await?;
+        Ok(OfflineVolume {
+            has_cluster: !probe.owner_cluster_id.is_empty(),
+            volume: VolumeRef {
+                relay: Some(relay),
+                ..volume
+            },
+            _server: Some(listener),
         })
     }
 
@@ -132,12 +167,17 @@ impl OfflineVolume {
 
 /// Offers a LUN's server to this process. Returns the listener, which keeps the server running, and the route to it.
 pub async fn listen(url: &LunUrl, server: LunServer) -> Result<(Relay, relay::Relay), VolumeError> {
-    let failed = |error: &dyn std::fmt::Display| failed(url, "serve the LUN", error);
-    let (servers, ticket): (_, Ticket) = (LunServers::default(), rand::random());
+    let servers = LunServers::default();
     servers
         .luns
         .locked()
         .insert(url.to_string(), Arc::new(server));
+    offer(&url.to_string(), servers).await
+}
+
+async fn offer(url: &str, servers: LunServers) -> Result<(Relay, relay::Relay), VolumeError> {
+    let failed = |error: &dyn std::fmt::Display| failed(&url, "serve the volume", error);
+    let ticket: Ticket = rand::random();
     let listener = Relay::with_luns(Dialer::default(), servers);
     let admitted = listener.admit(
         [(ticket, url.to_string())].into(),

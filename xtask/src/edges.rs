@@ -80,10 +80,11 @@ const EDGES: &[&str] = &[
     "storage-broker/src/images.rs", // RPCs that carry disk contents
     "storage-broker/src/luns.rs",
     "storage-broker/src/luns/",
-    "storage-broker/src/sessions.rs",        // takes an account
-    "storage-broker/src/sessions/volume.rs", // answers probes and adoptions
-    "storage-broker/src/parse.rs",           // validates requests
-    "storage-broker/src/snapshots.rs",       // RPCs that carry snapshot contents
+    "storage-broker/src/offline/credentials.rs", // makes an account
+    "storage-broker/src/sessions.rs",            // takes an account
+    "storage-broker/src/sessions/volume.rs",     // answers probes and adoptions
+    "storage-broker/src/parse.rs",               // validates requests
+    "storage-broker/src/snapshots.rs",           // RPCs that carry snapshot contents
 ];
 
 /// Other modules that may use generated types.

@@ -4,8 +4,8 @@
 //! |---|---|
 //! | `library` | Loads both libraries |
 //! | `exit` | Keeps the process's exit from crashing in Ceph's threads |
-//! | `completion` | Turns an asynchronous call into a future |
 //! | `client` | A connection to one pool |
+//! | `completion` | Turns an asynchronous call into a future |
 //! | `object` | Reads and changes RADOS objects |
 //! | `image` | RBD images |
 //!

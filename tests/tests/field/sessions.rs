@@ -16,11 +16,11 @@ use test_servers::samba::Samba;
 use tests::chaos::checker::check_blocks;
 use tests::cluster::faults::kill;
 use tests::cluster::{Setup, TestCluster, TestVm};
-use tests::ensure_data;
+use tests::{ctl, ensure_data};
 use tokio::net::UnixStream;
 
 use super::exports::export;
-use super::recovery::start_successor_with;
+use super::recovery::{restore, start_successor_with};
 use super::{alert, alert_ends, setup, wait_state};
 
 /// Runs a test in its own namespaces, or reports it as skipped.
@@ -164,11 +164,36 @@ async fn survive_everything(
     cluster.no_loss("db")?;
     check_hidden(&cluster, secret).await?;
 
+    // A backup on the volume can be fetched without a cluster, but has no key to the credentials.
+    cluster.does("cluster set backup_volume=store").await?;
+    let written = cluster
+        .ctl(&["-o", "json", "cluster", "backup", "create"])
+        .await?
+        .json()?;
+    let folder = tempfile::tempdir()?;
+    let file = folder.path().join("state").display().to_string();
+    let name = written["name"].as_str().context("a name")?;
+    let get = format!("backups {url} {options} --get {name} --to {file}");
+    ctl::run("storage-broker", &Vec::from_iter(get.split(' ')))
+        .await?
+        .ended(0)?;
+    restore(&mut cluster, &file).await?;
+    let lacks_key = async || {
+        Ok(cluster
+            .does("-o json volume list")
+            .await?
+            .contains("volume set")
+            .then_some(()))
+    };
+    cluster.wait("the advice", lacks_key).await?;
+    cluster.does(&format!("volume set store {options}")).await?;
+    cluster.does("vm start db").await?;
+    cluster.wait_progress("db").await?;
+
     start_successor_with(&mut cluster, url, &options).await?;
     cluster.does("-y cluster recover --scan vol-a").await?;
     // The guest would take its blocks for another VM's, because it has a new ID.
     cluster.does("vm set db --add-disk vol-a:1MiB").await?;
-    let folder = tempfile::tempdir()?;
     let socket = folder.path().join("nbd");
     let _export = export(&cluster, &socket).await?;
     let disk = NbdDisk::connect(UnixStream::connect(&socket).await?, "0").await?;
