@@ -231,12 +231,14 @@ fn print_fence(c: &Context, view: &VolumeView) -> Result<(), CliError> {
     if c.output == Format::Json {
         return output::json(view);
     }
+    // The report has the encryption of a share or pool.
+    let tls = match view.url.starts_with("smb:") || view.url.starts_with("rbd:") {
+        true => String::new(),
+        false => format!(" · tls {}", yes_or_no(view.tls)),
+    };
     output::text(format!(
-        "✔ volume {} · fence class {} · settle {} ms · tls {}",
-        view.name,
-        view.fence_class,
-        view.settle_ms,
-        yes_or_no(view.tls)
+        "✔ volume {} · fence class {} · settle {} ms{tls}",
+        view.name, view.fence_class, view.settle_ms
     ))?;
     for line in view.report.lines() {
         output::text(format!("  {line}"))?;
@@ -524,7 +526,11 @@ fn row(volume: &VolumeView) -> Vec<String> {
         },
         format!("{} ms", volume.settle_ms),
         output::bytes(volume.size_bytes),
-        if volume.free_bytes > 0 || volume.url.starts_with("lun:") {
+        if volume.free_bytes > 0
+            || ["lun:", "smb:", "rbd:"]
+                .iter()
+                .any(|it| volume.url.starts_with(it))
+        {
             output::bytes(volume.free_bytes)
         } else {
             String::new()

@@ -221,7 +221,7 @@ impl AlertEvaluator<'_> {
             AlertKind::PathLost(node, id) => {
                 let ((name, url), node) = (volume(id), state.node_label(*node));
                 format!(
-                    "{node} cannot reach volume {name}, but other nodes can; check its network path to {url}"
+                    "{node} cannot reach volume {name}, but other nodes can; check its network path to {url}, and see the cause with: clusterctl node check {node}"
                 )
             }
             AlertKind::DiskFull(node) => {

@@ -41,7 +41,7 @@ enum KeyError {
     )]
     Malformed,
     #[error(
-        "a bare Ceph key needs a user: name the client, or use the output of `ceph auth get client.NAME`"
+        "a bare Ceph key needs a user: add --user NAME, or use the output of `ceph auth get client.NAME`"
     )]
     NoUser,
     #[error("the Ceph user is not a valid client name: use letters, digits, `.`, `_`, `-` and `@`")]

@@ -78,7 +78,8 @@ pub fn sign_in(settings: &Settings) -> Result<Arc<Client>> {
 
 pub fn unreachable(settings: &Settings) -> StoreError {
     StoreError::Unavailable(format!(
-        "no Ceph monitor answers ({}): check the addresses, the network and `ceph status`",
+        "no Ceph monitor answers ({}): check the addresses, the network and `ceph status`; a wrong key looks the same \
+         if a monitor has only port 3300 and the address lacks that port",
         monitor_list(settings)
     ))
 }

@@ -47,6 +47,8 @@ const DELETE_ON_CLOSE: u32 = 0x1000;
 pub(crate) enum Mode {
     /// Reads a file's attributes.
     Stat,
+    /// Reads a file's owner.
+    Security,
     /// Reads a file, and hinders nobody.
     Read,
     /// Renames or deletes a file that others may be reading.
@@ -96,6 +98,7 @@ pub(crate) fn create(path: &SharePath, mode: Mode, contexts: &[CreateContext]) -
     const FILE: u32 = NON_DIRECTORY_FILE;
     let (access, sharing, create_disposition, create_options) = match mode {
         Mode::Stat => (0, ALL, FileOpen, FILE),
+        Mode::Security => (Access::READ_CONTROL, ALL, FileOpen, FILE),
         Mode::Read => (READ, ALL, FileOpen, FILE),
         Mode::Move => (DELETE, ALL, FileOpen, FILE),
         Mode::Sweep => (DELETE, 0, FileOpen, FILE | DELETE_ON_CLOSE),
@@ -193,6 +196,20 @@ pub(crate) fn query_size(file_id: FileId) -> Request {
 
 pub(crate) fn query_space(file_id: FileId) -> Request {
     query(file_id, InfoType::Filesystem, FILE_FS_FULL_SIZE_INFORMATION)
+}
+
+pub(crate) fn query_owner(file_id: FileId) -> Request {
+    const OWNER_SECURITY_INFORMATION: u32 = 1;
+    let body = QueryInfoRequest {
+        info_type: InfoType::Security,
+        file_info_class: 0,
+        output_buffer_length: 256,
+        additional_information: OWNER_SECURITY_INFORMATION,
+        flags: 0,
+        file_id,
+        input_buffer: Vec::new(),
+    };
+    Request::new(Command::QueryInfo, body)
 }
 
 pub(crate) fn set_size(file_id: FileId, size_bytes: u64) -> Request {

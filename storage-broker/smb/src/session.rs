@@ -88,6 +88,10 @@ impl SmbSession {
         let zeroed = file.send(request::zero(file.id, 0, PROBE_BYTES)).await?;
         let abilities = [
             (
+                !self.belongs_to_guest(&file.path).await,
+                "is guest-only: it stores files as the guest account, so others can probably change the disks; turn `guest only` off",
+            ),
+            (
                 draft.is_sparse,
                 "has no sparse files, so a disk may occupy its full size",
             ),
@@ -103,6 +107,20 @@ impl SmbSession {
         let lacking = abilities.iter().filter(|(is_able, _)| !is_able);
         let warnings = lacking.map(|(_, text)| format!("WARNING: the share {text}"));
         Ok(warnings.collect())
+    }
+
+    /// Samba can treat an account as a guest on one share, which only the owner of a new file shows.
+    async fn belongs_to_guest(&self, path: &SharePath) -> bool {
+        /// The last part of the identifiers of Windows's Guest, and of the Unix user nobody.
+        const GUESTS: [u32; 2] = [501, 65_534];
+        let request = Some(request::query_owner(SAME_FILE));
+        let reply = visit(&self.tree, path, Mode::Security, request).await;
+        let reply = reply.and_then(|(_, reply)| decode::<QueryInfoResponse>(&reply));
+        // The descriptor has only its header and the owner.
+        let last = reply
+            .ok()
+            .and_then(|it| it.output_buffer.last_chunk().copied());
+        last.is_some_and(|it| GUESTS.contains(&u32::from_le_bytes(it)))
     }
 }
 

@@ -98,7 +98,7 @@ pub(crate) fn file_error(status: NtStatus, path: &str, is_share_writable: bool) 
 pub(crate) fn rejection(status: NtStatus) -> Option<&'static str> {
     Some(match status {
         NtStatus::LOGON_FAILURE | WRONG_PASSWORD | NO_SUCH_USER => {
-            "the password is wrong or the user is unknown; update the volume's credentials"
+            "the password is wrong or the user is unknown"
         }
         NtStatus::ACCOUNT_LOCKED_OUT => LOCKED_ACCOUNT,
         NtStatus::ACCOUNT_DISABLED => DISABLED_ACCOUNT,

@@ -18,7 +18,7 @@ const FAILURE_PAUSE: Duration = Duration::from_millis(250);
 /// The time for which a VM's unused session stays, because the next step of a start or merge needs it again.
 const LINGER: Duration = Duration::from_secs(10);
 
-const NO_ACCOUNT: &str = "this node lacks the volume's credentials; it fetches their key from the other nodes, and if none has it, enter them again with: clusterctl volume set";
+const NO_ACCOUNT: &str = "this node lacks the volume's credentials; it fetches their key from the other nodes, and if none has it, enter them again with `clusterctl volume set` and --user, --keytab or --keyring";
 
 /// Receives the server's refusal of the account, or `None` when it accepts the account again.
 pub(crate) type Verdicts = Arc<dyn Fn(Option<&str>) + Send + Sync>;

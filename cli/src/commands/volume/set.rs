@@ -18,8 +18,9 @@ Examples:
 pub(crate) struct Args {
     /// The volume's name.
     name: String,
-    /// The new location, in the format of `volume add`. The volume's VMs must be stopped.
-    #[arg(long, required_unless_present_any = ["user", "keytab", "keyring"])]
+    /// The new location, in the format of `volume add`. The volume's VMs must be stopped. An SMB or RBD
+    /// volume needs its credentials again.
+    #[arg(long, required_unless_present_any = ["user", "password_file", "keytab", "keyring"])]
     url: Option<String>,
     /// Require TLS, and verify the server against the CA certificates in this PEM file. Default: the
     /// current ones, unless the URL has `tls=off`.

@@ -110,6 +110,11 @@ fn parse_rbd<'t>(
 /// Accepts the separators of `ceph.conf` and of Proxmox VE's `monhost`.
 fn parse_hosts(text: &str) -> Result<Vec<String>, UrlProblem> {
     let hosts = text.split([',', ';', ' ']).filter(|it| !it.is_empty());
+    // Ceph prints `v2:HOST:PORT/0`. The port implies the version.
+    let hosts = hosts.map(|host| {
+        let bare = ["v1:", "v2:"].iter().find_map(|it| host.strip_prefix(it));
+        bare.unwrap_or(host).trim_end_matches("/0")
+    });
     let hosts = hosts.map(|host| parse_authority(host).map(|_| host.to_owned()));
     match hosts.collect::<Result<Vec<_>, _>>()? {
         hosts if hosts.is_empty() => Err(UrlProblem::NoHost),
@@ -197,6 +202,7 @@ mod tests {
                 "smb://[::1]:1445/vms$?encrypt=require&kdc=a,b:88",
             ),
             ("rbd:vms", "rbd:vms"),
+            ("rbd:vms?mon=v2:a:3300/0", "rbd:vms?mon=a:3300"),
             ("rbd://vms/a?mon=a;b c", "rbd:vms/a?mon=a,b,c"),
         ] {
             let url: VolumeUrl = text.parse().unwrap();

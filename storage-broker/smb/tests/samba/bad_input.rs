@@ -83,6 +83,8 @@ fn guest_access_is_refused() {
             ..config(samba)
         };
         assert_fails!(connect_with(config).await, Rejected, "only guest access");
+        let report = connect(samba).await.describe().await.unwrap().concat();
+        assert!(report.contains("guest-only"), "{report}");
     });
 }
 

@@ -88,6 +88,7 @@ pub(super) const CODES: &[ErrorCode] = &[
         next_steps: &[
             "For a migration, choose another node or add `--with-storage`.",
             "Check the URL, the export and the owner of its directory (`clusterctl volume uid`).",
+            "For an SMB share or RBD pool, check the account and its permissions on the server.",
             "Before you remove a volume, move or delete its contents (`clusterctl volume files NAME`).",
         ],
         manual: Some("storage.md"),
