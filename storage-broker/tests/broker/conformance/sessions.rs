@@ -211,6 +211,32 @@ fn smb_guest_that_only_reads_learns_of_a_new_owner() {
     });
 }
 
+#[test]
+fn smb_claim_fails_for_good_if_the_holder_cannot_be_evicted() {
+    run(
+        "smb_holder_cannot_be_evicted",
+        Samba::missing(),
+        async || {
+            let (server, mut broker) = (Samba::start(), Daemon::start().await);
+            let (url, [place, _]) = (server.url(), two_files("", ""));
+            let old_url = format!("{url}?encrypt=require");
+            adopt(&mut broker, &url, &password()).await;
+            broker.create(&url, place.path, 8192, 1).await.unwrap();
+            let _old = OldHost::start(&old_url, &password()).await;
+            let disk = cases::open(&old_url, &place, 1, 1).await;
+            disk.write(0, vec![1; 512].into()).await.unwrap();
+            // Without its marker, the holder survives as it would on a server that ignores evictions.
+            std::fs::remove_dir_all(server.path().join(".baton-holders")).unwrap();
+            let claim = broker.claim(&url, place.path, 2).await;
+            assert!(claim.refused && !claim.acknowledged, "{claim:?}");
+            assert!(
+                claim.error.contains("close the file on the server"),
+                "{claim:?}"
+            );
+        },
+    );
+}
+
 struct Pool {
     server: Ceph,
     account: Account,

@@ -11,7 +11,7 @@ use tests::pc::worker_or_skip;
 
 use super::super::remotes::standalone_hosts;
 use super::super::setup;
-use super::{fail_over, keeps_running, on_volume, password_options, run};
+use super::{fail_over, keeps_running, password_options, run};
 
 async fn migrate_drain_and_fail_over(url: &str, options: &str) -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup {
@@ -24,7 +24,7 @@ async fn migrate_drain_and_fail_over(url: &str, options: &str) -> anyhow::Result
         .await?;
     cluster.import_worker().await?;
     cluster
-        .does("vm create db --no-start --memory 128 --disk store:40MiB:worker,bus=virtio")
+        .does("vm create db --no-start --firmware bios --memory 256 --disk store:40MiB:worker,bus=virtio")
         .await?;
     cluster.does("vm start db --on n1").await?;
     let works = async || {
@@ -97,7 +97,11 @@ fn standalone_hosts_share_a_volume_with_kerberos() -> anyhow::Result<()> {
                 west.does(&format!("{add} --shared-by east")).await?;
                 west.does("remote set east --volume store").await?;
                 east.does("remote set west --volume store").await?;
-                let before = east.create(&on_volume("db")).await?;
+                east.does(
+                    "vm create db --memory 32 --working-set 1 --dirty-rate 1 --disk store:4MiB",
+                )
+                .await?;
+                let before = east.wait_running("db").await?;
                 keeps_running(east).await?;
                 let is_rekeyed =
                     async || Ok((east.vm("db").await?.token > before.token).then_some(()));
@@ -118,4 +122,42 @@ fn standalone_hosts_share_a_volume_with_kerberos() -> anyhow::Result<()> {
             pair.finish(outcome)
         },
     )
+}
+
+#[test]
+#[ignore = "long tier: .ci/long smb-rbd"]
+fn a_node_without_a_path_to_the_share_is_redirected() -> anyhow::Result<()> {
+    let missing = Samba::missing().or_else(|| test_servers::host::missing(&["nft"]));
+    run("a_node_without_a_path_is_redirected", missing, async || {
+        let (server, folder) = (Samba::start(), tempfile::tempdir()?);
+        let cluster = TestCluster::start(Setup {
+            fast: false,
+            ..setup()
+        })
+        .await?;
+        let options = password_options(folder.path(), Samba::PASSWORD)?;
+        cluster
+            .does(&format!("volume add store {} {options}", server.url()))
+            .await?;
+        cluster
+            .create_on(&super::on_volume("db"), Some("n1"))
+            .await?;
+        keeps_running(&cluster).await?;
+        let (node, port) = (cluster.ip("n1"), server.port());
+        let cut = format!(
+            "add table ip cut; add chain ip cut out {{ type filter hook output priority 0; }}; \
+             add rule ip cut out ip saddr {node} tcp dport {port} drop"
+        );
+        for (rules, is_redirected) in [(cut.as_str(), true), ("delete table ip cut", false)] {
+            super::super::run("nft", &[rules])?;
+            let has_changed = async || {
+                let volumes = cluster.does("-o json volume list").await?;
+                Ok((volumes.contains("\"through\"") == is_redirected).then_some(()))
+            };
+            cluster.wait("the new route", has_changed).await?;
+            keeps_running(&cluster).await?;
+            ensure!(cluster.vm("db").await?.node == "n1");
+        }
+        cluster.no_loss("db")
+    })
 }
