@@ -161,9 +161,7 @@ fn open(
     };
     match (url, account.secret.clone()) {
         (SessionUrl::Smb(url), Some(Secret::Password(text))) => smb(url, SmbSecret::Password(text)),
-        (SessionUrl::Smb(url), Some(Secret::Keytab(data))) => {
-            smb(url, SmbSecret::Keytab(data.into()))
-        }
+        (SessionUrl::Smb(url), Some(Secret::Keytab(data))) => smb(url, SmbSecret::Keytab(data)),
         (SessionUrl::Rbd(url), Some(Secret::CephKey(key))) => {
             rbd_store::open(rbd_store::RbdConfig {
                 pool: url.pool.clone(),

@@ -28,7 +28,7 @@ pub(crate) fn open(keeper: &CertificateStore, account: &Account) -> wire::Accoun
         key: account.key.clone(),
         secret: keeper.open_account(account).map(|it| match account.method {
             SignInMethod::Password => Secret::Password(text(it)),
-            SignInMethod::Keytab => Secret::Keytab(it.into()),
+            SignInMethod::Keytab => Secret::Keytab(it),
             SignInMethod::CephKey => Secret::CephKey(text(it)),
         }),
     }

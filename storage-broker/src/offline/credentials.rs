@@ -31,10 +31,7 @@ impl CredentialFiles {
                 let password = text(path).map(|it| it.trim_end_matches(['\r', '\n']).to_owned());
                 (path, password.map(Secret::Password))
             }
-            (_, Some(path), _) => (
-                path,
-                std::fs::read(path).map(|it| Secret::Keytab(it.into())),
-            ),
+            (_, Some(path), _) => (path, std::fs::read(path).map(Secret::Keytab)),
             (.., Some(path)) => (path, text(path).map(Secret::CephKey)),
             _ => {
                 return Err(io::Error::other(

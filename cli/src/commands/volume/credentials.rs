@@ -80,7 +80,7 @@ fn read(path: &Path) -> Result<Vec<u8>, CliError> {
     let length = input.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes);
     match length.map_err(|error| failed(&error))? as u64 {
         0 => Err(failed(&"it is empty")),
-        ..=FILE_BYTES_MAX => Ok(bytes),
+        1..=FILE_BYTES_MAX => Ok(bytes),
         _ => Err(failed(&format!(
             "it is larger than {} KiB",
             FILE_BYTES_MAX >> 10

@@ -41,7 +41,7 @@ pub(in crate::admin) fn parse(
         }
         (Some(SessionUrl::Smb(_)), [false, true, false]) => {
             let keytab = BASE64_STANDARD.decode(given.keytab.replace(char::is_whitespace, ""));
-            (keytab.map(|it| Secret::Keytab(it.into()))).map_err(|_| "the keytab must be in Base64")
+            (keytab.map(Secret::Keytab)).map_err(|_| "the keytab must be in Base64")
         }
         (Some(SessionUrl::Smb(_)), _) => Err(
             "an SMB share needs either a user and password (--user NAME) or a keytab (--keytab FILE)",
