@@ -23,7 +23,7 @@ struct Entry {
 }
 
 /// Returns each listed address, and whether its entry lasts for more than a year.
-pub async fn list(connection: &Connection) -> Result<BTreeMap<String, bool>> {
+pub(crate) async fn list(connection: &Connection) -> Result<BTreeMap<String, bool>> {
     let entries: Vec<Entry> = connection
         .ask_monitors(json!({"prefix": "osd blocklist ls"}))
         .await?;
@@ -40,7 +40,7 @@ pub async fn list(connection: &Connection) -> Result<BTreeMap<String, bool>> {
 }
 
 /// Gives a client a lasting entry. No OSD serves this session afterwards without knowing the entry.
-pub async fn add(connection: &Connection, address: &str) -> Result<()> {
+pub(crate) async fn add(connection: &Connection, address: &str) -> Result<()> {
     let existing = list(connection).await?.remove(address);
     if existing != Some(true) {
         // Another program has added a short entry, which Ceph 16 does not extend. The client can write between the two
@@ -65,12 +65,12 @@ pub async fn add(connection: &Connection, address: &str) -> Result<()> {
 }
 
 /// Returns `false` if the key may not remove entries.
-pub async fn remove(connection: &Connection, address: &str) -> Result<bool> {
+pub(crate) async fn remove(connection: &Connection, address: &str) -> Result<bool> {
     send(connection, "rm", address).await
 }
 
 /// Returns whether the key may run `add` or `rm`, and changes nothing.
-pub async fn is_permitted(connection: &Connection, operation: &str) -> Result<bool> {
+pub(crate) async fn is_permitted(connection: &Connection, operation: &str) -> Result<bool> {
     // The monitor checks the capabilities before it finds that this is no address.
     let command = command(operation, "none/0");
     let probe = connection.blocking(move |client| match client.monitor_command(&command) {

@@ -10,15 +10,15 @@ use crate::connection::Connection;
 use crate::ffi::{Answer, Client, Entries, Errno, optional};
 
 /// Maps `name_NAME` to an image's ID, and `id_ID` to its name.
-pub const DIRECTORY: &str = "rbd_directory";
+pub(crate) const DIRECTORY: &str = "rbd_directory";
 /// The image metadata `baton.token`. Its value is `TOKEN IMAGE-ID`, so that a copy or clone does not inherit the token.
-pub const TOKEN_KEY: &str = "metadata_baton.token";
+pub(crate) const TOKEN_KEY: &str = "metadata_baton.token";
 /// See [`crate::lock`]. It is not image metadata, so no copy has it.
-pub const HOLDER_KEY: &str = "baton_holder";
+pub(crate) const HOLDER_KEY: &str = "baton_holder";
 /// Followed by the IDs of the session and the draft.
-pub const DRAFT_PREFIX: &str = ".baton-draft-";
+pub(crate) const DRAFT_PREFIX: &str = ".baton-draft-";
 /// Followed by the image's ID.
-pub const REMOVED_PREFIX: &str = ".baton-removed-";
+pub(crate) const REMOVED_PREFIX: &str = ".baton-removed-";
 
 /// An image that does not watch its header must be reopened when one of these changes.
 const LAYOUT_KEYS: [&str; 5] = ["size", "features", "flags", "parent", "snap_seq"];
@@ -26,18 +26,18 @@ const LAYOUT_KEYS: [&str; 5] = ["size", "features", "flags", "parent", "snap_seq
 const NAME_BYTES_MAX: usize = 255;
 
 /// An image's header at one moment.
-pub struct Header {
-    pub size_bytes: u64,
-    pub features: u64,
-    pub token: u32,
+pub(crate) struct Header {
+    pub(crate) size_bytes: u64,
+    pub(crate) features: u64,
+    pub(crate) token: u32,
     /// The stored values, for an update that expects them. Each is empty if it is missing.
-    pub token_value: Vec<u8>,
-    pub holder_value: Vec<u8>,
-    pub layout: Entries,
+    pub(crate) token_value: Vec<u8>,
+    pub(crate) holder_value: Vec<u8>,
+    pub(crate) layout: Entries,
 }
 
 impl Header {
-    pub async fn read(client: &Arc<Client>, id: &str) -> Answer<Header> {
+    pub(crate) async fn read(client: &Arc<Client>, id: &str) -> Answer<Header> {
         let keys = [&LAYOUT_KEYS[..], &[TOKEN_KEY, HOLDER_KEY]].concat();
         let mut values = client.values(&header_object(id), &keys).await?;
         let number = |key| Some(u64::from_le_bytes(*values.get(key)?.first_chunk()?));
@@ -55,7 +55,7 @@ impl Header {
         })
     }
 
-    pub fn info(&self, id: &str) -> FileInfo {
+    pub(crate) fn info(&self, id: &str) -> FileInfo {
         FileInfo {
             identity: identity(id),
             size_bytes: self.size_bytes,
@@ -64,16 +64,16 @@ impl Header {
     }
 }
 
-pub fn header_object(id: &str) -> String {
+pub(crate) fn header_object(id: &str) -> String {
     format!("rbd_header.{id}")
 }
 
 /// The object through which Ceph's own tools find an image's ID.
-pub fn id_object(name: &str) -> String {
+pub(crate) fn id_object(name: &str) -> String {
     format!("rbd_id.{name}")
 }
 
-pub fn token_value(token: u32, id: &str) -> Vec<u8> {
+pub(crate) fn token_value(token: u32, id: &str) -> Vec<u8> {
     format!("{token} {id}").into_bytes()
 }
 
@@ -83,13 +83,13 @@ fn parse_token(value: &[u8], id: &str) -> Option<u32> {
 }
 
 /// Hashes an ID with FNV-1a, because it can have more than 64 bits and every version must agree.
-pub fn identity(id: &str) -> u64 {
+pub(crate) fn identity(id: &str) -> u64 {
     id.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3)
     })
 }
 
-pub fn check_disk_name(name: &str) -> Result<()> {
+pub(crate) fn check_disk_name(name: &str) -> Result<()> {
     if (1..=NAME_BYTES_MAX).contains(&name.len())
         && !name.contains(['/', '@', '\0'])
         && !name.starts_with(PRIVATE_PREFIX)
@@ -101,17 +101,17 @@ pub fn check_disk_name(name: &str) -> Result<()> {
     )))
 }
 
-pub async fn id_of(client: &Arc<Client>, name: &str) -> Answer<Option<String>> {
+pub(crate) async fn id_of(client: &Arc<Client>, name: &str) -> Answer<Option<String>> {
     look_up(client, &format!("name_{name}")).await
 }
 
 /// Returns an image's name, unless its deletion has begun. Both Baton and `rbd rm` change the directory first.
-pub async fn name_of(client: &Arc<Client>, id: &str) -> Answer<Option<String>> {
+pub(crate) async fn name_of(client: &Arc<Client>, id: &str) -> Answer<Option<String>> {
     let name = look_up(client, &format!("id_{id}")).await?;
     Ok(name.filter(|it| !it.starts_with(REMOVED_PREFIX)))
 }
 
-pub async fn require_image(client: &Arc<Client>, id: &str) -> Answer<()> {
+pub(crate) async fn require_image(client: &Arc<Client>, id: &str) -> Answer<()> {
     name_of(client, id).await?.map(drop).ok_or(Errno::NOT_FOUND)
 }
 
@@ -121,14 +121,14 @@ async fn look_up(client: &Arc<Client>, key: &str) -> Answer<Option<String>> {
 }
 
 /// Returns the ID of a disk that must exist.
-pub async fn find(connection: &Connection, name: &str) -> Result<String> {
+pub(crate) async fn find(connection: &Connection, name: &str) -> Result<String> {
     check_disk_name(name)?;
     let id = connection.query(id_of(&connection.client, name)).await?;
     id.ok_or(StoreError::NotFound)
 }
 
 /// Returns the name and ID of every image, including hidden ones.
-pub async fn images(connection: &Connection) -> Result<Vec<(String, String)>> {
+pub(crate) async fn images(connection: &Connection) -> Result<Vec<(String, String)>> {
     let entries = connection.entries(DIRECTORY, "name_").await?.into_iter();
     Ok(entries
         .filter_map(|(name, id)| Some((name, decode_string(&id)?)))
@@ -136,11 +136,11 @@ pub async fn images(connection: &Connection) -> Result<Vec<(String, String)>> {
 }
 
 /// Ceph encodes a string as its length in 32 bits, followed by its bytes.
-pub fn encode_string(text: &str) -> Vec<u8> {
+pub(crate) fn encode_string(text: &str) -> Vec<u8> {
     [&(text.len() as u32).to_le_bytes(), text.as_bytes()].concat()
 }
 
-pub fn decode_string(bytes: &[u8]) -> Option<String> {
+pub(crate) fn decode_string(bytes: &[u8]) -> Option<String> {
     let (length, rest) = bytes.split_first_chunk()?;
     String::from_utf8(rest.get(..u32::from_le_bytes(*length) as usize)?.to_vec()).ok()
 }

@@ -24,20 +24,20 @@ const DELETED_KEY: &str = "deleted";
 const PARALLEL_DELETIONS: usize = 16;
 
 #[derive(Clone)]
-pub struct Chunks {
-    pub connection: Arc<Connection>,
-    pub id: String,
+pub(crate) struct Chunks {
+    pub(crate) connection: Arc<Connection>,
+    pub(crate) id: String,
 }
 
 /// The part of a request that lies in one chunk.
-pub struct Piece {
-    pub chunk: u64,
-    pub offset: u64,
+pub(crate) struct Piece {
+    pub(crate) chunk: u64,
+    pub(crate) offset: u64,
     /// Its place in the request's buffer.
-    pub within: Range<usize>,
+    pub(crate) within: Range<usize>,
 }
 
-pub fn pieces(offset: u64, length: usize) -> impl Iterator<Item = Piece> {
+pub(crate) fn pieces(offset: u64, length: usize) -> impl Iterator<Item = Piece> {
     let mut done = 0;
     std::iter::from_fn(move || {
         let position = offset + done as u64;
@@ -53,14 +53,14 @@ pub fn pieces(offset: u64, length: usize) -> impl Iterator<Item = Piece> {
 }
 
 impl Chunks {
-    pub fn new(connection: &Arc<Connection>, id: &str) -> Chunks {
+    pub(crate) fn new(connection: &Arc<Connection>, id: &str) -> Chunks {
         Chunks {
             connection: connection.clone(),
             id: id.to_owned(),
         }
     }
 
-    pub async fn create(&self) -> Result<()> {
+    pub(crate) async fn create(&self) -> Result<()> {
         self.connection
             .change(
                 self.connection
@@ -72,7 +72,7 @@ impl Chunks {
     }
 
     /// Lists a chunk in the manifest.
-    pub async fn announce(&self, chunk: u64) -> Result<()> {
+    pub(crate) async fn announce(&self, chunk: u64) -> Result<()> {
         let key = chunk_key(chunk);
         let changes = [Change::RequireObject, Change::Set(&key, b"")];
         self.connection
@@ -82,7 +82,7 @@ impl Chunks {
     }
 
     /// Writes to a chunk that has been announced.
-    pub async fn write(&self, chunk: u64, offset: u64, data: &[u8]) -> Result<()> {
+    pub(crate) async fn write(&self, chunk: u64, offset: u64, data: &[u8]) -> Result<()> {
         let changes = [Change::Write(offset, data)];
         self.connection
             .write(self.connection.client.update(&self.object(chunk), &changes))
@@ -90,7 +90,7 @@ impl Chunks {
             .map(drop)
     }
 
-    pub async fn read(&self, offset: u64, length: usize) -> Result<Bytes> {
+    pub(crate) async fn read(&self, offset: u64, length: usize) -> Result<Bytes> {
         let reads = pieces(offset, length).map(|piece| async move {
             let object = self.object(piece.chunk);
             let data = optional(
@@ -117,7 +117,7 @@ impl Chunks {
     }
 
     /// Returns the first run of chunks within `window`.
-    pub async fn next_data(&self, window: Range<u64>) -> Result<Option<Range<u64>>> {
+    pub(crate) async fn next_data(&self, window: Range<u64>) -> Result<Option<Range<u64>>> {
         let previous = (window.start / CHUNK_BYTES).checked_sub(1);
         let (manifest, after) = (self.manifest(), previous.map(chunk_key).unwrap_or_default());
         // The manifest keeps all its entries until it is deleted, so a page that can be read is complete.
@@ -135,12 +135,12 @@ impl Chunks {
     }
 
     /// Counts whole chunks.
-    pub async fn used_bytes(&self) -> Result<u64> {
+    pub(crate) async fn used_bytes(&self) -> Result<u64> {
         Ok(self.list().await?.len() as u64 * CHUNK_BYTES)
     }
 
     /// Deletes all objects. It can be repeated after an interruption.
-    pub async fn delete(&self) -> Result<()> {
+    pub(crate) async fn delete(&self) -> Result<()> {
         self.change_if_present(self.manifest(), Change::Set(DELETED_KEY, b"1"))
             .await?;
         let removals = stream::iter(self.list().await?)

@@ -22,15 +22,15 @@ pub struct RbdConfig {
 }
 
 /// A validated [`RbdConfig`]. It has no `Debug`, because of the key.
-pub struct Settings {
-    pub pool: String,
-    pub namespace: String,
-    pub monitors: Vec<String>,
+pub(crate) struct Settings {
+    pub(crate) pool: String,
+    pub(crate) namespace: String,
+    pub(crate) monitors: Vec<String>,
     /// Begins with `client.`.
-    pub user: String,
+    pub(crate) user: String,
     /// In base64.
-    pub key: String,
-    pub host_id: String,
+    pub(crate) key: String,
+    pub(crate) host_id: String,
 }
 
 /// No variant quotes the input, which could be a key in the wrong place.
@@ -53,7 +53,7 @@ enum KeyError {
 }
 
 impl Settings {
-    pub fn new(config: RbdConfig) -> Result<Settings> {
+    pub(crate) fn new(config: RbdConfig) -> Result<Settings> {
         let invalid = |text: &str| StoreError::Invalid(text.into());
         if config.pool.is_empty()
             || [&config.pool, &config.namespace]
@@ -84,7 +84,7 @@ impl Settings {
     }
 
     /// `POOL` or `POOL/NAMESPACE`, as the `rbd` command writes it.
-    pub fn place(&self) -> String {
+    pub(crate) fn place(&self) -> String {
         match self.namespace.as_str() {
             "" => self.pool.clone(),
             namespace => format!("{}/{namespace}", self.pool),
@@ -92,7 +92,7 @@ impl Settings {
     }
 
     /// The command that gives the client exactly the capabilities that it needs.
-    pub fn caps_command(&self) -> String {
+    pub(crate) fn caps_command(&self) -> String {
         let namespace = match self.namespace.as_str() {
             "" => String::new(),
             namespace => format!(" namespace={namespace}"),

@@ -17,31 +17,31 @@ use crate::ffi::{Answer, Client, Entries, Errno, optional};
 use crate::sign_in::{sign_in, unreachable};
 
 /// The limit for everything but data. It exceeds the 5 s for which librbd waits for a dead watcher.
-pub const DEADLINE: Duration = Duration::from_secs(10);
+pub(crate) const DEADLINE: Duration = Duration::from_secs(10);
 /// A hung cluster occupies this many of tokio's 512 blocking threads.
 const BLOCKING_CALLS_MAX: usize = 48;
 /// Deleting an image can take minutes, and loads the cluster.
 const DELETIONS_MAX: usize = 2;
 
 /// What the sessions of one pool share.
-pub struct Pool {
-    pub settings: Settings,
+pub(crate) struct Pool {
+    pub(crate) settings: Settings,
     threads: Arc<Semaphore>,
-    pub deletion_slots: Semaphore,
+    pub(crate) deletion_slots: Semaphore,
     /// The names of the images that are being deleted.
-    pub deleting: Mutex<HashSet<String>>,
+    pub(crate) deleting: Mutex<HashSet<String>>,
 }
 
-pub struct Connection {
-    pub pool: Arc<Pool>,
-    pub client: Arc<Client>,
+pub(crate) struct Connection {
+    pub(crate) pool: Arc<Pool>,
+    pub(crate) client: Arc<Client>,
     /// Marks this session's drafts.
-    pub id: String,
-    pub registered: OnceCell<()>,
+    pub(crate) id: String,
+    pub(crate) registered: OnceCell<()>,
     /// Each file that was dropped with its lock holds this shared until the lock is released.
-    pub releasing: Arc<RwLock<()>>,
+    pub(crate) releasing: Arc<RwLock<()>>,
     /// Runs the cleanup of dropped files, whichever thread drops them.
-    pub runtime: Handle,
+    pub(crate) runtime: Handle,
     end_reason: watch::Sender<Option<String>>,
 }
 
@@ -52,7 +52,7 @@ enum Access {
 }
 
 impl Pool {
-    pub fn new(settings: Settings) -> Pool {
+    pub(crate) fn new(settings: Settings) -> Pool {
         Pool {
             settings,
             threads: Arc::new(Semaphore::new(BLOCKING_CALLS_MAX)),
@@ -62,7 +62,7 @@ impl Pool {
     }
 
     /// Runs a call on a blocking thread. The thread counts until the call returns, even if the future is dropped.
-    pub async fn blocking<T: Send + 'static>(
+    pub(crate) async fn blocking<T: Send + 'static>(
         &self,
         call: impl FnOnce() -> T + Send + 'static,
     ) -> T {
@@ -76,7 +76,7 @@ impl Pool {
 }
 
 impl Connection {
-    pub async fn open(pool: &Arc<Pool>) -> Result<Arc<Connection>> {
+    pub(crate) async fn open(pool: &Arc<Pool>) -> Result<Arc<Connection>> {
         let shared = pool.clone();
         let client = timeout(DEADLINE, pool.blocking(move || sign_in(&shared.settings))).await;
         Ok(Arc::new(Connection {
@@ -90,17 +90,17 @@ impl Connection {
         }))
     }
 
-    pub fn settings(&self) -> &Settings {
+    pub(crate) fn settings(&self) -> &Settings {
         &self.pool.settings
     }
 
-    pub fn ensure_open(&self) -> Result<()> {
+    pub(crate) fn ensure_open(&self) -> Result<()> {
         let reason = self.end_reason.borrow().clone();
         reason.map_or(Ok(()), |reason| Err(StoreError::Lost(reason)))
     }
 
     /// Ends the session for good, and fails its waiting calls. The first reason is kept.
-    pub fn end(&self, cause: &str) -> StoreError {
+    pub(crate) fn end(&self, cause: &str) -> StoreError {
         let mut reason = format!(
             "the Ceph session {} has ended: {cause}",
             self.client.address()
@@ -111,7 +111,7 @@ impl Connection {
     }
 
     /// Prepares a blocking call, for one of the following methods.
-    pub async fn blocking<T: Send + 'static>(
+    pub(crate) async fn blocking<T: Send + 'static>(
         &self,
         call: impl FnOnce(&Arc<Client>) -> T + Send + 'static,
     ) -> T {
@@ -120,29 +120,29 @@ impl Connection {
     }
 
     /// Reads metadata.
-    pub async fn query<T>(&self, call: impl Future<Output = Answer<T>>) -> Result<T> {
+    pub(crate) async fn query<T>(&self, call: impl Future<Output = Answer<T>>) -> Result<T> {
         let answer = timeout(DEADLINE, self.run(Access::Read, call)).await;
         answer.unwrap_or_else(|_| Err(self.explain(Access::Read, Errno(libc::ETIMEDOUT))))
     }
 
     /// Changes metadata.
-    pub async fn change<T>(&self, call: impl Future<Output = Answer<T>>) -> Result<T> {
+    pub(crate) async fn change<T>(&self, call: impl Future<Output = Answer<T>>) -> Result<T> {
         let answer = timeout(DEADLINE, self.run(Access::Write, call)).await;
         answer.unwrap_or_else(|_| Err(self.explain(Access::Write, Errno(libc::ETIMEDOUT))))
     }
 
     /// Reads data. There is no deadline, so that an OSD's restart only delays a guest.
-    pub async fn read<T>(&self, call: impl Future<Output = Answer<T>>) -> Result<T> {
+    pub(crate) async fn read<T>(&self, call: impl Future<Output = Answer<T>>) -> Result<T> {
         self.run(Access::Read, call).await
     }
 
     /// Writes data, also without a deadline.
-    pub async fn write<T>(&self, call: impl Future<Output = Answer<T>>) -> Result<T> {
+    pub(crate) async fn write<T>(&self, call: impl Future<Output = Answer<T>>) -> Result<T> {
         self.run(Access::Write, call).await
     }
 
     /// Lists the omap entries with a prefix, and removes it from their keys. A missing object has none.
-    pub async fn entries(&self, object: &str, prefix: &str) -> Result<Entries> {
+    pub(crate) async fn entries(&self, object: &str, prefix: &str) -> Result<Entries> {
         let (mut entries, mut after) = (Entries::new(), String::new());
         loop {
             let page =
@@ -159,7 +159,7 @@ impl Connection {
     }
 
     /// Runs a query of the monitors, and parses its JSON output.
-    pub async fn ask_monitors<T: serde::de::DeserializeOwned>(
+    pub(crate) async fn ask_monitors<T: serde::de::DeserializeOwned>(
         &self,
         mut command: serde_json::Value,
     ) -> Result<T> {
@@ -227,7 +227,7 @@ impl Connection {
 }
 
 /// Runs a change of several steps to its end, even if the caller drops the future.
-pub async fn uninterrupted<T: Send + 'static>(
+pub(crate) async fn uninterrupted<T: Send + 'static>(
     steps: impl Future<Output = T> + Send + 'static,
 ) -> T {
     joined(tokio::spawn(steps)).await
@@ -242,6 +242,6 @@ async fn joined<T>(task: tokio::task::JoinHandle<T>) -> T {
     }
 }
 
-pub fn random_id() -> String {
+pub(crate) fn random_id() -> String {
     format!("{:016x}", rand::random::<u64>())
 }

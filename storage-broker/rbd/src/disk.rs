@@ -16,7 +16,7 @@ use crate::{catalog, removal};
 /// librbd sends all of a request's objects at once, and counts its bytes in an `int`.
 const ZERO_BYTES_MAX: u64 = 1 << 30;
 
-pub struct Disk {
+pub(crate) struct Disk {
     connection: Arc<Connection>,
     name: String,
     id: String,
@@ -29,7 +29,11 @@ pub struct Disk {
 }
 
 impl Disk {
-    pub async fn open(connection: &Arc<Connection>, name: &str, may_lock: bool) -> Result<Disk> {
+    pub(crate) async fn open(
+        connection: &Arc<Connection>,
+        name: &str,
+        may_lock: bool,
+    ) -> Result<Disk> {
         let id = catalog::find(connection, name).await?;
         let reader = Reader::new(connection, &id);
         let writer = match may_lock {

@@ -13,7 +13,7 @@ use crate::ffi::{Change, Image};
 use crate::lock::Writer;
 use crate::{registry, removal};
 
-pub struct DiskDraft {
+pub(crate) struct DiskDraft {
     connection: Arc<Connection>,
     /// `None` once it is published.
     hidden: Option<String>,
@@ -23,7 +23,7 @@ pub struct DiskDraft {
 }
 
 impl DiskDraft {
-    pub async fn create(
+    pub(crate) async fn create(
         connection: Arc<Connection>,
         size_bytes: u64,
         token: u32,
@@ -142,7 +142,7 @@ impl Drop for DiskDraft {
 }
 
 /// Returns the ID of the session that created a draft.
-pub fn owner_of(name: &str) -> Option<&str> {
+pub(crate) fn owner_of(name: &str) -> Option<&str> {
     Some(name.strip_prefix(DRAFT_PREFIX)?.split_once('-')?.0)
 }
 

@@ -10,7 +10,7 @@ use crate::{blocklist, registry};
 /// Each further round means that another session took the lock in the meantime.
 const ROUNDS_MAX: usize = 8;
 
-pub async fn evict(connection: &Connection, id: &str) -> Result<()> {
+pub(crate) async fn evict(connection: &Connection, id: &str) -> Result<()> {
     let mut unregistered = None;
     for _ in 0..ROUNDS_MAX {
         let owner = lock_owner(connection, id).await?;
@@ -32,7 +32,7 @@ pub async fn evict(connection: &Connection, id: &str) -> Result<()> {
 }
 
 /// Stops a client's writes for good. Returns `false`, and does nothing, if the client is not registered.
-pub async fn fence(connection: &Connection, address: &str) -> Result<bool> {
+pub(crate) async fn fence(connection: &Connection, address: &str) -> Result<bool> {
     let Some(registration) = registry::get(connection, address).await? else {
         return Ok(false);
     };
@@ -44,7 +44,7 @@ pub async fn fence(connection: &Connection, address: &str) -> Result<bool> {
     Ok(true)
 }
 
-pub async fn lock_owner(connection: &Connection, id: &str) -> Result<Option<LockOwner>> {
+pub(crate) async fn lock_owner(connection: &Connection, id: &str) -> Result<Option<LockOwner>> {
     let header = header_object(id);
     connection
         .query(connection.blocking(move |client| client.lock_owner(&header)))
@@ -52,13 +52,13 @@ pub async fn lock_owner(connection: &Connection, id: &str) -> Result<Option<Lock
 }
 
 /// The owner must be fenced or gone.
-pub async fn break_lock(connection: &Connection, id: &str, owner: LockOwner) -> Result<()> {
+pub(crate) async fn break_lock(connection: &Connection, id: &str, owner: LockOwner) -> Result<()> {
     let header = header_object(id);
     let broken = connection.blocking(move |client| optional(client.break_lock(&header, &owner)));
     connection.change(broken).await.map(drop)
 }
 
-pub fn in_foreign_use(address: &str) -> StoreError {
+pub(crate) fn in_foreign_use(address: &str) -> StoreError {
     StoreError::Locked(format!(
         "the RBD image is in use by another program, the Ceph client at {address}: stop it first. \
          If it has crashed, see `rbd status` and `rbd lock ls`"

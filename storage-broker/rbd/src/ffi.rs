@@ -24,24 +24,24 @@ mod object;
 use std::ffi::{CStr, CString, c_int, c_void};
 use std::fmt;
 
-pub use client::{Client, Cluster, LockOwner};
-pub use image::{EXCLUSIVE_LOCK, Geometry, Image};
-pub use library::Library;
-pub use object::{Change, Entries};
+pub(crate) use client::{Client, Cluster, LockOwner};
+pub(crate) use image::{EXCLUSIVE_LOCK, Geometry, Image};
+pub(crate) use library::Library;
+pub(crate) use object::{Change, Entries};
 
 /// The outcome of a call to Ceph.
-pub type Answer<T> = Result<T, Errno>;
+pub(crate) type Answer<T> = Result<T, Errno>;
 
 /// A positive error number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Errno(pub c_int);
+pub(crate) struct Errno(pub c_int);
 
 impl Errno {
     /// Ceph's `EBLOCKLISTED`.
-    pub const BLOCKLISTED: Errno = Errno(libc::ESHUTDOWN);
-    pub const NOT_FOUND: Errno = Errno(libc::ENOENT);
+    pub(crate) const BLOCKLISTED: Errno = Errno(libc::ESHUTDOWN);
+    pub(crate) const NOT_FOUND: Errno = Errno(libc::ENOENT);
 
-    pub fn is_denial(self) -> bool {
+    pub(crate) fn is_denial(self) -> bool {
         matches!(self.0, libc::EPERM | libc::EACCES)
     }
 }
@@ -53,7 +53,7 @@ impl fmt::Display for Errno {
 }
 
 /// Turns "not found" into `None`.
-pub fn optional<T>(answer: Answer<T>) -> Answer<Option<T>> {
+pub(crate) fn optional<T>(answer: Answer<T>) -> Answer<Option<T>> {
     match answer {
         Err(Errno::NOT_FOUND) => Ok(None),
         other => other.map(Some),
@@ -93,7 +93,7 @@ fn text_of(buffer: &[u8]) -> String {
 }
 
 /// Removes the protocol from a client's address, because only some of Ceph's interfaces print it.
-pub fn plain_address(address: &str) -> String {
+pub(crate) fn plain_address(address: &str) -> String {
     let mut protocols = ["v1:", "v2:", "any:"].iter();
     let plain = protocols.find_map(|protocol| address.strip_prefix(protocol));
     plain.unwrap_or(address).to_owned()

@@ -26,9 +26,9 @@ const ATTEMPTS_MAX: usize = 32;
 const NAME_BYTES_MAX: usize = 4096;
 
 /// A private file.
-pub struct Entry {
-    pub id: String,
-    pub size_bytes: u64,
+pub(crate) struct Entry {
+    pub(crate) id: String,
+    pub(crate) size_bytes: u64,
 }
 
 impl Entry {
@@ -50,7 +50,7 @@ impl Entry {
     }
 }
 
-pub async fn get(connection: &Connection, name: &str) -> Result<Option<Entry>> {
+pub(crate) async fn get(connection: &Connection, name: &str) -> Result<Option<Entry>> {
     let key = file_key(name)?;
     let value = connection.query(async { optional(connection.client.value(OBJECT, &key).await) });
     value
@@ -61,7 +61,7 @@ pub async fn get(connection: &Connection, name: &str) -> Result<Option<Entry>> {
 }
 
 /// Lists a directory. A subdirectory has size 0.
-pub async fn list(connection: &Connection, directory: &str) -> Result<Vec<(String, u64)>> {
+pub(crate) async fn list(connection: &Connection, directory: &str) -> Result<Vec<(String, u64)>> {
     let prefix = match directory.trim_end_matches('/') {
         "" => FILE_PREFIX.to_owned(),
         directory => format!("{FILE_PREFIX}{directory}/"),
@@ -77,7 +77,7 @@ pub async fn list(connection: &Connection, directory: &str) -> Result<Vec<(Strin
 }
 
 /// Records new data as this session's draft, before any of it exists.
-pub async fn add_draft(connection: &Connection, id: &str) -> Result<()> {
+pub(crate) async fn add_draft(connection: &Connection, id: &str) -> Result<()> {
     update(
         connection,
         &[Change::Set(&loose_key(id), connection.id.as_bytes())],
@@ -87,7 +87,7 @@ pub async fn add_draft(connection: &Connection, id: &str) -> Result<()> {
 }
 
 /// Names this session's draft.
-pub async fn publish(
+pub(crate) async fn publish(
     connection: &Arc<Connection>,
     name: &str,
     entry: &Entry,
@@ -110,7 +110,7 @@ pub async fn publish(
     Err(contended(name))
 }
 
-pub async fn rename(connection: &Arc<Connection>, from: &str, to: &str) -> Result<()> {
+pub(crate) async fn rename(connection: &Arc<Connection>, from: &str, to: &str) -> Result<()> {
     let source = file_key(from)?;
     for _ in 0..ATTEMPTS_MAX {
         let entry = get(connection, from).await?.ok_or(StoreError::NotFound)?;
@@ -132,7 +132,7 @@ pub async fn rename(connection: &Arc<Connection>, from: &str, to: &str) -> Resul
     Err(contended(to))
 }
 
-pub async fn remove(connection: &Arc<Connection>, name: &str) -> Result<()> {
+pub(crate) async fn remove(connection: &Arc<Connection>, name: &str) -> Result<()> {
     for _ in 0..ATTEMPTS_MAX {
         let old = get(connection, name).await?;
         if old.is_none() || swap(connection, name, old, None, &[]).await? {
@@ -143,7 +143,7 @@ pub async fn remove(connection: &Arc<Connection>, name: &str) -> Result<()> {
 }
 
 /// Returns the ID and owner of all data without a name.
-pub async fn loose(connection: &Connection) -> Result<Vec<(String, String)>> {
+pub(crate) async fn loose(connection: &Connection) -> Result<Vec<(String, String)>> {
     let entries = connection.entries(OBJECT, LOOSE_PREFIX).await?.into_iter();
     Ok(entries
         .map(|(id, owner)| (id, String::from_utf8_lossy(&owner).into_owned()))
@@ -151,7 +151,7 @@ pub async fn loose(connection: &Connection) -> Result<Vec<(String, String)>> {
 }
 
 /// Starts to delete data, unless its owner has published it. After a failure it is left for `tidy`.
-pub fn discard(connection: &Arc<Connection>, id: &str, owner: &str) -> JoinHandle<()> {
+pub(crate) fn discard(connection: &Arc<Connection>, id: &str, owner: &str) -> JoinHandle<()> {
     let (chunks, key, owner) = (Chunks::new(connection, id), loose_key(id), owner.to_owned());
     connection.runtime.spawn(async move {
         let Chunks { connection, id } = &chunks;

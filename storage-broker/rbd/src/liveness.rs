@@ -9,24 +9,24 @@ const DRAIN_SECONDS: u64 = 30 * 60;
 
 /// A process, distinct from all others that the host has ever run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Process {
-    pub boot_id: String,
-    pub pid: u32,
-    pub start_ticks: u64,
+pub(crate) struct Process {
+    pub(crate) boot_id: String,
+    pub(crate) pid: u32,
+    pub(crate) start_ticks: u64,
 }
 
 /// What this host knows about one of its clients.
 #[derive(Clone, Copy, Debug)]
-pub struct Evidence {
-    pub is_same_boot: bool,
-    pub is_running: bool,
+pub(crate) struct Evidence {
+    pub(crate) is_same_boot: bool,
+    pub(crate) is_running: bool,
     /// The uptime at which the client was first seen to have ended.
-    pub ended_seconds: Option<u64>,
-    pub uptime_seconds: u64,
+    pub(crate) ended_seconds: Option<u64>,
+    pub(crate) uptime_seconds: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub(crate) enum Verdict {
     Running,
     /// The client has ended, and the time must be recorded.
     JustEnded,
@@ -35,7 +35,7 @@ pub enum Verdict {
     Gone,
 }
 
-pub fn judge(evidence: Evidence) -> Verdict {
+pub(crate) fn judge(evidence: Evidence) -> Verdict {
     match evidence {
         Evidence {
             is_same_boot: false,
@@ -60,7 +60,7 @@ pub fn judge(evidence: Evidence) -> Verdict {
 }
 
 impl Process {
-    pub fn current() -> io::Result<Process> {
+    pub(crate) fn current() -> io::Result<Process> {
         Ok(Process {
             boot_id: std::fs::read_to_string("/proc/sys/kernel/random/boot_id")?
                 .trim()
@@ -71,7 +71,7 @@ impl Process {
     }
 
     /// For a process of this boot. One that cannot be examined counts as running.
-    pub fn is_running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         match start_ticks(&self.pid.to_string()) {
             Ok(ticks) => ticks == self.start_ticks,
             Err(error) => error.kind() != ErrorKind::NotFound,
@@ -80,7 +80,7 @@ impl Process {
 }
 
 /// Unlike the wall clock, the uptime never jumps.
-pub fn uptime_seconds() -> io::Result<u64> {
+pub(crate) fn uptime_seconds() -> io::Result<u64> {
     let text = std::fs::read_to_string("/proc/uptime")?;
     let seconds = text.split('.').next().and_then(|it| it.parse().ok());
     seconds.ok_or(ErrorKind::InvalidData.into())

@@ -27,18 +27,18 @@ const NOBODY: &str = "-";
 
 /// A writable handle of an image.
 #[derive(Clone)]
-pub struct Writer {
-    pub connection: Arc<Connection>,
-    pub id: String,
-    pub image: Arc<Image>,
+pub(crate) struct Writer {
+    pub(crate) connection: Arc<Connection>,
+    pub(crate) id: String,
+    pub(crate) image: Arc<Image>,
 }
 
 /// The evidence of a held lock.
-pub struct Held {
+pub(crate) struct Held {
     record: String,
     token: u32,
     /// As it was when the lock was taken.
-    pub geometry: Geometry,
+    pub(crate) geometry: Geometry,
 }
 
 impl Held {
@@ -53,7 +53,7 @@ impl Held {
 }
 
 impl Writer {
-    pub async fn open(connection: &Arc<Connection>, id: &str) -> Result<Writer> {
+    pub(crate) async fn open(connection: &Arc<Connection>, id: &str) -> Result<Writer> {
         // An unregistered watcher would look like another program.
         registry::register(connection).await?;
         let owned_id = id.to_owned();
@@ -67,7 +67,7 @@ impl Writer {
         })
     }
 
-    pub async fn lock(&mut self, name: &str, token: u32) -> Result<Held> {
+    pub(crate) async fn lock(&mut self, name: &str, token: u32) -> Result<Held> {
         for _ in 0..ATTEMPTS_MAX {
             let Some(header) = self.prepare(name, token).await? else {
                 continue;
@@ -95,7 +95,7 @@ impl Writer {
         Err(contended())
     }
 
-    pub async fn raise_token(&self, held: &mut Held, token: u32) -> Result<()> {
+    pub(crate) async fn raise_token(&self, held: &mut Held, token: u32) -> Result<()> {
         if held.token > token {
             return Err(StoreError::NewerToken(held.token));
         }
@@ -113,7 +113,7 @@ impl Writer {
     }
 
     /// No write may be in flight. A failure ends the session, because the lock's state is then unknown.
-    pub async fn unlock(&self, held: Held) -> Result<()> {
+    pub(crate) async fn unlock(&self, held: Held) -> Result<()> {
         let (connection, header) = (&self.connection, header_object(&self.id));
         let record = format!("{NOBODY} {}", random_id());
         let changes = held.guard(Change::Set(HOLDER_KEY, record.as_bytes()));
@@ -135,7 +135,7 @@ impl Writer {
     }
 
     /// Fails if another session has had the lock since this one took it.
-    pub async fn confirm(&self, held: &Held) -> Result<()> {
+    pub(crate) async fn confirm(&self, held: &Held) -> Result<()> {
         let (connection, header) = (&self.connection, header_object(&self.id));
         match connection
             .read(connection.client.value(&header, HOLDER_KEY))
@@ -147,7 +147,7 @@ impl Writer {
     }
 
     /// Takes only RBD's lock, which is enough for an image that no other session knows.
-    pub async fn acquire(&self) -> Result<Geometry> {
+    pub(crate) async fn acquire(&self) -> Result<Geometry> {
         let image = self.image.clone();
         let acquired = self
             .connection
@@ -165,7 +165,7 @@ impl Writer {
             .ok_or_else(contended)
     }
 
-    pub async fn resize(&self, size_bytes: u64, may_shrink: bool) -> Result<()> {
+    pub(crate) async fn resize(&self, size_bytes: u64, may_shrink: bool) -> Result<()> {
         let image = self.image.clone();
         self.connection
             .change(
@@ -175,7 +175,7 @@ impl Writer {
             .await
     }
 
-    pub async fn release(&self) -> Result<()> {
+    pub(crate) async fn release(&self) -> Result<()> {
         let (connection, image) = (&self.connection, self.image.clone());
         let released = connection
             .change(connection.blocking(move |_| image.release_lock()))

@@ -14,19 +14,19 @@ use crate::connection::{Connection, random_id, uninterrupted};
 use crate::index::{self, Entry};
 use crate::registry;
 
-pub struct PrivateFile {
-    pub chunks: Chunks,
-    pub size_bytes: u64,
+pub(crate) struct PrivateFile {
+    pub(crate) chunks: Chunks,
+    pub(crate) size_bytes: u64,
 }
 
-pub struct PrivateDraft {
+pub(crate) struct PrivateDraft {
     chunks: Chunks,
     announced: Mutex<HashSet<u64>>,
     is_published: bool,
 }
 
 impl PrivateFile {
-    pub async fn open(connection: &Arc<Connection>, name: &str) -> Result<PrivateFile> {
+    pub(crate) async fn open(connection: &Arc<Connection>, name: &str) -> Result<PrivateFile> {
         let entry = index::get(connection, name)
             .await?
             .ok_or(StoreError::NotFound)?;
@@ -86,7 +86,7 @@ fn immutable() -> StoreError {
 }
 
 impl PrivateDraft {
-    pub async fn create(connection: Arc<Connection>) -> Result<PrivateDraft> {
+    pub(crate) async fn create(connection: Arc<Connection>) -> Result<PrivateDraft> {
         registry::register(&connection).await?;
         let chunks = Chunks::new(&connection, &random_id());
         index::add_draft(&connection, &chunks.id).await?;

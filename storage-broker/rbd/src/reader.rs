@@ -21,7 +21,7 @@ const SLOW_WINDOW_OBJECTS: u64 = 256;
 /// The objects in one search of the object map. If the map is invalid, the search must still meet the deadline.
 const FAST_WINDOW_OBJECTS: u64 = 2048;
 
-pub struct Reader {
+pub(crate) struct Reader {
     connection: Arc<Connection>,
     id: String,
     view: Mutex<Option<Arc<View>>>,
@@ -36,7 +36,7 @@ struct View {
 
 impl Reader {
     /// The image is opened on first use.
-    pub fn new(connection: &Arc<Connection>, id: &str) -> Reader {
+    pub(crate) fn new(connection: &Arc<Connection>, id: &str) -> Reader {
         Reader {
             connection: connection.clone(),
             id: id.to_owned(),
@@ -44,11 +44,11 @@ impl Reader {
         }
     }
 
-    pub async fn open_now(&self) -> Result<()> {
+    pub(crate) async fn open_now(&self) -> Result<()> {
         self.connection.query(self.current_view()).await.map(drop)
     }
 
-    pub async fn read(&self, offset: u64, length: u32) -> Result<Bytes> {
+    pub(crate) async fn read(&self, offset: u64, length: u32) -> Result<Bytes> {
         let cached = self.view.locked().clone();
         let end = offset.saturating_add(length.into());
         let view = match cached.filter(|it| end <= it.geometry.size_bytes) {
@@ -72,7 +72,7 @@ impl Reader {
         Ok(data)
     }
 
-    pub async fn next_data(&self, offset: u64) -> Result<Option<Range<u64>>> {
+    pub(crate) async fn next_data(&self, offset: u64) -> Result<Option<Range<u64>>> {
         let view = self.connection.query(self.current_view()).await?;
         let Geometry {
             size_bytes,
@@ -98,7 +98,7 @@ impl Reader {
     }
 
     /// Counts whole objects, like `rbd du`.
-    pub async fn used_bytes(&self) -> Result<u64> {
+    pub(crate) async fn used_bytes(&self) -> Result<u64> {
         let view = self.connection.query(self.current_view()).await?;
         let (mut offset, mut used_bytes) = (0, 0);
         while offset < view.geometry.size_bytes {
@@ -158,7 +158,7 @@ impl Reader {
 
 /// Whether librbd may have filled part of `data` in for an object that it did not find. Otherwise an OSD has
 /// answered for every byte, and the read needs no further check.
-pub fn may_lack_objects(geometry: &Geometry, offset: u64, data: &[u8]) -> bool {
+pub(crate) fn may_lack_objects(geometry: &Geometry, offset: u64, data: &[u8]) -> bool {
     static ZEROES: [u8; 4096] = [0; 4096];
     let is_zero = |piece: &[u8]| {
         piece
@@ -173,7 +173,7 @@ pub fn may_lack_objects(geometry: &Geometry, offset: u64, data: &[u8]) -> bool {
 }
 
 /// Joins the first of the sorted `ranges` that adjoin each other within `window`.
-pub fn first_run(
+pub(crate) fn first_run(
     ranges: impl IntoIterator<Item = Range<u64>>,
     window: Range<u64>,
 ) -> Option<Range<u64>> {

@@ -21,18 +21,18 @@ const OBJECT: &str = "baton_clients";
 static RUNNING: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Registration {
-    pub session: String,
-    pub host_id: String,
+pub(crate) struct Registration {
+    pub(crate) session: String,
+    pub(crate) host_id: String,
     #[serde(flatten)]
-    pub process: Process,
+    pub(crate) process: Process,
     /// See [`crate::liveness::Evidence`].
-    pub ended_seconds: Option<u64>,
+    pub(crate) ended_seconds: Option<u64>,
 }
 
 impl Registration {
     /// For a client of this host and boot.
-    pub fn is_running(&self, current: &Process) -> bool {
+    pub(crate) fn is_running(&self, current: &Process) -> bool {
         match self.process == *current {
             true => RUNNING.locked().contains(&self.session),
             false => self.process.is_running(),
@@ -41,7 +41,7 @@ impl Registration {
 }
 
 /// Registers the session's client, unless it is registered.
-pub async fn register(connection: &Connection) -> Result<()> {
+pub(crate) async fn register(connection: &Connection) -> Result<()> {
     let first_time = || async {
         let registration = Registration {
             session: connection.id.clone(),
@@ -67,7 +67,7 @@ pub async fn register(connection: &Connection) -> Result<()> {
         .copied()
 }
 
-pub async fn get(connection: &Connection, address: &str) -> Result<Option<Registration>> {
+pub(crate) async fn get(connection: &Connection, address: &str) -> Result<Option<Registration>> {
     let value =
         connection.query(async { optional(connection.client.value(OBJECT, address).await) });
     value
@@ -77,14 +77,14 @@ pub async fn get(connection: &Connection, address: &str) -> Result<Option<Regist
         .transpose()
 }
 
-pub async fn list(connection: &Connection) -> Result<BTreeMap<String, Registration>> {
+pub(crate) async fn list(connection: &Connection) -> Result<BTreeMap<String, Registration>> {
     let entries = connection.entries(OBJECT, "").await?.into_iter();
     entries
         .map(|(address, value)| parse(&address, &value).map(|it| (address, it)))
         .collect()
 }
 
-pub async fn put(
+pub(crate) async fn put(
     connection: &Connection,
     address: &str,
     registration: &Registration,
@@ -101,14 +101,14 @@ pub async fn put(
         .map(drop)
 }
 
-pub async fn remove(connection: &Connection, address: &str) -> Result<()> {
+pub(crate) async fn remove(connection: &Connection, address: &str) -> Result<()> {
     connection
         .change(connection.client.update(OBJECT, &[Change::Unset(address)]))
         .await
         .map(drop)
 }
 
-pub fn unreadable_proc(error: std::io::Error) -> StoreError {
+pub(crate) fn unreadable_proc(error: std::io::Error) -> StoreError {
     StoreError::Unavailable(format!(
         "cannot read this process's identity from /proc: {error}"
     ))

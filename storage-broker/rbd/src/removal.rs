@@ -21,7 +21,7 @@ const GROUP_KEY: &str = "rbd_group_ref";
 const TRASH: &str = "rbd_trash";
 
 /// Creates RBD's trash while there is space. librbd 16 cannot delete from a full pool that has none.
-pub async fn prepare_trash(connection: &Connection) -> Result<()> {
+pub(crate) async fn prepare_trash(connection: &Connection) -> Result<()> {
     match connection
         .change(connection.client.update(TRASH, &[Change::Create]))
         .await
@@ -32,7 +32,7 @@ pub async fn prepare_trash(connection: &Connection) -> Result<()> {
 }
 
 /// Refuses an image that librbd would not delete.
-pub async fn check_removable(connection: &Connection, name: &str, id: &str) -> Result<()> {
+pub(crate) async fn check_removable(connection: &Connection, name: &str, id: &str) -> Result<()> {
     let (header, place) = (header_object(id), connection.settings().place());
     if !connection.entries(&header, "snapshot_").await?.is_empty() {
         return Err(StoreError::Invalid(format!(
@@ -53,7 +53,7 @@ pub async fn check_removable(connection: &Connection, name: &str, id: &str) -> R
 
 /// Renames an image for deletion, unless it has lost `name`. `rbd_rename` would fail in a full pool, because it creates
 /// an object, and would wait for dead watchers.
-pub async fn hide(connection: &Connection, name: &str, id: &str) -> Result<String> {
+pub(crate) async fn hide(connection: &Connection, name: &str, id: &str) -> Result<String> {
     let hidden = format!("{REMOVED_PREFIX}{id}");
     let input = [name, &hidden, id].map(encode_string).concat();
     let rename = [Change::CallRbd(c"dir_rename_image", &input)];
@@ -65,7 +65,7 @@ pub async fn hide(connection: &Connection, name: &str, id: &str) -> Result<Strin
 }
 
 /// Frees a name that an interrupted rename has left pointing to a deleted image. Returns whether it was such a name.
-pub async fn free_stale_name(connection: &Connection, name: &str) -> Result<bool> {
+pub(crate) async fn free_stale_name(connection: &Connection, name: &str) -> Result<bool> {
     /// An image ID has about 14 characters.
     const ID_OBJECT_BYTES_MAX: usize = 256;
     let (client, object) = (&connection.client, id_object(name));
@@ -98,7 +98,7 @@ async fn remove_id_object(connection: &Connection, name: &str, id: &str) -> Resu
 }
 
 /// Starts to delete a hidden image. One that is still watched, or that fails, is left for `tidy`.
-pub fn delete(connection: &Arc<Connection>, hidden: String) -> JoinHandle<()> {
+pub(crate) fn delete(connection: &Arc<Connection>, hidden: String) -> JoinHandle<()> {
     let connection = connection.clone();
     tokio::spawn(async move {
         let pool = &connection.pool;
@@ -124,12 +124,12 @@ pub fn delete(connection: &Arc<Connection>, hidden: String) -> JoinHandle<()> {
 }
 
 /// Waits briefly for deletions. The others continue in the background.
-pub async fn wait_briefly(deletions: impl IntoIterator<Item = JoinHandle<()>>) {
+pub(crate) async fn wait_briefly(deletions: impl IntoIterator<Item = JoinHandle<()>>) {
     let _ = tokio::time::timeout(FOREGROUND, futures::future::join_all(deletions)).await;
 }
 
 /// Returns the hidden images whose deletion was interrupted.
-pub async fn interrupted(connection: &Connection) -> Result<Vec<String>> {
+pub(crate) async fn interrupted(connection: &Connection) -> Result<Vec<String>> {
     /// An entry begins with two versions, a length and the reason for the move.
     const NAME_OFFSET: usize = 7;
     let entries = connection.entries(TRASH, "id_").await?.into_values();

@@ -45,7 +45,7 @@ struct PoolName {
     poolname: String,
 }
 
-pub async fn space(connection: &Connection) -> Result<Space> {
+pub(crate) async fn space(connection: &Connection) -> Result<Space> {
     let pool = &connection.settings().pool;
     let (usage, quota) = tokio::try_join!(
         connection.ask_monitors::<Usage>(json!({"prefix": "df"})),
@@ -70,7 +70,7 @@ pub async fn space(connection: &Connection) -> Result<Space> {
     Ok(space)
 }
 
-pub async fn describe(connection: &Connection) -> Result<Vec<String>> {
+pub(crate) async fn describe(connection: &Connection) -> Result<Vec<String>> {
     let settings = connection.settings();
     let (user, place, remedy) = (&settings.user, settings.place(), settings.caps_command());
     let mut lines = vec![format!(

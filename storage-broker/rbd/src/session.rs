@@ -20,7 +20,7 @@ use crate::{eviction, index, report, tidy};
 /// Lists a thousand images in well under a second, without crowding out other requests.
 const PARALLEL_HEADERS: usize = 32;
 
-pub struct RbdStorage(pub Arc<Pool>);
+pub(crate) struct RbdStorage(pub Arc<Pool>);
 
 struct RbdSession(Arc<Connection>);
 

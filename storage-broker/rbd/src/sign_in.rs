@@ -50,7 +50,7 @@ const OPTIONS: &[(&str, &str)] = &[
 ];
 
 /// Connects. This blocks, for up to a minute if no monitor answers.
-pub fn sign_in(settings: &Settings) -> Result<Arc<Client>> {
+pub(crate) fn sign_in(settings: &Settings) -> Result<Arc<Client>> {
     let library = Library::get().map_err(|error| StoreError::Invalid(error.to_string()))?;
     let mut cluster = Cluster::new(library, &settings.user).map_err(|error| {
         StoreError::Unavailable(format!("cannot create a Ceph client: {error}"))
@@ -76,7 +76,7 @@ pub fn sign_in(settings: &Settings) -> Result<Arc<Client>> {
     })
 }
 
-pub fn unreachable(settings: &Settings) -> StoreError {
+pub(crate) fn unreachable(settings: &Settings) -> StoreError {
     StoreError::Unavailable(format!(
         "no Ceph monitor answers ({}): check the addresses, the network and `ceph status`; a wrong key looks the same \
          if a monitor has only port 3300 and the address lacks that port",
@@ -84,7 +84,7 @@ pub fn unreachable(settings: &Settings) -> StoreError {
     ))
 }
 
-pub fn monitor_list(settings: &Settings) -> String {
+pub(crate) fn monitor_list(settings: &Settings) -> String {
     match settings.monitors.as_slice() {
         [] => format!("mon_host in {HOST_CONFIGURATION}"),
         monitors => monitors.join(", "),

@@ -18,7 +18,7 @@ const PARALLEL_IMAGES: usize = 8;
 
 type Clients = BTreeMap<String, Registration>;
 
-pub async fn tidy(connection: &Arc<Connection>) -> Result<()> {
+pub(crate) async fn tidy(connection: &Arc<Connection>) -> Result<()> {
     let forgotten = forget_gone_clients(connection).await;
     delete_leftovers(connection).await.and(forgotten)
 }

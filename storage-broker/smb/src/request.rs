@@ -47,7 +47,7 @@ const DELETE_ON_CLOSE: u32 = 0x1000;
 pub(crate) enum Mode {
     /// Reads a file's attributes.
     Stat,
-    /// Reads a file's owner.
+    /// Creates a file that exists while it is open, to read its owner.
     Security,
     /// Reads a file, and hinders nobody.
     Read,
@@ -98,7 +98,12 @@ pub(crate) fn create(path: &SharePath, mode: Mode, contexts: &[CreateContext]) -
     const FILE: u32 = NON_DIRECTORY_FILE;
     let (access, sharing, create_disposition, create_options) = match mode {
         Mode::Stat => (0, ALL, FileOpen, FILE),
-        Mode::Security => (Access::READ_CONTROL, ALL, FileOpen, FILE),
+        Mode::Security => (
+            Access::READ_CONTROL | DELETE,
+            ALL,
+            FileCreate,
+            FILE | DELETE_ON_CLOSE,
+        ),
         Mode::Read => (READ, ALL, FileOpen, FILE),
         Mode::Move => (DELETE, ALL, FileOpen, FILE),
         Mode::Sweep => (DELETE, 0, FileOpen, FILE | DELETE_ON_CLOSE),

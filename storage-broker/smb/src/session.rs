@@ -88,7 +88,7 @@ impl SmbSession {
         let zeroed = file.send(request::zero(file.id, 0, PROBE_BYTES)).await?;
         let abilities = [
             (
-                !self.belongs_to_guest(&file.path).await,
+                !self.is_guest().await,
                 "is guest-only: it stores files as the guest account, so others can probably change the disks; turn `guest only` off",
             ),
             (
@@ -110,11 +110,17 @@ impl SmbSession {
     }
 
     /// Samba can treat an account as a guest on one share, which only the owner of a new file shows.
-    async fn belongs_to_guest(&self, path: &SharePath) -> bool {
+    async fn is_guest(&self) -> bool {
         /// The last part of the identifiers of Windows's Guest, and of the Unix user nobody.
         const GUESTS: [u32; 2] = [501, 65_534];
         let request = Some(request::query_owner(SAME_FILE));
-        let reply = visit(&self.tree, path, Mode::Security, request).await;
+        let reply = visit(
+            &self.tree,
+            &layout::draft(&self.tree.root),
+            Mode::Security,
+            request,
+        )
+        .await;
         let reply = reply.and_then(|(_, reply)| decode::<QueryInfoResponse>(&reply));
         // The descriptor has only its header and the owner.
         let last = reply

@@ -243,7 +243,10 @@ pub(super) async fn start_successor_with(
     );
     for at in 0..cluster.local.nodes.len() {
         cluster.local.kill_node(at);
-        std::fs::remove_dir_all(&cluster.local.nodes[at].folder)?;
+        // A restore has already removed all nodes but the first.
+        if cluster.local.nodes[at].folder.exists() {
+            std::fs::remove_dir_all(&cluster.local.nodes[at].folder)?;
+        }
     }
     cluster.local.start_node(0)?;
     cluster.local.connect_socket(0).await?;

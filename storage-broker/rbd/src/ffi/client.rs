@@ -19,7 +19,7 @@ const TEXT_BYTES_MAX: usize = 16 << 10;
 const IMAGE_LOCK: &CStr = c"rbd_lock";
 
 /// A client before it has chosen a pool. Dropping it waits for its threads.
-pub struct Cluster {
+pub(crate) struct Cluster {
     library: &'static Library,
     handle: Handle,
     _exit_guard: ExitGuard,
@@ -39,7 +39,7 @@ struct Handles {
 type LastAction = Box<dyn FnOnce(Arc<Client>) + Send + Sync>;
 
 /// A connected client.
-pub struct Client {
+pub(crate) struct Client {
     pub(super) library: &'static Library,
     pub(super) slots: Arc<Semaphore>,
     /// `None` only while it is dropped.
@@ -50,15 +50,15 @@ pub struct Client {
 
 /// The client that has an image's lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LockOwner {
-    pub address: String,
+pub(crate) struct LockOwner {
+    pub(crate) address: String,
     name: String,
     cookie: String,
 }
 
 impl Cluster {
     /// Creates a client with the default configuration. `user` includes `client.`.
-    pub fn new(library: &'static Library, user: &str) -> Answer<Cluster> {
+    pub(crate) fn new(library: &'static Library, user: &str) -> Answer<Cluster> {
         let (user, mut handle) = (c_string(user)?, Handle::NULL);
         let _exit_guard = ExitGuard::new();
         // SAFETY: the strings are NUL-terminated, and `handle` is writable.
@@ -70,13 +70,13 @@ impl Cluster {
         })
     }
 
-    pub fn read_configuration(&mut self, path: &str) -> Answer<()> {
+    pub(crate) fn read_configuration(&mut self, path: &str) -> Answer<()> {
         let path = c_string(path)?;
         // SAFETY: the handle is open, and the path is NUL-terminated.
         check(unsafe { (self.library.rados_conf_read_file)(self.handle, path.as_ptr()) })
     }
 
-    pub fn set(&mut self, option: &str, value: &str) -> Answer<()> {
+    pub(crate) fn set(&mut self, option: &str, value: &str) -> Answer<()> {
         let (option, value) = (c_string(option)?, c_string(value)?);
         // SAFETY: the handle is open, and the strings are NUL-terminated.
         check(unsafe {
@@ -84,7 +84,7 @@ impl Cluster {
         })
     }
 
-    pub fn get(&self, option: &str) -> Answer<String> {
+    pub(crate) fn get(&self, option: &str) -> Answer<String> {
         let (option, mut value) = (c_string(option)?, vec![0; TEXT_BYTES_MAX]);
         let get = self.library.rados_conf_get;
         // SAFETY: the handle is open, the name is NUL-terminated, and the buffer has this length.
@@ -100,7 +100,7 @@ impl Cluster {
     }
 
     /// Signs in. Then `Ok(Err(_))` is a failure to open the pool.
-    pub fn connect(self, pool: &str, namespace: &str) -> Answer<Answer<Arc<Client>>> {
+    pub(crate) fn connect(self, pool: &str, namespace: &str) -> Answer<Answer<Arc<Client>>> {
         let library = self.library;
         // SAFETY: the handle is open and has never been connected.
         check(unsafe { (library.rados_connect)(self.handle) })?;
@@ -142,18 +142,18 @@ impl Cluster {
 
 impl Client {
     /// The `IP:0/NONCE` by which the cluster knows this client. This does not wait.
-    pub fn address(&self) -> &str {
+    pub(crate) fn address(&self) -> &str {
         &self.address
     }
 
     /// Runs `action` on its own thread once every request is answered and every image is closed. Only the first call
     /// has an effect. This does not wait.
-    pub fn before_shutdown(&self, action: impl FnOnce(Arc<Client>) + Send + Sync + 'static) {
+    pub(crate) fn before_shutdown(&self, action: impl FnOnce(Arc<Client>) + Send + Sync + 'static) {
         self.last_action.get_or_init(|| Box::new(action));
     }
 
     /// Sends a command to the monitors, and returns its output.
-    pub fn monitor_command(&self, command: &serde_json::Value) -> Answer<Vec<u8>> {
+    pub(crate) fn monitor_command(&self, command: &serde_json::Value) -> Answer<Vec<u8>> {
         let command = c_string(&command.to_string())?;
         let (mut output, mut length): (*mut c_char, usize) = (null_mut(), 0);
         let (send, cluster) = (
@@ -185,13 +185,13 @@ impl Client {
     }
 
     /// Afterwards an OSD serves this client only when it knows all current blocklist entries.
-    pub fn wait_for_latest_map(&self) -> Answer<()> {
+    pub(crate) fn wait_for_latest_map(&self) -> Answer<()> {
         // SAFETY: the cluster is connected.
         check(unsafe { (self.library.rados_wait_for_latest_osdmap)(self.handles().cluster.handle) })
     }
 
     /// Checks that an object exists in any pool and namespace.
-    pub fn stat_in(&self, pool: &str, namespace: &str, object: &str) -> Answer<()> {
+    pub(crate) fn stat_in(&self, pool: &str, namespace: &str, object: &str) -> Answer<()> {
         let (pool, object) = (
             self.handles().cluster.open_pool(pool, namespace)?,
             c_string(object)?,
@@ -201,7 +201,7 @@ impl Client {
     }
 
     /// Returns the owner of the lock on an image's header, or the first owner of a shared lock.
-    pub fn lock_owner(&self, header: &str) -> Answer<Option<LockOwner>> {
+    pub(crate) fn lock_owner(&self, header: &str) -> Answer<Option<LockOwner>> {
         let header = c_string(header)?;
         let mut buffers = [(); 4].map(|()| (vec![0; TEXT_BYTES_MAX], TEXT_BYTES_MAX));
         let [tag, names, cookies, addresses] = &mut buffers;
@@ -230,7 +230,7 @@ impl Client {
     }
 
     /// Removes this owner's lock, and no later one. It does not stop the owner's writes.
-    pub fn break_lock(&self, header: &str, owner: &LockOwner) -> Answer<()> {
+    pub(crate) fn break_lock(&self, header: &str, owner: &LockOwner) -> Answer<()> {
         let (header, name, cookie) = (
             c_string(header)?,
             c_string(&owner.name)?,

@@ -14,7 +14,7 @@ use super::library::Watcher;
 use super::{Answer, Client, Errno, Handle, c_string, check, close_in_background, plain_address};
 
 /// `RBD_FEATURE_EXCLUSIVE_LOCK`.
-pub const EXCLUSIVE_LOCK: u64 = 1 << 2;
+pub(crate) const EXCLUSIVE_LOCK: u64 = 1 << 2;
 /// `RBD_IMAGE_OPTION_FEATURES_SET`.
 const ADD_FEATURES: c_int = 8;
 /// `RBD_LOCK_MODE_EXCLUSIVE`.
@@ -23,7 +23,7 @@ const EXCLUSIVE_MODE: c_int = 0;
 const WRITE_THROUGH: c_int = 0x80;
 
 /// An open image. Closing it releases its lock.
-pub struct Image {
+pub(crate) struct Image {
     client: Arc<Client>,
     handle: Handle,
     closed: watch::Sender<()>,
@@ -31,20 +31,20 @@ pub struct Image {
 
 /// The layout of an image, as its handle last saw it.
 #[derive(Clone, Copy, Debug)]
-pub struct Geometry {
-    pub size_bytes: u64,
-    pub features: u64,
+pub(crate) struct Geometry {
+    pub(crate) size_bytes: u64,
+    pub(crate) features: u64,
     /// The length of the part that a clone can read from its parent.
-    pub parent_bytes: u64,
+    pub(crate) parent_bytes: u64,
     /// The length of an aligned range that is stored in one object.
-    pub stripe_bytes: u64,
+    pub(crate) stripe_bytes: u64,
     /// The number of objects over which consecutive ranges rotate.
-    pub stripe_count: u64,
+    pub(crate) stripe_count: u64,
 }
 
 impl Client {
     /// Creates an image with the pool's default features and the exclusive lock.
-    pub fn create_image(&self, name: &str, size_bytes: u64) -> Answer<()> {
+    pub(crate) fn create_image(&self, name: &str, size_bytes: u64) -> Answer<()> {
         let (library, name, mut options) = (self.library, c_string(name)?, Handle::NULL);
         // SAFETY: `options` is writable.
         unsafe { (library.rbd_image_options_create)(&mut options) };
@@ -61,20 +61,20 @@ impl Client {
         created
     }
 
-    pub fn rename_image(&self, from: &str, to: &str) -> Answer<()> {
+    pub(crate) fn rename_image(&self, from: &str, to: &str) -> Answer<()> {
         let (from, to) = (c_string(from)?, c_string(to)?);
         // SAFETY: the context is open, and the names are NUL-terminated.
         check(unsafe { (self.library.rbd_rename)(self.pool(), from.as_ptr(), to.as_ptr()) })
     }
 
-    pub fn remove_image(&self, name: &str) -> Answer<()> {
+    pub(crate) fn remove_image(&self, name: &str) -> Answer<()> {
         let name = c_string(name)?;
         // SAFETY: the context is open, and the name is NUL-terminated.
         check(unsafe { (self.library.rbd_remove)(self.pool(), name.as_ptr()) })
     }
 
     /// Only a writable image watches its header, and so learns of changes.
-    pub fn open_image(self: &Arc<Self>, id: &str, is_writable: bool) -> Answer<Arc<Image>> {
+    pub(crate) fn open_image(self: &Arc<Self>, id: &str, is_writable: bool) -> Answer<Arc<Image>> {
         let (id, mut handle) = (c_string(id)?, Handle::NULL);
         let open = match is_writable {
             true => self.library.rbd_open_by_id,
@@ -93,7 +93,7 @@ impl Client {
 
 impl Image {
     /// Reads `length` bytes, or fewer at the end of the image.
-    pub async fn read(self: &Arc<Self>, offset: u64, length: usize) -> Answer<Bytes> {
+    pub(crate) async fn read(self: &Arc<Self>, offset: u64, length: usize) -> Answer<Bytes> {
         let slot = Slot::reserve(&self.client).await;
         let mut buffer = Vec::<u8>::with_capacity(length);
         let answer = {
@@ -110,7 +110,7 @@ impl Image {
     }
 
     /// librbd ignores any part beyond the end of the image.
-    pub async fn write(self: &Arc<Self>, offset: u64, data: Bytes) -> Answer<()> {
+    pub(crate) async fn write(self: &Arc<Self>, offset: u64, data: Bytes) -> Answer<()> {
         let (slot, write) = (
             Slot::reserve(&self.client).await,
             self.client.library.rbd_aio_write2,
@@ -134,7 +134,7 @@ impl Image {
     }
 
     /// Unlike a discard, this also clears parts of objects.
-    pub async fn write_zeroes(self: &Arc<Self>, offset: u64, length: usize) -> Answer<()> {
+    pub(crate) async fn write_zeroes(self: &Arc<Self>, offset: u64, length: usize) -> Answer<()> {
         let (slot, zero) = (
             Slot::reserve(&self.client).await,
             self.client.library.rbd_aio_write_zeroes,
@@ -148,7 +148,7 @@ impl Image {
     }
 
     /// Waits for all earlier writes.
-    pub async fn flush(self: &Arc<Self>) -> Answer<()> {
+    pub(crate) async fn flush(self: &Arc<Self>) -> Answer<()> {
         let slot = Slot::reserve(&self.client).await;
         // SAFETY: the handles are open.
         let mut start = |done| unsafe { (self.client.library.rbd_aio_flush)(self.handle, done) };
@@ -159,14 +159,14 @@ impl Image {
     }
 
     /// Drops this reference, and waits until the others are dropped and the image is closed.
-    pub async fn close(self: Arc<Self>) {
+    pub(crate) async fn close(self: Arc<Self>) {
         let mut closed = self.closed.subscribe();
         drop(self);
         // Nothing is ever sent, so this fails when the last sender is dropped.
         let _ = closed.changed().await;
     }
 
-    pub fn geometry(&self) -> Answer<Geometry> {
+    pub(crate) fn geometry(&self) -> Answer<Geometry> {
         let library = self.client.library;
         let get = |getter: unsafe extern "C" fn(Handle, *mut u64) -> c_int| {
             let mut value = 0;
@@ -182,24 +182,24 @@ impl Image {
         })
     }
 
-    pub fn enable_exclusive_lock(&self) -> Answer<()> {
+    pub(crate) fn enable_exclusive_lock(&self) -> Answer<()> {
         // SAFETY: the image is open.
         check(unsafe { (self.client.library.rbd_update_features)(self.handle, EXCLUSIVE_LOCK, 1) })
     }
 
     /// Takes the lock. From now on, librbd neither hands it to a peer nor takes it for a write.
-    pub fn acquire_lock(&self) -> Answer<()> {
+    pub(crate) fn acquire_lock(&self) -> Answer<()> {
         // SAFETY: the image is open.
         check(unsafe { (self.client.library.rbd_lock_acquire)(self.handle, EXCLUSIVE_MODE) })
     }
 
-    pub fn release_lock(&self) -> Answer<()> {
+    pub(crate) fn release_lock(&self) -> Answer<()> {
         // SAFETY: the image is open.
         check(unsafe { (self.client.library.rbd_lock_release)(self.handle) })
     }
 
     /// Fails like a write without the lock, where librbd would take the lock by itself.
-    pub fn resize(&self, size_bytes: u64, may_shrink: bool) -> Answer<()> {
+    pub(crate) fn resize(&self, size_bytes: u64, may_shrink: bool) -> Answer<()> {
         extern "C" fn ignore_progress(_: u64, _: u64, _: *mut c_void) -> c_int {
             0
         }
@@ -222,7 +222,7 @@ impl Image {
     }
 
     /// Returns the addresses of the clients that have the image open for writing.
-    pub fn watchers(&self) -> Answer<Vec<String>> {
+    pub(crate) fn watchers(&self) -> Answer<Vec<String>> {
         let library = self.client.library;
         let (mut watchers, mut length) = (Vec::new(), 16);
         loop {
@@ -253,7 +253,7 @@ impl Image {
     }
 
     /// Returns the parts of `range` whose objects may exist in this image, sorted. A parent's objects do not count.
-    pub fn allocated(&self, range: Range<u64>) -> Answer<Vec<Range<u64>>> {
+    pub(crate) fn allocated(&self, range: Range<u64>) -> Answer<Vec<Range<u64>>> {
         type Found = Mutex<Vec<Range<u64>>>;
         unsafe extern "C" fn note(
             offset: u64,

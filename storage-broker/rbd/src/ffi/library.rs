@@ -7,7 +7,7 @@ use super::Handle;
 
 /// The reason why Ceph's libraries cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum LoadError {
+pub(crate) enum LoadError {
     #[error("cannot load {0}: install the packages librbd1 and librados2")]
     Missing(String),
     #[error("librbd is too old ({0} is missing): upgrade the package librbd1 to Ceph 16 or later")]
@@ -23,15 +23,15 @@ type ProgressCallback = extern "C" fn(u64, u64, *mut c_void) -> c_int;
 #[derive(Clone, Copy)]
 #[repr(C)]
 pub(super) struct Watcher {
-    pub address: *mut c_char,
-    pub id: i64,
-    pub cookie: u64,
+    pub(crate) address: *mut c_char,
+    pub(crate) id: i64,
+    pub(crate) cookie: u64,
 }
 
 macro_rules! functions {
     ($($name:ident($($argument:ty),*) $(-> $result:ty)?;)*) => {
         /// The functions of both libraries.
-        pub struct Library {
+        pub(crate) struct Library {
             $(pub(super) $name: unsafe extern "C" fn($($argument),*) $(-> $result)?,)*
         }
 
@@ -132,7 +132,7 @@ functions! {
 
 impl Library {
     /// Loads the libraries. They are never unloaded. A failure is not remembered, so installing them needs no restart.
-    pub fn get() -> Result<&'static Library, LoadError> {
+    pub(crate) fn get() -> Result<&'static Library, LoadError> {
         static LIBRARY: OnceLock<Library> = OnceLock::new();
         if let Some(library) = LIBRARY.get() {
             return Ok(library);

@@ -19,11 +19,11 @@ const EQUAL: u8 = 1;
 const MISMATCH_BASE: c_int = 4095;
 
 /// Entries of an omap.
-pub type Entries = BTreeMap<String, Vec<u8>>;
+pub(crate) type Entries = BTreeMap<String, Vec<u8>>;
 
 /// One step of an atomic update.
 #[derive(Clone, Copy)]
-pub enum Change<'a> {
+pub(crate) enum Change<'a> {
     /// Fails unless the object exists. Most other steps would create it.
     RequireObject,
     /// Creates the object unless it exists.
@@ -56,12 +56,16 @@ struct OmapRead {
 
 impl Client {
     /// Applies all `changes` or none. Returns `false` if an expectation was not met.
-    pub async fn update(self: &Arc<Self>, object: &str, changes: &[Change<'_>]) -> Answer<bool> {
+    pub(crate) async fn update(
+        self: &Arc<Self>,
+        object: &str,
+        changes: &[Change<'_>],
+    ) -> Answer<bool> {
         self.send_update(object, changes).await?.await
     }
 
     /// Sends an update, and returns the future of its answer. The OSD applies a client's changes to one object in order.
-    pub async fn send_update(
+    pub(crate) async fn send_update(
         self: &Arc<Self>,
         object: &str,
         changes: &[Change<'_>],
@@ -89,7 +93,7 @@ impl Client {
     }
 
     /// Reads `length` bytes, or fewer at the end of the object.
-    pub async fn read(
+    pub(crate) async fn read(
         self: &Arc<Self>,
         object: &str,
         offset: u64,
@@ -111,7 +115,7 @@ impl Client {
     }
 
     /// Reads those of `keys` that exist, in one step.
-    pub async fn values(self: &Arc<Self>, object: &str, keys: &[&str]) -> Answer<Entries> {
+    pub(crate) async fn values(self: &Arc<Self>, object: &str, keys: &[&str]) -> Answer<Entries> {
         let mut read = OmapRead::new(self.library);
         let keys = keys
             .iter()
@@ -134,12 +138,16 @@ impl Client {
         Ok(self.read_omap(object, read).await?.0)
     }
 
-    pub async fn value(self: &Arc<Self>, object: &str, key: &str) -> Answer<Option<Vec<u8>>> {
+    pub(crate) async fn value(
+        self: &Arc<Self>,
+        object: &str,
+        key: &str,
+    ) -> Answer<Option<Vec<u8>>> {
         Ok(self.values(object, &[key]).await?.remove(key))
     }
 
     /// Reads the next entries whose keys begin with `prefix` and follow `after`, and whether there are more.
-    pub async fn page(
+    pub(crate) async fn page(
         self: &Arc<Self>,
         object: &str,
         prefix: &str,

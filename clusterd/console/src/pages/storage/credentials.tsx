@@ -54,7 +54,9 @@ export function useCredentials(url: string) {
               {...ids}
               type="file"
               required
-              onChange={async ({ currentTarget }) => update({ keytab: await toBase64(currentTarget.files?.[0]) })}
+              onChange={({ currentTarget }) =>
+                void toBase64(currentTarget.files?.[0]).then((keytab) => update({ keytab }))
+              }
             />
           )}
         </Field>
