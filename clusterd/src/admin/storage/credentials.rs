@@ -25,8 +25,14 @@ pub(in crate::admin) fn parse(
     credentials: Option<StorageCredentials>,
 ) -> Result<Option<Account>, Status> {
     let given = credentials.unwrap_or_default();
-    let url = url.parse::<VolumeUrl>();
-    let url = url.map_err(|error| invalid(error.to_string()))?.session();
+    let url = match url.parse::<VolumeUrl>() {
+        Ok(url) => url.session(),
+        Err(error) if url.starts_with("smb:") || url.starts_with("rbd:") => {
+            return Err(invalid(error.to_string()));
+        }
+        // The probe reports any other malformed address, with the error code that scripts know.
+        Err(_) => None,
+    };
     let secrets = [&given.password, &given.keytab, &given.keyring];
     if given.user.len() > USER_BYTES_MAX || given.user.contains(char::is_control) {
         return Err(invalid(format!(
