@@ -16,8 +16,8 @@ use crate::{build, git, test};
 
 /// A suite that takes longer must be split.
 const TIMEOUT: Duration = Duration::from_secs(3_600);
-/// The limit of the `two-sites` suites, which cannot be split: each step may restore the state of any earlier one.
-const TWO_SITES_TIMEOUT: Duration = Duration::from_secs(4 * 3_600);
+/// The limit of the lifecycle suites, which cannot be split: each step builds on the earlier ones.
+const LIFECYCLE_TIMEOUT: Duration = Duration::from_secs(4 * 3_600);
 
 /// Flags of `cargo xtask long`.
 #[derive(Args)]
@@ -472,8 +472,8 @@ pub fn run(args: &LongArgs) -> anyhow::Result<()> {
     let commit = git::head_in_records().context("cannot determine the current git commit")?;
     let begun = Instant::now();
     let mut figures = Vec::new();
-    let timeout = match name.starts_with("two-sites-") {
-        true => TWO_SITES_TIMEOUT,
+    let timeout = match name.starts_with("two-sites-") || name.starts_with("lifecycle-") {
+        true => LIFECYCLE_TIMEOUT,
         false => TIMEOUT,
     };
     for task in suite.tasks {
