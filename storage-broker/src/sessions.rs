@@ -2,7 +2,7 @@
 //!
 //! | Module | Purpose |
 //! |---|---|
-//! | `error` | What a client is told of a failure |
+//! | `error` | Converts errors for clients |
 //! | `pool` | Signs in, and keeps a session for each VM |
 //! | `slot` | Locks one disk, and evicts its former holder |
 //! | `client` | Answers the requests of one connection |

@@ -23,7 +23,7 @@ const BLOCKING_CALLS_MAX: usize = 48;
 /// Deleting an image can take minutes, and loads the cluster.
 const DELETIONS_MAX: usize = 2;
 
-/// What the sessions of one pool share.
+/// The state that the sessions of one pool share.
 pub(crate) struct Pool {
     pub(crate) settings: Settings,
     threads: Arc<Semaphore>,

@@ -15,7 +15,7 @@ pub(crate) struct Process {
     pub(crate) start_ticks: u64,
 }
 
-/// What this host knows about one of its clients.
+/// The known state of one of this host's clients.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Evidence {
     pub(crate) is_same_boot: bool,

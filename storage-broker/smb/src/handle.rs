@@ -25,7 +25,7 @@ const MS_BEFORE_1970: u64 = 11_644_473_600_000;
 /// that change, for a file that has none stored. These digits show that it is stored.
 const STAMP_TICKS: u64 = 7919;
 
-/// What an open tells about a file.
+/// The file attributes in the reply to an open.
 #[derive(Clone, Copy)]
 pub(crate) struct Attributes {
     pub(crate) identity: u64,

@@ -3,7 +3,7 @@
 //!
 //! | Module | Purpose |
 //! |---|---|
-//! | `status` | What the server's status codes mean |
+//! | `status` | Interprets the server's status codes |
 //! | `layout` | The names of the files in a volume |
 //! | `request` | The requests on files |
 //! | `socket` | TCP connections, and the framing of SMB messages |

@@ -33,7 +33,7 @@ const IDLE_TICKS: u32 = 30;
 const CREDIT_TIMEOUT: Duration = Duration::from_secs(3600);
 
 pub(crate) struct Link {
-    /// It has no reviver and no DFS trees, so the library neither signs in again nor follows referrals.
+    /// It has no reconnection handler and no DFS trees, so the library neither signs in again nor follows referrals.
     pub(crate) connection: Connection,
     pub(crate) traffic: Arc<Traffic>,
     /// `HOST:PORT`, for messages.

@@ -55,7 +55,7 @@ impl NameLock {
 
     /// Closes the disk, if it is open, and gives up the name.
     pub(crate) async fn release(self, data: Option<Handle>) -> Result<()> {
-        // The disk is closed first, so that whoever gets the sidecar next can open the disk too.
+        // The disk is closed first, so that the sidecar's next holder can open the disk too.
         if let Some(data) = data {
             data.close().await?;
         }

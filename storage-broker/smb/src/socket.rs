@@ -85,7 +85,7 @@ async fn connect_after(
     Ok(stream)
 }
 
-/// What the library does not tell about a connection.
+/// The connection state that the library does not expose.
 #[derive(Default)]
 pub(crate) struct Traffic {
     /// Set whenever bytes arrive.

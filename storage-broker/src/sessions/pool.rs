@@ -23,7 +23,7 @@ const NO_ACCOUNT: &str = "this node lacks the volume's credentials; it fetches t
 /// Receives the server's refusal of the account, or `None` when it accepts the account again.
 pub(crate) type Verdicts = Arc<dyn Fn(Option<&str>) + Send + Sync>;
 
-/// What the log says about a volume.
+/// A volume's sign-in policy, from the log.
 #[derive(Clone, Default)]
 pub(crate) struct Policy {
     /// The volume's UUID, which every new session checks; empty until the volume is recorded.

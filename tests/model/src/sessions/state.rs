@@ -51,7 +51,7 @@ pub(super) struct Accepted {
     pub(super) waiter: Option<(HostId, Channel)>,
 }
 
-/// What only the properties read.
+/// The state that only the properties read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct History {
     /// The highest token whose claim was acknowledged.

@@ -8,7 +8,7 @@ use super::site::Site;
 use super::{PASSWORD, USER};
 use crate::host::{self, Server};
 
-/// Where provisioning writes the configuration.
+/// The path of the configuration that provisioning writes.
 const CONFIG: &str = "dc/etc/smb.conf";
 /// The shortest ticket lifetime that Samba can be configured with.
 const TICKET_LIFETIME: Duration = Duration::from_secs(3600);
