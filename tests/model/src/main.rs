@@ -2,6 +2,7 @@
 
 mod reservations;
 mod sessions;
+mod storage_leases;
 mod suite;
 
 use std::process::ExitCode;
@@ -12,6 +13,7 @@ use serde_json::{Value, json};
 
 use crate::reservations::Reservations;
 use crate::sessions::Sessions;
+use crate::storage_leases::StorageLeases;
 use crate::suite::{Report, Suite};
 
 /// Checks the cutover and the storage fence in every order of their steps.
@@ -30,6 +32,9 @@ struct Args {
     /// Check only the model of SMB and RBD sessions, or print the history that breaks it without one rule.
     #[arg(long, value_name = "RULE", num_args = 0..=1, ignore_case = true, conflicts_with_all = ["deep", "mutants", "reservations"])]
     sessions: Option<Option<sessions::Rule>>,
+    /// Check only the model of storage leases, or print the history that breaks it without one rule.
+    #[arg(long, value_name = "RULE", num_args = 0..=1, ignore_case = true, conflicts_with_all = ["deep", "mutants", "reservations", "sessions"])]
+    storage_leases: Option<Option<storage_leases::Rule>>,
     /// Print one JSON object on stdout.
     #[arg(long)]
     json: bool,
@@ -37,14 +42,16 @@ struct Args {
 
 fn main() -> ExitCode {
     let args = Args::parse();
-    let holds = match (args.mutants, args.reservations, args.sessions) {
-        (Some(Some(mutant)), ..) => history(mutant, args.json),
-        (Some(None), ..) => mutants(args.json),
-        (None, Some(Some(rule)), _) => rule_history::<Reservations>(rule, args.json),
-        (None, Some(None), _) => suite_report::<Reservations>(args.json),
-        (None, None, Some(Some(rule))) => rule_history::<Sessions>(rule, args.json),
-        (None, None, Some(None)) => suite_report::<Sessions>(args.json),
-        (None, None, None) => bounds(if args.deep { &DEEP } else { &DEFAULT }, args.json),
+    let holds = if let Some(mutant) = args.mutants {
+        mutant.map_or_else(|| mutants(args.json), |it| history(it, args.json))
+    } else if let Some(rule) = args.reservations {
+        one_model::<Reservations>(rule, args.json)
+    } else if let Some(rule) = args.sessions {
+        one_model::<Sessions>(rule, args.json)
+    } else if let Some(rule) = args.storage_leases {
+        one_model::<StorageLeases>(rule, args.json)
+    } else {
+        bounds(if args.deep { &DEEP } else { &DEFAULT }, args.json)
     };
     if holds {
         ExitCode::SUCCESS
@@ -60,8 +67,9 @@ fn threads() -> usize {
 fn bounds(all: &[Bounds], json: bool) -> bool {
     let reservations = Report::run::<Reservations>(threads());
     let sessions = Report::run::<Sessions>(threads());
+    let storage_leases = Report::run::<StorageLeases>(threads());
     if !json {
-        println!("{reservations}\n\n{sessions}\n");
+        println!("{reservations}\n\n{sessions}\n\n{storage_leases}\n");
         println!(
             "{:<32} {:>4} {:>6} {:>6} {:>6} {:>6} {:>11} {:>11} {:>5} {:>7}  result",
             "bounds",
@@ -99,6 +107,7 @@ fn bounds(all: &[Bounds], json: bool) -> bool {
         let mut all = json!({ "bench": "protocol-model", "machine": of, "figures": figures, "checks": checks });
         all["reservations"] = reservations.json();
         all["sessions"] = sessions.json();
+        all["storage_leases"] = storage_leases.json();
         println!("{all}");
     } else {
         println!(
@@ -106,7 +115,7 @@ fn bounds(all: &[Bounds], json: bool) -> bool {
             outcomes.len()
         );
     }
-    held == outcomes.len() && reservations.holds() && sessions.holds()
+    held == outcomes.len() && reservations.holds() && sessions.holds() && storage_leases.holds()
 }
 
 fn row(outcome: &Outcome) {
@@ -223,6 +232,13 @@ fn history(mutant: Mutant, json: bool) -> bool {
         None => eprintln!("{mutant:?}: MISSED"),
     }
     found.is_some()
+}
+
+fn one_model<M: Suite>(without: Option<M::Rule>, json: bool) -> bool {
+    match without {
+        Some(rule) => rule_history::<M>(rule, json),
+        None => suite_report::<M>(json),
+    }
 }
 
 fn suite_report<M: Suite>(json: bool) -> bool {

@@ -62,6 +62,22 @@ fn late_flush_reply_cuts_a_replay_short() {
     assert!(said.contains("broken: a guest reads its"), "{said}");
 }
 
+#[test]
+fn probe_in_flight_resumes_a_quiet_source() {
+    let output = protocol_model(&["--storage-leases", "QuietVoidsPermit"]);
+    assert!(output.status.success());
+    let said = text(&output.stdout);
+    let mut lines = said.lines();
+    for step in [
+        "h0: sends probes",
+        "h0: reports quiet",
+        "h0: receives the replies",
+        "broken: two copies never execute",
+    ] {
+        assert!(lines.any(|line| line.contains(step)), "{step}: {said}");
+    }
+}
+
 /// The longest expected counterexample.
 const STEPS_MAX: u64 = 30;
 
