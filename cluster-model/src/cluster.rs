@@ -1,7 +1,8 @@
-//! Raft membership, quorum checks, disaster recovery and alerts.
+//! Raft membership, quorum checks, cluster networks, disaster recovery and alerts.
 
 pub mod alert;
 pub mod cpu_report;
+pub mod links;
 pub mod membership;
 pub mod recovery;
 

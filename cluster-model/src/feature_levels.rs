@@ -169,6 +169,18 @@ pub const LUNS: u32 = 4;
 /// Volumes can be SMB shares and RBD pools, which have accounts.
 pub const STORAGE_ACCOUNTS: u32 = 4;
 
+/// VMs can run on storage leases, and an isolated node keeps them ([`crate::ownership::storage_lease`]).
+pub(crate) const STORAGE_LEASES: u32 = 4;
+
+/// A node can have several cluster addresses ([`crate::cluster::links`]).
+pub(crate) const CLUSTER_NETWORKS: u32 = 4;
+
+/// VMs leave a node whose uplink is down.
+pub(crate) const PROTECTED_NETWORKS: u32 = 4;
+
+/// The text of an active alert can change.
+pub(crate) const ALERT_UPDATES: u32 = 4;
+
 /// A node can be renamed.
 pub(crate) const NODE_NAMES: u32 = 4;
 

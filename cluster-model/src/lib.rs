@@ -12,14 +12,14 @@
 //! | [`ids`] | Names, IDs and fencing tokens |
 //! | [`safeguards`] | Safety checks that the simulation disables one at a time |
 //! | [`replicated`] | Records, commands, and everything that `apply` calls |
-//! | [`ownership`] | Node leases, settle times and watchdogs |
+//! | [`ownership`] | Node and storage leases, isolation, settle times and watchdogs |
 //! | [`scheduling`] | Placement, failover, drains and load balancing |
 //! | [`storage`] | Owners of shared files; hosts of shared LUNs; recovery from failed storage paths; upkeep of the trash |
 //! | [`migration`] | Live migration control |
 //! | [`node`] | The node agent, its flows and run permits |
 //! | [`remote`] | Pairing, and moves between clusters |
 //! | [`operations`] | Control of clones, backups and other multi-step workflows |
-//! | [`cluster`] | Raft membership, disaster recovery and alerts |
+//! | [`cluster`] | Raft membership, cluster networks, disaster recovery and alerts |
 //! | [`access`] | Authentication and authorization |
 //!
 //! The modules after `replicated` also re-export the records and rules of their subject for other crates.

@@ -1,8 +1,10 @@
 //! Leases and fencing, which ensure that only one host runs a VM and writes to its disks.
 
+pub mod isolation;
 pub mod lease;
 pub mod lease_deadline;
 pub mod settle;
+pub mod storage_lease;
 pub mod watchdog;
 
 // `apply` depends on this module, so a change needs a format level.

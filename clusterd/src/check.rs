@@ -18,6 +18,7 @@ mod guest_support;
 pub mod host;
 pub mod join;
 mod kvm;
+pub(crate) mod links;
 mod multipath;
 pub mod node;
 mod qemu;

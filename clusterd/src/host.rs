@@ -5,6 +5,7 @@
 //!  monitor_config      builds a monitor's configuration
 //!  confine, cgroups    restrict a monitor's privileges and resources
 //!  networks            this host's addresses on the migration networks
+//!  uplinks             whether the uplinks of the VMs' bridges are up
 //!  process             finds a process by its directory
 //!  broker, volumes     the storage broker, and which volumes this host can reach
 //!  volume_files        private files on volumes, through the storage broker
@@ -55,6 +56,7 @@ pub(crate) mod san;
 pub mod storage_paths;
 pub mod taps;
 pub(crate) mod trash;
+pub(crate) mod uplinks;
 pub mod volume_files;
 pub mod volumes;
 pub mod watchdog;

@@ -14,17 +14,24 @@
 //!  removal         a node without a lease asks the voters whether it was removed
 //!  report          the status that a node sends with each heartbeat
 //!  report_store    the reports that the leader keeps
+//!  storage         lets monitors use storage leases, and writes this node's heartbeat to shared volumes
+//!  isolation       the leader reads those heartbeats, and decides which VMs a silent node keeps
+//!  revocation      stops VMs that run on after they were taken from their node
 //! ```
 
 pub(crate) mod announcement;
 mod deadlines;
 pub mod disarm;
 pub mod heartbeat;
+pub(crate) mod isolation;
 pub mod leader;
 mod qemu_detection;
 pub(crate) mod removal;
 pub mod report;
 mod report_store;
+pub(crate) mod revocation;
+pub(crate) mod storage;
+mod storage_heartbeat;
 
 #[cfg(test)]
 mod tests;

@@ -5,7 +5,9 @@
 
 mod breakable;
 mod caller;
+mod interruptible;
 mod keepalive;
+mod paths;
 mod removed;
 mod tls_listener;
 
@@ -18,6 +20,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cluster_model::NodeId;
+use cluster_model::replicated::state::NodeAddress;
+use futures::stream::{FuturesUnordered, StreamExt};
 use host_util::lock::MutexExt;
 use hyper_util::rt::TokioIo;
 use proto::tls;
@@ -28,12 +32,14 @@ use tonic::service::Routes;
 use tonic::transport::{Channel, Endpoint, Server, Uri};
 use tower::Layer;
 
+use self::interruptible::Interruptible;
 use self::keepalive::{KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT};
 use crate::certificates::{CertificateStore, CertificateStoreError, TlsClientSetup};
 
 pub use self::breakable::Breakable;
 pub use self::caller::{Caller, Credential};
 pub(crate) use self::keepalive::keepalive;
+pub(crate) use self::paths::{Paths, PeerLinks, Route};
 pub(crate) use self::removed::removed_status;
 pub use self::removed::says_removed;
 pub use self::tls_listener::{AuthorizationLayer, Authorizer, TlsConnection, TlsListener};
@@ -43,6 +49,8 @@ pub use raft::MESSAGE_BYTES_MAX;
 
 /// Includes the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// The time that a link has to accept a connection before the next one is tried too.
+const LINK_HEAD_START: Duration = Duration::from_millis(250);
 /// The time for open requests to finish at shutdown.
 const STOP_GRACE: Duration = Duration::from_secs(1);
 /// The limit on one peer's concurrent requests. A few dozen are normal.
@@ -57,7 +65,7 @@ const LINK_CUT: &str = "this link was cut deliberately";
 /// The error that ends a connection made without a valid certificate.
 const NEW_CERTIFICATE: &str = "reconnecting with this node's new certificate";
 
-/// Connects to other nodes, always from this node's own address. Clones share their channels.
+/// Connects to other nodes, over the best link to each. Clones share their channels.
 #[derive(Clone, Debug)]
 pub struct Dialer {
     inner: Arc<DialerInner>,
@@ -73,11 +81,12 @@ struct DialerInner {
     /// The last known address of each paired cluster's leader.
     remote_leaders: Mutex<HashMap<String, String>>,
     links: Links,
+    paths: Paths,
 }
 
 impl Dialer {
     /// Creates a dialer that presents the certificate in `keeper`. Connections come from the listen address `local`, so
-    /// that peers and packet filters know the node by one address.
+    /// that peers and packet filters know the node by one address on each network.
     pub fn new(local: IpAddr, keeper: CertificateStore) -> Dialer {
         Dialer {
             inner: Arc::new(DialerInner {
@@ -87,6 +96,7 @@ impl Dialer {
                 remote: Mutex::default(),
                 remote_leaders: Mutex::default(),
                 links: Links::default(),
+                paths: Paths::default(),
             }),
         }
     }
@@ -112,10 +122,50 @@ impl Dialer {
 
     /// Opens a separate connection to `host:port`, for traffic that other requests must not delay.
     pub fn dedicated(&self, address: &str) -> Result<Channel, AddressError> {
-        let keeper = self.inner.keeper.clone();
-        let told = address.to_owned();
+        self.over_best_link(address, false)
+    }
+
+    /// With `follows_moves`, the connection also ends when a better link returns, and not only when its own fails.
+    fn over_best_link(&self, address: &str, follows_moves: bool) -> Result<Channel, AddressError> {
+        let (paths, local, told) = (
+            self.inner.paths.clone(),
+            self.inner.local,
+            address.to_owned(),
+        );
+        self.to_node(address, move || paths.routes(&told, local, follows_moves))
+    }
+
+    /// Opens a separate connection to the node at `address` over one of its links.
+    pub(crate) fn over_link(
+        &self,
+        address: &str,
+        link: &NodeAddress,
+    ) -> Result<Channel, AddressError> {
+        let route = Route::new(&link.address, self.source_on(&link.network));
+        self.to_node(address, move || vec![route.clone()])
+    }
+
+    fn to_node(&self, address: &str, routes: impl RouteSource) -> Result<Channel, AddressError> {
+        let (keeper, told) = (self.inner.keeper.clone(), address.to_owned());
         // Evaluated for each connection, because certificates and node addresses change.
-        self.connecting(address, move || keeper.introduction(&told))
+        let introduction = move || keeper.introduction(&told);
+        channel_over(address, routes, self.inner.links.clone(), introduction)
+    }
+
+    fn source_on(&self, network: &str) -> IpAddr {
+        self.inner.paths.source_on(network, self.inner.local)
+    }
+
+    /// Records the reply to a probe of a link to the node at `address`.
+    pub(crate) fn link_replied(&self, address: &str, link: &NodeAddress) {
+        if self.inner.paths.replied(address, link) {
+            // Requests in progress stay on their link for as long as it works.
+            self.inner.shared.locked().remove(address);
+        }
+    }
+
+    pub(crate) fn paths(&self) -> &Paths {
+        &self.inner.paths
     }
 
     /// Opens a separate connection to whichever node of this cluster answers at `host:port`.
@@ -174,11 +224,7 @@ impl Dialer {
     fn connecting(
         &self,
         address: &str,
-        introduction: impl Fn() -> Result<TlsClientSetup, CertificateStoreError>
-        + Clone
-        + Send
-        + Sync
-        + 'static,
+        introduction: impl TlsSource,
     ) -> Result<Channel, AddressError> {
         channel_from(
             self.inner.local,
@@ -205,15 +251,35 @@ pub fn stranger(
     })
 }
 
+/// Lists the routes for a new connection, most preferred first.
+trait RouteSource: Fn() -> Vec<Route> + Clone + Send + Sync + 'static {}
+impl<F: Fn() -> Vec<Route> + Clone + Send + Sync + 'static> RouteSource for F {}
+
+/// Sets up TLS for a new connection.
+trait TlsSource:
+    Fn() -> Result<TlsClientSetup, CertificateStoreError> + Clone + Send + Sync + 'static
+{
+}
+impl<F> TlsSource for F where
+    F: Fn() -> Result<TlsClientSetup, CertificateStoreError> + Clone + Send + Sync + 'static
+{
+}
+
 fn channel_from(
     local: IpAddr,
     address: &str,
     links: Links,
-    introduction: impl Fn() -> Result<TlsClientSetup, CertificateStoreError>
-    + Clone
-    + Send
-    + Sync
-    + 'static,
+    introduction: impl TlsSource,
+) -> Result<Channel, AddressError> {
+    let route = Route::new(address, local);
+    channel_over(address, move || vec![route.clone()], links, introduction)
+}
+
+fn channel_over(
+    address: &str,
+    routes: impl RouteSource,
+    links: Links,
+    introduction: impl TlsSource,
 ) -> Result<Channel, AddressError> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .ok()
@@ -228,10 +294,10 @@ fn channel_from(
         .initial_connection_window_size(WINDOW_BYTES);
     Ok(
         endpoint.connect_with_connector_lazy(tower::service_fn(move |uri: Uri| {
-            let (links, introduction) = (links.clone(), introduction.clone());
+            let (links, introduction, routes) = (links.clone(), introduction.clone(), routes());
             async move {
                 let connecting = async {
-                    let stream = connect(&uri, local, &links).await?;
+                    let stream = connect_first(routes, &links).await?;
                     let with = introduction().map_err(io::Error::other)?;
                     let stream = tls::connect(with.config, stream).await?;
                     Ok(Breakable::new(stream, with.outdated, NEW_CERTIFICATE))
@@ -251,6 +317,61 @@ fn channel_from(
             }
         })),
     )
+}
+
+/// Connects over the first route that answers. Nobody probes the links between some nodes, so all routes are tried.
+async fn connect_first(
+    routes: Vec<Route>,
+    links: &Links,
+) -> io::Result<Interruptible<Breakable<TcpStream>>> {
+    let attempts = routes
+        .into_iter()
+        .zip(0..)
+        .map(|(route, place)| async move {
+            if place > 0 {
+                tokio::time::sleep(LINK_HEAD_START * place).await;
+            }
+            let uri: Uri = format!("http://{}", route.address)
+                .parse()
+                .map_err(io::Error::other)?;
+            let stream = connect(&uri, route.source, links).await?;
+            Ok::<_, io::Error>(Interruptible::new(stream, route.ended))
+        });
+    let mut attempts: FuturesUnordered<_> = attempts.collect();
+    let mut first_error = None;
+    while let Some(attempt) = attempts.next().await {
+        match attempt {
+            Ok(stream) => return Ok(stream),
+            Err(error) => drop(first_error.get_or_insert(error)),
+        }
+    }
+    Err(first_error.unwrap_or_else(|| io::ErrorKind::AddrNotAvailable.into()))
+}
+
+/// Whether packets reach a port. A host that refuses the connection has received them.
+pub(crate) async fn reaches_port(address: SocketAddr) -> bool {
+    let source = match address {
+        SocketAddr::V4(_) => IpAddr::from([0; 4]),
+        SocketAddr::V6(_) => IpAddr::from([0; 16]),
+    };
+    let links = Links::default();
+    match tokio::time::timeout(CONNECT_TIMEOUT, connect_to(address, source, &links)).await {
+        Ok(Ok(_)) => true,
+        Ok(Err(error)) => error.kind() == io::ErrorKind::ConnectionRefused,
+        Err(_) => false,
+    }
+}
+
+/// Returns the address from which the kernel would send to a host. Sends nothing.
+pub(crate) fn source_towards(destination: IpAddr) -> io::Result<IpAddr> {
+    let any = match destination {
+        IpAddr::V4(_) => IpAddr::from([0; 4]),
+        IpAddr::V6(_) => IpAddr::from([0; 16]),
+    };
+    let socket = std::net::UdpSocket::bind((any, 0))?;
+    // Any port but 0 will do.
+    socket.connect((destination, 9))?;
+    Ok(socket.local_addr()?.ip())
 }
 
 /// Returns the addresses that accept a TCP connection.
@@ -409,7 +530,7 @@ impl raft::Dial for Dialer {
 
     fn dedicated(&self, address: &str) -> io::Result<Channel> {
         let wrong = |error| io::Error::new(io::ErrorKind::InvalidInput, error);
-        Dialer::dedicated(self, address).map_err(wrong)
+        self.over_best_link(address, true).map_err(wrong)
     }
 }
 

@@ -11,6 +11,7 @@
 //!  bootstrap, restore, join       create a cluster, restore one from a backup, or join one
 //!  predecessor, takeover          replace a lost cluster or its lost voters
 //!  identity, rollback_detection   the stored identity, and whether the data directory is current
+//!  networks                       the further addresses of this node, and the links to its peers
 //!  reserve                        spare disk space for the Raft log
 //!  stop                           shutdown
 //! ```
@@ -20,6 +21,7 @@ use crate::member;
 mod bootstrap;
 mod identity;
 mod join;
+mod networks;
 mod predecessor;
 mod reserve;
 mod restore;

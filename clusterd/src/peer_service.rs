@@ -11,9 +11,10 @@ use proto::peer::{
     AccountKeyReply, AccountKeyRequest, AnnounceReply, AnnounceRequest, HeartbeatReply,
     HeartbeatRequest, HostFactsReply, HostFactsRequest, IssuingKeyReply, IssuingKeyRequest,
     JoinCheckReply, JoinCheckRequest, JoinReply, JoinRequest, LetThroughReply, LetThroughRequest,
-    LogEndReply, LogEndRequest, ObservedReply, ObservedRequest, PrepareIncomingReply,
-    PrepareIncomingRequest, ProposeReply, ProposeRequest, ReadIndexReply, ReadIndexRequest,
-    RenewReply, RenewRequest, SourceProgressReply, SourceProgressRequest,
+    LogEndReply, LogEndRequest, ObservedReply, ObservedRequest, PingReply, PingRequest,
+    PrepareIncomingReply, PrepareIncomingRequest, ProposeReply, ProposeRequest, ReadIndexReply,
+    ReadIndexRequest, RenewReply, RenewRequest, SourceProgressReply, SourceProgressRequest,
+    StorageHeartbeatReply, StorageHeartbeatRequest,
 };
 use tonic::{Request, Response, Status};
 
@@ -284,6 +285,40 @@ impl Peer for PeerService {
         let key = member.keeper.account_key(account);
         let key = key.ok_or_else(|| Status::not_found("this node lacks the key too"))?;
         Ok(Response::new(AccountKeyReply { key: key.to_vec() }))
+    }
+
+    async fn ping(&self, request: Request<PingRequest>) -> Result<Response<PingReply>, Status> {
+        Ok(Response::new(match request.get_ref().with_ports {
+            true => check::links::migration_ports(self.node.config(), &self.node.state()),
+            false => PingReply::default(),
+        }))
+    }
+
+    async fn storage_heartbeat(
+        &self,
+        request: Request<StorageHeartbeatRequest>,
+    ) -> Result<Response<StorageHeartbeatReply>, Status> {
+        let member = self.member()?;
+        let StorageHeartbeatRequest { volume, node_id } = *request.get_ref();
+        let state = member.state();
+        let is_voter = matches!(caller(&request)?.shown, Credential::Node(it) if state.voters.contains(&it.node));
+        if !is_voter {
+            return Err(Status::permission_denied(
+                "only a voter may read heartbeats",
+            ));
+        }
+        let volume = (state.volumes.get(&VolumeId(volume)))
+            .filter(|it| it.takes_heartbeats() && it.reaches(member.me.node))
+            .ok_or_else(|| Status::not_found("this node does not use that volume"))?;
+        let read = member
+            .host
+            .broker
+            .read_heartbeat(&state, volume, NodeId(node_id))
+            .await;
+        let heartbeat = read.map_err(|error| Status::unavailable(error.to_string()))?;
+        Ok(Response::new(StorageHeartbeatReply {
+            heartbeat: heartbeat.unwrap_or_default(),
+        }))
     }
 
     async fn observed(

@@ -13,6 +13,7 @@ use crate::certificates;
 pub use exchange::{answer_issuing_key, answer_join, answer_renew, ask_to_join, deepest};
 pub use local::connections as local_connections;
 pub use peer_authorizer::authorize_peer;
+pub(crate) use peer_authorizer::require_node;
 pub use renewal::{RenewalContext, keep_current};
 pub use rotation::{Prepared, prepare_rotation, report};
 

@@ -114,6 +114,15 @@ impl monitor_server::Monitor for Control {
         Ok(Response::new(wire::ExtendLeaseReply { phase }))
     }
 
+    async fn allow_storage_lease(
+        &self,
+        request: Request<wire::AllowStorageLeaseRequest>,
+    ) -> Result<Response<wire::AllowStorageLeaseReply>, Status> {
+        let wire::AllowStorageLeaseRequest { nonce, allowed } = *request.get_ref();
+        self.monitor.allow_storage_lease(nonce, allowed)?;
+        Ok(Response::new(wire::AllowStorageLeaseReply {}))
+    }
+
     async fn shorten_lease(
         &self,
         request: Request<wire::ShortenLeaseRequest>,

@@ -16,13 +16,15 @@
 //!     └──────────────────────┴────────────────────────────────┘
 //! ```
 //!
+//! A gate that closed only because its deadline passed keeps the permit, and a *storage lease* can open it again.
+//!
 //! A draining gate still writes to its disks, so the deadline applies as it does to an open gate: if only time protects
 //! a disk (a `dir:` volume with a watchdog), another node may own it as soon as the lease ends. [`LeaseDeadline`]
 //! defines how deadlines, extensions and permits interact.
 
 use std::fmt;
 use std::io;
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
@@ -75,6 +77,8 @@ pub struct Gate {
     /// One bit per [`PauseReason`], changed only while `lease` is locked.
     pause_reasons: AtomicU8,
     timer: Arc<TimerFd>,
+    /// The number of times that the deadline has closed the gate.
+    expirations: AtomicU32,
 }
 
 /// Reports that the lease expired and the gate closed itself.
@@ -114,6 +118,7 @@ impl Gate {
             lease: Mutex::default(),
             pause_reasons: AtomicU8::new(0),
             timer: timer.clone(),
+            expirations: AtomicU32::new(0),
         });
         let watched = Arc::downgrade(&gate);
         std::thread::Builder::new()
@@ -157,19 +162,52 @@ impl Gate {
         let was_open = lease.is_open();
         lease.admit(permit, clock::boottime_ns())?;
         self.publish_deadline(&lease);
-        let Some(permit) = lease.permit().filter(|_| !was_open) else {
-            return Ok(clock::monotonic_ns());
-        };
+        Ok(match lease.permit().filter(|_| !was_open) {
+            Some(permit) => self.open(permit),
+            None => clock::monotonic_ns(),
+        })
+    }
+
+    /// Starts the disks and the guest, and returns the start time. The caller has locked `lease`.
+    fn open(&self, permit: &RunPermit) -> u64 {
         for disk in self.disks().iter() {
             disk.release();
         }
         if !self.stands_still() {
-            return Ok(self.guest.let_go(permit));
+            return self.guest.let_go(permit);
         }
         if let Err(error) = self.guest.stand(permit, PAUSE_TIMEOUT) {
             tracing::warn!(%error, "cannot keep the guest paused");
         }
-        Ok(clock::monotonic_ns())
+        clock::monotonic_ns()
+    }
+
+    /// Returns the time from which the VM needs a storage lease (CLOCK_BOOTTIME ns), if it can use one.
+    pub(crate) fn probe_at_ns(&self) -> Option<u64> {
+        (self.lock().probe_at_ns()).filter(|_| self.on_lapse == OnLapse::Freeze)
+    }
+
+    /// Extends the deadline, because all disks accepted probes that were sent at `sent_ns` or later. Returns whether
+    /// the guest waits for [`Gate::resume`].
+    pub(crate) fn probed(&self, sent_ns: u64) -> bool {
+        let mut lease = self.lock();
+        lease.probed(sent_ns, clock::boottime_ns());
+        self.publish_deadline(&lease);
+        lease.is_suspended()
+    }
+
+    /// After such probes, opens a gate that only its deadline has closed. Returns whether it did.
+    pub(crate) fn resume(&self, sent_ns: u64) -> bool {
+        let mut lease = self.lock();
+        if !lease.resume(sent_ns, clock::boottime_ns()) {
+            return false;
+        }
+        self.publish_deadline(&lease);
+        lease.permit().map(|permit| self.open(permit)).is_some()
+    }
+
+    pub(crate) fn expirations(&self) -> u32 {
+        self.expirations.load(Ordering::Relaxed)
     }
 
     /// Whether any [`PauseReason`] applies.
@@ -284,11 +322,13 @@ impl Gate {
     /// # Errors
     /// If a vCPU does not stop in time; the disks are held even so.
     pub fn close(&self) -> Result<u64, PauseTimedOut> {
-        self.close_locked(&mut self.lock())
+        let mut lease = self.lock();
+        lease.close();
+        self.freeze()
     }
 
-    fn close_locked(&self, lease: &mut LeaseDeadline) -> Result<u64, PauseTimedOut> {
-        lease.close();
+    /// The caller has locked `lease`.
+    fn freeze(&self) -> Result<u64, PauseTimedOut> {
         // Hold the disks first, so that a vCPU that is slow to stop cannot write.
         self.hold_disks();
         self.guest.freeze(PAUSE_TIMEOUT)
@@ -325,9 +365,14 @@ impl Gate {
             }
             return None;
         }
-        Some(Lapsed {
-            stopped: self.close_locked(&mut lease),
-        })
+        lease.expire();
+        self.expirations.fetch_add(1, Ordering::Relaxed);
+        let stopped = self.freeze();
+        if stopped.is_err() {
+            // The monitor is about to fail.
+            lease.close();
+        }
+        Some(Lapsed { stopped })
     }
 }
 

@@ -24,6 +24,7 @@ mod run;
 mod shutdown;
 mod snapshots;
 mod status;
+mod storage_lease;
 
 pub use actions::ActionError;
 pub(crate) use devices::DeviceError;
@@ -84,6 +85,8 @@ struct State {
     highest_token: Token,
     /// The token that the disks are under.
     disk_token: Token,
+    /// Whether the VM may run on a storage lease.
+    has_storage_lease: bool,
     /// Set from the *quiet* promise until the guest runs again, after a re-key and a permit.
     said_quiet: bool,
     /// The permit that the gate returned. It is kept only while the VM is stopping for a cutover.
@@ -132,6 +135,7 @@ pub(crate) struct WatchedState {
     phase: Phase,
     said_quiet: bool,
     disk_token: Token,
+    has_storage_lease: bool,
     stop_asked: bool,
     reboots: u32,
     is_reachable: bool,
@@ -155,6 +159,7 @@ impl Monitor {
             failure: String::new(),
             highest_token: config.token,
             disk_token: config.token,
+            has_storage_lease: false,
             said_quiet: false,
             cutover_permit: None,
             incoming_addresses: Vec::new(),
@@ -196,6 +201,7 @@ impl Monitor {
             ended: CancellationToken::new(),
         });
         events.forward_to(&monitor);
+        tokio::spawn(storage_lease::renew(Arc::downgrade(&monitor)));
         Ok(monitor)
     }
 
@@ -229,6 +235,7 @@ impl Monitor {
             phase: state.phase,
             said_quiet: state.said_quiet,
             disk_token: state.disk_token,
+            has_storage_lease: state.has_storage_lease,
             stop_asked: state.stop_asked,
             reboots: state.reboots,
             is_reachable: !state.incoming_addresses.is_empty(),

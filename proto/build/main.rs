@@ -61,6 +61,8 @@ const OMITTED_IF_UNSET: &[&str] = &[
     "SchedulingPolicy.ready",
     "SchedulingPolicy.ready_delay_s",
     "SchedulingPolicy.ready_timeout_s",
+    "SchedulingPolicy.isolation_response",
+    "SchedulingPolicy.isolation_delay_s",
     "CloudInit.options",
     "DiskSpec.slot",
     "VmSpec.os_defaults",

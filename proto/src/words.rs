@@ -93,6 +93,7 @@ words! {
         Leaving = "leaving",
         Lost = "lost",
         Quarantined = "quarantined",
+        Isolated = "isolated",
     }
     finding_state: FindingState {
         Unknown = "unknown",

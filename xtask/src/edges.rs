@@ -40,6 +40,7 @@ const EDGES: &[&str] = &[
     "clusterd/src/agent/view.rs",     // a monitor's status, as the model sees it
     "clusterd/src/check/answer.rs",
     "clusterd/src/check/join.rs", // asks members about a host that wants to join
+    "clusterd/src/check/links.rs", // probes the other nodes
     "clusterd/src/check/node.rs", // asks the other nodes and the broker
     "clusterd/src/host/accounts.rs", // describes accounts for the broker, and asks for their keys
     "clusterd/src/host/broker.rs",
@@ -54,15 +55,18 @@ const EDGES: &[&str] = &[
     "clusterd/src/join.rs",
     "clusterd/src/lease/announcement.rs", // calls the peers of a node that has moved
     "clusterd/src/lease/heartbeat.rs",
-    "clusterd/src/lease/leader.rs", // a heartbeat becomes the model's, its grant the reply
-    "clusterd/src/lease/removal.rs", // calls the voters
+    "clusterd/src/lease/isolation.rs", // reads heartbeats through other nodes
+    "clusterd/src/lease/leader.rs",    // a heartbeat becomes the model's, its grant the reply
+    "clusterd/src/lease/removal.rs",   // calls the voters
     "clusterd/src/lease/report_store.rs", // keeps the monitors' statuses
-    "clusterd/src/member/handle.rs", // asks the leader for what nodes report
+    "clusterd/src/lease/storage.rs",   // lists the running monitors
+    "clusterd/src/member/handle.rs",   // asks the leader for what nodes report
+    "clusterd/src/node/networks/probes.rs", // pings the other nodes
     "clusterd/src/node/predecessor.rs", // asks the broker for a volume's former cluster
     "clusterd/src/operations/snapshot_reader.rs", // turns the broker's pieces into extents
     "clusterd/src/operations/source.rs", // reads through another node
     "clusterd/src/host/volume_files.rs", // the client of the broker's file service
-    "clusterd/src/local_client.rs", // connects to the local daemon
+    "clusterd/src/local_client.rs",    // connects to the local daemon
     "clusterd/src/peer_service.rs",
     "clusterd/raft/src/",
     "clusterd/src/recover.rs",        // a client of its own daemon
@@ -171,6 +175,7 @@ const CONFINED: [Confined; 5] = [
             "clusterd/src/host/networks.rs", // only tests whether an address can be bound
             "clusterd/src/agent/handover.rs", // probes for a free port
             "clusterd/src/metrics.rs",       // the metrics port
+            "clusterd/src/node/networks.rs", // binds it on further cluster networks
             "clusterd/src/node/start.rs",    // binds the node's port
             "clusterd/src/net/tls_listener.rs", // accepts on the node's port
             "migration-core/src/net.rs",     // memory channels

@@ -87,7 +87,8 @@ enum Task {
     },
     /// Compare the scheduler with a brute-force search in 100,000 small clusters.
     Oracle,
-    /// Model-check the ownership and cutover protocol: `--mutants`, `--deep`, `--reservations`, `--sessions`, `--json`.
+    /// Model-check the ownership and cutover protocol: `--mutants`, `--deep`, `--reservations`, `--sessions`,
+    /// `--storage-leases`, `--json`.
     Model {
         /// Arguments for the model checker.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]

@@ -19,7 +19,7 @@ use proto::admin::{
 use user_text::quantity::QuantityError;
 
 use crate::Context;
-use crate::client::{CliError, exit};
+use crate::client::{CliError, Connection, exit};
 use crate::output::{self, Format};
 
 // `Command` is public, so a new variant there would break programs that match on it.
@@ -117,6 +117,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                     .trash_list(TrashListRequest::default())
                     .await?;
             }
+            require_known(&mut connection, &names).await?;
             let reply = connection
                 .api
                 .settings_set(SettingsSetRequest {
@@ -130,6 +131,26 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     }
 }
 
+/// Refuses settings that an older node would silently ignore.
+async fn require_known(connection: &mut Connection, names: &[String]) -> Result<(), CliError> {
+    const RECENT: [&str; 6] = [
+        "storage_leases",
+        "isolation_response",
+        "isolation_delay_s",
+        "cluster_networks",
+        "cluster_fallbacks",
+        "uplink_wait_s",
+    ];
+    let Some(name) = names.iter().find(|name| RECENT.contains(&name.as_str())) else {
+        return Ok(());
+    };
+    let reply = connection.api.settings_get(SettingsGetRequest {}).await?;
+    match reply.into_inner().settings.and_then(|it| it.storage_leases) {
+        Some(_) => Ok(()),
+        None => Err(CliError::local(AssignmentError::OlderNode(name.clone()))),
+    }
+}
+
 /// An invalid argument of `cluster set`.
 #[derive(Debug, thiserror::Error)]
 enum AssignmentError {
@@ -137,6 +158,10 @@ enum AssignmentError {
     Syntax(String),
     #[error("there is no setting `{name}`; the settings are: {}", known.join(", "))]
     UnknownSetting { name: String, known: Vec<String> },
+    #[error(
+        "this node's release has no setting `{0}`; upgrade all nodes, then run: clusterctl cluster upgrade finalize"
+    )]
+    OlderNode(String),
     #[error("invalid value for {name}: {error}")]
     Quantity { name: String, error: QuantityError },
     #[error("invalid value `{value}` for {name}: expected {expected}")]
@@ -253,6 +278,46 @@ fn exceptional_nodes(nodes: &[NodeView]) -> String {
     groups.collect::<Vec<_>>().concat()
 }
 
+/// Describes each cluster network on a line of its own. Says nothing about a cluster with only one.
+fn networks_text(nodes: &[NodeView]) -> String {
+    type NodesByState<'a> = BTreeMap<&'a str, Vec<&'a str>>;
+    let mut networks: Vec<(&str, NodesByState<'_>, bool)> = Vec::new();
+    for (node, link) in nodes
+        .iter()
+        .flat_map(|node| node.links.iter().map(move |link| (node, link)))
+    {
+        let known = networks.iter().position(|(name, ..)| *name == link.network);
+        let at = known.unwrap_or_else(|| {
+            networks.push((&link.network, BTreeMap::new(), false));
+            networks.len() - 1
+        });
+        networks[at]
+            .1
+            .entry(&link.state)
+            .or_default()
+            .push(&node.name);
+        networks[at].2 |= link.active;
+    }
+    if networks.len() < 2 {
+        return String::new();
+    }
+    let lines = networks.iter().map(|(network, by_state, is_active)| {
+        let states = by_state.iter().rev().map(|(state, names)| match *state {
+            "up" => format!("up on {}", output::counted(names.len() as u32, "node")),
+            _ => format!("{state}: {}", names.join(" ")),
+        });
+        let active = is_active.then(|| "in use".to_owned());
+        format!(
+            "{network} · {}",
+            states.chain(active).collect::<Vec<_>>().join(" · ")
+        )
+    });
+    format!(
+        "Networks  {}\n",
+        lines.collect::<Vec<_>>().join("\n          ")
+    )
+}
+
 fn summary_text(s: &ClusterStatusReply, nodes: &[NodeView]) -> String {
     let exceptions = match s.quorum {
         true => exceptional_nodes(nodes),
@@ -272,6 +337,7 @@ fn summary_text(s: &ClusterStatusReply, nodes: &[NodeView]) -> String {
             s.voters.join(" ")
         )
     };
+    let networks = networks_text(nodes);
     let learners = if s.learners.is_empty() {
         String::new()
     } else {
@@ -302,6 +368,7 @@ fn summary_text(s: &ClusterStatusReply, nodes: &[NodeView]) -> String {
          Quorum    {quorum}{learners} · log {} of {}\n\
          Capacity  vCPUs {} on {} CPUs · memory {} of {} MiB · {tolerates}\n\
          Nodes     {} of {} up{exceptions}\n\
+         {networks}\
          VMs       {} running of {}\n\
          Storage   {} · {} held · last token t{}\n\
          Work      {} active · {} queued\n\

@@ -36,7 +36,7 @@ pub enum Command {
         /// Number of CPUs that each node offers to VMs.
         #[arg(long, default_value_t = 4)]
         cpus: u32,
-        /// Declare a node lost after 2.8 s instead of 6.5 s.
+        /// Declare a node lost after 2.8 s instead of 4 s.
         #[arg(long)]
         fast: bool,
         /// The cluster's directory. Clusters in different directories run side by side.

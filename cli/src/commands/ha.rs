@@ -182,6 +182,18 @@ pub(super) fn status_text(status: &HaStatusReply) -> String {
     if status.admission_nodes > 1 || status.admission_domain {
         lines.push(("", verdict(&reserve, &status.reserve_why_not)));
     }
+    lines.push((
+        "No quorum",
+        match (status.storage_leases, status.pausing.len()) {
+            (false, _) => {
+                "all VMs pause; to keep them running: clusterctl cluster set storage_leases=true"
+                    .to_owned()
+            }
+            (true, 0) => "✔ all VMs keep running".to_owned(),
+            (true, _) => "VMs keep running, except for these, which pause:".to_owned(),
+        },
+    ));
+    lines.extend((status.pausing.iter()).map(|it| ("", format!("{}: {}", it.vm, it.reason))));
     for (at, report) in status.failovers.iter().take(SUMMARIES_MAX).enumerate() {
         lines.push((if at == 0 { "Failovers" } else { "" }, heading(report)));
     }

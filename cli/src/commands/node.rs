@@ -230,7 +230,7 @@ fn row(node: &NodeView) -> Vec<String> {
         format!("{}/{}", node.vcpus_committed, node.cpus),
         format!("{}/{} MiB", node.memory_committed_mib, node.memory_mib),
         format!("{}/{}", node.migrations_in, node.migrations_out),
-        if node.state() == NodeState::Lost {
+        if matches!(node.state(), NodeState::Lost | NodeState::Isolated) {
             String::new()
         } else {
             format!("{:.0} %", node.cpu_load * 100.0)
@@ -284,6 +284,13 @@ async fn show(c: &Context, name: &str) -> Result<ExitCode, CliError> {
         &node.qemu
     };
     output::text(format!("QEMU         {qemu}"))?;
+    for link in node.links.iter().filter(|_| node.links.len() > 1) {
+        let active = if link.active { ", in use" } else { "" };
+        let (address, network, state) = (&link.address, &link.network, &link.state);
+        output::text(format!(
+            "link         {address} ({network}): {state}{active}"
+        ))?;
+    }
     if !node.labels.is_empty() {
         output::text(format!("labels       {}", labels_text(&node.labels)))?;
     }

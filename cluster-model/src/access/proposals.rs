@@ -268,8 +268,13 @@ impl ClusterState {
             // `apply` confines the steps of a host shutdown to the node's own drain and VMs.
             Command::Scheduling(
                 SchedulingCommand::MissingBridges { node, .. }
+                | SchedulingCommand::SetAddresses { node, .. }
                 | SchedulingCommand::HostShutdown { node, .. },
             ) => *node == me,
+            Command::Scheduling(SchedulingCommand::LeaseRevoked { vm, node, .. }) => {
+                let may_revoke = |vm| self.revokers(vm).contains(&me);
+                *node == me && self.vms.get(vm).is_some_and(may_revoke)
+            }
             Command::Remote(command) => match &**command {
                 RemoteCommand::Complete { migration } | RemoteCommand::Stall { migration, .. } => {
                     destination(migration)
@@ -471,6 +476,11 @@ fn call_of(command: &Command) -> Option<Call> {
             SchedulingCommand::Arm { .. } => Some(Call::HaArm),
             SchedulingCommand::MissingBridges { .. }
             | SchedulingCommand::HostShutdown { .. }
+            | SchedulingCommand::SetAddresses { .. }
+            | SchedulingCommand::NodeIsolated { .. }
+            | SchedulingCommand::UpdateIsolation { .. }
+            | SchedulingCommand::LeaseRevoked { .. }
+            | SchedulingCommand::UpdateAlert { .. }
             | SchedulingCommand::Restart { .. }
             | SchedulingCommand::ReleaseQuarantine { .. }
             | SchedulingCommand::CloseFailover { .. } => None,

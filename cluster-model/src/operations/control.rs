@@ -242,6 +242,9 @@ impl ControlPass<'_> {
             Task::MoveDisks { .. } if vm.ownership.owner.is_some() => {
                 Next::Progress("the VM has not stopped")
             }
+            _ if self.state.scheduling.former_owners.contains_key(&vm.id) => {
+                Next::Progress("the VM's former host may still write its disks")
+            }
             Task::MoveDisks { .. } if self.state.preparation_runner(vm).is_some() => Next::Turn,
             // A merge writes and truncates snapshot files.
             Task::MoveDisks { .. } if vm.merge().is_some() => Next::Turn,

@@ -21,7 +21,7 @@ mod term;
 #[cfg(test)]
 mod tests;
 
-pub use held::{HeldLease, UNDER_WAY_MAX, is_renewed, registration_due};
+pub use held::{HeldLease, UNDER_WAY_MAX, is_monitor_renewed, is_renewed, registration_due};
 pub use term::{
     ANSWER_NS, Heartbeat, LeaseReview, Loss, LossOutcome, REASK_NS, STOOD_STILL_NS, Term,
 };

@@ -11,15 +11,23 @@
 //!
 //!   admit   any phase ──► open, with a fresh permit or the one that the last stop returned
 //!   close   any phase ──► idle, and voids the returned permit
+//!   expire  open ──► suspended ── resume ──► open; otherwise like close
 //! ```
 //!
 //! A permit that a stop returned stays valid only while the lease has no gap. It follows the current deadline,
 //! whether that was extended or shortened, and is void once the deadline has passed, even if the lease is extended
 //! later. The node must then confirm with the log again and issue a new permit.
+//!
+//! A [storage lease](super::storage_lease) extends the deadline too. It also resumes a guest that was paused only
+//! because the deadline passed: the storage has then shown that nobody else has run the VM.
 
 pub mod permit;
 
 use permit::RunPermit;
+
+use super::storage_lease::{PERIOD_MS, PROBE_BELOW_MS};
+
+const PERIOD_NS: u64 = PERIOD_MS as u64 * 1_000_000;
 
 /// The lease expired, or the permit became void, before the permit was used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -69,6 +77,8 @@ enum Phase {
     Open(RunPermit),
     /// The vCPUs were stopped and the disks left to complete their I/O.
     Draining,
+    /// The deadline passed while the guest ran under this permit, and nothing else has happened since.
+    Suspended(RunPermit),
 }
 
 impl LeaseDeadline {
@@ -86,13 +96,13 @@ impl LeaseDeadline {
     pub fn permit(&self) -> Option<&RunPermit> {
         match &self.phase {
             Phase::Open(permit) => Some(permit),
-            Phase::Idle | Phase::Draining => None,
+            Phase::Idle | Phase::Draining | Phase::Suspended(_) => None,
         }
     }
 
     /// Returns whether the VM needs its lease, because it runs or its disks are draining.
     pub fn is_used(&self) -> bool {
-        !matches!(self.phase, Phase::Idle)
+        matches!(self.phase, Phase::Open(_) | Phase::Draining)
     }
 
     /// Returns whether the lease has expired while in use.
@@ -163,6 +173,7 @@ impl LeaseDeadline {
     pub fn stop(&mut self) -> Option<RunPermit> {
         let mut permit = match std::mem::take(&mut self.phase) {
             Phase::Open(permit) => permit,
+            Phase::Suspended(_) => return None,
             closed => {
                 self.phase = closed;
                 return None;
@@ -184,6 +195,55 @@ impl LeaseDeadline {
     pub fn close(&mut self) {
         self.phase = Phase::Idle;
         self.kept = None;
+    }
+
+    /// Like [`LeaseDeadline::close`], because the deadline has passed. A storage lease can resume a guest that was
+    /// running.
+    pub fn expire(&mut self) {
+        self.phase = match std::mem::take(&mut self.phase) {
+            Phase::Open(permit) | Phase::Suspended(permit) => Phase::Suspended(permit),
+            Phase::Idle | Phase::Draining => Phase::Idle,
+        };
+        self.kept = None;
+    }
+
+    /// Whether only the deadline keeps the guest from running.
+    pub fn is_suspended(&self) -> bool {
+        matches!(self.phase, Phase::Suspended(_))
+    }
+
+    /// Returns the time from which the disks should be probed, or `None` if a storage lease would be of no use.
+    pub fn probe_at_ns(&self) -> Option<u64> {
+        let ahead_ns = u64::from(PROBE_BELOW_MS) * 1_000_000;
+        match self.phase {
+            Phase::Idle => None,
+            Phase::Open(_) | Phase::Draining => Some(self.deadline_ns.saturating_sub(ahead_ns)),
+            Phase::Suspended(_) => Some(0),
+        }
+    }
+
+    /// Extends a deadline that has not passed, because all disks accepted probes that were sent at `sent_ns` or later.
+    pub fn probed(&mut self, sent_ns: u64, now_ns: u64) {
+        if self.is_used() && !self.is_due(now_ns) {
+            self.deadline_ns = self.deadline_ns.max(sent_ns.saturating_add(PERIOD_NS));
+        }
+    }
+
+    /// Admits a suspended guest after such probes, and returns whether it did. Half of the period must be left, so
+    /// that slow storage does not start and stop the guest in turn.
+    pub fn resume(&mut self, sent_ns: u64, now_ns: u64) -> bool {
+        let is_recent = now_ns < sent_ns.saturating_add(PERIOD_NS / 2);
+        match std::mem::take(&mut self.phase) {
+            Phase::Suspended(permit) if is_recent => {
+                self.deadline_ns = self.deadline_ns.max(sent_ns.saturating_add(PERIOD_NS));
+                self.phase = Phase::Open(permit);
+                true
+            }
+            other => {
+                self.phase = other;
+                false
+            }
+        }
     }
 
     fn spend_kept(&mut self, now_ns: u64) {
@@ -334,6 +394,45 @@ mod tests {
         let later = fuse.stop().unwrap();
         assert_eq!(fuse.admit(earlier, 20), Err(GateRefused::TooLate(TooLate)));
         fuse.admit(later, 20).unwrap();
+    }
+
+    #[test]
+    fn storage_lease_counts_from_the_sending_of_the_probe() {
+        let mut lease = LeaseDeadline::default();
+        lease.admit(permit_until(100), 0).unwrap();
+        lease.probed(10, 90);
+        assert_eq!(lease.deadline_ns(), 10 + PERIOD_NS);
+        lease.probed(5, 95);
+        assert_eq!(lease.deadline_ns(), 10 + PERIOD_NS);
+        lease.probed(PERIOD_NS, 10 + PERIOD_NS);
+        assert!(lease.is_due(10 + PERIOD_NS), "the answer came too late");
+    }
+
+    #[test]
+    fn only_an_expiry_is_undone_by_a_recent_probe() {
+        let expired = || {
+            let mut lease = LeaseDeadline::default();
+            lease.admit(permit_until(100), 0).unwrap();
+            lease.expire();
+            lease
+        };
+        let mut lease = expired();
+        assert!(!lease.is_open() && !lease.resume(200, 200 + PERIOD_NS / 2));
+        assert!(lease.resume(200, 300) && lease.is_open());
+        assert_eq!(lease.deadline_ns(), 200 + PERIOD_NS);
+        let ends: [fn(&mut LeaseDeadline); 3] =
+            [LeaseDeadline::close, LeaseDeadline::rest, |lease| {
+                assert_eq!(lease.stop(), None)
+            }];
+        for end in ends {
+            let mut lease = expired();
+            end(&mut lease);
+            assert!(!lease.resume(200, 300) && lease.probe_at_ns().is_none());
+        }
+        // A source that has stopped for a cutover may have reported quiet.
+        let (mut lease, _permit) = stopped();
+        lease.expire();
+        assert!(!lease.resume(200, 300));
     }
 
     #[test]

@@ -5,6 +5,7 @@
 //! ```text
 //!  the largest of   SETTLE_MS_MIN · what certification measured · the setting · ten times the p99.9 of WRITEs
 //!                   · after a loss, where time alone protects a disk, the lost host's watchdog (crate::ownership::watchdog)
+//!                   · before a start on fenced storage, the former owner's storage lease (crate::ownership::storage_lease)
 //! ```
 //!
 //! Configured and certified times are waited in full, because values above [`SETTLE_MS_MAX`] are rejected when they
@@ -13,6 +14,7 @@
 #[cfg(test)]
 mod tests;
 
+use crate::ownership::storage_lease;
 use crate::ownership::watchdog::TAKEOVER_MS;
 use crate::replicated::settings::{SETTLE_MS_MAX, SETTLE_MS_MIN, Settings};
 use crate::replicated::state::{ClusterState, Vm, Volume};
@@ -86,7 +88,7 @@ impl ClusterState {
     }
 
     /// Returns the settle time for a VM whose last owner did not stop it cleanly. Extends [`ClusterState::settle`]
-    /// until that host has been reset, if only its watchdog stops it from writing.
+    /// until that host has been reset, if only its watchdog stops it from writing, or until its storage lease has expired.
     pub fn settle_to_start(&self, vm: &Vm, write_latency_p999_us: u64) -> Settle {
         let settle = self.settle(vm, write_latency_p999_us);
         let volumes = vm
@@ -94,10 +96,20 @@ impl ClusterState {
             .iter()
             .filter_map(|disk| self.volumes.get(&disk.volume));
         let after_loss = volumes
-            .map(|volume| self.settle_ms_after_loss(volume))
+            .map(|volume| match volume.fence.is_enforced() {
+                true => self
+                    .settle_ms_after_loss(volume)
+                    .max(storage_lease::WAIT_MS),
+                false => self.settle_ms_after_loss(volume),
+            })
             .max();
+        // The last disk may have been unplugged during a storage lease.
+        let without_disks = match self.scheduling.had_storage_leases {
+            true => storage_lease::WAIT_MS,
+            false => 0,
+        };
         Settle {
-            ms: settle.ms.max(after_loss.unwrap_or(0).into()),
+            ms: settle.ms.max(after_loss.unwrap_or(without_disks).into()),
             ..settle
         }
     }

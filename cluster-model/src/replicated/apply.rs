@@ -4,6 +4,7 @@
 //! the stored replies, so that a repeated request gets the same reply.
 
 mod accounts;
+mod addresses;
 mod alerts;
 mod audit;
 mod certification;
@@ -25,6 +26,7 @@ mod hotplug;
 mod identity;
 mod images;
 mod level0;
+mod losses;
 mod luns;
 mod migrations;
 mod networks;

@@ -118,6 +118,10 @@ pub enum AlertKind {
     FailoverCapacity,
     /// Running VMs violate this hard rule.
     RuleViolated(Name),
+    /// Some links of the cluster networks are down or unstable.
+    LinksDown,
+    /// The uplink of a bridge that VMs use is down on a node.
+    UplinkDown(NodeId),
 }
 
 impl AlertKind {
@@ -135,6 +139,8 @@ impl AlertKind {
             AlertKind::VmBackupOverdue(_) => "vm-backup-overdue",
             AlertKind::FailoverCapacity => "failover-capacity",
             AlertKind::RuleViolated(_) => "rule-violated",
+            AlertKind::LinksDown => "links-down",
+            AlertKind::UplinkDown(_) => "uplink-down",
         }
     }
 
@@ -145,12 +151,15 @@ impl AlertKind {
             AlertKind::PathLost(node, volume) => {
                 vec![Object::Node(*node), Object::Volume(*volume)]
             }
-            AlertKind::DiskFull(node) | AlertKind::OffNetworks(node) => {
+            AlertKind::DiskFull(node)
+            | AlertKind::OffNetworks(node)
+            | AlertKind::UplinkDown(node) => {
                 vec![Object::Node(*node)]
             }
             AlertKind::RootEnds
             | AlertKind::TokenEnds(_)
             | AlertKind::BackupsFail
+            | AlertKind::LinksDown
             | AlertKind::FailoverCapacity
             | AlertKind::RuleViolated(_)
             | AlertKind::VmBackupFailed(_)

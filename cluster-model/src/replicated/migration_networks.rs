@@ -54,6 +54,10 @@ impl Networks {
         self.0.is_empty()
     }
 
+    pub(crate) fn subnets(&self) -> &[IpNet] {
+        &self.0
+    }
+
     /// Returns a host's addresses in these networks, in network order.
     pub fn of_host(&self, addresses: &[IpAddr]) -> Vec<IpAddr> {
         let mut found = Vec::new();

@@ -18,6 +18,11 @@ pub const SETTLE_MS_MIN: u32 = 1_000;
 /// is refused, and a volume whose server would need more gets fence class `none`.
 pub const SETTLE_MS_MAX: u32 = 600_000;
 
+/// The longest delay before the VMs of an isolated node restart: one day.
+pub(crate) const ISOLATION_DELAY_S_MAX: u32 = 86_400;
+/// The most cluster addresses of one node, and so the most cluster networks.
+pub(crate) const ADDRESSES_MAX: usize = 4;
+
 /// The balancer's aggressiveness, modeled on Windows Server 2016.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -42,6 +47,17 @@ pub enum AdmissionPolicy {
     Warn,
     /// The change is refused.
     Enforce,
+}
+
+/// The response to a node that is cut off from the cluster, while its VMs keep running on storage leases.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum IsolationResponse {
+    /// The VMs stay where they are.
+    #[default]
+    Keep,
+    /// The VMs restart on other nodes.
+    Restart,
 }
 
 /// The convergence policy, for a guest that writes memory faster than a migration copies it.
@@ -177,6 +193,18 @@ pub struct Settings {
     pub allow_emulation: bool,
     #[serde(skip_serializing_if = "is_default")]
     pub trash_retention_s: u32,
+    #[serde(skip_serializing_if = "is_default")]
+    pub storage_leases: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    pub isolation_response: IsolationResponse,
+    #[serde(skip_serializing_if = "is_default")]
+    pub isolation_delay_s: u32,
+    #[serde(skip_serializing_if = "is_default")]
+    pub cluster_networks: String,
+    #[serde(skip_serializing_if = "is_default")]
+    pub cluster_fallbacks: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    pub uplink_wait_s: u32,
 }
 
 // Defaults of level 3 settings. They are omitted from JSON, because older nodes refuse unknown keys.
@@ -235,6 +263,12 @@ impl Default for Settings {
             cpu_baseline_amd: CpuBaseline::default(),
             allow_emulation: false,
             trash_retention_s: 0,
+            storage_leases: false,
+            isolation_response: IsolationResponse::Keep,
+            isolation_delay_s: 0,
+            cluster_networks: String::new(),
+            cluster_fallbacks: false,
+            uplink_wait_s: 0,
         }
     }
 }
@@ -270,10 +304,23 @@ impl Settings {
         }
     }
 
-    /// Adds what `cluster init` turns on. [`Settings::default`] cannot change, because old logs rely on it.
+    /// Adds what `cluster init` turns on, and shortens the default lease timing. [`Settings::default`] cannot change,
+    /// because old logs rely on it.
     #[must_use]
     pub fn for_new_cluster(self) -> Settings {
+        let timing = |it: &Settings| (it.heartbeat_ms, it.freeze_ms, it.lost_ms);
+        let (heartbeat_ms, freeze_ms, lost_ms) = match timing(&self) == timing(&Settings::default())
+        {
+            true => (500, 3_000, 4_000),
+            false => timing(&self),
+        };
         Settings {
+            heartbeat_ms,
+            freeze_ms,
+            lost_ms,
+            storage_leases: true,
+            cluster_fallbacks: true,
+            uplink_wait_s: 30,
             balance_auto: true,
             trash_retention_s: 3 * 86_400,
             ..self
@@ -300,7 +347,8 @@ mod tests {
                 assert!(!valid || margin_ms >= MARGIN_MS_MIN, "{settings:?}");
             }
         }
-        for profile in [Settings::default(), Settings::fast()] {
+        let new = Settings::default().for_new_cluster();
+        for profile in [Settings::default(), Settings::fast(), new] {
             assert_eq!(profile.validate(), Ok(()));
             assert!(profile.margin_ms() > MARGIN_MS_MIN);
         }

@@ -4,6 +4,7 @@
 //! from commands, and no safety decision depends on them.
 
 mod accounts;
+mod addresses;
 mod advice;
 mod cpu_catalog;
 mod disks;
@@ -12,6 +13,7 @@ mod hardware;
 mod hotplug;
 mod identity;
 mod images;
+mod isolation;
 mod lookup;
 mod luns;
 pub mod migration_summary;
@@ -44,6 +46,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 pub use self::accounts::{Account, AccountRecord, SignInMethod};
+pub(crate) use self::addresses::DEFAULT_NETWORK;
+pub use self::addresses::NodeAddress;
 pub use self::cpu_catalog::CpuCatalog;
 pub(crate) use self::cpu_catalog::{CatalogModel, FeatureMask};
 pub(crate) use self::disks::is_device;
@@ -56,6 +60,7 @@ pub use self::hardware::{CpuExtras, HardwareFacts, HardwareRevision, UnknownRevi
 pub use self::hotplug::{Device, Hotplug, HotplugStep};
 pub use self::identity::{InvalidUuid, VmUuid};
 pub use self::images::{Image, ImageChange, ImageKind};
+pub use self::isolation::{FormerOwner, Isolation};
 pub use self::luns::{FileStage, HostKey, LunFile, LunFileId, LunHost, LunRecord, Standing};
 pub use self::migrations::{
     Drain, DrainDeadline, Failback, Migration, MigrationCause, MigrationOptions, MigrationState,
@@ -361,7 +366,7 @@ impl ClusterState {
         vm.spec.failover && self.every_fence(vm, FenceClass::is_enforced)
     }
 
-    fn every_fence(&self, vm: &Vm, is_good: impl Fn(FenceClass) -> bool) -> bool {
+    pub(crate) fn every_fence(&self, vm: &Vm, is_good: impl Fn(FenceClass) -> bool) -> bool {
         !vm.has_passed_luns()
             && vm.disks.iter().all(|disk| {
                 let volume = self.volumes.get(&disk.volume);

@@ -26,6 +26,9 @@ pub struct Observed {
     /// The leader's wall clock, in ms since the Unix epoch; 0: unknown.
     #[serde(default)]
     pub at_ms: u64,
+    /// Describes the failed links of the cluster networks, if there are any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub link_trouble: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -52,9 +55,17 @@ pub struct NodeLoad {
     /// Volumes that have answered it since its daemon started; `None` if it does not report them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volumes_reached: Option<BTreeSet<VolumeId>>,
+    /// For each bridge that VMs use and that has an uplink here: for how long the uplink has been down in ms, or
+    /// `None` if it is up. 0 means that it has returned too recently to be trusted.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub uplinks: BTreeMap<String, Option<u64>>,
 }
 
 impl NodeLoad {
+    pub(crate) fn has_failed_uplink(&self) -> bool {
+        self.uplinks.values().any(Option::is_some)
+    }
+
     /// Whether the node reaches a volume; `None` until its probes have a result.
     pub(crate) fn reaches(&self, volume: VolumeId) -> Option<bool> {
         if self.volumes_down.contains(&volume) {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use cluster_model::access::Authority;
+use cluster_model::cluster::links::LinkReport;
 use cluster_model::{ClusterState, Envelope, NodeId, Observed, Reply, VmId};
 use proto::admin::{NodeCheckReply, VmBackupPart, VmBackupRequest, VmConsoleOutput, VmDisksOutput};
 use tokio::sync::{mpsc, watch};
@@ -66,6 +67,10 @@ pub trait Backend: Send + Sync + 'static {
     /// Like [`Backend::soft`], but may omit VMs other than these and those that migrate or wait for storage.
     async fn soft_of(&self, _vms: &[VmId]) -> SoftState {
         self.soft().await
+    }
+    /// Returns each node's view of its links to the others; nothing without a leader.
+    async fn link_reports(&self) -> Vec<(NodeId, Vec<LinkReport>)> {
+        Vec::new()
     }
     /// Returns the input of the leader's planners, so that a displayed plan matches the leader's.
     async fn observed(&self) -> Result<Observed, BackendError>;

@@ -4,6 +4,7 @@ pub(super) mod plans;
 
 use std::time::Duration;
 
+use cluster_model::cluster::links;
 use cluster_model::scheduling::drain::{Wait, waits};
 use cluster_model::scheduling::failback;
 use cluster_model::scheduling::forecast::Forecast;
@@ -35,13 +36,19 @@ impl AdminService {
         _: NodeListRequest,
     ) -> Result<NodeListReply, Status> {
         let state = self.cluster_state()?;
-        let soft = self.backend.soft_of(&[]).await;
+        let (soft, reports) = tokio::join!(self.backend.soft_of(&[]), self.backend.link_reports());
         let leader = self.backend.raft().and_then(|raft| raft.leadership.leader);
         let hidden = Hidden::from(principal, &state);
+        let mut links = links::statuses(&state, reports.iter().map(|(node, it)| (*node, &it[..])));
         let nodes = state
             .nodes
             .values()
-            .map(|node| hidden.filter_node(views::node(&state, &soft, leader, node)))
+            .map(|node| {
+                let mut view = views::node(&state, &soft, leader, node);
+                let own = links.remove(&node.id).unwrap_or_default();
+                view.links = own.into_iter().map(views::link).collect();
+                hidden.filter_node(view)
+            })
             .collect();
         Ok(NodeListReply { nodes })
     }

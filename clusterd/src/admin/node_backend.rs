@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use cluster_model::access::Authority;
+use cluster_model::cluster::links::LinkReport;
 use cluster_model::{ClusterState, Envelope, Name, NodeId, Observed, Reply, Settings, VmId};
 use proto::admin::admin_client::AdminClient;
 use proto::admin::{
@@ -191,6 +192,20 @@ impl Backend for NodeBackend {
     async fn soft_of(&self, vms: &[VmId]) -> SoftState {
         let vms = vms.iter().copied().collect();
         self.soft_from(in_time(self.node.reports_of(&vms)).await)
+    }
+
+    async fn link_reports(&self) -> Vec<(NodeId, Vec<LinkReport>)> {
+        let state = self.node.state();
+        if state.scheduling.addresses.is_empty() {
+            return Vec::new();
+        }
+        let reports = in_time(self.node.reports_of(&Default::default()))
+            .await
+            .unwrap_or_default();
+        let current = (reports.iter()).filter(|(_, it)| !it.is_late(state.settings.heartbeat_ms));
+        current
+            .map(|(node, it)| (*node, it.links.clone()))
+            .collect()
     }
 
     async fn observed(&self) -> Result<Observed, BackendError> {

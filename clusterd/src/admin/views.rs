@@ -6,6 +6,7 @@ mod vms;
 mod volumes;
 
 pub use migrations::migration;
+pub(in crate::admin) use nodes::{link, state_in};
 pub use nodes::{node, node_state};
 pub(super) use vms::single_vm;
 pub use vms::{leases, ownership_cause, snapshots, vm};

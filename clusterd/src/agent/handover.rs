@@ -21,7 +21,7 @@ use super::executor::Executor;
 use super::readiness_timer::ReadinessTimer;
 use super::step_error::StepError;
 use crate::config::ADDRESSES_MAX;
-use crate::host::networks::{addresses_on, ways_to};
+use crate::host::networks::{migration_addresses, ways_to};
 
 /// The timeout of one readiness request.
 const ASK_TIMEOUT: Duration = Duration::from_secs(3);
@@ -55,11 +55,7 @@ impl Executor {
     /// Chooses the addresses for an incoming migration, with one port that is free on all of them.
     pub(super) fn free_addresses(&self) -> Result<Vec<SocketAddr>, StepError> {
         let config = &self.context.me.config;
-        let networks = self.state.migration_networks();
-        let listen = match networks.none_named() {
-            true => config.migration_listen.clone(),
-            false => addresses_on(&networks),
-        };
+        let listen = migration_addresses(config, &self.state);
         if listen.is_empty() {
             let networks = self.state.settings.migration_networks.clone();
             return Err(StepError::OffNetworks { networks });

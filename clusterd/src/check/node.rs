@@ -27,7 +27,7 @@ use crate::net::Dialer;
 
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Enough peers to reveal a difference, and few enough to be quick in a cluster of 1,000.
-const PEERS_MAX: usize = 32;
+pub(super) const PEERS_MAX: usize = 32;
 /// The limit on concurrent volume probes.
 const VOLUMES_TOGETHER: usize = 8;
 
@@ -56,7 +56,7 @@ pub async fn check(
     keeper: &CertificateStore,
 ) -> NodeChecked {
     let state = log.state();
-    let (probe, facts, peers, volumes) = tokio::join!(
+    let (probe, facts, peers, volumes, links) = tokio::join!(
         qemu_probe_with_cpu(
             &me.config.vmm,
             &me.config.qemu,
@@ -65,7 +65,8 @@ pub async fn check(
         ),
         HostFacts::read(&me.config),
         peers(me.node, log, &host.clock, dialer, &state),
-        volumes(me.node, host, &state)
+        volumes(me.node, host, &state),
+        super::links::check(me.node, dialer, &state)
     );
     let own = state.nodes.get(&me.node);
     let registered_mib = own.map_or(0, |node| node.facts.memory_mib);
@@ -100,6 +101,7 @@ pub async fn check(
         .map(|peer| (peer.name.clone(), peer.facts.mtu))
         .collect();
     findings.push(super::mtu(&facts.link, &mtus));
+    findings.extend(links);
     findings.extend(super::bridges::check(&me.config, &state, me.node).await);
     let leadership = log.raft.leadership().borrow().clone();
     let (ahead_ms, whose) = reference(&peers, leadership.leader);

@@ -4,13 +4,16 @@ use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use cluster_model::ClusterState;
 use cluster_model::migration::networks::Networks;
 use host_util::lock::MutexExt;
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
 
+use crate::config::Config;
+
 /// Returns the addresses of all interfaces that are up, except link-local IPv6 addresses.
-fn own_addresses() -> Vec<IpAddr> {
+pub(crate) fn own_addresses() -> Vec<IpAddr> {
     let Ok(interfaces) = getifaddrs() else {
         return Vec::new();
     };
@@ -33,6 +36,15 @@ pub fn addresses_on(networks: &Networks) -> Vec<IpAddr> {
     let mut found = networks.of_host(&own_addresses());
     found.retain(|address| TcpListener::bind((*address, 0)).is_ok());
     found
+}
+
+/// Returns the addresses on which this host receives migrations.
+pub(crate) fn migration_addresses(config: &Config, state: &ClusterState) -> Vec<IpAddr> {
+    let networks = state.migration_networks();
+    match networks.none_named() {
+        true => config.migration_listen.clone(),
+        false => addresses_on(&networks),
+    }
 }
 
 /// Returns the speed of the fastest migration link, or 0 if no driver reports one. `own` is the node's listen address.

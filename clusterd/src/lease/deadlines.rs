@@ -9,8 +9,8 @@
 
 use std::collections::BTreeMap;
 
-use cluster_model::ownership::lease::is_renewed;
-use cluster_model::{ClusterState, Command, Grant, LogIndex, Node, NodeId, VmId};
+use cluster_model::ownership::lease::is_monitor_renewed;
+use cluster_model::{ClusterState, Command, Grant, LogIndex, Node, NodeId, Token, VmId};
 use tokio::task::JoinSet;
 
 use crate::host::monitors::{Monitor, MonitorError};
@@ -22,6 +22,7 @@ const EXTENSIONS_MAX: usize = 4_096;
 /// A monitor's lease deadline. Tests substitute a fake.
 pub(super) trait Deadline: Clone + Send + Sync + 'static {
     fn vm(&self) -> VmId;
+    fn token(&self) -> Token;
     fn extend(
         &self,
         deadline_ns: u64,
@@ -37,6 +38,10 @@ pub(super) trait Deadline: Clone + Send + Sync + 'static {
 impl Deadline for Monitor {
     fn vm(&self) -> VmId {
         Monitor::vm(self)
+    }
+
+    fn token(&self) -> Token {
+        Token(self.status.token)
     }
 
     async fn extend(&self, deadline_ns: u64, session: u64) -> Result<(), MonitorError> {
@@ -56,7 +61,7 @@ pub(super) fn own<M: Deadline>(
 ) -> Vec<M> {
     let monitors = monitors.values();
     monitors
-        .filter(|monitor| is_renewed(state, me, monitor.vm()))
+        .filter(|monitor| is_monitor_renewed(state, me, monitor.vm(), monitor.token()))
         .cloned()
         .collect()
 }

@@ -23,6 +23,7 @@ use proto::peer::{HeartbeatReply, HeartbeatRequest};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use super::isolation::Watches;
 use super::report::{NodeReport, Reports};
 use super::report_store::ReportStore;
 use crate::clock::Clock;
@@ -40,6 +41,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub struct Leader {
     term: Arc<Mutex<Option<Term>>>,
     reports: Arc<ReportStore>,
+    pub(super) watches: Watches,
 }
 
 /// The Raft operations that a grant needs. Tests substitute a fake.
@@ -235,13 +237,17 @@ async fn record_longer_leases_expired(log: Log, at_ms: u64, term: u64, command: 
 async fn declare(log: Log, leader: Leader, clock: Clock, term: u64, loss: Loss) {
     let node = loss.node;
     tracing::warn!(%node, "declaring a node lost");
+    let command = leader
+        .watches
+        .refine(&log, node, loss.command.clone())
+        .await;
     // Propose only locally and in the deciding term, because another leader may have renewed the lease since.
     let envelope = Envelope {
         request: loss.request.clone(),
         actor: "controller/leases".to_owned(),
         at_ms: clock.wall_ms(),
         asked: None,
-        command: loss.command.clone(),
+        command,
     };
     let outcome = match log.raft.propose_in_term(term, &envelope).await {
         Ok(applied) => match applied.reply {

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use cluster_model::access::Sha256;
+use cluster_model::cluster::links::{self, LinkReport};
 use cluster_model::scheduling::demand::Average;
 use cluster_model::scheduling::fleet::Reported;
 use cluster_model::{ClusterState, LogIndex, NodeId, Observed, VmId, VolumeId};
@@ -67,6 +68,12 @@ pub struct NodeReport {
     pub trust: TrustReport,
     /// Operations that keep failing.
     pub retries: Vec<Retry>,
+    /// The node's links to the peers that it probes.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub links: Vec<LinkReport>,
+    /// For each bridge that VMs use and that has an uplink here: for how long the uplink has been down, or `None`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub uplinks: BTreeMap<String, Option<u64>>,
 }
 
 impl NodeReport {
@@ -126,7 +133,10 @@ pub fn observed(state: &ClusterState, reports: &Reports) -> Observed {
             .clone_from(&reports[node].volumes_reached);
         load.other_cpu_permille = reports[node].other_cpu_permille;
         load.memory_pressure_permille = reports[node].memory_pressure_permille;
+        load.uplinks.clone_from(&reports[node].uplinks);
     }
+    let links = (reports.iter()).map(|(node, report)| (*node, &report.links[..]));
+    observed.link_trouble = links::trouble(state, links);
     observed
 }
 
@@ -229,6 +239,8 @@ impl Reporter {
             disarmed_since: seen.disarmed_since,
             trust: seen.trust,
             retries: seen.retries,
+            links: Vec::new(),
+            uplinks: BTreeMap::new(),
         }
     }
 

@@ -212,6 +212,10 @@ impl Deadline for FakeMonitor {
         self.vm
     }
 
+    fn token(&self) -> cluster_model::Token {
+        cluster_model::Token(u32::MAX)
+    }
+
     async fn extend(&self, deadline_ns: u64, session: u64) -> Result<(), MonitorError> {
         self.write(Call::Extended {
             deadline_ns,

@@ -88,6 +88,8 @@ computed! {
     LEASE_EPOCH = "clusterd_lease_epoch" [] Gauge, "Last fencing token issued";
     LEASE_LEFT = "clusterd_lease_left_seconds" [] Gauge, "Time left on this node's lease";
     LEASE_SLACK = "clusterd_lease_slack_seconds" [] Gauge, "Time that was left on the lease at its last renewal";
+    LINK_UP = "clusterd_link_up" [peer, network] Gauge, "1 if this node's link to a peer on a cluster network is up and stable";
+    LINK_ACTIVE = "clusterd_link_active" [peer, network] Gauge, "1 for the link that this node uses to reach a peer";
 
     RAFT_TERM = "clusterd_raft_term" [] Gauge, "Current Raft term";
     RAFT_IS_LEADER = "clusterd_raft_is_leader" [] Gauge, "1 if this node is the leader and reaches a quorum";
@@ -110,6 +112,7 @@ computed! {
     VM_MEMORY_CONFIGURED = "clusterd_vm_memory_configured_bytes" [vm] Gauge, "Configured memory";
     VM_DISK_READ = "clusterd_vm_disk_read_bytes_total" [vm] Counter, "Bytes read from the VM's disks";
     VM_DISK_WRITTEN = "clusterd_vm_disk_written_bytes_total" [vm] Counter, "Bytes written to the VM's disks";
+    VM_LEASE_EXPIRATIONS = "clusterd_vm_lease_expirations_total" [vm] Counter, "Pauses of the guest because it had neither a node lease nor a storage lease";
     VM_STORAGE_WAITING = "clusterd_vm_storage_waiting" [vm] Gauge, "1 if the guest's I/O is waiting for storage";
     VM_NETWORK_RECEIVED = "clusterd_vm_network_received_bytes_total" [vm, tap] Counter, "Bytes that the guest received on a NIC";
     VM_NETWORK_SENT = "clusterd_vm_network_sent_bytes_total" [vm, tap] Counter, "Bytes that the guest sent on a NIC";
@@ -119,7 +122,7 @@ computed! {
 
     VOTERS = "clusterd_voters" [] Gauge, "Raft voters, including witnesses";
     QUORUM_MARGIN = "clusterd_quorum_margin" [] Gauge, "Further voters that can fail without a loss of quorum";
-    NODE_STATE = "clusterd_node_state" [node, state] Gauge, "1 for a node's state: up, suspect, joining, lost or quarantined";
+    NODE_STATE = "clusterd_node_state" [node, state] Gauge, "1 for a node's state: up, suspect, joining, isolated, lost or quarantined";
     NODE_MEMORY_CAPACITY = "clusterd_node_memory_capacity_bytes" [node] Gauge, "Memory that a node offers to VMs";
     NODE_MEMORY_RESERVED = "clusterd_node_memory_reserved_bytes" [node] Gauge, "Memory reserved for a node's VMs";
     NODE_CPUS = "clusterd_node_cpus" [node] Gauge, "Logical CPUs that a node offers to VMs";
@@ -138,6 +141,7 @@ recorded! {
     "clusterd_lease_renew_duration_seconds" [] Histogram(RENEWAL_SECONDS), "Time to renew this node's lease";
     "clusterd_lease_expirations_total" [] Counter, "Renewals that came after the lease had expired";
     "clusterd_lease_refusals_total" [] Counter, "Renewals that the leader refused";
+    "clusterd_link_changes_total" [] Counter, "Moves to another cluster network on the way to a peer";
     "clusterd_lease_thaws_total" [] Counter, "VMs resumed in place after a lease expiry";
     "clusterd_nodes_lost_total" [] Counter, "Nodes that this node declared lost as the leader";
     "clusterd_monitor_ended_total" [] Counter, "VMs released because their monitor ended";

@@ -42,6 +42,7 @@ fn nodes(page: &mut Page, state: &ClusterState, soft: &SoftState) {
     let suspects = soft.suspect_nodes();
     let state_of = |node: &Node| match node.liveness {
         Liveness::Up if suspects.contains(&node.id) => "suspect",
+        _ if state.is_isolated(node.id) => "isolated",
         Liveness::Up => "up",
         Liveness::Joining => "joining",
         Liveness::Lost => "lost",
@@ -49,7 +50,14 @@ fn nodes(page: &mut Page, state: &ClusterState, soft: &SoftState) {
     };
     for node in state.nodes.values() {
         let name = node.name.as_str();
-        for word in ["up", "suspect", "joining", "lost", "quarantined"] {
+        for word in [
+            "up",
+            "suspect",
+            "joining",
+            "isolated",
+            "lost",
+            "quarantined",
+        ] {
             page.flag(NODE_STATE, &[name, word], state_of(node) == word);
         }
         let (memory_mib, vcpus) = state.committed(node.id);

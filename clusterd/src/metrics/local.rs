@@ -1,5 +1,6 @@
 //! Computes the metrics that describe this node, its volumes and its VMs.
 
+use cluster_model::cluster::links::LinkState;
 use cluster_model::{ClusterState, NodeRole};
 
 use super::catalogue::*;
@@ -12,6 +13,7 @@ use crate::member::Member;
 pub fn measure(page: &mut Page, member: &Member, state: &ClusterState, quorum: bool) {
     raft(page, member, quorum);
     lease(page, member, state);
+    links(page, member, state);
     certificates(page, member, state);
     backups(page, member, state);
     volumes(page, member, state);
@@ -49,6 +51,15 @@ fn lease(page: &mut Page, member: &Member, state: &ClusterState) {
     page.set(LEASE_LEFT, &[], left_ns as f64 / 1e9);
     if let Some(slack_ms) = lease.slack_ms {
         page.set(LEASE_SLACK, &[], slack_ms as f64 / 1e3);
+    }
+}
+
+fn links(page: &mut Page, member: &Member, state: &ClusterState) {
+    for link in member.dialer.paths().report() {
+        let peer = state.node_label(link.peer);
+        let labels = &[peer.as_str(), link.network.as_str()];
+        page.flag(LINK_UP, labels, link.state == LinkState::Up);
+        page.flag(LINK_ACTIVE, labels, link.is_active);
     }
 }
 
@@ -112,6 +123,11 @@ fn vms(page: &mut Page, member: &Member, state: &ClusterState) {
         page.set(VM_VCPUS, &[name], vm.spec.vcpus.into());
         let configured = vm.spec.memory_mib as f64 * 1_048_576.0;
         page.set(VM_MEMORY_CONFIGURED, &[name], configured);
+        page.set(
+            VM_LEASE_EXPIRATIONS,
+            &[name],
+            status.lease_expirations.into(),
+        );
         page.flag(VM_STORAGE_WAITING, &[name], status.storage_waits);
         if let Some(usage) = &status.usage {
             page.set(VM_CPU, &[name], usage.cpu_ns as f64 / 1e9);

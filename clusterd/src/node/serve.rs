@@ -49,6 +49,8 @@ pub(super) fn serve(
             .await
         }
     };
+    // This outlasts the member's tasks, because a daemon that is stopping still needs the log.
+    let networks = tokio::spawn(super::networks::keep(node.clone(), routes.clone()));
     let for_host = tonic::transport::Server::builder()
         .layer(net::AuthorizationLayer::new(authorizer))
         .add_routes(routes)
@@ -69,5 +71,6 @@ pub(super) fn serve(
         stop.cancelled().await;
         // Open `clusterctl` streams must not delay the shutdown.
         host.abort();
+        networks.abort();
     })
 }

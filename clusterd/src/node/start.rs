@@ -24,9 +24,9 @@ use crate::host::san::San;
 use crate::host::watchdog::{self, Watchdog};
 use crate::host::{Host, accounts, leftovers, logs, luns, storage_paths, trash, volumes};
 use crate::identity::Identity;
-use crate::lease::heartbeat;
 use crate::lease::leader::{self, Leader};
 use crate::lease::report::Reporter;
+use crate::lease::{heartbeat, revocation, storage};
 use crate::log::Log;
 use crate::member::deferred_service::DeferredService;
 use crate::member::{Measurements, Member, NodeError, NodeHandle, Shared};
@@ -295,6 +295,13 @@ impl NodeHandle {
             host.monitors.clone(),
             sampled,
         ));
+        let (uplinks_seen, uplinks) = watch::channel(Default::default());
+        self.spawn(crate::host::uplinks::watch(
+            me.node,
+            me.config.clone(),
+            log.clone(),
+            uplinks_seen,
+        ));
         self.spawn(heartbeat::renew(renewal, move || {
             let seen = crate::lease::report::Seen {
                 pressure: pressure.borrow().clone(),
@@ -304,6 +311,8 @@ impl NodeHandle {
             let mut report = reporter.report(seen);
             let probes = reported.host.volume_probes.borrow();
             report.volumes_reached = Some(probes.keys().copied().collect());
+            report.links = reported.dialer.paths().report();
+            report.uplinks = uplinks.borrow().clone();
             serde_json::to_vec(&report).unwrap_or_default()
         }));
         self.spawn(crate::lease::disarm::follow(
@@ -327,6 +336,20 @@ impl NodeHandle {
             leader.clone(),
             clock.clone(),
         ));
+        self.spawn(crate::lease::isolation::watch(
+            me.node,
+            log.clone(),
+            leader.clone(),
+            host.clone(),
+            dialer.clone(),
+        ));
+        self.spawn(storage::allow(log.clone(), host.clone(), lease.clone()));
+        self.spawn(storage::write_heartbeats(
+            me.node,
+            log.clone(),
+            host.clone(),
+        ));
+        self.spawn(revocation::run(me.node, log.clone(), host.broker.clone()));
         self.spawn(controllers::planners(
             log.clone(),
             leader.clone(),

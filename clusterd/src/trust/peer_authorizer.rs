@@ -15,8 +15,9 @@ const OPEN: [&str; 4] = [
     "/baton.peer.v1.Remote/Pair",
     "/baton.peer.v1.Peer/Join",
     "/baton.peer.v1.Peer/JoinCheck",
-    "/baton.peer.v1.Peer/Renew",
+    RENEW,
 ];
+const RENEW: &str = "/baton.peer.v1.Peer/Renew";
 
 /// Checks that `caller` may make the call `path`. The admin API performs its own, finer checks.
 pub fn authorize_peer(state: &ClusterState, caller: &Caller, path: &str) -> Result<(), Status> {
@@ -46,6 +47,16 @@ pub fn authorize_peer(state: &ClusterState, caller: &Caller, path: &str) -> Resu
         // The certificate proves that the node was admitted by an entry that this replica has not applied yet.
         MemberStatus::NotYetKnown => Ok(()),
         MemberStatus::Removed => Err(removed_status(node)),
+    }
+}
+
+/// Admits only nodes, as a further cluster network does. A node whose certificate has expired may request a new one.
+pub(crate) fn require_node(caller: &Caller, path: &str) -> Result<(), Status> {
+    match matches!(caller.shown, Credential::Node(_)) || path == RENEW {
+        true => Ok(()),
+        false => Err(Status::unauthenticated(
+            "this address serves only cluster nodes; use the address in: clusterctl node list",
+        )),
     }
 }
 

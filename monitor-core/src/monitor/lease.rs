@@ -134,6 +134,8 @@ impl Monitor {
             self.step(Event::LeaseLapsed)?;
         }
         self.lock().phase.after(Event::Rekeyed)?;
+        // A frozen guest needs a permit for the new token, and must not resume on a storage lease.
+        self.machine.gate().hold();
         // A repeated call may come after later changes under the same token.
         if let Some(devices) = devices.filter(|_| present < token) {
             self.switch_to_copies(devices);

@@ -94,6 +94,8 @@ impl Monitor {
             move_blocked: migration_blocker(tidings.move_blocked, machine.gate().is_paused()),
             devices: machine.hotplug().map(devices),
             copies_disks: machine.disk_files().is_some(),
+            storage_lease: Some(state.has_storage_lease),
+            lease_expirations: machine.gate().expirations(),
             to_restart: state.to_restart,
             channel_fingerprint: self.identity.fingerprint().0.to_vec(),
             measures: measures.into_iter().map(Into::into).collect(),

@@ -20,6 +20,8 @@ pub fn ha_status(state: &ClusterState, observed: &Observed) -> HaStatusReply {
         armed: disarmed.is_none(),
         rearms_at_ms: disarmed.map_or(0, |disarmed| disarmed.until_ms),
         pending_nodes: Vec::new(),
+        storage_leases: settings.storage_leases,
+        pausing: Vec::new(),
         admission_policy: match settings.admission_policy {
             AdmissionPolicy::Off => "off",
             AdmissionPolicy::Warn => "warn",

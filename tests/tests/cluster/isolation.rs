@@ -15,7 +15,8 @@ const BUSY_MS: u64 = 15_000;
 
 async fn losses(cluster: &TestCluster) -> anyhow::Result<Vec<String>> {
     let events = cluster.events().await?;
-    let lost = events.into_iter().filter(|event| event.kind == "node.lost");
+    let is_loss = |kind: &str| matches!(kind, "node.lost" | "node.isolated");
+    let lost = events.into_iter().filter(|event| is_loss(&event.kind));
     Ok(lost.map(|event| event.detail).collect())
 }
 
@@ -38,7 +39,7 @@ async fn isolated_node_is_lost_once_and_returns() -> anyhow::Result<()> {
     cluster.isolate(&away, false);
     cluster
         .wait("the loss", async || {
-            Ok((state_of(&away).await? == NodeState::Lost).then_some(()))
+            Ok((state_of(&away).await? == NodeState::Isolated).then_some(()))
         })
         .await?;
     cluster.relay.heal_all();
@@ -62,6 +63,7 @@ async fn isolated_node_is_lost_once_and_returns() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn total_partition_pauses_without_restart() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup::default()).await?;
+    cluster.does("cluster set storage_leases=false").await?;
     let mut before = Vec::new();
     for (name, node) in [("vm-a", "n1"), ("vm-b", "n2")] {
         cluster.create_on(&TestVm::small(name), Some(node)).await?;
@@ -128,6 +130,9 @@ async fn one_way_partition_loses_the_node() -> anyhow::Result<()> {
     let deaf = deaf.context("three nodes")?.name.clone();
     let before = cluster
         .create_on(&TestVm::small("vm-a"), Some(&deaf))
+        .await?;
+    cluster
+        .does("cluster set isolation_response=restart")
         .await?;
     rest(&cluster).await?;
     cluster

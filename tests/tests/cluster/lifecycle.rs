@@ -204,14 +204,16 @@ async fn dead_leader_fails_over_without_loss() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn short_isolation_only_pauses_the_vm() -> anyhow::Result<()> {
-    // The link must heal between the freeze and the loss. The default gap of 1.5 s is too short for a busy host.
+    // The link must heal between the freeze and the loss. The default gap of 1 s is too short for a busy host.
     let cluster = TestCluster::start(Setup {
         fast: false,
         ..Setup::default()
     })
     .await?;
+    cluster
+        .does("cluster set lost_ms=30000 storage_leases=false")
+        .await?;
     let vm = cluster.create(&TestVm::small("vm-a")).await?;
-    cluster.does("cluster set lost_ms=30000").await?;
     cluster.isolate(&vm.node, false);
     cluster
         .wait("the freeze", async || {

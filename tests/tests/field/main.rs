@@ -24,6 +24,7 @@ mod knfsd;
 mod luns;
 mod members;
 mod migrations;
+mod network_faults;
 mod nfs_exports;
 mod operations;
 mod owners;
@@ -42,8 +43,10 @@ mod snapshots;
 mod stale_records;
 mod storage;
 mod storage_moves;
+mod system_disk;
 mod trash;
 mod typed_input;
+mod uplinks;
 mod watchdogs;
 
 use std::net::IpAddr;

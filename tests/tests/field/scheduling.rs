@@ -234,6 +234,7 @@ async fn rolling_maintenance_stops_at_a_failure() -> anyhow::Result<()> {
 #[ignore = "long tier: cargo xtask field"]
 async fn disarmed_cluster_does_not_fail_over() -> anyhow::Result<()> {
     let cluster = start_cluster().await?;
+    cluster.does("cluster set storage_leases=false").await?;
     run_vm(&cluster, "a", "n3", "--memory 64").await?;
     cluster.does("ha disarm --for 10m").await?;
     cluster.isolate("n3", false);

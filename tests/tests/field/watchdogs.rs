@@ -76,7 +76,7 @@ async fn watchdog_starves_while_a_stale_vm_may_write() -> anyhow::Result<()> {
         })
         .await?;
     let left = written()?;
-    wait_state(&cluster, "n2", NodeState::Lost).await?;
+    wait_state(&cluster, "n2", NodeState::Isolated).await?;
     let lost = Instant::now();
     ensure!(written()? == left, "fed while a machine may write");
 

@@ -90,7 +90,7 @@ async fn warn_about_absent_nodes(connection: &mut Connection) {
     for node in reply.into_inner().nodes {
         if matches!(
             node.state(),
-            NodeState::Joining | NodeState::Suspect | NodeState::Lost
+            NodeState::Joining | NodeState::Suspect | NodeState::Lost | NodeState::Isolated
         ) {
             eprintln!(
                 "warning: the rotation waits for {0}, which is {1}, and the old root stays trusted until then; start it, or if it is gone for good, run: clusterctl node remove {0}",

@@ -23,7 +23,7 @@ pub struct Args {
     /// Set up a standalone host: also add this directory as the volume `local`, for its disks.
     #[arg(long, value_name = "DIRECTORY", conflicts_with = "takes_over")]
     standalone: Option<PathBuf>,
-    /// Declare a node lost after 2.8 s instead of 6.5 s. Use only on networks without stalls.
+    /// Declare a node lost after 2.8 s instead of 4 s. Use only on networks without stalls.
     #[arg(long)]
     fast: bool,
     /// Allow a node address that only this host can reach. No other node can then join.

@@ -364,7 +364,10 @@ pub async fn uncordon(c: &Context, mut args: UncordonArgs) -> Result<ExitCode, C
             output::text(uncordoned_line(&args.node, &without_kvm))?;
             let nodes = super::list(&mut connection).await.unwrap_or_default();
             if let Some(node) = nodes.iter().find(|node| node.name == args.node)
-                && matches!(node.state(), NodeState::Suspect | NodeState::Lost)
+                && matches!(
+                    node.state(),
+                    NodeState::Suspect | NodeState::Lost | NodeState::Isolated
+                )
             {
                 eprintln!(
                     "warning: {} does not answer; no VM can run on it until it is back",

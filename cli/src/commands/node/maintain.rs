@@ -144,8 +144,12 @@ struct Maintenance<'m> {
 impl Maintenance<'_> {
     async fn run(&self, connection: &mut Connection) -> Result<Maintained, CliError> {
         let nodes = list(connection).await?;
-        let is_down =
-            |node: &&NodeView| matches!(node.state(), NodeState::Suspect | NodeState::Lost);
+        let is_down = |node: &&NodeView| {
+            matches!(
+                node.state(),
+                NodeState::Suspect | NodeState::Lost | NodeState::Isolated
+            )
+        };
         if let Some(down) = nodes.iter().find(is_down) {
             return Err(CliError::local(format!(
                 "{} is {}",

@@ -1,4 +1,4 @@
-//! The options of `vm create` and `vm set` for drains, load balancing and start order.
+//! The options of `vm create` and `vm set` for drains, load balancing, start order and isolation.
 
 use proto::admin::{SchedulingPolicy, VmSpec};
 
@@ -33,6 +33,14 @@ pub(super) struct SchedulingArgs {
     /// The longest that later VMs wait for this one, up to 1h. Default: 2m.
     #[arg(long, value_name = "DURATION", value_parser = span::timeout_s)]
     ready_timeout: Option<u32>,
+    /// Keep the VM running or restart it elsewhere when its node is isolated. Default: cluster, which
+    /// follows the settings isolation_response and isolation_delay_s.
+    #[arg(long, value_name = "RESPONSE", value_parser = ["keep", "restart", "cluster"])]
+    isolation_response: Option<String>,
+    /// How long the VM's node must be isolated before the VM is restarted, such as 2m. Default: the
+    /// cluster setting.
+    #[arg(long, value_name = "DURATION", value_parser = delay_s)]
+    isolation_delay: Option<u32>,
 }
 
 fn delay_s(text: &str) -> Result<u32, ValueError> {
@@ -51,7 +59,11 @@ impl SchedulingArgs {
         if !self.are_given() {
             return;
         }
-        let old = spec.scheduling.take().unwrap_or_default();
+        let mut old = spec.scheduling.take().unwrap_or_default();
+        let mut response = self.isolation_response.clone();
+        if response.take_if(|it| it == "cluster").is_some() {
+            (old.isolation_response, old.isolation_delay_s) = (None, None);
+        }
         spec.scheduling = Some(SchedulingPolicy {
             drain: self.drain_strategy.clone().or(old.drain),
             auto_migrate: self.auto_migrate.or(old.auto_migrate),
@@ -60,6 +72,8 @@ impl SchedulingArgs {
             ready: self.ready.clone().or(old.ready),
             ready_delay_s: self.ready_delay.or(old.ready_delay_s),
             ready_timeout_s: self.ready_timeout.or(old.ready_timeout_s),
+            isolation_response: response.or(old.isolation_response),
+            isolation_delay_s: self.isolation_delay.or(old.isolation_delay_s),
         });
     }
 }

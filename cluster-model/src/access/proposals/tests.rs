@@ -109,7 +109,7 @@ fn rule(command: &Command) -> Rule {
         | Command::Note { .. } => Rule::Own,
         // The listed command is a user's; reports are tested with the operations.
         Command::Scheduling(command) => match command {
-            SchedulingCommand::MissingBridges { .. } | SchedulingCommand::HostShutdown { .. } => {
+            SchedulingCommand::MissingBridges { .. } | SchedulingCommand::SetAddresses { .. } | SchedulingCommand::HostShutdown { .. } => {
                 Rule::Own
             }
             SchedulingCommand::StartDrains { .. }
@@ -120,6 +120,11 @@ fn rule(command: &Command) -> Rule {
             }
             SchedulingCommand::Restart { .. }
             | SchedulingCommand::ReleaseQuarantine { .. }
+            | SchedulingCommand::NodeIsolated { .. }
+            | SchedulingCommand::UpdateIsolation { .. }
+            // A voter reaches the listed VM's disks, so no learner may revoke its lease.
+            | SchedulingCommand::LeaseRevoked { .. }
+            | SchedulingCommand::UpdateAlert { .. }
             | SchedulingCommand::CloseFailover { .. } => Rule::Never,
         },
         Command::Remote(command) => match **command {

@@ -556,8 +556,16 @@ impl Flow {
     /// stable storage.
     pub(super) fn settle(&self, token: Token, settle: bool) -> Vec<Op> {
         let has_disks = self.vm_record().is_some_and(|vm| !vm.disks.is_empty());
-        if !settle || !has_disks {
+        if !settle {
             return Vec::new();
+        }
+        if !has_disks {
+            return Vec::from_iter(
+                self.state
+                    .scheduling
+                    .had_storage_leases
+                    .then_some(Op::Settle),
+            );
         }
         let mut ops = Vec::new();
         if self.safeguards.hold(Safeguard::SettleOnTakeover) {

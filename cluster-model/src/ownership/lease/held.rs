@@ -9,9 +9,9 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use super::{Grant, NS_IN_MS};
-use crate::ids::{Incarnation, NodeId, VmId};
+use crate::ids::{Incarnation, NodeId, Token, VmId};
 use crate::replicated::command::Command;
-use crate::replicated::state::{ClusterState, Liveness, Node, NodeFacts};
+use crate::replicated::state::{ClusterState, Liveness, Node, NodeFacts, OwnershipCause, Vm};
 use crate::safeguards::{Safeguard, Safeguards};
 
 /// The limit on heartbeats in flight. Older ones are forgotten, and late replies to them grant nothing.
@@ -33,6 +33,16 @@ pub struct HeldLease {
 pub fn is_renewed(state: &ClusterState, me: NodeId, vm: VmId) -> bool {
     let known = state.vms.get(&vm);
     known.is_some_and(|known| known.ownership.owner == Some(me))
+}
+
+/// Like [`is_renewed`], for the monitor under `token`. It excludes a monitor from an earlier ownership of the same node,
+/// which a storage lease may have kept running.
+pub fn is_monitor_renewed(state: &ClusterState, me: NodeId, vm: VmId, token: Token) -> bool {
+    let is_current = |known: &Vm| {
+        // A destination holds a reserved token, which is replaced if its claim is not acknowledged.
+        token >= known.ownership.image || known.ownership.cause == OwnershipCause::Cutover
+    };
+    is_renewed(state, me, vm) && state.vms.get(&vm).is_some_and(is_current)
 }
 
 /// Returns the incarnation to replace if `clusterd` must register: this run has not yet `registered`, or the log has

@@ -7,6 +7,13 @@ use crate::replicated::state::ClusterState;
 use crate::text::text;
 
 impl ClusterState {
+    pub(super) fn update_alert(&mut self, kind: &AlertKind, says: &str) -> Applied {
+        if let Some(alert) = self.alerts.iter_mut().find(|alert| alert.kind == *kind) {
+            alert.says = clip(says.to_owned(), DETAIL_BYTES_MAX);
+        }
+        Ok(Outcome::Nothing)
+    }
+
     pub(super) fn set_alert(
         &mut self,
         entry: &mut Entry<'_>,

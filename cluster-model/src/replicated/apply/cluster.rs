@@ -1,18 +1,17 @@
-//! Applies the commands that create and upgrade the cluster, and that register, lose and remove nodes.
+//! Applies the commands that create and upgrade the cluster, and that register and remove nodes.
 
 use std::collections::BTreeSet;
 
 use super::{Applied, Entry};
-use crate::feature_levels::{FENCING, STORED_FACTS};
+use crate::feature_levels::STORED_FACTS;
 use crate::ids::{Incarnation, LogIndex, Name, NodeId, VmId};
 use crate::replicated::event::{Object, Severity, Why, counted};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::rules::quorum;
-use crate::replicated::state::fencing::Unfenced;
 use crate::replicated::state::{
-    Absence, ClusterInfo, ClusterState, LOSSES_MAX, Liveness, MaintenanceState, Node, NodeFacts,
-    NodeRole, OwnershipCause,
+    Absence, ClusterInfo, ClusterState, Liveness, MaintenanceState, Node, NodeFacts, NodeRole,
+    OwnershipCause,
 };
 use crate::replicated::trust::Sha256;
 use crate::safeguards::Safeguard;
@@ -21,8 +20,6 @@ use crate::{ABSENT_MS_MAX, FIRST_NODE};
 
 pub(super) const NODES_MAX: usize = 1_000;
 
-/// Losses older than this do not count towards quarantine, ms.
-const LOSS_WINDOW_MS: u64 = 3_600_000;
 /// Added to the broker's uid and a node's number to make the node's uid.
 const NODE_UID_STEP: u32 = 1;
 
@@ -95,6 +92,12 @@ impl ClusterState {
     pub(super) fn remove_node(&mut self, entry: &mut Entry<'_>, node: NodeId) -> Applied {
         let name = self.node(node)?.name.clone();
         let owned: Vec<String> = self.owned_by(node).map(|vm| vm.name.to_string()).collect();
+        if !owned.is_empty() && self.scheduling.isolated.contains_key(&node) {
+            return Err(Rejection::NodeInUse {
+                node,
+                reason: text!(IsolatedNodeOwnsVms, vms = owned.join(", "), name),
+            });
+        }
         if !owned.is_empty() {
             return Err(Rejection::NodeInUse {
                 node,
@@ -158,6 +161,8 @@ impl ClusterState {
         self.drains.remove(&node);
         self.scheduling.labels.remove(&node);
         self.scheduling.former_names.remove(&node);
+        self.scheduling.addresses.remove(&node);
+        self.scheduling.isolated.remove(&node);
         self.scheduling.lost_writers.remove(&node);
         self.scheduling.missing_bridges.remove(&node);
         self.scheduling.stopped_by.retain(|_, by| *by != node);
@@ -252,6 +257,7 @@ impl ClusterState {
             self.track_qemu(entry, node, facts)?;
         }
         self.scheduling.lost_writers.remove(&node);
+        self.scheduling.isolated.remove(&node);
         let quarantine = before == Liveness::Quarantined;
         let known = self.node_mut(node)?;
         known.incarnation = incarnation;
@@ -466,148 +472,5 @@ impl ClusterState {
             known.absence = None;
         }
         Ok(Outcome::Nothing)
-    }
-
-    pub(super) fn node_lost(
-        &mut self,
-        entry: &mut Entry<'_>,
-        node: NodeId,
-        incarnation: Incarnation,
-        why: &Why,
-    ) -> Applied {
-        let known = self.node(node)?;
-        if known.incarnation != incarnation {
-            return Err(Rejection::OtherIncarnation { node });
-        }
-        if matches!(known.liveness, Liveness::Lost | Liveness::Quarantined) {
-            return Ok(Outcome::Nothing);
-        }
-        let name = known.name.clone();
-        let owned: Vec<VmId> = self.owned_by(node).map(|vm| vm.id).collect();
-        self.tokens_left(owned.len())?;
-        let losses_max = usize::from(self.settings.losses_max);
-        let at_ms = entry.at_ms;
-        let known = self.node_mut(node)?;
-        known.absence = None;
-        known.losses.push(at_ms);
-        let surplus = known.losses.len().saturating_sub(LOSSES_MAX);
-        known.losses.drain(..surplus);
-        let recent = known
-            .losses
-            .iter()
-            .filter(|&&lost| at_ms.saturating_sub(lost) < LOSS_WINDOW_MS)
-            .count();
-        let quarantine = recent >= losses_max;
-        known.liveness = if quarantine {
-            Liveness::Quarantined
-        } else {
-            Liveness::Lost
-        };
-        let mut objects = vec![Object::Node(node)];
-        objects.extend(owned.iter().map(|&vm| Object::Vm(vm)));
-        self.note(
-            entry,
-            Severity::Error,
-            objects,
-            "node.lost",
-            text!(
-                NodeLostWithVms,
-                name,
-                vms = counted(owned.len(), text!(NounVm))
-            ),
-            Some(why.clone()),
-        );
-        if quarantine {
-            self.note(
-                entry,
-                Severity::Warn,
-                vec![Object::Node(node)],
-                "node.quarantined",
-                text!(NodeQuarantined, name, recent),
-                None,
-            );
-        }
-        self.revoke_vms_of(entry, node, OwnershipCause::NodeLost)?;
-        self.abort_migrations_of(entry, node, &text!(NodeWasLost, name));
-        Ok(Outcome::Nothing)
-    }
-
-    /// Revokes all VMs of a node with new tokens. Their next starts wait for in-flight writes to settle.
-    pub(super) fn revoke_vms_of(
-        &mut self,
-        entry: &mut Entry<'_>,
-        node: NodeId,
-        cause: OwnershipCause,
-    ) -> Result<(), Rejection> {
-        self.retire_lun_keys(entry.index, node, cause == OwnershipCause::NodeRebooted);
-        let owned: Vec<VmId> = self.owned_by(node).map(|vm| vm.id).collect();
-        for &vm in &owned {
-            self.change_owner(entry, vm, None, cause, true)?;
-            if cause == OwnershipCause::NodeLost {
-                self.hold_after_loss(entry, vm, node)?;
-                self.record_lost_writer(vm, node)?;
-            }
-        }
-        self.open_failover(entry, node, cause, &owned);
-        Ok(())
-    }
-
-    /// Blocks automatic restart if the storage cannot fence the lost owner or failover is disabled. `vm start` lifts
-    /// the hold.
-    fn hold_after_loss(
-        &mut self,
-        entry: &mut Entry<'_>,
-        vm: VmId,
-        node: NodeId,
-    ) -> Result<(), Rejection> {
-        let known = self.vm(vm)?;
-        let unfenced = !self.fence_allows_failover(known);
-        let reason = if unfenced && self.level >= STORED_FACTS {
-            text!(HeldUnfenced, vm = known.name, node = self.node_label(node))
-        } else if unfenced {
-            Rejection::NoFence { vm }.to_string()
-        } else if !known.spec.failover {
-            text!(FailoverDisabled).to_owned()
-        } else {
-            return Ok(());
-        };
-        // With failover disabled, only a user restarts the VM, even after the host is confirmed off.
-        let waits = unfenced && known.spec.failover && self.level >= FENCING;
-        let name = known.name.clone();
-        let host = self.nodes.get(&node).map(|host| Unfenced {
-            node,
-            incarnation: host.incarnation,
-        });
-        let known = self.vm_mut(vm)?;
-        known.held = Some(reason.clone());
-        known.unfenced = host.filter(|_| waits);
-        self.note(
-            entry,
-            Severity::Error,
-            vec![Object::Vm(vm)],
-            "vm.held",
-            text!(HeldAfterLoss, name, reason),
-            None,
-        );
-        Ok(())
-    }
-
-    pub(super) fn abort_migrations_of(
-        &mut self,
-        entry: &mut Entry<'_>,
-        node: NodeId,
-        reason: &str,
-    ) {
-        let open: Vec<_> = self
-            .migrations
-            .values()
-            .filter(|migration| {
-                migration.is_open() && (migration.from == node || migration.to == node)
-            })
-            .map(|migration| migration.id)
-            .collect();
-        for migration in open {
-            self.end_migration_aborted(entry, migration, reason);
-        }
     }
 }

@@ -103,6 +103,14 @@ impl ClusterState {
             return bad(text!(ResizeWhileMigrating, name));
         }
         let owner = known.ownership.owner;
+        // A new token would cost the VM its storage lease.
+        if let Some(node) = owner.filter(|it| self.scheduling.isolated.contains_key(it)) {
+            return bad(text!(
+                ResizeWhileIsolated,
+                name,
+                node = self.node_label(node)
+            ));
+        }
         // An earlier resize call may still be in flight.
         if disk.grows_to.is_some() || disk.grown_under == Some(known.ownership.token) {
             // The record must still show that a lost host may write.

@@ -38,7 +38,12 @@ impl ClusterState {
             });
         }
         let name = known.name.clone();
+        self.end_isolation(entry, node, &Why::rule(text!(HostIsOff, says)))?;
         self.end_lost_writers(node);
+        // With several former owners, the administrator vouches for all of them unless one is known to be alive.
+        if !self.scheduling.isolated.values().any(|it| it.is_alive) {
+            (self.scheduling.former_owners).retain(|_, former| former.node != node);
+        }
         self.retire_lun_keys(entry.index, node, true);
         let freed = self.free_unfenced(node, incarnation);
         let mut objects = vec![Object::Node(node)];
@@ -54,6 +59,8 @@ impl ClusterState {
 
     /// Records that no VM which was lost with this node runs there any more.
     pub(super) fn end_lost_writers(&mut self, node: NodeId) {
+        (self.scheduling.former_owners)
+            .retain(|_, former| former.node != node || former.has_others);
         for vm in self
             .scheduling
             .lost_writers

@@ -214,6 +214,7 @@ impl ClusterState {
             true => text!(DisksExportedOn, vm = known.name),
             false => text!(RunsOn, vm = known.name),
         };
+        self.scheduling.former_owners.remove(&vm);
         self.leave_old_disks(vm);
         self.record_running(entry, vm, node);
         self.note(

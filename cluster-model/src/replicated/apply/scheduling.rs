@@ -50,6 +50,25 @@ impl ClusterState {
             SchedulingCommand::Arm { since } => self.arm(entry, *since),
             SchedulingCommand::CloseFailover { index } => self.close_failover(entry, *index),
             SchedulingCommand::HostShutdown { node, step } => self.host_step(entry, *node, *step),
+            SchedulingCommand::SetAddresses { node, addresses } => {
+                self.set_addresses(entry, *node, addresses)
+            }
+            SchedulingCommand::NodeIsolated {
+                node,
+                incarnation,
+                is_alive,
+                keep,
+                why,
+            } => self.node_isolated(entry, (*node, *incarnation), *is_alive, keep, why),
+            SchedulingCommand::UpdateIsolation {
+                node,
+                since,
+                is_alive,
+                release,
+                why,
+            } => self.update_isolation(entry, (*node, *since), *is_alive, release, why),
+            SchedulingCommand::LeaseRevoked { vm, token, .. } => self.lease_revoked(*vm, *token),
+            SchedulingCommand::UpdateAlert { kind, says } => self.update_alert(kind, says),
         }
     }
 

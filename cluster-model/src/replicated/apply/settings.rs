@@ -30,6 +30,7 @@ impl ClusterState {
                 self.lost_ms_longest = self.lost_ms_longest.max(settings.lost_ms);
                 self.lost_ms_since = entry.index;
             }
+            self.scheduling.had_storage_leases |= settings.storage_leases;
             self.settings = settings.clone();
             self.note(
                 entry,

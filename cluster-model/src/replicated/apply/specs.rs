@@ -5,6 +5,7 @@ use crate::ids::{DiskId, LogIndex, Name, Token, VmId};
 use crate::replicated::limits::{self, NVRAM_BYTES, VLANS};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::rules::{placement, qemu};
+use crate::replicated::settings::ISOLATION_DELAY_S_MAX;
 use crate::replicated::state::{
     Boot, Bus, ClusterState, DEVICE_DISK, Definition, Disk, DiskSource, DiskSpec, HardwareRevision,
     ImageKind, Key, Leftover, NicModel, NicSpec, OnIsolation, QemuConfig, Vm, VmSpec, Volume,
@@ -460,6 +461,10 @@ pub(super) fn check_policy(spec: &VmSpec) -> Result<(), Rejection> {
     let policy = &spec.scheduling;
     if !(1..=3_600).contains(&policy.ready_timeout_s) {
         return bad("scheduling.ready_timeout_s", text!(InvalidReadyTimeout));
+    }
+    if policy.isolation_delay_s > Some(ISOLATION_DELAY_S_MAX) {
+        let range = text!(Range, least = 0, most = ISOLATION_DELAY_S_MAX);
+        return bad("scheduling.isolation_delay_s", range);
     }
     if policy.ready_delay_s > policy.ready_timeout_s {
         let timeout_s = policy.ready_timeout_s;

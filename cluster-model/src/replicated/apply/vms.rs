@@ -235,6 +235,18 @@ impl ClusterState {
             });
         }
         let keep_disks = disposal == Disposal::Keep || known.has_unverified_files();
+        // Without the record, only a file's removal or the fence of the trash ends a former owner's storage lease.
+        let is_fenced_anyway = |volume: &crate::Volume| match disposal {
+            Disposal::Trash => volume.fence.stores_tokens() && !self.is_shared(volume.id),
+            Disposal::Delete | Disposal::Keep => !volume.is_device(),
+        };
+        let mut volumes = (known.disks.iter()).filter_map(|disk| self.volumes.get(&disk.volume));
+        if let Some(node) = self.former_node(known)
+            && (keep_disks || !volumes.any(is_fenced_anyway))
+        {
+            let node = self.node_label(node);
+            return bad(text!(FieldVm), text!(FormerOwnerMayRun, name, node));
+        }
         let volumes = known.disks.iter().map(|disk| &disk.volume);
         let devices =
             volumes.filter_map(|volume| self.volumes.get(volume).filter(|it| it.is_device()));
@@ -267,6 +279,7 @@ impl ClusterState {
         self.follow_in_schedules(vm);
         self.scheduling.requested.remove(&vm);
         self.scheduling.stopped_by.remove(&vm);
+        self.scheduling.former_owners.remove(&vm);
         self.remotes.origins.remove(&vm);
         self.remotes.unconfirmed.remove(&vm);
         self.vms.remove(&vm)

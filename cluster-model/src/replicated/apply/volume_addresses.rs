@@ -54,7 +54,9 @@ impl ClusterState {
             disks.any(|disk| disk.volume == volume.id)
                 || self.filled_from(vm).any(|it| it.id == volume.id)
         };
-        if let Some((host, vm)) = self.lost_writers().find(|(_, vm)| uses(vm)) {
+        let former = (self.scheduling.former_owners.keys()).filter_map(|vm| self.vms.get(vm));
+        let former = former.filter_map(|vm| Some((self.former_node(vm)?, vm)));
+        if let Some((host, vm)) = self.lost_writers().chain(former).find(|(_, vm)| uses(vm)) {
             let node = self.node_label(host);
             return refuse(text!(VolumeHasLostWriter, name, vm = vm.name, node));
         }

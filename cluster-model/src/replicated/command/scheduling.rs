@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{LogIndex, NodeId, Token, VmId};
-use crate::replicated::event::{Object, Why};
-use crate::replicated::state::{DrainDeadline, Labels};
+use crate::ids::{Incarnation, LogIndex, NodeId, Token, VmId};
+use crate::replicated::event::{AlertKind, Object, Why};
+use crate::replicated::state::{DrainDeadline, Labels, NodeAddress};
 
 /// A change of the scheduler's records.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -59,6 +59,38 @@ pub enum SchedulingCommand {
     },
     /// A node prepares for the shutdown of its host, or undoes that after the boot.
     HostShutdown { node: NodeId, step: HostStep },
+    /// A node states its cluster addresses, most preferred first.
+    SetAddresses {
+        node: NodeId,
+        addresses: Vec<NodeAddress>,
+    },
+    /// Like [`crate::Command::NodeLost`], for a node that may still run VMs on storage leases.
+    NodeIsolated {
+        node: NodeId,
+        incarnation: Incarnation,
+        /// Whether its heartbeat on shared storage continues.
+        is_alive: bool,
+        /// The VMs that it continues to own.
+        keep: BTreeSet<VmId>,
+        why: Why,
+    },
+    /// Takes VMs from an isolated node, or records a change of its storage heartbeat.
+    UpdateIsolation {
+        node: NodeId,
+        /// The entry that began the isolation. The command has no effect on a later one.
+        since: LogIndex,
+        is_alive: bool,
+        release: BTreeSet<VmId>,
+        why: Why,
+    },
+    /// A node has ended the storage lease that a VM's former owner held under `token`.
+    LeaseRevoked {
+        vm: VmId,
+        node: NodeId,
+        token: Token,
+    },
+    /// Replaces the text of an active alert, without an event.
+    UpdateAlert { kind: AlertKind, says: String },
 }
 
 /// A change that a node may make without a user's token. A step whose condition does not hold changes nothing.
@@ -84,12 +116,16 @@ impl SchedulingCommand {
             SchedulingCommand::SetLabels { node, .. }
             | SchedulingCommand::MissingBridges { node, .. }
             | SchedulingCommand::HostShutdown { node, .. }
+            | SchedulingCommand::SetAddresses { node, .. }
+            | SchedulingCommand::NodeIsolated { node, .. }
+            | SchedulingCommand::UpdateIsolation { node, .. }
             | SchedulingCommand::ReleaseQuarantine { node } => Some(Object::Node(*node)),
-            SchedulingCommand::Restart { vm, .. } | SchedulingCommand::Admit { vm } => {
-                Some(Object::Vm(*vm))
-            }
+            SchedulingCommand::Restart { vm, .. }
+            | SchedulingCommand::LeaseRevoked { vm, .. }
+            | SchedulingCommand::Admit { vm } => Some(Object::Vm(*vm)),
             SchedulingCommand::Disarm { .. }
             | SchedulingCommand::Arm { .. }
+            | SchedulingCommand::UpdateAlert { .. }
             | SchedulingCommand::CloseFailover { .. } => None,
         }
     }

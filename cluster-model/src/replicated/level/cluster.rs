@@ -5,13 +5,13 @@ use crate::feature_levels::*;
 use crate::ids::NodeRole;
 use crate::replicated::event::{AlertKind, Object, Severity, Why};
 use crate::replicated::settings::{
-    ADMISSION_NODES, AdmissionPolicy, BALANCE_HOLD_S, BalanceLevel, HotGuest, QUARANTINE_S,
-    STARTS_MAX, Settings, Transport,
+    ADMISSION_NODES, AdmissionPolicy, BALANCE_HOLD_S, BalanceLevel, HotGuest, IsolationResponse,
+    QUARANTINE_S, STARTS_MAX, Settings, Transport,
 };
 use crate::replicated::state::recovery::RecoveryNode;
 use crate::replicated::state::{
-    Absence, GeneralRule, Liveness, MaintenanceState, MigrationSupport, Network, Node, NodeFacts,
-    Rule, RuleEffect,
+    Absence, GeneralRule, Liveness, MaintenanceState, MigrationSupport, Network, Node, NodeAddress,
+    NodeFacts, Rule, RuleEffect,
 };
 use crate::replicated::trust::{Authority, Issuing, Role, Root, TrustedCluster};
 
@@ -37,6 +37,12 @@ levels! {
         cpu_baseline_amd = CPU_BASELINES,
         allow_emulation = QEMU_CHANGES,
         trash_retention_s = TRASH,
+        storage_leases = STORAGE_LEASES,
+        isolation_response = STORAGE_LEASES,
+        isolation_delay_s = STORAGE_LEASES,
+        cluster_networks = CLUSTER_NETWORKS,
+        cluster_fallbacks = CLUSTER_NETWORKS,
+        uplink_wait_s = PROTECTED_NETWORKS,
         hot_guest = HOT_GUESTS,
         migration_transport = TRANSPORTS,
         migration_bandwidth_mib_s = TRANSPORTS,
@@ -73,6 +79,8 @@ levels! {
         VmBackupOverdue(name) = OPERATIONS,
         FailoverCapacity = SCHEDULER,
         RuleViolated(name) = SCHEDULER,
+        LinksDown = CLUSTER_NETWORKS,
+        UplinkDown(node) = PROTECTED_NETWORKS,
     }
     struct RecoveryNode = FIRST { name, address, key, issuing }
     enum Object {
@@ -97,6 +105,8 @@ levels! {
         Stop = HOT_GUESTS,
         PostCopy = HOT_GUESTS,
     }
+    enum IsolationResponse { Keep = STORAGE_LEASES, Restart = STORAGE_LEASES }
+    struct NodeAddress = CLUSTER_NETWORKS { network, address }
     enum BalanceLevel { Low = FIRST, Medium = FIRST, High = FIRST }
     enum AdmissionPolicy { Off = SCHEDULER, Warn = SCHEDULER, Enforce = SCHEDULER }
     struct GeneralRule = SCHEDULER { effect, soft, vms, tags, nodes, labels }

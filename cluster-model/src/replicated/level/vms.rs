@@ -98,6 +98,8 @@ levels! {
     enum CpuModel { Common = CPU_FEATURES, Host = CPU_FEATURES }
     struct SchedulingPolicy = SCHEDULER {
         drain, auto_migrate, preemptible, start_order, ready, ready_delay_s, ready_timeout_s,
+        isolation_response = STORAGE_LEASES,
+        isolation_delay_s = STORAGE_LEASES,
     }
     enum DiskSource { Blank = FIRST, Image(text) = FIRST, Existing = FIRST }
     enum Bus { Virtio = DISK_BOOTS, Scsi = DISK_BOOTS, Sata = DISK_BOOTS, Nvram = DISK_BOOTS }

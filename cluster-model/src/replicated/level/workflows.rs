@@ -41,6 +41,11 @@ levels! {
         Arm { since } = SCHEDULER,
         CloseFailover { index } = SCHEDULER,
         HostShutdown { node, step } = LEARNER_SHUTDOWN,
+        SetAddresses { node, addresses } = CLUSTER_NETWORKS,
+        NodeIsolated { node, incarnation, is_alive, keep, why } = STORAGE_LEASES,
+        UpdateIsolation { node, since, is_alive, release, why } = STORAGE_LEASES,
+        LeaseRevoked { vm, node, token } = STORAGE_LEASES,
+        UpdateAlert { kind, says } = ALERT_UPDATES,
     }
     enum HostStep {
         Drain = LEARNER_SHUTDOWN,

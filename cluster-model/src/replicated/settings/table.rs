@@ -5,7 +5,7 @@
 //! because `apply` enforces it when it replays a log.
 
 use super::description::{Allowed, Group, Setting};
-use super::{SETTLE_MS_MAX, SETTLE_MS_MIN, validation};
+use super::{ISOLATION_DELAY_S_MAX, SETTLE_MS_MAX, SETTLE_MS_MIN, validation};
 use crate::text::text;
 
 /// Expands each `field in Group(position) { … }` to a [`Setting`] with those fields.
@@ -28,9 +28,10 @@ pub const SETTINGS: &[Setting] = settings! {
         hint: "How often a node renews its lease.",
     }
     freeze_ms in FailureDetection(2) {
-        meaning: "How long after its last successful lease renewal a node pauses its VMs.",
-        details: "A lower value allows faster failover, but pauses VMs during shorter network stalls. `cluster \
-                  init --fast` lowers this setting, `heartbeat_ms` and `lost_ms`.",
+        meaning: "How long after its last successful lease renewal a node pauses the VMs that have no storage lease.",
+        details: "A lower value allows faster failover, but pauses those VMs during shorter network stalls. `cluster \
+                  init --fast` lowers this setting, `heartbeat_ms` and `lost_ms`. A cluster created by an earlier \
+                  release keeps its values.",
         allowed: Allowed::Described("3 × `heartbeat_ms` to 600000"),
         check: validation::freeze_ms,
         unit: Some("ms"),
@@ -46,6 +47,58 @@ pub const SETTINGS: &[Setting] = settings! {
         unit: Some("ms"),
         title: "Declare a node lost after",
         hint: "At least 20% and 500 ms longer than the pause.",
+    }
+    storage_leases in FailureDetection(4) {
+        meaning: "Whether VMs on fenced storage keep running without a quorum.",
+        details: "A VM then runs for as long as its storage accepts its fencing token. In a cluster created by an \
+                  earlier release, it is off until you set it.",
+        allowed: Allowed::Boolean,
+        title: "Storage leases",
+        hint: "VMs on fenced storage keep running without a quorum.",
+    }
+    isolation_response in FailureDetection(5) {
+        meaning: "What happens to the VMs of a node that is cut off from the cluster, but alive on shared storage.",
+        details: "`keep` leaves them running. `restart` restarts them on other nodes after `isolation_delay_s`. A \
+                  VM's own setting overrides it. It applies only with `storage_leases`.",
+        allowed: Allowed::OneOf(&["keep", "restart"]),
+        title: "VMs of an isolated node",
+        hint: "Leave them running, or restart them on other nodes.",
+    }
+    isolation_delay_s in FailureDetection(6) {
+        meaning: "How long a node must be isolated before its VMs are restarted, if the response is `restart`.",
+        allowed: Allowed::Range(0, ISOLATION_DELAY_S_MAX as u64),
+        unit: Some("s"),
+        zero: Some("At once"),
+        title: "Restart them after",
+        hint: "Only if they are restarted.",
+    }
+    cluster_networks in FailureDetection(7) {
+        meaning: "The subnets that carry cluster traffic, most preferred first.",
+        details: "A node's own `advertise` address follows them, unless it is in one of them. Each node uses at \
+                  most four addresses.",
+        allowed: Allowed::Described(
+            "up to 4 comma-separated subnets, such as `10.0.1.0/24,10.0.2.0/24`, or empty",
+        ),
+        check: validation::cluster_networks,
+        zero: Some("Each node's own address"),
+        title: "Cluster networks",
+        hint: "Comma-separated subnets, most preferred first.",
+    }
+    cluster_fallbacks in FailureDetection(8) {
+        meaning: "Whether the migration and storage networks carry cluster traffic when the others fail.",
+        details: "In a cluster created by an earlier release, it is off until you set it.",
+        allowed: Allowed::Boolean,
+        title: "Fallback networks",
+        hint: "Use the migration and storage networks when the others fail.",
+    }
+    uplink_wait_s in FailureDetection(9) {
+        meaning: "How long the uplink of a VM's bridge must be down before the VM migrates to a node where it is up.",
+        details: "With 0, VMs stay. In a cluster created by an earlier release, it is 0 until you set it.",
+        allowed: Allowed::Range(0, 86_400),
+        unit: Some("s"),
+        zero: Some("Never"),
+        title: "Leave a failed uplink after",
+        hint: "VMs migrate to a node whose uplink is up.",
     }
     migrations_out_max in Migration(7) {
         meaning: "The maximum number of concurrent migrations from one node.",

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::{Allowed, MARGIN_MS_MIN, SETTINGS, Setting, Settings, SettingsError};
+use super::{ADDRESSES_MAX, Allowed, MARGIN_MS_MIN, SETTINGS, Setting, Settings, SettingsError};
 use crate::ids::Name;
 use crate::replicated::migration_networks::Networks;
 use crate::text::text;
@@ -91,6 +91,18 @@ pub(super) fn backup_volume(settings: &Settings) -> Option<String> {
 
 pub(super) fn migration_networks(settings: &Settings) -> Option<String> {
     let wrong = settings.migration_networks.parse::<Networks>().err()?;
+    Some(text!(NetworksOrEmpty, wrong))
+}
+
+pub(super) fn cluster_networks(settings: &Settings) -> Option<String> {
+    let wrong = match settings.cluster_networks.parse::<Networks>() {
+        Ok(networks) if networks.subnets().len() <= ADDRESSES_MAX => return None,
+        Ok(networks) => {
+            let count = networks.subnets().len();
+            text!(TooManyNetworks, count, networks_max = ADDRESSES_MAX)
+        }
+        Err(wrong) => wrong.to_string(),
+    };
     Some(text!(NetworksOrEmpty, wrong))
 }
 

@@ -4,9 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::addresses::NodeAddress;
+use super::isolation::{FormerOwner, Isolation};
 use super::qemu_config::is_default;
 use super::rules::Labels;
 use crate::ids::{LogIndex, Name, NodeId, VmId};
+use crate::replicated::settings::IsolationResponse;
 
 /// The label that names a node's fault domain, such as its rack. A node without it is a domain of its own.
 pub const FAULT_DOMAIN: &str = "fault-domain";
@@ -41,6 +44,18 @@ pub struct Scheduling {
     /// The VMs that a node stopped for the shutdown of its host, and may start again.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub stopped_by: BTreeMap<VmId, NodeId>,
+    /// The cluster addresses of each node that has stated any, most preferred first.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub addresses: BTreeMap<NodeId, Vec<NodeAddress>>,
+    /// The lost nodes that are alive on shared storage, or still own VMs.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub isolated: BTreeMap<NodeId, Isolation>,
+    /// The VMs whose former owner may still run them on a storage lease, because nobody has claimed their disks.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub former_owners: BTreeMap<VmId, FormerOwner>,
+    /// Whether storage leases have ever been on. It stays set, because a node that is cut off misses a later change.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub had_storage_leases: bool,
 }
 
 impl Scheduling {
@@ -154,6 +169,12 @@ pub struct SchedulingPolicy {
     pub ready_delay_s: u32,
     /// The longest that later VMs wait for it, counted from its placement.
     pub ready_timeout_s: u32,
+    /// Overrides the cluster setting of the same name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub isolation_response: Option<IsolationResponse>,
+    /// Overrides the cluster setting of the same name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub isolation_delay_s: Option<u32>,
 }
 
 impl Default for SchedulingPolicy {
@@ -166,6 +187,8 @@ impl Default for SchedulingPolicy {
             ready: Readiness::Running,
             ready_delay_s: 0,
             ready_timeout_s: 120,
+            isolation_response: None,
+            isolation_delay_s: None,
         }
     }
 }

@@ -4,13 +4,13 @@ messages! {
     // rules/quorum.rs
     OnlyVoter "is the only voter; add another node first: clusterctl node add"
     NeededForQuorum(down)
-        "is needed for quorum while {down} is down, and without quorum all VMs freeze; bring {down} back, or remove it first"
+        "is needed for quorum while {down} is down, and without quorum nothing fails over, and VMs without a storage lease freeze; bring {down} back, or remove it first"
     And " and "
-    KeepOnlyVoterOn(name) "keep {name} powered on: it is the only voter, and without quorum all VMs freeze"
+    KeepOnlyVoterOn(name) "keep {name} powered on: it is the only voter, and without quorum nothing fails over, and VMs without a storage lease freeze"
     KeepVoterOn(name, down)
-        "keep {name} powered on while {down} is down: its vote is needed, and without quorum all VMs freeze"
+        "keep {name} powered on while {down} is down: its vote is needed, and without quorum nothing fails over, and VMs without a storage lease freeze"
     KeepOtherVoterOn(drained)
-        "power it off only while {drained} stays on: with both off the cluster loses quorum and all VMs freeze"
+        "power it off only while {drained} stays on: with both off the cluster loses quorum, and VMs without a storage lease freeze"
 
     // migration_networks.rs
     InvalidCidr(word) "`{word}` is not a network; use CIDR notation, such as 10.0.1.0/24 or fd00:1::/64"
@@ -52,6 +52,20 @@ messages! {
     LimitAbsence "announced absence (ms)"
     NodeNotUp "it is not up"
     NodeAbsent(name, duration_ms) "clusterd on {name} is stopping for up to {duration_ms} ms; its VMs keep running"
+
+    // apply/addresses.rs
+    InvalidAddresses(most) "use at most {most} IP addresses with ports, including the node's own address"
+    AddressesSet(name, addresses) "the cluster addresses of {name} are {addresses}"
+
+    // apply/losses.rs
+    NodeIsolated(name, vms) "{name} is isolated: it is silent on the cluster networks, but alive on shared storage, and keeps {vms}"
+    NodeLostUnobserved(name, vms) "{name} is lost, but keeps {vms} until the other nodes can read their storage"
+    ResizeWhileIsolated(name, node) "{name} is on {node}, which is cut off from the cluster; reconnect that node first"
+    VmTakenFrom(vm, node) "{vm} no longer belongs to {node}"
+    IsolatedNodeOwnsVms(vms, name)
+        "may still run {vms}; reconnect it, or power its host off and run: clusterctl node confirm-off {name}"
+    FormerOwnerMayRun(name, node)
+        "{node} may still run {name} until another node has fenced its disks, which takes a few seconds if their storage is reachable; otherwise, power off the host of {node}, then run: clusterctl node confirm-off {node}"
     NodeLostWithVms(name, vms) "{name} is lost with {vms}"
     NodeQuarantined(name, recent)
         "{name} was lost {recent} times within an hour and is quarantined; to release it: clusterctl node uncordon {name}"

@@ -231,7 +231,7 @@ impl AdminService {
                 reply.summary = format!(
                     "{} is {} with {}",
                     node.name,
-                    views::node_state(node, false),
+                    views::state_in(&state, node, false),
                     counted(state.owned_by(id).count(), "VM")
                 );
                 if let Some(drain) = state.drains.get(&id) {

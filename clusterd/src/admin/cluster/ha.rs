@@ -2,10 +2,11 @@
 
 use cluster_model::replicated::limits::MEMORY_MIB;
 use cluster_model::scheduling::description::Description;
-use cluster_model::{Command, Liveness, Node, SchedulingCommand};
+use cluster_model::{ClusterState, Command, Liveness, Node, OnIsolation, SchedulingCommand, Vm};
 use proto::admin::{
     CapacityReply, CapacityRequest, Done, HaArmRequest, HaDisarmRequest, HaSimulateReply,
-    HaSimulateRequest, HaStatusReply, HaStatusRequest, PlanExportReply, PlanExportRequest,
+    HaSimulateRequest, HaStatusReply, HaStatusRequest, PausingVm, PlanExportReply,
+    PlanExportRequest,
 };
 use proto::plans;
 use tonic::{Code, Status};
@@ -13,6 +14,25 @@ use tonic::{Code, Status};
 use crate::admin::error::{invalid, status};
 use crate::admin::principal::Principal;
 use crate::admin::service::{AdminService, parse_change};
+use crate::admin::soft_state::SoftState;
+
+/// Lists the running VMs that have no storage lease although the cluster uses them.
+fn pausing(state: &ClusterState, soft: &SoftState) -> Vec<PausingVm> {
+    let pausing = |vm: &Vm| {
+        let monitor = soft.monitor(vm.ownership.owner?, vm.id);
+        let is_old = monitor.is_some_and(|it| it.storage_lease.is_none());
+        let too_old =
+            || is_old.then(|| "its monitor is too old; migrate or restart the VM".to_owned());
+        Some(PausingVm {
+            vm: vm.name.to_string(),
+            reason: state.storage_lease_obstacle(vm).or_else(too_old)?,
+        })
+    };
+    let vms = (state.vms.values()).filter(|_| state.settings.storage_leases);
+    (vms.filter(|vm| vm.spec.on_isolation == OnIsolation::Freeze))
+        .filter_map(pausing)
+        .collect()
+}
 
 impl AdminService {
     pub(in crate::admin) async fn ha_status(
@@ -20,7 +40,7 @@ impl AdminService {
         _: &Principal,
         _: HaStatusRequest,
     ) -> Result<HaStatusReply, Status> {
-        let soft = self.backend.soft_of(&[]).await;
+        let soft = self.backend.soft().await;
         self.plan(move |state| {
             let is_pending = |node: &&Node| match &state.scheduling.disarmed {
                 Some(disarmed) => {
@@ -38,6 +58,7 @@ impl AdminService {
                     .filter(is_pending)
                     .map(|node| node.name.to_string())
                     .collect(),
+                pausing: pausing(state, &soft),
                 ..plans::ha_status(state, &soft.observed())
             }
         })

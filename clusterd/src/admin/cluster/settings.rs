@@ -95,6 +95,14 @@ fn reply(settings: &Settings) -> Result<SettingsReply, Status> {
     settings.cpu_baseline_amd = Some(stored.cpu_baseline_amd.to_string());
     settings.allow_emulation = Some(stored.allow_emulation);
     settings.trash_retention_s = Some(stored.trash_retention_s);
+    settings.storage_leases = Some(stored.storage_leases);
+    settings
+        .isolation_response
+        .get_or_insert_with(|| "keep".into());
+    settings.isolation_delay_s = Some(stored.isolation_delay_s);
+    settings.cluster_networks.get_or_insert_default();
+    settings.cluster_fallbacks = Some(stored.cluster_fallbacks);
+    settings.uplink_wait_s = Some(stored.uplink_wait_s);
     Ok(SettingsReply {
         settings: Some(settings),
     })

@@ -18,7 +18,7 @@ impl AdminService {
             version: node.facts.version.clone(),
             oldest: node.facts.levels.oldest,
             newest: node.facts.levels.newest,
-            state: views::node_state(node, is_suspect(node.id)).into(),
+            state: views::state_in(&state, node, is_suspect(node.id)).into(),
         });
         Ok(UpgradeStatusReply {
             level: state.level,

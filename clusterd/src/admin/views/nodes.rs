@@ -1,7 +1,8 @@
 //! Builds the views of nodes.
 
+use cluster_model::cluster::links::LinkStatus;
 use cluster_model::{ClusterState, Liveness, MaintenanceState, Node, NodeId};
-use proto::admin::{NodeState, NodeView};
+use proto::admin::{LinkView, NodeState, NodeView};
 
 use crate::admin::soft_state::{NodeSoftState, SoftState};
 use crate::admin::vm::spec;
@@ -37,7 +38,8 @@ pub fn node(
         name: node.name.to_string(),
         address: node.address.clone(),
         role: node.role.as_str().into(),
-        state: node_state(node, suspect).into(),
+        state: state_in(state, node, suspect).into(),
+        links: Vec::new(),
         leader: leader == Some(node.id),
         vms: u32::try_from(state.owned_by(node.id).count()).unwrap_or(u32::MAX),
         cpus: node.facts.cpus,
@@ -65,6 +67,23 @@ pub fn node(
             .served_by(node.id)
             .map(|vm| vm.name.to_string())
             .collect(),
+    }
+}
+
+/// Like [`node_state`], and tells an isolated node from a lost one.
+pub(in crate::admin) fn state_in(state: &ClusterState, node: &Node, suspect: bool) -> NodeState {
+    match state.is_isolated(node.id) {
+        true => NodeState::Isolated,
+        false => node_state(node, suspect),
+    }
+}
+
+pub(in crate::admin) fn link(status: LinkStatus) -> LinkView {
+    LinkView {
+        network: status.address.network,
+        address: status.address.address,
+        state: status.state.as_str().into(),
+        active: status.is_active,
     }
 }
 

@@ -145,6 +145,11 @@ pub fn leases(state: &ClusterState, soft: &SoftState, vm: &Vm) -> Vec<LeaseView>
     let left = owner
         .and_then(|owner| soft.nodes.get(&owner))
         .and_then(|node| node.lease_left_ms);
+    let has_storage_lease = owner.is_some_and(|owner| {
+        let runs =
+            |it: &MonitorStatus| it.phase() == Phase::Running && it.storage_lease == Some(true);
+        state.is_isolated(owner) || soft.monitor(owner, vm.id).is_some_and(runs)
+    });
     vm.disks
         .iter()
         .map(|disk| LeaseView {
@@ -155,7 +160,7 @@ pub fn leases(state: &ClusterState, soft: &SoftState, vm: &Vm) -> Vec<LeaseView>
             token: vm.ownership.token.0,
             state: match (owner, left) {
                 (None, _) => LeaseState::Unowned,
-                (Some(_), Some(..=0)) => LeaseState::Frozen,
+                (Some(_), Some(..=0)) if !has_storage_lease => LeaseState::Frozen,
                 (Some(_), _) => LeaseState::Held,
             }
             .into(),
@@ -197,7 +202,21 @@ pub(in crate::admin) fn single_vm(state: &ClusterState, soft: &SoftState, known:
     view.warnings.extend(machine_type_warning(state, known));
     view.warnings.extend(state.stranded_advice(known));
     view.warnings.extend(known.revert_advice());
+    view.warnings.extend(isolation_warning(state, known));
     view
+}
+
+fn isolation_warning(state: &ClusterState, vm: &Vm) -> Option<String> {
+    let owner = (vm.ownership.owner).filter(|it| state.scheduling.isolated.contains_key(it))?;
+    let (node, name) = (state.node_label(owner), &vm.name);
+    Some(match state.is_isolated(owner) {
+        true => format!(
+            "{node} is isolated, and cannot follow requests until it is reconnected; to restart the VM elsewhere: clusterctl vm stop {name} --force, then clusterctl vm start {name}"
+        ),
+        false => format!(
+            "{node} is lost, and keeps the VM until another node can read its storage; if that host is off: clusterctl node confirm-off {node}"
+        ),
+    })
 }
 
 fn monitor_warnings(vm: &Vm, monitor: &MonitorStatus) -> Vec<String> {
@@ -244,10 +263,14 @@ fn vm_state(state: &ClusterState, vm: &Vm, monitor: Option<&MonitorStatus>) -> V
     if vm.desired == Desired::Stopped {
         return VmState::Stopping;
     }
-    let alive = state
-        .nodes
-        .get(&owner)
-        .is_some_and(|node| node.liveness == Liveness::Up);
+    // The node's last report predates its isolation.
+    let is_cut_off = state.scheduling.isolated.contains_key(&owner);
+    if is_cut_off && !state.is_isolated(owner) {
+        return VmState::Lost;
+    }
+    let monitor = monitor.filter(|_| !is_cut_off);
+    let alive =
+        is_cut_off || (state.nodes.get(&owner)).is_some_and(|node| node.liveness == Liveness::Up);
     match monitor.map(MonitorStatus::phase) {
         Some(Phase::Frozen) => VmState::Frozen,
         Some(Phase::Refused) => VmState::Refused,

@@ -49,6 +49,8 @@ mod tests {
             ready: Some("agent".into()),
             ready_delay_s: Some(3),
             ready_timeout_s: Some(4),
+            isolation_response: Some("keep".into()),
+            isolation_delay_s: Some(0),
         };
         assert_eq!(
             of(&parse(Some(written.clone())).unwrap()),

@@ -148,6 +148,19 @@ impl Monitor {
         .map(drop)
     }
 
+    /// Sets whether the VM may run on a storage lease.
+    pub(crate) async fn allow_storage_lease(&self, allowed: bool) -> Result<(), MonitorError> {
+        let nonce = self.nonce();
+        let request = wire::AllowStorageLeaseRequest { nonce, allowed };
+        self.call(
+            "set its storage lease",
+            CALL_TIMEOUT,
+            |mut client| async move { client.allow_storage_lease(request).await },
+        )
+        .await
+        .map(drop)
+    }
+
     /// Shortens the lease deadline if it is later. The monitor then rejects earlier sessions.
     pub async fn shorten_lease(
         &self,

@@ -135,6 +135,20 @@ impl Peer for LogPeer {
         Err(Status::unimplemented("this peer has only a log"))
     }
 
+    async fn ping(
+        &self,
+        _: Request<proto::peer::PingRequest>,
+    ) -> Result<Response<proto::peer::PingReply>, Status> {
+        Err(Status::unimplemented("this peer has only a log"))
+    }
+
+    async fn storage_heartbeat(
+        &self,
+        _: Request<proto::peer::StorageHeartbeatRequest>,
+    ) -> Result<Response<proto::peer::StorageHeartbeatReply>, Status> {
+        Err(Status::unimplemented("this peer has only a log"))
+    }
+
     async fn announce(
         &self,
         _: Request<AnnounceRequest>,

@@ -33,8 +33,9 @@ async fn check_node(
     connection: &mut Connection,
     node: &NodeView,
 ) -> Result<Vec<Finding>, CliError> {
-    if node.state() == NodeState::Lost {
-        return Ok(vec![Finding::failed("node", "the node is lost", NODE_FIX)]);
+    if matches!(node.state(), NodeState::Lost | NodeState::Isolated) {
+        let problem = format!("the node is {}", node.state());
+        return Ok(vec![Finding::failed("node", problem, NODE_FIX)]);
     }
     let request = NodeCheckRequest {
         node: node.name.clone(),

@@ -532,6 +532,29 @@ pub(crate) fn every_command(node: NodeId, vm: VmId, migration: MigrationId) -> V
             node,
             bridges: BTreeSet::new(),
         }),
+        Command::Scheduling(SchedulingCommand::SetAddresses {
+            node,
+            addresses: Vec::new(),
+        }),
+        Command::Scheduling(SchedulingCommand::NodeIsolated {
+            node,
+            incarnation: crate::Incarnation(1),
+            is_alive: true,
+            keep: BTreeSet::new(),
+            why: crate::Why::rule("test"),
+        }),
+        Command::Scheduling(SchedulingCommand::UpdateIsolation {
+            node,
+            since: crate::LogIndex(1),
+            is_alive: false,
+            release: [vm].into(),
+            why: crate::Why::rule("test"),
+        }),
+        Command::Scheduling(SchedulingCommand::LeaseRevoked { vm, node, token }),
+        Command::Scheduling(SchedulingCommand::UpdateAlert {
+            kind: crate::AlertKind::LinksDown,
+            says: String::new(),
+        }),
         Command::Scheduling(SchedulingCommand::Restart {
             vm,
             expects: token,

@@ -58,8 +58,9 @@ impl ClusterState {
             }
             Task::MoveDisks { vm, to } => {
                 let known = self.vm(*vm)?;
-                let is_stopped =
-                    known.desired == Desired::Stopped && known.ownership.owner.is_none();
+                let is_stopped = known.desired == Desired::Stopped
+                    && known.ownership.owner.is_none()
+                    && self.former_owner(known).is_none();
                 if !is_stopped || operation.source != Some(SourceFiles::of(known)) {
                     return Ok(false);
                 }

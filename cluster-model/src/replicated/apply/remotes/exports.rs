@@ -57,7 +57,7 @@ impl ClusterState {
         if vm.exported {
             return Err(Rejection::Exported { vm: vm.id });
         }
-        if vm.unfenced.is_some() || vm.unheard.is_some() {
+        if vm.unfenced.is_some() || vm.unheard.is_some() || self.former_node(vm).is_some() {
             let why = self.disk_doubt(vm).or_else(|| self.record_doubt(vm));
             return refuse(why.unwrap_or_else(|| text!(ExportUnverifiedDisks, name)));
         }

@@ -1,0 +1,80 @@
+//! Stops VMs that a former owner may still run on a storage lease, if no next owner claims their disks.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use cluster_model::ownership::storage_lease::is_turn_to_revoke;
+use cluster_model::{Command, NodeId, SchedulingCommand, Token, VmId};
+use tokio::time::sleep;
+
+use super::storage::Calls;
+use crate::host::broker::{Broker, BrokerError};
+use crate::log::{CommandError, Log};
+use crate::raft::ReadError;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
+
+#[derive(Debug, thiserror::Error)]
+enum RevokeError {
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    #[error(transparent)]
+    Broker(#[from] BrokerError),
+    #[error(transparent)]
+    Command(#[from] CommandError),
+}
+
+/// Runs until the task is dropped.
+pub(crate) async fn run(me: NodeId, log: Log, broker: Broker) {
+    let mut seen: BTreeMap<(VmId, Token), Instant> = BTreeMap::new();
+    let mut calls = Calls::new();
+    loop {
+        sleep(POLL_INTERVAL).await;
+        let (state, mut known) = (log.state(), std::mem::take(&mut seen));
+        for (id, former) in &state.scheduling.former_owners {
+            let key = (*id, former.token);
+            let since = *seen
+                .entry(key)
+                .or_insert(known.remove(&key).unwrap_or_else(Instant::now));
+            let waited_ms = since.elapsed().as_millis() as u64;
+            if (state.vms.get(id)).is_some_and(|vm| is_turn_to_revoke(&state, vm, me, waited_ms)) {
+                let (log, broker, vm) = (log.clone(), broker.clone(), *id);
+                calls.start(vm, async move {
+                    if let Err(error) = revoke(me, &log, &broker, vm).await {
+                        tracing::info!(%vm, %error, "cannot revoke a former owner's storage lease yet");
+                        sleep(RETRY_PAUSE).await;
+                    }
+                });
+            }
+        }
+    }
+}
+
+async fn revoke(me: NodeId, log: &Log, broker: &Broker, id: VmId) -> Result<(), RevokeError> {
+    // This replica may lag, and a claim would disturb a next owner.
+    log.raft.read_index().await?;
+    let state = log.state();
+    let Some((vm, former)) =
+        (state.vms.get(&id)).and_then(|vm| Some((vm, state.former_owner(vm)?)))
+    else {
+        return Ok(());
+    };
+    // A newer token on any file has ended the lease already, and may be another cluster's.
+    let newest = broker.look_at_disks(&state, vm).await?;
+    if newest.is_some_and(|newest| newest <= former.token) {
+        // Nothing runs under the token of a VM without an owner, so this claim may be repeated.
+        let disks = vm.disks.iter().filter(|disk| disk.made).collect();
+        broker
+            .claim_files(&state, id, disks, vm.ownership.token)
+            .await?;
+    }
+    sleep(Duration::from_millis(state.settle_to_start(vm, 0).ms)).await;
+    let revoked = SchedulingCommand::LeaseRevoked {
+        vm: id,
+        node: me,
+        token: former.token,
+    };
+    log.propose_own(Command::Scheduling(revoked)).await?;
+    Ok(())
+}

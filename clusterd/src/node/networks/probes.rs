@@ -1,0 +1,57 @@
+//! Probes each link to the peers with a small request on a connection of its own.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use cluster_model::replicated::state::NodeAddress;
+use proto::peer::PingRequest;
+use proto::peer::peer_client::PeerClient;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use crate::net::{Dialer, PeerLinks};
+
+/// After this time a probe gets a new connection, because TCP retransmits ever more slowly on the old one.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub(super) struct Probes {
+    dialer: Dialer,
+    /// By the peer's own address.
+    running: BTreeMap<String, (PeerLinks, JoinSet<()>)>,
+}
+
+impl Probes {
+    pub(super) fn new(dialer: Dialer) -> Probes {
+        Probes {
+            dialer,
+            running: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn set(&mut self, peers: &BTreeMap<String, PeerLinks>) {
+        (self.running).retain(|address, (known, _)| peers.get(address) == Some(known));
+        for (address, peer) in peers {
+            let Some(interval_ms) = peer.interval_ms else {
+                continue;
+            };
+            self.running.entry(address.clone()).or_insert_with(|| {
+                let interval = Duration::from_millis(interval_ms.into());
+                let probes = (peer.links.iter()).map(|link| {
+                    probe(self.dialer.clone(), address.clone(), link.clone(), interval)
+                });
+                (peer.clone(), probes.collect())
+            });
+        }
+    }
+}
+
+async fn probe(dialer: Dialer, address: String, link: NodeAddress, interval: Duration) {
+    while let Ok(channel) = dialer.over_link(&address, &link) {
+        let mut client = PeerClient::new(channel);
+        while let Ok(Ok(_)) = timeout(PROBE_TIMEOUT, client.ping(PingRequest::default())).await {
+            dialer.link_replied(&address, &link);
+            sleep(interval).await;
+        }
+        sleep(interval).await;
+    }
+}
