@@ -5,14 +5,15 @@
 //! | What a VM needs | [`requirements`], [`cpu`], [`qemu`], [`memory`], [`rules`] |
 //! | What the cluster has | [`observed`], [`demand`], [`fleet`] |
 //! | Planning | [`placement`] checks and ranks nodes for one VM; `search` packs many; `planner` adds priorities and makes room; `reserve` tracks failure tolerance |
-//! | Uses | [`failover`], [`admission`], [`capacity`], [`drain`], [`failback`], `repair`, [`balance`] |
-//! | Control | [`controller`], [`backoff`], [`decision`] |
+//! | Uses | [`failover`], [`admission`], [`capacity`], [`drain`], [`failback`], `repair`, `uplinks`, [`balance`] |
+//! | Control | [`controller`], [`backoff`], `damper`, [`decision`] |
 
 pub mod admission;
 pub mod backoff;
 pub mod balance;
 pub mod capacity;
 pub mod controller;
+pub(crate) mod damper;
 pub mod decision;
 pub mod demand;
 pub mod description;
@@ -32,6 +33,7 @@ pub mod rules;
 mod search;
 #[cfg(test)]
 mod tests;
+pub(crate) mod uplinks;
 
 // `apply` depends on these modules, so they cannot change without a level.
 pub use crate::replicated::cpu;

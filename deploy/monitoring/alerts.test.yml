@@ -53,7 +53,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: baton }
             exp_annotations:
-              summary: One more voter failure would pause all VMs
+              summary: One more voter failure would lose the quorum
               runbook_url: file:///usr/share/doc/baton/docs/runbooks.md#batonquorumatrisk
       - { alertname: BatonQuorumAtRisk, eval_time: 25m }
 
@@ -73,6 +73,51 @@ tests:
               summary: Node n2 is lost
               runbook_url: file:///usr/share/doc/baton/docs/runbooks.md#batonnodelost
       - { alertname: BatonNodeLost, eval_time: 9m }
+
+  - name: BatonNodeIsolated
+    interval: 1m
+    input_series:
+      - { series: 'clusterd_alerts{job="baton",instance="a",kind="node-isolated"}', values: 0x2 1x9 0x9 }
+    alert_rule_test:
+      - { alertname: BatonNodeIsolated, eval_time: 3m }
+      - alertname: BatonNodeIsolated
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: baton, kind: node-isolated }
+            exp_annotations:
+              summary: A node is cut off from the cluster, but alive on shared storage
+              runbook_url: file:///usr/share/doc/baton/docs/runbooks.md#batonnodeisolated
+      - { alertname: BatonNodeIsolated, eval_time: 13m }
+
+  - name: BatonClusterLinksDown
+    interval: 1m
+    input_series:
+      - { series: 'clusterd_alerts{job="baton",instance="a",kind="links-down"}', values: 0x2 1x9 0x9 }
+    alert_rule_test:
+      - { alertname: BatonClusterLinksDown, eval_time: 7m }
+      - alertname: BatonClusterLinksDown
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: baton, kind: links-down }
+            exp_annotations:
+              summary: A cluster network is down or unreliable
+              runbook_url: file:///usr/share/doc/baton/docs/runbooks.md#batonclusterlinksdown
+      - { alertname: BatonClusterLinksDown, eval_time: 13m }
+
+  - name: BatonUplinkDown
+    interval: 1m
+    input_series:
+      - { series: 'clusterd_alerts{job="baton",instance="a",kind="uplink-down"}', values: 0x2 1x9 0x9 }
+    alert_rule_test:
+      - { alertname: BatonUplinkDown, eval_time: 3m }
+      - alertname: BatonUplinkDown
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: baton, kind: uplink-down }
+            exp_annotations:
+              summary: The uplink of a guest bridge is down on a node
+              runbook_url: file:///usr/share/doc/baton/docs/runbooks.md#batonuplinkdown
+      - { alertname: BatonUplinkDown, eval_time: 13m }
 
   - name: BatonNodeLossNotTolerated
     interval: 1m
@@ -134,7 +179,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: baton, instance: a }
             exp_annotations:
-              summary: The lease of a expired, which paused its VMs
+              summary: The lease of a expired
               runbook_url: file:///usr/share/doc/baton/docs/runbooks.md#batonleaseexpired
       - { alertname: BatonLeaseExpired, eval_time: 25m }
 

@@ -26,7 +26,7 @@ groups:
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: "One more voter failure would pause all VMs"
+          summary: "One more voter failure would lose the quorum"
           runbook_url: file:///usr/share/doc/baton/docs/runbooks.md#batonquorumatrisk
 
       - alert: BatonNodeLost
@@ -36,6 +36,30 @@ groups:
         annotations:
           summary: "Node {{ $labels.node }} is {{ $labels.state }}"
           runbook_url: file:///usr/share/doc/baton/docs/runbooks.md#batonnodelost
+
+      - alert: BatonNodeIsolated
+        expr: max by (job, kind) (clusterd_alerts{kind=~"node-isolated"}) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "A node is cut off from the cluster, but alive on shared storage"
+          runbook_url: file:///usr/share/doc/baton/docs/runbooks.md#batonnodeisolated
+
+      - alert: BatonClusterLinksDown
+        expr: max by (job, kind) (clusterd_alerts{kind=~"links-down"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A cluster network is down or unreliable"
+          runbook_url: file:///usr/share/doc/baton/docs/runbooks.md#batonclusterlinksdown
+
+      - alert: BatonUplinkDown
+        expr: max by (job, kind) (clusterd_alerts{kind=~"uplink-down"}) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The uplink of a guest bridge is down on a node"
+          runbook_url: file:///usr/share/doc/baton/docs/runbooks.md#batonuplinkdown
 
       - alert: BatonNodeLossNotTolerated
         expr: max by (job) (clusterd_tolerates_node_loss and clusterd_quorum == 1 and clusterd_voters > 1) == 0
@@ -65,7 +89,7 @@ groups:
         expr: increase(clusterd_lease_expirations_total[15m]) > 0
         labels: { severity: warning }
         annotations:
-          summary: "The lease of {{ $labels.instance }} expired, which paused its VMs"
+          summary: "The lease of {{ $labels.instance }} expired"
           runbook_url: file:///usr/share/doc/baton/docs/runbooks.md#batonleaseexpired
 
       - alert: BatonDataDirectoryFull

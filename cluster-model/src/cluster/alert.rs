@@ -1,27 +1,25 @@
 //! Raises and clears alerts for conditions that an administrator should look at.
 //!
-//! The leader compares the nodes' reports with the alerts in the state, and logs the start and end of each ([`due`]).
-//! Every node therefore shows the same alerts and start times. Conditions that follow from the state alone, such as a
-//! lost node or a held VM, are computed on demand ([`of_state`]).
+//! The leader compares the nodes' reports with the alerts in the state, and logs the start and end of each
+//! ([`Recorder`]). Every node therefore shows the same alerts and start times. Conditions that follow from the state
+//! alone, such as a lost node or a held VM, are computed on demand ([`of_state`]).
 
+mod derived;
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::cluster::cpu_report;
+pub use self::derived::of_state;
+use crate::feature_levels::{CLUSTER_NETWORKS, PROTECTED_NETWORKS};
 use crate::ids::{NodeId, VolumeId};
 use crate::replicated::command::Command;
 use crate::replicated::event::{AlertKind, counted};
-use crate::replicated::rules::quorum;
-use crate::replicated::state::{
-    ClusterState, Desired, Key, Liveness, MaintenanceState, NicModel, Node, NodeRole, Vm, Volume,
-};
+use crate::replicated::state::{ClusterState, Liveness, Node, NodeRole, Volume};
+use crate::scheduling::damper::{CHANGES_MAX, Condition, Damper};
 use crate::scheduling::fleet::Observed;
-use crate::text::worded;
+use crate::scheduling::uplinks::failed_bridge;
 
-/// The maximum number of alerts raised or cleared in one pass.
-const AT_ONCE: usize = 32;
 /// The advance warning for a credential that is not renewed automatically.
 const AHEAD_MS: u64 = 30 * 24 * 3_600 * 1_000;
 /// The disk usage that raises a node's alert.
@@ -48,8 +46,31 @@ struct AlertEvaluator<'s> {
     now_ms: u64,
 }
 
-/// Returns the commands that raise and clear alerts. `now_ms` is wall-clock time, and affects only alerts.
-pub fn due(state: &ClusterState, observed: &Observed, now_ms: u64) -> Vec<Command> {
+/// Keeps the recorded alerts current and calm. A new leader starts with a fresh one.
+#[derive(Clone, Debug, Default)]
+pub struct Recorder {
+    damper: Damper,
+}
+
+impl Recorder {
+    /// Returns the commands that raise, update and clear alerts; call it regularly. `steady_ms` is monotonic.
+    pub fn look(
+        &mut self,
+        state: &ClusterState,
+        observed: &Observed,
+        steady_ms: u64,
+    ) -> Vec<Command> {
+        let conditions = conditions(state, observed, observed.at_ms);
+        self.damper.look(state, conditions, steady_ms)
+    }
+}
+
+/// Evaluates the active alerts and those that could be raised. `now_ms` is wall-clock time.
+fn conditions(
+    state: &ClusterState,
+    observed: &Observed,
+    now_ms: u64,
+) -> BTreeMap<AlertKind, Condition> {
     let look = AlertEvaluator {
         state,
         observed,
@@ -58,19 +79,20 @@ pub fn due(state: &ClusterState, observed: &Observed, now_ms: u64) -> Vec<Comman
     let known: BTreeSet<&AlertKind> = state.alerts.iter().map(|alert| &alert.kind).collect();
     let mut kinds = look.candidates();
     kinds.extend(known.iter().map(|kind| (*kind).clone()));
-    let changes = kinds.into_iter().filter_map(|kind| {
-        let stood = known.contains(&kind);
-        let stands = look.is_active(&kind, stood)?;
-        (stands != stood).then(|| Command::SetAlert {
-            says: stands.then(|| look.words(&kind)),
-            kind,
-        })
-    });
-    changes.take(AT_ONCE).collect()
+    let evaluate = |kind: AlertKind| {
+        let condition = match look.is_active(&kind, known.contains(&kind)) {
+            Some(true) => Condition::Holds(look.words(&kind)),
+            Some(false) if look.is_obsolete(&kind) => Condition::Obsolete,
+            Some(false) => Condition::Absent,
+            None => Condition::Unknown,
+        };
+        (kind, condition)
+    };
+    kinds.into_iter().map(evaluate).collect()
 }
 
 /// Returns the command, if any, that raises or clears the alert for cluster backups. `failing_ms` is 0 after a success.
-/// Only the task that writes the backups knows it, so [`due`] cannot raise this alert.
+/// Only the task that writes the backups knows it, so a [`Recorder`] cannot raise this alert.
 pub fn of_backups(state: &ClusterState, failing_ms: u64) -> Option<Command> {
     let kind = AlertKind::BackupsFail;
     let stood = state.alerts.iter().any(|alert| alert.kind == kind);
@@ -102,6 +124,18 @@ impl AlertEvaluator<'_> {
         for node in state.nodes.keys() {
             kinds.extend([AlertKind::DiskFull(*node), AlertKind::OffNetworks(*node)]);
         }
+        if state.level >= CLUSTER_NETWORKS {
+            kinds.insert(AlertKind::LinksDown);
+        }
+        if state.level >= PROTECTED_NETWORKS {
+            kinds.extend(
+                self.observed
+                    .nodes
+                    .keys()
+                    .copied()
+                    .map(AlertKind::UplinkDown),
+            );
+        }
         for name in state.operations.schedules.keys() {
             kinds.insert(AlertKind::VmBackupFailed(name.clone()));
             kinds.insert(AlertKind::VmBackupOverdue(name.clone()));
@@ -109,6 +143,19 @@ impl AlertEvaluator<'_> {
         let tokens = state.trust.access_tokens.keys();
         kinds.extend(tokens.map(|id| AlertKind::TokenEnds(id.clone())));
         kinds
+    }
+
+    /// Whether the alert is about a node or a volume that is gone.
+    fn is_obsolete(&self, kind: &AlertKind) -> bool {
+        let state = self.state;
+        let lacks_node = |id| !state.nodes.contains_key(id);
+        let lacks_volume = |id| (state.volumes.get(id)).is_none_or(|it| it.is_orphan(state));
+        match kind {
+            AlertKind::VolumeSilent(volume) => lacks_volume(volume),
+            AlertKind::PathLost(node, volume) => lacks_node(node) || lacks_volume(volume),
+            AlertKind::UplinkDown(node) => lacks_node(node),
+            _ => false,
+        }
     }
 
     /// Whether the alert's condition holds. `None` means that there is no data, and the alert keeps its state.
@@ -158,6 +205,22 @@ impl AlertEvaluator<'_> {
                 }
                 Some(self.observed.nodes.get(node)?.off_networks)
             }
+            AlertKind::LinksDown => {
+                let is_down = self.observed.link_trouble.is_some();
+                let mut up = state
+                    .nodes
+                    .values()
+                    .filter(|it| it.liveness == Liveness::Up);
+                (is_down || up.all(|it| self.observed.nodes.contains_key(&it.id)))
+                    .then_some(is_down)
+            }
+            AlertKind::UplinkDown(node) => {
+                if (state.nodes.get(node)).is_none_or(|it| it.liveness != Liveness::Up) {
+                    return Some(false);
+                }
+                let is_reported = self.observed.nodes.contains_key(node);
+                is_reported.then(|| self.failed_bridges(*node).next().is_some())
+            }
             AlertKind::RootEnds => {
                 let authority = state.trust.authority.as_ref();
                 let root = authority.and_then(|authority| authority.roots.last());
@@ -202,6 +265,30 @@ impl AlertEvaluator<'_> {
             .filter_map(|(id, load)| Some((*id, load.reaches(volume.id)?)))
     }
 
+    /// Lists a node's bridges whose uplink is down at the moment.
+    fn failed_bridges(&self, node: NodeId) -> impl Iterator<Item = &str> {
+        let load = self.observed.nodes.get(&node);
+        (load.into_iter().flat_map(|load| &load.uplinks))
+            .filter(|(_, down_ms)| down_ms.is_some_and(|ms| ms > 0))
+            .map(|(bridge, _)| bridge.as_str())
+    }
+
+    fn uplink_words(&self, node: NodeId) -> String {
+        let (state, name) = (self.state, self.state.node_label(node));
+        let bridges: Vec<&str> = self.failed_bridges(node).collect();
+        let cut_off = state
+            .owned_by(node)
+            .filter_map(|vm| failed_bridge(state, self.observed, vm, 1));
+        let effect = match cut_off.count() {
+            0 => String::new(),
+            count => format!(", which disconnects {}", counted(count, "VM")),
+        };
+        format!(
+            "the uplink of bridge {} is down on {name}{effect}; check its cable and switch port",
+            bridges.join(", ")
+        )
+    }
+
     fn words(&self, kind: &AlertKind) -> String {
         let state = self.state;
         let volume = |id: &VolumeId| {
@@ -228,7 +315,7 @@ impl AlertEvaluator<'_> {
                 let load = self.observed.nodes.get(node);
                 let percent = load.map_or(0, |load| load.disk_permille / 10);
                 format!(
-                    "the disk that holds the Raft log of {} is {percent} % full; free space in its data directory, or the node will stop",
+                    "the disk that holds the Raft log of {} is {percent} % full; free space in its data directory, or the node will stall",
                     state.node_label(*node)
                 )
             }
@@ -237,6 +324,8 @@ impl AlertEvaluator<'_> {
                 state.node_label(*node)
             ),
             AlertKind::FailoverCapacity | AlertKind::RuleViolated(_) => String::new(),
+            AlertKind::LinksDown => self.observed.link_trouble.clone().unwrap_or_default(),
+            AlertKind::UplinkDown(node) => self.uplink_words(*node),
             AlertKind::RootEnds => "the cluster's root CA expires within 30 days and is not renewed automatically; run: clusterctl cluster ca rotate --root".to_owned(),
             AlertKind::TokenEnds(id) => {
                 let token = state.trust.access_tokens.get(id);
@@ -259,198 +348,21 @@ impl AlertEvaluator<'_> {
     }
 }
 
-/// Lists all derived and recorded alerts, the most serious first.
-pub fn of_state(state: &ClusterState) -> Vec<AlertDescription> {
-    let mut shown = Vec::new();
-    let mut say = |kind: &'static str, says: String| {
-        shown.push(AlertDescription {
-            kind,
-            since_ms: 0,
-            says,
-        });
-    };
-    for node in state.nodes.values() {
-        match node.liveness {
-            Liveness::Lost => say("node-lost", format!("node {} is lost", node.name)),
-            Liveness::Quarantined => say(
-                "node-quarantined",
-                format!(
-                    "node {} is quarantined after repeated losses and accepts no VMs; to release it: clusterctl uncordon {}",
-                    node.name, node.name
-                ),
-            ),
-            Liveness::Joining | Liveness::Up => {}
-        }
-    }
-    for (kind, says) in of_hardware(state).into_iter().chain(of_schedules(state)) {
-        say(kind, says);
-    }
-    for refusal in (state.accounts.keys()).filter_map(|id| state.account_refusal(*id)) {
-        say("storage-refuses", worded(&refusal));
-    }
-    if let Some(disarmed) = &state.scheduling.disarmed {
-        let says = format!(
-            "failover was disarmed by {}; to arm it: clusterctl ha arm",
-            disarmed.actor
-        );
-        say("ha-disarmed", says);
-    }
-    // Powering off one drained voter may be safe, while powering off several loses the quorum.
-    let drained = |node: &&crate::replicated::state::Node| {
-        node.duty == MaintenanceState::Drained
-            && node.liveness == Liveness::Up
-            && state.voters.contains(&node.id)
-    };
-    if let Some((name, why)) = state.nodes.values().filter(drained).find_map(|node| {
-        let why = quorum::may_power_off(state, node.id).err()?;
-        Some((&node.name, why))
-    }) {
-        say("votes-needed", format!("{name} is drained; {why}"));
-    }
-    for migration in state.migrations.values() {
-        if let Some(obstacle) = state.remotes.obstacle(migration.id).map(worded) {
-            let ([vm, from, to], id) = (state.migration_labels(migration), migration.id);
-            say(
-                "move-unfinished",
-                format!(
-                    "the move of {vm} from {from} to {to} is unfinished: {obstacle}; see: clusterctl migration show {id}"
-                ),
-            );
-        }
-    }
-    let vms = state.vms.with(Key::Held).chain(state.vms.unowned());
-    let vms: BTreeMap<_, _> = vms.map(|vm| (vm.id, vm)).collect();
-    for (kind, says) in vms.values().filter_map(|vm| of_vm(state, vm)) {
-        say(kind, says);
-    }
-    // Recorded alerts precede the VM alerts, because an unresponsive volume explains why VMs wait.
-    let written = state.alerts.iter().map(|alert| AlertDescription {
-        kind: alert.kind.as_str(),
-        since_ms: alert.since_ms,
-        says: match &alert.kind {
-            AlertKind::VolumeSilent(id) => match waiting(state, *id) {
-                0 => alert.says.clone(),
-                count => format!("{} ({} affected)", alert.says, counted(count, "running VM")),
-            },
-            AlertKind::PathLost(node, id) => match gateway_name(state, *node, *id) {
-                None => alert.says.clone(),
-                Some(relay) => format!("{}; its I/O is redirected through {relay}", alert.says),
-            },
-            _ => alert.says.clone(),
-        },
-    });
-    let nodes = shown
-        .iter()
-        .take_while(|alert| !alert.kind.starts_with("machine"))
-        .count();
-    shown.splice(nodes..nodes, written);
-    shown
-}
-
-/// The alert for a VM that is held or waits.
-fn of_vm(state: &ClusterState, vm: &Vm) -> Option<(&'static str, String)> {
-    let name = &vm.name;
-    let hold = match vm.is_held_needlessly() {
-        true => vm.disk_mismatch(),
-        false => state.hold_reason(vm),
-    };
-    let (kind, mut says) = if let Some(reason) = hold {
-        (
-            "machine-held",
-            format!("VM {name} is held: {}", worded(&reason)),
-        )
-    } else if let Some(reason) = state.comparison_wait(vm) {
-        ("machine-waits", format!("VM {name} is waiting: {reason}"))
-    } else if vm.desired == Desired::Running && vm.ownership.owner.is_none() {
-        let says = format!(
-            "VM {name} is waiting for a node that can run it; see: clusterctl why vm/{name}"
-        );
-        ("machine-waits", says)
-    } else {
-        return None;
-    };
-    if let Some(advice) = state.stranded_advice(vm) {
-        says += &format!("; {advice}");
-    }
-    Some((kind, says))
-}
-
-/// The alerts for nodes that cannot run VMs as the others do.
-fn of_hardware(state: &ClusterState) -> Vec<(&'static str, String)> {
-    let mut alerts = Vec::new();
-    for node in state.nodes.values() {
-        let name = &node.name;
-        if state.lacks_kvm(node) {
-            alerts.push(("kvm-missing", format!(
-                "node {name} does not use KVM and accepts no VMs; enable VT-x or AMD-V, check qemu-accel in its clusterd.toml, and restart clusterd"
-            )));
-        }
-        let has_virtio_nic = |vm: &Vm| {
-            vm.pc().is_some() && vm.spec.nics.iter().any(|nic| nic.model == NicModel::Virtio)
-        };
-        if node
-            .facts
-            .qemu
-            .as_ref()
-            .is_some_and(|facts| facts.hardware.lacks_vhost_net)
-            && state.owned_by(node.id).any(has_virtio_nic)
-        {
-            alerts.push(("vhost-net-missing", format!(
-                "node {name} cannot open /dev/vhost-net, so its VMs have slower networking; run `modprobe vhost_net` there, restart clusterd, and migrate or restart the VMs"
-            )));
-        }
-    }
-    alerts.extend(cpu_report::below_baseline(state).map(|(node, lacks)| {
-        let (name, lacks) = (&node.name, lacks.join(", "));
-        ("cpu-baseline", format!("node {name} accepts no VMs that use the CPU baseline, because it lacks {lacks}; see: clusterctl cpu"))
-    }));
-    alerts
-}
-
-/// The alerts for schedules that lack a VM or cannot remove expired backups.
-fn of_schedules(state: &ClusterState) -> Vec<(&'static str, String)> {
-    let first_of = |first: &str, others: usize| match others {
-        0 => first.to_owned(),
-        _ => format!("{first} and {others} more"),
-    };
-    let mut alerts = Vec::new();
-    for (name, schedule) in &state.operations.schedules {
-        if let [first, others @ ..] = &schedule.absent(state)[..] {
-            let vms = first_of(first, others.len());
-            alerts.push(("scheduled-vm-absent", format!(
-                "schedule {name} cannot back up {vms}: deleted or moved away; restore the VM, define the schedule again (clusterctl backup schedule set {name}), or remove it (clusterctl backup schedule remove {name})"
-            )));
-        }
-        let mut unpruned = schedule.unpruned(state);
-        if let Some((vm, error)) = unpruned.next() {
-            let vms = first_of(vm.name.as_str(), unpruned.count());
-            let volume = state.volume_label(schedule.spec.volume);
-            alerts.push((
-                "backup-prune-failed",
-                format!(
-                    "schedule {name} cannot remove the expired backups of {vms} on {volume}: {}",
-                    worded(error)
-                ),
-            ));
-        }
-    }
-    alerts
-}
-
-/// Returns the name of the node that relays `node`'s I/O to a volume.
-fn gateway_name(state: &ClusterState, node: NodeId, volume: VolumeId) -> Option<String> {
-    let way = state.volumes.get(&volume)?.redirected.get(&node)?;
-    Some(state.node_label(way.through))
-}
-
-/// Counts the VMs that should run and have a disk on a volume.
-fn waiting(state: &ClusterState, volume: VolumeId) -> usize {
-    let wait = state.vms.values().filter(|vm| {
-        vm.desired == Desired::Running && vm.disks.iter().any(|disk| disk.volume == volume)
-    });
-    wait.count()
-}
-
 // Public paths of earlier releases.
 #[doc(hidden)]
 pub use self::AlertDescription as Shown;
+
+/// Returns the commands that raise and clear alerts at once, without damping.
+#[doc(hidden)]
+pub fn due(state: &ClusterState, observed: &Observed, now_ms: u64) -> Vec<Command> {
+    let change = |(kind, condition): (AlertKind, Condition)| {
+        let says = match (condition, state.alerts.iter().any(|it| it.kind == kind)) {
+            (Condition::Holds(says), false) => Some(says),
+            (Condition::Absent | Condition::Obsolete, true) => None,
+            _ => return None,
+        };
+        Some(Command::SetAlert { kind, says })
+    };
+    let conditions = conditions(state, observed, now_ms).into_iter();
+    conditions.filter_map(change).take(CHANGES_MAX).collect()
+}

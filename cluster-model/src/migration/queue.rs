@@ -9,6 +9,7 @@ use crate::ids::{MigrationId, Token};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::state::{ClusterState, Desired, Liveness, Migration, MigrationState, Vm};
 use crate::scheduling::fleet::{Count, Fleet, Observed};
+use crate::scheduling::moves::isolation_obstacle;
 use crate::scheduling::placement::{compatible, may_arrive_in};
 
 /// The leader's decision on a queued migration.
@@ -86,6 +87,9 @@ fn judge(fleet: &Fleet<'_>, migration: &Migration, vm: &Vm) -> Verdict {
     ) else {
         return Verdict::Never("the source or destination left the cluster".into());
     };
+    if let Some(reason) = isolation_obstacle(state, vm) {
+        return Verdict::Never(reason.into());
+    }
     if !vm.ownership.activated || vm.remainder.is_some() || source.liveness != Liveness::Up {
         return Verdict::Wait;
     }

@@ -7,7 +7,7 @@
 use super::support::ignored_options;
 use crate::feature_levels::IN_PLACE_MOVES;
 use crate::scheduling::forecast::{Forecast, Work};
-use crate::scheduling::moves::GroupMove;
+use crate::scheduling::moves::{GroupMove, isolation_obstacle};
 use crate::scheduling::placement::{applies, on_networks, preflight};
 use crate::{
     ClusterState, Command, MigrationCause, MigrationId, MigrationOptions, NodeId, Observed,
@@ -97,6 +97,15 @@ pub fn plan_migration(
         .may_migrate(vm.id, from, to, storage)
         .and_then(|()| on_networks(state, &[to, from]))
         .and(unblocked.unwrap_or(Ok(())));
+    if isolation_obstacle(state, vm).is_some() {
+        allowed = Err(Rejection::NodeInUse {
+            node: from,
+            reason:
+                "is cut off from the cluster, so its VMs cannot migrate; see: clusterctl status"
+                    .into(),
+        });
+        checks.insert(0, ("source", allowed.clone()));
+    }
 
     let mut followers = Vec::new();
     match placement {

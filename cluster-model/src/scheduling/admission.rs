@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use crate::ids::{NodeId, VmId};
-use crate::replicated::command::Command;
+use crate::replicated::command::{Command, SchedulingCommand};
 use crate::replicated::event::{Why, counted};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::settings::AdmissionPolicy;
@@ -266,10 +266,20 @@ fn run(
     let mut after = state.clone();
     for &node in lost {
         let incarnation = state.node(node)?.incarnation;
-        after.suppose(&Command::NodeLost {
-            node,
-            incarnation,
-            why: Why::default(),
+        let why = Why::default();
+        after.suppose(&match state.scheduling.isolated.get(&node) {
+            None => Command::NodeLost {
+                node,
+                incarnation,
+                why,
+            },
+            Some(isolation) => Command::Scheduling(SchedulingCommand::UpdateIsolation {
+                node,
+                since: isolation.since,
+                is_alive: false,
+                release: state.vms.ids_owned_by(node).collect(),
+                why,
+            }),
         })?;
     }
     let mut fleet = Fleet::new(&after, observed, Count::Open);

@@ -8,20 +8,19 @@ use std::collections::BTreeMap;
 use crate::feature_levels::SCHEDULER;
 use crate::ids::Name;
 use crate::replicated::command::{Command, SchedulingCommand};
-use crate::replicated::event::{ALERTS_MAX, AlertKind};
+use crate::replicated::event::AlertKind;
 use crate::replicated::settings::AdmissionPolicy;
 use crate::replicated::state::{ClusterState, Liveness};
 use crate::scheduling::balance::{self, Trigger};
+use crate::scheduling::damper::{Condition, Damper};
 use crate::scheduling::failover::{self, PlannedHosts};
 use crate::scheduling::fleet::Observed;
 use crate::scheduling::rules::{self, Violation};
-use crate::scheduling::{admission, drain, failback, repair};
+use crate::scheduling::{admission, drain, failback, repair, uplinks};
 
 /// Commands, each with the name of the controller that proposes it.
 pub type Proposals = Vec<(&'static str, Command)>;
 
-/// A condition must last this long to raise an alert, because a migration or a repair soon ends most.
-const ALERT_HOLD_MS: u64 = 20_000;
 /// The interval between examinations of the failover capacity.
 const ASSESSMENT_INTERVAL_MS: u64 = 10_000;
 /// Leaves room for other alerts.
@@ -95,15 +94,14 @@ fn expired(state: &ClusterState, observed: &Observed) -> Vec<Command> {
     released.chain(armed).map(Command::Scheduling).collect()
 }
 
-/// Repairs rules, balances the load, and raises the alerts for rules and failover capacity.
+/// Leaves failed uplinks, repairs rules, balances the load, and raises the alerts for rules and failover capacity.
 #[derive(Clone, Debug, Default)]
 pub struct Optimizer {
     trigger: Trigger,
     assessed_ms: Option<u64>,
     /// The last counter-example to the failover capacity.
     shortfall: Option<String>,
-    /// Since when each condition for an alert has held.
-    since_ms: BTreeMap<AlertKind, u64>,
+    damper: Damper,
 }
 
 impl Optimizer {
@@ -119,8 +117,12 @@ impl Optimizer {
                 .failovers
                 .iter()
                 .any(|report| !report.closed);
-            if !violations.is_empty() && state.scheduling.disarmed.is_none() && !is_failing_over {
-                due.extend(from("repair", repair::next(state, observed, &violations)));
+            if state.scheduling.disarmed.is_none() && !is_failing_over {
+                due.extend(from("uplinks", uplinks::next(state, observed)));
+                // Two plans in one pass could promise the same capacity.
+                if due.is_empty() && !violations.is_empty() {
+                    due.extend(from("repair", repair::next(state, observed, &violations)));
+                }
             }
             self.assess(state, observed, steady_ms);
             due.extend(from("alerts", self.alerts(state, &violations, steady_ms)));
@@ -167,33 +169,23 @@ impl Optimizer {
                 format!("too little capacity for failover: {example}; see: clusterctl ha status"),
             )
         });
-        let mut conditions: BTreeMap<AlertKind, String> = violated.chain(short).collect();
-        self.since_ms
-            .retain(|kind, _| conditions.contains_key(kind));
-        let mut commands = Vec::new();
+        let mut conditions = BTreeMap::new();
         for alert in &state.alerts {
-            let is_own = matches!(
-                alert.kind,
-                AlertKind::FailoverCapacity | AlertKind::RuleViolated(_)
-            );
-            if is_own && conditions.remove(&alert.kind).is_none() {
-                commands.push(Command::SetAlert {
-                    kind: alert.kind.clone(),
-                    says: None,
-                });
-            }
+            let can_recur = match &alert.kind {
+                AlertKind::FailoverCapacity => {
+                    state.settings.admission_policy != AdmissionPolicy::Off
+                }
+                AlertKind::RuleViolated(rule) => state.rules.contains_key(rule),
+                _ => continue,
+            };
+            let condition = match can_recur {
+                true => Condition::Absent,
+                false => Condition::Obsolete,
+            };
+            conditions.insert(alert.kind.clone(), condition);
         }
-        let has_room = state.alerts.len() < ALERTS_MAX;
-        for (kind, says) in conditions {
-            if steady_ms >= *self.since_ms.entry(kind.clone()).or_insert(steady_ms) + ALERT_HOLD_MS
-                && has_room
-            {
-                commands.push(Command::SetAlert {
-                    kind,
-                    says: Some(says),
-                });
-            }
-        }
-        commands
+        let holding = violated.chain(short);
+        conditions.extend(holding.map(|(kind, says)| (kind, Condition::Holds(says))));
+        self.damper.look(state, conditions, steady_ms)
     }
 }

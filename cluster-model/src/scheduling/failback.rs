@@ -20,7 +20,9 @@ use crate::scheduling::drain::{Method, PlannedVm, Step, ahead_max};
 use crate::scheduling::failover::PlannedHosts;
 use crate::scheduling::fleet::{Count, Fleet, Observed, VmDemand};
 use crate::scheduling::forecast::{Forecast, Work};
-use crate::scheduling::moves::{self, live_migration_obstacle, temporary_obstacle};
+use crate::scheduling::moves::{
+    self, isolation_obstacle, live_migration_obstacle, temporary_obstacle,
+};
 
 const RULE: &str = "failback: return to the node that it was drained from";
 
@@ -106,6 +108,9 @@ fn attempt<'s>(fleet: &mut Fleet<'s>, vm: &'s Vm, failback: &Failback) -> Attemp
     if vm.ownership.owner.is_none() {
         return Attempt::Later("it is waiting for a node that can run it");
     }
+    if let Some(reason) = isolation_obstacle(fleet.state, vm) {
+        return Attempt::Later(reason);
+    }
     let mut unit = moves::unit_of(fleet, vm);
     let vms = |unit: &[VmDemand<'s>]| unit.iter().filter_map(|item| item.vm).collect::<Vec<_>>();
     if let Some(reason) = vms(&unit).into_iter().find_map(temporary_obstacle) {
@@ -120,6 +125,9 @@ fn attempt<'s>(fleet: &mut Fleet<'s>, vm: &'s Vm, failback: &Failback) -> Attemp
     };
     if let Some(reason) = vms(&unit).into_iter().find_map(live_migration_obstacle) {
         return Attempt::Stays(reason);
+    }
+    if fleet.disconnects(&unit, host) {
+        return Attempt::Later("an uplink that it needs is down on its node");
     }
     for item in &mut unit {
         let strategy = item.vm.map(|vm| vm.spec.scheduling.drain);

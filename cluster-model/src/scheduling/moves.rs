@@ -34,6 +34,13 @@ pub(crate) fn temporary_obstacle(vm: &Vm) -> Option<&'static str> {
     }
 }
 
+/// Returns a reason if the VM's node is lost but still owns it.
+pub(crate) fn isolation_obstacle(state: &ClusterState, vm: &Vm) -> Option<&'static str> {
+    let owner = vm.ownership.owner?;
+    (state.scheduling.isolated.contains_key(&owner))
+        .then_some("its node is cut off from the cluster, so it cannot migrate")
+}
+
 /// Returns the reason why the VM migrates only on request.
 pub(crate) fn live_migration_obstacle(vm: &Vm) -> Option<&'static str> {
     match vm.spec.scheduling.drain {
@@ -82,7 +89,9 @@ impl Mobility {
         } else if self.paused.contains(&vm.id) {
             Some("its last migration failed")
         } else {
-            live_migration_obstacle(vm).or(temporary_obstacle(vm))
+            isolation_obstacle(fleet.state, vm)
+                .or(live_migration_obstacle(vm))
+                .or(temporary_obstacle(vm))
         }
     }
 

@@ -63,9 +63,12 @@ fn constraints_in(
 /// Orders the hosts that can take an item; smaller is better.
 pub(crate) fn rank(fleet: &Fleet<'_>, item: &VmDemand<'_>, host: usize) -> impl Ord + use<> {
     let score = Score::of(fleet, item, host);
+    let lacks_uplink = fleet.lacks_uplink(item, host);
     (
-        item.wanted != Some(host),
-        item.avoided == Some(host) || fleet.hosts[host].is_silent,
+        item.wanted != Some(host) || lacks_uplink,
+        fleet.hosts[host].is_silent,
+        lacks_uplink,
+        item.avoided == Some(host),
         score.failed_here,
         fleet.soft_violations(item, host),
         score,
@@ -235,9 +238,18 @@ pub(crate) fn explain_choice(
 ) -> Why {
     let storage = item.storage();
     let best = |vm| best_node_along(fleet, vm, &BTreeSet::new(), storage.as_ref()).ok();
-    match item.vm.and_then(best) {
+    let why = match item.vm.and_then(best) {
         Some(choice) => Choice { node, ..choice }.why(rule, fleet),
         None => Why::rule(rule).with("chosen", fleet.state.node_label(node)),
+    };
+    let cut_off: Vec<&str> = (0..fleet.hosts.len())
+        .filter(|at| fleet.lacks_uplink(item, *at))
+        .take(WHY_NODES_MAX)
+        .map(|at| fleet.hosts[at].node.name.as_str())
+        .collect();
+    match cut_off.is_empty() {
+        true => why,
+        false => why.with("uplink down on", cut_off.join(", ")),
     }
 }
 
@@ -283,8 +295,12 @@ pub fn best_node_along(
             (node.id, verdict.map(|()| Score::of(fleet, &item, at)))
         })
         .collect();
+    let key = |score: &Score| {
+        let at = fleet.position(score.node);
+        (at.is_some_and(|at| fleet.lacks_uplink(&item, at)), *score)
+    };
     considered.sort_by(|(_, one), (_, other)| match (one, other) {
-        (Ok(one), Ok(other)) => one.cmp(other),
+        (Ok(one), Ok(other)) => key(one).cmp(&key(other)),
         (Ok(_), Err(_)) => Ordering::Less,
         (Err(_), Ok(_)) => Ordering::Greater,
         (Err(_), Err(_)) => Ordering::Equal,

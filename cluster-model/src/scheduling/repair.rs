@@ -118,6 +118,9 @@ fn attempt<'s>(
         }],
     );
     let to = plan.placed.first()?.host;
+    if present.disconnects(items, to) {
+        return None;
+    }
     let mut commands: Vec<Command> = plan
         .displacements
         .iter()

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::{VmId, VolumeId};
 use crate::replicated::state::{Desired, FenceClass, Liveness, Vm};
-use crate::scheduling::fleet::{Allocation, Fleet, VmDemand};
+use crate::scheduling::fleet::{Allocation, Fleet, Host, VmDemand};
 use crate::scheduling::search::{self, Budget, Failure};
 
 /// Combinations of nodes that are examined. This covers N+2 for 100 nodes, N+3 for 32 and N+4 for 20.
@@ -253,9 +253,10 @@ impl<'s> Reserve<'s> {
 /// The sets of hosts whose loss should be tolerated, smallest first, and whether these are all.
 fn failures(fleet: &Fleet<'_>) -> (Vec<Vec<usize>>, bool) {
     let settings = &fleet.state.settings;
-    // A witness runs no VMs, but its vote counts.
+    // A witness runs no VMs, but its vote counts. An isolated node can still fail with the VMs that it keeps.
+    let can_fail = |host: &Host<'_>| host.node.liveness == Liveness::Up || !host.owned.is_empty();
     let hosts: Vec<usize> = (0..fleet.hosts.len())
-        .filter(|at| fleet.hosts[*at].node.liveness == Liveness::Up)
+        .filter(|at| can_fail(&fleet.hosts[*at]))
         .collect();
     let mut all: Vec<Vec<usize>> = hosts.iter().map(|at| vec![*at]).collect();
     let (mut smaller, mut is_complete) = (0..all.len(), true);

@@ -1,9 +1,11 @@
 //! Tests of the planners together, with every plan carried out through `apply`.
 
 mod admission;
+mod isolation;
 mod oracle;
 mod rules;
 mod starts;
+mod uplinks;
 
 use std::collections::BTreeSet;
 

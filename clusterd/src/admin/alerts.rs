@@ -11,7 +11,7 @@ use super::soft_state::SoftState;
 pub const NO_QUORUM: &str = "no-quorum";
 
 /// Every kind of alert.
-pub const KINDS: [&str; 28] = [
+pub const KINDS: [&str; 31] = [
     NO_QUORUM,
     "backup-prune-failed",
     "backups-fail",
@@ -20,9 +20,11 @@ pub const KINDS: [&str; 28] = [
     "failover-capacity",
     "ha-disarmed",
     "kvm-missing",
+    "links-down",
     "machine-held",
     "machine-waits",
     "move-unfinished",
+    "node-isolated",
     "node-lost",
     "node-quarantined",
     "node-suspect",
@@ -35,6 +37,7 @@ pub const KINDS: [&str; 28] = [
     "scheduled-vm-absent",
     "storage-refuses",
     "token-ends",
+    "uplink-down",
     "vhost-net-missing",
     "vm-backup-failed",
     "vm-backup-overdue",
@@ -94,6 +97,12 @@ fn suspicion(state: &ClusterState, soft: &SoftState, node: &Node) -> Option<Stri
     {
         let vms = counted(count, "VM");
         text += &format!("; its {vms} will restart elsewhere if it stays silent");
+        if state
+            .owned_by(node.id)
+            .any(|vm| state.allows_storage_lease(vm))
+        {
+            text += ", unless it is still alive on shared storage";
+        }
     }
     Some(text)
 }

@@ -33,6 +33,7 @@ struct Planners {
     operations: Controller,
     paths: Paths,
     redirects: Redirects,
+    alerts: alert::Recorder,
 }
 
 /// Plans and proposes while this node leads.
@@ -136,7 +137,7 @@ impl Planners {
             "operations",
             self.operations.look(state, observed, wall_ms, steady_ms),
         );
-        add("alerts", alert::due(state, observed, wall_ms));
+        add("alerts", self.alerts.look(state, observed, steady_ms));
         due
     }
 }

@@ -13,7 +13,7 @@ use crate::log::Log;
 const INTERVAL: Duration = Duration::from_millis(500);
 const RETRY: Duration = Duration::from_secs(5);
 /// The log's limit.
-const REPORTED_MAX: usize = 256;
+pub(super) const REPORTED_MAX: usize = 256;
 
 /// The names among these for which this host has no interface.
 pub fn missing<'n>(
@@ -48,19 +48,25 @@ pub async fn report(me: NodeId, config: Arc<Config>, log: Log) {
     }
 }
 
+/// The bridges that the cluster's VMs would use on this node.
+pub(super) fn used(state: &ClusterState, me: NodeId) -> BTreeSet<String> {
+    let bridge = |name: &str| {
+        let nic = NicSpec {
+            bridge: name.into(),
+            ..NicSpec::default()
+        };
+        state.port_of(&nic, me).0.to_owned()
+    };
+    state.vms.bridges().into_iter().map(bridge).collect()
+}
+
 fn change(state: &ClusterState, me: NodeId, config: &Config) -> Option<BTreeSet<String>> {
     state
         .nodes
         .get(&me)
         .filter(|node| state.level >= SCHEDULER && node.role != NodeRole::Witness)?;
-    let nics: Vec<NicSpec> = (state.vms.bridges().into_iter())
-        .map(|name| NicSpec {
-            bridge: name.into(),
-            ..NicSpec::default()
-        })
-        .collect();
-    let used: BTreeSet<&str> = nics.iter().map(|nic| state.port_of(nic, me).0).collect();
-    let now: BTreeSet<String> = missing(config, used)
+    let used = used(state, me);
+    let now: BTreeSet<String> = missing(config, used.iter().map(String::as_str))
         .take(REPORTED_MAX)
         .map(String::from)
         .collect();

@@ -9,6 +9,9 @@ use crate::admin::alerts::{ByKind, NO_QUORUM};
 
 /// A kind fires or resolves only after this long. Elections and ordinary VM starts raise alerts for a moment.
 const HOLD: Duration = Duration::from_secs(5);
+/// These kinds resolve only after the longer time. A flapping link makes them come and go, and the log does not damp them.
+const UNSTEADY_KINDS: [&str; 2] = ["node-suspect", "node-isolated"];
+const UNSTEADY_HOLD: Duration = Duration::from_secs(60);
 /// The least time between two notifications of a firing kind whose count has changed.
 const COUNT_UPDATE: Duration = Duration::from_secs(10);
 /// The same if only its messages have changed. They can contain errors that differ with each attempt.
@@ -82,7 +85,11 @@ impl Group {
             })
         } else {
             let (since, since_ms) = *self.changing.get_or_insert((now, at_ms));
-            (now - since >= HOLD).then(|| match firing {
+            let hold = match !is_firing && UNSTEADY_KINDS.contains(&kind) {
+                true => UNSTEADY_HOLD,
+                false => HOLD,
+            };
+            (now - since >= hold).then(|| match firing {
                 None => firing_since(since_ms),
                 Some((last, _)) => Notification {
                     is_firing,
@@ -125,7 +132,8 @@ impl Tracker {
             }
         };
         let mut due = Vec::new();
-        let message = "the node cannot reach a quorum; its VMs pause when its lease expires";
+        let message =
+            "the node cannot reach a quorum; its VMs pause unless they have a storage lease";
         let isolation = Vec::from_iter((role == Role::NoQuorum).then(|| message.to_owned()));
         if self.quorum.observe(NO_QUORUM, &isolation, now, at_ms) {
             due.extend(self.quorum.last.iter().map(|(last, _)| last.clone()));
@@ -192,6 +200,20 @@ mod tests {
         let l = Leader(1);
         check(&[(10, l, 0), (4, l, 1), (3, NoQuorum, 0), (9, l, 0)], &[]);
         check(&[(10, l, 1), (4, l, 0), (10, l, 1)], &["5 +node-lost 1"]);
+    }
+
+    #[test]
+    fn a_node_that_is_often_suspect_is_reported_once() {
+        let (mut tracker, start) = (Tracker::default(), Instant::now());
+        let mut sent = Vec::new();
+        for second in 0..400 {
+            let is_suspect = second < 300 && second % 30 < 10;
+            let messages = Vec::from_iter(is_suspect.then(|| "n2".to_owned()));
+            let active = Some([("node-suspect", messages)].into());
+            let due = tracker.observe(Leader(1), active, start + Duration::from_secs(second), 0);
+            sent.extend(due.iter().map(|it| (second, it.is_firing)));
+        }
+        assert_eq!(sent, [(5, true), (340, false)]);
     }
 
     #[test]

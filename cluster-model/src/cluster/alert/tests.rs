@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
+use crate::replicated::state::Desired;
 use crate::replicated::trust::Role;
 use crate::scheduling::fleet::NodeLoad;
 use crate::scheduling::placement;
@@ -72,6 +73,30 @@ fn node_that_has_not_probed_a_volume_does_not_reach_it() {
     };
     assert_eq!(look(&mut world, &after_boot(&[]), 0), ["volume-silent"]);
     assert_eq!(look(&mut world, &after_boot(&[shared()]), 0), ["path-lost"]);
+}
+
+#[test]
+fn network_alerts_follow_the_reports_from_level_4() {
+    let mut world = World::new(2, 1_024);
+    let reports = |down_ms: Option<u64>, trouble: Option<&str>| {
+        let mut observed = heard(&[(1, true), (2, true)]);
+        let load = observed.nodes.get_mut(&NodeId(2)).unwrap();
+        load.uplinks.insert("br0".into(), down_ms);
+        observed.link_trouble = trouble.map(String::from);
+        observed
+    };
+    let (down, both) = (
+        reports(Some(1), Some("down")),
+        ["links-down", "uplink-down"],
+    );
+    world.state.level = 3;
+    assert_eq!(look(&mut world, &down, 0), [""; 0]);
+    world.state.level = 4;
+    assert_eq!(look(&mut world, &down, 0), both);
+    assert!(world.state.alerts[1].says.contains("br0 is down on n2"));
+    // A new leader has heard only one node.
+    assert_eq!(look(&mut world, &heard(&[(1, true)]), 0), both);
+    assert_eq!(look(&mut world, &reports(Some(0), None), 0), [""; 0]);
 }
 
 #[test]

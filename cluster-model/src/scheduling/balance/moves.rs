@@ -276,13 +276,14 @@ impl<'s> Balancer<'s> {
         options
     }
 
-    /// Makes a move unless a requirement, a rule or the failure tolerance forbids it.
+    /// Makes a move unless a requirement, a rule, an uplink or the failure tolerance forbids it.
     fn try_move(&mut self, from: usize, number: usize, to: usize, rule: &str) -> bool {
         let Candidate { unit, amounts, .. } = &self.candidates[&from][number];
         let (unit, amounts) = (unit.clone(), *amounts);
         self.refused.insert((unit[0].id, to));
         let adds_violations = self.soft_violations(&unit, to) > self.soft_violations(&unit, from);
         if adds_violations
+            || self.present.disconnects(&unit, to)
             || !fits(&mut self.present, &unit, to)
             || !fits(&mut self.future, &unit, to)
         {

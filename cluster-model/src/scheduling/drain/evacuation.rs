@@ -9,7 +9,7 @@ use crate::replicated::state::{
     ClusterState, Desired, Drain, DrainStrategy, MigrationCause, MigrationState, Vm,
 };
 use crate::scheduling::fleet::{Fleet, VmDemand};
-use crate::scheduling::moves::temporary_obstacle;
+use crate::scheduling::moves::{isolation_obstacle, temporary_obstacle};
 use crate::scheduling::planner::{self, AllowedDisruption, PlacementRequest, Plan};
 
 /// A host to empty.
@@ -27,7 +27,7 @@ pub(super) enum Verdict {
     Goes(usize),
     /// The VM is shut down, although no other host can run it.
     Stops(String),
-    /// The drain strategy or the cluster's level prevents a move.
+    /// The drain strategy, the cluster's level or an isolation prevents a move.
     Stays(String),
     NoPlace(String),
 }
@@ -181,6 +181,13 @@ fn leavers<'s>(fleet: &Fleet<'s>, source: &Source<'_>) -> Vec<Vec<Evacuee<'s>>> 
     };
     let leaver = |item: &VmDemand<'s>, unit_size: usize| {
         let vm = item.vm?;
+        if let Some(reason) = isolation_obstacle(state, vm) {
+            return Some(Evacuee {
+                vm,
+                item: *item,
+                verdict: Verdict::Stays(format!("{reason}; drain the node again when it is back")),
+            });
+        }
         let verdict = match (fleet.places(vm.id), temporary_obstacle(vm)) {
             ((_, Some(to)), _) => Verdict::Migrating(to),
             _ if vm.spec.scheduling.drain == DrainStrategy::Stay && vm.desired == Desired::Running => {

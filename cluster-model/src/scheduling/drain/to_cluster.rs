@@ -7,7 +7,7 @@ use crate::replicated::state::remotes::Target;
 use crate::replicated::state::{
     ClusterState, Desired, Drain, MigrationCause, MigrationOptions, MigrationState, Vm,
 };
-use crate::scheduling::moves::live_migration_obstacle;
+use crate::scheduling::moves::{isolation_obstacle, live_migration_obstacle};
 use crate::text::worded;
 
 /// Queues the VMs that can leave, records failures, and ends the drain when the peer has acknowledged every move.
@@ -52,6 +52,12 @@ fn step(state: &ClusterState, drain: &Drain, target: &Target, vm: &Vm) -> Option
     });
     if let Some(reason) = failed {
         return Some(trouble(reason, false));
+    }
+    if let Some(why) = isolation_obstacle(state, vm) {
+        return Some(trouble(
+            format!("{why}; drain the node again when it is back"),
+            true,
+        ));
     }
     if let Some(why) = live_migration_obstacle(vm).filter(|_| vm.desired == Desired::Running) {
         return Some(trouble(format!("{why}; stop it, then drain again"), true));

@@ -229,14 +229,20 @@ fn admit_new_starts<'s>(
     }
 }
 
-/// Moves a start to another host if only that keeps the failure tolerance, and no soft rule objects.
+/// Moves a start to another host if only that keeps the failure tolerance, and no soft rule or uplink objects.
 fn prefer_reserve<'s>(fleet: &mut Fleet<'s>, placed: &mut Allocation<'s>) {
     let item = placed.item;
     fleet.remove(&item, placed.host);
     let mut reserve = Reserve::new(fleet, &[]);
     if let Admission::Admitted(host) = add_within_reserve(fleet, &mut reserve, &[item]) {
         fleet.remove(&item, host);
-        if fleet.soft_violations(&item, host) <= fleet.soft_violations(&item, placed.host) {
+        let drawbacks = |at| {
+            (
+                fleet.lacks_uplink(&item, at),
+                fleet.soft_violations(&item, at),
+            )
+        };
+        if drawbacks(host) <= drawbacks(placed.host) {
             placed.host = host;
         }
     }

@@ -193,7 +193,9 @@ impl DisplacementPlanner {
         {
             self.budget.spend(fleet.hosts.len() + units.len());
             fleet.remove_all(unit, host);
-            let mut targets = search::ranked_hosts(fleet, unit).into_iter();
+            let mut targets = search::ranked_hosts(fleet, unit);
+            targets.retain(|at| !fleet.disconnects(unit, *at));
+            let mut targets = targets.into_iter();
             let is_free = |at: &usize| !self.vacated.contains(at);
             match targets.find(|at| is_free(at) && fleet.add_all_if(unit, *at, Fleet::fits)) {
                 Some(to) => attempt.displacements.push(Displacement {

@@ -1,0 +1,162 @@
+//! Tests that VMs leave failed uplinks, and that no plan sends them there.
+
+use super::*;
+use crate::replicated::state::NicSpec;
+use crate::scheduling::fleet::NodeLoad;
+use crate::scheduling::{balance, moves};
+
+const UP: Option<u64> = None;
+const DOWN: Option<u64> = Some(30_000);
+
+fn world() -> World {
+    let mut world = World::new(3, 1_000);
+    world.settings(|it| it.uplink_wait_s = 30);
+    world
+}
+
+fn connected(world: &World, memory_mib: u64, change: impl FnOnce(&mut VmSpec)) -> VmSpec {
+    sized(memory_mib, |spec| {
+        spec.nics.push(NicSpec {
+            bridge: "br0".into(),
+            mac: format!("52:54:00:00:00:{:02x}", world.state.vms.len()),
+            ..NicSpec::default()
+        });
+        change(spec);
+    })
+}
+
+fn run(world: &mut World, label: &str, mib: u64, change: impl FnOnce(&mut VmSpec)) -> VmId {
+    world.running_with(label, connected(world, mib, change), N1)
+}
+
+fn reports(world: &World, uplinks: [Option<u64>; 3]) -> Observed {
+    let load = |uplink| NodeLoad {
+        uplinks: [("br0".to_owned(), uplink)].into(),
+        ..NodeLoad::default()
+    };
+    Observed {
+        nodes: [N1, N2, N3].into_iter().zip(uplinks.map(load)).collect(),
+        ..world.observed()
+    }
+}
+
+/// Applies one pass of the optimizer, and returns its migrations.
+fn optimize(world: &mut World, observed: &Observed) -> Vec<(VmId, NodeId)> {
+    let mut moves = Vec::new();
+    for (_, command) in Optimizer::default().look(&world.state, observed, 0) {
+        if let Command::QueueMigration { vm, to, .. } = &command {
+            moves.push((*vm, *to));
+        }
+        world.done(command);
+    }
+    moves
+}
+
+fn moves_with(world: &mut World, uplinks: [Option<u64>; 3]) -> Vec<(VmId, NodeId)> {
+    let observed = reports(world, uplinks);
+    optimize(world, &observed)
+}
+
+#[test]
+fn a_vm_leaves_after_the_wait_and_only_for_a_working_uplink() {
+    let mut world = world();
+    let vm = run(&mut world, "web", 100, |_| {});
+    assert_eq!(moves_with(&mut world, [Some(29_999), UP, UP]), []);
+    assert_eq!(moves_with(&mut world, [DOWN, Some(0), DOWN]), []);
+    let mut doubtful = reports(&world, [DOWN, UP, UP]);
+    doubtful.nodes.remove(&N2);
+    doubtful.silent.insert(N3);
+    assert_eq!(optimize(&mut world, &doubtful), []);
+    assert_eq!(moves_with(&mut world, [DOWN, Some(1), UP]), [(vm, N3)]);
+    assert_eq!(moves_with(&mut world, [DOWN, UP, UP]), []);
+}
+
+#[test]
+fn settings_and_rules_keep_vms_in_place() {
+    let mut world = world();
+    run(&mut world, "manual", 64, |it| {
+        it.scheduling.auto_migrate = false
+    });
+    let pinned = run(&mut world, "pinned", 64, |_| {});
+    world.set_rule("here", only_on(&[pinned], &[N1]));
+    world.running("offline", 64, N1);
+    let unplugged = run(&mut world, "unplugged", 64, |_| {});
+    world.state.vms.get_mut(&unplugged).unwrap().spec.nics[0].link_down = true;
+    assert_eq!(moves_with(&mut world, [DOWN, UP, UP]), []);
+    run(&mut world, "web", 64, |_| {});
+    world.settings(|it| it.uplink_wait_s = 0);
+    assert_eq!(moves_with(&mut world, [DOWN, UP, UP]), []);
+}
+
+#[test]
+fn the_most_important_group_gets_the_capacity() {
+    let mut world = world();
+    world.running("other", 500, N2);
+    run(&mut world, "minor", 300, |it| it.priority = 1);
+    let major = run(&mut world, "major", 200, |it| it.priority = 900);
+    let partner = world.running("partner", 200, N1);
+    world.set_rule("together", rule(RuleEffect::Affinity, &[major, partner]));
+    let moves = moves_with(&mut world, [DOWN, UP, DOWN]);
+    assert_eq!(moves, [(major, N2), (partner, N2)]);
+}
+
+#[test]
+fn uplinks_that_fail_in_turn_move_a_vm_ever_more_rarely() {
+    let mut world = world();
+    let vm = run(&mut world, "web", 100, |_| {});
+    let mut moves = 0;
+    for _ in 0..120 {
+        let uplinks = match world.node_of(vm) {
+            Some(N1) => [DOWN, UP, DOWN],
+            _ => [UP, DOWN, DOWN],
+        };
+        moves += moves_with(&mut world, uplinks).len();
+        world.act();
+        world.now_ms += 30_000;
+    }
+    assert!((3..=7).contains(&moves), "{moves} in an hour");
+}
+
+#[test]
+fn a_failed_migration_is_retried_after_a_pause() {
+    let mut world = world();
+    let vm = run(&mut world, "web", 100, |_| {});
+    assert_eq!(moves_with(&mut world, [DOWN, UP, DOWN]), [(vm, N2)]);
+    world.abort(world.state.open_migration(vm).unwrap().id);
+    assert_eq!(moves_with(&mut world, [DOWN, UP, DOWN]), []);
+    world.now_ms += 61_000;
+    assert_eq!(moves_with(&mut world, [DOWN, UP, DOWN]), [(vm, N2)]);
+}
+
+#[test]
+fn starts_drains_and_requests_prefer_a_working_uplink() {
+    let mut world = world();
+    world.running("other", 500, N3);
+    let old = run(&mut world, "old", 100, |_| {});
+    let new = world.create_with("new", connected(&world, 100, |_| {}));
+    let observed = reports(&world, [DOWN, Some(0), UP]);
+    let requested = moves::group_move(&world.state, &observed, world.vm(old), None, None);
+    assert_eq!(requested.unwrap().choice.node, N3);
+    world.drain(&[N1]);
+    world.schedule(&observed);
+    world.act();
+    assert_eq!([old, new].map(|vm| world.node_of(vm)), [Some(N3); 2]);
+
+    let last = world.create_with("last", connected(&world, 600, |_| {}));
+    world.schedule(&observed);
+    assert_eq!(world.node_of(last), Some(N2));
+}
+
+#[test]
+fn the_balancer_avoids_failed_uplinks() {
+    let mut world = world();
+    for label in ["a", "b", "c"] {
+        run(&mut world, label, 300, |_| {});
+    }
+    let destinations = |uplinks| {
+        let plan = balance::plan(&world.state, &reports(&world, uplinks), u64::MAX);
+        plan.moves.iter().map(|it| it.to).collect::<BTreeSet<_>>()
+    };
+    assert_eq!(destinations([UP, DOWN, UP]), [N3].into());
+    assert_eq!(destinations([UP, DOWN, Some(0)]), [].into());
+}

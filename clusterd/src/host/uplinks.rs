@@ -1,0 +1,154 @@
+//! Watches the uplinks of the bridges that VMs use, for the node's report.
+//!
+//! An uplink is a port that leads off the host, such as a NIC, a bond or a VLAN device. One working uplink is enough.
+
+mod netlink;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use cluster_model::NodeId;
+use tokio::sync::watch;
+
+use self::netlink::Link;
+use super::bridges;
+use crate::config::Config;
+use crate::log::Log;
+
+/// Often enough to notice a link that flaps every second or two.
+const INTERVAL: Duration = Duration::from_millis(500);
+/// An uplink that has returned counts as up after `uplink_wait_s`, within these limits.
+const RECOVERY_S_MIN: u32 = 5;
+const RECOVERY_S_MAX: u32 = 300;
+
+/// Publishes [`cluster_model::NodeLoad::uplinks`] until the task is dropped.
+pub(crate) async fn watch(
+    me: NodeId,
+    config: Arc<Config>,
+    log: Log,
+    published: watch::Sender<BTreeMap<String, Option<u64>>>,
+) {
+    let mut outages = Outages::default();
+    loop {
+        let (used, wait_s) = {
+            let state = log.state();
+            (bridges::used(&state, me), state.settings.uplink_wait_s)
+        };
+        let links = match used.is_empty() {
+            true => Ok(Vec::new()),
+            // The kernel blocks the request while another process reconfigures the network.
+            false => (tokio::task::spawn_blocking(netlink::links).await)
+                .unwrap_or_else(|error| Err(error.into())),
+        };
+        match links {
+            Ok(links) => {
+                let states = used.into_iter().filter_map(|name| {
+                    let is_up = is_up(&links, config.bridges.get(&name).unwrap_or(&name))?;
+                    Some((name, is_up))
+                });
+                let states = states.take(bridges::REPORTED_MAX).collect();
+                let recovery_s = wait_s.clamp(RECOVERY_S_MIN, RECOVERY_S_MAX);
+                let recovery = Duration::from_secs(recovery_s.into());
+                published.send_replace(outages.observe(states, recovery, Instant::now()));
+            }
+            Err(error) => tracing::debug!(%error, "cannot list the network interfaces"),
+        }
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+/// Whether a bridge has a working uplink; `None` if it is missing or has no uplink.
+fn is_up(links: &[Link], name: &str) -> Option<bool> {
+    let bridge = (links.iter()).find(|link| link.name == name && link.kind == "bridge")?;
+    let mut ports: Vec<&Link> = (links.iter())
+        .filter(|link| link.master == Some(bridge.index))
+        .filter(|link| !matches!(link.kind.as_str(), "tun" | "dummy"))
+        .collect();
+    // Beside another uplink, a veth most likely leads to a container, and would hide that uplink's failure.
+    if ports.iter().any(|port| port.kind != "veth") {
+        ports.retain(|port| port.kind != "veth");
+    }
+    let works = |port: &&Link| port.is_enabled && port.has_carrier;
+    (!ports.is_empty()).then(|| bridge.is_enabled && ports.iter().any(works))
+}
+
+/// The uplinks that are down or have just returned: whether each is up, and since when.
+#[derive(Default)]
+struct Outages(BTreeMap<String, (bool, Instant)>);
+
+impl Outages {
+    /// Records whether each uplink is up, and returns the report.
+    fn observe(
+        &mut self,
+        states: BTreeMap<String, bool>,
+        recovery: Duration,
+        now: Instant,
+    ) -> BTreeMap<String, Option<u64>> {
+        let before = std::mem::take(&mut self.0);
+        let mut report = BTreeMap::new();
+        for (bridge, is_up) in states {
+            let last = before.get(&bridge);
+            let unchanged = last.filter(|(was_up, _)| *was_up == is_up);
+            let since = unchanged.map_or(now, |(_, since)| *since);
+            if unchanged.is_none() && !is_up {
+                tracing::warn!(bridge, "the uplink of a bridge is down");
+            }
+            let down_ms = match is_up {
+                false => Some(((now - since).as_millis() as u64).max(1)),
+                true => (last.is_some() && now - since < recovery).then_some(0),
+            };
+            if down_ms.is_some() {
+                self.0.insert(bridge.clone(), (is_up, since));
+            } else if last.is_some() {
+                tracing::info!(bridge, "the uplink of a bridge is up again");
+            }
+            report.insert(bridge, down_ms);
+        }
+        report
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bridge_is_down_when_all_its_uplinks_are() {
+        let link = |kind: &str, master, has_carrier| Link {
+            index: 7,
+            name: kind.into(),
+            kind: kind.into(),
+            master,
+            is_enabled: true,
+            has_carrier,
+        };
+        for (ports, expected) in [
+            (&[("tun", true)][..], None),
+            (&[("tun", true), ("", false)], Some(false)),
+            (&[("bond", false), ("vlan", true)], Some(true)),
+            (&[("", false), ("veth", true)], Some(false)),
+            (&[("veth", true)], Some(true)),
+        ] {
+            let mut links = vec![link("bridge", None, true), link("", Some(8), true)];
+            links.extend(ports.iter().map(|(kind, up)| link(kind, Some(7), *up)));
+            assert_eq!(is_up(&links, "bridge"), expected, "{ports:?}");
+            assert_eq!(is_up(&links, "missing"), None);
+        }
+    }
+
+    #[test]
+    fn a_flapping_uplink_is_neither_up_nor_down_for_long() {
+        let (mut outages, start) = (Outages::default(), Instant::now());
+        let reports: Vec<Option<u64>> = (0..)
+            .zip("+--+-+++".chars())
+            .map(|(second, state)| {
+                let states = [("br0".to_owned(), state == '+')].into();
+                let now = start + Duration::from_secs(second);
+                outages.observe(states, Duration::from_secs(2), now)["br0"]
+            })
+            .collect();
+        let down = [1, 1_000, 0, 1, 0, 0].map(Some);
+        assert_eq!(reports, [&[None][..], &down, &[None]].concat());
+    }
+}
