@@ -103,6 +103,8 @@ impl World {
             volumes_down: BTreeMap::new(),
             served: BTreeMap::new(),
             removing: BTreeMap::new(),
+            heartbeats: Default::default(),
+            revocations: BTreeMap::new(),
             volume_watch: [VolumeWatch::default(); 2],
             election_at,
             heard_at: None,
@@ -171,6 +173,7 @@ impl World {
             }
         }
         self.remove_leftovers(node);
+        self.tick_storage_leases(node);
         self.leave_in_time(node);
         self.look(node);
         invariants::ticked(self, node);
@@ -310,6 +313,10 @@ impl World {
             Message::Shortened { nonce, life } => self.shortened(node, nonce, life),
             Message::Proposed { rpc, answer } if self.own_answered(node, rpc, &answer) => {}
             Message::Answer { rpc, answer } if self.removal_answered(node, rpc, &answer) => {}
+            Message::Answer { rpc, answer } if self.revocation_answered(node, rpc, &answer) => {}
+            Message::HeartbeatRead { rpc, heartbeat } => {
+                return self.heartbeat_read(node, rpc, heartbeat.as_ref());
+            }
             Message::AskReady { rpc, migration } => {
                 let receives = |monitor: &&MonitorView| {
                     monitor.migration.as_ref().is_some_and(|part| {
@@ -357,6 +364,9 @@ impl World {
             | Message::Ask { .. }
             | Message::Quiet { .. }
             | Message::Final { .. }
+            | Message::AllowStorageLease { .. }
+            | Message::WriteHeartbeat { .. }
+            | Message::ReadHeartbeat { .. }
             | Message::Extend { .. }
             | Message::Shorten { .. }
             | Message::Broken { .. } => {}

@@ -1,14 +1,18 @@
 //! Directed scenarios that force one rare interleaving, for mutants that random runs catch only after thousands of
 //! seeds. A drill has no other faults, and must pass without its mutant.
 
+mod isolation;
+
 use std::collections::BTreeSet;
 
 use cluster_model::node::flow::{Answer, Step};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
+pub use self::isolation::IsolationStep;
 use crate::mutants::Mutant;
 use crate::storage::{Call, File};
+use crate::storage_leases::LeaseMode;
 use crate::world::{Endpoint, Event, MS, Message, S, World};
 
 /// Long enough for the node to be declared lost and for its VMs to restart elsewhere.
@@ -46,6 +50,18 @@ pub enum Drill {
     Split,
     /// A host stalls between a revert request and its first write, while the VM fails over.
     StalledRevert,
+    /// No node hears another, and the guest runs on its storage lease.
+    QuorumLoss,
+    /// A node is isolated, and keeps its VM.
+    Isolated,
+    /// An administrator forces the VM of an isolated node to stop.
+    IsolatedStop,
+    /// The VM of an isolated node restarts elsewhere.
+    IsolatedRestart,
+    /// The same, while the replies to probes are late.
+    LateProbes,
+    /// The proposal that takes the VM from an isolated node arrives after the node has returned.
+    LateRelease,
 }
 
 /// The state of a running drill.
@@ -71,13 +87,18 @@ impl World {
     pub fn drilled(seed: u64, drill: Drill, mutant: Option<Mutant>, verbose: bool) -> World {
         let rng = StdRng::seed_from_u64(seed);
         let nodes = if drill == Drill::Split { 5 } else { 3 };
-        let mut world = World::with(rng, [nodes, nodes], 1, mutant, verbose);
+        let mode = drill.lease_mode();
+        let mut world = World::with(rng, [nodes, nodes], 1, mode, mutant, verbose);
         world.drill = Some(DrillState {
             drill,
             victim: None,
             file: None,
         });
         world.end_at = world.now + ENDS;
+        if mode != LeaseMode::Off {
+            world.end_at = isolation::ENDS;
+            world.at(isolation::CUT_AT, Event::Isolation(IsolationStep::Cut));
+        }
         if drill == Drill::Split {
             // The node is drained first, and removed shortly afterwards.
             world.calm_at = world.now + ENDS / 2;
@@ -139,6 +160,7 @@ impl World {
             _ => false,
         };
         match (drill, message) {
+            (Drill::LateRelease, _) => self.delay_release(message),
             (Drill::LateGrants, Message::Granted { .. }) => {
                 let runs = self.executing().next().map(|(node, _)| node);
                 if victim.is_none()
@@ -193,9 +215,7 @@ impl World {
         match drill {
             Drill::OldConfirm => self.hosts[node].paused_until = self.now + STOPPED,
             Drill::Hangs => self.hosts[node].hangs_until = self.now + HANGS,
-            Drill::LateGrants | Drill::LateClaim | Drill::Split | Drill::StalledRevert => {
-                return false;
-            }
+            _ => return false,
         }
         self.is_about(node, None);
         self.trace(|| format!("n{}: {drill:?}", node + 1));

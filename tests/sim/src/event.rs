@@ -3,10 +3,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use cluster_model::ownership::isolation::StorageHeartbeat;
 use cluster_model::{
-    ClusterState, DiskSpec, Envelope, Grant, MigrationId, MonitorView, Name, Reply, VmId, VolumeId,
+    ClusterState, DiskSpec, Envelope, Grant, MigrationId, MonitorView, Name, NodeId, Reply, VmId,
+    VolumeId,
 };
 
+use crate::drills::IsolationStep;
 use crate::monitor::{Guest, MonitorCall};
 use crate::raft::RaftMessage;
 use crate::snapshots::BrokerWrite;
@@ -87,6 +90,24 @@ pub enum Message {
     Shortened {
         nonce: u64,
         life: u64,
+    },
+    /// Daemon to monitor: whether it may use a storage lease.
+    AllowStorageLease {
+        allowed: bool,
+    },
+    /// Daemon to storage server: overwrites a node's heartbeat.
+    WriteHeartbeat {
+        of: NodeId,
+        heartbeat: StorageHeartbeat,
+    },
+    /// Leader to storage server: reads a node's heartbeat.
+    ReadHeartbeat {
+        rpc: u64,
+        of: NodeId,
+    },
+    HeartbeatRead {
+        rpc: u64,
+        heartbeat: Option<StorageHeartbeat>,
     },
     /// Source to destination: is your monitor ready?
     AskReady {
@@ -208,6 +229,12 @@ pub enum Event {
         nonce: u64,
         rpc: u64,
     },
+    /// A monitor's timer for probes fires. Ignored if `timer` is outdated.
+    Probe {
+        node: usize,
+        nonce: u64,
+        timer: u64,
+    },
     /// A post-copy destination requests missing pages.
     MissesMemory {
         node: usize,
@@ -237,6 +264,10 @@ pub enum Event {
         tries: u32,
     },
     Fault,
+    /// A fault that concerns storage leases.
+    StorageLeaseFault,
+    /// A step of a drill for storage leases.
+    Isolation(IsolationStep),
     /// A random administrator request.
     Operate,
     /// A daemon starts.

@@ -11,6 +11,7 @@ use cluster_model::{
 };
 use rand::Rng;
 
+use crate::storage_leases::LeaseMode;
 use crate::world::{Endpoint, Event, MS, Message, S, World, name, node_id};
 
 /// The duration of a rare, very long host suspension.
@@ -246,7 +247,15 @@ impl World {
         self.start_daemon(node);
     }
 
-    fn cut(&mut self, how: &str, node: usize, out: bool, into: bool, storage: bool, long: u64) {
+    pub(crate) fn cut(
+        &mut self,
+        how: &str,
+        node: usize,
+        out: bool,
+        into: bool,
+        storage: bool,
+        long: u64,
+    ) {
         let line = format!("n{} is cut off {how} for {} ms", node + 1, long / MS);
         self.trace(|| line);
         for other in 0..self.hosts.len() {
@@ -422,6 +431,9 @@ impl World {
             let times = LEASES[self.rng.random_range(0..LEASES.len())];
             self.set_leases(times);
         }
+        if self.lease_mode == LeaseMode::Toggled && self.rng.random_ratio(1, 3) {
+            self.toggle_storage_leases();
+        }
         if self.has_rules && self.rng.random_ratio(1, 3) {
             self.change_rules();
         }
@@ -562,8 +574,14 @@ impl World {
 
     /// Sends an administrator's command to the current leader.
     pub(crate) fn ask_for(&mut self, command: Command) {
+        self.ask_except(None, command);
+    }
+
+    /// Like [`World::ask_for`], but avoids a node that may not know that it was deposed.
+    pub(crate) fn ask_except(&mut self, deposed: Option<usize>, command: Command) {
         let number = self.number();
-        let leader = (0..self.hosts.len()).find(|&node| {
+        let mut nodes = (0..self.hosts.len()).filter(|&node| Some(node) != deposed);
+        let leader = nodes.find(|&node| {
             self.hosts[node].daemon.is_some() && self.hosts[node].raft.leader == Some(node)
         });
         let Some(leader) = leader else { return };

@@ -3,12 +3,14 @@
 
 mod io;
 mod migration;
+mod probes;
 
 use cluster_model::node::phase::{self, Phase};
 use cluster_model::ownership::lease_deadline::permit::Offered;
 use cluster_model::{Arrival, MonitorView, Side, Token};
 use rand::Rng;
 
+pub use self::probes::Probes;
 use crate::matrix::{Stage, When};
 use crate::monitor::{MigrationRole, MonitorCall};
 use crate::mutants::Mutant;
@@ -136,7 +138,8 @@ impl World {
         }
         // A stopping guest's vCPUs are already paused, but its disk drain also ends with the lease.
         if monitor.lease_deadline.is_due(clock * 1_000) {
-            monitor.step(phase::Event::LeaseLapsed);
+            monitor.expire();
+            self.counts.freezes += 1;
             let vm = monitor.vm;
             self.trace(|| format!("n{}: {vm} freezes", node + 1));
             self.runs_by_itself(node, nonce);
@@ -178,6 +181,8 @@ impl World {
                     after.err().map(|why| why.to_string())
                 });
                 if refused.is_none() {
+                    // A frozen guest needs a permit for the new token.
+                    monitor.lease_deadline.rest();
                     let is_switched = |(copies, _): &mut (Vec<File>, Token)| *copies == files;
                     if monitor.said_quiet && monitor.copies.take_if(is_switched).is_some() {
                         monitor.files = files;
@@ -311,6 +316,10 @@ impl World {
                 }
             }
             Message::Served { migration } => self.memory_served(node, nonce, migration),
+            Message::AllowStorageLease { allowed } => {
+                self.allow_storage_lease(node, nonce, allowed)
+            }
+            Message::Answer { rpc, answer } if self.probe_answered(node, nonce, rpc, &answer) => {}
             Message::Answer { rpc, answer } => self.answered(node, nonce, rpc, answer),
             Message::Ask { rpc, call } => self.asked(node, nonce, rpc, call),
             Message::Hello {

@@ -22,6 +22,7 @@ mod renewals;
 mod replicas;
 mod requests;
 mod snapshots;
+mod storage_leases;
 mod storm;
 mod tokens;
 mod writes;
@@ -34,6 +35,7 @@ use cluster_model::{
 };
 
 pub use self::snapshots::{broker_writes, snapshots_given};
+pub use self::storage_leases::{all_revoked, resumed};
 use crate::mutants::{self, Mutant};
 use crate::raft::{Entry, Vote};
 use crate::storage::{BLOCKS, Block, File};
@@ -57,6 +59,8 @@ pub struct GroundTruth {
     pub reverted: BTreeMap<VmId, Token>,
     /// Files, and tokens that the server has set as their groups.
     pub claimed: BTreeSet<(File, Token)>,
+    /// The real time at which each file last accepted a probe under each token.
+    pub probed: BTreeMap<(File, Token), u64>,
     /// The first digest seen of each applied index.
     pub digests: BTreeMap<usize, u64>,
     /// The outcome of each finished migration.
@@ -95,6 +99,7 @@ impl GroundTruth {
             snapshots: BTreeMap::new(),
             reverted: BTreeMap::new(),
             claimed: BTreeSet::new(),
+            probed: BTreeMap::new(),
             digests: BTreeMap::new(),
             ended: BTreeMap::new(),
             holders: BTreeMap::new(),
@@ -129,6 +134,9 @@ pub fn apply_entry(
     let index = LogIndex(index as u64);
     match &entry.command {
         Some(envelope) => {
+            if mutant == Some(Mutant::ReleaseIgnoresSince) {
+                mutants::restore_isolation(state, &envelope.command);
+            }
             let reply = state.apply_under(index, envelope, mutants::safeguards(mutant));
             Some(reply)
         }
@@ -167,7 +175,8 @@ pub fn commit(world: &mut World, entry: Entry) {
     reasons::check(world, &before, &envelope);
     desired_state::check(world, &before, &envelope.command);
     requests::check(world, &envelope, reply.as_ref());
-    evidence::check(world, &before, &envelope.command, reply.as_ref());
+    evidence::check(world, &before, &envelope.command);
+    storage_leases::committed(world, &before, &envelope.command);
     claimed::cut_over(world, &envelope.command, reply.as_ref());
     claimed::activated(world, &envelope.command, reply.as_ref());
     if matches!(reply, Some(Reply::Done { .. })) {

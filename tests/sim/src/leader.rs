@@ -41,9 +41,7 @@ impl World {
         let now_ns = clock * 1_000;
         let term = term_of(&mut daemon.term, number, now_ns, safeguards);
         let look = term.look(&state, now_ns);
-        for loss in look.losses {
-            self.propose_loss(node, number, loss);
-        }
+        self.watch_heartbeats(node, number, look.losses);
         self.give_up_losses(node);
         invariants::looked(self, node);
         // A leader that has not committed in its term does not know what its predecessors did.
@@ -106,7 +104,7 @@ impl World {
         }
     }
 
-    fn propose_loss(&mut self, node: usize, term: u64, loss: Loss) {
+    pub(crate) fn propose_loss(&mut self, node: usize, term: u64, loss: Loss) {
         let rpc = self.number();
         let envelope = Arc::new(Envelope {
             request: loss.request.clone(),

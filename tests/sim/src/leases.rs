@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use cluster_model::node::phase::Phase;
-use cluster_model::ownership::lease::{is_renewed, registration_due};
+use cluster_model::ownership::lease::{is_monitor_renewed, registration_due};
 use cluster_model::safeguards::Safeguards;
 use cluster_model::{
     Command, Envelope, Grant, Heartbeat, Incarnation, LeaseRefusal, LogIndex, Reply, RequestId,
@@ -238,7 +238,7 @@ impl World {
         let (state, session) = (daemon.state.clone(), daemon.session());
         let monitors = self.hosts[node].monitors.values();
         let own: Vec<u64> = monitors
-            .filter(|monitor| is_renewed(&state, me, monitor.vm))
+            .filter(|monitor| is_monitor_renewed(&state, me, monitor.vm, monitor.token))
             .map(|monitor| monitor.nonce)
             .collect();
         for nonce in own {

@@ -37,6 +37,7 @@ mod rules;
 mod setup;
 mod snapshots;
 mod storage;
+mod storage_leases;
 pub mod two_logs;
 mod world;
 

@@ -193,6 +193,10 @@ struct Sums {
     from_snapshot: AtomicU64,
     without_lease: AtomicU64,
     recoveries: AtomicU64,
+    resumes: AtomicU64,
+    isolations: AtomicU64,
+    releases: AtomicU64,
+    revocations: AtomicU64,
     simulated_us: AtomicU64,
 }
 
@@ -223,6 +227,10 @@ fn seeds(args: &Args, threads: usize) -> ExitCode {
         add(&sums.from_snapshot, world.counts.from_snapshot);
         add(&sums.without_lease, world.counts.without_lease);
         add(&sums.recoveries, world.counts.recoveries);
+        add(&sums.resumes, world.counts.resumes);
+        add(&sums.isolations, world.counts.isolations);
+        add(&sums.releases, world.counts.releases);
+        add(&sums.revocations, world.counts.revocations);
         add(&sums.simulated_us, world.now);
         let done = add(&sums.seeds, 1) + 1;
         if done % 1_000 == 0 {
@@ -234,7 +242,7 @@ fn seeds(args: &Args, threads: usize) -> ExitCode {
     let took = begun.elapsed().as_secs_f64();
     let (seeds, hours) = (get(&sums.seeds), get(&sums.simulated_us) as f64 / 3.6e9);
     let line = format!(
-        "{seeds} seeds in {took:.1} s ({:.0} a second, {:.2} simulated hours a second): {} events, {} faults, {} cutovers, {} aborts, {} nodes lost, {} flushes, {} disks that went along, {} moves in place, {} claims that only some files acknowledged, {} changes of snapshots, {} machines deleted and {} made in their place, {} files removed, {} ways to a volume changed, {} monitors failed, {} nodes taken out, {} let in, {} changes of voters, {} snapshots installed, {} restarts from one, {} guests that ran on without a lease, {} nodes that went on alone",
+        "{seeds} seeds in {took:.1} s ({:.0} a second, {:.2} simulated hours a second): {} events, {} faults, {} cutovers, {} aborts, {} nodes lost, {} flushes, {} disks that went along, {} moves in place, {} claims that only some files acknowledged, {} changes of snapshots, {} machines deleted and {} made in their place, {} files removed, {} ways to a volume changed, {} monitors failed, {} nodes taken out, {} let in, {} changes of voters, {} snapshots installed, {} restarts from one, {} guests that ran on without a lease, {} nodes that went on alone, {} guests resumed by a storage lease, {} nodes isolated, {} VMs taken from them later, {} storage leases revoked",
         seeds as f64 / took,
         hours / took,
         get(&sums.events),
@@ -259,6 +267,10 @@ fn seeds(args: &Args, threads: usize) -> ExitCode {
         get(&sums.from_snapshot),
         get(&sums.without_lease),
         get(&sums.recoveries),
+        get(&sums.resumes),
+        get(&sums.isolations),
+        get(&sums.releases),
+        get(&sums.revocations),
     );
     if args.json {
         let figure = |name: &str, value: f64, unit: &str| serde_json::json!({ "name": name, "value": value, "unit": unit });

@@ -12,6 +12,7 @@ use cluster_model::{
     SnapshotId, Token, VmId,
 };
 
+use crate::guests::Probes;
 use crate::storage::{BLOCKS, Block, File};
 
 /// The guest's memory, which a migration transfers.
@@ -132,6 +133,9 @@ pub struct Monitor {
     pub in_guest: bool,
     /// The time until which the guest may run, and the session that set it.
     pub lease_deadline: LeaseDeadline,
+    pub probes: Probes,
+    /// For the mutants whose probes resume a guest: the event that suspends the permit instead of voiding it.
+    pub suspends_on: Option<phase::Event>,
     /// The permit that was suspended for the cutover.
     pub cutover_permit: Option<RunPermit>,
     /// Source: sent *quiet* and has not resumed since.
@@ -181,6 +185,8 @@ impl Monitor {
             phase,
             in_guest: false,
             lease_deadline: LeaseDeadline::default(),
+            probes: Probes::default(),
+            suspends_on: None,
             cutover_permit: None,
             said_quiet: false,
             part: None,
@@ -238,6 +244,8 @@ impl Monitor {
         self.phase = next;
         self.in_guest &= next == Phase::Running;
         match event {
+            _ if self.suspends_on == Some(event) => self.lease_deadline.expire(),
+            Event::SaidQuiet if self.suspends_on == Some(Event::StopForCutover) => {}
             Event::StopForCutover => self.cutover_permit = self.lease_deadline.stop(),
             Event::SaidQuiet => self.lease_deadline.rest(),
             Event::LeaseLapsed
@@ -250,6 +258,13 @@ impl Monitor {
             Event::Permitted | Event::Rekeyed | Event::GaveUp | Event::Arrived => {}
         }
         true
+    }
+
+    /// Freezes the guest because its deadline has passed. A storage lease can resume it.
+    pub fn expire(&mut self) {
+        self.phase = (self.phase.after(phase::Event::LeaseLapsed)).unwrap_or(self.phase);
+        self.in_guest = false;
+        self.lease_deadline.expire();
     }
 
     /// Whether a write is unanswered.

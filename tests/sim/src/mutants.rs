@@ -1,6 +1,7 @@
 //! Deliberate bugs, which show that each invariant can fail and how quickly it does.
 
 use cluster_model::safeguards::{Safeguard, Safeguards};
+use cluster_model::{ClusterState, Command, SchedulingCommand};
 
 use crate::drills::Drill;
 
@@ -117,10 +118,24 @@ pub enum Mutant {
     RecoveryReusesTokens,
     /// A recovery starts VMs on any files that have their disks' names.
     RecoveryTakesAnyDisk,
+    /// A storage lease counts from the reply to the probe.
+    StorageLeaseFromReply,
+    /// A takeover waits for accepted writes, but not for the former owner's storage lease.
+    NoWaitAfterClaim,
+    /// A probe resumes a source that has sent *quiet*.
+    ProbeResumesQuiet,
+    /// A probe resumes a guest that was stopped.
+    ProbeResumesStopped,
+    /// An `UpdateIsolation` takes effect after its isolation has ended.
+    ReleaseIgnoresSince,
+    /// Nobody claims the disks of a VM that was taken from its node and is not restarted.
+    NoRevocation,
+    /// A node reports a revocation without claiming the disks.
+    RevokedWithoutClaim,
 }
 
 impl Mutant {
-    pub const ALL: [Mutant; 55] = [
+    pub const ALL: [Mutant; 62] = [
         Mutant::NoConfirm,
         Mutant::PermitOutlivesLease,
         Mutant::BrokerOutlivesLease,
@@ -176,6 +191,13 @@ impl Mutant {
         Mutant::RecoversAtOnce,
         Mutant::RecoveryReusesTokens,
         Mutant::RecoveryTakesAnyDisk,
+        Mutant::StorageLeaseFromReply,
+        Mutant::NoWaitAfterClaim,
+        Mutant::ProbeResumesQuiet,
+        Mutant::ProbeResumesStopped,
+        Mutant::ReleaseIgnoresSince,
+        Mutant::NoRevocation,
+        Mutant::RevokedWithoutClaim,
     ];
 }
 
@@ -189,6 +211,10 @@ impl Mutant {
             Mutant::TokenSentAgain => Some(Drill::LateClaim),
             Mutant::BehindIsGranted => Some(Drill::Hangs),
             Mutant::VotersAtOnce => Some(Drill::Split),
+            Mutant::StorageLeaseFromReply => Some(Drill::LateProbes),
+            Mutant::NoWaitAfterClaim => Some(Drill::IsolatedRestart),
+            Mutant::ReleaseIgnoresSince => Some(Drill::LateRelease),
+            Mutant::NoRevocation | Mutant::RevokedWithoutClaim => Some(Drill::IsolatedStop),
             _ => None,
         }
     }
@@ -198,6 +224,20 @@ impl Mutant {
         matches!(
             self,
             Mutant::RecoversAtOnce | Mutant::RecoveryReusesTokens | Mutant::RecoveryTakesAnyDisk
+        )
+    }
+
+    /// Whether the mutant matters only with storage leases.
+    pub fn needs_storage_leases(self) -> bool {
+        matches!(
+            self,
+            Mutant::StorageLeaseFromReply
+                | Mutant::NoWaitAfterClaim
+                | Mutant::ProbeResumesQuiet
+                | Mutant::ProbeResumesStopped
+                | Mutant::ReleaseIgnoresSince
+                | Mutant::NoRevocation
+                | Mutant::RevokedWithoutClaim
         )
     }
 
@@ -212,6 +252,10 @@ impl Mutant {
             | Mutant::EntersPastDeadline
             | Mutant::RunWithoutCutover
             | Mutant::RecoversAtOnce => &TWO,
+            Mutant::StorageLeaseFromReply | Mutant::NoWaitAfterClaim => &["one running copy"],
+            Mutant::ProbeResumesQuiet => &["quiet binds"],
+            Mutant::ProbeResumesStopped => &["a stopped guest stays stopped"],
+            Mutant::NoRevocation | Mutant::RevokedWithoutClaim => &["a taken VM stops"],
             Mutant::CarrierLeftOn | Mutant::ContBeforeCompleted => &["only the owner sends"],
             Mutant::BrokerOutlivesLease => &["the broker writes only under a lease"],
             Mutant::NoSwallow => &["gates are the second line"],
@@ -221,6 +265,7 @@ impl Mutant {
             Mutant::LeaseFromReceipt
             | Mutant::LostTooEarly
             | Mutant::LossHandedOn
+            | Mutant::ReleaseIgnoresSince
             | Mutant::AbsenceForgotten => &["lost only without a lease"],
             Mutant::BehindIsGranted => &["lost in bounded time"],
             Mutant::NoPause => &["nothing is tried without pauses"],
@@ -264,6 +309,15 @@ impl Mutant {
             Mutant::RemovesByName => &["files go with their machine"],
             Mutant::VotersAtOnce => &["one log", "a leader has what was acknowledged"],
         }
+    }
+}
+
+/// For `Mutant::ReleaseIgnoresSince`: restores the isolation that an `UpdateIsolation` refers to.
+pub fn restore_isolation(state: &mut ClusterState, command: &Command) {
+    if let Command::Scheduling(SchedulingCommand::UpdateIsolation { node, since, .. }) = command {
+        let record = serde_json::json!({ "since": since, "is_alive": true, "is_counted": false });
+        let record = serde_json::from_value(record).expect("the fields of an isolation");
+        state.scheduling.isolated.insert(*node, record);
     }
 }
 

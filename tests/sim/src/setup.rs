@@ -12,6 +12,7 @@ use rand::rngs::StdRng;
 
 use crate::raft::Entry;
 use crate::storage;
+use crate::storage_leases::LeaseMode;
 use crate::world::name;
 
 pub const NODE_MEMORY_MIB: u64 = 4_096;
@@ -32,7 +33,12 @@ pub fn facts() -> NodeFacts {
 }
 
 /// The first entries, all of term 1.
-pub fn log(nodes: usize, disks: &[Vec<DiskSpec>], until_fenced: Option<usize>) -> Vec<Entry> {
+pub fn log(
+    nodes: usize,
+    disks: &[Vec<DiskSpec>],
+    until_fenced: Option<usize>,
+    mode: LeaseMode,
+) -> Vec<Entry> {
     let mut commands = vec![Command::InitCluster {
         id: "simulated".into(),
         name: name("sim"),
@@ -58,13 +64,13 @@ pub fn log(nodes: usize, disks: &[Vec<DiskSpec>], until_fenced: Option<usize>) -
         });
     }
     commands.push(Command::SetSettings {
-        settings: Settings {
+        settings: mode.apply(Settings {
             migration_timeout_s: 20,
             // A run packs an hour of faults into a minute, so these limits must never hold a VM or node.
             crashes_max: 255,
             losses_max: 255,
             ..Settings::default()
-        },
+        }),
     });
     let machines = disks.iter().enumerate();
     commands.extend(machines.map(|(at, disks)| {

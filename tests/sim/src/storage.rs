@@ -6,7 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use cluster_model::{Name, Token, VmId};
+use cluster_model::ownership::isolation::StorageHeartbeat;
+use cluster_model::{Name, NodeId, Token, VmId};
 
 use crate::world::name;
 
@@ -84,6 +85,8 @@ pub enum Call {
     Read { file: File, token: Token },
     /// A guest's COMMIT.
     Commit { file: File, token: Token },
+    /// A monitor asks whether the file still has its token.
+    Probe { file: File, token: Token },
     /// The broker creates a file under a token. An existing file is kept if it is the VM's, and refused if it predates
     /// the VM.
     Make {
@@ -121,6 +124,7 @@ impl Call {
             Call::Write { file, .. }
             | Call::Read { file, .. }
             | Call::Commit { file, .. }
+            | Call::Probe { file, .. }
             | Call::Make { file, .. }
             | Call::Remove { file, .. }
             | Call::Claim { file, .. }
@@ -171,6 +175,7 @@ pub struct Disk {
 pub struct Server {
     /// By name.
     pub disks: BTreeMap<u64, Disk>,
+    pub heartbeats: BTreeMap<NodeId, StorageHeartbeat>,
     pub up: bool,
     /// Changes with each start.
     pub verifier: u64,
@@ -233,6 +238,10 @@ impl Server {
                     disk.stable = disk.blocks;
                     done
                 }
+                None => Answer::Refused,
+            },
+            Call::Probe { file, token } => match self.allowed(file, token) {
+                Some(_) => done,
                 None => Answer::Refused,
             },
             Call::Make { file, token, since } => match self.disks.get(&file.name) {

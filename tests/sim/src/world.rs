@@ -1,15 +1,17 @@
 //! The simulated world: virtual time, hosts with their own clocks, and the event loop. *Real time* is the simulation's
 //! global time, as opposed to a host's clock.
 
+mod counts;
 mod host;
 mod network;
 
 use std::collections::BTreeMap;
 
-use cluster_model::{Name, NodeId, Vm, VolumeId};
+use cluster_model::{Name, NodeId, Token, Vm, VolumeId};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
+pub use self::counts::Counts;
 pub use self::host::{Beat, ConfirmFor, Daemon, Host, OwnProposal, VolumeWatch};
 use crate::drills::DrillState;
 pub use crate::event::{Endpoint, Event, Message};
@@ -23,6 +25,7 @@ use crate::raft::{Config, Entry, Raft};
 use crate::recovery::Recovery;
 use crate::setup;
 use crate::storage::{self, Disk, File, Server};
+use crate::storage_leases::LeaseMode;
 
 /// One millisecond, in microseconds.
 pub const MS: u64 = 1_000;
@@ -32,61 +35,6 @@ pub const S: u64 = 1_000_000;
 pub const MAJORITIES_FROM: u64 = 1_000_000_000_000;
 /// Lines of the timeline that are kept.
 const TIMELINE_MAX: usize = 20_000;
-
-/// The statistics of a run.
-#[derive(Clone, Debug, Default)]
-pub struct Counts {
-    pub events: u64,
-    pub faults: u64,
-    pub cutovers: u64,
-    /// Monitors that switched to the copies of their disks.
-    pub switches: u64,
-    /// Aborted migrations.
-    pub aborts: u64,
-    /// Nodes declared lost.
-    pub losses: u64,
-    /// Restarts that the failure tolerance had promised.
-    pub promises_kept: u64,
-    /// Run permits that were used.
-    pub runs: u64,
-    /// Flushes acknowledged to guests.
-    pub flushes: u64,
-    /// Claims of several files that some acknowledged and others did not.
-    pub claims_in_part: u64,
-    /// Disks copied by storage migrations.
-    pub copies: u64,
-    /// Changes to a monitor's set of snapshots.
-    pub snapshots: u64,
-    /// Reverts that began to write.
-    pub reverts: u64,
-    /// Steps of snapshot merges.
-    pub merges: u64,
-    pub deletes: u64,
-    /// VMs created in place of a deleted one.
-    pub creates: u64,
-    /// Guests with `run-until-fenced` that outlived their lease.
-    pub without_lease: u64,
-    /// Guests and monitors that failed.
-    pub failed_monitors: u64,
-    /// Nodes removed from the cluster.
-    pub removals: u64,
-    /// Nodes added to the Raft group.
-    pub let_in: u64,
-    /// Changes of the set of voters.
-    pub voter_changes: u64,
-    /// Raft snapshots installed.
-    pub installs: u64,
-    /// Daemons that began with a snapshot and the rest of the log.
-    pub from_snapshot: u64,
-    /// Files that were removed.
-    pub files_removed: u64,
-    /// Changes of a storage path.
-    pub path_changes: u64,
-    /// Recoveries from quorum loss.
-    pub recoveries: u64,
-    /// Completed post-copy migrations.
-    pub post_copies: u64,
-}
 
 pub struct World {
     /// Real time, µs.
@@ -125,6 +73,11 @@ pub struct World {
     pub sets_leases: bool,
     /// Whether an administrator changes the placement rules, and the leader repairs and balances.
     pub has_rules: bool,
+    pub lease_mode: LeaseMode,
+    /// The time until which replies to probes are delayed, and the longest delay.
+    pub slow_probes: (u64, u64),
+    /// A host that reaches no other host, and the end of that. Unlike a failed link, it outlasts other faults' repairs.
+    pub isolated: Option<(usize, u64)>,
     /// The state of a permanent quorum loss.
     pub recovery: Recovery,
     /// The crash matrix cell, which replaces random faults.
@@ -146,7 +99,8 @@ impl World {
         // Sometimes one more node is in the log from the start, but boots later.
         let count = members + usize::from(rng.random_ratio(1, 4));
         let machines = rng.random_range(2..=4);
-        let mut world = World::with(rng, [members, count], machines, mutant, verbose);
+        let mode = LeaseMode::of(seed, mutant);
+        let mut world = World::with(rng, [members, count], machines, mode, mutant, verbose);
         world.sets_leases = seed.is_multiple_of(4);
         world.has_rules = seed.is_multiple_of(3);
         world.calm_at = world.now + world.rng.random_range(20..50) * S;
@@ -156,6 +110,9 @@ impl World {
         world.at(first, Event::Operate);
         if seed.is_multiple_of(5) {
             world.at(first, Event::UseSnapshots { step: 0 });
+        }
+        if mode != LeaseMode::Off {
+            world.at(first + 2 * S, Event::StorageLeaseFault);
         }
         world.at(world.calm_at, Event::Calm);
         if seed >= MAJORITIES_FROM || mutant.is_some_and(Mutant::is_of_recovery) {
@@ -171,6 +128,7 @@ impl World {
             StdRng::seed_from_u64(seed),
             [3, 3],
             machines,
+            LeaseMode::Off,
             mutant,
             verbose,
         )
@@ -181,15 +139,17 @@ impl World {
         mut rng: StdRng,
         [members, count]: [usize; 2],
         machines: usize,
+        lease_mode: LeaseMode,
         mutant: Option<Mutant>,
         verbose: bool,
     ) -> World {
         let group = group(members);
         let disks = setup::disks(&mut rng, machines);
         let servers = setup::servers(&disks);
-        // In a quarter of the runs, one VM has `run-until-fenced`.
-        let until_fenced = rng.random_ratio(1, 4).then_some(0);
-        let log = setup::log(count, &disks, until_fenced);
+        // In a quarter of the runs, one VM has `run-until-fenced`, unless storage leases would then go unused.
+        let is_needed = machines == 1 && lease_mode != LeaseMode::Off;
+        let until_fenced = (rng.random_ratio(1, 4) && !is_needed).then_some(0);
+        let log = setup::log(count, &disks, until_fenced, lease_mode);
         let server = Server {
             up: true,
             checks: mutant != Some(Mutant::OldTokensWrite),
@@ -215,6 +175,9 @@ impl World {
             end_at: 0,
             sets_leases: false,
             has_rules: false,
+            lease_mode,
+            slow_probes: (0, 0),
+            isolated: None,
             recovery: Recovery::default(),
             scene: None,
             drill: None,
@@ -374,6 +337,11 @@ impl World {
                     self.call_late(node, nonce, rpc);
                 }
             }
+            Event::Probe { node, nonce, timer } => {
+                if self.monitor_lives(node, nonce, &event) {
+                    self.probe(node, nonce, timer);
+                }
+            }
             Event::Copied { node, nonce } => {
                 if self.monitor_lives(node, nonce, &event) {
                     self.copied(node, nonce);
@@ -397,6 +365,8 @@ impl World {
             Event::Revert { vm, tries } => self.revert_vm(vm, tries),
             Event::UseSnapshots { step } => self.use_snapshots(step),
             Event::Fault => self.fault(),
+            Event::StorageLeaseFault => self.storage_lease_fault(),
+            Event::Isolation(step) => self.isolation_step(step),
             Event::Operate => self.operate(),
             Event::StartDaemon { node } => self.start_daemon(node),
             Event::Boot { node } => self.boot(node),
@@ -459,6 +429,12 @@ impl World {
         let known = self.servers[server].disks.get(&name);
         let made = known.map_or(0, |known: &Disk| known.made);
         File { server, name, made }
+    }
+
+    /// Whether a file exists and is under this token.
+    pub fn accepts(&self, file: File, token: Token) -> bool {
+        let disk = self.servers[file.server].disks.get(&file.name);
+        disk.is_some_and(|disk| (disk.made, disk.token) == (file.made, token))
     }
 
     pub fn files(&self, vm: &Vm) -> Vec<File> {

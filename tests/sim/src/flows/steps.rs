@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cluster_model::node::agent::Act;
-use cluster_model::node::flow::{Answer, DiskPosition, FailureKind, Step};
-use cluster_model::node::phase::Phase;
+use cluster_model::node::flow::{Answer, DiskPosition, FailureKind, Step, WaitReason};
+use cluster_model::node::phase::{Event, Phase};
 use cluster_model::ownership::lease_deadline::permit::Offered;
 use cluster_model::{
     Command, Disk, Envelope, MigrationId, OnIsolation, RequestId, Side, Token, VmId,
@@ -14,6 +14,7 @@ use rand::Rng;
 
 use super::{Flow, StorageOp, Wait, failed};
 use crate::monitor::{MigrationRole, Monitor, MonitorCall};
+use crate::mutants::Mutant;
 use crate::snapshots::BrokerWrite;
 use crate::storage::Call;
 use crate::world::{Endpoint, MS, Message, S, World, node_of};
@@ -112,7 +113,13 @@ impl World {
                     .unwrap_or_default();
                 self.ask_monitor(node, flow, nonce, MonitorCall::TellWishes(token, since));
             }
-            Step::Wait { ns, .. } => {
+            Step::Wait { mut ns, why } => {
+                if self.mutant == Some(Mutant::NoWaitAfterClaim)
+                    && matches!(why, WaitReason::Settle(_))
+                {
+                    let state = flow.core.state();
+                    ns = state.settle(&state.vms[&flow.core.vm()], 0).ms * 1_000_000;
+                }
                 let until = self.after(node, ns / 1_000);
                 self.wait_for(node, flow, Wait::Time(Answer::Done), until);
             }
@@ -395,6 +402,11 @@ impl World {
             .unwrap_or_default();
         monitor.runs_until_fenced =
             machine.is_some_and(|machine| machine.spec.on_isolation == OnIsolation::RunUntilFenced);
+        monitor.suspends_on = match self.mutant {
+            Some(Mutant::ProbeResumesQuiet) => Some(Event::StopForCutover),
+            Some(Mutant::ProbeResumesStopped) => Some(Event::ShutDown),
+            _ => None,
+        };
         if let Some(migration) = incoming {
             let known = flow.core.state().migrations.get(&migration);
             monitor.phase = Phase::Incoming;

@@ -27,6 +27,8 @@ impl World {
         let next = self.now + self.rng.random_range(15 * MS..60 * MS);
         let look_at_disk = self.rng.random_ratio(1, 6);
         let enters_late = self.mutant == Some(Mutant::EntersPastDeadline);
+        let monitor = self.hosts[node].monitors.get(&nonce);
+        let has_no_io = monitor.is_some_and(|monitor| self.is_idle(monitor.vm));
         let witnesses = &self.truth.witness;
         let Some(monitor) = self.hosts[node].monitors.get_mut(&nonce) else {
             return;
@@ -120,6 +122,8 @@ impl World {
             monitor.step(phase::Event::ShutDown);
             monitor.ticking = false;
             return self.publish(node, nonce);
+        } else if has_no_io {
+            // The guest only computes.
         } else if executes && idle && look_at_disk {
             calls = reads();
         } else if executes

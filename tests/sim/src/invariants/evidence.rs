@@ -1,35 +1,37 @@
-//! A node is declared lost only when none of its VMs can run: every monitor's deadline and the node's lease have
-//! expired. The lease is tracked independently of the production code.
+//! A node is declared lost only when its lease has expired, and so has every monitor's deadline that no storage lease
+//! has set. The lease is tracked independently of the production code.
 
 use cluster_model::node::phase::Phase;
-use cluster_model::{ClusterState, Command, Liveness, Reply};
+use cluster_model::{ClusterState, Command, Liveness, SchedulingCommand};
 
 use crate::world::{MS, World, node_of};
 
-/// Checks the entry that was just committed, if a node that was up is lost by it.
-pub fn check(world: &mut World, before: &ClusterState, command: &Command, reply: Option<&Reply>) {
-    let now = world.truth.log.len() as u64;
-    let (
-        Command::NodeLost {
-            node, incarnation, ..
-        },
-        Some(Reply::Done { index, .. }),
-    ) = (command, reply)
+/// Checks the entry that was just committed, if it declares a node lost or takes VMs from an isolated one.
+pub fn check(world: &mut World, before: &ClusterState, command: &Command) {
+    let (Command::NodeLost { node, .. }
+    | Command::Scheduling(
+        SchedulingCommand::NodeIsolated { node, .. }
+        | SchedulingCommand::UpdateIsolation { node, .. },
+    )) = command
     else {
+        return;
+    };
+    let state = &world.truth.state;
+    let (Some(known), Some(now)) = (before.nodes.get(node), state.nodes.get(node)) else {
         return;
     };
     let at = node_of(*node);
     let host = &world.hosts[at];
-    let known = before.nodes.get(node);
-    let was_up = known.is_some_and(|known| known.liveness == Liveness::Up);
-    if index.0 != now || !was_up || host.incarnation != incarnation.0 {
+    let is_lost = known.liveness == Liveness::Up && now.liveness != Liveness::Up;
+    let loses_vms = state.owned_by(*node).count() < before.owned_by(*node).count();
+    if !(is_lost || loses_vms) || host.incarnation != known.incarnation.0 {
         return;
     }
     let clock = world.clock(at);
     let ahead = host.monitors.values().find(|monitor| {
         let vm = before.vms.get(&monitor.vm);
         let owned = vm.is_some_and(|vm| vm.ownership.owner == Some(*node));
-        let freezes = !monitor.runs_until_fenced;
+        let freezes = !monitor.runs_until_fenced && monitor.deadline() > monitor.probes.until;
         owned && freezes && monitor.phase == Phase::Running && clock < monitor.deadline()
     });
     let valid = host

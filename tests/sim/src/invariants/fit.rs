@@ -1,6 +1,8 @@
 //! Nothing is started on, or moved to, a node that is drained, lost or full; a drained node is empty.
 
-use cluster_model::{ClusterState, Command, Liveness, MaintenanceState, NodeId, Reply};
+use cluster_model::{
+    ClusterState, Command, Liveness, MaintenanceState, NodeId, Reply, SchedulingCommand,
+};
 
 use crate::setup::NODE_MEMORY_MIB;
 use crate::world::World;
@@ -17,7 +19,9 @@ pub fn check(world: &mut World, before: &ClusterState, command: &Command, reply:
             .migrations
             .get(migration)
             .map(|migration| migration.to),
-        Command::NodeLost { .. } if done => {
+        Command::NodeLost { .. } | Command::Scheduling(SchedulingCommand::NodeIsolated { .. })
+            if done =>
+        {
             world.counts.losses += 1;
             None
         }

@@ -1,7 +1,11 @@
-//! A storage lease belongs to its VM's owner, under the owner's token. The expected owner is derived from the commands,
+//! A disk's lease belongs to its VM's owner, under the owner's token. The expected owner is derived from the commands,
 //! independently of `apply`.
 
-use cluster_model::{ClusterState, Command, NodeId, OwnershipCause, Reply, VmId};
+use std::collections::BTreeMap;
+
+use cluster_model::{
+    ClusterState, Command, Liveness, NodeId, OwnershipCause, Reply, SchedulingCommand, VmId,
+};
 
 use crate::invariants::GroundTruth;
 use crate::world::World;
@@ -35,6 +39,7 @@ fn enter(world: &mut World, before: &ClusterState, command: &Command) {
         state,
         ..
     } = &mut world.truth;
+    let was_lost = |node| (before.nodes.get(node)).is_some_and(|it| it.liveness == Liveness::Lost);
     match command {
         Command::StartVm { vm, node, .. } => {
             book.insert(*vm, Some(*node));
@@ -47,10 +52,24 @@ fn enter(world: &mut World, before: &ClusterState, command: &Command) {
         Command::Release { vm, .. } => {
             book.insert(*vm, None);
         }
-        Command::NodeLost { node, .. } => {
-            for holder in book.values_mut().filter(|holder| **holder == Some(*node)) {
-                *holder = None;
-            }
+        Command::NodeLost { node, .. } if !was_lost(node) => take(book, *node, |_| true),
+        Command::Scheduling(SchedulingCommand::NodeIsolated { node, keep, .. })
+            if !was_lost(node) =>
+        {
+            take(book, *node, |vm| !keep.contains(vm));
+        }
+        // The command has no effect if the node has returned since.
+        Command::Scheduling(SchedulingCommand::UpdateIsolation {
+            node,
+            since,
+            release,
+            ..
+        }) if before
+            .nodes
+            .get(node)
+            .is_some_and(|known| known.up_since < *since) =>
+        {
+            take(book, *node, |vm| release.contains(vm));
         }
         Command::Recover { .. } => book.values_mut().for_each(|holder| *holder = None),
         // A rebooted host loses its VMs. A repeated registration keeps them.
@@ -71,10 +90,13 @@ fn enter(world: &mut World, before: &ClusterState, command: &Command) {
     }
 }
 
-fn held_by(
-    book: &std::collections::BTreeMap<VmId, Option<NodeId>>,
-    node: NodeId,
-) -> impl Iterator<Item = VmId> + '_ {
+fn take(book: &mut BTreeMap<VmId, Option<NodeId>>, node: NodeId, is_taken: impl Fn(&VmId) -> bool) {
+    for (vm, holder) in book {
+        holder.take_if(|holder| *holder == node && is_taken(vm));
+    }
+}
+
+fn held_by(book: &BTreeMap<VmId, Option<NodeId>>, node: NodeId) -> impl Iterator<Item = VmId> + '_ {
     book.iter()
         .filter(move |(_, holder)| **holder == Some(node))
         .map(|(vm, _)| *vm)

@@ -24,6 +24,9 @@ pub fn check(world: &mut World) {
     if let Some(left) = state.leftovers.values().find(|left| !left.keep) {
         return world.violate("every deletion ends", format!("{left:?}"));
     }
+    if let Some(node) = state.scheduling.isolated.keys().next() {
+        return world.violate("every isolation ends", format!("{node} is still isolated"));
+    }
     let void = world.hosts.iter().enumerate().find_map(|(node, host)| {
         // A removed node no longer receives the log.
         let is_member = state.nodes.contains_key(&node_id(node));

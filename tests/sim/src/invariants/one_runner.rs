@@ -1,5 +1,7 @@
 //! At most one copy of a VM executes, and only on its committed owner. VMs with `run-until-fenced` are exempt.
+//! A former owner may continue on its storage lease, but never beside another copy.
 
+use super::storage_leases;
 use crate::monitor::Monitor;
 use crate::world::{World, node_id};
 
@@ -29,6 +31,9 @@ fn judge(world: &World, node: usize, monitor: &Monitor) -> Option<(&'static str,
     if let Some((other, _)) = another {
         let what = format!("{vm} executes on n{} and on n{}", node + 1, other + 1);
         return Some(("one running copy", what));
+    }
+    if storage_leases::is_held(world, monitor) {
+        return said_quiet;
     }
     let Some(record) = world.truth.state.vms.get(&vm) else {
         let what = format!("{vm} executes on n{} and is not in the log", node + 1);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use cluster_model::{ClusterState, Command, Envelope, MigrationState, Object};
+use cluster_model::{ClusterState, Command, Envelope, MigrationState, Object, SchedulingCommand};
 
 use crate::world::World;
 
@@ -17,7 +17,12 @@ pub fn check(world: &mut World, before: &ClusterState, envelope: &Envelope) {
     let events = events.take_while(|event| event.index.0 == index);
     let decided = matches!(
         envelope.command,
-        Command::NodeLost { .. } | Command::StartVm { .. } | Command::QueueMigration { .. }
+        Command::NodeLost { .. }
+            | Command::Scheduling(
+                SchedulingCommand::NodeIsolated { .. } | SchedulingCommand::UpdateIsolation { .. }
+            )
+            | Command::StartVm { .. }
+            | Command::QueueMigration { .. }
     );
     let (mut recorded, mut reasoned) = (BTreeSet::new(), false);
     for event in events {

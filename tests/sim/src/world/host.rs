@@ -13,6 +13,7 @@ use crate::deletes::Removal;
 use crate::flows::Flow;
 use crate::monitor::Monitor;
 use crate::raft::{Raft, Vote};
+use crate::storage_leases::{Heartbeats, Revocation};
 
 #[derive(Debug)]
 pub struct Host {
@@ -94,6 +95,9 @@ pub struct Daemon {
     pub served: BTreeMap<NodeId, BTreeSet<VmId>>,
     /// File removals in progress, by RPC number.
     pub removing: BTreeMap<u64, Removal>,
+    pub heartbeats: Heartbeats,
+    /// The VMs whose former owner may still hold a storage lease.
+    pub revocations: BTreeMap<VmId, Revocation>,
     /// The probe state of each volume.
     pub volume_watch: [VolumeWatch; 2],
     /// The real time of the next election.

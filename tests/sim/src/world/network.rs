@@ -9,6 +9,10 @@ use crate::storage::{self, Answer, Call, File, Processed};
 impl World {
     /// Sends a message, which may be delayed, lost or duplicated.
     pub fn send(&mut self, from: Endpoint, to: Endpoint, message: Message) {
+        self.send_after(0, from, to, message);
+    }
+
+    fn send_after(&mut self, pause: u64, from: Endpoint, to: Endpoint, message: Message) {
         let local = self.index(from) == self.index(to);
         let delay = if local {
             self.rng.random_range(10..200)
@@ -21,7 +25,7 @@ impl World {
             Some((place, late)) if !local && self.index(to) == place => delay + late,
             _ => delay,
         };
-        let delay = delay + self.late_by_drill(from, to, &message);
+        let delay = pause + delay + self.late_by_drill(from, to, &message);
         let stream = matches!(
             message,
             Message::Call { .. } | Message::Hello { .. } | Message::Welcome { .. }
@@ -57,7 +61,13 @@ impl World {
     /// Whether the direct link works in this direction.
     pub fn reaches(&self, from: Endpoint, to: Endpoint) -> bool {
         let (from, to) = (self.index(from), self.index(to));
-        from == to || self.links[from][to] && !self.recovery.parts(from, to, self.hosts.len())
+        let is_isolated = self.isolated.is_some_and(|(node, until)| {
+            self.now < until && (from == node || to == node) && from.max(to) < self.hosts.len()
+        });
+        from == to
+            || !is_isolated
+                && self.links[from][to]
+                && !self.recovery.parts(from, to, self.hosts.len())
     }
 
     /// Whether the current path works, including any storage relay.
@@ -118,10 +128,20 @@ impl World {
     }
 
     fn serve(&mut self, server: usize, from: Endpoint, message: Message) {
-        let Message::Call { rpc, call } = message else {
-            return;
-        };
         let here = Endpoint::Server(server);
+        let known = &mut self.servers[server];
+        let (rpc, call) = match message {
+            Message::Call { rpc, call } => (rpc, call),
+            Message::WriteHeartbeat { of, heartbeat } if known.up => {
+                known.heartbeats.insert(of, heartbeat);
+                return;
+            }
+            Message::ReadHeartbeat { rpc, of } if known.up => {
+                let heartbeat = known.heartbeats.get(&of).cloned();
+                return self.send(here, from, Message::HeartbeatRead { rpc, heartbeat });
+            }
+            _ => return,
+        };
         let known = &self.servers[server];
         let (denies, full) = (self.now < known.denies_until, self.now < known.full_until);
         if !known.up {
@@ -157,6 +177,19 @@ impl World {
             && let Some(made) = self.servers[server].disks.get(&file.name).map(|it| it.made)
         {
             self.truth.claimed.insert((File { made, ..*file }, *token));
+        }
+        if let (&Call::Probe { file, token }, Processed::Now(answer)) = (&call, &processed) {
+            if matches!(answer, Answer::Done { .. }) {
+                self.truth.probed.insert((file, token), self.now);
+            }
+            let late = match self.slow_probes {
+                (until, late_max) if self.now < until.min(self.calm_at) => {
+                    self.rng.random_range(0..late_max)
+                }
+                _ => self.probe_late_by_drill(),
+            };
+            let answer = answer.clone();
+            return self.send_after(late, here, from, Message::Answer { rpc, answer });
         }
         match processed {
             Processed::Now(answer) => {

@@ -52,9 +52,14 @@ fn histories_cover_all_features() {
     let (mut in_part, mut replaced, mut failed) = (0, 0, 0);
     let (mut left, mut let_in, mut voters, mut installs, mut restarts) = (0, 0, 0, 0, 0);
     let (mut reverts, mut merges) = (0, 0);
+    let (mut resumes, mut isolations, mut releases, mut revocations) = (0, 0, 0, 0);
     for seed in 1..=60 {
         let mut world = World::new(seed, None, false);
         world.run();
+        resumes += world.counts.resumes;
+        isolations += world.counts.isolations;
+        releases += world.counts.releases;
+        revocations += world.counts.revocations;
         reverts += world.counts.reverts;
         merges += world.counts.merges;
         cutovers += world.counts.cutovers;
@@ -71,6 +76,7 @@ fn histories_cover_all_features() {
         restarts += world.counts.from_snapshot;
     }
     assert!(cutovers > 10 && losses > 5 && promises_kept > 0 && flushes > 1_000);
+    assert!(resumes > 0 && isolations > 0 && releases > 0 && revocations > 0);
     assert!(reverts > 0 && merges > 0);
     assert!(in_part > 0 && replaced > 0 && failed > 0);
     assert!(left > 0 && let_in > 0 && voters > 10 && installs > 0 && restarts > 0);
@@ -79,7 +85,10 @@ fn histories_cover_all_features() {
 #[test]
 #[ignore = "slow unless optimized; run `cargo xtask sim --tests`"]
 fn drills_pass_without_mutants() {
-    for drill in Mutant::ALL.into_iter().filter_map(Mutant::drill) {
+    let mutants = Mutant::ALL
+        .into_iter()
+        .filter(|it| !it.needs_storage_leases());
+    for drill in mutants.filter_map(Mutant::drill) {
         for seed in 1..=20 {
             let mut world = World::drilled(seed, drill, None, false);
             world.run_caught();

@@ -3,4 +3,5 @@
 mod histories;
 mod lun;
 mod matrix;
+mod storage_leases;
 mod two_logs;
