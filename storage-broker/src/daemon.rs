@@ -20,7 +20,7 @@ use crate::lease::Writers;
 use crate::luns::{self, Luns};
 use crate::parse::{files, path, to_status, token, volume};
 use crate::relay::{Admitted, Relay};
-use crate::{images, snapshots};
+use crate::{heartbeats, images, snapshots};
 use storage_disk::dialer::Dialer;
 use storage_disk::nfs::FileHandle;
 use storage_disk::relay::parse_ticket;
@@ -528,6 +528,22 @@ impl Broker for BrokerService {
         Ok(Response::new(wire::MeasureFilesReply {
             used_bytes: used_bytes.map_err(to_status)?,
         }))
+    }
+
+    async fn write_heartbeat(
+        &self,
+        request: Request<wire::WriteHeartbeatRequest>,
+    ) -> Result<Response<wire::WriteHeartbeatReply>, Status> {
+        let written = heartbeats::write(&self.store, request.into_inner());
+        written.await.map(Response::new)
+    }
+
+    async fn read_heartbeat(
+        &self,
+        request: Request<wire::ReadHeartbeatRequest>,
+    ) -> Result<Response<wire::ReadHeartbeatReply>, Status> {
+        let read = heartbeats::read(&self.store, request.into_inner());
+        read.await.map(Response::new)
     }
 
     async fn relay(

@@ -12,6 +12,7 @@
 //! | `offline` | Reads a volume, and checks a LUN, without a cluster |
 //! | `images` | Fills and checksums unused disks |
 //! | `snapshots` | Reads, reverts and merges snapshots |
+//! | `heartbeats` | Writes and reads the heartbeats of nodes |
 //! | `files` | The `Files` gRPC service |
 //! | `daemon` | The `Broker` gRPC service for `clusterd` |
 //! | `export` | Serves a disk to NBD clients |
@@ -28,6 +29,7 @@ pub mod export;
 mod files;
 #[doc(hidden)]
 pub mod fuzzing;
+mod heartbeats;
 mod images;
 mod lease;
 mod luns;

@@ -28,6 +28,7 @@ use session_store::{Storage, StoreError};
 use smb_store::{SmbConfig, SmbSecret};
 use storage_disk::tls::Stream;
 use storage_disk::volume::SessionUrl;
+use tokio::sync::Semaphore;
 use tokio_util::task::AbortOnDropHandle;
 
 pub(crate) use self::pool::Policy;
@@ -36,6 +37,8 @@ use self::slot::Slot;
 
 /// The interval between searches for the leftovers of ended sessions.
 const TIDY_INTERVAL: Duration = Duration::from_secs(300);
+/// The limit on heartbeats that the storage has not answered. Such writes cannot be withdrawn.
+const HEARTBEATS_MAX: usize = 16;
 
 /// The place from which a broker signs in.
 #[derive(Clone, Debug)]
@@ -61,6 +64,7 @@ pub(crate) struct SessionServer {
 struct Shared {
     pool: Arc<Pool>,
     slots: Mutex<HashMap<LunFileId, Weak<Slot>>>,
+    heartbeats: Semaphore,
 }
 
 impl SessionServer {
@@ -82,6 +86,7 @@ impl SessionServer {
             shared: Arc::new(Shared {
                 pool,
                 slots: Mutex::default(),
+                heartbeats: Semaphore::new(HEARTBEATS_MAX),
             }),
             last_client: Mutex::new(Instant::now()),
             space: Mutex::default(),

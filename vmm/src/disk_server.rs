@@ -22,7 +22,7 @@ use monitor_core::hypervisor::{Disk, DrainError, RekeyError, WatchedDisk};
 use nbd::Export;
 use nix::sys::socket::setsockopt;
 use nix::sys::socket::sockopt::{SndBuf, SndBufForce};
-use storage_disk::disk::{DiskError, DiskStatistics, DiskStatus, Drained, Extent};
+use storage_disk::disk::{DiskError, DiskStatistics, DiskStatus, Drained, Extent, ProbeError};
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock, RwLockReadGuard, watch};
 
 use self::write_queue::WriteQueue;
@@ -306,6 +306,10 @@ impl Disk for ServedDisk {
 
     async fn drain(&self, timeout: Duration) -> Result<Drained, DrainError> {
         self.disk.drain(timeout).await
+    }
+
+    async fn probe_fence(&self) -> Result<Token, ProbeError> {
+        self.disk.probe_fence().await
     }
 
     fn statistics(&self) -> DiskStatistics {

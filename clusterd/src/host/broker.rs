@@ -3,6 +3,7 @@
 mod claims;
 mod disks;
 mod error;
+mod heartbeats;
 mod images;
 mod requests;
 mod snapshots;

@@ -160,6 +160,16 @@ pub struct DiskStatus {
     pub token: Token,
 }
 
+impl DiskStatus {
+    /// Returns the token under which the disk can still do I/O.
+    fn token_to_probe(&self) -> Result<Token, ProbeError> {
+        match &self.state {
+            DiskState::NeedsRekey { reason, .. } => Err(ProbeError::NeedsRekey(reason.clone())),
+            _ => Ok(self.token),
+        }
+    }
+}
+
 /// The guest's I/O on one disk since it was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskStatistics {
@@ -216,6 +226,22 @@ pub enum RekeyError {
     TimedOut(Duration),
     #[error(transparent)]
     Disk(#[from] DiskError),
+}
+
+/// A probe that did not prove that the disk still has its fencing token.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ProbeError {
+    #[error("the volume has no fence to probe")]
+    Unsupported,
+    /// The disk has another token, or no longer exists.
+    #[error("the storage rejected fencing token {token}")]
+    Refused { token: Token },
+    #[error("the disk needs a new fencing token first: {0}")]
+    NeedsRekey(RekeyReason),
+    /// A later probe may succeed.
+    #[error("cannot probe the fence: {reason}")]
+    Unavailable { reason: String },
 }
 
 /// A range of a disk and its allocation status.
@@ -323,6 +349,15 @@ pub trait Disk: Send + Sync + fmt::Debug {
     /// Waits for all replies and commits. A migration's source calls this with the guest paused, before it reports
     /// *quiet*, and then holds the disk.
     async fn drain(&self, timeout: Duration) -> Result<Drained, DrainError>;
+
+    /// Asks the storage whether the disk still has its token, and returns that token. Success proves that, at some instant
+    /// after the call began, no claim under another token had been acknowledged.
+    ///
+    /// A probe changes neither the disk's contents nor its state, passes a hold and the guest's queued requests, and
+    /// needs no quorum. It has no timeout. Probes may overlap, and may be dropped at any time.
+    async fn probe_fence(&self) -> Result<Token, ProbeError> {
+        Err(ProbeError::Unsupported)
+    }
 
     /// Routes new connections through the relay listed for the volume, or directly if there is none. Calls in flight
     /// complete first, or count as lost with their connection. Local disks ignore this.

@@ -3,6 +3,8 @@
 //! | Module | Purpose |
 //! |---|---|
 //! | `volume` | Volume addresses, the identity file, disk paths |
+//! | `heartbeat` | The place of a node's heartbeat on a volume |
+//! | `on_demand` | Connections that stay open only while they are used |
 //! | `latency` | Recent WRITE latencies |
 //! | `xdr` | Bounded XDR decoding |
 //! | `device` | Whole block devices: identity, exclusive access, direct I/O |
@@ -30,9 +32,11 @@ pub mod disk;
 pub mod fence;
 #[doc(hidden)]
 pub mod fuzzing;
+pub mod heartbeat;
 pub mod latency;
 pub mod lun;
 pub mod nfs;
+mod on_demand;
 pub mod relay;
 pub mod snapshot;
 pub mod store;

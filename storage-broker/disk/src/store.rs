@@ -10,6 +10,7 @@ mod device;
 pub(crate) mod dir;
 mod error;
 pub mod files;
+mod heartbeats;
 pub(crate) mod image;
 mod listing;
 mod lun;
@@ -29,10 +30,11 @@ use crate::disk::Disk;
 use crate::nfs::{FileHandle, NfsClient, NfsError};
 use crate::relay::Relay;
 use crate::tls::ClientTls;
-use crate::volume::{DiskPath, DiskPathError, RESERVED_PREFIX, VolumeUrl, VolumeUrlError};
+use crate::volume::{DiskPath, DiskPathError, NfsUrl, RESERVED_PREFIX, VolumeUrl, VolumeUrlError};
 
 pub use backups::StoredBackup;
 pub use error::VolumeError;
+pub use heartbeats::HeartbeatError;
 pub use image::ImageError;
 
 /// The limit on cached volume connections. A node has only a few.
@@ -195,6 +197,7 @@ pub struct NewDisk {
 pub struct Store {
     dialer: Dialer,
     volumes: Mutex<HashMap<VolumeRef, Arc<nfs::NfsVolume>>>,
+    heartbeats: heartbeats::Connections,
 }
 
 impl Store {
@@ -202,6 +205,7 @@ impl Store {
         Store {
             dialer,
             volumes: Mutex::new(HashMap::new()),
+            heartbeats: heartbeats::Connections::default(),
         }
     }
 
@@ -212,22 +216,24 @@ impl Store {
                 Arc::new(dir::DirVolume::new(directory.clone(), volume.clone()))
             }
             VolumeUrl::Device(url) => Arc::new(device::DeviceVolume::new(url.clone())),
-            VolumeUrl::Nfs(url) => {
-                let mut volumes = self.volumes.locked();
-                if volumes.len() >= VOLUMES_MAX && !volumes.contains_key(volume) {
-                    // This is only a cache. The next use reconnects.
-                    volumes.clear();
-                }
-                let open = volumes.entry(volume.clone()).or_insert_with(|| {
-                    Arc::new(nfs::NfsVolume::new(
-                        url.clone(),
-                        volume.clone(),
-                        self.dialer.clone(),
-                    ))
-                });
-                open.clone()
-            }
+            VolumeUrl::Nfs(url) => self.open_export(volume, url),
         }
+    }
+
+    fn open_export(&self, volume: &VolumeRef, url: &NfsUrl) -> Arc<nfs::NfsVolume> {
+        let mut volumes = self.volumes.locked();
+        if volumes.len() >= VOLUMES_MAX && !volumes.contains_key(volume) {
+            // This is only a cache. The next use reconnects.
+            volumes.clear();
+        }
+        let open = volumes.entry(volume.clone()).or_insert_with(|| {
+            Arc::new(nfs::NfsVolume::new(
+                url.clone(),
+                volume.clone(),
+                self.dialer.clone(),
+            ))
+        });
+        open.clone()
     }
 
     /// Inspects a volume without changing it.

@@ -20,8 +20,8 @@ use host_util::lock::MutexExt;
 use tokio::sync::{Notify, watch};
 
 use crate::disk::{
-    Disk, DiskError, DiskStatistics, DiskStatus, DrainError, Drained, Extent, RekeyError,
-    StorageRoutes,
+    Disk, DiskError, DiskStatistics, DiskStatus, DrainError, Drained, Extent, ProbeError,
+    RekeyError, StorageRoutes,
 };
 use crate::snapshot::{CowDisk, SnapshotWriter};
 
@@ -371,6 +371,10 @@ impl Disk for WatchedDisk {
 
     async fn drain(&self, timeout: Duration) -> Result<Drained, DrainError> {
         self.disk.drain(timeout).await
+    }
+
+    async fn probe_fence(&self) -> Result<Token, ProbeError> {
+        self.disk.probe_fence().await
     }
 
     fn statistics(&self) -> DiskStatistics {

@@ -171,6 +171,12 @@ impl Content {
         })
     }
 
+    /// Reads a thin file's token from the LUN.
+    pub(crate) fn token(&self, id: LunFileId) -> Result<Token> {
+        let stored = self.lun()?.attributes(on_lun(id))?.token;
+        Ok(Token(u32::try_from(stored).unwrap_or(u32::MAX)))
+    }
+
     /// Runs `read` on a thin file's reader, which is loaded once.
     pub(crate) fn with_reader<T>(
         &self,

@@ -2,6 +2,7 @@
 
 mod duties;
 mod files;
+mod liveness;
 mod locks;
 
 use std::collections::HashMap;
@@ -22,6 +23,8 @@ use crate::ledger::{Ledger, View};
 
 /// The limit on requests in the kernel. It leaves threads for other volumes while this one hangs.
 const THREADS_MAX: usize = 96;
+/// The same for probes and heartbeats, which must not wait for those threads.
+const URGENT_THREADS_MAX: usize = 16;
 
 pub(crate) struct Session {
     pub(crate) key: HostKey,
@@ -38,6 +41,7 @@ pub(crate) struct Session {
     /// The last turn as keeper in which this host has grown the LUN, and the result. Locked while it writes.
     grown: Arc<tokio::sync::Mutex<Option<(LogIndex, u32)>>>,
     threads: Arc<Semaphore>,
+    urgent_threads: Arc<Semaphore>,
 }
 
 impl Session {
@@ -59,6 +63,7 @@ impl Session {
             pool_shrank: Notify::new(),
             grown: Arc::default(),
             threads: Arc::new(Semaphore::new(THREADS_MAX)),
+            urgent_threads: Arc::new(Semaphore::new(URGENT_THREADS_MAX)),
         }
     }
 
@@ -92,10 +97,22 @@ impl Session {
         &self,
         work: impl FnOnce(&Content) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        let (thread, content) = (
-            self.threads.clone().acquire_owned().await,
-            self.content.clone(),
-        );
+        self.work_on(&self.threads, work).await
+    }
+
+    async fn work_urgently<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Content) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        self.work_on(&self.urgent_threads, work).await
+    }
+
+    async fn work_on<T: Send + 'static>(
+        &self,
+        threads: &Arc<Semaphore>,
+        work: impl FnOnce(&Content) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let (thread, content) = (threads.clone().acquire_owned().await, self.content.clone());
         blocking(move || {
             let _thread = thread;
             work(&content)

@@ -6,6 +6,8 @@ use std::fmt;
 pub const SEGMENT_BYTES: u64 = 32 << 20;
 /// The offset of 1 MiB that holds nothing, where a fence test may write.
 pub const SCRATCH_OFFSET: u64 = 8 << 20;
+/// The offset of 4 MiB in which hosts write their heartbeats.
+pub const HEARTBEATS_OFFSET: u64 = 16 << 20;
 /// The unit of metadata I/O, which suits devices with either sector size.
 pub(crate) const PAGE_BYTES: usize = 4096;
 /// The segments that one table describes. A table is as large as a segment.

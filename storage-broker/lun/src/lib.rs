@@ -37,7 +37,7 @@ mod writer;
 
 pub use device::{Buffer, Device, DirectFile};
 pub use error::{Damage, Defect, LunError};
-pub use geometry::{BlockSize, SCRATCH_OFFSET, SEGMENT_BYTES, Segment};
+pub use geometry::{BlockSize, HEARTBEATS_OFFSET, SCRATCH_OFFSET, SEGMENT_BYTES, Segment};
 pub use label::Identity;
 pub use lun::Lun;
 pub use pool::Pool;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use session_store::{
     Draft, File, FileInfo, NewFile, PRIVATE_PREFIX, Result, Session, Space, Storage, StoreError,
@@ -12,7 +13,7 @@ use crate::catalog::{self, DIRECTORY, Header};
 use crate::connection::{Connection, Pool, uninterrupted};
 use crate::disk::Disk;
 use crate::disk_draft::DiskDraft;
-use crate::ffi::optional;
+use crate::ffi::{Change, optional};
 use crate::private::{PrivateDraft, PrivateFile};
 use crate::reader::Reader;
 use crate::{eviction, index, report, tidy};
@@ -82,6 +83,18 @@ impl Session for RbdSession {
             Err(StoreError::NotFound) => Ok(None),
             id => self.disk_info(&id?).await,
         }
+    }
+
+    /// A shared file is one object of that name. A deadline would end the session, although a late write does no harm.
+    async fn write_shared(&self, name: &str, offset: u64, data: Bytes) -> Result<()> {
+        let changes = [Change::Write(offset, &data)];
+        let written = self.0.write(self.0.client.update(name, &changes));
+        written.await.map(drop)
+    }
+
+    async fn read_shared(&self, name: &str, offset: u64, length: u32) -> Result<Bytes> {
+        let read = async { optional(self.0.client.read(name, offset, length as usize).await) };
+        Ok(self.0.query(read).await?.unwrap_or_default().into())
     }
 
     async fn list_disks(&self) -> Result<Vec<(String, FileInfo)>> {

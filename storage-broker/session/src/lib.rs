@@ -5,7 +5,7 @@
 //! `docs/design/sessions.md`.
 //!
 //! A *private file* has a name that begins with [`PRIVATE_PREFIX`], may contain `/`, and has neither token nor lock. It
-//! is written once, as a [`Draft`].
+//! is written once, as a [`Draft`]. A *shared file* has such a name too, but every host overwrites parts of it.
 //!
 //! No implementation signs in again or takes a lock by itself. Callers poll every future of a [`File`] that changes
 //! something to its end. They may drop any other future.
@@ -104,6 +104,18 @@ pub trait Session: Send + Sync {
 
     /// Reads a file's current attributes, without a lock and without any cache.
     async fn stat(&self, name: &str) -> Result<Option<FileInfo>>;
+
+    /// Reads only a disk's token, in the same way.
+    async fn token(&self, name: &str) -> Result<Option<u32>> {
+        Ok(self.stat(name).await?.map(|it| it.token))
+    }
+
+    /// Overwrites a few KiB of a shared file in one request, and creates the file if it is missing. The write need not be
+    /// durable, and may land after a failure.
+    async fn write_shared(&self, name: &str, offset: u64, data: Bytes) -> Result<()>;
+
+    /// Reads a few KiB of a shared file without any cache, or fewer at its end. A file that does not exist is empty.
+    async fn read_shared(&self, name: &str, offset: u64, length: u32) -> Result<Bytes>;
 
     /// Lists the disks that have a token.
     async fn list_disks(&self) -> Result<Vec<(String, FileInfo)>>;

@@ -4,6 +4,7 @@
 //! a/d.raw                                 a disk
 //! a/.baton-d.raw.json                     its token, as on a directory volume
 //! .baton-holders/DISK-SESSION-RANDOM      a session that has or is taking a disk's lock
+//! .baton-heartbeats/CLUSTER               a shared file
 //! .baton-drafts/RANDOM                    a file that has no name yet, or no longer
 //! ```
 

@@ -59,6 +59,8 @@ pub(crate) enum Mode {
     Exclusive,
     /// The same, and creates the file if it is missing.
     ExclusiveOrNew,
+    /// Writes a file, creates it if it is missing, and hinders nobody.
+    Shared,
     /// Creates a file that exists while it is open.
     Marker,
     List,
@@ -109,6 +111,7 @@ pub(crate) fn create(path: &SharePath, mode: Mode, contexts: &[CreateContext]) -
         Mode::Sweep => (DELETE, 0, FileOpen, FILE | DELETE_ON_CLOSE),
         Mode::Exclusive => (OWN, READERS, FileOpen, FILE),
         Mode::ExclusiveOrNew => (OWN, READERS, FileOpenIf, FILE),
+        Mode::Shared => (Access::FILE_WRITE_DATA, ALL, FileOpenIf, FILE),
         Mode::Marker => (DELETE, READERS, FileCreate, FILE | DELETE_ON_CLOSE),
         Mode::List => (READ, ALL, FileOpen, DIRECTORY_FILE),
         Mode::MakeDirectory => (0, ALL, FileOpenIf, DIRECTORY_FILE),

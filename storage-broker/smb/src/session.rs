@@ -4,15 +4,17 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use futures::{StreamExt, stream};
 use session_store::{Draft, File, FileInfo, NewFile, Result, Session, Space, StoreError};
 use smb2::crypto::encryption::Cipher;
 use smb2::msg::logoff::LogoffRequest;
 use smb2::msg::query_info::QueryInfoResponse;
+use smb2::msg::write::WriteResponse;
 use smb2::types::Command;
 
 use crate::account::{Account, Method};
-use crate::contents::number_at;
+use crate::contents::{number_at, read_data};
 use crate::disk::Disk;
 use crate::draft::SmbDraft;
 use crate::handle::{Attributes, Handle, visit};
@@ -21,7 +23,7 @@ use crate::link::{decode, detached};
 use crate::private_file::PrivateFile;
 use crate::request::{self, Mode, Request, SAME_FILE};
 use crate::sign_in::sign_in;
-use crate::status::found;
+use crate::status::{found, malformed};
 use crate::tree::Tree;
 use crate::{SmbConfig, directory, lock, token};
 
@@ -204,6 +206,34 @@ impl Session for SmbSession {
         Ok(after
             .filter(|it| it.identity == info.identity)
             .map(|_| info))
+    }
+
+    async fn token(&self, name: &str) -> Result<Option<u32>> {
+        token::read(&self.tree, &self.tree.path(name)?).await
+    }
+
+    /// A handle that stayed open would keep writing to a deleted file, or keep others from creating it again.
+    async fn write_shared(&self, name: &str, offset: u64, data: Bytes) -> Result<()> {
+        let (path, length) = (self.private_path(name)?, data.len());
+        let write = || {
+            let request = request::write(SAME_FILE, offset, data.clone());
+            visit(&self.tree, &path, Mode::Shared, Some(request))
+        };
+        let (_, reply) = directory::with_parents(&self.tree, &path, write).await?;
+        self.tree.check(&reply, &path)?;
+        match decode::<WriteResponse>(&reply)?.count as usize == length {
+            true => Ok(()),
+            false => Err(malformed("a small write is incomplete")),
+        }
+    }
+
+    async fn read_shared(&self, name: &str, offset: u64, length: u32) -> Result<Bytes> {
+        let path = self.private_path(name)?;
+        let request = request::read(SAME_FILE, offset, length);
+        match found(visit(&self.tree, &path, Mode::Read, Some(request)).await)? {
+            Some((_, reply)) => read_data(&self.tree, &path, reply),
+            None => Ok(Bytes::new()),
+        }
     }
 
     async fn list_disks(&self) -> Result<Vec<(String, FileInfo)>> {

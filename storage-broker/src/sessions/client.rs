@@ -2,6 +2,8 @@
 //!
 //! A connection either opens one disk for its I/O, or looks files up for the broker's own operations.
 
+mod liveness;
+
 use std::collections::HashMap;
 use std::io;
 use std::ops::Deref;
@@ -90,6 +92,7 @@ pub(super) async fn serve(shared: Arc<Shared>, stream: Stream) -> io::Result<()>
                 wire::read_message(&mut input, REQUEST_BYTES_MAX).await?;
             let (bytes, is_read) = match message {
                 Request::Read { length, .. } => (DATA_BYTES_MAX.min(length as usize), true),
+                Request::Probe { .. } | Request::ReadHeartbeat(_) => (data, true),
                 _ => (data, false),
             };
             let room = room.clone();
@@ -323,6 +326,9 @@ impl Client {
                 length,
             } => return self.change(target, |it| it.zero(offset, length)).await,
             Request::Flush(target) => self.flush(target).await?,
+            Request::Probe { target, name } => self.probe(&name, target.token).await?,
+            Request::WriteHeartbeat(slot) => self.write_heartbeat(&slot, written).await?,
+            Request::ReadHeartbeat(slot) => *read = self.read_heartbeat(&slot).await?,
             _ => {
                 let unknown = "this storage broker does not know the request";
                 return Err(Failure::Invalid(unknown.into()));

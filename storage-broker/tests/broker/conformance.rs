@@ -36,6 +36,11 @@ trait Fixture {
         None
     }
 
+    /// The server's directory, if the server notices changes to it at once.
+    fn directory(&self) -> Option<PathBuf> {
+        None
+    }
+
     /// Adopts and tests the volume.
     async fn certify(&mut self, broker: &mut Daemon) -> AdoptVolumeReply {
         broker.adopt(&self.places()[0].new_host).await.unwrap()
@@ -97,6 +102,10 @@ impl Fixture for Embedded {
 
     fn link(&self) -> Option<&Link> {
         Some(&self.link)
+    }
+
+    fn directory(&self) -> Option<PathBuf> {
+        Some(self.root.clone())
     }
 
     async fn restart(&mut self) {

@@ -193,6 +193,7 @@ async fn switching(tls: bool) {
         disk.take_ways(if turn % 2 == 0 { &through } else { &direct });
         let now = written.load(Ordering::SeqCst);
         soon("writes on the new way", more(&written, now + 5)).await;
+        assert_eq!(soon("a probe", disk.probe_fence()).await, Ok(Token(1)));
     }
     stop.store(1, Ordering::SeqCst);
     let last = soon("the last write", writing).await.unwrap();
@@ -269,6 +270,7 @@ async fn cut_path_resumes_through_a_relay() {
         .await
         .unwrap();
     soon("the late write", late).await.unwrap().unwrap();
+    assert_eq!(soon("a probe", disk.probe_fence()).await, Ok(Token(2)));
     // The write that was stuck on the old path arrives after this one, and is rejected for its stale token.
     disk.write(0, Bytes::from(vec![3; BLOCK as usize]))
         .await

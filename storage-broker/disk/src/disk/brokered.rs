@@ -5,6 +5,7 @@
 
 mod journal;
 mod link;
+mod ownership;
 mod requests;
 
 use std::io;
@@ -21,9 +22,10 @@ use tokio::task::JoinSet;
 use self::journal::Change;
 pub(crate) use self::link::dial;
 use self::link::{Link, Priority};
+use self::ownership::Prober;
 use super::{
     Disk, DiskError, DiskSpec, DiskState, DiskStatistics, DiskStatus, DrainError, Drained, Extent,
-    OpenError, RekeyError, StorageRoutes, check_range,
+    OpenError, ProbeError, RekeyError, StorageRoutes, check_range,
 };
 use crate::dialer::Dialer;
 use crate::latency::LatencyHistogram;
@@ -38,6 +40,7 @@ pub(super) struct BrokeredDisk {
     is_guest: bool,
     is_whole_device: bool,
     link: Arc<Link>,
+    prober: Prober,
     _tasks: JoinSet<()>,
     /// Counts unfinished requests.
     open: watch::Sender<usize>,
@@ -83,12 +86,16 @@ impl BrokeredDisk {
         );
         tasks.spawn(link.clone().keep_journal_small());
         tasks.spawn(link.clone().keep_replaying());
+        if lun.is_some() && !is_beside_owner {
+            tasks.spawn(link.clone().keep_locked());
+        }
         Ok(BrokeredDisk {
             // During a resize, the file is larger than the size that the VM knows.
             size_bytes: AtomicU64::new(info.size_bytes.min(spec.size_bytes_max)),
             is_guest: !is_beside_owner,
             is_whole_device: lun.is_some_and(|lun| lun.is_whole),
             link,
+            prober: Prober::new(spec, dialer),
             _tasks: tasks,
             open: watch::Sender::new(0),
             read_bytes: AtomicU64::new(0),
@@ -269,6 +276,11 @@ impl Disk for BrokeredDisk {
             flushed = drained => Ok(flushed.map(|_| Drained)?),
             () = tokio::time::sleep(timeout) => Err(DrainError::TimedOut(timeout)),
         }
+    }
+
+    async fn probe_fence(&self) -> Result<Token, ProbeError> {
+        let token = self.link.status.borrow().token_to_probe()?;
+        self.prober.probe(&self.link, token).await
     }
 
     fn statistics(&self) -> DiskStatistics {

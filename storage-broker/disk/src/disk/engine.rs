@@ -16,6 +16,7 @@ use bytes::Bytes;
 use cluster_model::ids::Token;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
+use host_util::lock::MutexExt;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
@@ -466,6 +467,7 @@ impl Engine {
         match opened {
             Ok(opened) => {
                 self.pause = RECONNECT_PAUSE.0;
+                *self.shared.connected.locked() = (opened.client.clone(), opened.file.clone());
                 self.file = opened.file;
                 self.limits = opened.limits;
                 self.link = Link::Up {

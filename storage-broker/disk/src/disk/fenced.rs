@@ -4,6 +4,8 @@
 //! rejects these calls. Requests then stay pending, and only a *re-key* to a newer token resumes them. The monitor can
 //! also *hold* the disk, which stops new I/O, and *drain* it, which makes all writes durable.
 
+mod probe;
+
 use std::sync::Arc;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -14,12 +16,13 @@ use bytes::Bytes;
 use cluster_model::ids::Token;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
+use self::probe::Prober;
 use super::engine::{Engine, Rekey, Request};
 use super::open::open_file;
 use super::shared::Shared;
 use super::{
     Disk, DiskError, DiskSpec, DiskState, DiskStatistics, DiskStatus, DrainError, Drained,
-    OpenError, RekeyError, StorageRoutes, check_range,
+    OpenError, ProbeError, RekeyError, StorageRoutes, check_range,
 };
 use crate::dialer::Dialer;
 use crate::latency::LatencyHistogram;
@@ -38,6 +41,7 @@ pub struct FencedDisk {
     rekeys: mpsc::Sender<Rekey>,
     status: watch::Receiver<DiskStatus>,
     shared: Arc<Shared>,
+    prober: Prober,
 }
 
 impl FencedDisk {
@@ -60,6 +64,7 @@ impl FencedDisk {
             held: Mutex::new(false),
             released: Notify::new(),
             route: Mutex::new(dialer.relay.clone()),
+            connected: Mutex::new((opened.client.clone(), opened.file.clone())),
             gives_back: AtomicBool::new(false),
             writes_unanswered: AtomicBool::new(false),
             read_bytes: AtomicU64::new(0),
@@ -83,6 +88,7 @@ impl FencedDisk {
             rekeys,
             status,
             shared,
+            prober: Prober::new(url, spec, dialer),
         })
     }
 
@@ -255,6 +261,11 @@ impl Disk for FencedDisk {
             error = needs_rekey => Err(error),
             () = tokio::time::sleep(timeout) => Err(DrainError::TimedOut(timeout)),
         }
+    }
+
+    async fn probe_fence(&self) -> Result<Token, ProbeError> {
+        let token = self.status.borrow().token_to_probe()?;
+        self.prober.probe(&self.shared, token).await
     }
 
     fn statistics(&self) -> DiskStatistics {

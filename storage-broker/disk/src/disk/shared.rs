@@ -7,6 +7,7 @@ use host_util::lock::MutexExt;
 use tokio::sync::Notify;
 
 use crate::latency::LatencyHistogram;
+use crate::nfs::{FileHandle, NfsClient};
 use crate::relay::Relay;
 
 #[derive(Debug)]
@@ -16,6 +17,8 @@ pub(crate) struct Shared {
     pub(crate) released: Notify,
     /// The most recently requested relay; `None` for a direct connection.
     pub(super) route: Mutex<Option<Relay>>,
+    /// The newest connection, which may have closed, and the file's handle on it. Probes use them.
+    pub(super) connected: Mutex<(NfsClient, FileHandle)>,
     /// See [`Disk::give_back`](super::Disk::give_back).
     pub(crate) gives_back: AtomicBool,
     pub(crate) writes_unanswered: AtomicBool,

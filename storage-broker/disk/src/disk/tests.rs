@@ -8,6 +8,7 @@ use nfs3_types::nfs3::{NFS_PROGRAM, nfsstat3};
 use super::*;
 use crate::nfs::scripted_server::{Behavior, DISK, ScriptedServer};
 
+mod probes;
 mod reconnects;
 mod zeroes;
 

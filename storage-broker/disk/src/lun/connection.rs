@@ -123,7 +123,8 @@ impl Connection {
                 calls.progress = Instant::now();
             }
             calls.last_id += 1;
-            let (id, is_write) = (calls.last_id, message.is_write());
+            let is_empty = matches!(message, Request::Write { .. }) && data.is_empty();
+            let (id, is_write) = (calls.last_id, message.is_write() && !is_empty);
             calls.pending.insert(
                 id,
                 Pending {

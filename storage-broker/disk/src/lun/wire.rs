@@ -1,4 +1,5 @@
 //! The protocol between the broker that serves a volume and its clients. Monitors outlive upgrades, so messages may only gain fields.
+//! A broker disconnects at a request that it does not know, so a new kind needs a connection that carries no guest's writes.
 //!
 //! A connection starts like one through a [relay](crate::relay), with the protocol's number in place of the port.
 //! Requests then overlap, and their replies arrive in any order:
@@ -17,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, BufWriter};
 use tokio::sync::mpsc;
 
+use crate::heartbeat::HeartbeatSlot;
 use crate::tls::{Stream, WriteHalf};
 
 /// The protocol over TLS, between hosts.
@@ -105,6 +107,15 @@ pub enum Request {
     },
     /// On an SMB share or RBD pool: flushes and unlocks the disk, so that another host need not evict this one.
     Release(Target),
+    /// Checks on the storage, without the log, that the disk still has the token. The disk need not be open.
+    Probe {
+        target: Target,
+        name: String,
+    },
+    /// Overwrites the slot with the frame's data.
+    WriteHeartbeat(HeartbeatSlot),
+    /// Reads the slot. One that was never written is empty or zero.
+    ReadHeartbeat(HeartbeatSlot),
 }
 
 impl Request {

@@ -1,5 +1,7 @@
 //! The NFSv3 procedures that disks and volumes need, typed, each with its own credential.
 
+mod probe;
+
 use std::future::Future;
 
 use bytes::Bytes;

@@ -26,6 +26,9 @@ use crate::xdr::{Decoder, XdrError, encode};
 /// MiB.
 pub const IN_FLIGHT_MAX: usize = 64;
 
+/// The limit on probes in flight, in addition to the other calls. It exceeds the number that a monitor waits for.
+const PROBES_MAX: usize = 8;
+
 /// A writer gathers small calls into one system call up to this size.
 const GATHER_BYTES: usize = 128 << 10;
 /// WRITE data up to this size is gathered too, because the copy costs less than another system call.
@@ -63,6 +66,7 @@ pub struct Connection {
 struct Shared {
     queue: mpsc::Sender<Outgoing>,
     slots: Arc<Semaphore>,
+    probe_slots: Arc<Semaphore>,
     next_xid: AtomicU32,
     call_timeout: Duration,
     end: Arc<End>,
@@ -93,9 +97,20 @@ impl End {
 
 /// The right to have one call in flight.
 #[derive(Debug)]
-pub struct Slot(
-    #[allow(dead_code, reason = "it is the permit's life that counts")] OwnedSemaphorePermit,
-);
+pub struct Slot {
+    _permit: OwnedSemaphorePermit,
+    /// Whether the connection closes if the call is not answered in time.
+    has_timeout: bool,
+}
+
+impl Slot {
+    fn timed(_permit: OwnedSemaphorePermit) -> Slot {
+        Slot {
+            _permit,
+            has_timeout: true,
+        }
+    }
+}
 
 #[derive(Debug)]
 struct Outgoing {
@@ -109,7 +124,7 @@ struct Outgoing {
 #[derive(Debug)]
 struct Pending {
     reply: oneshot::Sender<Result<Bytes, CallError>>,
-    deadline: Instant,
+    deadline: Option<Instant>,
     // Released when the call ends, even if its caller was dropped earlier.
     _slot: Slot,
 }
@@ -146,7 +161,7 @@ pub struct Procedure {
 impl Connection {
     /// Starts the reader and writer tasks. A call that is unanswered for `call_timeout` closes the connection.
     pub fn new(stream: impl Into<Stream>, call_timeout: Duration) -> Connection {
-        let (queue, outgoing) = mpsc::channel(IN_FLIGHT_MAX);
+        let (queue, outgoing) = mpsc::channel(IN_FLIGHT_MAX + PROBES_MAX);
         let end = Arc::new(End::default());
         let calls = PendingCalls::default();
         let (read_half, write_half) = stream.into().into_split();
@@ -177,6 +192,7 @@ impl Connection {
             shared: Arc::new(Shared {
                 queue,
                 slots: Arc::new(Semaphore::new(IN_FLIGHT_MAX)),
+                probe_slots: Arc::new(Semaphore::new(PROBES_MAX)),
                 next_xid: AtomicU32::new(rand::random()),
                 call_timeout,
                 _close_on_drop: end.closed.clone().drop_guard(),
@@ -187,13 +203,27 @@ impl Connection {
 
     /// Takes a slot if fewer than [`IN_FLIGHT_MAX`] calls are in flight.
     pub fn try_slot(&self) -> Option<Slot> {
-        self.shared.slots.clone().try_acquire_owned().ok().map(Slot)
+        let permit = self.shared.slots.clone().try_acquire_owned();
+        permit.ok().map(Slot::timed)
+    }
+
+    /// Takes a slot for a call without a timeout, which would leave the connection's writes in doubt.
+    pub(super) fn probe_slot(&self) -> Result<Slot, CallError> {
+        match self.shared.probe_slots.clone().try_acquire_owned() {
+            Ok(_permit) => Ok(Slot {
+                _permit,
+                has_timeout: false,
+            }),
+            Err(_) => Err(CallError::NotSent {
+                why: "the server has not answered the earlier probes".into(),
+            }),
+        }
     }
 
     /// Waits for a slot. The timeout of the calls in flight bounds the wait.
     pub async fn slot(&self) -> Result<Slot, CallError> {
         match self.shared.slots.clone().acquire_owned().await {
-            Ok(permit) => Ok(Slot(permit)),
+            Ok(permit) => Ok(Slot::timed(permit)),
             Err(_) => Err(CallError::NotSent {
                 why: self.shared.end.why(),
             }),
@@ -230,7 +260,7 @@ impl Connection {
             why: error.to_string().into(),
         })?;
         let (reply, receiver) = oneshot::channel();
-        let deadline = Instant::now() + self.shared.call_timeout;
+        let deadline = (slot.has_timeout).then(|| Instant::now() + self.shared.call_timeout);
         let outgoing = Outgoing {
             xid,
             message,
@@ -403,7 +433,8 @@ async fn read_replies(
                 }
             }
             now = tick.tick() => {
-                if calls.locked().values().any(|call| call.deadline <= now) {
+                let is_late = |call: &Pending| call.deadline.is_some_and(|it| it <= now);
+                if calls.locked().values().any(is_late) {
                     break format!("no reply to a call within {call_timeout:?}").into();
                 }
             }

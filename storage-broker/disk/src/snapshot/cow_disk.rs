@@ -15,7 +15,7 @@ use tokio::sync::{OwnedRwLockWriteGuard, RwLock, watch};
 use super::writer::{Observer, SnapshotWriter};
 use crate::disk::{
     Disk, DiskError, DiskState, DiskStatistics, DiskStatus, DrainError, Drained, Extent,
-    RekeyError, StorageRoutes,
+    ProbeError, RekeyError, StorageRoutes,
 };
 
 /// A large range is preserved and zeroed in chunks of this size.
@@ -464,6 +464,11 @@ impl Disk for CowDisk {
         for disk in self.inner.all() {
             disk.take_ways(ways);
         }
+    }
+
+    /// A new owner claims the disk as well as its snapshot files, so one probe is enough.
+    async fn probe_fence(&self) -> Result<Token, ProbeError> {
+        self.inner.disk().probe_fence().await
     }
 
     fn statistics(&self) -> DiskStatistics {

@@ -17,8 +17,8 @@ use crate::volume::{DiskPath, RESERVED_PREFIX};
 /// The longest read, in bytes.
 pub const READ_BYTES_MAX: u32 = 8 << 20;
 
-const FILE_MODE: u32 = 0o600;
-const DIRECTORY_MODE: u32 = 0o700;
+pub(super) const FILE_MODE: u32 = 0o600;
+pub(super) const DIRECTORY_MODE: u32 = 0o700;
 
 type Result<T> = std::result::Result<T, VolumeError>;
 

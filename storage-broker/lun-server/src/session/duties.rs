@@ -24,6 +24,8 @@ enum Job {
     Duty(Duty),
     /// Deletes a draft whose creator has gone.
     Abandon(LunFileId),
+    /// Gives up a file that has no client.
+    Release(LunFileId),
     Refill,
 }
 
@@ -89,11 +91,10 @@ impl Session {
                 Some(file) if file.stage == FileStage::Draft && (is_idle || is_left) => {
                     jobs.push(Job::Abandon(*id))
                 }
-                Some(file)
-                    if file.name().is_some() && (is_idle || slot.has_ended(file.held_since)) =>
-                {
+                Some(file) if file.name().is_some() && slot.has_ended(file.held_since) => {
                     jobs.push(Job::Duty(Duty::Yield(*id)));
                 }
+                Some(file) if file.name().is_some() && is_idle => jobs.push(Job::Release(*id)),
                 Some(_) => {}
                 None => return !is_idle,
             }
@@ -110,7 +111,11 @@ impl Session {
     }
 
     async fn perform(&self, job: Job) -> Result<()> {
-        let record = self.as_member()?;
+        let record = match job {
+            // A file that is given up without a quorum could not be locked again if its client returned.
+            Job::Release(_) => self.confirm().await?,
+            _ => self.as_member()?,
+        };
         let held = |id| record.file(id).filter(|it| it.holder == Some(self.key));
         let step = match job {
             Job::Refill => return self.refill().await.map(drop),
@@ -140,7 +145,7 @@ impl Session {
                 let unused = unused.pages().next().unwrap_or_default();
                 LunStep::Reclaimed { host, unused }
             }
-            Job::Duty(Duty::Yield(file)) => {
+            Job::Duty(Duty::Yield(file)) | Job::Release(file) => {
                 let Some(since) = held(file).map(|it| it.held_since) else {
                     return Ok(());
                 };

@@ -150,6 +150,9 @@ impl Session {
                 let gate = self.gate.clone();
                 self.work(move |_| Ok(gate.flush()?)).await?;
             }
+            Request::Probe { target, .. } => self.probe(&slot(target.file), target).await?,
+            Request::WriteHeartbeat(place) => self.write_heartbeat(&place, written).await?,
+            Request::ReadHeartbeat(place) => *data = Some(self.read_heartbeat(&place).await?),
             _ => {
                 return Err(Failure::Invalid(
                     "this storage broker does not know the request".into(),

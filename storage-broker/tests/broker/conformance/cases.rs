@@ -2,6 +2,8 @@
 //!
 //! On a fenced volume, the old host does not cooperate. On any other, it holds its disk, as an expired lease makes it do.
 
+mod liveness;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -44,11 +46,15 @@ pub enum Case {
     Reconnect,
     ServerRestart,
     IgnoredLease,
+    Probe,
+    Heartbeat,
 }
 
 /// `class` is the fence class that certification must assign.
 pub async fn run_all<F: Fixture>(fixture: F, class: &str) {
     let cases = [
+        Case::Heartbeat,
+        Case::Probe,
         Case::AfterEviction(Write::Data),
         Case::AfterEviction(Write::Zeroes { may_free: false }),
         Case::AfterEviction(Write::Zeroes { may_free: true }),
@@ -120,6 +126,11 @@ impl<F: Fixture> Suite<F> {
     }
 
     async fn run(&mut self, case: Case) {
+        match case {
+            Case::Probe => return self.probe_succeeds_only_for_the_owner().await,
+            Case::Heartbeat => return self.heartbeat_reaches_another_host().await,
+            _ => {}
+        }
         let needs_server = matches!(case, Case::Queued | Case::Reconnect | Case::ServerRestart);
         if needs_server && !self.fixture.has_server() {
             return println!("  does not apply without a server");
@@ -169,6 +180,7 @@ impl<F: Fixture> Suite<F> {
                 old.release();
                 writes.spawn(write(old.clone(), Write::Data));
             }
+            Case::Probe | Case::Heartbeat => unreachable!(),
         }
         if is_frozen {
             // The host does not know of its eviction, so only the array can have stopped its write.
@@ -214,6 +226,7 @@ impl<F: Fixture> Suite<F> {
         }
         assert_eq!(read(&new).await == expected, is_protected);
         writes.shutdown().await;
+        self.check_liveness(&old, &new).await;
     }
 
     /// Gives the neighbor a new token whenever it needs one, for ever.

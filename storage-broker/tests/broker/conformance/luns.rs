@@ -33,6 +33,7 @@ struct Host {
 struct Luns {
     /// The old host, then the new one.
     hosts: [Host; 2],
+    log: Log,
     is_in_lab: bool,
     is_whole: bool,
 }
@@ -141,6 +142,7 @@ impl Luns {
         };
         Luns {
             hosts: [host(&urls[0]).await, host(&urls[1]).await],
+            log: Log::default(),
             is_in_lab,
             is_whole: urls[0].len() > 1,
         }
@@ -179,13 +181,14 @@ impl Fixture for Luns {
         for number in 0..self.hosts[1].urls.len() {
             adopted.push(self.hosts[1].adopt(number, 0).await);
         }
-        let log = Log::new(
+        self.log = Log::new(
             (0..adopted.len() as u64)
                 .map(|id| (id, LunRecord::default()))
                 .collect(),
         );
         for (host, node) in self.hosts.iter().zip(1..) {
-            host.attach(node, log.clone(), adopted.clone().into()).await;
+            host.attach(node, self.log.clone(), adopted.clone().into())
+                .await;
         }
         // As in `volume add`, the other host then helps to test a fence.
         match adopted[0].fence_class.as_str() {
@@ -238,9 +241,7 @@ impl Fixture for Luns {
     }
 }
 
-#[tokio::test]
-async fn lun_file() {
-    let directory = tempfile::tempdir().unwrap();
+async fn on_file(directory: &tempfile::TempDir) -> Luns {
     let paths = ["lun", "link"].map(|name| directory.path().join(name));
     std::fs::File::create(&paths[0])
         .unwrap()
@@ -248,7 +249,40 @@ async fn lun_file() {
         .unwrap();
     std::os::unix::fs::symlink(&paths[0], &paths[1]).unwrap();
     let urls = paths.map(|path| vec![format!("lun:{}", path.display())]);
-    cases::run_all(Luns::new(urls, false).await, "none").await;
+    Luns::new(urls, false).await
+}
+
+#[tokio::test]
+async fn lun_file() {
+    let directory = tempfile::tempdir().unwrap();
+    cases::run_all(on_file(&directory).await, "none").await;
+}
+
+#[tokio::test]
+async fn lun_file_of_an_idle_guest_is_locked_again_before_the_quorum_is_lost() {
+    let directory = tempfile::tempdir().unwrap();
+    let (mut luns, mut broker) = (on_file(&directory).await, Daemon::start().await);
+    luns.certify(&mut broker).await;
+    let [place, _] = luns.places();
+    let (url, path) = (&place.old_host, place.path);
+    broker.create(url, path, 8 << 20, 1).await.unwrap();
+    let disk = cases::open(url, &place, 1, 1).await;
+    disk.write(0, vec![1; 4096].into()).await.unwrap();
+    let holder = |log: &BTreeMap<u64, LunRecord>| log[&0].file_named(path).unwrap().holder;
+    let own = holder(&luns.log.borrow());
+
+    // As after a change of route, another broker has the file under the guest's token.
+    assert!(broker.claim(&place.new_host, path, 1).await.acknowledged);
+    let usable = async {
+        let mut log = luns.log.subscribe();
+        drop(log.wait_for(|it| holder(it) == own).await.unwrap());
+        // Its answer shows that the old host's broker has the current record.
+        assert!(broker.stat(url, path).await.found);
+        luns.freeze_old_host(true);
+        disk.write(4 << 20, vec![2; 4096].into()).await.unwrap();
+    };
+    let limit = std::time::Duration::from_secs(60);
+    tokio::time::timeout(limit, usable).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -106,6 +106,10 @@ impl Fixture for Share {
         Some(&self.link)
     }
 
+    fn directory(&self) -> Option<std::path::PathBuf> {
+        Some(self.server.path())
+    }
+
     async fn certify(&mut self, broker: &mut Daemon) -> AdoptVolumeReply {
         adopt(broker, &self.server.url(), &password()).await
     }

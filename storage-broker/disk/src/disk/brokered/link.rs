@@ -231,6 +231,10 @@ impl Link {
         (token, reply.await)
     }
 
+    pub(super) fn has_written(&self) -> bool {
+        self.has_written.load(Ordering::Relaxed)
+    }
+
     pub(super) fn gives_back(&self) -> bool {
         self.state.borrow().gives_back
     }
@@ -325,8 +329,7 @@ impl Link {
                 let why = connection.closed().await;
                 self.change(|state| {
                     state.is_in_doubt |= connection.has_unanswered_writes();
-                    let has_written = self.has_written.load(Ordering::Relaxed);
-                    if state.is_in_doubt || (self.has_sessions && has_written) {
+                    if state.is_in_doubt || (self.has_sessions && self.has_written()) {
                         let why = why.clone();
                         state
                             .rekey

@@ -1,0 +1,51 @@
+//! Tests that a probe of the fence neither waits for the disk's I/O nor disturbs it.
+
+use super::*;
+
+#[tokio::test]
+async fn probe_survives_a_lost_connection_and_follows_a_rekey() {
+    let server = server().await;
+    let disk = disk(&server).await;
+    assert_eq!(disk.probe_fence().await, Ok(FIRST));
+    server.cut();
+    assert_eq!(disk.probe_fence().await, Ok(FIRST));
+    server.world().gid = SECOND.gid();
+    let refused = ProbeError::Refused { token: FIRST };
+    assert_eq!(disk.probe_fence().await, Err(refused));
+    assert_eq!(disk.watch().borrow().state, DiskState::Ready);
+    disk.rekey(SECOND, SOON).await.unwrap();
+    assert_eq!(disk.probe_fence().await, Ok(SECOND));
+    assert!(server.world().seen.iter().all(|call| call.length == 0));
+}
+
+#[tokio::test]
+async fn probe_passes_writes_that_fill_the_connection() {
+    let server = server().await;
+    let disk = disk(&server).await;
+    server.behavior(Behavior::Mute);
+    let count = crate::nfs::IN_FLIGHT_MAX;
+    for number in 0..2 * count as u64 {
+        spawn_write(&disk, number * 4096, 1);
+    }
+    let filled = async {
+        while server.world().seen.len() < count {
+            tokio::task::yield_now().await;
+        }
+    };
+    soon("the writes", filled).await;
+    server.behavior(Behavior::Normal);
+    assert_eq!(soon("the probe", disk.probe_fence()).await, Ok(FIRST));
+}
+
+#[tokio::test]
+async fn unanswered_probes_do_not_close_the_connection() {
+    let (server, timeout) = (server().await, Duration::from_secs(1));
+    let disk = disk_with_timeout(&server, timeout).await;
+    server.behavior(Behavior::Mute);
+    let probed = tokio::time::timeout(timeout * 3 / 2, disk.probe_fence()).await;
+    assert!(probed.is_err(), "{probed:?}");
+    server.behavior(Behavior::Normal);
+    let connections = server.world().connections;
+    soon("a write", disk.write(0, block(1))).await.unwrap();
+    assert_eq!(server.world().connections, connections);
+}
