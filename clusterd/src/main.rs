@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::{CommandFactory, FromArgMatches, Subcommand};
 use cluster_model::counted;
@@ -19,6 +20,9 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// EX_CONFIG of sysexits.h, after which the service manager does not restart the daemon.
 const EXIT_CONFIG: u8 = 78;
+
+/// The longest time for which one blocked worker thread delays the others. It is well below the election timeout.
+const WAKE_INTERVAL: Duration = Duration::from_millis(200);
 
 // `Action` is public, so a new variant there would break programs that match on it.
 #[derive(Subcommand)]
@@ -180,8 +184,23 @@ fn check_config(config: &Config, file: Option<&Path>) -> String {
     )
 }
 
+/// Wakes an idle worker thread regularly. tokio polls its sockets and timers on one worker. If that worker then blocks
+/// on a stalled disk, the idle ones do not take over, and the node would stop renewing its lease.
+fn keep_workers_polling() -> std::io::Result<()> {
+    let runtime = tokio::runtime::Handle::current();
+    let thread = std::thread::Builder::new().name("wake-workers".into());
+    let waking = thread.spawn(move || {
+        loop {
+            std::thread::sleep(WAKE_INTERVAL);
+            runtime.spawn(async {});
+        }
+    });
+    waking.map(drop)
+}
+
 async fn run(config: Config, fabrics: clusterd::option_types::Fabrics) -> anyhow::Result<ExitCode> {
     clusterd::telemetry::init();
+    keep_workers_polling()?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let ended = loop {
@@ -194,7 +213,7 @@ async fn run(config: Config, fabrics: clusterd::option_types::Fabrics) -> anyhow
             () = service::keep_told(node.handle()) => {}
             () = node.broken() => {
                 // Guests run until their lease expires, and the service manager restarts the daemon.
-                tracing::error!("this node's Raft log has stopped, possibly because its disk is full; exiting so that the service restarts");
+                tracing::error!("this node's Raft log has stopped, possibly because its disk has failed or is full; exiting so that the service restarts");
                 node.crash().await;
                 break ExitCode::FAILURE;
             }

@@ -4,6 +4,7 @@
 //! to the same trace without coordination. The destination adds the root span if the migration completes, and the leader
 //! if it is aborted.
 
+mod log_queue;
 mod workflows;
 
 use std::cell::Cell;
@@ -21,6 +22,7 @@ use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::trace::{IdGenerator, RandomIdGenerator, SdkTracerProvider};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
+use self::log_queue::LogQueue;
 use self::workflows::{Record, Workflows, migration_attributes};
 use crate::clock::Clock;
 use crate::log::Log;
@@ -42,13 +44,20 @@ thread_local! {
 /// Sets up logging to stderr, filtered by `RUST_LOG`, and traces if a collector is configured. Needs a tokio runtime.
 pub fn init() {
     use tracing_subscriber::EnvFilter;
+    use tracing_subscriber::fmt::writer::BoxMakeWriter;
     // openraft logs every retry, and returns the important failures as errors anyway.
     let filter =
         EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info,openraft=error"));
+    let writer = match LogQueue::start(std::io::stderr()) {
+        Ok(queue) => BoxMakeWriter::new(queue),
+        Err(_) => BoxMakeWriter::new(std::io::stderr),
+    };
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_ansi(std::io::stderr().is_terminal())
-        .with_writer(std::io::stderr);
+        // A failed write would be reported with `eprintln!`, which panics on a full disk.
+        .log_internal_errors(false)
+        .with_writer(writer);
     let json = std::env::var(LOG_FORMAT).is_ok_and(|format| format == "json");
     // A second subscriber of one process (tests) is refused; the first one stays.
     let _ = if json {

@@ -5,6 +5,8 @@
 //! move to sled when the log is idle. Before the journal is reused, sled is flushed and its data file is synced through
 //! a second descriptor. Values stay under 64 KiB because sled stores larger ones in separate files that are never
 //! synced. Snapshots are plain files (see [`super::snapshot`]).
+//!
+//! The journal is preallocated, so a full disk affects only sled. Entries then stay in the journal and in memory.
 
 mod change;
 pub(super) mod table;
@@ -52,6 +54,10 @@ pub(super) trait LogDisk: Send + 'static {
     fn settle(&mut self) -> io::Result<bool>;
     /// Reads the entries of a range.
     fn read(&mut self, range: Range<u64>) -> io::Result<Vec<(u64, Vec<u8>)>>;
+    /// Whether the next sync may need space that the disk lacks.
+    fn lacks_space(&self) -> bool {
+        false
+    }
 }
 
 /// A problem with the log that keeps this node from participating.
@@ -279,7 +285,8 @@ impl<F: Files, T: Table> JournaledDisk<F, T> {
 
 impl<F: Files, T: Table> LogDisk for JournaledDisk<F, T> {
     fn load(&mut self) -> io::Result<Contents> {
-        let entries = self.read(0..u64::MAX)?;
+        self.apply(usize::MAX)?;
+        let entries = self.table.entries(0..u64::MAX)?;
         let mut meta = Vec::new();
         for (name, value) in self.table.all_metadata()? {
             if name == KEY_GENERATION.as_bytes() {
@@ -324,13 +331,31 @@ impl<F: Files, T: Table> LogDisk for JournaledDisk<F, T> {
     }
 
     fn settle(&mut self) -> io::Result<bool> {
+        if !self.table.has_space() {
+            return Ok(false);
+        }
         self.apply(SETTLE_MAX)?;
         Ok(!self.pending.is_empty())
     }
 
     fn read(&mut self, range: Range<u64>) -> io::Result<Vec<(u64, Vec<u8>)>> {
-        self.apply(usize::MAX)?;
-        self.table.entries(range)
+        // The pending changes are merged in memory, because the disk may be full.
+        let mut entries = BTreeMap::from_iter(self.table.entries(range.clone())?);
+        for change in &self.pending {
+            match change {
+                Change::Put { index, value } if range.contains(index) => {
+                    entries.insert(*index, value.clone());
+                }
+                Change::RemoveFrom(first) => entries.retain(|index, _| index < first),
+                Change::RemoveThrough(last) => entries.retain(|index, _| index > last),
+                Change::Put { .. } | Change::Meta { .. } => {}
+            }
+        }
+        Ok(entries.into_iter().collect())
+    }
+
+    fn lacks_space(&self) -> bool {
+        self.journal.is_almost_full() && !self.table.has_space()
     }
 }
 

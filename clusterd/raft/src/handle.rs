@@ -21,6 +21,7 @@ use super::machine::Machine;
 use super::proposer::{self, Proposal, Written};
 use super::reads::{self, Confirmed, ReadError, ReadWaiter};
 use super::service::{Raft, RaftService};
+use super::stall;
 use super::state::{DigestAt, Published};
 use super::status::{self, Leadership, MemberStatus, RaftStatus};
 use super::types::{CommandBytes, LeaderId, Member};
@@ -84,6 +85,7 @@ impl<M: Machine> RaftHandle<M> {
         let leadership = status::watch_leadership(raft.clone());
         let reads = reads::start(raft.clone(), options.patience);
         let proposals = proposer::start(raft.clone(), options.patience);
+        tokio::spawn(stall::supervise(raft.clone(), store.clone()));
         let Published {
             state,
             applied,
@@ -114,7 +116,8 @@ impl<M: Machine> RaftHandle<M> {
 
     /// The service that peers' Raft messages go to; add it to the routes of the server.
     pub fn service(&self) -> RaftServer<RaftService<M>> {
-        RaftService::server(self.node().0, self.inner.raft.clone())
+        let Inner { raft, store, .. } = &*self.inner;
+        RaftService::server(self.node().0, raft.clone(), store.clone())
     }
 
     /// Creates a Raft group of only this node. Does nothing if the log already has members.
@@ -328,6 +331,10 @@ impl<M: Machine> RaftHandle<M> {
 
     /// Awaits a proposal with a timeout, and records its latency.
     async fn timed(&self, patience: Duration, proposing: impl Future<Output = Written>) -> Written {
+        if self.inner.store.is_backlogged() {
+            let why = "the Raft log's disk is full or does not respond".to_owned();
+            return Err(ProposeError::Unknown { why });
+        }
         let begun = Instant::now();
         let Ok(written) = tokio::time::timeout(patience, proposing).await else {
             let why = format!("no answer within {} ms", patience.as_millis());

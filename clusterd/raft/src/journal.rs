@@ -147,6 +147,11 @@ impl<F: FileAt> Journal<F> {
         self.position + blocks(payload_bytes) as u64 <= self.size
     }
 
+    /// Whether less than an eighth of the file is left, so that the next batch may not fit.
+    pub(super) fn is_almost_full(&self) -> bool {
+        self.size - self.position < self.size / 8
+    }
+
     /// Writes a record that fits; [`Journal::sync`] makes it durable.
     pub(super) fn append(&mut self, payload: &[u8]) -> io::Result<()> {
         let length = u32::try_from(payload.len())

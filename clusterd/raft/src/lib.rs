@@ -33,6 +33,7 @@
 //! | `proposer` | Batches proposals |
 //! | `reads` | Linearizable reads |
 //! | `status` | Leadership and replication status |
+//! | `stall` | Moves the leadership away from a full or stalled disk |
 //! | `handle` | The daemon's interface |
 //! | `forward` | Forwards requests to the leader |
 //! | `members` | Membership changes |
@@ -61,6 +62,7 @@ mod proposer;
 mod reads;
 mod service;
 mod snapshot;
+mod stall;
 mod state;
 mod status;
 mod types;

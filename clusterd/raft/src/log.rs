@@ -6,7 +6,8 @@
 //!     └────────── "it is durable" ──────────┘
 //! ```
 //! Entries are readable as soon as `append` returns, so replication overlaps the leader's own disk write. A disk that
-//! has failed once is never used again: its contents are unknown, and openraft stops the node.
+//! has failed once is never used again: its contents are unknown, and openraft stops the node. A disk that is
+//! full or hangs only delays the "durable"; see [`super::stall`].
 
 mod memory;
 pub(super) mod single_voter;
@@ -17,6 +18,7 @@ use std::io;
 use std::ops::{Bound, Range, RangeBounds};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use cluster_model::NodeId;
 use host_util::lock::MutexExt;
@@ -28,6 +30,7 @@ use super::disk::{Change, Key, LogDisk, StoreError, VALUE_BYTES_MAX};
 use super::piggyback::LogEnd;
 use super::types::{Entry, LogId, TypeConfig, Vote};
 use memory::{Memory, check, decode, weight};
+use thread::Activity;
 pub(super) use thread::LogThread;
 pub(super) use thread::{Job, Writer};
 
@@ -37,6 +40,8 @@ const BATCH_BYTES_MAX: usize = 1 << 20;
 const DISK_READ_MAX: u64 = 64;
 /// Jobs that may wait for the log thread; more make openraft wait.
 const JOBS_MAX: usize = 4_096;
+/// A disk operation that takes longer counts as a stall.
+pub(super) const STALL: Duration = Duration::from_secs(1);
 
 /// The log as openraft and its replication tasks see it; clones share it.
 #[derive(Clone)]
@@ -44,6 +49,7 @@ pub(super) struct LogStore {
     memory: Arc<Mutex<Memory>>,
     jobs: mpsc::Sender<Job>,
     end: LogEnd,
+    activity: Arc<Activity>,
 }
 
 impl LogStore {
@@ -59,11 +65,10 @@ impl LogStore {
         disk: impl LogDisk,
     ) -> Result<(LogStore, LogThread), StoreError> {
         let (log, writer, waiting) = LogStore::prepare(dir, node, snapshot, disk)?;
-        let thread = LogThread::start(writer, waiting, log.jobs.clone()).map_err(|source| {
-            StoreError::Open {
-                dir: dir.to_owned(),
-                source,
-            }
+        let thread = LogThread::start(writer, waiting, log.jobs.clone(), log.activity.clone());
+        let thread = thread.map_err(|source| StoreError::Open {
+            dir: dir.to_owned(),
+            source,
         })?;
         Ok((log, thread))
     }
@@ -118,7 +123,13 @@ impl LogStore {
         let memory = Arc::new(Mutex::new(memory));
         let (jobs, waiting) = mpsc::channel(JOBS_MAX);
         let writer = Writer::new(disk, memory.clone());
-        Ok((LogStore { memory, jobs, end }, writer, waiting))
+        let log = LogStore {
+            memory,
+            jobs,
+            end,
+            activity: Arc::default(),
+        };
+        Ok((log, writer, waiting))
     }
 
     /// Returns a live view of the log's end.
@@ -130,6 +141,28 @@ impl LogStore {
     pub(super) fn bounds(&self) -> (Option<LogId>, Option<LogId>) {
         let memory = self.memory.locked();
         (memory.last, memory.purged)
+    }
+
+    /// Returns the indexes of the entries that are not durable yet. The range ends where the log ends.
+    pub(super) fn unwritten(&self) -> Range<u64> {
+        let memory = self.memory.locked();
+        memory.durable_end..memory.range().end
+    }
+
+    /// Returns the start of the disk operation in progress, if it has taken at least `limit`.
+    pub(super) fn stalled_since(&self, limit: Duration) -> Option<Instant> {
+        let since = self.activity.busy_since();
+        since.filter(|since| since.elapsed() >= limit)
+    }
+
+    /// Whether a stalled disk has left the queue half full. A full queue would block openraft, and with it all leases.
+    pub(super) fn is_backlogged(&self) -> bool {
+        self.jobs.capacity() < JOBS_MAX / 2 && self.stalled_since(STALL).is_some()
+    }
+
+    /// Whether the log thread has ended.
+    pub(super) fn is_closed(&self) -> bool {
+        self.jobs.is_closed()
     }
 
     async fn send(&self, job: Job) -> io::Result<()> {

@@ -1,6 +1,7 @@
 //! The receiving half of Raft between nodes.
 
 use std::pin::Pin;
+use std::time::Duration;
 
 use futures::{Stream, StreamExt};
 use openraft::raft::{TransferLeaderRequest, VoteRequest};
@@ -9,6 +10,7 @@ use proto::peer::raft_server::{Raft as RaftRpc, RaftServer};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::codec::DecodeError;
+use super::log::LogStore;
 use super::machine::Machine;
 use super::snapshot::{SNAPSHOT_BYTES_MAX, SnapshotData};
 use super::state::{Snapshot, StateMachine};
@@ -16,17 +18,22 @@ use super::types::TypeConfig;
 use super::wire::{self, SnapshotHead};
 use crate::MESSAGE_BYTES_MAX;
 
+/// A follower whose disk has stalled applies committed entries from memory, which keeps its lease. After this time it
+/// refuses new streams, because openraft stores every request that it cannot answer.
+const STALLED_FOLLOWING_MAX: Duration = Duration::from_secs(60);
+
 pub(super) type Raft<M> = openraft::Raft<TypeConfig, StateMachine<M>>;
 
 /// Serves the Raft messages of peers.
 pub struct RaftService<M: Machine> {
     node: u64,
     raft: Raft<M>,
+    store: LogStore,
 }
 
 impl<M: Machine> RaftService<M> {
-    pub(super) fn server(node: u64, raft: Raft<M>) -> RaftServer<RaftService<M>> {
-        RaftServer::new(RaftService { node, raft })
+    pub(super) fn server(node: u64, raft: Raft<M>, store: LogStore) -> RaftServer<RaftService<M>> {
+        RaftServer::new(RaftService { node, raft, store })
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX)
     }
@@ -69,6 +76,9 @@ impl<M: Machine> RaftRpc for RaftService<M> {
         &self,
         request: Request<Streaming<RaftMessage>>,
     ) -> Result<Response<Self::AppendStream>, Status> {
+        if self.store.stalled_since(STALLED_FOLLOWING_MAX).is_some() {
+            return Err(stopped("the Raft log's disk is full or does not respond"));
+        }
         let node = self.node;
         let requests = tokio_stream::StreamExt::map_while(request.into_inner(), move |message| {
             let request = message.and_then(|message| {

@@ -16,7 +16,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::codec::{DecodeError, Reader};
 use super::disk::StoreError;
-use super::files::{FileAt, Files, OsFiles};
+use super::files::{FileAt, Files, OsFiles, TEMPORARY};
 use super::machine::Machine;
 use super::types::{LogId, SnapshotMeta};
 
@@ -123,6 +123,13 @@ pub fn read_state(bytes: Bytes) -> Result<ClusterState, DecodeError> {
     decode(&SnapshotData(bytes)).map(|(_, state)| state)
 }
 
+pub(super) fn is_disk_full(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
+    )
+}
+
 type Decoded<M> = (SnapshotMeta, M);
 
 /// A directory that holds the newest snapshot.
@@ -174,7 +181,12 @@ impl<F: Files> SnapshotDir<F> {
     /// Writes a snapshot so that it survives a loss of power, then removes older ones.
     pub(super) fn write(&self, meta: &SnapshotMeta, data: &SnapshotData) -> io::Result<()> {
         let path = self.path(meta.last_log_id.as_ref());
-        self.files.write_durably(&path, &data.0)?;
+        let written = self.files.write_durably(&path, &data.0);
+        if written.as_ref().is_err_and(is_disk_full) {
+            // The partial file would keep the space that the log needs.
+            let _ = self.files.remove(&path.with_extension(TEMPORARY));
+        }
+        written?;
         for old in self.snapshots()? {
             // Never a newer one: a snapshot from a peer may have come while this one was built.
             if old < path {

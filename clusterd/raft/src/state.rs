@@ -6,6 +6,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
@@ -20,6 +21,8 @@ use super::types::{AnswerBytes, LogId, SnapshotMeta, StoredMembership, TypeConfi
 
 /// Entries applied before the state is published: answers wait for that.
 const APPLY_BATCH: usize = 256;
+/// The pause before a snapshot that found the disk full is written again.
+const SPACE_RETRY: Duration = Duration::from_secs(5);
 /// The digest of the state is taken at every multiple of this index, on every node.
 pub const DIGEST_EVERY: u64 = 1_024;
 
@@ -230,6 +233,7 @@ impl<M: Machine> RaftStateMachine<TypeConfig> for StateMachine<M> {
             meta,
             state: self.buffer.front.clone(),
             snapshots: self.snapshots.clone(),
+            applied: self.applied_tx.subscribe(),
         }
     }
 
@@ -278,23 +282,42 @@ pub(super) struct Builder<M: Machine> {
     meta: SnapshotMeta,
     state: Arc<M>,
     snapshots: SnapshotDir,
+    /// Closes when the state machine stops.
+    applied: watch::Receiver<u64>,
+}
+
+impl<M: Machine> Builder<M> {
+    /// Waits for disk space if necessary, because an error would stop the node. The log grows meanwhile.
+    async fn write(&self, data: &SnapshotData) -> io::Result<()> {
+        let mut is_reported = false;
+        loop {
+            let (snapshots, meta, data) = (self.snapshots.clone(), self.meta.clone(), data.clone());
+            let error = match blocking(move || snapshots.write(&meta, &data)).await {
+                Err(error) if snapshot::is_disk_full(&error) => error,
+                written => return written,
+            };
+            if !std::mem::replace(&mut is_reported, true) {
+                tracing::error!(%error, "cannot write a snapshot; retrying until space is freed");
+            }
+            tokio::time::sleep(SPACE_RETRY).await;
+            if self.applied.has_changed().is_err() {
+                return Err(error);
+            }
+        }
+    }
 }
 
 impl<M: Machine> RaftSnapshotBuilder<TypeConfig> for Builder<M> {
     type SnapshotData = SnapshotData;
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
-        let (meta, state, snapshots) = (
-            self.meta.clone(),
-            self.state.clone(),
-            self.snapshots.clone(),
-        );
+        let (meta, state) = (self.meta.clone(), self.state.clone());
         let (meta, snapshot) = blocking(move || {
             let data = snapshot::encode(&meta, &*state).map_err(invalid)?;
-            snapshots.write(&meta, &data)?;
             Ok((meta, data))
         })
         .await?;
+        self.write(&snapshot).await?;
         tracing::info!(
             through = next_index(meta.last_log_id.as_ref()).saturating_sub(1),
             bytes = snapshot.0.len(),

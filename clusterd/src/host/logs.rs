@@ -35,7 +35,7 @@ fn rotate_all(data_dir: &Path) {
     }
 }
 
-/// Truncates an oversized log, after saving its tail to `<log>.old`.
+/// Truncates an oversized log, after saving its tail to `<log>.old` if the disk has space.
 fn rotate(log: &Path, longest: u64, kept: u64) -> io::Result<()> {
     let mut file = File::options().read(true).write(true).open(log)?;
     let length = file.metadata()?.len();
@@ -43,9 +43,10 @@ fn rotate(log: &Path, longest: u64, kept: u64) -> io::Result<()> {
         return Ok(());
     }
     file.seek(SeekFrom::Start(length.saturating_sub(kept)))?;
-    let mut old = File::create(log.with_extension("old"))?;
-    io::copy(&mut (&file).take(kept), &mut old)?;
+    let saved = File::create(log.with_extension("old"))
+        .and_then(|mut old| io::copy(&mut (&file).take(kept), &mut old));
     file.set_len(0)?;
+    saved?;
     tracing::warn!(log = %log.display(), length, "rotated a large log file; its last part is in the same path with .old");
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! Reserves space on the Raft log's disk. If other data fills the disk, the node releases the reserve, so that it can
-//! still start, follow the log and report the problem.
+//! Reserves space on the Raft log's disk. If other data fills the disk, the running node releases half of the reserve, so
+//! that it can still follow the log and report the problem. The other half lets it start again.
 
 use std::fs::File;
 use std::io;
@@ -12,9 +12,10 @@ use crate::check::host::free_bytes;
 
 /// Enough for several hours of a busy log.
 const BYTES: u64 = 64 << 20;
-/// Startup releases the reserve if less space is free.
+/// The reserve is released if less space is free.
 const NEEDED_BYTES: u64 = 32 << 20;
-const POLL_INTERVAL: Duration = Duration::from_secs(60);
+/// Short, so that the reserve is back before the disk fills again.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 fn path(data_dir: &Path) -> PathBuf {
     data_dir.join("reserve")
@@ -29,11 +30,14 @@ pub(super) fn release_if_needed(data_dir: &Path) {
     }
 }
 
-/// Recreates the reserve whenever there is enough space.
+/// Shrinks the reserve when the disk is almost full, and recreates it whenever there is enough space.
 pub(super) async fn keep(data_dir: PathBuf) {
     loop {
         let folder = data_dir.clone();
-        let stored = tokio::task::spawn_blocking(move || reserve(&folder)).await;
+        let stored = tokio::task::spawn_blocking(move || {
+            free_bytes(&folder).map_or(Ok(()), |free| adjust(&folder, free))
+        })
+        .await;
         if let Ok(Err(error)) = stored {
             tracing::debug!(%error, "cannot reserve disk space for the Raft log");
         }
@@ -41,12 +45,18 @@ pub(super) async fn keep(data_dir: PathBuf) {
     }
 }
 
-fn reserve(data_dir: &Path) -> io::Result<()> {
+fn adjust(data_dir: &Path, free_bytes: u64) -> io::Result<()> {
     let path = path(data_dir);
-    let enough = free_bytes(data_dir).is_some_and(|free| free > 4 * BYTES);
     // A crash may have left an empty file.
     let whole = std::fs::metadata(&path).is_ok_and(|file| file.len() >= BYTES);
-    if whole || !enough {
+    if whole && free_bytes < NEEDED_BYTES {
+        File::options()
+            .write(true)
+            .open(&path)?
+            .set_len(BYTES / 2)?;
+        tracing::error!(folder = %data_dir.display(), "the disk is full; released half of the space reserved for the Raft log. Free some space");
+    }
+    if whole || free_bytes <= 4 * BYTES {
         return Ok(());
     }
     let file = File::create(&path)?;
@@ -65,11 +75,19 @@ mod tests {
     #[test]
     fn reserve_depends_on_free_space() {
         let folder = tempfile::tempdir().unwrap();
-        reserve(folder.path()).unwrap();
-        let there = path(folder.path()).exists();
+        let reserved_with = |free_bytes| {
+            adjust(folder.path(), free_bytes).unwrap();
+            std::fs::metadata(path(folder.path())).map_or(0, |file| file.len())
+        };
+        assert_eq!(reserved_with(4 * BYTES), 0);
+        for _ in 0..2 {
+            assert_eq!(reserved_with(5 * BYTES), BYTES);
+            assert_eq!(reserved_with(NEEDED_BYTES), BYTES);
+            assert_eq!(reserved_with(0), BYTES / 2);
+            assert_eq!(reserved_with(0), BYTES / 2);
+        }
         let free = free_bytes(folder.path()).unwrap();
-        assert_eq!(there, free + BYTES > 4 * BYTES);
         release_if_needed(folder.path());
-        assert_eq!(path(folder.path()).exists(), there && free >= NEEDED_BYTES);
+        assert_eq!(path(folder.path()).exists(), free >= NEEDED_BYTES);
     }
 }

@@ -17,6 +17,8 @@ use std::ops::Range;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use nix::sys::statvfs::fstatvfs;
+
 use crate::files::{Files, OsFiles};
 
 /// sled's page cache, bytes: the tail of the log is in our own memory.
@@ -24,6 +26,10 @@ const CACHE_BYTES: u64 = 16 << 20;
 /// The longest wait for the lock of a table that has just been closed.
 const UNLOCK_TIMEOUT: Duration = Duration::from_secs(10);
 const UNLOCK_POLL: Duration = Duration::from_millis(10);
+/// The free space that writing to the table requires: several times the entries of a typical journal.
+const SPACE_BYTES_MIN: u64 = 16 << 20;
+/// ext4 reports up to this much as free, but denies it even to root.
+const UNUSABLE_BYTES_MAX: u64 = 16 << 20;
 /// sled's data file, in its directory.
 pub(in super::super) const DATA: &str = "db";
 
@@ -39,6 +45,10 @@ pub(in super::super) trait Table: Send + 'static {
     fn remove(&mut self, range: Range<u64>) -> io::Result<()>;
     /// Returns when everything written survives a loss of power.
     fn flush(&mut self) -> io::Result<()>;
+    /// Whether the disk has space for writes. A write that fails makes the table unusable until it is reopened.
+    fn has_space(&self) -> bool {
+        true
+    }
 }
 
 /// The table in sled.
@@ -135,6 +145,17 @@ impl Table for SledTable {
     fn flush(&mut self) -> io::Result<()> {
         self.db.flush().map_err(to_io)?;
         self.data.sync_data()
+    }
+
+    fn has_space(&self) -> bool {
+        // Some file systems report no size.
+        let Some(disk) = fstatvfs(&self.data).ok().filter(|disk| disk.blocks() > 0) else {
+            return true;
+        };
+        let bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
+        bytes(disk.blocks_available()) >= SPACE_BYTES_MIN
+            || (nix::unistd::geteuid().is_root()
+                && bytes(disk.blocks_free()) >= SPACE_BYTES_MIN + UNUSABLE_BYTES_MAX)
     }
 }
 

@@ -3,9 +3,10 @@
 use std::io;
 use std::ops::Range;
 use std::panic::AssertUnwindSafe;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use host_util::lock::MutexExt;
 use openraft::storage::IOFlushed;
@@ -21,6 +22,9 @@ const GROUP_MAX: usize = 1_024;
 /// Deferred work starts after this much idle time. Updating sled costs more than the commit, so a busy log defers it
 /// until the journal is full.
 const IDLE: Duration = Duration::from_millis(20);
+
+/// How often a log that waits for disk space checks for it.
+const SPACE_POLL: Duration = Duration::from_millis(100);
 
 type Entries = Vec<(u64, Vec<u8>)>;
 
@@ -50,9 +54,32 @@ pub(in super::super) enum Job {
     Close,
 }
 
+/// The state that the log thread shares with its observers.
+#[derive(Default)]
+pub(super) struct Activity {
+    /// The start of the disk operation in progress.
+    busy_since: Mutex<Option<Instant>>,
+    /// Ends a wait for disk space.
+    closing: AtomicBool,
+}
+
+impl Activity {
+    pub(super) fn busy_since(&self) -> Option<Instant> {
+        *self.busy_since.locked()
+    }
+
+    fn busy<T>(&self, operation: impl FnOnce() -> T) -> T {
+        *self.busy_since.locked() = Some(Instant::now());
+        let result = operation();
+        *self.busy_since.locked() = None;
+        result
+    }
+}
+
 /// Ends the log thread; the store can be opened again afterwards.
 pub(in super::super) struct LogThread {
     jobs: mpsc::Sender<Job>,
+    activity: Arc<Activity>,
     thread: Arc<Mutex<Option<JoinHandle<()>>>>,
 }
 
@@ -66,16 +93,19 @@ impl LogThread {
         writer: Writer<impl LogDisk>,
         waiting: mpsc::Receiver<Job>,
         jobs: mpsc::Sender<Job>,
+        activity: Arc<Activity>,
     ) -> io::Result<LogThread> {
         // This runtime only provides timeouts.
         let timer = tokio::runtime::Builder::new_current_thread()
             .enable_time()
             .build()?;
+        let shared = activity.clone();
         let thread = std::thread::Builder::new()
             .name("raft-log".into())
-            .spawn(move || run(writer, Jobs { waiting, timer }))?;
+            .spawn(move || run(writer, Jobs { waiting, timer }, &shared))?;
         Ok(LogThread {
             jobs,
+            activity,
             thread: Arc::new(Mutex::new(Some(thread))),
         })
     }
@@ -90,6 +120,7 @@ impl LogThread {
 
     /// Closes the store: returns when its files are closed and unlocked.
     pub(in super::super) async fn close(&self) {
+        self.activity.closing.store(true, Ordering::Relaxed);
         // An error means that the thread has ended already.
         let _ = self.jobs.send(Job::Close).await;
         let thread = self.thread.locked().take();
@@ -143,12 +174,18 @@ enum Next {
     End,
 }
 
-fn run(mut writer: Writer<impl LogDisk>, mut jobs: Jobs) {
+fn run(mut writer: Writer<impl LogDisk>, mut jobs: Jobs, activity: &Activity) {
     let mut unsettled = true;
     loop {
         match jobs.next(unsettled.then_some(IDLE)) {
             Next::Job(first) => {
-                if writer.round(first, || jobs.waiting.try_recv().ok()) {
+                let closed = activity.busy(|| {
+                    wait_for_space(&writer.disk, || {
+                        activity.closing.load(Ordering::Relaxed) || jobs.waiting.is_closed()
+                    });
+                    writer.round(first, || jobs.waiting.try_recv().ok())
+                });
+                if closed {
                     return;
                 }
                 unsettled = true;
@@ -156,10 +193,21 @@ fn run(mut writer: Writer<impl LogDisk>, mut jobs: Jobs) {
             Next::End => return,
             Next::Nothing => {
                 while unsettled && jobs.waiting.is_empty() {
-                    unsettled = writer.settle();
+                    unsettled = activity.busy(|| writer.settle());
                 }
             }
         }
+    }
+}
+
+/// Turns a full disk into a stalled one, which the node survives. A failed write would stop it.
+fn wait_for_space(disk: &impl LogDisk, is_closing: impl Fn() -> bool) {
+    if !disk.lacks_space() {
+        return;
+    }
+    tracing::error!("the Raft log's disk is full; the log waits until space is freed");
+    while disk.lacks_space() && !is_closing() {
+        std::thread::sleep(SPACE_POLL);
     }
 }
 
