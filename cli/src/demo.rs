@@ -1,4 +1,4 @@
-//! `clusterctl demo`: demonstrates live migration, drain, load balancing and failover on this host.
+//! `clusterctl demo`: demonstrates live migration, drain, load balancing, a loss of quorum and failover on this host.
 //!
 //! It runs three nodes, an NFS server and two self-checking guests, and succeeds only if every guest's checks pass. With
 //! `--guest`, it runs one VM from the user's image instead, and observes that from outside.
@@ -7,6 +7,7 @@ mod balancing;
 mod guests;
 mod image;
 mod liveness;
+mod quorum_loss;
 mod report;
 mod second_cluster;
 
@@ -253,6 +254,12 @@ async fn perform(cluster: &mut LocalCluster, links: &Relay) -> Result<Report, Cl
 
     heading(
         8,
+        "Loss of quorum. Two of the three nodes lose their clusterd. The VMs keep running on leases from the storage.",
+    );
+    quorum_loss::perform(&mut report, cluster, &mut connection).await?;
+
+    heading(
+        9,
         "Failover. A node's clusterd, storage broker and VMM processes are killed. Its VMs restart on other nodes.",
     );
     failover(&mut report, cluster, &witness).await?;
@@ -534,7 +541,7 @@ async fn kill(
     let detected = guests::wait_for_loss(&mut connection, node, STEP_TIMEOUT).await?;
     let detected_ms = (detected - killed).as_millis() as u64;
     narrate(&format!(
-        "  after {}, the leader declares {node} lost; had its VMs survived, they would already be paused",
+        "  after {}, the leader declares {node} lost: its lease has expired, and its heartbeat on shared storage has stopped",
         output::millis(detected_ms)
     ));
     Ok((killed, detected_ms))
@@ -547,13 +554,19 @@ async fn failover(
 ) -> Result<(), CliError> {
     let mut connection = cluster.connect(0).await?;
     let (victim_node, victims) = guests::busiest_node(&mut connection).await?;
+    // A VM loses its witness file when it moves between clusters, so the guests' own reports count too.
+    let mut reported = Vec::new();
+    for name in &victims {
+        let guest = vm::find(&mut connection, name).await?.guest;
+        reported.push(guest.map_or(0, |guest| guest.flushed));
+    }
     let (killed, detected_ms) = kill(cluster, &victim_node, &victims.join(" and ")).await?;
     let mut connection = cluster.connect_any().await?;
     let mut machines = Vec::new();
     let mut running_ms = 0;
-    for name in &victims {
+    for (name, reported) in victims.iter().zip(reported) {
         // Read the last acknowledged flush before the guest runs again.
-        let promised = witness(name).last()?;
+        let promised = witness(name).last()?.max(reported);
         let view =
             guests::wait_elsewhere(&mut connection, name, &victim_node, STEP_TIMEOUT).await?;
         running_ms = running_ms.max(killed.elapsed().as_millis() as u64);

@@ -11,6 +11,7 @@ pub struct Report {
     pub detour: Option<Redirect>,
     pub drain: Option<Drain>,
     pub balancing: Option<Balancing>,
+    pub quorum_loss: Option<QuorumLoss>,
     pub failover: Option<Failover>,
     pub tenures: Vec<Ownership>,
     pub evidence: Evidence,
@@ -86,6 +87,27 @@ pub struct Drain {
     pub moved: u32,
     pub total_ms: u64,
     pub longest_blackout_ms: f64,
+}
+
+/// A period in which the cluster had no quorum.
+#[derive(Debug, Serialize)]
+pub struct QuorumLoss {
+    /// The nodes whose daemons were killed.
+    pub nodes: Vec<String>,
+    pub duration_ms: u64,
+    pub machines: Vec<Survivor>,
+}
+
+/// A VM that ran during the loss of quorum.
+#[derive(Debug, Serialize)]
+pub struct Survivor {
+    pub vm: String,
+    pub node: String,
+    /// The number of blocks that the guest flushed after its node's lease had expired.
+    pub flushed: u64,
+    /// The number of times that the guest was paused because it had no lease.
+    pub pauses: u32,
+    pub verified: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -176,7 +198,10 @@ impl Report {
             .balancing
             .as_ref()
             .is_none_or(|balancing| balancing.verified);
-        self.ok = migrated && went_on && drained && balanced && restarted;
+        let survived = (self.quorum_loss.iter())
+            .flat_map(|loss| &loss.machines)
+            .all(|machine| machine.verified);
+        self.ok = migrated && went_on && drained && balanced && survived && restarted;
     }
 
     pub(crate) fn summary_text(&self) -> String {
@@ -266,6 +291,15 @@ impl Report {
                 moved.from,
                 moved.to,
                 output::millis(moved.after_ms)
+            ));
+        }
+        if let Some(loss) = &self.quorum_loss {
+            let unaffected = loss.machines.iter().filter(|machine| machine.verified);
+            lines.push(format!(
+                "quorum    lost for {}: {} of {} ran without a pause",
+                output::millis(loss.duration_ms),
+                unaffected.count(),
+                output::counted(loss.machines.len() as u64, "VM")
             ));
         }
         if let Some(failover) = &self.failover {
