@@ -68,6 +68,8 @@ test("creating a VM from a cloud image, and changing it", async ({ admin: page, 
   await field(dialog, "High availability").uncheck();
   await field(dialog, "TPM 2.0").check();
   await field(dialog, "When its node is drained").selectOption("Restart elsewhere");
+  await field(dialog, "When its node is isolated").selectOption("Restart elsewhere");
+  await field(dialog, "Restart after").fill("0s");
   await field(dialog, "First boot device").selectOption("CD");
   await applyBothWays(page, cluster, "Save");
   await expect(page.getByRole("group", { name: "Memory" })).toContainText("1.5 GiB");

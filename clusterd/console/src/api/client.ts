@@ -2,7 +2,7 @@
 import { toast } from "../ui/toast";
 import { whyDenied } from "./roles";
 import { ROUTES } from "./routes.gen";
-import { quorumLost, reachable, session, sessionEnded } from "./state";
+import { answeredAt, quorumLost, reachable, session, sessionEnded } from "./state";
 import type { Operation, Reply, RequestArgument } from "./types";
 
 /** A change whose connection fails is sent this often. Its idempotency key makes that safe. */
@@ -111,6 +111,7 @@ export async function send(path: string, init?: RequestInit): Promise<unknown> {
     session.value = null;
   }
   if (!response.ok) throw parseError(response.status, text);
+  answeredAt.value = new Date().toISOString();
   const warning = response.headers.get("Baton-Warning");
   const reply: unknown = text ? JSON.parse(text) : undefined;
   if (warning && reply instanceof Object) warnings.set(reply, warning);

@@ -1,12 +1,14 @@
-// Keeps the cluster status and the event stream running while a user is signed in.
+// Keeps the cluster status, the node list and the event stream current while a user is signed in.
 import { call } from "./client";
 import { streamEvents } from "./events";
 import { keepFresh } from "./refresh";
-import { cluster, reachable } from "./state";
+import { cluster, nodes, reachable } from "./state";
 
 const STATUS_EVERY_MS = 3000;
 /** A node that has lost power sends no reset, so only a timeout detects it. Longer than the wait for a quorum. */
 const STATUS_TIMEOUT_MS = 12_000;
+/** Events report most changes of the node list sooner. */
+const NODES_EVERY_MS = 60_000;
 
 /** Connects until the returned function is called. */
 export function connect(): () => void {
@@ -23,9 +25,19 @@ export function connect(): () => void {
     },
     { everyMs: STATUS_EVERY_MS },
   );
+  const nodeList = keepFresh(
+    async (signal) => {
+      // The last list stays after a failure, which is when it is needed.
+      const reply = await call("NodeList", { signal }).catch(() => undefined);
+      if (reply && !signal.aborted) nodes.value = reply.nodes;
+    },
+    { on: ["node."], everyMs: NODES_EVERY_MS },
+  );
   return () => {
     status.stop();
+    nodeList.stop();
     stopEvents?.();
     cluster.value = undefined;
+    nodes.value = [];
   };
 }

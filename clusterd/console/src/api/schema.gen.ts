@@ -2556,6 +2556,8 @@ export interface components {
             /** @description Newest first. */
             failovers: components["schemas"]["FailoverView"][];
             one_loss_why_not: string;
+            /** @description The running VMs that pause when their node loses the quorum. Empty without storage leases, when all of them do. */
+            pausing: components["schemas"]["PausingVm"][];
             /** @description Nodes that have not yet followed the last disarming or arming. */
             pending_nodes: string[];
             /**
@@ -2564,6 +2566,8 @@ export interface components {
              */
             rearms_at: string | null;
             reserve_why_not: string;
+            /** @description The setting `storage_leases`. */
+            storage_leases: boolean;
             /** @description Whether every VM would restart after the loss of any one node, and otherwise a counter-example. */
             tolerates_one_loss: boolean;
             /** @description The same for the failures that the admission settings name. */
@@ -2654,6 +2658,17 @@ export interface components {
             token: number;
             vm: string;
             volume: string;
+        };
+        /** @description A node's link to one cluster network. */
+        LinkView: {
+            /** @description Whether it carries cluster traffic now. */
+            active: boolean;
+            /** @description The node's address on that network, as host:port. */
+            address: string;
+            /** @description A subnet of the setting `cluster_networks`, `default`, `migration` or `storage`. */
+            network: string;
+            /** @description `up`, `partial` (it reaches only some nodes), `unstable` (it has failed repeatedly), `down` or `unknown`. */
+            state: string;
         };
         /** @description A directly booted kernel. Its files must exist at the same paths on every node. */
         LinuxBoot: {
@@ -2909,7 +2924,7 @@ export interface components {
          * @description The state of a node.
          * @enum {string}
          */
-        NodeState: "unknown" | "joining" | "up" | "suspect" | "draining" | "drained" | "leaving" | "lost" | "quarantined";
+        NodeState: "unknown" | "joining" | "up" | "suspect" | "draining" | "drained" | "leaving" | "lost" | "quarantined" | "isolated";
         /** @description Reply to Admin.NodeUncordon. */
         NodeUncordonReply: {
             /** @description The plan for each VM that should return. */
@@ -2936,6 +2951,8 @@ export interface components {
             leader: boolean;
             /** @description The least time that its lease had left at a recent renewal. -1 if unknown. */
             lease_slack_ms: number;
+            /** @description Its links to the cluster networks, most preferred first. */
+            links: components["schemas"]["LinkView"][];
             /** @description The memory assigned to VMs. */
             memory_committed_mib: number;
             /** @description The memory that it offers to VMs. */
@@ -3035,6 +3052,11 @@ export interface components {
             name: string;
             /** @description Its duration in microseconds. */
             us: number;
+        };
+        /** @description A VM that cannot run on a storage lease. */
+        PausingVm: {
+            reason: string;
+            vm: string;
         };
         /** @description Reply to Admin.PlanExport. */
         PlanExportReply: {
@@ -3303,6 +3325,10 @@ export interface components {
             auto_migrate: boolean | null;
             /** @description How it leaves a node that is drained: `live`, `with-storage`, `shutdown` or `stay`. Default: `live`. */
             drain: string | null;
+            /** @description How long its node must be isolated before it is restarted, up to 86400 seconds. Default: the cluster setting. */
+            isolation_delay_s: number | null;
+            /** @description What happens when its node is isolated: `keep` or `restart`. Default: the cluster setting. */
+            isolation_response: string | null;
             /** @description Whether it may be shut down to make room for a VM of higher priority. */
             preemptible: boolean | null;
             /** @description When it counts as ready: `running`, or `agent` (its guest agent answers). Default: `running`. */
@@ -3320,6 +3346,10 @@ export interface components {
             auto_migrate?: boolean | null;
             /** @description How it leaves a node that is drained: `live`, `with-storage`, `shutdown` or `stay`. Default: `live`. */
             drain?: string | null;
+            /** @description How long its node must be isolated before it is restarted, up to 86400 seconds. Default: the cluster setting. */
+            isolation_delay_s?: number | null;
+            /** @description What happens when its node is isolated: `keep` or `restart`. Default: the cluster setting. */
+            isolation_response?: string | null;
             /** @description Whether it may be shut down to make room for a VM of higher priority. */
             preemptible?: boolean | null;
             /** @description When it counts as ready: `running`, or `agent` (its guest agent answers). Default: `running`. */
@@ -3390,6 +3420,8 @@ export interface components {
             balance_interval_s: number | null;
             /** @description The load above which the balancer moves VMs off a node. Allowed values: `low`, `medium`, `high`. */
             balance_level: string | null;
+            cluster_fallbacks: boolean | null;
+            cluster_networks: string | null;
             /** @description The CPU of QEMU guests on AMD hosts, unless they set `--cpu-model`. Allowed values: `auto` or a QEMU model, then any of `,+FEATURE`, `,-FEATURE` and `,phys-bits=N`. */
             cpu_baseline_amd: string | null;
             /** @description The CPU of QEMU guests on Intel hosts, unless they set `--cpu-model`. Allowed values: `auto` or a QEMU model, then any of `,+FEATURE`, `,-FEATURE` and `,phys-bits=N`. */
@@ -3408,6 +3440,8 @@ export interface components {
             heartbeat_ms: number | null;
             /** @description The convergence policy, for guests that write memory faster than it is copied. Allowed values: `slow`, `leave`, `stop`, `post-copy`. */
             hot_guest: string | null;
+            isolation_delay_s: number | null;
+            isolation_response: string | null;
             /** @description The number of losses within an hour after which a node is quarantined. Allowed values: 1 to 255. */
             losses_max: number | null;
             /** @description How long after its last reply to a node the leader declares it lost. Allowed values: `freeze_ms` plus 20% (at least 500 more) to 900000. */
@@ -3434,8 +3468,10 @@ export interface components {
             settle_ms_min: number | null;
             /** @description The number of VMs that start at once on a node. Allowed values: 0 to 1000. 0: unlimited. */
             starts_max: number | null;
+            storage_leases: boolean | null;
             /** @description How long deleted disks stay in the trash, from which they can be restored. Allowed values: 0 to 31536000. 0: no trash. */
             trash_retention_s: number | null;
+            uplink_wait_s: number | null;
         };
         /** @description The cluster settings. `clusterctl explain NAME` and docs/settings.md give each one's default and allowed values. */
         SettingsInput: {
@@ -3463,6 +3499,8 @@ export interface components {
             balance_interval_s?: number | null;
             /** @description The load above which the balancer moves VMs off a node. Allowed values: `low`, `medium`, `high`. */
             balance_level?: string | null;
+            cluster_fallbacks?: boolean | null;
+            cluster_networks?: string | null;
             /** @description The CPU of QEMU guests on AMD hosts, unless they set `--cpu-model`. Allowed values: `auto` or a QEMU model, then any of `,+FEATURE`, `,-FEATURE` and `,phys-bits=N`. */
             cpu_baseline_amd?: string | null;
             /** @description The CPU of QEMU guests on Intel hosts, unless they set `--cpu-model`. Allowed values: `auto` or a QEMU model, then any of `,+FEATURE`, `,-FEATURE` and `,phys-bits=N`. */
@@ -3481,6 +3519,8 @@ export interface components {
             heartbeat_ms?: number | null;
             /** @description The convergence policy, for guests that write memory faster than it is copied. Allowed values: `slow`, `leave`, `stop`, `post-copy`. */
             hot_guest?: string | null;
+            isolation_delay_s?: number | null;
+            isolation_response?: string | null;
             /** @description The number of losses within an hour after which a node is quarantined. Allowed values: 1 to 255. */
             losses_max?: number | null;
             /** @description How long after its last reply to a node the leader declares it lost. Allowed values: `freeze_ms` plus 20% (at least 500 more) to 900000. */
@@ -3507,8 +3547,10 @@ export interface components {
             settle_ms_min?: number | null;
             /** @description The number of VMs that start at once on a node. Allowed values: 0 to 1000. 0: unlimited. */
             starts_max?: number | null;
+            storage_leases?: boolean | null;
             /** @description How long deleted disks stay in the trash, from which they can be restored. Allowed values: 0 to 31536000. 0: no trash. */
             trash_retention_s?: number | null;
+            uplink_wait_s?: number | null;
         };
         /** @description A snapshot of all disks of a VM. */
         SnapshotView: {

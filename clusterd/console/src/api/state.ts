@@ -14,4 +14,10 @@ export const cluster = signal<Schema<"ClusterStatusReply"> | undefined>(undefine
 /** Whether the node that serves the console answered the last request. */
 export const reachable = signal(true);
 
+/** When that node last answered a request successfully. */
+export const answeredAt = signal(new Date().toISOString());
+
+/** The last known nodes. The list outlasts an outage, so that the other nodes' consoles can be offered. */
+export const nodes = signal<Schema<"NodeView">[]>([]);
+
 export const quorumLost = computed(() => cluster.value?.quorum === false);

@@ -1,4 +1,4 @@
-// High availability: the failure tolerance, what-if questions, and the reports of failovers.
+// High availability: the failure tolerance, the VMs that need a quorum, what-if questions, and the reports of failovers.
 import { ShieldCheck, ShieldOff } from "lucide-preact";
 import { call } from "../api/client";
 import { useQuery } from "../api/query";
@@ -16,6 +16,7 @@ import { Card, Page, Stat } from "../ui/layout";
 import { Message } from "../ui/message";
 import { Empty, Loaded, Notice } from "../ui/states";
 import { Capacity } from "./ha/capacity";
+import { QuorumLoss } from "./ha/quorum-loss";
 import { Outcomes, WhatIf } from "./ha/what-if";
 
 type Status = Schema<"HaStatusReply">;
@@ -51,6 +52,7 @@ export default function HighAvailability() {
         {(status) => (
           <>
             <Tolerance status={status} />
+            <QuorumLoss status={status} />
             <WhatIf armed={status.armed} />
             <div class="columns">
               <Failovers failovers={status.failovers} />
@@ -156,8 +158,8 @@ function DisarmDialog() {
       onSubmit={submit}
     >
       <p>
-        Use this for network maintenance. VMs keep running without a quorum, and the VMs of a failed node do not
-        restart.
+        Use this for network maintenance. All VMs keep running without a quorum, even those without a storage lease, and
+        the VMs of a failed node do not restart.
       </p>
       <DurationField label="Arm again after" required hint="At most one day." {...field("for")} />
       <TextField label="Reason" hint="Optional, for the audit log." {...field("reason")} />

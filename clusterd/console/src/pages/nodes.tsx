@@ -13,10 +13,12 @@ import { type Column, Table } from "../ui/table";
 import { type Node, NodeActions } from "./nodes/actions";
 import { NodePage } from "./nodes/detail";
 import { AddNodeDialog, JoinTokens } from "./nodes/join";
+import { LinkSummary, linksUp } from "./nodes/links";
 
 const COLUMNS: Column<Node>[] = [
   { title: "Name", value: ({ name }) => name, cell: ({ name }) => <ObjectLink kind="node" name={name} /> },
   { title: "State", value: ({ state }) => state, cell: ({ state }) => <StateBadge state={state} /> },
+  { title: "Links", value: ({ links }) => linksUp(links), cell: ({ links }) => <LinkSummary links={links} /> },
   { title: "Role", value: ({ role, leader }) => (leader ? `${role}, leader` : role) },
   { title: "VMs", kind: "number", value: ({ vms }) => vms },
   {

@@ -1,4 +1,5 @@
 // The first page: the cluster's health and capacity, a map of its nodes and VMs, and recent events.
+import { isSilent } from "../api/known";
 import { useQuery } from "../api/query";
 import { cluster, reachable } from "../api/state";
 import type { Schema } from "../api/types";
@@ -43,11 +44,9 @@ export default function Overview() {
   );
 }
 
-/** The totals in the cluster status include lost nodes. */
+/** The totals in the cluster status include lost and isolated nodes. */
 function useCapacity() {
-  const nodes = useQuery("NodeList", {}).data?.nodes.filter(
-    ({ role, state }) => role !== "witness" && state !== "lost",
-  );
+  const nodes = useQuery("NodeList", {}).data?.nodes.filter((node) => node.role !== "witness" && !isSilent(node));
   if (!nodes) return undefined;
   const sum = (key: "memory_committed_mib" | "memory_mib" | "vcpus_committed" | "cpus") =>
     nodes.reduce((total, node) => total + node[key], 0);

@@ -4,7 +4,7 @@ import { useEffect, useErrorBoundary, useRef } from "preact/hooks";
 import { connect } from "../api/connection";
 import { ONCE, useLoad } from "../api/query";
 import { loadSession } from "../api/session";
-import { session } from "../api/state";
+import { reachable, session } from "../api/state";
 import { href, route } from "../lib/router";
 import { closeDialog, DialogHost } from "../ui/dialog";
 import { Page } from "../ui/layout";
@@ -58,7 +58,7 @@ function Shell() {
           <TopBar />
           <Banners />
         </header>
-        <main ref={main} id="main" tabIndex={-1}>
+        <main ref={main} id="main" class={reachable.value ? undefined : "stale"} tabIndex={-1}>
           <CurrentPage key={section} />
         </main>
       </div>

@@ -10,7 +10,7 @@ export type Tone = "ok" | "info" | "warn" | "bad" | "neutral";
 const STATES: Record<Exclude<Tone, "neutral">, string> = {
   ok: "up running healthy ok succeeded cut-over online restarts",
   info: "starting stopping migrating migrates active joining draining invited exported queued",
-  warn: "waiting suspect drained leaving frozen paused held read-only warn warning incomplete preempted aborted",
+  warn: "waiting suspect isolated partial unstable drained leaving frozen paused held read-only warn warning incomplete preempted aborted",
   bad: "lost quarantined failed refused unreachable error impossible not-found down",
 };
 const TONES = new Map(
@@ -23,9 +23,9 @@ export function Badge({ tone = "neutral", children }: { tone?: Tone; children: C
   return <span class={`badge ${tone}`}>{children}</span>;
 }
 
-export const FROZEN = "Paused because its node's lease expired.";
+export const FROZEN = "Paused because it has neither a node lease nor a storage lease.";
 
-/** The state of a VM, node, volume, migration or operation. */
+/** The state of a VM, node, link, volume, migration or operation. */
 export function StateBadge({ state, tone = toneOf(state) }: { state: string; tone?: Tone }) {
   return <span class={`badge state ${tone}`}>{label(state)}</span>;
 }

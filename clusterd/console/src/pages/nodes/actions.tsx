@@ -1,6 +1,7 @@
 // The actions on a node, and their dialogs. drain-plan.tsx has the dialog of a drain.
 import { LogOut, PowerOff, Tag, Trash2, Undo2 } from "lucide-preact";
 import { call } from "../../api/client";
+import { isSilent } from "../../api/known";
 import type { Schema } from "../../api/types";
 import { clusterctl } from "../../lib/command";
 import { count, pairs } from "../../lib/format";
@@ -22,6 +23,7 @@ export function NodeActions({ node, small }: { node: Node; small?: boolean }) {
   const { name, state } = node;
   const drain = () => openDialog(<DrainDialog node={name} />);
   const cordoned = CORDONED.includes(state);
+  const silent = isSilent(node);
   return (
     <>
       {cordoned && (
@@ -34,7 +36,7 @@ export function NodeActions({ node, small }: { node: Node; small?: boolean }) {
           Uncordon
         </Button>
       )}
-      {!cordoned && state !== "lost" && (
+      {!cordoned && !silent && (
         <Button
           small={small}
           icon={LogOut}
@@ -51,12 +53,12 @@ export function NodeActions({ node, small }: { node: Node; small?: boolean }) {
             Plan the drain again
           </MenuItem>
         )}
-        {state === "lost" && node.role !== "witness" && (
+        {silent && node.role !== "witness" && (
           <MenuItem icon={LogOut} operation="NodeDrain" onClick={drain}>
             Drain
           </MenuItem>
         )}
-        {state === "lost" && (
+        {silent && (
           <MenuItem icon={Undo2} operation="NodeUncordon" onClick={() => openDialog(<UncordonDialog node={node} />)}>
             Uncordon
           </MenuItem>
@@ -67,8 +69,8 @@ export function NodeActions({ node, small }: { node: Node; small?: boolean }) {
         <MenuItem
           icon={PowerOff}
           operation="NodeConfirmOff"
-          disabled={state !== "lost" && "Only for a lost node"}
-          onClick={() => openDialog(<ConfirmOffDialog name={name} />)}
+          disabled={!silent && "Only for a lost or isolated node"}
+          onClick={() => openDialog(<ConfirmOffDialog node={node} />)}
         >
           Confirm power-off
         </MenuItem>
@@ -132,7 +134,7 @@ function LabelsDialog({ node: { name, labels } }: { node: Node }) {
   );
 }
 
-function ConfirmOffDialog({ name }: { name: string }) {
+function ConfirmOffDialog({ node: { name, state } }: { node: Node }) {
   const { field } = useForm({ checked: false });
   return (
     <FormDialog
@@ -143,6 +145,12 @@ function ConfirmOffDialog({ name }: { name: string }) {
       command={clusterctl("node confirm-off", [name])}
       onSubmit={() => call("NodeConfirmOff", { path: { node: name } })}
     >
+      {state === "isolated" && (
+        <Notice tone="bad" title={`${name} was still running a moment ago`}>
+          It is isolated, and writes its heartbeat to shared storage. Power it off first. After you confirm, it loses
+          all its VMs.
+        </Notice>
+      )}
       <Notice tone="warn">
         Its VMs on unfenced storage will restart on other nodes. If the host still runs, two hosts write to the same
         disks and corrupt them.

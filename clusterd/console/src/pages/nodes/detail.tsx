@@ -1,4 +1,4 @@
-// One node: its load, drain, VMs and events.
+// One node: its load, drain, VMs, links and events.
 import { Monitor } from "lucide-preact";
 import { useMemo } from "preact/hooks";
 import { isNodeLoadKnown, knownNode } from "../../api/known";
@@ -14,6 +14,7 @@ import { EventFeed } from "../events/feed";
 import { type Node, NodeActions } from "./actions";
 import { Checks } from "./checks";
 import { DrainStatus } from "./drain-status";
+import { Links } from "./links";
 
 export function NodePage({ name, tab }: { name: string; tab: string | undefined }) {
   const query = useQuery("NodeGet", { path: { node: name } });
@@ -49,6 +50,7 @@ function Summary({ node }: { node: Node }) {
   return (
     <>
       {node.state === "lost" && <LostNotice name={name} />}
+      {node.state === "isolated" && <IsolatedNotice name={name} />}
       {note && node.state !== "unknown" && <Notice tone="info">{capitalize(note)}</Notice>}
       {serves.length > 0 && (
         <Notice tone="warn">
@@ -84,6 +86,7 @@ function Summary({ node }: { node: Node }) {
       <div class="columns">
         <div class="stack">
           <NodeVms node={name} />
+          <Links node={name} links={node.links} />
           <Card title="Details">
             <Properties
               items={{
@@ -121,6 +124,21 @@ function LostNotice({ name }: { name: string }) {
       <p>
         Check the host's power, network and <code>clusterd</code> service; the node rejoins by itself. If it cannot be
         repaired, power it off, and then choose Confirm power-off and Remove from the menu above.
+      </p>
+    </Notice>
+  );
+}
+
+function IsolatedNotice({ name }: { name: string }) {
+  return (
+    <Notice tone="warn" title={`${name} is cut off from the cluster, but alive on shared storage`}>
+      <p>
+        Its VMs with a storage lease keep running, unless their isolation response restarts them on other nodes. The
+        cluster cannot reach their consoles or migrate them.
+      </p>
+      <p>
+        Check the host's cluster networks; the node rejoins by itself. To restart a VM on another node now, force it to
+        stop, and then start it again.
       </p>
     </Notice>
   );

@@ -2,9 +2,19 @@
 import type { Schema } from "../../api/types";
 import { clusterctl } from "../../lib/command";
 import { MIB } from "../../lib/format";
-import { parseList, sizeText } from "../../lib/parse";
+import { durationText, parseDuration, parseList, sizeText } from "../../lib/parse";
 import { FormDialog } from "../../ui/dialog";
-import { Advanced, CheckField, FieldRow, NumberField, SelectField, SizeField, TextField, useForm } from "../../ui/form";
+import {
+  Advanced,
+  CheckField,
+  DurationField,
+  FieldRow,
+  NumberField,
+  SelectField,
+  SizeField,
+  TextField,
+  useForm,
+} from "../../ui/form";
 import { CONVERGENCE_LABEL, CONVERGENCE_NAMES } from "./migrate";
 import { changeSpec, FIRMWARE_NAMES, optionsOf, parseMebibytes, pcOf, type Spec, type Vm, wantedSpec } from "./model";
 
@@ -16,10 +26,18 @@ const DRAIN_STRATEGIES = optionsOf<string>({
   shutdown: "Restart elsewhere",
   stay: "Stay on the node",
 });
+const ISOLATION_RESPONSES = optionsOf<string>({
+  cluster: "Cluster default",
+  keep: "Keep running",
+  restart: "Restart elsewhere",
+});
+
+const delayText = (seconds: number) => (seconds === 0 ? "0s" : durationText(seconds));
 
 /** Except for `tags`, the keys are the options of `clusterctl vm set`. */
 function valuesOf(spec: Spec) {
   const pc = pcOf(spec);
+  const delay = spec.scheduling?.isolation_delay_s;
   return {
     cpu: String(spec.vcpus),
     memory: sizeText(spec.memory_mib * MIB),
@@ -30,6 +48,8 @@ function valuesOf(spec: Spec) {
     "on-crash": spec.on_crash,
     "on-reboot": spec.on_reboot,
     "start-order": String(spec.scheduling?.start_order ?? 0),
+    "isolation-response": spec.scheduling?.isolation_response ?? "cluster",
+    "isolation-delay": typeof delay === "number" ? delayText(delay) : "",
     "drain-strategy": spec.scheduling?.drain ?? "live",
     "auto-migrate": spec.scheduling?.auto_migrate ?? true,
     "downtime-max-ms": String(spec.downtime_max_ms ?? ""),
@@ -48,6 +68,11 @@ function specOf(spec: Spec, values: Values, changed: (key: keyof Values) => bool
     ...(changed("start-order") && { start_order: Number(values["start-order"]) }),
     ...(changed("drain-strategy") && { drain: values["drain-strategy"] }),
     ...(changed("auto-migrate") && { auto_migrate: values["auto-migrate"] }),
+    ...(changed("isolation-response") &&
+      (values["isolation-response"] === "cluster"
+        ? { isolation_response: undefined, isolation_delay_s: undefined }
+        : { isolation_response: values["isolation-response"] })),
+    ...(changed("isolation-delay") && { isolation_delay_s: parseDuration(values["isolation-delay"]) }),
   };
   return {
     vcpus: Number(values.cpu),
@@ -85,7 +110,10 @@ function commandOf(name: string, spec: Spec, values: Values, changed: (key: keyo
 export function EditDialog({ vm }: { vm: Vm }) {
   const spec = wantedSpec(vm);
   const before = valuesOf(spec);
-  const { values, field } = useForm(before);
+  const { values: entered, field } = useForm(before);
+  // The delay's field is hidden for other responses, so a value that remains in it must not be saved.
+  const restarts = entered["isolation-response"] === "restart";
+  const values = restarts ? entered : { ...entered, "isolation-delay": before["isolation-delay"] };
   const changed = (key: keyof Values) => values[key] !== before[key];
   // `vm set` cannot return the migration options to the cluster's defaults, so this dialog does not either.
   const policies = optionsOf(CONVERGENCE_NAMES).filter(([word]) => word !== "usual" || spec.hot_guest === "usual");
@@ -135,6 +163,23 @@ export function EditDialog({ vm }: { vm: Vm }) {
         <FieldRow>
           <SelectField label="After a crash" options={END_ACTIONS} {...field("on-crash")} />
           <SelectField label="When the guest reboots" options={END_ACTIONS} {...field("on-reboot")} />
+        </FieldRow>
+        <FieldRow>
+          <SelectField
+            label="When its node is isolated"
+            hint="The node is cut off from the cluster, but reaches the storage."
+            options={ISOLATION_RESPONSES}
+            {...field("isolation-response")}
+          />
+          {restarts && (
+            <DurationField
+              label="Restart after"
+              placeholder="Cluster default"
+              hint="At most one day. 0s is at once."
+              required={before["isolation-delay"] !== ""}
+              {...field("isolation-delay")}
+            />
+          )}
         </FieldRow>
       </Advanced>
       <Advanced title="Migration">

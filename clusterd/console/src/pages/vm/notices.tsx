@@ -1,5 +1,5 @@
 // What needs attention about a VM, and its migration in progress.
-import { knownVm } from "../../api/known";
+import { isIsolated, knownVm } from "../../api/known";
 import { capitalize, count, mebibytes } from "../../lib/format";
 import { FROZEN } from "../../ui/badge";
 import { Card } from "../../ui/layout";
@@ -13,7 +13,13 @@ export function Notices({ vm, problemsOnly }: { vm: Vm; problemsOnly: boolean })
     ["bad", "Not restarted automatically", vm.held],
     ["bad", "Waiting for storage", vm.storage_says],
     ["bad", "The test guest found an error", vm.guest?.error],
-    ["warn", "Frozen", knownVm(vm).state === "frozen" && `${FROZEN} It resumes if the node renews the lease.`],
+    ["warn", "Frozen", knownVm(vm).state === "frozen" && `${FROZEN} It resumes when one is renewed.`],
+    [
+      "warn",
+      "Its node is isolated",
+      isIsolated(vm.node) &&
+        `The VM runs on its storage lease, and ${vm.node} cannot follow requests until it is reconnected. To restart the VM elsewhere, force it to stop, and then start it again.`,
+    ],
     ["warn", "Retrying", vm.retrying],
     ["info", "Preparing disks", vm.preparing],
     ["bad", "Disks not ready", vm.unprepared],

@@ -122,7 +122,7 @@ export function VmList() {
     <Page title="Virtual machines" actions={all?.length !== 0 && create}>
       {present.states.includes("frozen") && (
         <Notice tone="warn">
-          A frozen VM is paused because its node's lease expired. It resumes if the node renews the lease.
+          A frozen VM is paused because it has neither a node lease nor a storage lease. It resumes when one is renewed.
         </Notice>
       )}
       <Card flush actions={all?.length ? filters : undefined}>
