@@ -235,7 +235,7 @@ impl World {
                     if forced || monitor.phase != Phase::Running {
                         monitor.undrained = true;
                         monitor.step(phase::Event::ShutDown);
-                    } else {
+                    } else if monitor.suspends_on != Some(phase::Event::ShutDown) {
                         monitor.lease_deadline.stop();
                     }
                     let part = monitor.part.clone();
