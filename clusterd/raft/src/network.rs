@@ -25,6 +25,7 @@ use openraft::raft::{
 };
 use proto::peer::RaftMessage;
 use proto::peer::raft_client::RaftClient;
+use tokio::sync::oneshot;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
@@ -215,7 +216,10 @@ impl NetStreamAppend<TypeConfig> for Client {
             let target = self.target;
             let sent = Arc::new(AtomicU64::new(0));
             let counter = sent.clone();
-            let input = CommitPiggyback::new(input, self.log_end.clone());
+            // The connection keeps polling the requests after their answers are abandoned. It would then take entries
+            // from the next stream, and the leader would never learn that the follower has stored them.
+            let (open, abandoned) = oneshot::channel();
+            let input = CommitPiggyback::new(input, self.log_end.clone()).take_until(abandoned);
             let requests = tokio_stream::StreamExt::map_while(input, move |request| {
                 counter.fetch_add(1, Ordering::Relaxed);
                 wire::append_request(target, &request)
@@ -243,6 +247,7 @@ impl NetStreamAppend<TypeConfig> for Client {
                 answers,
                 sent,
                 received: 0,
+                _open: open,
             });
             let this = &*self;
             let stream: BoxStream<'s, _> =
@@ -262,6 +267,8 @@ struct Answers {
     answers: Streaming<RaftMessage>,
     sent: Arc<AtomicU64>,
     received: u64,
+    /// Dropping it ends the request stream.
+    _open: oneshot::Sender<()>,
 }
 
 impl Answers {
