@@ -3,9 +3,9 @@
 //!
 //! ```text
 //!  operators ──► clusterd n1…n5, monitors, brokers ──► storage server
-//!                   ▲ kill, stop, cut, slow, clock       ▲ kill, stop
+//!                   ▲ kill, stop, cut, flap, slow, clock ▲ kill, stop
 //!                 faults (from the seed)
-//!  calm: heal all ─► every VM runs ─► check copies, logs, events, guests, witnesses, disks, groups
+//!  calm: heal all ─► every VM runs ─► check copies, frames, logs, events, guests, witnesses, disks, groups
 //! ```
 
 pub mod checker;
@@ -36,11 +36,12 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 use serde::Serialize;
 
+use crate::beacon;
 use crate::cluster::{TestCluster, TestVm};
 use checker::Checker;
 use copies::FaultLog;
 use faults::{Fault, Faults, Part};
-use network::{Namespace, SUBNET};
+use network::{GUEST_BRIDGE, Namespace, Network, SUBNET};
 use operators::Operators;
 use server::{Ganesha, Server, ServerKind};
 use timeline::Timeline;
@@ -91,6 +92,9 @@ pub struct Report {
     pub refused: u64,
     /// The monitors whose execution intervals were checked for overlaps.
     pub monitors: u64,
+    /// The frames, and the boots that sent them, that were checked for overlaps.
+    pub frames: u64,
+    pub beacon_boots: usize,
     /// Freezes at a lease deadline.
     pub freezes: u64,
     /// The time for which guests executed past their deadlines.
@@ -109,7 +113,7 @@ impl Report {
 
     pub fn summary(&self) -> String {
         format!(
-            "{} s of chaos, seed {}: {} faults, {} migrations cut over ({} before all memory had come, which then came, and {} where it never did) and {} aborted, {} failovers, {} checks in calm, {} disks read at the server; one copy at a time in {} monitors, {} freezes late by {:.3} ms (p99) and {:.3} ms at most; nothing lost",
+            "{} s of chaos, seed {}: {} faults, {} migrations cut over ({} before all memory had come, which then came, and {} where it never did) and {} aborted, {} failovers, {} isolations, {} checks in calm, {} disks read at the server; one copy at a time in {} monitors and in {} frames of {} boots, {} freezes late by {:.3} ms (p99) and {:.3} ms at most; nothing lost",
             self.seconds,
             self.seed,
             self.faults_total(),
@@ -118,9 +122,12 @@ impl Report {
             self.event("vm.memory-lost"),
             self.event("migration.aborted"),
             self.failovers(),
+            self.event("node.isolated"),
             self.calms,
             self.disks_read,
             self.monitors,
+            self.frames,
+            self.beacon_boots,
             self.freezes,
             self.freeze_late_p99_ms,
             self.freeze_late_max_ms
@@ -137,8 +144,10 @@ impl Report {
 pub struct World {
     cluster: TestCluster,
     networks: Vec<Namespace>,
-    storage_network: Namespace,
     server: Server,
+    _storage_network: Namespace,
+    beacon: beacon::Listener,
+    beacon_id: Option<u64>,
     timeline: Arc<Timeline>,
     faults: BTreeMap<String, u64>,
     fault_log: FaultLog,
@@ -150,6 +159,8 @@ const VMS: [(&str, u64, u32, u32); 3] = [
     ("vm-b", 128, 32, 10),
     ("vm-c", 128, 16, 5),
 ];
+/// These guests ignore the power button.
+const QEMU_VMS: [&str; 2] = [qemu_guest::NAME, beacon::NAME];
 /// The VM that the administrators stop and start.
 const POWER_CYCLED: &str = "vm-c";
 /// The limit of simultaneous faults.
@@ -161,10 +172,11 @@ const STORM_S: std::ops::Range<u64> = 25..60;
 /// The number of storms between two checks of the disks. The disks are also checked at the end.
 const DISKS_EVERY: u64 = 6;
 
-/// The names of all VMs; a host without QEMU has no QEMU guest.
+/// The names of all VMs; a host without QEMU has no QEMU guests.
 fn vm_names() -> impl Iterator<Item = &'static str> {
-    let qemu = crate::counter::has_qemu().then_some(qemu_guest::NAME);
-    VMS.iter().map(|machine| machine.0).chain(qemu)
+    let qemu = crate::counter::has_qemu().then_some(QEMU_VMS);
+    let builtin = VMS.iter().map(|machine| machine.0);
+    builtin.chain(qemu.into_iter().flatten())
 }
 
 /// Runs the test. Call [`network::enter`] before starting the runtime. An error names the directory with the logs.
@@ -263,6 +275,7 @@ async fn storms(
     report.faults = std::mem::take(&mut world.faults);
     report.events = checker.kinds();
     report.disks_read = checker.disks_read;
+    (report.frames, report.beacon_boots) = (world.beacon.frames(), world.beacon.boots());
     report.monitors = checker.copies.monitors();
     ensure!(
         report.monitors > 0,
@@ -286,15 +299,20 @@ impl World {
             cpus: 4,
             fast: true,
             clocks: true,
+            bridge: Some(GUEST_BRIDGE.into()),
             ..Plan::default()
         };
         plan.environment
             .insert(vmm::run_log::VARIABLE.into(), "1".into());
         std::fs::create_dir_all(&plan.folder)?;
+        Network::Second.add()?;
+        network::add_guest_switch()?;
         let mut networks = Vec::new();
         for number in 1..=options.nodes {
             let name = format!("n{number}");
             let network = Namespace::make(&name, plan.ip(number))?;
+            network.join(Network::Second)?;
+            network.add_guest_bridge()?;
             plan.enter.insert(name, network.prefix());
             networks.push(network);
         }
@@ -329,6 +347,7 @@ impl World {
                 losses_max: Some(250),
                 crashes_max: Some(250),
                 balance_cooldown_s: Some(5),
+                cluster_networks: Some(Network::CLUSTER.map(Network::name).join(",")),
                 ..Settings::default()
             }),
         };
@@ -351,14 +370,19 @@ impl World {
             };
             cluster.create(&machine).await?;
         }
+        let mut beacon_id = None;
         if vm_names().any(|name| name == qemu_guest::NAME) {
             crate::counter::start(&cluster, qemu_guest::NAME, "n1").await?;
+            beacon::start(&cluster, GUEST_BRIDGE, "n2").await?;
+            beacon_id = Some(cluster.vm(beacon::NAME).await?.id);
         }
         Ok(World {
             cluster,
             networks,
-            storage_network,
             server,
+            _storage_network: storage_network,
+            beacon: beacon::Listener::open()?,
+            beacon_id,
             timeline,
             faults: BTreeMap::new(),
             fault_log: FaultLog::default(),
@@ -389,6 +413,11 @@ impl World {
             pids = pids.choose(rng).copied().into_iter().collect();
         }
         pids.into_iter().map(Pid::from_raw).collect()
+    }
+
+    fn is_beacon_monitor(&self, pid: Pid) -> bool {
+        let monitor = copies::run_log_of(pid).zip(self.beacon_id);
+        monitor.is_some_and(|(path, id)| path.to_string_lossy().contains(&format!("/vm-{id}-")))
     }
 
     /// Waits until all nodes are in service, all VMs run, and no migration is active.
@@ -449,6 +478,7 @@ impl World {
                 .await?;
             match name {
                 qemu_guest::NAME => qemu_guest::wait_progress(self).await?,
+                beacon::NAME => self.beacon.wait_frame(&self.cluster).await?,
                 _ => drop(self.cluster.wait_progress(name).await?),
             }
         }
@@ -471,9 +501,8 @@ impl World {
         for (name, ..) in VMS {
             self.cluster.stop(name).await?;
         }
-        // The QEMU guest ignores the power button.
-        if vm_names().any(|name| name == qemu_guest::NAME) {
-            let stop = format!("vm stop {} --force", qemu_guest::NAME);
+        for name in vm_names().filter(|name| QEMU_VMS.contains(name)) {
+            let stop = format!("vm stop {name} --force");
             self.cluster.does(&stop).await?;
         }
         self.machines().await

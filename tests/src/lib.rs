@@ -3,6 +3,7 @@
 #![forbid(unsafe_code)]
 
 pub mod bad_input;
+pub mod beacon;
 pub mod chaos;
 pub mod cluster;
 pub mod counter;
@@ -16,6 +17,7 @@ pub mod lifecycle;
 pub mod linux;
 pub mod loopback;
 pub mod measure;
+pub mod network_lab;
 pub mod pair;
 pub mod pc;
 pub mod qemu;

@@ -23,7 +23,7 @@ enum Bench {
     Migrate,
     /// Commit latency of three durable nodes, compared with one fdatasync; needs no KVM.
     Raft,
-    /// Time from a node's failure until its VMs run elsewhere.
+    /// Time from a node's failure until its VMs run elsewhere; as root, also pauses during network failures.
     Failover,
     /// A migration as seen by a Linux guest's TCP peer (needs root).
     Network,

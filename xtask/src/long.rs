@@ -308,6 +308,12 @@ const SUITES: &[Suite] = &[
         figures: " run: ",
     },
     Suite {
+        name: "network-faults",
+        description: "QEMU guests through failed, lossy and flapping cluster networks, partitions, and ten minutes without a quorum",
+        tasks: &["test --all --run-ignored only -E test(network_faults::)"],
+        figures: " run: ",
+    },
+    Suite {
         name: "cloud-image",
         description: "a cloud image made from Debian's packages is imported, boots with cloud-init by BIOS and by UEFI, and moves",
         tasks: &[
@@ -369,9 +375,9 @@ const SUITES: &[Suite] = &[
     },
     Suite {
         name: "bench-failover",
-        description: "time from a node's failure until its VMs run elsewhere",
+        description: "time from a node's failure until its VMs run elsewhere, and pauses during network failures",
         tasks: &["bench failover"],
-        figures: "_p50_ms",
+        figures: "_ms ",
     },
     Suite {
         name: "bench-network",

@@ -1,11 +1,12 @@
 //! Checks a chaos run's invariants, using every node's events, the guests' reports and witness files, the disks on the
-//! storage server, the monitors' execution intervals, and the process logs.
+//! storage server, the monitors' execution intervals, the beacon's frames, and the process logs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
 use cluster_model::Token;
+use cluster_model::ownership::storage_lease::{PERIOD_MS, WAIT_MS};
 use cluster_model::replicated::settings::Settings;
 use nfs3_client::Nfs3ConnectionBuilder;
 use nfs3_client::tokio::TokioConnector;
@@ -16,10 +17,9 @@ use proto::admin::{EventView, EventsRequest, LeaseView, VmView};
 use vmm::builtin::devices::selfcheck::witness::{self, WitnessEvent};
 use vmm::builtin::guest::abi::{BlockContents, PAGE_WORDS, block_slot, read_block};
 
-use super::World;
 use super::copies::Copies;
 use super::logs::Logs;
-use super::qemu_guest;
+use super::{QEMU_VMS, World, qemu_guest};
 use crate::counter::Counters;
 
 /// The guest writes at most this many blocks of a disk.
@@ -59,8 +59,9 @@ impl Checker {
         self.copies.check(
             &world.cluster.local.nodes,
             &world.fault_log,
-            Settings::fast().margin_ms(),
+            Settings::fast().margin_ms().min(WAIT_MS - PERIOD_MS),
         )?;
+        world.beacon.check()?;
         self.logs.check(&world.cluster.local.plan.folder)?;
         for vm in vms {
             if let Some(guest) = &vm.guest {
@@ -180,7 +181,7 @@ impl Checker {
 
     /// Checks on the storage server that the stopped VMs' disks hold every flushed block.
     pub async fn check_disks(&mut self, world: &World, vms: &[VmView]) -> anyhow::Result<()> {
-        for vm in vms.iter().filter(|vm| vm.name != qemu_guest::NAME) {
+        for vm in vms.iter().filter(|vm| !QEMU_VMS.contains(&&*vm.name)) {
             for disk in &vm.disks {
                 let root = world.server.root(&world.cluster.local, &disk.volume);
                 let path = root.join(&disk.path);

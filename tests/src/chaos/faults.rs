@@ -12,6 +12,7 @@ use rand::seq::IndexedRandom;
 
 use super::World;
 use super::copies::run_log_of;
+use super::network::{Network, NetworkFault, Traffic};
 
 /// The processes of a node that a fault affects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,10 +31,18 @@ pub enum Fault {
     Kill(usize, Part),
     /// SIGSTOP, and SIGCONT when it is healed.
     Stop(usize, Part),
-    /// Drops packets from the second node to the first; with `true`, in both directions.
+    /// Drops packets from the second node to the first on all networks; with `true`, in both directions.
     Cut(usize, usize, bool),
     /// Cuts a node off from the other nodes.
     Isolate(usize),
+    /// Cuts all nodes off from each other.
+    LoseQuorum,
+    /// Drops the packets to a node on one network; with `true`, also those from it.
+    CutLink(usize, Network, bool),
+    /// Cuts and heals a node's link to one network in turn.
+    Flap(usize, Network),
+    /// Drops a share of the packets on all networks.
+    Loss,
     /// Cuts a node off from the storage server.
     CutStorage(usize),
     /// Limits a node's outgoing bandwidth, in Mbit/s.
@@ -49,12 +58,14 @@ pub enum Fault {
 /// Boot clock steps stay below the margin between a freeze and the node's loss.
 const BOOT_STEP_MS: std::ops::RangeInclusive<i64> = 50..=400;
 const WALL_STEP_S: std::ops::RangeInclusive<i64> = -86_400..=86_400;
+const LOSS_PERCENT: u8 = 5;
 
 /// An injected fault that is not healed yet.
 pub struct Active {
     pub fault: Fault,
-    /// The name of the fault's nftables table.
-    table: String,
+    /// Identifies the fault in the timeline.
+    label: String,
+    network: Option<NetworkFault>,
     /// The suspended processes.
     stopped: Vec<Pid>,
     /// The time at which to heal the fault.
@@ -70,15 +81,22 @@ impl Fault {
         let part = *parts.choose(rng).unwrap_or(&Part::All);
         let short = Duration::from_millis(rng.random_range(100..4_000));
         let long = Duration::from_millis(rng.random_range(300..6_000));
-        match rng.random_range(0..100) {
+        // Enough for a failover while the former owner is still cut off.
+        let longer = Duration::from_millis(rng.random_range(300..12_000));
+        let network = *Network::CLUSTER.choose(rng).unwrap_or(&Network::First);
+        match rng.random_range(0..120) {
             0..22 => (Fault::Kill(node, part), long),
             22..42 => (Fault::Stop(node, part), long),
-            42..54 => (Fault::Cut(node, other, rng.random_bool(0.5)), long),
-            54..62 => (Fault::Isolate(node), long),
-            62..72 => (Fault::CutStorage(node), long),
-            72..80 => (Fault::Slow(node, rng.random_range(5..200)), long),
-            80..86 => (Fault::KillServer, short),
-            86..91 => (Fault::StopServer, short),
+            42..50 => (Fault::Cut(node, other, rng.random_bool(0.5)), long),
+            50..64 => (Fault::Isolate(node), longer),
+            64..69 => (Fault::LoseQuorum, long),
+            69..76 => (Fault::CutLink(node, network, rng.random_bool(0.5)), long),
+            76..80 => (Fault::Flap(node, network), longer),
+            80..84 => (Fault::Loss, long),
+            84..94 => (Fault::CutStorage(node), long),
+            94..100 => (Fault::Slow(node, rng.random_range(5..200)), long),
+            100..106 => (Fault::KillServer, short),
+            106..111 => (Fault::StopServer, short),
             _ => {
                 let (boot_ms, wall_s) = match rng.random_bool(0.5) {
                     true => (rng.random_range(BOOT_STEP_MS), 0),
@@ -98,6 +116,11 @@ impl Fault {
             Fault::Cut(_, _, false) => "cut one way".into(),
             Fault::Cut(_, _, true) => "cut both ways".into(),
             Fault::Isolate(_) => "isolate".into(),
+            Fault::LoseQuorum => "lose quorum".into(),
+            Fault::CutLink(_, _, false) => "cut link one way".into(),
+            Fault::CutLink(_, _, true) => "cut link both ways".into(),
+            Fault::Flap(..) => "flap link".into(),
+            Fault::Loss => "lose packets".into(),
             Fault::CutStorage(_) => "cut storage".into(),
             Fault::Slow(..) => "slow link".into(),
             Fault::KillServer => "kill server".into(),
@@ -105,6 +128,26 @@ impl Fault {
             Fault::Clock(_, 0, _) => "step wall clock".into(),
             Fault::Clock(..) => "step boot clock".into(),
         }
+    }
+
+    /// Injects the fault if it is one of the switches. `nodes` has the names of all nodes.
+    fn inject_in_network(&self, nodes: &[&str]) -> anyhow::Result<Option<NetworkFault>> {
+        let to = |networks: &[Network], node: usize, from: &[&str], both: bool| match both {
+            true => Traffic::between(networks, from, &[nodes[node]]),
+            false => Traffic::one_way(networks, from, &[nodes[node]]),
+        };
+        let all = &Network::CLUSTER;
+        let members = [nodes, &["nfs"]].concat();
+        Ok(Some(match *self {
+            Fault::Cut(node, other, both) => to(all, node, &[nodes[other]], both).cut()?,
+            Fault::Isolate(node) => to(all, node, nodes, true).cut()?,
+            Fault::LoseQuorum => Traffic::between(all, nodes, nodes).cut()?,
+            Fault::CutLink(node, network, both) => to(&[network], node, nodes, both).cut()?,
+            Fault::Flap(node, network) => to(&[network], node, nodes, true).flap(),
+            Fault::Loss => Traffic::between(all, &members, &members).lose(LOSS_PERCENT)?,
+            Fault::CutStorage(node) => to(all, node, &["nfs"], true).cut()?,
+            _ => return Ok(None),
+        }))
     }
 
     /// Whether the two faults cannot be active together.
@@ -159,13 +202,16 @@ impl Faults {
             return Ok(());
         }
         self.count += 1;
-        let table = format!("fault{}", self.count);
+        let label = format!("fault{}", self.count);
         let mut stopped = Vec::new();
         world.timeline.note(
             "fault",
-            format!("{table} {fault:?} for {} ms", lasts.as_millis()),
+            format!("{label} {fault:?} for {} ms", lasts.as_millis()),
         );
         world.count_fault(&fault.kind());
+        let nodes = world.cluster.local.nodes.iter();
+        let names: Vec<&str> = nodes.map(|node| node.name.as_str()).collect();
+        let network = fault.inject_in_network(&names)?;
         match &fault {
             Fault::Kill(node, Part::All) => {
                 let monitors: Vec<_> = world
@@ -185,19 +231,10 @@ impl Faults {
                     world.fault_log.killed(monitor);
                 }
             }
-            Fault::Stop(node, part) => stopped = world.processes(*node, *part, rng),
-            Fault::Cut(node, other, both) => {
-                world.networks[*node].cut(&table, &world.networks[*other], *both)?;
-            }
-            Fault::Isolate(node) => {
-                for (at, other) in world.networks.iter().enumerate() {
-                    if at != *node {
-                        world.networks[*node].cut(&format!("{table}x{at}"), other, true)?;
-                    }
-                }
-            }
-            Fault::CutStorage(node) => {
-                world.networks[*node].cut(&table, &world.storage_network, true)?;
+            Fault::Stop(node, part) => {
+                stopped = world.processes(*node, *part, rng);
+                // Only its monitor stops QEMU at the deadline, so the beacon would go on sending beside its successor.
+                stopped.retain(|pid| !world.is_beacon_monitor(*pid));
             }
             Fault::Slow(node, mbit) => world.networks[*node].slow(*mbit)?,
             Fault::KillServer => world.server.kill(&world.cluster.local),
@@ -212,6 +249,7 @@ impl Faults {
                 world.fault_log.stepped(name, shift.0);
                 return Ok(());
             }
+            _ => {}
         }
         for pid in &stopped {
             // The process may have exited already.
@@ -222,7 +260,8 @@ impl Faults {
         }
         self.active.push(Active {
             fault,
-            table,
+            label,
+            network,
             stopped,
             until: tokio::time::Instant::now() + lasts,
         });
@@ -239,14 +278,14 @@ impl Faults {
         for active in due {
             world
                 .timeline
-                .note("healed", format!("{} {:?}", active.table, active.fault));
+                .note("healed", format!("{} {:?}", active.label, active.fault));
+            active.network.map(NetworkFault::heal).transpose()?;
             match &active.fault {
                 Fault::Kill(node, Part::Daemon | Part::All) => world
                     .cluster
                     .local
                     .start_node(*node)
                     .context("a killed node does not start again")?,
-                Fault::Kill(..) | Fault::Clock(..) => {}
                 Fault::Stop(..) | Fault::StopServer => {
                     for pid in &active.stopped {
                         if let Some(monitor) = run_log_of(*pid) {
@@ -256,18 +295,9 @@ impl Faults {
                         let _ = kill(*pid, Signal::SIGCONT);
                     }
                 }
-                Fault::Cut(node, ..) | Fault::CutStorage(node) => {
-                    world.networks[*node].heal(&active.table)?;
-                }
-                Fault::Isolate(node) => {
-                    for at in 0..world.networks.len() {
-                        if at != *node {
-                            world.networks[*node].heal(&format!("{}x{at}", active.table))?;
-                        }
-                    }
-                }
                 Fault::Slow(node, _) => world.networks[*node].fast()?,
                 Fault::KillServer => world.server.start(&mut world.cluster.local)?,
+                _ => {}
             }
         }
         Ok(())

@@ -5,8 +5,10 @@
 //!                                  ├── eth0 of n2 10.78.0.12
 //!                                  └── eth0 of nfs 10.78.0.100
 //! ```
-//! A cut is an nftables rule in one member's namespace, so it can be one-way. A slow link is a token bucket on the
-//! member's interface. The kernel removes a namespace when its last process exits.
+//! Members can join further [`Network`]s, and a switch for guests. A slow link is a token bucket on the member's
+//! interface; [`Traffic`] has the other faults. The kernel removes a namespace when its last process exits.
+
+mod faults;
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -16,13 +18,69 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use nix::sched::{CloneFlags, unshare};
 
-/// The first three octets of every address.
+pub use faults::{Counter, NetworkFault, Traffic};
+
+/// The first three octets of the first network's addresses.
 pub const SUBNET: [u8; 3] = [10, 78, 0];
 /// The bridge that every member is on.
 const BRIDGE: &str = "chaos";
+/// The guests' switch, and the bridge name that VMs use. It maps to `lan-n1` on n1.
+pub const GUEST_BRIDGE: &str = "lan";
 /// The timeout for creating a namespace.
 const PATIENCE: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// A network between the members, on its own bridge. [`enter`] creates the first one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Network {
+    First,
+    Second,
+    Storage,
+}
+
+impl Network {
+    pub const ALL: [Network; 3] = [Network::First, Network::Second, Network::Storage];
+    pub const CLUSTER: [Network; 2] = [Network::First, Network::Second];
+
+    /// Creates its bridge.
+    pub fn add(self) -> anyhow::Result<()> {
+        add_bridge(self.bridge(), None)
+    }
+
+    /// Its name in a node's list of links. That of a cluster network is its subnet.
+    pub fn name(self) -> String {
+        match self {
+            Network::Storage => "storage".into(),
+            _ => format!("{}/24", self.address([0; 4].into())),
+        }
+    }
+
+    /// Returns the address that ends like a member's first one.
+    pub fn address(self, first: IpAddr) -> IpAddr {
+        let last = match first {
+            IpAddr::V4(address) => address.octets()[3],
+            IpAddr::V6(address) => address.octets()[15],
+        };
+        let [a, b, c] = SUBNET;
+        IpAddr::from([a, b, c + self as u8, last])
+    }
+
+    fn bridge(self) -> &'static str {
+        match self {
+            Network::First => BRIDGE,
+            Network::Second => "second",
+            Network::Storage => "storage",
+        }
+    }
+
+    /// The name of a member's port on the bridge.
+    fn port(self, member: &str) -> String {
+        match self {
+            Network::First => format!("to-{member}"),
+            _ => format!("{}-{member}", self.bridge()),
+        }
+    }
+}
 
 /// Moves this thread and its future children into a new network namespace with the bridge. Needs root.
 pub fn enter() -> anyhow::Result<()> {
@@ -42,6 +100,11 @@ pub fn add_bridge(name: &str, harness: Option<IpAddr>) -> anyhow::Result<()> {
     run("ip", &format!("link set {name} up"))
 }
 
+/// Adds the guests' switch. The harness is in the worker guest's subnet.
+pub fn add_guest_switch() -> anyhow::Result<()> {
+    add_bridge(GUEST_BRIDGE, Some(IpAddr::from([10, 0, 2, 1])))
+}
+
 /// Gives the harness another address on the members' bridge.
 pub fn add_address(address: IpAddr) -> anyhow::Result<()> {
     run("ip", &format!("addr add {} dev {BRIDGE}", held(address)))
@@ -57,6 +120,7 @@ fn held(address: IpAddr) -> String {
 
 /// One member's namespace, held by a process that ends with the harness.
 pub struct Namespace {
+    name: String,
     address: IpAddr,
     path: PathBuf,
     holder: Child,
@@ -88,13 +152,37 @@ impl Namespace {
             std::thread::sleep(POLL_INTERVAL);
         }
         let this = Namespace {
+            name: name.into(),
             address,
             path,
             holder,
         };
         this.run("ip", "link set lo up")?;
-        this.attach(BRIDGE, &format!("to-{name}"), "eth0", address)?;
+        this.attach(BRIDGE, &Network::First.port(name), "eth0", address)?;
         Ok(this)
+    }
+
+    /// Adds an interface on a further network.
+    pub fn join(&self, network: Network) -> anyhow::Result<()> {
+        let (port, interface) = (network.port(&self.name), format!("eth{}", network as u8));
+        let address = network.address(self.address);
+        self.attach(network.bridge(), &port, &interface, address)
+    }
+
+    /// Adds a bridge for VMs, with an uplink to the guests' switch.
+    pub fn add_guest_bridge(&self) -> anyhow::Result<()> {
+        let bridge = format!("{GUEST_BRIDGE}-{}", self.name);
+        self.plug(GUEST_BRIDGE, &format!("guests-{}", self.name), "uplink")?;
+        self.run("ip", &format!("link add {bridge} up type bridge"))?;
+        self.run("ip", &format!("link set uplink master {bridge} up"))
+    }
+
+    /// Connects a new interface to a new port of a bridge.
+    fn plug(&self, bridge: &str, port: &str, interface: &str) -> anyhow::Result<()> {
+        let pid = self.holder.id();
+        let add = format!("link add {port} type veth peer name {interface} netns {pid}");
+        run("ip", &add)?;
+        run("ip", &format!("link set {port} master {bridge} up"))
     }
 
     /// Adds an interface with that address; `port` is its other end, on the bridge.
@@ -105,10 +193,7 @@ impl Namespace {
         interface: &str,
         address: IpAddr,
     ) -> anyhow::Result<()> {
-        let pid = self.holder.id();
-        let add = format!("link add {port} type veth peer name {interface} netns {pid}");
-        run("ip", &add)?;
-        run("ip", &format!("link set {port} master {bridge} up"))?;
+        self.plug(bridge, port, interface)?;
         self.run("ip", &format!("addr add {} dev {interface}", held(address)))?;
         self.run("ip", &format!("link set {interface} up"))
     }
@@ -143,26 +228,6 @@ impl Namespace {
             format!("--net={}", self.path.display()),
             "--".into(),
         ]
-    }
-
-    /// Drops packets from `other`, and with `both` also packets to it. `fault` names the cut for healing.
-    pub fn cut(&self, fault: &str, other: &Namespace, both: bool) -> anyhow::Result<()> {
-        let peer = other.address;
-        let mut rules = format!(
-            "table inet {fault} {{ chain in {{ type filter hook input priority 0; ip saddr {peer} drop; }};"
-        );
-        if both {
-            rules += &format!(
-                " chain out {{ type filter hook output priority 0; ip daddr {peer} drop; }};"
-            );
-        }
-        rules += " }";
-        self.nft(&rules)
-    }
-
-    /// Removes the named cut.
-    pub fn heal(&self, fault: &str) -> anyhow::Result<()> {
-        self.nft(&format!("delete table inet {fault}"))
     }
 
     fn nft(&self, rules: &str) -> anyhow::Result<()> {

@@ -1,4 +1,4 @@
-//! Simulated administrators that migrate, drain, stop, start and balance during the faults.
+//! Simulated administrators that migrate, drain, stop, start, balance and change the isolation response during the faults.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -7,7 +7,8 @@ use std::time::Duration;
 use clusterctl::client::{Connection, Endpoint, change};
 use proto::admin::{
     BalanceRunRequest, HotGuest, MigrationCancelRequest, MigrationListRequest, NodeDrainRequest,
-    NodeUncordonRequest, VmMigrateRequest, VmStartRequest, VmStopRequest,
+    NodeUncordonRequest, Settings, SettingsSetRequest, VmMigrateRequest, VmStartRequest,
+    VmStopRequest,
 };
 use proto::token::AccessToken;
 use rand::rngs::StdRng;
@@ -47,6 +48,7 @@ enum Job {
     Drain,
     Balance,
     MoveDisks,
+    SetIsolationResponse,
 }
 
 /// Starts the administrators. Dropping the set stops them.
@@ -60,6 +62,7 @@ pub fn start(shared: &Arc<Operators>, seed: u64) -> JoinSet<()> {
         (Job::Drain, 8_000..20_000),
         (Job::Balance, 5_000..15_000),
         (Job::MoveDisks, 3_000..9_000),
+        (Job::SetIsolationResponse, 2_000..12_000),
     ];
     let possible = |job: &Job| shared.has_two_volumes || !matches!(job, Job::MoveDisks);
     for (nth, (job, pause_ms)) in jobs.into_iter().enumerate() {
@@ -208,6 +211,20 @@ impl Operators {
                 };
                 api.vm_migrate(request).await?;
                 Ok(format!("move {name} to {to} with its disks, to {volume}"))
+            }
+            Job::SetIsolationResponse => {
+                let response = ["keep", "restart"][usize::from(rng.random_bool(0.6))];
+                let delay_s = rng.random_range(0..3);
+                let request = SettingsSetRequest {
+                    change: change(),
+                    settings: Some(Settings {
+                        isolation_response: Some(response.into()),
+                        isolation_delay_s: Some(delay_s),
+                        ..Settings::default()
+                    }),
+                };
+                api.settings_set(request).await?;
+                Ok(format!("on isolation {response}, after {delay_s} s"))
             }
             Job::Balance => {
                 let request = BalanceRunRequest {
