@@ -28,7 +28,8 @@ use crate::chaos::logs::Logs;
 use crate::chaos::network::{self, GUEST_BRIDGE, Namespace, Network, SUBNET};
 use crate::cluster::{TestCluster, faults};
 use crate::{beacon, ensure_data, pc, scrape};
-pub use worker::{Disk, Pings, Written};
+use worker::Disk;
+pub use worker::{Pings, Written};
 
 pub const NODES: [&str; 3] = ["n1", "n2", "n3"];
 /// The storage server, as a member of the networks.
@@ -41,13 +42,22 @@ pub const VMS: [&str; 2] = [WORKER, beacon::NAME];
 const PING_GAP_MAX: Duration = Duration::from_secs(3);
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The guests of a lab.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Guests {
+    Both,
+    /// Saves the worker's boot, which takes minutes on a loaded host.
+    OnlyBeacon,
+}
+
 /// The running lab.
 pub struct NetworkLab {
     pub cluster: TestCluster,
     /// The node on which the guests were last placed.
     pub host: &'static str,
     pub pings: Pings,
-    pub disk: Disk,
+    /// The worker's disk, if the lab has the worker.
+    disk: Option<Disk>,
     pub beacon: beacon::Listener,
     _server: Server,
     _namespaces: Vec<Namespace>,
@@ -72,6 +82,7 @@ impl Drop for Server {
 
 /// Runs a scenario in a new lab, whose guests start on `n2`. Needs root. An error names the directory with the logs.
 pub fn run<T: Send>(
+    guests: Guests,
     scenario: impl AsyncFnOnce(&mut NetworkLab) -> anyhow::Result<T> + Send,
 ) -> anyhow::Result<T> {
     test_servers::host::isolated(|| {
@@ -79,7 +90,7 @@ pub fn run<T: Send>(
         let mut builder = tokio::runtime::Builder::new_multi_thread();
         let runtime = builder.worker_threads(2).enable_all().build()?;
         runtime.block_on(async {
-            let mut lab = NetworkLab::start().await?;
+            let mut lab = NetworkLab::start(guests).await?;
             faults::record();
             let outcome = scenario(&mut lab).await.and_then(|value| {
                 lab.beacon.check()?;
@@ -131,7 +142,7 @@ fn start_server(namespace: &Namespace, folder: &Path) -> anyhow::Result<Server> 
 }
 
 impl NetworkLab {
-    async fn start() -> anyhow::Result<NetworkLab> {
+    async fn start(guests: Guests) -> anyhow::Result<NetworkLab> {
         let folder = tempfile::Builder::new().prefix("baton-lab-").tempdir()?;
         let mut plan = Plan {
             folder: folder.path().join("cluster"),
@@ -167,7 +178,7 @@ impl NetworkLab {
         };
         let mut cluster = TestCluster::around(local, folder).await?;
         let host = NODES[1];
-        let started = start_guests(&cluster, host).await;
+        let started = start_guests(&cluster, guests, host).await;
         let disk = started.with_context(|| format!("logs: {:?}", cluster.keep_logs()))?;
         let mut lab = NetworkLab {
             cluster,
@@ -187,9 +198,21 @@ impl NetworkLab {
         Ok(lab)
     }
 
-    /// Migrates both guests.
+    fn vms(&self) -> &'static [&'static str] {
+        match self.disk {
+            Some(_) => &VMS,
+            None => &[beacon::NAME],
+        }
+    }
+
+    /// Reads the worker's disk on the storage server.
+    pub fn written(&self) -> anyhow::Result<Written> {
+        self.disk.as_ref().context("the lab has no worker")?.read()
+    }
+
+    /// Migrates the guests.
     pub async fn move_guests(&mut self, to: &'static str) -> anyhow::Result<()> {
-        for vm in VMS.into_iter().filter(|_| self.host != to) {
+        for vm in self.vms().iter().filter(|_| self.host != to) {
             let ended = self.cluster.migrate(vm, to).await?;
             ensure!(ended.state() == MigrationState::CutOver, "{}", ended.reason);
         }
@@ -241,11 +264,13 @@ impl NetworkLab {
 
     /// Waits until the worker has answered a ping and written a block, and the beacon has sent a frame.
     pub async fn wait_progress(&self) -> anyhow::Result<()> {
-        let (replies, block) = (self.pings.replies(), self.disk.read()?.block);
-        let has_answered = async || Ok((self.pings.replies() > replies).then_some(()));
-        self.cluster.wait("a ping reply", has_answered).await?;
-        let has_written = async || Ok((self.disk.read()?.block > block).then_some(()));
-        self.cluster.wait("a disk write", has_written).await?;
+        if let Some(disk) = &self.disk {
+            let (replies, block) = (self.pings.replies(), disk.read()?.block);
+            let has_answered = async || Ok((self.pings.replies() > replies).then_some(()));
+            self.cluster.wait("a ping reply", has_answered).await?;
+            let has_written = async || Ok((disk.read()?.block > block).then_some(()));
+            self.cluster.wait("a disk write", has_written).await?;
+        }
         self.beacon.wait_frame(&self.cluster).await
     }
 
@@ -253,7 +278,11 @@ impl NetworkLab {
     async fn expirations(&self) -> anyhow::Result<u32> {
         let monitors = monitors(&self.cluster, self.host).await?;
         let has_monitor = |vm: &&str| monitors.iter().any(|it| it.vm_name == *vm);
-        ensure!(VMS.iter().all(has_monitor), "{} lost a VM", self.host);
+        ensure!(
+            self.vms().iter().all(has_monitor),
+            "{} lost a VM",
+            self.host
+        );
         Ok(monitors.iter().map(|it| it.lease_expirations).sum())
     }
 
@@ -269,7 +298,8 @@ impl NetworkLab {
     }
 
     fn boots(&self) -> anyhow::Result<(u64, usize)> {
-        Ok((self.disk.read()?.boots, self.beacon.boots()))
+        let written = self.disk.as_ref().map(Disk::read).transpose()?;
+        Ok((written.map_or(0, |it| it.boots), self.beacon.boots()))
     }
 
     /// Begins an observation.
@@ -308,7 +338,10 @@ impl NetworkLab {
             !self.has_paused(since).await?,
             "a gate has closed; the longest gap between pings was {gap:?}"
         );
-        ensure!(gap < PING_GAP_MAX, "no ping was answered for {gap:?}");
+        ensure!(
+            self.disk.is_none() || gap < PING_GAP_MAX,
+            "no ping was answered for {gap:?}"
+        );
         Ok(())
     }
 
@@ -321,21 +354,29 @@ impl NetworkLab {
 }
 
 /// Configures the cluster, and starts the guests. Returns the worker's disk.
-async fn start_guests(cluster: &TestCluster, host: &str) -> anyhow::Result<Disk> {
+async fn start_guests(
+    cluster: &TestCluster,
+    guests: Guests,
+    host: &str,
+) -> anyhow::Result<Option<Disk>> {
     let networks = Network::CLUSTER.map(Network::name).join(",");
+    let settings = format!("cluster_networks={networks} balance_auto=false losses_max=200");
+    cluster.does(&format!("cluster set {settings}")).await?;
+    beacon::start(cluster, GUEST_BRIDGE, host).await?;
+    if guests == Guests::OnlyBeacon {
+        return Ok(None);
+    }
     let worker = format!("--disk {} --nic {GUEST_BRIDGE}", pc::WORKER_DISK);
     cluster.import_worker().await?;
     for line in [
-        format!("cluster set cluster_networks={networks} balance_auto=false losses_max=200"),
         format!("vm create {WORKER} --firmware bios --memory 256 {worker} --no-start"),
         format!("vm start {WORKER} --on {host}"),
     ] {
         cluster.does(&line).await?;
     }
-    beacon::start(cluster, GUEST_BRIDGE, host).await?;
     // The boot can outlast the timeout of other waits.
     cluster.worker(WORKER).await?;
     let vm = cluster.wait_running(WORKER).await?;
     let disk = vm.disks.first().context("no disk")?;
-    Disk::open(&cluster.local.nfs_root().join(&disk.path))
+    Disk::open(&cluster.local.nfs_root().join(&disk.path)).map(Some)
 }

@@ -48,8 +48,8 @@ impl Pings {
         }));
         let shared = Arc::downgrade(&replies);
         std::thread::spawn(move || {
-            // All other fields are zero, so the checksum is the complement of the first word.
-            let request = [ECHO_REQUEST, 0, !ECHO_REQUEST, 0xff, 0, 0, 0, 0];
+            // The type, the checksum, and the identifier 1.
+            let request = [ECHO_REQUEST, 0, !ECHO_REQUEST, 0xfe, 0, 1, 0, 0];
             let mut packet = [0; 128];
             while let Some(replies) = shared.upgrade() {
                 // The guest may be unreachable.

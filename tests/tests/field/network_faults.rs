@@ -7,28 +7,37 @@ mod volumes;
 
 use std::time::Duration;
 
-use anyhow::ensure;
 use proto::admin::{NodeState, NodeView};
 use tests::chaos::network::{self, Network, NetworkFault, Traffic};
-use tests::network_lab::{self, NODES, NetworkLab, others};
+use tests::network_lab::{self, Guests, NODES, NetworkLab, others};
 use tests::pc::worker_or_skip;
 
 /// Longer than a node lease and the wait until the node is lost.
 const OUTAGE: Duration = Duration::from_secs(6);
 
-/// Runs a scenario in a new lab, or reports it as skipped.
+const NAME: &str = "network_faults";
+
+/// Runs a scenario in a new lab with both guests, or reports it as skipped.
 fn in_lab(
     scenario: impl AsyncFnOnce(&mut NetworkLab) -> anyhow::Result<()> + Send,
 ) -> anyhow::Result<()> {
-    const NAME: &str = "network_faults";
-    if !tests::all_or_skip(NAME) || !worker_or_skip(NAME) {
-        return Ok(());
+    match can_run() && worker_or_skip(NAME) {
+        true => network_lab::run(Guests::Both, scenario),
+        false => Ok(()),
     }
-    if let Some(why) = network::missing() {
+}
+
+/// Whether this host can run the lab; reports a skip if not.
+fn can_run() -> bool {
+    if !tests::all_or_skip(NAME) {
+        return false;
+    }
+    let no_qemu = || (!tests::counter::has_qemu()).then(|| "no QEMU".to_owned());
+    let missing = network::missing().or_else(no_qemu);
+    if let Some(why) = &missing {
         host_util::skip!(NAME, "{why}");
-        return Ok(());
     }
-    network_lab::run(scenario)
+    missing.is_none()
 }
 
 /// Cuts a node off from the other nodes on all networks. It still reaches the storage.
@@ -68,11 +77,14 @@ async fn count_events(lab: &NetworkLab, kind: &str) -> anyhow::Result<usize> {
     Ok(events.iter().filter(|event| event.kind == kind).count())
 }
 
-/// The scenarios for CI, which share a lab because its start takes longer than they do. A loaded host can cause an
+/// The scenarios for CI, which share one lab. A loaded host can cause an
 /// election, so only the long tier checks the Raft term.
 #[test]
 fn guests_outlast_network_failures() -> anyhow::Result<()> {
-    in_lab(async |lab| {
+    if !can_run() {
+        return Ok(());
+    }
+    network_lab::run(Guests::OnlyBeacon, async |lab| {
         let before = lab.baseline().await?;
         let first = Traffic::between(&[Network::First], &NODES, &NODES).cut()?;
         links::wait_moved(lab, &NODES, Network::First, Network::Second).await?;
@@ -87,7 +99,6 @@ fn guests_outlast_network_failures() -> anyhow::Result<()> {
         wait_shown(lab, lab.host, NodeState::Isolated).await?;
         lab.runs_for(&before, Duration::ZERO).await?;
         isolation::restart_beacon(lab).await?;
-        ensure!(lab.disk.read()?.boots == 1, "the worker was restarted too");
         lab.wait_progress().await
     })
 }

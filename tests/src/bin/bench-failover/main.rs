@@ -6,6 +6,7 @@ mod network;
 use clap::Parser;
 use tests::chaos;
 use tests::figures::{self, percentile};
+use tests::network_lab::{self, Guests};
 
 #[derive(Parser)]
 struct Args {
@@ -30,7 +31,7 @@ fn main() -> anyhow::Result<()> {
         _ if args.fast => {}
         Some(why) => eprintln!("network failures are not measured: {why}"),
         None if tests::pc::worker_or_skip("network failures") => {
-            tests::network_lab::run(async |lab| {
+            network_lab::run(Guests::Both, async |lab| {
                 network::measure(lab, args.rounds, &mut result).await
             })?;
         }

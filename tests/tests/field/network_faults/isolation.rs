@@ -103,7 +103,7 @@ fn vms_of_an_isolated_node_restart_by_policy() -> anyhow::Result<()> {
         let (begun, partition) = (Instant::now(), isolate(lab.host)?);
         wait_second_beacon(lab).await?;
         lab.wait_progress().await?;
-        let written = lab.disk.read()?.block;
+        let written = lab.written()?.block;
         wait_old_copy_stopped(lab, WORKER).await?;
         ensure!(begun.elapsed() >= DELAY, "the delay was ignored");
         wait_failover(lab, written).await?;
@@ -125,7 +125,7 @@ fn forced_stop_reaches_an_isolated_node() -> anyhow::Result<()> {
             lab.does_at(others(lab.host)[0], &stop).await?;
             wait_old_copy_stopped(lab, vm).await?;
         }
-        let (frames, written) = (lab.beacon.frames(), lab.disk.read()?);
+        let (frames, written) = (lab.beacon.frames(), lab.written()?);
         let is_silent = async || Ok((lab.pings.longest_gap() > OUTAGE).then_some(()));
         lab.baseline().await?;
         lab.cluster.wait("unanswered pings", is_silent).await?;
@@ -133,7 +133,7 @@ fn forced_stop_reaches_an_isolated_node() -> anyhow::Result<()> {
         wait_old_copies_gone(lab).await?;
         // The listener may have been one frame behind.
         ensure!(lab.beacon.frames() <= frames + 1, "a stopped guest sends");
-        ensure_data!(lab.disk.read()? == written, "a stopped guest writes");
+        ensure_data!(lab.written()? == written, "a stopped guest writes");
         Ok(())
     })
 }
@@ -142,7 +142,7 @@ fn forced_stop_reaches_an_isolated_node() -> anyhow::Result<()> {
 #[ignore = "long tier: .ci/long network-faults"]
 fn vms_fail_over_to_the_side_with_the_storage() -> anyhow::Result<()> {
     in_lab(async |lab| {
-        let written = lab.disk.read()?.block;
+        let written = lab.written()?.block;
         let rest = [others(lab.host), vec![SERVER]].concat();
         let partition = Traffic::between(&Network::ALL, &[lab.host], &rest).cut()?;
         wait_failover(lab, written).await?;
@@ -159,7 +159,7 @@ fn vms_fail_over_when_an_isolated_node_loses_its_storage() -> anyhow::Result<()>
     in_lab(async |lab| {
         let partition = isolate(lab.host)?;
         wait_shown(lab, lab.host, NodeState::Isolated).await?;
-        let written = lab.disk.read()?.block;
+        let written = lab.written()?.block;
         let storage = Traffic::between(&[Network::Storage], &[lab.host], &[SERVER]).cut()?;
         wait_failover(lab, written).await?;
         // The paused copies reach the storage again before their node hears of the failover.
