@@ -78,6 +78,8 @@ pub fn start(program: &'static str, file: &MachineFile) -> Telemetry {
     let filter = filter.unwrap_or_else(|_| EnvFilter::new(LOG_DEFAULT));
     let log = tracing_subscriber::fmt::layer()
         .with_ansi(std::io::stderr().is_terminal())
+        // Reporting a failed write would panic on a full disk.
+        .log_internal_errors(false)
         .with_writer(std::io::stderr)
         .with_target(false);
     let log = if std::env::var(LOG_FORMAT).is_ok_and(|format| format == "json") {

@@ -112,6 +112,8 @@ fn main() -> ExitCode {
                 .unwrap_or_else(|_| "info,smb2=off".into()),
         )
         .with_ansi(std::io::stderr().is_terminal())
+        // Reporting a failed write would panic on a full disk.
+        .log_internal_errors(false)
         .with_writer(std::io::stderr);
     if std::env::var(LOG_FORMAT).is_ok_and(|format| format == "json") {
         log.json().init();

@@ -204,7 +204,8 @@ impl AdminService {
             vms_running: count(
                 owned()
                     .filter(|vm| vm.ownership.activated)
-                    .filter(|vm| !vm.ownership.owner.is_some_and(|owner| suspect(&owner)))
+                    .filter_map(|vm| vm.ownership.owner)
+                    .filter(|owner| state.is_isolated(*owner) || !suspect(owner))
                     .count(),
             ),
             vms_all: count(state.vms.len()),

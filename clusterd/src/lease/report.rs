@@ -72,6 +72,7 @@ pub struct NodeReport {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub links: Vec<LinkReport>,
     /// For each bridge that VMs use and that has an uplink here: for how long the uplink has been down, or `None`.
+    /// An uplink that has only just returned counts as down for 0 ms.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub uplinks: BTreeMap<String, Option<u64>>,
 }

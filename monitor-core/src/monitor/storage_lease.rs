@@ -21,12 +21,15 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const PAUSE: Duration = Duration::from_millis(50);
 /// The time before the next round after a disk has not accepted its probe.
 const RETRY_PAUSE: Duration = Duration::from_millis(300);
+/// A renewal is logged if there was none for this long.
+const QUIET_NS: u64 = 10_000_000_000;
 /// A later answer would grant nothing.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(PERIOD_MS as u64);
 
 /// Probes the disks whenever the deadline is near, until the monitor is dropped.
 pub(super) async fn renew(monitor: Weak<Monitor>) {
     let mut is_failing = false;
+    let mut renewed_ns: Option<u64> = None;
     while let Some(monitor) = monitor.upgrade() {
         let is_allowed = monitor.lock().has_storage_lease;
         let at_ns = monitor.machine.gate().probe_at_ns().filter(|_| is_allowed);
@@ -37,6 +40,12 @@ pub(super) async fn renew(monitor: Weak<Monitor>) {
             Some(0) if monitor.probe_disks(!is_failing).await => {
                 is_failing = false;
                 monitor.use_storage_lease(now_ns).await;
+                if renewed_ns
+                    .replace(now_ns)
+                    .is_none_or(|at_ns| now_ns - at_ns > QUIET_NS)
+                {
+                    tracing::warn!("the node lease is late; the VM is using its storage lease");
+                }
                 PAUSE
             }
             Some(0) => {

@@ -61,7 +61,7 @@ pub(crate) enum Rule {
     RevocationCompares,
     /// After a restore or takeover, even a VM that is recorded as stopped waits.
     RecoveryWaits,
-    /// A restore or takeover records a former owner.
+    /// An assumption: after a restore or takeover, no disks are replaced while the old copy runs.
     RecoveryRecords,
     /// An assumption: the old cluster's node leases have ended before a restore or takeover.
     RecoverAfterNodeLeases,
