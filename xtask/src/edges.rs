@@ -81,6 +81,7 @@ const EDGES: &[&str] = &[
     "storage-broker/src/daemon.rs",
     "storage-broker/src/files.rs",
     "storage-broker/src/fuzzing.rs",
+    "storage-broker/src/heartbeats.rs",
     "storage-broker/src/images.rs", // RPCs that carry disk contents
     "storage-broker/src/luns.rs",
     "storage-broker/src/luns/",

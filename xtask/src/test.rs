@@ -66,7 +66,8 @@ pub fn fence(kind: Option<&str>) -> anyhow::Result<()> {
 /// Runs the operator scenarios, including the slow ones.
 pub fn field() -> anyhow::Result<()> {
     // These have suites of their own.
-    let tests = "binary(field) & !test(/^(cloud_image|knfsd|compat|network_faults|qemu|sessions)::/)";
+    let tests =
+        "binary(field) & !test(/^(cloud_image|knfsd|compat|network_faults|qemu|sessions)::/)";
     run_some(&["--run-ignored", "all", "-E", tests])
 }
 
