@@ -126,6 +126,11 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 })
                 .await?
                 .into_inner();
+            if names.iter().any(|name| name == "cluster_networks") && c.output == Format::Table {
+                eprintln!(
+                    "note: to check that every node is on these networks: clusterctl node check --all"
+                );
+            }
             print_settings(c, reply.settings, &names)
         }
     }
@@ -306,10 +311,10 @@ fn networks_text(nodes: &[NodeView]) -> String {
             "up" => format!("up on {}", output::counted(names.len() as u32, "node")),
             _ => format!("{state}: {}", names.join(" ")),
         });
-        let active = is_active.then(|| "in use".to_owned());
+        let active = if *is_active { " (in use)" } else { "" };
         format!(
-            "{network} · {}",
-            states.chain(active).collect::<Vec<_>>().join(" · ")
+            "{network}{active} · {}",
+            states.collect::<Vec<_>>().join(" · ")
         )
     });
     format!(

@@ -94,6 +94,7 @@ fn suspicion(state: &ClusterState, soft: &SoftState, node: &Node) -> Option<Stri
     let mut text = format!("node {} is suspect: it is missing heartbeats", node.name);
     if let count @ 1.. = state.owned_by(node.id).count()
         && state.scheduling.disarmed.is_none()
+        && 2 * soft.suspect_nodes().intersection(&state.voters).count() < state.voters.len()
     {
         let vms = counted(count, "VM");
         text += &format!("; its {vms} will restart elsewhere if it stays silent");

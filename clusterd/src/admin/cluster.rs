@@ -204,8 +204,12 @@ impl AdminService {
             vms_running: count(
                 owned()
                     .filter(|vm| vm.ownership.activated)
-                    .filter_map(|vm| vm.ownership.owner)
-                    .filter(|owner| state.is_isolated(*owner) || !suspect(owner))
+                    .filter(|vm| {
+                        // Without a quorum every node is suspect, which stops no VM that has a storage lease.
+                        let runs_on = |owner| state.is_isolated(owner) || !suspect(&owner);
+                        vm.ownership.owner.is_some_and(runs_on)
+                            || (!quorum && state.allows_storage_lease(vm))
+                    })
                     .count(),
             ),
             vms_all: count(state.vms.len()),

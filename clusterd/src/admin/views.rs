@@ -8,6 +8,7 @@ mod volumes;
 pub use migrations::migration;
 pub(in crate::admin) use nodes::{link, state_in};
 pub use nodes::{node, node_state};
+pub(in crate::admin) use vms::isolation_warning;
 pub(super) use vms::single_vm;
 pub use vms::{leases, ownership_cause, snapshots, vm};
 pub use volumes::{volume, volume_file};

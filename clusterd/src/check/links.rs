@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use cluster_model::cluster::links::shared_links;
+use cluster_model::replicated::migration_networks::Networks;
 use cluster_model::replicated::state::NodeAddress;
 use cluster_model::{ClusterState, Liveness, Node, NodeId, NodeRole};
 use futures::StreamExt;
@@ -16,7 +17,7 @@ use tonic::Code;
 use super::Finding;
 use super::node::PEERS_MAX;
 use crate::config::{ADDRESSES_MAX, Config};
-use crate::host::networks::migration_addresses;
+use crate::host::networks::{addresses_on, migration_addresses};
 use crate::net::{self, Dialer};
 
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
@@ -72,20 +73,17 @@ pub(super) async fn check(me: NodeId, dialer: &Dialer, state: &ClusterState) -> 
         return Vec::new();
     }
     let mut findings = networks(&probed);
-    let configured = state
-        .settings
-        .cluster_networks
-        .split(',')
-        .filter(|it| !it.trim().is_empty());
-    let joined = addresses.iter().filter(|it| it.network.contains('/'));
-    if joined.count() < configured.count() {
+    let configured = state.settings.cluster_networks.split(',').map(str::trim);
+    let is_joined = |subnet: &&str| {
+        let subnet: Networks = subnet.parse().unwrap_or_default();
+        subnet.none_named() || !addresses_on(&subnet).is_empty()
+    };
+    let missing: Vec<&str> = configured.filter(|it| !is_joined(it)).collect();
+    if !missing.is_empty() {
         findings.push(Finding::warning(
             "cluster networks",
-            format!(
-                "this host is not on all of {}",
-                state.settings.cluster_networks
-            ),
-            "give it an address in each subnet; a node has at most four, including its own",
+            format!("this host has no usable address in {}", missing.join(", ")),
+            "give it one, or correct the setting cluster_networks",
         ));
     }
     let blocked = (probed.iter()).flat_map(|it| {
@@ -98,7 +96,7 @@ pub(super) async fn check(me: NodeId, dialer: &Dialer, state: &ClusterState) -> 
         blocked => Finding::warning(
             "migration ports",
             format!("no connection reaches {blocked}"),
-            "allow the range `migration-ports` in the firewalls of all nodes",
+            "check the links at both ends, and allow the range `migration-ports` in all firewalls",
         ),
     });
     findings
@@ -113,8 +111,8 @@ fn networks(probed: &[Probed<'_>]) -> Vec<Finding> {
         }
     }
     let detail = match silent.len() {
-        1 => "all nodes answer; there is no second cluster network",
-        _ => "all nodes answer",
+        1 => "all nodes that are up answer; there is no second cluster network",
+        _ => "all nodes that are up answer",
     };
     let findings = silent.iter().map(|(network, silent)| {
         let name = format!("cluster network {network}");

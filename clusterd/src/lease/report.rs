@@ -136,7 +136,11 @@ pub fn observed(state: &ClusterState, reports: &Reports) -> Observed {
         load.memory_pressure_permille = reports[node].memory_pressure_permille;
         load.uplinks.clone_from(&reports[node].uplinks);
     }
-    let links = (reports.iter()).map(|(node, report)| (*node, &report.links[..]));
+    // The last report of a node that has just returned shows the links that failed before its isolation.
+    let newest_ns = reports.values().map(|it| it.received_ns).max().unwrap_or(0);
+    let age_ns_max = two_heartbeats_ms(state.settings.heartbeat_ms) * 2_000_000;
+    let recent = (reports.iter()).filter(|(_, it)| newest_ns - it.received_ns <= age_ns_max);
+    let links = recent.map(|(node, report)| (*node, &report.links[..]));
     observed.link_trouble = links::trouble(state, links);
     observed
 }

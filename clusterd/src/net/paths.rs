@@ -2,13 +2,13 @@
 //!
 //! The rest of the daemon knows a peer only by its own address. [`LinkChoice`] makes the decisions.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use cluster_model::NodeId;
-use cluster_model::cluster::links::{LinkChoice, LinkReport};
+use cluster_model::cluster::links::{LinkChoice, LinkReport, LinkState};
 use cluster_model::replicated::state::NodeAddress;
 use host_util::lock::MutexExt;
 use serde::{Deserialize, Serialize};
@@ -16,6 +16,9 @@ use tokio_util::sync::CancellationToken;
 
 /// The limit on remembered addresses: twice those of 1,000 nodes.
 const TOKENS_MAX: usize = 8_000;
+
+/// A peer that was silent for this long has the same time to answer on all its links, before any is reported as down.
+const RECONNECT_MS: u64 = 2_500;
 
 /// One way to open a connection.
 #[derive(Clone, Debug)]
@@ -58,6 +61,8 @@ struct Table {
     sources: HashMap<String, IpAddr>,
     /// By the peer's own address.
     peers: BTreeMap<String, (PeerLinks, LinkChoice)>,
+    /// When each peer last replied, and when it began to after a silence.
+    heard_ms: HashMap<NodeId, (u64, u64)>,
     /// By [`key`]. Every connection has one, because its peer may get further links later.
     failed: Tokens,
     /// By the peer's own address.
@@ -105,6 +110,8 @@ impl Paths {
             ))
         };
         table.sources = further.iter().filter_map(source).collect();
+        let probed: HashSet<NodeId> = peers.values().map(|peer| peer.node).collect();
+        table.heard_ms.retain(|node, _| probed.contains(node));
         let mut before = std::mem::take(&mut table.peers);
         // No probe watches a link that was removed, so its connections would outlast its failure.
         for (address, (known, _)) in &before {
@@ -180,6 +187,10 @@ impl Paths {
         let Some(index) = peer.links.iter().position(|it| it == link) else {
             return false;
         };
+        let (last_ms, since_ms) = table.heard_ms.entry(peer.node).or_insert((now_ms, now_ms));
+        if now_ms > std::mem::replace(last_ms, now_ms) + RECONNECT_MS {
+            *since_ms = now_ms;
+        }
         let changes = choice.replied(index, now_ms);
         for failed in changes.failed {
             table
@@ -207,6 +218,12 @@ impl Paths {
             let Some(interval_ms) = peer.interval_ms else {
                 continue;
             };
+            let heard = table.heard_ms.get(&peer.node);
+            let is_returning = heard.is_some_and(|(_, since_ms)| now_ms < since_ms + RECONNECT_MS);
+            let state = |index| match choice.state(index, interval_ms, now_ms) {
+                LinkState::Down if is_returning => LinkState::Unknown,
+                state => state,
+            };
             reports.extend(
                 peer.links
                     .iter()
@@ -214,7 +231,7 @@ impl Paths {
                     .map(|(index, link)| LinkReport {
                         peer: peer.node,
                         network: link.network.clone(),
-                        state: choice.state(index, interval_ms, now_ms),
+                        state: state(index),
                         is_active: index == choice.active(),
                     }),
             );

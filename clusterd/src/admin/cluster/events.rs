@@ -337,6 +337,9 @@ fn next_of(state: &ClusterState, vm: &cluster_model::Vm) -> String {
             migration.id
         );
     }
+    if let Some(advice) = views::isolation_warning(state, vm) {
+        return advice;
+    }
     if let Some(advice) = state.stranded_advice(vm).or_else(|| vm.disk_mismatch()) {
         return format!("nothing until an administrator acts: {advice}");
     }

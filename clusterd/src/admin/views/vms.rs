@@ -1,5 +1,6 @@
 //! Builds the views of VMs, their storage leases and their snapshots.
 
+use cluster_model::replicated::settings::IsolationResponse;
 use cluster_model::scheduling::machine_types::machine_type_warning;
 use cluster_model::{
     ClusterState, Desired, Liveness, MigrationId, OwnershipCause, PreparationStatus, SnapshotKind,
@@ -206,16 +207,28 @@ pub(in crate::admin) fn single_vm(state: &ClusterState, soft: &SoftState, known:
     view
 }
 
-fn isolation_warning(state: &ClusterState, vm: &Vm) -> Option<String> {
+/// Explains what happens to a VM whose node is cut off from the cluster, and what an administrator can do.
+pub(in crate::admin) fn isolation_warning(state: &ClusterState, vm: &Vm) -> Option<String> {
     let owner = (vm.ownership.owner).filter(|it| state.scheduling.isolated.contains_key(it))?;
     let (node, name) = (state.node_label(owner), &vm.name);
-    Some(match state.is_isolated(owner) {
-        true => format!(
-            "{node} is isolated, and cannot follow requests until it is reconnected; to restart the VM elsewhere: clusterctl vm stop {name} --force, then clusterctl vm start {name}"
-        ),
-        false => format!(
+    let (policy, settings) = (&vm.spec.scheduling, &state.settings);
+    let response = (policy.isolation_response).unwrap_or(settings.isolation_response);
+    let delay_s = (policy.isolation_delay_s).unwrap_or(settings.isolation_delay_s);
+    let force = format!("clusterctl vm stop {name} --force");
+    Some(if !state.is_isolated(owner) {
+        format!(
             "{node} is lost, and keeps the VM until another node can read its storage; if that host is off: clusterctl node confirm-off {node}"
-        ),
+        )
+    } else if vm.desired == Desired::Stopped {
+        format!(
+            "{node} is isolated, so the stop waits until it is reconnected; to power the VM off now: {force}"
+        )
+    } else if response == IsolationResponse::Restart && vm.spec.failover {
+        format!("{node} is isolated; the VM restarts elsewhere once that has lasted {delay_s} s")
+    } else {
+        format!(
+            "{node} is isolated, and cannot follow requests until it is reconnected; to restart the VM elsewhere: {force}, then clusterctl vm start {name}"
+        )
     })
 }
 
