@@ -167,13 +167,14 @@ async fn lost_writer_of_a_trashed_disk_is_fenced() -> anyhow::Result<()> {
     let mut cluster = start(3).await?;
     cluster.create_on(&TestVm::small("db"), Some("n3")).await?;
     cluster.does("vm set db --failover false").await?;
+    let lost = cluster.vm("db").await?.token;
     cluster.local.kill_node(2);
     wait_state(&cluster, "n3", NodeState::Lost).await?;
     let token = async || {
         let listed = cluster.does("-o json volume files vol-a").await?;
         anyhow::Ok(serde_json::from_str::<Vec<VolumeFile>>(&listed)?[0].token)
     };
-    let lost = token().await?;
+    // The deletion races with the revocation of the storage lease. One of them must fence the file.
     cluster.does("-y vm delete db").await?;
     let is_fenced = async || Ok((token().await? > lost).then_some(()));
     cluster.wait("a newer token", is_fenced).await?;

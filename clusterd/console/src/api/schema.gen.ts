@@ -3420,7 +3420,9 @@ export interface components {
             balance_interval_s: number | null;
             /** @description The load above which the balancer moves VMs off a node. Allowed values: `low`, `medium`, `high`. */
             balance_level: string | null;
+            /** @description Whether the migration and storage networks carry cluster traffic when the others fail. */
             cluster_fallbacks: boolean | null;
+            /** @description The subnets that carry cluster traffic, most preferred first. Allowed values: up to 4 comma-separated subnets, such as `10.0.1.0/24,10.0.2.0/24`, or empty. Empty: each node's own address. */
             cluster_networks: string | null;
             /** @description The CPU of QEMU guests on AMD hosts, unless they set `--cpu-model`. Allowed values: `auto` or a QEMU model, then any of `,+FEATURE`, `,-FEATURE` and `,phys-bits=N`. */
             cpu_baseline_amd: string | null;
@@ -3434,13 +3436,15 @@ export interface components {
             downtime_max_ms: number | null;
             /** @description How many times a drain or failback tries to migrate each VM. Allowed values: 1 to 20. */
             drain_tries_max: number | null;
-            /** @description How long after its last successful lease renewal a node pauses its VMs. Allowed values: 3 × `heartbeat_ms` to 600000. */
+            /** @description How long after its last successful lease renewal a node pauses the VMs that have no storage lease. Allowed values: 3 × `heartbeat_ms` to 600000. */
             freeze_ms: number | null;
             /** @description The interval at which each node renews its lease. Allowed values: 100 to 60000. */
             heartbeat_ms: number | null;
             /** @description The convergence policy, for guests that write memory faster than it is copied. Allowed values: `slow`, `leave`, `stop`, `post-copy`. */
             hot_guest: string | null;
+            /** @description How long a node must be isolated before its VMs are restarted, if the response is `restart`. Allowed values: 0 to 86400. 0: at once. */
             isolation_delay_s: number | null;
+            /** @description What happens to the VMs of a node that is cut off from the cluster, but alive on shared storage. Allowed values: `keep`, `restart`. */
             isolation_response: string | null;
             /** @description The number of losses within an hour after which a node is quarantined. Allowed values: 1 to 255. */
             losses_max: number | null;
@@ -3468,9 +3472,11 @@ export interface components {
             settle_ms_min: number | null;
             /** @description The number of VMs that start at once on a node. Allowed values: 0 to 1000. 0: unlimited. */
             starts_max: number | null;
+            /** @description Whether VMs on fenced storage keep running without a quorum. */
             storage_leases: boolean | null;
             /** @description How long deleted disks stay in the trash, from which they can be restored. Allowed values: 0 to 31536000. 0: no trash. */
             trash_retention_s: number | null;
+            /** @description How long the uplink of a VM's bridge must be down before the VM migrates to a node where it is up. Allowed values: 0 to 86400. 0: never. */
             uplink_wait_s: number | null;
         };
         /** @description The cluster settings. `clusterctl explain NAME` and docs/settings.md give each one's default and allowed values. */
@@ -3499,7 +3505,9 @@ export interface components {
             balance_interval_s?: number | null;
             /** @description The load above which the balancer moves VMs off a node. Allowed values: `low`, `medium`, `high`. */
             balance_level?: string | null;
+            /** @description Whether the migration and storage networks carry cluster traffic when the others fail. */
             cluster_fallbacks?: boolean | null;
+            /** @description The subnets that carry cluster traffic, most preferred first. Allowed values: up to 4 comma-separated subnets, such as `10.0.1.0/24,10.0.2.0/24`, or empty. Empty: each node's own address. */
             cluster_networks?: string | null;
             /** @description The CPU of QEMU guests on AMD hosts, unless they set `--cpu-model`. Allowed values: `auto` or a QEMU model, then any of `,+FEATURE`, `,-FEATURE` and `,phys-bits=N`. */
             cpu_baseline_amd?: string | null;
@@ -3513,13 +3521,15 @@ export interface components {
             downtime_max_ms?: number | null;
             /** @description How many times a drain or failback tries to migrate each VM. Allowed values: 1 to 20. */
             drain_tries_max?: number | null;
-            /** @description How long after its last successful lease renewal a node pauses its VMs. Allowed values: 3 × `heartbeat_ms` to 600000. */
+            /** @description How long after its last successful lease renewal a node pauses the VMs that have no storage lease. Allowed values: 3 × `heartbeat_ms` to 600000. */
             freeze_ms?: number | null;
             /** @description The interval at which each node renews its lease. Allowed values: 100 to 60000. */
             heartbeat_ms?: number | null;
             /** @description The convergence policy, for guests that write memory faster than it is copied. Allowed values: `slow`, `leave`, `stop`, `post-copy`. */
             hot_guest?: string | null;
+            /** @description How long a node must be isolated before its VMs are restarted, if the response is `restart`. Allowed values: 0 to 86400. 0: at once. */
             isolation_delay_s?: number | null;
+            /** @description What happens to the VMs of a node that is cut off from the cluster, but alive on shared storage. Allowed values: `keep`, `restart`. */
             isolation_response?: string | null;
             /** @description The number of losses within an hour after which a node is quarantined. Allowed values: 1 to 255. */
             losses_max?: number | null;
@@ -3547,9 +3557,11 @@ export interface components {
             settle_ms_min?: number | null;
             /** @description The number of VMs that start at once on a node. Allowed values: 0 to 1000. 0: unlimited. */
             starts_max?: number | null;
+            /** @description Whether VMs on fenced storage keep running without a quorum. */
             storage_leases?: boolean | null;
             /** @description How long deleted disks stay in the trash, from which they can be restored. Allowed values: 0 to 31536000. 0: no trash. */
             trash_retention_s?: number | null;
+            /** @description How long the uplink of a VM's bridge must be down before the VM migrates to a node where it is up. Allowed values: 0 to 86400. 0: never. */
             uplink_wait_s?: number | null;
         };
         /** @description A snapshot of all disks of a VM. */
