@@ -6,7 +6,7 @@
 //! | Observation | The VM |
 //! |---|---|
 //! | A changing heartbeat lists it | Stays, unless its policy restarts it or its stop is forced |
-//! | The heartbeats stand still, or omit it | Is taken from the node |
+//! | The heartbeats stop changing, or omit it | Is taken from the node |
 //! | One of its volumes cannot be read | Stays, because no other node could start it |
 
 #[cfg(test)]
@@ -22,7 +22,7 @@ use crate::replicated::state::{ClusterState, Desired, NodeRole, Vm, Volume};
 
 /// The interval at which a node writes its heartbeat to each volume.
 pub const HEARTBEAT_INTERVAL_MS: u64 = 600;
-/// A heartbeat that stands still for this long has stopped. It is shorter than the wait for the node's lease.
+/// A heartbeat that is unchanged for this long has stopped. It is shorter than the wait for the node's lease.
 const SILENCE_NS: u64 = 3 * HEARTBEAT_INTERVAL_MS * 1_000_000;
 /// The same for a node that is known to be isolated, whose VMs must not restart for every stall of its storage path.
 const ISOLATED_SILENCE_NS: u64 = 10_000_000_000;
@@ -83,7 +83,7 @@ impl HeartbeatWatch {
         }
     }
 
-    /// Records a failed read. The node's writes may have failed too, so the observation of that volume starts anew.
+    /// Records a failed read. The node's writes may have failed too, so the observation of that volume restarts.
     pub fn read_failed(&mut self, volume: VolumeId) {
         self.volumes.remove(&volume);
     }

@@ -34,7 +34,7 @@ const UNRAISED_MEMORY_MS: u64 = 60_000;
 /// The least time between two changes of an alert's text, each of which is a log entry.
 const UPDATE_INTERVAL_MS: u64 = 10_000;
 
-/// What one observation says about the cause of an alert.
+/// The state of an alert's cause in one observation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Condition {
     /// With the alert's text.

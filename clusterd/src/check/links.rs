@@ -44,7 +44,7 @@ pub(crate) fn migration_ports(config: &Config, state: &ClusterState) -> PingRepl
     }
 }
 
-/// What the probes of one peer have found.
+/// The probe results for one peer.
 struct Probed<'a> {
     peer: &'a Node,
     /// Each link, and whether it answered.

@@ -15,9 +15,9 @@ const NAMED_MAX: usize = 5;
 #[serde(rename_all = "kebab-case")]
 pub enum LinkState {
     Up,
-    /// It reaches only some of the nodes whose own links work.
+    /// The link reaches only some of the nodes whose own links work.
     Partial,
-    /// It works now, but has failed repeatedly.
+    /// The link works now, but has failed repeatedly.
     Unstable,
     Down,
     #[serde(other)]

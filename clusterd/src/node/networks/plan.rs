@@ -60,7 +60,7 @@ impl Plan {
         }
     }
 
-    /// Whether a stored plan still applies. The host may have moved, or joined a cluster anew.
+    /// Whether a stored plan still applies. The host may have moved, or rejoined as a new node.
     pub(super) fn is_of(&self, node: NodeId, address: &str) -> bool {
         self.node == node && self.address == address
     }
