@@ -3,7 +3,7 @@
 //! | Layer | Modules |
 //! |---|---|
 //! | What a VM needs | [`requirements`], [`cpu`], [`qemu`], [`memory`], [`rules`] |
-//! | What the cluster has | [`observed`], [`demand`], [`fleet`] |
+//! | What the cluster has | [`observed`], [`demand`], [`history`], [`fleet`] |
 //! | Planning | [`placement`] checks and ranks nodes for one VM; `search` packs many; `planner` adds priorities and makes room; `reserve` tracks failure tolerance |
 //! | Uses | [`failover`], [`admission`], [`capacity`], [`drain`], [`failback`], `repair`, `uplinks`, [`balance`] |
 //! | Control | [`controller`], [`backoff`], `damper`, [`decision`] |
@@ -22,6 +22,7 @@ pub mod failback;
 pub mod failover;
 pub mod fleet;
 pub mod forecast;
+pub mod history;
 pub mod machine_types;
 pub mod moves;
 pub mod observed;

@@ -7,9 +7,11 @@
 //! ```text
 //!  heartbeat       the node registers, renews its lease and passes each renewal to its monitors
 //!  announcement    a node that has moved tells its peers, so that it can register
+//!  cpu_histories   the long-term CPU statistics of this node's VMs
 //!  deadlines       extends the monitors' deadlines, and shortens them after a planned absence
 //!  disarm          lets the VMs run without renewals while failover is disarmed
 //!  leader          the leader grants leases, and declares silent nodes lost
+//!  load_store      the CPU histories and link speeds that the leader keeps
 //!  qemu_detection  probes QEMU without delaying the registration
 //!  removal         a node without a lease asks the voters whether it was removed
 //!  report          the status that a node sends with each heartbeat
@@ -20,11 +22,13 @@
 //! ```
 
 pub(crate) mod announcement;
+pub(crate) mod cpu_histories;
 mod deadlines;
 pub mod disarm;
 pub mod heartbeat;
 pub(crate) mod isolation;
 pub mod leader;
+pub(crate) mod load_store;
 mod qemu_detection;
 pub(crate) mod removal;
 pub mod report;

@@ -1,6 +1,9 @@
 //! Samples the load of this node's VMs, and keeps a day of it in memory for the web console's graphs.
+//! [`sharing`] passes the load statistics that the balancer needs between this node and the leader.
 
 mod history;
+mod link_test;
+pub(crate) mod sharing;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};

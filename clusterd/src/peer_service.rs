@@ -11,10 +11,11 @@ use proto::peer::{
     AccountKeyReply, AccountKeyRequest, AnnounceReply, AnnounceRequest, HeartbeatReply,
     HeartbeatRequest, HostFactsReply, HostFactsRequest, IssuingKeyReply, IssuingKeyRequest,
     JoinCheckReply, JoinCheckRequest, JoinReply, JoinRequest, LetThroughReply, LetThroughRequest,
-    LogEndReply, LogEndRequest, ObservedReply, ObservedRequest, PingReply, PingRequest,
-    PrepareIncomingReply, PrepareIncomingRequest, ProposeReply, ProposeRequest, ReadIndexReply,
-    ReadIndexRequest, RenewReply, RenewRequest, SourceProgressReply, SourceProgressRequest,
-    StorageHeartbeatReply, StorageHeartbeatRequest,
+    LinkTestReply, LinkTestRequest, LogEndReply, LogEndRequest, ObservedReply, ObservedRequest,
+    PingReply, PingRequest, PrepareIncomingReply, PrepareIncomingRequest, ProposeReply,
+    ProposeRequest, ReadIndexReply, ReadIndexRequest, RenewReply, RenewRequest, ShareLoadReply,
+    ShareLoadRequest, SourceProgressReply, SourceProgressRequest, StorageHeartbeatReply,
+    StorageHeartbeatRequest,
 };
 use tonic::{Request, Response, Status};
 
@@ -26,7 +27,7 @@ use crate::identity::Identity;
 use crate::lease::{announcement, leader};
 use crate::member::{Member, NodeHandle};
 use crate::net::{Caller, Credential, MESSAGE_BYTES_MAX};
-use crate::{check, trust};
+use crate::{check, load, trust};
 
 /// A working leader confirms its quorum within this time.
 const LED_WITHIN: Duration = Duration::from_secs(2);
@@ -292,6 +293,22 @@ impl Peer for PeerService {
             true => check::links::migration_ports(self.node.config(), &self.node.state()),
             false => PingReply::default(),
         }))
+    }
+
+    async fn share_load(
+        &self,
+        request: Request<ShareLoadRequest>,
+    ) -> Result<Response<ShareLoadReply>, Status> {
+        let member = self.member()?;
+        node_of(&request, request.get_ref().node_id)?;
+        load::sharing::answer(&member, request.get_ref()).map(Response::new)
+    }
+
+    async fn link_test(
+        &self,
+        _: Request<LinkTestRequest>,
+    ) -> Result<Response<LinkTestReply>, Status> {
+        Ok(Response::new(LinkTestReply {}))
     }
 
     async fn storage_heartbeat(

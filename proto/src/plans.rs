@@ -60,7 +60,7 @@ pub fn balance_plan(
     observed: &Observed,
     plan: &balance::BalancePlan,
 ) -> BalancePlan {
-    let forecast = Forecast::of(state);
+    let forecast = Forecast::of(state).with_link_speed(observed);
     let moves = plan.moves.iter().map(|planned| {
         let work = state
             .vms

@@ -141,7 +141,7 @@ pub fn plan_migration(
         let allowed = state.may_migrate(follower, from, to, storage);
         (follower, allowed.map(|()| queue(follower, why)))
     };
-    let forecast = Forecast::of(state);
+    let forecast = Forecast::of(state).with_link_speed(observed);
     let mut work = Work::of(state, observed, vm, to, storage);
     work.limit_bytes_s = options.bandwidth_max_bytes_s;
     Ok(MigrationPlan {

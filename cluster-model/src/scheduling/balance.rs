@@ -1,11 +1,13 @@
 //! Plans migrations that satisfy soft rules and balance the load, and explains why other VMs stay.
 //!
-//! The balancer repeatedly takes the move that lowers the cluster's [cost](cost) the most. It never adds the violation of
-//! a rule, and never gives up a failure that the cluster tolerated. The levels are stages of one plan, so a higher level
-//! makes all moves of a lower one and then continues.
+//! The balancer repeatedly takes the move that lowers the expected CPU [overload](overload) the most, and then the move
+//! that lowers the [cost](cost) of uneven loads the most. It never adds the violation of a rule, and never gives up a
+//! failure that the cluster tolerated. The levels are stages of one plan, so a higher level makes all moves of a lower
+//! one and then continues.
 
 mod cost;
 mod moves;
+mod overload;
 #[cfg(test)]
 mod tests;
 mod trigger;
@@ -41,7 +43,7 @@ pub const OVER_MEAN_PERMILLE: u16 = 50;
 pub struct Fill {
     /// Allocated memory.
     pub memory: u16,
-    /// Processor load.
+    /// The expected processor load.
     pub cpu: u16,
 }
 
@@ -114,9 +116,7 @@ pub fn plan_at_most(
 ) -> BalancePlan {
     let mut balancer = Balancer::new(state, observed, now_ms, moves_max.min(MOVES_MAX));
     let nodes = balancer.fills();
-    let stages = Stage::up_to(state.settings.balance_level);
-    balancer.satisfy_soft_rules();
-    stages.iter().for_each(|stage| balancer.level_out(stage));
+    balancer.run();
     let threshold_permille = Stage::of(state.settings.balance_level).threshold_permille;
     BalancePlan {
         nodes,

@@ -77,6 +77,12 @@ pub struct VmDescription {
     /// CPU demand, in thousandths of a CPU.
     #[serde(default)]
     pub cpu_milli: u32,
+    /// The expected CPU demand, which the balancer uses instead.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cpu_expected_milli: Option<u32>,
+    /// The standard deviation of its CPU demand.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cpu_deviation_milli: Option<u32>,
     /// Defaults to 500.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub priority: Option<u16>,
@@ -140,6 +146,7 @@ impl Description {
                 .iter()
                 .filter(|at| fleet.supports(&item, **at))
                 .collect();
+            let estimate = observed.vm_cpu_estimates.get(&vm.id);
             VmDescription {
                 name: vm.name.clone(),
                 node: vm.ownership.owner.as_ref().and_then(node_name),
@@ -147,6 +154,8 @@ impl Description {
                 memory_mib: item.memory_mib,
                 used_mib: observed.vm_memory_mib.get(&vm.id).copied(),
                 cpu_milli: item.cpu_milli,
+                cpu_expected_milli: estimate.map(|it| it.mean_milli),
+                cpu_deviation_milli: estimate.map(|it| it.deviation_milli),
                 priority: Some(vm.spec.priority),
                 failover: Some(vm.spec.failover),
                 unfenced: !state.fence_allows_failover(vm),

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{NodeId, VmId, VolumeId};
 use crate::replicated::state::{ClusterState, Liveness, Node, Vm};
+use crate::scheduling::history::CpuEstimate;
 
 /// The planners' input from heartbeats. This is soft state: it improves plans, and safety does not depend on it.
 /// The leader builds it ([`Observed::of`]) for its own planners and for dry runs.
@@ -29,6 +30,12 @@ pub struct Observed {
     /// Describes the failed links of the cluster networks, if there are any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub link_trouble: Option<String>,
+    /// The expected CPU demand of the VMs that have a history.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub vm_cpu_estimates: BTreeMap<VmId, CpuEstimate>,
+    /// The measured speed of the migration network, if a node has tested it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub link_bytes_s: Option<u64>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -29,6 +29,11 @@ impl Budget {
         self.0 = self.0.saturating_sub(steps as u64);
     }
 
+    #[cfg(test)]
+    pub(crate) fn steps_left(&self) -> u64 {
+        self.0
+    }
+
     pub(crate) fn is_spent(&self) -> bool {
         self.0 == 0
     }

@@ -305,7 +305,7 @@ impl AdminService {
         };
         self.propose(&change, command).await?;
         let failback = self.plan(move |state| {
-            let forecast = Forecast::of(state);
+            let forecast = Forecast::of(state).with_link_speed(&observed);
             let planned = failback::preview(state, &observed, node.id, &forecast);
             planned
                 .iter()

@@ -24,6 +24,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::isolation::Watches;
+use super::load_store::LoadStore;
 use super::report::{NodeReport, Reports};
 use super::report_store::ReportStore;
 use crate::clock::Clock;
@@ -41,6 +42,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub struct Leader {
     term: Arc<Mutex<Option<Term>>>,
     reports: Arc<ReportStore>,
+    pub(crate) loads: LoadStore,
     pub(super) watches: Watches,
 }
 
@@ -91,7 +93,9 @@ impl Leader {
 
     /// The planners' input. `with_vms` adds the load of each VM, which takes time in a large cluster.
     pub fn observed(&self, state: &ClusterState, clock: &Clock, with_vms: bool) -> Observed {
-        self.reports.observed(state, clock, with_vms)
+        let mut observed = self.reports.observed(state, clock, with_vms);
+        self.loads.complete(&mut observed, clock.monotonic_ns());
+        observed
     }
 
     /// Runs `work` on the state of Raft term `number`. A newer term resets the state, and an older one returns `None`.

@@ -15,6 +15,7 @@ use prost::Message;
 use proto::monitor::{MonitorStatus, Phase};
 use serde::{Deserialize, Serialize};
 
+use super::cpu_histories::CpuHistories;
 use crate::host::pressure::Pressure;
 use crate::host::retries::Retry;
 use crate::node_lease::LeaseView;
@@ -152,6 +153,7 @@ pub struct Reporter {
     cpu_ns: BTreeMap<u64, u64>,
     demand: BTreeMap<VmId, Average>,
     other: Average,
+    histories: CpuHistories,
 }
 
 /// A sample of the node's status, from which a report is built.
@@ -187,6 +189,14 @@ pub struct Seen {
 }
 
 impl Reporter {
+    /// Creates a reporter that adds its samples to these histories.
+    pub(crate) fn recording(histories: CpuHistories) -> Reporter {
+        Reporter {
+            histories,
+            ..Reporter::default()
+        }
+    }
+
     pub fn report(&mut self, seen: Seen) -> NodeReport {
         if seen.monotonic_ns.saturating_sub(self.counted_at_ns) >= CPU_WINDOW_NS {
             self.count(&seen);
@@ -256,7 +266,7 @@ impl Reporter {
             std::mem::take(&mut self.cpu_ns),
             std::mem::take(&mut self.demand),
         );
-        let mut running_milli = 0u32;
+        let (mut running_milli, mut samples) = (0u32, BTreeMap::new());
         for status in &seen.monitors {
             let Some(usage) = &status.usage else {
                 continue;
@@ -282,15 +292,17 @@ impl Reporter {
                     .copied()
                     .unwrap_or(0);
                 let mut average = averages.get(&vm).copied().unwrap_or_default();
-                average.record(
-                    run.saturating_add(wait).min(most),
-                    passed_ms,
-                    seen.window_ms,
-                );
+                let milli = run.saturating_add(wait).min(most);
+                average.record(milli, passed_ms, seen.window_ms);
                 self.demand.insert(vm, average);
+                // The monitor of a migration's source outlives the cutover.
+                if status.phase() == Phase::Running && seen.vcpus.contains_key(&vm) {
+                    samples.insert(vm, milli);
+                }
             }
         }
         if self.counted_at_ns > 0 {
+            self.histories.record(&samples, passed_ms);
             // CPUs that the node does not offer are there for the other programs.
             let reserved_milli = seen
                 .pressure

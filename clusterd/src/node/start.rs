@@ -289,7 +289,9 @@ impl NodeHandle {
             dialer: dialer.clone(),
             removed: self.shared.removed.clone(),
         };
-        let (reported, mut reporter) = (member.clone(), Reporter::default());
+        let histories = crate::lease::cpu_histories::CpuHistories::default();
+        self.spawn(crate::load::sharing::run(member.clone(), histories.clone()));
+        let (reported, mut reporter) = (member.clone(), Reporter::recording(histories));
         let (sampled, pressure) = watch::channel(Arc::default());
         self.spawn(crate::host::pressure::sample(
             host.monitors.clone(),

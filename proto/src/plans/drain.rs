@@ -20,7 +20,7 @@ pub fn drain_plans(
     nodes: &BTreeSet<NodeId>,
     with_storage: bool,
 ) -> Result<Vec<DrainPlan>, Rejection> {
-    let forecast = Forecast::of(state);
+    let forecast = Forecast::of(state).with_link_speed(observed);
     let preview = drain::preview(state, observed, nodes, with_storage, &forecast)?;
     let moves = |vms: &[PlannedVm]| -> Vec<DrainMove> {
         vms.iter()

@@ -328,3 +328,14 @@ async fn uncordon_without_failback_moves_nothing() -> anyhow::Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_first_prediction_uses_a_link_test() -> anyhow::Result<()> {
+    let cluster = TestCluster::start(Setup::default()).await?;
+    let node = cluster.create(&TestVm::small("vm-a")).await?.node;
+    let is_tested = async || {
+        let plan = done(&cluster, &["drain", &node, "--dry-run"]).await?;
+        Ok(plan.contains("a link test reached").then_some(()))
+    };
+    cluster.wait("the link test", is_tested).await
+}

@@ -1,9 +1,11 @@
 //! Searches for the balancer's moves.
 
+mod relief;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::cost::{Amounts, Loads, OVERLOAD_PERMILLE, Stage, demand};
+use super::cost::{Amounts, Loads, NOTHING, OVERLOAD_PERMILLE, Stage, demand};
 use super::{Fill, MOVES_OF_NODE_MAX, Move, UnmovedVm};
 use crate::ids::{NodeId, VmId};
 use crate::replicated::event::Why;
@@ -21,6 +23,9 @@ const DESTINATIONS_MAX: usize = 24;
 const PAIRS_MAX: usize = 4_000;
 /// The VMs whose staying a plan explains.
 const LEFT_ALONE_MAX: usize = 64;
+
+/// The gain of a move, its source, the number of its candidate there, and its destination.
+type Proposal = (Reverse<i64>, usize, usize, usize);
 
 /// An affinity group that the balancer may move.
 struct Candidate<'s> {
@@ -46,7 +51,7 @@ pub(super) struct Balancer<'s> {
     moves: Vec<Move>,
     moves_max: usize,
     now_ms: u64,
-    budget: Budget,
+    pub(super) budget: Budget,
 }
 
 impl<'s> Balancer<'s> {
@@ -76,6 +81,17 @@ impl<'s> Balancer<'s> {
             moves_max,
             now_ms,
             budget: Budget::of_searches(4),
+        }
+    }
+
+    /// Plans the moves.
+    pub(super) fn run(&mut self) {
+        const RELIEF: &str = "balance: its node is more likely to run out of CPU than the destination, and the benefit outweighs the cost of the migration";
+        const LEVELING: &str = "balance: its node is busier than the destination, and the benefit outweighs the cost of the migration";
+        self.satisfy_soft_rules();
+        for stage in Stage::up_to(self.future.state.settings.balance_level) {
+            self.improve(RELIEF, |it, exhausted| it.reliefs(stage, exhausted));
+            self.improve(LEVELING, |it, exhausted| it.options(stage, exhausted));
         }
     }
 
@@ -132,7 +148,7 @@ impl<'s> Balancer<'s> {
     }
 
     /// Moves units to hosts where they violate fewer soft rules, unless that would overload the host.
-    pub(super) fn satisfy_soft_rules(&mut self) {
+    fn satisfy_soft_rules(&mut self) {
         let violations = rules::violations(self.future.state);
         for violation in violations.iter().filter(|violation| violation.soft) {
             for (vm, node) in &violation.vms {
@@ -176,13 +192,16 @@ impl<'s> Balancer<'s> {
             .sum()
     }
 
-    /// Makes the best move again and again, until the stage calls for none that is worth its price.
-    pub(super) fn level_out(&mut self, stage: &Stage) {
-        const RULE: &str = "balance: its node is busier than the destination, and the benefit outweighs the cost of the migration";
+    /// Makes the best move again and again, until `search` finds none that is worth its price.
+    fn improve(
+        &mut self,
+        rule: &str,
+        search: impl Fn(&mut Self, &mut BTreeSet<usize>) -> Vec<Proposal>,
+    ) {
         // Hosts without a move are not examined again until no other host has one either.
         let (mut exhausted, mut is_stale) = (BTreeSet::new(), false);
         while !self.is_done() {
-            let options = self.options(stage, &mut exhausted);
+            let options = search(self, &mut exhausted);
             if options.is_empty() && !is_stale {
                 return;
             }
@@ -190,7 +209,7 @@ impl<'s> Balancer<'s> {
                 (exhausted, is_stale) = (BTreeSet::new(), false);
             }
             for (_, from, number, to) in options {
-                if self.is_done() || self.try_move(from, number, to, RULE) {
+                if self.is_done() || self.try_move(from, number, to, rule) {
                     is_stale = true;
                     break;
                 }
@@ -198,14 +217,23 @@ impl<'s> Balancer<'s> {
         }
     }
 
-    /// The worthwhile moves off the busiest hosts, best first: the gain, the source, the candidate and the destination.
-    fn options(
-        &mut self,
-        stage: &Stage,
-        exhausted: &mut BTreeSet<usize>,
-    ) -> Vec<(Reverse<i64>, usize, usize, usize)> {
+    fn has_moved_enough(&self, host: usize) -> bool {
+        let node = self.future.node_id(host);
+        let moves = self.moves.iter().filter(|planned| planned.from == node);
+        moves.count() >= MOVES_OF_NODE_MAX
+    }
+
+    /// A quick check of a destination for a unit's first VM.
+    fn may_receive(&self, first: &VmDemand<'_>, to: usize) -> bool {
+        self.present.hosts[to].has_room(first.memory_mib, first.vcpus)
+            && self.future.allows(first, to)
+            && !self.refused.contains(&(first.id, to))
+    }
+
+    /// The worthwhile moves off the busiest hosts, best first.
+    fn options(&mut self, stage: &Stage, exhausted: &mut BTreeSet<usize>) -> Vec<Proposal> {
         let mut hosts: Vec<(usize, Fill, i64)> = (self.hosts().into_iter())
-            .map(|at| (at, self.loads.fill(at), self.loads.cost(at, &[0; 3], 0)))
+            .map(|at| (at, self.loads.fill(at), self.loads.cost(at, &NOTHING, 0)))
             .collect();
         hosts
             .sort_by_key(|(_, fill, _)| u32::from(fill.memory).pow(2) + u32::from(fill.cpu).pow(2));
@@ -225,20 +253,14 @@ impl<'s> Balancer<'s> {
             if pairs >= PAIRS_MAX && !options.is_empty() || self.budget.is_spent() {
                 break;
             }
-            let node = self.future.node_id(from);
             if exhausted.contains(&from)
                 || !self.loads.is_called_for(
                     stage,
-                    &[i64::from(i32::MAX); 3],
+                    &[i64::from(i32::MAX); 4],
                     (from, source),
                     least,
                 )
-                || self
-                    .moves
-                    .iter()
-                    .filter(|planned| planned.from == node)
-                    .count()
-                    >= MOVES_OF_NODE_MAX
+                || self.has_moved_enough(from)
             {
                 continue;
             }
@@ -248,19 +270,21 @@ impl<'s> Balancer<'s> {
                 let (first, amounts) = (&candidate.unit[0], &candidate.amounts);
                 let relief = source_cost - self.loads.cost(from, amounts, -1);
                 let price = self.loads.price(stage, amounts, candidate.copied_mib);
+                let tolerated = stage.overload_price(candidate.copied_mib);
                 let destinations = hosts.iter().filter(|(to, fill, _)| {
                     self.loads
                         .is_called_for(stage, amounts, (from, source), *fill)
-                        && self.future.allows(first, *to)
-                        && self.present.hosts[*to].has_room(first.memory_mib, first.vcpus)
-                        && !self.refused.contains(&(first.id, *to))
+                        && self.may_receive(first, *to)
                 });
                 for &(to, _, cost) in destinations.take(DESTINATIONS_MAX) {
                     pairs += 1;
                     let gain = relief - (self.loads.cost(to, amounts, 1) - cost) - price;
                     // A gain in the other dimensions does not justify passing an overload on.
                     let after = || self.loads.fill_with(to, amounts).worst();
-                    if gain > 0 && (after() < source.worst() || after() <= OVERLOAD_PERMILLE) {
+                    if gain > 0
+                        && (after() < source.worst() || after() <= OVERLOAD_PERMILLE)
+                        && !self.loads.adds_overload(amounts, (from, to), tolerated)
+                    {
                         options.push((Reverse(gain), from, number, to));
                     }
                 }
@@ -301,6 +325,11 @@ impl<'s> Balancer<'s> {
         }
         let busier = |loads: &Loads| loads.fill(from).worst().max(loads.fill(to).worst());
         let (source_before, busier_before) = (self.loads.fill(from), busier(&self.loads));
+        let overload = |loads: &Loads| {
+            (loads.overload(from, &NOTHING, 0) + loads.overload(to, &NOTHING, 0)) / 1_000
+        };
+        let overload_before =
+            Some(overload(&self.loads)).filter(|it| *it > 0 && self.loads.varies(from));
         self.loads.shift(&amounts, from, to);
         let percent =
             |fill: Fill| format!("memory {} %, CPU {} %", fill.memory / 10, fill.cpu / 10);
@@ -308,18 +337,23 @@ impl<'s> Balancer<'s> {
         for vm in unit.iter().filter_map(|item| item.vm) {
             let cost_mib = self.future.observed.used_mib(vm);
             self.present.promise_move(vm, source, destination);
+            let mut why = Why::rule(rule)
+                .with("chosen", self.future.state.node_label(destination))
+                .with("source before", percent(source_before))
+                .with("source after", percent(self.loads.fill(from)))
+                .with("destination after", percent(self.loads.fill(to)))
+                .with("memory to copy, MiB", cost_mib);
+            if let Some(before) = overload_before {
+                let change = format!("from {before} to {}", overload(&self.loads));
+                why = why.with("expected overload, thousandths of a CPU", change);
+            }
             self.moves.push(Move {
                 vm: vm.id,
                 from: source,
                 to: destination,
                 gain_permille: busier_before.saturating_sub(busier(&self.loads)),
                 cost_mib,
-                why: Why::rule(rule)
-                    .with("chosen", self.future.state.node_label(destination))
-                    .with("source before", percent(source_before))
-                    .with("source after", percent(self.loads.fill(from)))
-                    .with("destination after", percent(self.loads.fill(to)))
-                    .with("memory to copy, MiB", cost_mib),
+                why,
             });
         }
         self.candidates.entry(from).or_default().remove(number);

@@ -1,5 +1,7 @@
 //! Levels, gain, hysteresis, cooldown, rules and rest.
 
+mod history;
+
 use super::*;
 use crate::replicated::settings::BalanceLevel;
 use crate::replicated::state::Rule;

@@ -33,10 +33,7 @@ impl Trigger {
             return false;
         }
         let fleet = Fleet::new(state, observed, Count::Active);
-        let (loads, threshold) = (
-            Loads::of(&fleet),
-            Stage::of(settings.balance_level).threshold_permille,
-        );
+        let (loads, stage) = (Loads::of(&fleet), Stage::of(settings.balance_level));
         let (nodes, overloaded) = (
             std::mem::take(&mut self.nodes),
             std::mem::take(&mut self.overloaded_since_ms),
@@ -51,7 +48,7 @@ impl Trigger {
             let known = nodes.get(&node).filter(|(since, _)| *since == up_since);
             self.nodes
                 .insert(node, known.copied().unwrap_or((up_since, Some(steady_ms))));
-            if loads.fill(at).worst() > threshold {
+            if loads.fill(at).worst() > stage.threshold_permille || loads.is_at_risk(&stage, at) {
                 self.overloaded_since_ms
                     .insert(node, overloaded.get(&node).copied().unwrap_or(steady_ms));
             }

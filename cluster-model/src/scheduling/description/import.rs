@@ -17,6 +17,7 @@ use crate::replicated::state::{
     VmSpec, Volume,
 };
 use crate::scheduling::fleet::{NodeLoad, Observed, permille};
+use crate::scheduling::history::CpuEstimate;
 
 const NODES_MAX: usize = 1_000;
 const VMS_MAX: usize = 100_000;
@@ -142,6 +143,14 @@ impl Description {
                 .vms
                 .insert(id, template.vm(id, described, owner, volume)?);
             observed.vm_cpu_milli.insert(id, described.cpu_milli);
+            let (mean, deviation) = (described.cpu_expected_milli, described.cpu_deviation_milli);
+            if mean.or(deviation).is_some() {
+                let estimate = CpuEstimate {
+                    mean_milli: mean.unwrap_or(described.cpu_milli),
+                    deviation_milli: deviation.unwrap_or(0),
+                };
+                observed.vm_cpu_estimates.insert(id, estimate);
+            }
             observed
                 .vm_memory_mib
                 .extend(described.used_mib.map(|mib| (id, mib)));

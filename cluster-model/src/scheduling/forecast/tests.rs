@@ -32,7 +32,9 @@ fn work(world: &World, observed: &Observed, vm: VmId) -> Work {
 }
 
 fn predicted_ms(world: &World, observed: &Observed, vm: VmId) -> u64 {
-    Forecast::of(&world.state).migration_ms(&world.state, FROM, &work(world, observed, vm))
+    Forecast::of(&world.state)
+        .with_link_speed(observed)
+        .migration_ms(&world.state, FROM, &work(world, observed, vm))
 }
 
 #[test]
@@ -43,7 +45,9 @@ fn a_prediction_follows_what_was_measured() {
         world.running("idle", 800, FROM),
         world.running("busy", 800, FROM),
     );
-    assert_eq!(predicted_ms(&world, &observed, idle), 1_300);
+    assert_eq!(predicted_ms(&world, &observed, idle), 1_100);
+    observed.link_bytes_s = Some(200 << 20);
+    assert_eq!(predicted_ms(&world, &observed, idle), 4_100);
     assert!(Forecast::of(&world.state).basis().contains("estimate"));
 
     measure(&mut world, busy, 1_000, 50);
@@ -103,11 +107,32 @@ fn a_nearly_empty_guest_does_not_make_the_link_look_slow() {
 fn a_short_pass_does_not_make_a_guest_look_busy() {
     let mut world = World::new(2, 4_096);
     let vm = world.running("a", 100, FROM);
-    measure(&mut world, vm, 50, 1);
+    measure(&mut world, vm, 250, 1);
     assert_eq!(
         work(&world, &Observed::default(), vm).dirty_bytes_s,
-        1 << 20
+        2 << 20
     );
+}
+
+#[test]
+fn a_limited_migration_copies_at_most_twice_what_compression_leaves() {
+    let mut world = World::new(2, 4_096);
+    let vm = world.running("a", 800, FROM);
+    measure(&mut world, vm, 100, 100);
+    world.settings(|settings| settings.migration_bandwidth_mib_s = 10);
+    let observed = Observed {
+        at_ms: world.now_ms,
+        ..Observed::default()
+    };
+    for (sent_mib, expected_ms) in [(200, 20_400), (100, 10_400)] {
+        for migration in world.state.migrations.values_mut() {
+            let summary = migration.summary.as_mut().unwrap();
+            summary.rounds.resize(2, summary.rounds[0].clone());
+            summary.sent_bytes = sent_mib << 20;
+        }
+        let predicted_ms = predicted_ms(&world, &observed, vm);
+        assert!(predicted_ms.abs_diff(expected_ms) < 10, "{predicted_ms}");
+    }
 }
 
 #[test]

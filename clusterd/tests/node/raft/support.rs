@@ -142,6 +142,20 @@ impl Peer for LogPeer {
         Err(Status::unimplemented("this peer has only a log"))
     }
 
+    async fn share_load(
+        &self,
+        _: Request<proto::peer::ShareLoadRequest>,
+    ) -> Result<Response<proto::peer::ShareLoadReply>, Status> {
+        Err(Status::unimplemented("this peer has only a log"))
+    }
+
+    async fn link_test(
+        &self,
+        _: Request<proto::peer::LinkTestRequest>,
+    ) -> Result<Response<proto::peer::LinkTestReply>, Status> {
+        Err(Status::unimplemented("this peer has only a log"))
+    }
+
     async fn storage_heartbeat(
         &self,
         _: Request<proto::peer::StorageHeartbeatRequest>,

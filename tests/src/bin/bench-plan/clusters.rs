@@ -34,6 +34,7 @@ pub fn uniform(nodes: u64) -> anyhow::Result<Description> {
         for number in at * 100..(at + 1) * 100 {
             cluster.vms.push(VmDescription {
                 cpu_milli: if at % 10 == 0 { 1_150 } else { 300 },
+                cpu_deviation_milli: Some(100 + (number % 5 * 50) as u32),
                 priority: Some((number % 3 * 250) as u16),
                 ..vm(
                     &format!("v{number}"),

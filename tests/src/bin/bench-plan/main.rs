@@ -7,6 +7,7 @@ mod processes;
 mod replay;
 mod scale;
 
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
 use clap::{Parser, ValueEnum};
@@ -24,9 +25,15 @@ struct Args {
     /// Clusters in the text format of Ganeti's htools, to compare with hbal and hspace.
     #[arg(long, value_name = "FILE", num_args = 1..)]
     ganeti: Vec<PathBuf>,
-    /// CPU traces to replay: one row for each VM, with its name and then percentages at 5-minute steps.
-    #[arg(long, value_name = "CSV")]
-    traces: Option<PathBuf>,
+    /// CPU traces to replay: one row for each VM, with its name and then percentages. Several files are pooled.
+    #[arg(long, value_name = "CSV", num_args = 1..)]
+    traces: Vec<PathBuf>,
+    /// The minutes between the samples of a trace.
+    #[arg(long, default_value = "5")]
+    trace_minutes: NonZeroUsize,
+    /// The number of random initial placements from which each trace is replayed.
+    #[arg(long, default_value = "5")]
+    placements: NonZeroUsize,
     /// The comma-separated parts that need no input.
     #[arg(long, value_delimiter = ',', num_args = 0.., default_value = "scale,leader,drain")]
     parts: Vec<Part>,
@@ -58,8 +65,9 @@ async fn main() -> anyhow::Result<()> {
         }
     }
     ganeti::measure(&args.ganeti, &mut result)?;
-    if let Some(path) = &args.traces {
-        replay::measure(path, &mut result)?;
+    if !args.traces.is_empty() {
+        let (minutes, placements) = (args.trace_minutes.get(), args.placements.get());
+        replay::measure(&args.traces, minutes, placements, &mut result)?;
     }
     result.print(args.json);
     Ok(())

@@ -5,8 +5,31 @@ use tests::cluster::{Setup, TestCluster};
 use tests::figures;
 
 const VMS: usize = 20;
+const ROUNDS: usize = 5;
 
 pub async fn measure(result: &mut figures::Result) -> anyhow::Result<()> {
+    let (mut first, mut later, mut limited) = (Vec::new(), Vec::new(), Vec::new());
+    for round in 0..ROUNDS {
+        let cluster = populated().await?;
+        first.push(drain_and_return(&cluster, 0).await?);
+        later.push(drain_and_return(&cluster, 0).await?);
+        if round == 0 {
+            limited.push(drain_and_return(&cluster, 20).await?);
+        }
+    }
+    for (name, drains) in [
+        ("drain_20_first_ms", first),
+        ("drain_20_ms", later),
+        ("drain_20_limited_ms", limited),
+    ] {
+        let (took, predicted): (Vec<f64>, Vec<f64>) = drains.into_iter().unzip();
+        result.add_paired(name, &took, "ms", "predicted", &predicted);
+    }
+    Ok(())
+}
+
+/// Starts a cluster that has never migrated a VM, with all VMs on `n1`.
+async fn populated() -> anyhow::Result<TestCluster> {
     let cluster = TestCluster::start(Setup {
         relay: false,
         fast: false,
@@ -24,21 +47,13 @@ pub async fn measure(result: &mut figures::Result) -> anyhow::Result<()> {
             .does(&format!("vm start vm-{number} --on n1"))
             .await?;
     }
-    // The first prediction has no earlier migration to go by.
-    for (name, limit_mib_s, rounds) in [
-        ("drain_20_first_ms", 0, 1),
-        ("drain_20_ms", 0, 5),
-        ("drain_20_limited_ms", 20, 1),
-    ] {
-        let mut results = Vec::new();
-        for _ in 0..rounds {
-            results.push(drain_and_return(&cluster, limit_mib_s).await?);
-        }
-        results.sort_by(|a, b| (a.0 / a.1).total_cmp(&(b.0 / b.1)));
-        let (took, predicted) = results[rounds / 2];
-        result.add_beside(name, took, "ms", "predicted", predicted);
-    }
-    Ok(())
+    // The first prediction has no earlier migration to go by, only the link test that follows the first start.
+    let is_tested = async || {
+        let plan = cluster.does("drain n1 --dry-run -o json").await?;
+        Ok(plan.contains("link test").then_some(()))
+    };
+    cluster.wait("the link test", is_tested).await?;
+    Ok(cluster)
 }
 
 /// Returns the drain's duration and its prediction, in milliseconds.

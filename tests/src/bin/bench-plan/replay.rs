@@ -1,131 +1,163 @@
-//! Replays a day of CPU traces under the balancer, and under a baseline that makes the best single move once the
-//! imbalance has exceeded a threshold for a hold time.
+//! Replays CPU traces under the balancer, and under a baseline that makes the best single move once the imbalance has
+//! exceeded a threshold for a hold time.
 //!
-//! Both see the same smoothed demand, and a migration takes effect at once. Overload is the demand that a node cannot serve.
+//! Both see the same samples, and a migration takes effect at once. Overload is the demand that a node cannot serve. A
+//! few bursts decide the overload of one run, so the figures are sums over all traces and initial placements.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use cluster_model::scheduling::balance::{self, Trigger};
 use cluster_model::scheduling::demand::Average;
 use cluster_model::scheduling::description::Description;
-use cluster_model::{Name, Settings};
+use cluster_model::scheduling::history::{CpuEstimate, CpuHistory, SAMPLE_MS};
+use cluster_model::{Name, Settings, VmId};
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+use rand::seq::SliceRandom;
 use tests::figures;
 
 use crate::clusters;
 
-const STEP_MS: u64 = 60_000;
-const STEPS_PER_SAMPLE: usize = 5;
 const VMS_PER_NODE: usize = 26;
-/// A trace's 100 % is this many CPUs.
 const VCPUS: u32 = 4;
-/// With the PlanetLab traces, this makes the cluster about 65 % busy on average.
 const NODE_CPUS: u32 = 20;
-/// The baseline acts when the loads' standard deviation is this share of their mean,
-const THRESHOLD: f64 = 0.3;
-/// and only by a move that lowers it by this share.
-const MARGIN: f64 = 0.1;
+/// Each trace is scaled to make the cluster this busy on average. For the PlanetLab traces, 100 % is then about 4 CPUs.
+const MEAN_LOAD: f64 = 0.63;
 
-/// The node of each VM, and what has happened so far.
-struct Run {
-    hosts: Vec<usize>,
+/// The demand of all VMs in one minute, in thousandths of a CPU.
+struct Minute {
+    actual: Vec<u32>,
+    smoothed: Vec<u32>,
+    estimates: Vec<Option<CpuEstimate>>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Outcome {
+    /// In CPU hours.
     overload: f64,
     migrations: usize,
 }
 
-impl Run {
-    fn loads(&self, demand: &[u32]) -> Vec<f64> {
-        let mut loads = vec![0.0; self.hosts.len().div_ceil(VMS_PER_NODE)];
-        for (host, milli) in self.hosts.iter().zip(demand) {
-            loads[*host] += f64::from(*milli) / 1e3;
-        }
-        loads
-    }
-}
-
-/// Replays the traces. The policy gets the step's number, the smoothed demand and the placement, and returns moves.
-fn replay(
-    traces: &[Vec<u32>],
-    mut policy: impl FnMut(u64, &[u32], &Run) -> anyhow::Result<Vec<(usize, usize)>>,
-) -> anyhow::Result<Run> {
-    let nodes = traces.len().div_ceil(VMS_PER_NODE);
-    let mut run = Run {
-        hosts: (0..traces.len()).map(|vm| vm % nodes).collect(),
-        overload: 0.0,
-        migrations: 0,
+fn read(path: &Path, minutes_per_sample: usize) -> anyhow::Result<Vec<Minute>> {
+    let text = std::fs::read_to_string(path)?;
+    let row = |line: &str| {
+        let cells = line.split(',').skip(1);
+        cells.map(|cell| cell.trim().parse::<f64>()).collect()
     };
-    let mut averages = vec![Average::default(); traces.len()];
+    let traces: Vec<Vec<f64>> = text.lines().map(row).collect::<Result<_, _>>()?;
+    let sum: f64 = traces.iter().flatten().sum();
+    ensure!(sum > 0.0, "the traces have no load");
+    let samples = traces[0].len();
+    ensure!(
+        traces.iter().all(|trace| trace.len() == samples),
+        "the rows differ in length"
+    );
+    let capacity_milli = traces.len().div_ceil(VMS_PER_NODE) as f64 * f64::from(NODE_CPUS) * 1e3;
+    let scale = MEAN_LOAD * capacity_milli * samples as f64 / sum;
     let window_ms = u64::from(Settings::default().balance_hold_s) * 1_000;
-    for step in 0..traces[0].len() * STEPS_PER_SAMPLE {
-        let demand: Vec<u32> = traces
-            .iter()
-            .map(|trace| trace[step / STEPS_PER_SAMPLE] * VCPUS * 10)
-            .collect();
-        let unserved = run
-            .loads(&demand)
-            .into_iter()
-            .map(|load| (load - f64::from(NODE_CPUS)).max(0.0));
-        run.overload += unserved.sum::<f64>() * STEP_MS as f64 / 3.6e6;
-        averages
-            .iter_mut()
-            .zip(&demand)
-            .for_each(|(average, milli)| average.record(*milli, STEP_MS, window_ms));
-        let smoothed: Vec<u32> = averages.iter().map(Average::value).collect();
-        for (vm, host) in policy(step as u64, &smoothed, &run)? {
-            run.hosts[vm] = host;
-            run.migrations += 1;
+    let mut records = vec![(Average::default(), CpuHistory::default()); traces.len()];
+    let minute = |number: usize| {
+        let sample = |trace: &Vec<f64>| (trace[number / minutes_per_sample] * scale) as u32;
+        let actual: Vec<u32> = traces.iter().map(sample).collect();
+        let record = |((average, history), milli): (&mut (Average, CpuHistory), &u32)| {
+            average.record(*milli, SAMPLE_MS, window_ms);
+            history.record(*milli);
+            (average.value(), history.estimate(average.value()))
+        };
+        let (smoothed, estimates) = records.iter_mut().zip(&actual).map(record).unzip();
+        Minute {
+            actual,
+            smoothed,
+            estimates,
         }
-    }
-    Ok(run)
+    };
+    Ok((0..samples * minutes_per_sample).map(minute).collect())
 }
 
-fn baton(traces: &[Vec<u32>]) -> anyhow::Result<Run> {
+/// The load of each node in CPUs. `hosts` has the node of each VM.
+fn loads(hosts: &[usize], demand: &[u32]) -> Vec<f64> {
+    let mut loads = vec![0; hosts.len().div_ceil(VMS_PER_NODE)];
+    for (host, milli) in hosts.iter().zip(demand) {
+        loads[*host] += u64::from(*milli);
+    }
+    loads.into_iter().map(|milli| milli as f64 / 1e3).collect()
+}
+
+/// Replays a trace. The policy gets each minute and the placement, and returns moves.
+fn replay(
+    trace: &[Minute],
+    placement: &[usize],
+    mut policy: impl FnMut(&Minute, &[usize]) -> anyhow::Result<Vec<(usize, usize)>>,
+) -> anyhow::Result<Outcome> {
+    let (mut hosts, mut outcome) = (placement.to_vec(), Outcome::default());
+    for minute in trace {
+        for load in loads(&hosts, &minute.actual) {
+            outcome.overload += (load - f64::from(NODE_CPUS)).max(0.0) / 60.0;
+        }
+        for (vm, host) in policy(minute, &hosts)? {
+            hosts[vm] = host;
+            outcome.migrations += 1;
+        }
+    }
+    Ok(outcome)
+}
+
+fn baton(trace: &[Minute], placement: &[usize], with_history: bool) -> anyhow::Result<Outcome> {
     let mut cluster = Description {
         settings: Settings::default().for_new_cluster(),
         ..Description::default()
     };
-    for at in 0..traces.len().div_ceil(VMS_PER_NODE) {
-        cluster
-            .nodes
-            .push(clusters::node(&format!("n{at}"), NODE_CPUS, 256 * 1_024)?);
+    for at in 0..placement.len().div_ceil(VMS_PER_NODE) {
+        let node = clusters::node(&format!("n{at}"), NODE_CPUS, 256 * 1_024)?;
+        cluster.nodes.push(node);
     }
-    for number in 0..traces.len() {
-        cluster
-            .vms
-            .push(clusters::vm(&format!("v{number}"), "n0", VCPUS, 4_096)?);
+    for (number, at) in placement.iter().enumerate() {
+        let vm = clusters::vm(&format!("v{number}"), &format!("n{at}"), VCPUS, 4_096)?;
+        cluster.vms.push(vm);
     }
+    // IDs ascend in the order of the description.
+    let (mut state, mut observed) = cluster.to_cluster()?;
+    let ids: Vec<VmId> = state.vms.keys().copied().collect();
     let number = |name: &Name| name.as_str()[1..].parse::<usize>();
-    let (mut trigger, mut moved_at_ms) = (Trigger::default(), vec![0; traces.len()]);
-    replay(traces, |step, demand, run| {
-        for ((vm, host), milli) in cluster.vms.iter_mut().zip(&run.hosts).zip(demand) {
-            (vm.node, vm.cpu_milli) = (Some(cluster.nodes[*host].name.clone()), *milli);
+    let mut trigger = Trigger::default();
+    replay(trace, placement, |minute, hosts| {
+        observed.at_ms += SAMPLE_MS;
+        observed.vm_cpu_milli = ids.iter().copied().zip(minute.smoothed.clone()).collect();
+        if with_history {
+            let estimates = ids.iter().zip(&minute.estimates);
+            observed.vm_cpu_estimates = estimates
+                .filter_map(|(id, it)| Some((*id, (*it)?)))
+                .collect();
         }
-        let (mut state, mut observed) = cluster.to_cluster()?;
-        let now_ms = (step + 1) * STEP_MS;
-        observed.at_ms = now_ms;
-        if !trigger.is_due(&state, &observed, now_ms) {
+        for (node, load) in state.nodes.keys().zip(loads(hosts, &minute.smoothed)) {
+            observed.nodes.entry(*node).or_default().cpu_permille =
+                (load * 1e3 / f64::from(NODE_CPUS)) as u16;
+        }
+        if !trigger.is_due(&state, &observed, observed.at_ms) {
             return Ok(Vec::new());
         }
-        state
-            .vms
-            .values_mut()
-            .zip(&moved_at_ms)
-            .for_each(|(vm, at_ms)| vm.moved_at_ms = *at_ms);
         let mut moves = Vec::new();
-        for planned in balance::plan(&state, &observed, now_ms).moves {
-            let vm = number(&state.vms[&planned.vm].name)?;
-            moved_at_ms[vm] = now_ms;
-            moves.push((vm, number(&state.nodes[&planned.to].name)?));
+        for planned in balance::plan(&state, &observed, observed.at_ms).moves {
+            let mut vm = state.vms[&planned.vm].clone();
+            moves.push((number(&vm.name)?, number(&state.nodes[&planned.to].name)?));
+            (vm.ownership.owner, vm.moved_at_ms) = (Some(planned.to), observed.at_ms);
+            state.vms.insert(planned.vm, vm);
         }
         Ok(moves)
     })
 }
 
-fn baseline(traces: &[Vec<u32>], threshold: f64, margin: f64) -> anyhow::Result<Run> {
-    let hold_steps = u64::from(Settings::default().balance_hold_s) * 1_000 / STEP_MS;
+/// The baseline acts when the loads' standard deviation exceeds `threshold` times their mean.
+fn baseline(
+    trace: &[Minute],
+    placement: &[usize],
+    threshold: f64,
+    hold_steps: u64,
+) -> anyhow::Result<Outcome> {
     let mut exceeded = 0;
-    replay(traces, |_, demand, run| {
-        let loads = run.loads(demand);
+    replay(trace, placement, |minute, hosts| {
+        let loads = loads(hosts, &minute.smoothed);
         let mean = loads.iter().sum::<f64>() / loads.len() as f64;
         let squares: f64 = loads.iter().map(|load| (load - mean).powi(2)).sum();
         exceeded = if (squares / loads.len() as f64).sqrt() > threshold * mean {
@@ -140,70 +172,89 @@ fn baseline(traces: &[Vec<u32>], threshold: f64, margin: f64) -> anyhow::Result<
         let to = (0..loads.len())
             .min_by(|a, b| loads[*a].total_cmp(&loads[*b]))
             .unwrap_or(0);
-        let gain = |vm: &usize| {
-            let moved = f64::from(demand[*vm]) / 1e3;
-            2.0 * moved * (loads[run.hosts[*vm]] - loads[to] - moved)
+        let gain = |vm: usize| {
+            let moved = f64::from(minute.smoothed[vm]) / 1e3;
+            (moved * (loads[hosts[vm]] - loads[to] - moved), vm)
         };
-        let best = (0..demand.len()).max_by(|a, b| gain(a).total_cmp(&gain(b)));
-        let best = best.filter(|vm| (1.0 - gain(vm) / squares).sqrt() < 1.0 - margin);
+        let best = (0..hosts.len())
+            .map(gain)
+            .max_by(|a, b| a.0.total_cmp(&b.0));
+        let best = best.filter(|(gain, _)| *gain > 0.0);
         if best.is_some() {
             exceeded = 0;
         }
-        Ok(best.map(|vm| (vm, to)).into_iter().collect())
+        Ok(best.map(|(_, vm)| (vm, to)).into_iter().collect())
     })
 }
 
-pub fn measure(path: &Path, result: &mut figures::Result) -> anyhow::Result<()> {
-    let text = std::fs::read_to_string(path).with_context(|| path.display().to_string())?;
-    let row = |line: &str| {
-        line.split(',')
-            .skip(1)
-            .map(|cell| cell.trim().parse::<u8>().map(u32::from))
-            .collect()
-    };
-    let traces: Vec<Vec<u32>> = text.lines().map(row).collect::<Result<_, _>>()?;
-    ensure!(
-        !traces.is_empty() && traces.iter().all(|trace| trace.len() == traces[0].len()),
-        "the rows differ in length"
-    );
-    let ours = baton(&traces)?;
-    let unbalanced = replay(&traces, |_, _, _| Ok(Vec::new()))?;
-    result.add_beside(
-        "overload",
-        ours.overload,
-        "CPU h",
-        "no balancing",
-        unbalanced.overload,
-    );
-    // With its default parameters the baseline hardly acts in a cluster of this size. It is therefore made more eager,
-    // until it migrates at least as often.
-    let mut peer = baseline(&traces, THRESHOLD, MARGIN)?;
-    result.add_beside(
-        "overload",
-        ours.overload,
-        "CPU h",
-        "default baseline",
-        peer.overload,
-    );
-    result.add_beside(
-        "migrations",
-        ours.migrations as f64,
-        "",
-        "default baseline",
-        peer.migrations as f64,
-    );
-    for percent in (0..30).rev() {
-        if peer.migrations < ours.migrations {
-            peer = baseline(&traces, f64::from(percent) / 100.0, 0.0)?;
+/// Lowers the baseline's threshold, and then its hold time, until it migrates at least this often, or as often as it can.
+fn tuned_baseline(
+    trace: &[Minute],
+    placement: &[usize],
+    migrations: usize,
+) -> anyhow::Result<Outcome> {
+    let mut outcome = Outcome::default();
+    let hold_steps = u64::from(Settings::default().balance_hold_s) * 1_000 / SAMPLE_MS;
+    let thresholds = (0..30).rev().map(|percent| (percent, hold_steps));
+    for (percent, hold_steps) in thresholds.chain((1..hold_steps).rev().map(|steps| (0, steps))) {
+        outcome = baseline(trace, placement, f64::from(percent) / 100.0, hold_steps)?;
+        if outcome.migrations >= migrations {
+            break;
         }
     }
-    result.add_beside(
-        "migrations",
-        ours.migrations as f64,
-        "",
-        "tuned baseline",
-        peer.migrations as f64,
-    );
+    Ok(outcome)
+}
+
+/// Sums the outcomes of each policy.
+fn pool<'r>(runs: impl Iterator<Item = &'r [Outcome; 4]>) -> [Outcome; 4] {
+    let mut sums = [Outcome::default(); 4];
+    for (at, outcome) in runs.flat_map(|run| run.iter().enumerate()) {
+        sums[at].overload += outcome.overload;
+        sums[at].migrations += outcome.migrations;
+    }
+    sums
+}
+
+pub fn measure(
+    paths: &[PathBuf],
+    minutes_per_sample: usize,
+    placements: usize,
+    result: &mut figures::Result,
+) -> anyhow::Result<()> {
+    let mut runs = Vec::new();
+    for path in paths {
+        let trace = read(path, minutes_per_sample).with_context(|| path.display().to_string())?;
+        let vms = trace[0].actual.len();
+        for seed in 0..placements {
+            let mut placement: Vec<usize> =
+                (0..vms).map(|vm| vm % vms.div_ceil(VMS_PER_NODE)).collect();
+            placement.shuffle(&mut StdRng::seed_from_u64(seed as u64));
+            let ours = baton(&trace, &placement, true)?;
+            runs.push([
+                ours,
+                tuned_baseline(&trace, &placement, ours.migrations)?,
+                baton(&trace, &placement, false)?,
+                replay(&trace, &placement, |_, _| Ok(Vec::new()))?,
+            ]);
+        }
+    }
+    let [ours, peer, without_history, unbalanced] = pool(runs.iter());
+    let per_run = |sum: f64| sum / runs.len() as f64;
+    for (name, other) in [
+        ("no balancing", unbalanced),
+        ("without histories", without_history),
+        ("tuned baseline", peer),
+    ] {
+        let overload = [ours, other].map(|it| per_run(it.overload));
+        result.add_beside("overload", overload[0], "CPU h", name, overload[1]);
+        if other.migrations > 0 {
+            let migrations = [ours, other].map(|it| per_run(it.migrations as f64));
+            result.add_beside("migrations", migrations[0], "", name, migrations[1]);
+        }
+    }
     result.add("overload_over_baseline", ours.overload / peer.overload, "");
+    // Each round is one initial placement of all traces.
+    let rounds = (0..placements).map(|seed| pool(runs[seed..].iter().step_by(placements)));
+    result.set_spread(rounds.map(|[ours, peer, ..]| ours.overload / peer.overload));
     Ok(())
 }
