@@ -4,6 +4,7 @@
 
 mod attempt;
 mod backup;
+mod broker_copy;
 mod fault;
 mod fill;
 pub(crate) mod inspection;
@@ -11,6 +12,7 @@ pub(crate) mod repository;
 pub(crate) mod snapshot_reader;
 pub(crate) mod source;
 pub(crate) mod stream;
+mod target;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -159,20 +161,23 @@ async fn fill_all(attempt: &Attempt) -> Result<std::sync::Arc<Operation>, Fault>
     let operation = attempt.current()?;
     for (index, file) in operation.files.iter().enumerate() {
         if !file.complete {
-            let source = source::open(attempt, index, None, file.checkpoint);
-            fill(attempt, index, source).await?;
+            fill::copy(attempt, index).await?;
         }
     }
     Ok(operation)
 }
 
-/// Reads the image back, because an upload may have been resumed on another node.
+/// Returns the checksum that the upload computed. Reads the image back if that was lost with a daemon, or if an older
+/// broker computed none.
 async fn checksum_image(
     attempt: &Attempt,
     operation: &Operation,
 ) -> Result<cluster_model::Sha256, Fault> {
     let file = operation.files.first().ok_or_else(Fault::superseded)?;
     let (member, me) = (&attempt.member, attempt.member.me.node);
+    if let Some(checksum) = member.host.images.checksum(file.token) {
+        return Ok(checksum);
+    }
     let image = Image {
         kind: Default::default(),
         volume: file.volume,

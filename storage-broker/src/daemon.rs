@@ -63,6 +63,8 @@ pub async fn serve(args: ServeArgs, stop: impl Future<Output = ()>) -> Result<()
         ..Dialer::default()
     };
     let files = crate::files::service(dialer.clone());
+    let restores = Arc::<Writers>::default();
+    let copies = crate::copies::service(dialer.clone(), restores.clone());
     let luns = Arc::new(Luns::new(
         args.socket.with_file_name(""),
         args.source_address,
@@ -70,9 +72,10 @@ pub async fn serve(args: ServeArgs, stop: impl Future<Output = ()>) -> Result<()
     let service = BrokerService {
         relay: Relay::with_luns(dialer.clone(), luns.servers.clone()),
         luns: luns.clone(),
-        store: Store::new(dialer.clone()),
+        store: Arc::new(Store::new(dialer.clone())),
         dialer,
         writers: Writers::default(),
+        restores,
     };
     tracing::info!(socket = %args.socket.display(), "the storage broker is ready");
     let stopping = tokio_util::sync::CancellationToken::new();
@@ -82,6 +85,7 @@ pub async fn serve(args: ServeArgs, stop: impl Future<Output = ()>) -> Result<()
         .initial_connection_window_size(4 * proto::unix::WINDOW_BYTES)
         .add_service(BrokerServer::new(service))
         .add_service(files)
+        .add_service(copies)
         .add_service(luns::service(luns))
         .serve_with_incoming_shutdown(incoming, stopping.clone().cancelled_owned());
     let deadline = async {
@@ -109,11 +113,13 @@ pub enum ServeError {
 }
 
 struct BrokerService {
-    store: Store,
+    store: Arc<Store>,
     dialer: Dialer,
     relay: Relay,
     luns: Arc<Luns>,
     writers: Writers,
+    /// These write no VM's files, so they do not keep the watchdog armed as `writers` do.
+    restores: Arc<Writers>,
 }
 
 #[tonic::async_trait]
@@ -285,6 +291,10 @@ impl Broker for BrokerService {
             (Some(from), Some(opener)) => Some(images::source(opener, from).await?),
             _ => (!request.image.is_empty()).then(|| Source::File(request.image.into())),
         };
+        let map = match &from {
+            Some(from) => self.store.data_map(&from.volume, &from.path).await,
+            None => None,
+        };
         let disk = NewDisk {
             path: path(&request.path)?,
             size_bytes: request.size_bytes,
@@ -302,8 +312,11 @@ impl Broker for BrokerService {
                 None => std::future::pending().await,
             }
         };
+        let create = self
+            .store
+            .create_mapped_disk(&volume, &disk, map.unwrap_or_default());
         tokio::select! {
-            created = self.store.create_disk(&volume, &disk) => created.map_err(to_status)?,
+            created = create => created.map_err(to_status)?,
             gone = gone => return Err(gone),
         }
         tracing::info!(volume = %volume.url, path = %disk.path, token = %disk.token, "created");
@@ -337,7 +350,7 @@ impl Broker for BrokerService {
         &self,
         request: Request<wire::SumDiskRequest>,
     ) -> Result<Response<Self::SumDiskStream>, Status> {
-        images::sum((&self.store, &self.dialer), request.into_inner())
+        images::sum((self.store.clone(), &self.dialer), request.into_inner())
             .await
             .map(Response::new)
     }
@@ -361,6 +374,8 @@ impl Broker for BrokerService {
             },
             since: Token(request.since),
         };
+        // First, so that a crash leaves no map without its image.
+        self.store.remove_data_map(&volume, &disk.path).await;
         self.store
             .delete_disk(&volume, &disk)
             .await
@@ -514,6 +529,7 @@ impl Broker for BrokerService {
     ) -> Result<Response<wire::RenewLeaseReply>, Status> {
         let request = request.into_inner();
         self.writers.renew(request.lease_id, request.deadline_ns);
+        self.restores.renew(request.lease_id, request.deadline_ns);
         Ok(Response::new(wire::RenewLeaseReply {}))
     }
 

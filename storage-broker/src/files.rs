@@ -37,7 +37,7 @@ fn invalid(error: PrivatePathError) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
-fn private(file: wire::File) -> Result<(VolumeRef, PrivatePath), Status> {
+pub(crate) fn private(file: wire::File) -> Result<(VolumeRef, PrivatePath), Status> {
     let path = PrivatePath::parse(&file.path).map_err(invalid)?;
     Ok((volume(file.volume)?, path))
 }
@@ -151,7 +151,8 @@ impl FileService {
     }
 }
 
-async fn write_chunks(
+/// Writes the chunks concurrently, and flushes the disk.
+pub(crate) async fn write_chunks(
     disk: &dyn Disk,
     mut chunks: impl Stream<Item = (u64, Bytes)> + Unpin,
 ) -> Result<(), storage_disk::disk::DiskError> {

@@ -4,29 +4,25 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cluster_model::ids::Token;
+use futures::TryStreamExt;
 use futures::stream::FuturesUnordered;
-use futures::{Stream, StreamExt, TryStreamExt};
 use proto::broker as wire;
-use ring::digest::{Context, SHA256};
 use storage_disk::dialer::Dialer;
 use storage_disk::disk::Disk;
-use storage_disk::store::{Source, Store, VolumeRef};
+use storage_disk::store::{DataMap, Source, Store, VolumeRef};
+use storage_disk::volume::DiskPath;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
+use crate::checksum::{BLOCK_BYTES, Checksum};
 use crate::opener::Opener;
-use crate::parse::{token, volume};
+use crate::parse::{path, token, volume};
 
-/// The block size of a [`Sum`].
-const BLOCK_BYTES: usize = 64 << 10;
-/// Comparing with this is much faster than testing each byte.
-static ZERO_BLOCK: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
 /// The largest piece accepted from a client.
 const PIECE_BYTES_MAX: usize = 4 << 20;
-/// The limit on concurrent reads or writes.
+/// The limit on concurrent writes.
 const IN_FLIGHT_MAX: usize = 8;
-const READ_BYTES: u32 = 1 << 20;
 /// A client that sends nothing for this long is gone, because it also sends messages for ranges of zeroes.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -36,8 +32,8 @@ pub(crate) type Contents = ReceiverStream<Result<wire::DiskContent, Status>>;
 
 /// A disk, as a request specifies it.
 pub(crate) struct DiskRef {
-    volume: VolumeRef,
-    path: String,
+    pub(crate) volume: VolumeRef,
+    pub(crate) path: DiskPath,
     uid: u32,
     token: Token,
 }
@@ -46,7 +42,7 @@ pub(crate) fn disk_ref(disk: wire::OpenedDisk) -> Result<DiskRef, Status> {
     let file = disk.file.unwrap_or_default();
     Ok(DiskRef {
         volume: volume(file.volume)?,
-        path: file.path,
+        path: path(&file.path)?,
         uid: disk.uid,
         token: token(disk.token)?,
     })
@@ -56,38 +52,14 @@ pub(crate) fn opener<'b>((store, dialer): (&'b Store, &'b Dialer), disk: &DiskRe
     Opener::new(store, dialer, disk.volume.clone(), disk.uid)
 }
 
-/// Opens a disk as the source of a copy.
-pub(crate) async fn source(opener: &Opener<'_>, disk: &DiskRef) -> Result<Source, Status> {
-    let opened = opener.open(&disk.path, Some(disk.token)).await?;
-    Ok(Source::Disk(opened, disk.path.clone()))
+pub(crate) async fn open(opener: &Opener<'_>, disk: &DiskRef) -> Result<Arc<dyn Disk>, Status> {
+    opener.open(disk.path.as_str(), Some(disk.token)).await
 }
 
-/// A disk's checksum: SHA-256 over the number and contents of each block that is not all zeroes. Holes cost nothing,
-/// and every copy has the same checksum.
-struct Sum(Context);
-
-impl Sum {
-    fn new() -> Sum {
-        Sum(Context::new(&SHA256))
-    }
-
-    /// Adds data that starts at a block boundary.
-    fn add(&mut self, offset: u64, piece: &[u8]) {
-        let first = offset / BLOCK_BYTES as u64;
-        for (block, number) in piece.chunks(BLOCK_BYTES).zip(first..) {
-            if *block != ZERO_BLOCK[..block.len()] {
-                self.0.update(&number.to_be_bytes());
-                self.0.update(block);
-            }
-        }
-    }
-
-    fn content(self, bytes: u64) -> wire::DiskContent {
-        wire::DiskContent {
-            bytes,
-            sha256: self.0.finish().as_ref().to_vec(),
-        }
-    }
+/// Opens a disk as the source of a copy.
+pub(crate) async fn source(opener: &Opener<'_>, disk: &DiskRef) -> Result<Source, Status> {
+    let opened = open(opener, disk).await?;
+    Ok(Source::Disk(opened, disk.path.to_string()))
 }
 
 /// Writes the streamed pieces to a disk, and returns its size and checksum.
@@ -102,10 +74,10 @@ pub(crate) async fn fill(
         first.ok_or_else(|| Status::invalid_argument("the request does not specify a disk"))?,
     )?;
     let opener = opener(broker, &disk);
-    let opened = opener.open(&disk.path, Some(disk.token)).await?;
+    let opened = open(&opener, &disk).await?;
     let size_bytes = opened.size_bytes();
     let write = async {
-        let (mut sum, mut filled) = (Sum::new(), 0);
+        let (mut sum, mut filled) = (Checksum::new(size_bytes), 0);
         let mut in_flight = FuturesUnordered::new();
         loop {
             let part = tokio::time::timeout(IDLE_TIMEOUT, parts.message()).await;
@@ -135,7 +107,12 @@ pub(crate) async fn fill(
         }
         while in_flight.try_next().await.map_err(failed)?.is_some() {}
         opened.flush().await.map_err(failed)?;
-        Ok(sum.content(size_bytes))
+        let (store, map) = (broker.0, sum.map_to(size_bytes));
+        store.save_data_map(&disk.volume, &disk.path, map).await;
+        Ok(wire::DiskContent {
+            bytes: size_bytes,
+            sha256: sum.finish(),
+        })
     };
     tokio::select! {
         written = write => written,
@@ -144,60 +121,66 @@ pub(crate) async fn fill(
     }
 }
 
-fn failed(error: impl std::fmt::Display) -> Status {
+pub(crate) fn failed(error: impl std::fmt::Display) -> Status {
     Status::failed_precondition(error.to_string())
 }
 
 /// Computes a disk's checksum, and streams the progress.
 pub(crate) async fn sum(
-    broker: (&Store, &Dialer),
+    (store, dialer): (Arc<Store>, &Dialer),
     request: wire::SumDiskRequest,
 ) -> Result<Contents, Status> {
     let disk = disk_ref(request.disk.unwrap_or_default())?;
-    let opener = opener(broker, &disk);
-    let opened = opener.open(&disk.path, Some(disk.token)).await?;
+    let opened = open(&opener((&store, dialer), &disk), &disk).await?;
     let (send, contents) = mpsc::channel(1);
     tokio::spawn(async move {
-        let read = tokio::select! {
-            read = read_through(&opened, &send) => read,
+        let report = |bytes| {
+            let sha256 = Vec::new();
+            // A slow client skips this report.
+            let _ = send.try_send(Ok(wire::DiskContent { bytes, sha256 }));
+        };
+        let content = tokio::select! {
+            content = content(&store, &disk, opened, report) => content,
             () = send.closed() => return,
         };
-        let _ = send.send(read).await;
+        let _ = send.send(content).await;
     });
     Ok(ReceiverStream::new(contents))
 }
 
-/// Reads a disk in order.
-fn pieces(
-    disk: &Arc<dyn Disk>,
-) -> impl Stream<Item = Result<(u64, bytes::Bytes), Status>> + use<'_> {
-    let size_bytes = disk.size_bytes();
-    let offsets = (0..size_bytes).step_by(READ_BYTES as usize);
-    let read = offsets.map(move |offset| async move {
-        let length = (size_bytes - offset).min(READ_BYTES.into());
-        let piece = disk.read(offset, length as u32).await;
-        Ok((offset, piece.map_err(failed)?))
-    });
-    futures::stream::iter(read).buffered(IN_FLIGHT_MAX)
+/// Reads a whole image, and stores its data map if it has no valid one.
+async fn content(
+    store: &Store,
+    disk: &DiskRef,
+    opened: Arc<dyn Disk>,
+    report: impl Fn(u64),
+) -> Result<wire::DiskContent, Status> {
+    let bytes = opened.size_bytes();
+    let stored = store.data_map(&disk.volume, &disk.path).await;
+    let mut checksum = read_checksum(opened, stored.as_ref(), bytes, report).await?;
+    let map = checksum.map_to(bytes);
+    if stored.as_ref() != Some(map) {
+        store.save_data_map(&disk.volume, &disk.path, map).await;
+    }
+    let sha256 = checksum.finish();
+    Ok(wire::DiskContent { bytes, sha256 })
 }
 
-async fn read_through(
-    disk: &Arc<dyn Disk>,
-    progress: &mpsc::Sender<Result<wire::DiskContent, Status>>,
-) -> Result<wire::DiskContent, Status> {
-    let (mut sum, mut said) = (Sum::new(), Instant::now());
-    let mut pieces = std::pin::pin!(pieces(disk));
-    while let Some((offset, piece)) = pieces.try_next().await? {
-        sum.add(offset, &piece);
-        if said.elapsed() >= PROGRESS_INTERVAL {
-            said = Instant::now();
-            let so_far = wire::DiskContent {
-                bytes: offset + piece.len() as u64,
-                ..wire::DiskContent::default()
-            };
-            // A slow client skips this report.
-            let _ = progress.try_send(Ok(so_far));
+/// Starts a disk's checksum with its data before `end`, and reports the offset from time to time.
+pub(crate) async fn read_checksum(
+    disk: Arc<dyn Disk>,
+    map: Option<&DataMap>,
+    end: u64,
+    report: impl Fn(u64),
+) -> Result<Checksum, Status> {
+    let (mut checksum, mut reported_at) = (Checksum::new(disk.size_bytes()), Instant::now());
+    let mut pieces = map.unwrap_or(&DataMap::default()).read(disk, end);
+    while let Some((offset, piece)) = pieces.try_next().await.map_err(failed)? {
+        checksum.add(offset, &piece);
+        if reported_at.elapsed() >= PROGRESS_INTERVAL {
+            reported_at = Instant::now();
+            report(offset + piece.len() as u64);
         }
     }
-    Ok(sum.content(disk.size_bytes()))
+    Ok(checksum)
 }

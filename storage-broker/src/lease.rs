@@ -1,7 +1,7 @@
 //! Binds the broker's writes to a VM's files to the node's lease.
 //!
 //! Once that lease expires, another node may own the VM, and a directory volume would not reject this node's writes.
-//! Each revert or merge call therefore carries a deadline on `CLOCK_BOOTTIME`, which `clusterd` renews. At the deadline
+//! Each revert, merge or restore therefore carries a deadline on `CLOCK_BOOTTIME`, which `clusterd` renews. At the deadline
 //! the call is cancelled, and its local disks start no further write.
 
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -10,10 +10,13 @@
 //! | `relay` | Forwards storage connections for nodes that cannot reach a server |
 //! | `luns` | Attaches the LUNs, shares and pools that `clusterd` lists |
 //! | `offline` | Reads a volume, and checks a LUN, without a cluster |
+//! | `checksum` | The checksum and data map of an image |
 //! | `images` | Fills and checksums unused disks |
 //! | `snapshots` | Reads, reverts and merges snapshots |
 //! | `heartbeats` | Writes and reads the heartbeats of nodes |
 //! | `files` | The `Files` gRPC service |
+//! | `backup_reader` | Reads a backup on a volume |
+//! | `copies` | The `Copies` gRPC service: image uploads and restores |
 //! | `daemon` | The `Broker` gRPC service for `clusterd` |
 //! | `export` | Serves a disk to NBD clients |
 //! | `fuzzing` | Entry points for the fuzzers |
@@ -23,7 +26,10 @@
 
 #![forbid(unsafe_code)]
 
+mod backup_reader;
 pub mod certify;
+mod checksum;
+mod copies;
 pub mod daemon;
 pub mod export;
 mod files;

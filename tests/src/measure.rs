@@ -21,6 +21,11 @@ impl Samples {
         self.0.entry(name.into()).or_default().push(value);
     }
 
+    /// The measurements with that name, which must exist, in the order of their rounds.
+    pub fn all(&self, name: &str) -> &[f64] {
+        &self.0[name]
+    }
+
     /// The median of the measurements with that name, which must exist.
     pub fn median(&self, name: &str) -> f64 {
         percentile(&self.0[name], 0.5)
@@ -62,6 +67,12 @@ pub fn peak_mib(pid: i32) -> Option<f64> {
         .lines()
         .find_map(|line| line.strip_prefix("VmHWM:"))?;
     Some(kib.trim().trim_end_matches(" kB").parse::<f64>().ok()? / 1024.0)
+}
+
+/// The CPU time of all threads of a process, including those that have exited.
+pub fn cpu_s(pid: u32) -> anyhow::Result<f64> {
+    let clock = nix::time::clock_getcpuclockid(nix::unistd::Pid::from_raw(pid.try_into()?))?;
+    Ok(Duration::from(clock.now()?).as_secs_f64())
 }
 
 /// Drops the files below `path` from the page cache. Files that vanish meanwhile are ignored.

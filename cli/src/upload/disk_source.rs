@@ -10,11 +10,8 @@ use vm_backup::{DiskBackup, Repository};
 use super::LocalImage;
 use crate::client::CliError;
 
-const CHUNK_BYTES: u64 = 1 << 20;
-/// Chunks start at multiples of this.
-const BLOCK_BYTES: u64 = 64 << 10;
-/// The longest unallocated range in one chunk, so that the node hears from the client regularly.
-const HOLE_BYTES_MAX: u64 = 1 << 30;
+/// Chunks start at multiples of this, and blocks of zeroes are not sent.
+const BLOCK_BYTES: usize = 64 << 10;
 
 pub(crate) enum DiskSource {
     File(Arc<LocalImage>),
@@ -55,12 +52,14 @@ impl DiskSource {
                 while offset < local.disk_bytes() {
                     let local = local.clone();
                     let read = tokio::task::spawn_blocking(move || read(&local, offset)).await;
-                    let chunk = read.map_err(std::io::Error::other)?.map_err(|error| {
+                    let chunks = read.map_err(std::io::Error::other)?.map_err(|error| {
                         CliError::Local(format!("cannot read the image at byte {offset}: {error}; it may be damaged or truncated"))
                     })?;
-                    offset += chunk.length;
-                    if !sent(chunk).await {
-                        return Ok(());
+                    for chunk in chunks {
+                        offset += chunk.length;
+                        if !sent(chunk).await {
+                            return Ok(());
+                        }
                     }
                 }
             }
@@ -97,27 +96,36 @@ impl DiskSource {
     }
 }
 
-/// The next chunk. An unallocated range is skipped without reading it.
-fn read(local: &LocalImage, offset: u64) -> std::io::Result<DiskChunk> {
-    let rest = (local.disk_bytes() - offset).min(HOLE_BYTES_MAX);
-    let hole = match offset < local.image.size_bytes() {
-        true => local.image.unallocated_bytes(offset, rest)? / BLOCK_BYTES * BLOCK_BYTES,
-        false => rest,
-    };
-    if hole > 0 {
-        return Ok(chunk(offset, hole, Bytes::new()));
+/// The next consecutive chunks. An unallocated range is skipped without reading it.
+fn read(local: &LocalImage, offset: u64) -> std::io::Result<Vec<DiskChunk>> {
+    static ZEROES: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
+    let hole = |end: u64| chunk(offset, end - offset, Bytes::new());
+    let range = local.image.next_data(offset)?;
+    let is_last = range.end == local.image.size_bytes();
+    if range.is_empty() {
+        return Ok(vec![match is_last {
+            true => hole(local.disk_bytes()),
+            false => hole(range.end),
+        }]);
     }
-    let length = rest.min(CHUNK_BYTES);
-    let mut data = vec![0; length as usize];
-    let present = length.min(local.image.size_bytes().saturating_sub(offset));
-    local.image.read(&mut data[..present as usize], offset)?;
-    if data
-        .chunks(4096)
-        .all(|part| *part == [0; 4096][..part.len()])
-    {
-        data.clear();
+    // The disk may be longer than the image.
+    let end = range.end.next_multiple_of(BLOCK_BYTES as u64);
+    let mut data = vec![0; (end.min(local.disk_bytes()) - range.start) as usize];
+    let present = (range.end - range.start) as usize;
+    local.image.read(&mut data[..present], range.start)?;
+
+    let mut data = Bytes::from(data);
+    let blocks = data.chunks(BLOCK_BYTES);
+    let is_zero: Vec<bool> = blocks.map(|it| *it == ZEROES[..it.len()]).collect();
+    let mut chunks = Vec::from_iter((range.start > offset).then(|| hole(range.start)));
+    let mut at = range.start;
+    for run in is_zero.chunk_by(bool::eq) {
+        let part = data.split_to(data.len().min(run.len() * BLOCK_BYTES));
+        let length = part.len() as u64;
+        chunks.push(chunk(at, length, if run[0] { Bytes::new() } else { part }));
+        at += length;
     }
-    Ok(chunk(offset, length, data.into()))
+    Ok(chunks)
 }
 
 #[cfg(test)]
@@ -125,6 +133,18 @@ mod tests {
     use std::os::unix::fs::FileExt;
 
     use super::*;
+
+    #[test]
+    fn allocated_blocks_of_zeroes_are_not_sent() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let mut contents = vec![0; 5 * BLOCK_BYTES + 100];
+        (contents[BLOCK_BYTES], contents[5 * BLOCK_BYTES + 99]) = (0xff, 0xff);
+        std::fs::write(&file, contents).unwrap();
+        let chunks = read(&LocalImage::open(file.path()).unwrap(), 0).unwrap();
+        let sent = chunks.iter().filter(|it| !it.data.is_empty());
+        let sent: Vec<_> = sent.map(|it| (it.offset as usize, it.data.len())).collect();
+        assert_eq!(sent, [(BLOCK_BYTES, BLOCK_BYTES), (5 * BLOCK_BYTES, 512)]);
+    }
 
     #[tokio::test]
     async fn holes_and_added_space_are_sent_as_long_empty_chunks() {
@@ -139,7 +159,7 @@ mod tests {
         let receive = async {
             let (mut position, mut count, mut found) = (0, 0, Vec::new());
             while let Some(chunk) = chunks.recv().await.filter(|it: &DiskChunk| !it.end) {
-                assert!(chunk.offset == position && position.is_multiple_of(BLOCK_BYTES));
+                assert!(chunk.offset == position && position.is_multiple_of(BLOCK_BYTES as u64));
                 found.extend(
                     chunk
                         .data

@@ -312,6 +312,10 @@ impl ControlPass<'_> {
         let owner = state
             .vm_of_operation(operation)
             .and_then(|vm| vm.ownership.owner);
+        let backup_volume = match operation.task.backup_read() {
+            Some((_, Repository::Volume(volume))) => state.volumes.get(volume),
+            _ => None,
+        };
         let rank = |node: &&Node| {
             let load = self.observed.nodes.get(&node.id);
             let is_cut_off = |volume| load.is_some_and(|load| load.volumes_down.contains(volume));
@@ -320,6 +324,8 @@ impl ControlPass<'_> {
                 state.drains.contains_key(&node.id),
                 // Only the same node can resume a file on a volume without a fence.
                 operation.last_runner != Some(node.id),
+                // A node that also reaches the backup copies it inside its broker.
+                backup_volume.is_some_and(|volume| !volume.reaches(node.id)),
                 owner != Some(node.id),
                 copies(node),
                 node.id,

@@ -305,7 +305,9 @@ impl Executor {
         let (_watched, writer) = self.begin_writing(record, deadline_ns).await?;
         let broker = &self.context.host.broker;
         let reverted = broker.revert_part(&state, record, writer, token, from);
-        let next = self.renewing(writer, reverted).await?;
+        let next = broker
+            .renewing(&self.context.lease, writer, reverted)
+            .await?;
         Ok(next.map_or(Answer::Done, Answer::RevertFrom))
     }
 
@@ -313,27 +315,9 @@ impl Executor {
         let vm = self.vm(vm)?;
         let (_watched, writer) = self.begin_writing(vm, deadline_ns).await?;
         let broker = &self.context.host.broker;
-        let merged = self.renewing(writer, broker.merge(&self.state, vm, writer));
+        let merged = broker.merge(&self.state, vm, writer);
+        let merged = broker.renewing(&self.context.lease, writer, merged);
         Ok(Answer::Remaining(merged.await?))
-    }
-
-    /// Passes lease renewals on to the broker during a call, which on slow storage takes longer than one lease.
-    async fn renewing<T>(&self, writer: Writer, call: impl Future<Output = T>) -> T {
-        let mut lease = self.context.lease.watch();
-        // The lease may have been renewed since the log was confirmed.
-        lease.mark_changed();
-        let renewals = async {
-            while lease.changed().await.is_ok() {
-                let deadline_ns = lease.borrow_and_update().deadline_ns;
-                self.context.host.broker.renew(writer, deadline_ns).await;
-            }
-            std::future::pending().await
-        };
-        tokio::select! {
-            biased;
-            result = call => result,
-            never = renewals => never,
-        }
     }
 
     /// Arms the watchdog for the broker's writes to a VM's files, if they are in a shared directory.

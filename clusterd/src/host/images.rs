@@ -1,19 +1,26 @@
 //! Tracks the image imports that run through this node, and cleans up abandoned ones.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cluster_model::{Command, ImageChange, Name, NodeId};
+use cluster_model::{Command, ImageChange, Name, NodeId, Sha256, Token};
 use host_util::lock::MutexExt;
 
 use crate::log::Log;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 
-/// The image imports in progress on this node. Clones share the set.
+/// A checksum is needed for only a moment, and an image whose checksum was dropped is read back.
+const CHECKSUMS_MAX: usize = 64;
+
+/// The image imports in progress on this node. Clones share the state.
 #[derive(Clone, Debug, Default)]
-pub struct ImageImports(Arc<Mutex<BTreeSet<Name>>>);
+pub struct ImageImports {
+    names: Arc<Mutex<BTreeSet<Name>>>,
+    /// The checksums of the latest uploads, by the token of their file.
+    checksums: Arc<Mutex<VecDeque<(Token, Sha256)>>>,
+}
 
 /// Marks an import as in progress until it is dropped.
 #[derive(Debug)]
@@ -24,7 +31,19 @@ pub struct ImportGuard {
 
 impl ImageImports {
     fn names(&self) -> std::sync::MutexGuard<'_, BTreeSet<Name>> {
-        self.0.locked()
+        self.names.locked()
+    }
+
+    /// Keeps a complete upload's checksum for the task that finishes its operation.
+    pub(crate) fn remember_checksum(&self, file: Token, checksum: Sha256) {
+        let mut checksums = self.checksums.locked();
+        checksums.push_front((file, checksum));
+        checksums.truncate(CHECKSUMS_MAX);
+    }
+
+    pub(crate) fn checksum(&self, file: Token) -> Option<Sha256> {
+        let checksums = self.checksums.locked();
+        checksums.iter().find(|it| it.0 == file).map(|it| it.1)
     }
 
     /// Registers an import before it is proposed. Returns `None` if one with this name is already in progress.

@@ -1,5 +1,7 @@
 //! The client of the storage broker's `Files` service: private files on volumes, and bulk writes into new disks.
 
+pub(crate) mod copies;
+
 use std::io;
 use std::time::Duration;
 
@@ -48,6 +50,7 @@ fn to_error(status: Status) -> io::Error {
         Code::NotFound => io::ErrorKind::NotFound,
         Code::ResourceExhausted => io::ErrorKind::StorageFull,
         Code::PermissionDenied => io::ErrorKind::PermissionDenied,
+        Code::DataLoss => io::ErrorKind::InvalidData,
         Code::InvalidArgument | Code::FailedPrecondition | Code::AlreadyExists => {
             io::ErrorKind::Other
         }
@@ -278,12 +281,16 @@ impl VolumeFiles {
         uid: u32,
         chunks: Chunks,
     ) -> io::Result<()> {
-        let disk = wire::OpenedDisk {
+        let disk = self.opened_disk((path, token), uid);
+        self.stream(Part::Disk(disk), chunks).await
+    }
+
+    fn opened_disk(&self, (path, token): (&str, Token), uid: u32) -> wire::OpenedDisk {
+        wire::OpenedDisk {
             file: Some(self.file(path)),
             uid,
             token: token.0,
-        };
-        self.stream(Part::Disk(disk), chunks).await
+        }
     }
 
     async fn stream(&self, target: Part, chunks: Chunks) -> io::Result<()> {

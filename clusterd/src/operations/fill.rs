@@ -1,15 +1,12 @@
 //! Fills one target file of an operation, with checkpoints from which another attempt resumes.
 
-use std::io;
 use std::time::{Duration, Instant};
 
-use cluster_model::VolumeId;
-use cluster_model::operations::Report;
-use host_util::failpoint;
+use cluster_model::operations::Task;
 use tokio::sync::mpsc;
 
-use super::attempt::{files_of, uid_of};
-use super::{Attempt, Fault, Source};
+use super::target::Target;
+use super::{Attempt, Fault, Source, broker_copy, source};
 
 /// The file is flushed and its checkpoint recorded after this long or this much data, whichever comes first.
 const CHECKPOINT_EVERY: Duration = Duration::from_secs(5);
@@ -18,37 +15,32 @@ const CHECKPOINT_BYTES: u64 = 1 << 30;
 /// Chunks that wait for slow storage.
 const QUEUED_MAX: usize = 4;
 
-/// A full volume is worth another attempt as long as its trash can make room.
-fn write_fault(attempt: &Attempt, volume: VolumeId, error: io::Error) -> Fault {
-    let state = attempt.member.state();
-    let mut unused = state
-        .leftovers
-        .values()
-        .filter(|file| file.volume == volume);
-    let frees_space = unused.any(|file| file.trash.is_some() || !file.keep);
-    match error.kind() == io::ErrorKind::StorageFull && frees_space {
-        true => Fault::Transient(error.to_string()),
-        false => error.into(),
+/// Writes a client's upload into the file with that index, and marks the file complete.
+pub(crate) async fn fill(attempt: &Attempt, index: usize, mut upload: Source) -> Result<(), Fault> {
+    let target = Target::open(attempt, index).await?;
+    let is_image = matches!(attempt.operation.task, Task::ImportImage { .. });
+    if is_image
+        && broker_copy::fill_image(&target, &mut upload)
+            .await?
+            .is_some()
+    {
+        return Ok(());
     }
+    write(&target, upload).await
 }
 
-/// Writes the source into the file with that index, and marks the file complete.
-pub(crate) async fn fill(attempt: &Attempt, index: usize, mut source: Source) -> Result<(), Fault> {
-    let operation = attempt.current()?;
-    let file = operation.files.get(index).ok_or_else(Fault::superseded)?;
-    let before_bytes: u64 = operation.files[..index]
-        .iter()
-        .map(|it| it.size_bytes)
-        .sum();
-    let (files, uid) = (
-        files_of(&attempt.member, file.volume)?,
-        uid_of(&attempt.member),
-    );
-    if file.checkpoint == 0 {
-        files
-            .create_disk(&file.path, file.size_bytes, file.token)
-            .await?;
+/// Copies the operation's source into the file with that index, and marks the file complete.
+pub(super) async fn copy(attempt: &Attempt, index: usize) -> Result<(), Fault> {
+    let target = Target::open(attempt, index).await?;
+    if broker_copy::restore(&target).await?.is_some() {
+        return Ok(());
     }
+    let source = source::open(attempt, index, None, target.file.checkpoint);
+    write(&target, source).await
+}
+
+/// Passes the data to the broker, in one call for each checkpoint.
+async fn write(target: &Target<'_>, mut source: Source) -> Result<(), Fault> {
     let mut position = 0;
     loop {
         let (send, chunks) = mpsc::channel(QUEUED_MAX);
@@ -62,37 +54,24 @@ pub(crate) async fn fill(attempt: &Attempt, index: usize, mut source: Source) ->
                 let Some(extent) = next else {
                     return Ok(true);
                 };
-                let end = extent.offset.saturating_add(extent.length);
-                let has_its_length = extent.data.len() as u64 == extent.length;
-                if extent.offset < position
-                    || end > file.size_bytes
-                    || !(has_its_length || extent.data.is_empty())
-                {
-                    let (offset, length) = (extent.offset, extent.length);
-                    return Err(vm_backup::BackupError::Range { offset, length }.into());
-                }
+                let end = target.check(&extent, position)?;
                 sent_bytes += extent.data.len() as u64;
                 if !extent.data.is_empty() && send.send((extent.offset, extent.data)).await.is_err()
                 {
                     break;
                 }
                 position = end;
-                attempt.set_progress(before_bytes + position);
+                target.set_progress(position);
             }
             Ok::<_, Fault>(false)
         };
         // Both run to their end, so no write is in flight when this returns.
-        let write = files.write_disk((&file.path, file.token), uid, chunks);
+        let file = (target.file.path.as_str(), target.file.token);
+        let write = target.volume.write_disk(file, target.uid, chunks);
         let (fed, written) = tokio::join!(feed, write);
-        written.map_err(|error| write_fault(attempt, file.volume, error))?;
-        let checkpoint = Report::Checkpoint {
-            file: index as u32,
-            offset: position,
-            complete: matches!(fed, Ok(true)),
-        };
-        attempt.report(checkpoint).await?;
+        written.map_err(|error| target.write_fault(error))?;
+        target.checkpoint(position, matches!(fed, Ok(true))).await?;
         if fed? {
-            failpoint::reach("operation.after_disk").await?;
             return Ok(());
         }
     }

@@ -47,8 +47,12 @@ pub(crate) async fn vm_names(files: &VolumeFiles) -> Result<Vec<String>, Fault> 
         .collect())
 }
 
+pub(super) fn directory_of(vm: &str) -> String {
+    format!("{ROOT}/{vm}")
+}
+
 pub(crate) fn of_vm(files: VolumeFiles, vm: &str) -> vm_backup::Repository {
-    let directory = format!("{ROOT}/{vm}");
+    let directory = directory_of(vm);
     vm_backup::Repository::new(VmDirectory { files, directory })
 }
 

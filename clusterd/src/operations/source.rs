@@ -8,7 +8,7 @@ use cluster_model::operations::{Operation, Repository, Task};
 use cluster_model::{ClusterState, Disk, NodeId, SnapshotId};
 use proto::admin::operations_client::OperationsClient;
 use proto::admin::{DiskChunk, OperationReadRequest};
-use vm_backup::Extent;
+use vm_backup::{DiskBackup, Extent};
 
 use super::attempt::{files_of, uid_of};
 use super::stream::{Extents, Source, send};
@@ -123,7 +123,13 @@ fn moved_file(operation: &Operation, index: usize) -> Option<&Disk> {
     operation.source.as_ref()?.to_copy(to).nth(index)
 }
 
-fn reader(state: &ClusterState, operation: &Operation, index: usize, me: NodeId) -> Option<NodeId> {
+/// A node that reaches the source: this one if it does.
+pub(super) fn reader(
+    state: &ClusterState,
+    operation: &Operation,
+    index: usize,
+    me: NodeId,
+) -> Option<NodeId> {
     let volume = match (operation.task.backup_read(), moved_file(operation, index)) {
         (Some((_, Repository::Foreign { node, .. })), _) => return Some(*node),
         (Some((_, Repository::Volume(volume))), _) => *volume,
@@ -178,18 +184,35 @@ pub(crate) fn read_here(member: Arc<Member>, operation: Arc<Operation>, part: Pa
     })
 }
 
+/// The name of the VM that a backup belongs to.
+pub(super) fn vm_of(backup: &str) -> &str {
+    vm_backup::split_name(backup).map_or(backup, |(vm, _)| vm)
+}
+
+/// Reads a disk's entry in a backup's manifest.
+pub(super) async fn disk_of(
+    repository: &vm_backup::Repository,
+    backup: &str,
+    index: usize,
+) -> Result<DiskBackup, Fault> {
+    let disk = repository
+        .manifest(backup)
+        .await?
+        .disks
+        .into_iter()
+        .nth(index);
+    disk.ok_or_else(|| Fault::permanent("E-DAMAGED", "the backup lacks a disk"))
+}
+
 async fn read_backup(
     member: &Member,
     (backup, from): (&str, &Repository),
     part: Part,
     extents: &Extents,
 ) -> Result<(), Fault> {
-    let vm = vm_backup::split_name(backup).map_or(backup, |(vm, _)| vm);
-    let repository = repository::of_vm(repository::files(member, from).await?, vm);
-    let manifest = repository.manifest(backup).await?;
-    let disk = manifest.disks.get(part.index);
-    let disk = disk.ok_or_else(|| Fault::permanent("E-DAMAGED", "the backup lacks a disk"))?;
-    let mut chain = repository.open(disk).await?;
+    let repository = repository::of_vm(repository::files(member, from).await?, vm_of(backup));
+    let disk = disk_of(&repository, backup, part.index).await?;
+    let mut chain = repository.open(&disk).await?;
     while let Some(found) = repository.read_next(&mut chain).await? {
         let mut wanted = found
             .into_iter()

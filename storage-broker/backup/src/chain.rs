@@ -3,12 +3,21 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use bytes::Bytes;
+use futures::StreamExt;
+
 use crate::manifest::is_plain;
 use crate::qcow2::{Checksum, Cluster, L2_ENTRIES, LayerReader};
 use crate::{BLOCK_BYTES, BackupError, Directory, DiskBackup, Extent};
 
-/// Blocks that are read together: 2 MiB.
+/// The blocks of the longest read and extent: 2 MiB. Checkpoints of restores rely on no extent crossing a multiple of it.
 const SPAN_BLOCKS: u64 = 32;
+
+/// One call of [`Chain::next`] reads about this many blocks: 16 MiB.
+const BATCH_BLOCKS: u64 = 256;
+
+/// Concurrent reads, which hide the storage's latency.
+const IN_FLIGHT: usize = 8;
 
 /// Release 3007003 did not bound its chains. This allows 27 years of nightly backups.
 const UNRECORDED_LAYERS_MAX: usize = 10_000;
@@ -113,18 +122,57 @@ impl<'d> Chain<'d> {
                 return Ok(Some(Vec::new()));
             }
         }
-        let mut span = Span {
-            blocks: self.next_block..blocks.min(self.next_block + SPAN_BLOCKS),
-            size_bytes: self.size_bytes,
-            resolved: [false; SPAN_BLOCKS as usize],
-            extents: Vec::new(),
-        };
-        for layer in &mut self.layers {
-            layer.read_into(self.directory, &mut span).await?;
+        let (runs, end) = self.plan(blocks);
+        let extents = self.read(&runs).await?;
+        self.next_block = end;
+        Ok(Some(extents))
+    }
+
+    /// Lists the next batch of runs within the current tables, and returns the block at which it ends.
+    fn plan(&self, blocks: u64) -> (Vec<Run>, u64) {
+        let table_end = blocks.min((self.next_block + 1).next_multiple_of(L2_ENTRIES));
+        let (mut runs, mut start, mut data_blocks) = (Vec::new(), self.next_block, 0);
+        while start < table_end && data_blocks < BATCH_BLOCKS {
+            let mut span = Span {
+                blocks: start..table_end.min(start + SPAN_BLOCKS),
+                resolved: [false; SPAN_BLOCKS as usize],
+            };
+            for (index, layer) in self.layers.iter().enumerate() {
+                data_blocks += layer.plan(index, &mut span, &mut runs);
+            }
+            start = span.blocks.end;
         }
-        self.next_block = span.blocks.end;
-        span.extents.sort_by_key(|extent| extent.offset);
-        Ok(Some(span.extents))
+        (runs, start)
+    }
+
+    /// Reads the runs concurrently, and adds them to the checksums in order.
+    async fn read(&mut self, runs: &[Run]) -> Result<Vec<Extent>, BackupError> {
+        let (directory, size_bytes) = (self.directory, self.size_bytes);
+        let layers = self.layers.iter_mut();
+        let (readers, mut checksums): (Vec<_>, Vec<_>) =
+            layers.map(|it| (&it.reader, &mut it.checksum)).unzip();
+        let read = |run| Run::read(run, directory, &readers, size_bytes);
+        let reads: Vec<_> = runs.iter().map(read).collect();
+        let mut reads = futures::stream::iter(reads).buffered(IN_FLIGHT);
+        let mut extents = Vec::new();
+        while let Some(read) = reads.next().await {
+            let (run, data) = read?;
+            if let Some((_, checksum)) = &mut checksums[run.layer] {
+                let mut contents = data.chunks(BLOCK_BYTES as usize);
+                for block in run.blocks.clone() {
+                    checksum.add(block, contents.next().unwrap_or_default());
+                }
+            }
+            if !run.is_hidden && !data.is_empty() {
+                extents.push(Extent {
+                    offset: run.blocks.start * BLOCK_BYTES,
+                    length: data.len() as u64,
+                    data,
+                });
+            }
+        }
+        extents.sort_by_key(|extent| extent.offset);
+        Ok(extents)
     }
 
     fn verify(&self) -> Result<(), BackupError> {
@@ -142,22 +190,43 @@ impl<'d> Chain<'d> {
     }
 }
 
-/// A range of blocks, while it is assembled from the newest layer down.
+/// A range of blocks, while it is resolved from the newest layer down.
 struct Span {
     blocks: Range<u64>,
-    size_bytes: u64,
     resolved: [bool; SPAN_BLOCKS as usize],
-    extents: Vec<Extent>,
 }
 
 impl Span {
     fn resolved(&mut self, block: u64) -> &mut bool {
         &mut self.resolved[(block - self.blocks.start) as usize]
     }
+}
 
-    /// The disk offset of a block; the last one may be short.
-    fn offset(&self, block: u64) -> u64 {
-        (block * BLOCK_BYTES).min(self.size_bytes)
+/// Consecutive blocks that one layer defines.
+struct Run {
+    layer: usize,
+    blocks: Range<u64>,
+    /// The offset of the data in the layer's file; `None` for zeroes.
+    place: Option<u64>,
+    /// Whether a newer layer replaces the blocks, so that they are read only for the checksum.
+    is_hidden: bool,
+}
+
+impl Run {
+    async fn read(
+        &self,
+        directory: &dyn Directory,
+        readers: &[&LayerReader],
+        size_bytes: u64,
+    ) -> Result<(&Run, Bytes), BackupError> {
+        let Some(place) = self.place else {
+            return Ok((self, Bytes::new()));
+        };
+        // The disk's last block may be short.
+        let end = size_bytes.min(self.blocks.end * BLOCK_BYTES);
+        let length = end - self.blocks.start * BLOCK_BYTES;
+        let data = readers[self.layer].read(directory, place, length).await?;
+        Ok((self, data))
     }
 }
 
@@ -167,54 +236,39 @@ impl OpenLayer {
         entry.copied().unwrap_or(Cluster::Absent)
     }
 
-    async fn read_into(
-        &mut self,
-        directory: &dyn Directory,
-        span: &mut Span,
-    ) -> Result<(), BackupError> {
-        let mut block = span.blocks.start;
-        while block < span.blocks.end {
-            let is_hidden = *span.resolved(block);
-            let mut end = block + 1;
-            match self.cluster(block) {
-                Cluster::Absent => {}
-                // Data that a newer layer hides is read only for the checksum.
-                Cluster::Data(_) if is_hidden && self.checksum.is_none() => {}
-                Cluster::Zeroes => {
-                    self.add_to_checksum(block, &[]);
-                    *span.resolved(block) = true;
+    /// Adds this layer's runs within the span, and returns the number of blocks that they read.
+    fn plan(&self, layer: usize, span: &mut Span, runs: &mut Vec<Run>) -> u64 {
+        let (mut start, mut data_blocks) = (span.blocks.start, 0);
+        while start < span.blocks.end {
+            let (is_hidden, mut end) = (*span.resolved(start), start + 1);
+            let place = match self.cluster(start) {
+                Cluster::Data(place) if !is_hidden || self.checksum.is_some() => Some(place),
+                Cluster::Zeroes => None,
+                Cluster::Data(_) | Cluster::Absent => {
+                    start = end;
+                    continue;
                 }
-                Cluster::Data(place) => {
-                    while end < span.blocks.end
-                        && *span.resolved(end) == is_hidden
-                        && self.cluster(end) == Cluster::Data(place + (end - block) * BLOCK_BYTES)
-                    {
-                        end += 1;
-                    }
-                    let offset = span.offset(block);
-                    let length = span.offset(end) - offset;
-                    let data = self.reader.read(directory, place, length).await?;
-                    for (block, contents) in (block..end).zip(data.chunks(BLOCK_BYTES as usize)) {
-                        self.add_to_checksum(block, contents);
-                        *span.resolved(block) = true;
-                    }
-                    if !is_hidden {
-                        span.extents.push(Extent {
-                            offset,
-                            length,
-                            data,
-                        });
-                    }
-                }
+            };
+            let continuation = |block: u64| match place {
+                Some(place) => Cluster::Data(place + (block - start) * BLOCK_BYTES),
+                None => Cluster::Zeroes,
+            };
+            while end < span.blocks.end
+                && *span.resolved(end) == is_hidden
+                && self.cluster(end) == continuation(end)
+            {
+                end += 1;
             }
-            block = end;
+            (start..end).for_each(|block| *span.resolved(block) = true);
+            data_blocks += place.map_or(0, |_| end - start);
+            runs.push(Run {
+                layer,
+                blocks: start..end,
+                place,
+                is_hidden,
+            });
+            start = end;
         }
-        Ok(())
-    }
-
-    fn add_to_checksum(&mut self, block: u64, contents: &[u8]) {
-        if let Some((_, checksum)) = &mut self.checksum {
-            checksum.add(block, contents);
-        }
+        data_blocks
     }
 }

@@ -1,4 +1,5 @@
 mod order;
+mod reads;
 mod removal;
 
 use std::os::unix::fs::{FileExt, PermissionsExt};

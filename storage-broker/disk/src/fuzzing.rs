@@ -42,13 +42,14 @@ pub async fn ask_mount(
 /// Reads a whole disk image, and returns the number of blocks that are not all zeroes.
 pub async fn read_image(path: &Path, disk_bytes: u64) -> Result<usize, ImageError> {
     let image = Image::open(path, disk_bytes).await?;
-    let mut blocks = 0;
-    let mut offset = 0;
-    while offset < image.size_bytes {
-        blocks += usize::from(image.block(offset).await?.is_some());
-        offset += crate::store::image::BLOCK_BYTES as u64;
+    let (mut blocks, mut count) = (image.blocks(), 0);
+    while futures::TryStreamExt::try_next(&mut blocks)
+        .await?
+        .is_some()
+    {
+        count += 1;
     }
-    Ok(blocks)
+    Ok(count)
 }
 
 /// Whether these bytes are the record of a disk on a `dir:` volume.

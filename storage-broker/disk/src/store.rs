@@ -6,6 +6,7 @@ mod backend;
 mod backups;
 mod copy;
 mod create;
+mod data_map;
 mod device;
 pub(crate) mod dir;
 mod error;
@@ -33,6 +34,7 @@ use crate::tls::ClientTls;
 use crate::volume::{DiskPath, DiskPathError, NfsUrl, RESERVED_PREFIX, VolumeUrl, VolumeUrlError};
 
 pub use backups::StoredBackup;
+pub use data_map::DataMap;
 pub use error::VolumeError;
 pub use heartbeats::HeartbeatError;
 pub use image::ImageError;
@@ -271,13 +273,31 @@ impl Store {
     /// Creates a sparse disk, optionally from an image. A retry finds the finished disk or starts again, and never
     /// modifies an existing disk.
     pub async fn create_disk(&self, volume: &VolumeRef, disk: &NewDisk) -> Result<(), VolumeError> {
+        self.create_mapped_disk(volume, disk, DataMap::default())
+            .await
+    }
+
+    /// Like [`Store::create_disk`], but reads only those parts of a [`Source::Disk`] that are in its `map`.
+    pub async fn create_mapped_disk(
+        &self,
+        volume: &VolumeRef,
+        disk: &NewDisk,
+        map: DataMap,
+    ) -> Result<(), VolumeError> {
         if disk.size_bytes == 0 || disk.size_bytes > DISK_BYTES_MAX {
             return Err(VolumeError::Size {
                 path: disk.path.clone(),
                 size_bytes: disk.size_bytes,
             });
         }
-        self.open(volume).files()?.create_disk(disk).await
+        let open = self.open(volume);
+        let files = open.files()?;
+        // Opened first, so that a missing image leaves no file behind.
+        let image = match &disk.source {
+            Some(source) => Some(image::Image::of(source, map, disk.size_bytes).await?),
+            None => None,
+        };
+        files.create_disk(disk, image.as_ref()).await
     }
 
     /// Durably extends a disk's file to at least `size_bytes`, keeping it sparse. `token` is the file's current token.

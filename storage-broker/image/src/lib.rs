@@ -8,6 +8,7 @@
 //! | `qcow2`, `vhd`, `vhdx`, `vmdk`, `minor_formats` | Checks for single formats |
 //! | `signature` | Recognizes a file by its first bytes |
 //! | `layout` | The format, size and files of an image; checks that nothing is missing |
+//! | `holes` | The holes of a sparse file |
 //! | `reader` | The disk's contents, for layouts that need no conversion |
 //!
 //! The modules for single formats read only headers and allocation tables. `qemu-img` decodes the other formats' data.
@@ -17,6 +18,7 @@
 mod error;
 mod file;
 mod format;
+mod holes;
 mod layout;
 mod minor_formats;
 mod qcow2;

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
@@ -9,14 +10,20 @@ use imago::format::gate::DenyImplicitOpenGate;
 use imago::qcow2::Qcow2;
 use imago::raw::Raw;
 use imago::{FormatAccess, FormatDriverBuilder, Mapping};
-use nix::errno::Errno;
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
-use nix::unistd::{Whence, lseek};
 
 use crate::error::{CheckError, ImageError};
 use crate::file::ImageFile;
+use crate::holes::SparseFile;
 use crate::layout::{Layout, Storage};
 use crate::signature::{self, HEAD_BYTES};
+
+/// The unit in which [`DiskImage::next_data`] skips holes.
+const BLOCK_BYTES: u64 = 64 << 10;
+/// The longest range that it returns, which suits one read.
+const DATA_BYTES_MAX: u64 = 1 << 20;
+/// The most that it skips at once, so that its caller can report progress.
+const HOLE_BYTES_MAX: u64 = 1 << 30;
 
 type Layer = FormatAccess<imago::file::File>;
 
@@ -29,8 +36,15 @@ pub struct DiskImage {
 
 #[derive(Debug)]
 enum Contents {
-    Flat { file: File, start: u64 },
-    Qcow2(Layer),
+    Flat {
+        file: SparseFile,
+        start: u64,
+    },
+    Qcow2 {
+        image: Layer,
+        /// The file, if it holds all clusters. With `preallocation=metadata`, unused clusters are holes in it.
+        clusters: Option<SparseFile>,
+    },
 }
 
 impl DiskImage {
@@ -65,10 +79,10 @@ impl DiskImage {
                 });
             }
             Storage::Flat { file, start } => open_file(file).map(|file| Contents::Flat {
-                file,
+                file: SparseFile::new(file),
                 start: *start,
             }),
-            _ => open_layer(layout).map(Contents::Qcow2),
+            _ => open_qcow2(layout),
         };
         Ok(DiskImage {
             contents: contents.map_err(|error| error.at(&layout.path))?,
@@ -87,8 +101,8 @@ impl DiskImage {
     /// If the file cannot be read, or its metadata is invalid.
     pub fn read(&self, block: &mut [u8], offset: u64) -> io::Result<()> {
         match &self.contents {
-            Contents::Flat { file, start } => file.read_exact_at(block, start + offset),
-            Contents::Qcow2(image) => image.read(block, offset),
+            Contents::Flat { file, start } => file.file.read_exact_at(block, start + offset),
+            Contents::Qcow2 { image, .. } => image.read(block, offset),
         }
     }
 
@@ -99,27 +113,50 @@ impl DiskImage {
     pub fn unallocated_bytes(&self, offset: u64, length: u64) -> io::Result<u64> {
         let length = length.min(self.size_bytes.saturating_sub(offset));
         match &self.contents {
-            Contents::Flat { file, start } => {
-                let from = start + offset;
-                let data_at = match lseek(file, from as i64, Whence::SeekData) {
-                    Ok(at) => at as u64,
-                    // If the file has shrunk, the read that follows reports it.
-                    Err(Errno::ENXIO) => file.metadata()?.len(),
-                    Err(_) => from,
-                };
-                Ok(data_at.saturating_sub(from).min(length))
-            }
-            Contents::Qcow2(image) => {
+            Contents::Flat { file, start } => Ok(file.hole_bytes(start + offset)?.min(length)),
+            Contents::Qcow2 { image, clusters } => {
                 let mut found = 0;
                 while found < length {
-                    match image.get_mapping(offset + found, length - found)? {
-                        (Mapping::Zero { .. }, bytes) if bytes > 0 => found += bytes,
-                        _ => break,
+                    let (mapping, bytes) = image.get_mapping(offset + found, length - found)?;
+                    let zeroes = match (mapping, clusters) {
+                        (Mapping::Zero { .. }, _) => bytes,
+                        (Mapping::Raw { offset, .. }, Some(file)) => file.hole_bytes(offset)?,
+                        _ => 0,
+                    };
+                    found += zeroes.min(bytes);
+                    if zeroes < bytes || bytes == 0 {
+                        break;
                     }
                 }
                 Ok(found.min(length))
             }
         }
+    }
+
+    /// Returns the next range to read from `offset` on: up to 1 MiB of 64 KiB blocks. The disk has only zeroes between
+    /// `offset` and that range. The range is empty within a long hole, and at the end of the disk.
+    ///
+    /// # Errors
+    /// If the image's tables cannot be read.
+    pub fn next_data(&self, offset: u64) -> io::Result<Range<u64>> {
+        let size_bytes = self.size_bytes;
+        let block_end = |at: u64| (at + 1).next_multiple_of(BLOCK_BYTES).min(size_bytes);
+        let is_hole = |at: u64| {
+            let length = block_end(at) - at;
+            io::Result::Ok(self.unallocated_bytes(at, length)? == length)
+        };
+        let mut start = offset.min(size_bytes);
+        if is_hole(start)? {
+            start = match start + self.unallocated_bytes(start, HOLE_BYTES_MAX)? {
+                end if end == size_bytes => end,
+                end => start.max(end / BLOCK_BYTES * BLOCK_BYTES),
+            };
+        }
+        let mut end = start;
+        while end - start < DATA_BYTES_MAX && !is_hole(end)? {
+            end = block_end(end);
+        }
+        Ok(start..end)
     }
 
     /// The first [`HEAD_BYTES`] of the disk, or fewer if it is smaller. Empty if they cannot be read.
@@ -151,6 +188,19 @@ fn open_file(path: &Path) -> Result<File, CheckError> {
     // Only a hint, which enlarges the kernel's read-ahead.
     let _ = posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_SEQUENTIAL);
     Ok(file)
+}
+
+fn open_qcow2(layout: &Layout) -> Result<Contents, CheckError> {
+    let clusters = match &layout.storage {
+        Storage::Qcow2 {
+            backing: None,
+            data_file: None,
+            ..
+        } => Some(SparseFile::new(open_file(&layout.path)?)),
+        _ => None,
+    };
+    let image = open_layer(layout)?;
+    Ok(Contents::Qcow2 { image, clusters })
 }
 
 /// Opens a qcow2 image or its raw backing file.

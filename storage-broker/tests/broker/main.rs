@@ -12,4 +12,5 @@ mod fence_embedded_tls;
 mod ganesha;
 mod late_calls;
 mod relay;
+mod restores;
 mod serve_nfs;

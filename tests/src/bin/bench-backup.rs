@@ -1,8 +1,7 @@
 //! `cargo xtask bench backup`: the speed and memory use of backup and restore, and the cost of snapshots for writes.
 //!
 //! The disk, the backups and `qemu-img`'s files share one file system. Every copy begins with none of them in the
-//! page cache, and ends when its result is on stable storage. Writes go through `vm export`, whose monitor has the
-//! same disk stack as a guest's.
+//! page cache, and ends when its result is on stable storage.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -16,11 +15,11 @@ use clap::Parser;
 use rand::RngCore;
 use serde_json::Value;
 use tests::figures;
-use tests::lifecycle::client::{items, text};
+use tests::lifecycle::client::text;
 use tests::lifecycle::cluster::Cluster;
 use tests::lifecycle::export::Export;
 use tests::measure::{Samples, evict, run_watched};
-use tests::storage_bench::at_once;
+use tests::storage_bench::{at_once, first_writes};
 
 const MIB: u64 = 1 << 20;
 /// The unit of snapshots and incremental backups.
@@ -38,8 +37,14 @@ struct Args {
     /// Print one JSON object on stdout.
     #[arg(long)]
     json: bool,
+    /// Measure only the write rates with change tracking and snapshots.
+    #[arg(long)]
+    only_writes: bool,
+    /// Measure only the speed of restores.
+    #[arg(long, conflicts_with = "only_writes")]
+    only_restores: bool,
     /// Repeat each measurement this often, and report the median.
-    #[arg(long, default_value_t = 3)]
+    #[arg(long, default_value_t = 5)]
     rounds: usize,
     /// Use a disk of this many MiB, full of random data.
     #[arg(long, default_value_t = 2048)]
@@ -109,14 +114,37 @@ fn main() -> anyhow::Result<()> {
         "use at least one round and 16 MiB"
     );
     let mut result = figures::Result::new("backup");
-    let bench = Bench::start(&args)?;
-    bench.measure_memory(&args, &mut result)?;
-    for &target in &bench.targets {
-        bench.measure_copies(&args, target, &mut result)?;
+    if !args.only_writes {
+        measure_backups(&args, &mut result)?;
     }
-    bench.measure_writes(&args, &mut result)?;
+    if !args.only_restores {
+        measure_writes(&args, &mut result)?;
+    }
     result.print(args.json);
     Ok(())
+}
+
+fn measure_backups(args: &Args, result: &mut figures::Result) -> anyhow::Result<()> {
+    let bench = Bench::start(args)?;
+    if !args.only_restores {
+        bench.measure_memory(args, result)?;
+    }
+    for &target in &bench.targets {
+        let disk = bench.create("db", args.mib * MIB)?;
+        bench.write("db", MIB, args.mib, 1)?;
+        bench.measure_restores(args, (target, &disk), result)?;
+        if !args.only_restores {
+            bench.measure_backups(args, (target, &disk), result)?;
+        }
+        bench.delete("db")?;
+    }
+    Ok(())
+}
+
+fn measure_writes(args: &Args, result: &mut figures::Result) -> anyhow::Result<()> {
+    let folder = tempfile::tempdir_in(args.directory.clone().unwrap_or_else(std::env::temp_dir))?;
+    let writes = first_writes::measure(folder.path(), args.mib.try_into()?, args.rounds, result);
+    tokio::runtime::Runtime::new()?.block_on(writes)
 }
 
 impl Bench {
@@ -152,8 +180,8 @@ impl Bench {
         Ok(self.cluster.volumes[DISKS].join(text(&view["disks"][0], "path")))
     }
 
-    /// Makes `count` writes of `length` bytes, `stride` positions apart, and flushes. Returns MiB/s.
-    fn write(&self, vm: &str, length: u64, count: u64, stride: u64) -> anyhow::Result<f64> {
+    /// Makes `count` writes of `length` bytes, `stride` positions apart, and flushes.
+    fn write(&self, vm: &str, length: u64, count: u64, stride: u64) -> anyhow::Result<()> {
         let export = Export::open(&self.cluster, vm, 1)?;
         let disk = &export.disks[0];
         let positions = disk.size_bytes() / length;
@@ -163,14 +191,11 @@ impl Bench {
                 .write(offset, self.data.slice(..length as usize))
                 .await?)
         };
-        let began = Instant::now();
         self.cluster
             .runtime
             .block_on(at_once(DEPTH, count, write))?;
         self.cluster.runtime.block_on(disk.flush())?;
-        let seconds = began.elapsed().as_secs_f64();
-        export.close()?;
-        Ok((count * length) as f64 / MIB as f64 / seconds)
+        export.close()
     }
 
     /// Runs `work` with a cold page cache, and returns its result and its seconds.
@@ -182,36 +207,50 @@ impl Bench {
         Ok((work()?, began.elapsed().as_secs_f64()))
     }
 
-    /// Full and incremental backups, and restores, alternating with `qemu-img convert`.
-    fn measure_copies(
+    /// Restores of a full backup, alternating with `qemu-img convert`.
+    fn measure_restores(
         &self,
         args: &Args,
-        target: Target,
+        (target, disk): (Target, &Path),
         result: &mut figures::Result,
     ) -> anyhow::Result<()> {
-        let client = &self.cluster.client;
-        let disk = self.create("db", args.mib * MIB)?;
-        self.write("db", MIB, args.mib, 1)?;
-        let local = self.cluster.folder.join("local");
+        let (client, local) = (&self.cluster.client, self.cluster.folder.join("local"));
         let (qcow2, raw) = (local.join("peer.qcow2"), local.join("peer.raw"));
+        fs::create_dir_all(&local)?;
+        let manifest = client.run(&format!("{} --full", target.backup("db")))?;
+        convert((disk, "raw"), (&qcow2, "qcow2"))?;
+        let (mut ours, mut peer) = (Vec::new(), Vec::new());
+        for _ in 0..args.rounds {
+            let (_, seconds) = self.timed(|| client.run(&target.restore(&manifest)))?;
+            ours.push(args.mib as f64 / seconds);
+            self.delete("copy")?;
+            let ((), seconds) = self.timed(|| convert((&qcow2, "qcow2"), (&raw, "raw")))?;
+            peer.push(args.mib as f64 / seconds);
+            fs::remove_file(&raw)?;
+        }
+        let name = format!("{}restore_over_qemu_img", target.prefix());
+        result.add_paired(&name, &ours, "MiB/s", "qemu-img convert", &peer);
+        Ok(fs::remove_dir_all(&local)?)
+    }
+
+    /// Full and incremental backups, alternating with `qemu-img convert`.
+    fn measure_backups(
+        &self,
+        args: &Args,
+        (target, disk): (Target, &Path),
+        result: &mut figures::Result,
+    ) -> anyhow::Result<()> {
+        let (client, local) = (&self.cluster.client, self.cluster.folder.join("local"));
+        let (qcow2, mib) = (local.join("peer.qcow2"), args.mib as f64);
         let mut samples = Samples::default();
         for _ in 0..args.rounds {
             fs::create_dir_all(&local)?;
-            let (manifest, seconds) =
+            let (_, seconds) =
                 self.timed(|| client.run(&format!("{} --full", target.backup("db"))))?;
             samples.add("backup", seconds);
-            samples.add(
-                "peer backup",
-                self.timed(|| convert((&disk, "raw"), (&qcow2, "qcow2")))?.1,
-            );
-            samples.add(
-                "restore",
-                self.timed(|| client.run(&target.restore(&manifest)))?.1,
-            );
-            samples.add(
-                "peer restore",
-                self.timed(|| convert((&qcow2, "qcow2"), (&raw, "raw")))?.1,
-            );
+            samples.add("speed", mib / seconds);
+            let ((), seconds) = self.timed(|| convert((disk, "raw"), (&qcow2, "qcow2")))?;
+            samples.add("peer speed", mib / seconds);
             for percent in [1, 10] {
                 self.write("db", BLOCK, args.mib * MIB / BLOCK * percent / 100, SCATTER)?;
                 let (manifest, seconds) = self.timed(|| client.run(&target.backup("db")))?;
@@ -222,21 +261,15 @@ impl Bench {
                     copied.context("no copied_bytes")? / MIB as f64,
                 );
             }
-            self.delete("copy")?;
             fs::remove_dir_all(&local)?;
             if target == Target::Volume {
                 client.run(&format!("backup prune db --volume {BACKUPS} --keep-last 1"))?;
             }
         }
-        let (prefix, mib) = (target.prefix(), args.mib as f64);
-        for copy in ["backup", "restore"] {
-            let (ours, peer) = (
-                samples.median(copy),
-                samples.median(&format!("peer {copy}")),
-            );
-            let name = format!("{prefix}{copy}_over_qemu_img");
-            result.add_beside(&name, mib / ours, "MiB/s", "qemu-img convert", mib / peer);
-        }
+        let prefix = target.prefix();
+        let (ours, peer) = (samples.all("speed"), samples.all("peer speed"));
+        let name = format!("{prefix}backup_over_qemu_img");
+        result.add_paired(&name, ours, "MiB/s", "qemu-img convert", peer);
         for percent in [1, 10] {
             for (what, sample, unit, full) in [
                 ("time", "seconds", "s", samples.median("backup")),
@@ -252,7 +285,7 @@ impl Bench {
                 );
             }
         }
-        self.delete("db")
+        Ok(())
     }
 
     /// Deletes a VM, and waits until the deletion of its files cannot disturb a measurement.
@@ -271,51 +304,6 @@ impl Bench {
             );
             Ok(())
         })
-    }
-
-    /// Write rates directly after a snapshot or a backup, when writes cost the most, beside the rate without either.
-    fn measure_writes(&self, args: &Args, result: &mut figures::Result) -> anyhow::Result<()> {
-        let client = &self.cluster.client;
-        self.create("db", args.mib * MIB)?;
-        self.write("db", MIB, args.mib, 1)?;
-        // The random writes hit one block in four, so each is the first write to its block or close to it.
-        let patterns = [
-            ("sequential", MIB, args.mib, 1),
-            ("random", 4096, args.mib * MIB / BLOCK / 4, SCATTER),
-        ];
-        let modes = [
-            ("plain", None),
-            ("snapshot", Some("vm snapshot create db kept")),
-            ("tracking", Some("vm backup db --to local")),
-        ];
-        for (pattern, length, count, stride) in patterns {
-            let mut samples = Samples::default();
-            for (mode, preparation) in modes.repeat(args.rounds) {
-                if let Some(line) = preparation {
-                    client.run(line)?;
-                }
-                evict(&self.cluster.volumes[DISKS])?;
-                samples.add(mode, self.write("db", length, count, stride)?);
-                for snapshot in items(&client.query("vm show db")?, "snapshots") {
-                    client.run(&format!("vm snapshot delete db {}", text(snapshot, "name")))?;
-                }
-                if mode == "tracking" {
-                    fs::remove_dir_all(self.cluster.folder.join("local"))?;
-                }
-                self.wait_for_deletions()?;
-            }
-            for mode in ["snapshot", "tracking"] {
-                let name = format!("{pattern}_write_{mode}_over_plain");
-                result.add_beside(
-                    &name,
-                    samples.median(mode),
-                    "MiB/s",
-                    "without",
-                    samples.median("plain"),
-                );
-            }
-        }
-        self.delete("db")
     }
 
     /// The peak resident memory of each program during full and incremental backups and restores of a sparse disk.

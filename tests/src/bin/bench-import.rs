@@ -21,8 +21,10 @@ use tests::measure::{Samples, evict, run_watched};
 
 const MIB: u64 = 1 << 20;
 const VOLUME: &str = "bench";
-/// The disk alternates between this many MiB of random data and as many that are unallocated.
+/// A disk's data is evenly spread, in runs of this many MiB.
 const RUN_MIB: u64 = 16;
+/// The size of the thin disk: 1 TiB.
+const THIN_MIB: u64 = 1 << 20;
 
 #[derive(Parser)]
 struct Args {
@@ -30,8 +32,11 @@ struct Args {
     #[arg(long)]
     json: bool,
     /// Repeat each copy this often, and report the median.
-    #[arg(long, default_value_t = 3)]
+    #[arg(long, default_value_t = 5)]
     rounds: usize,
+    /// Do not measure memory use.
+    #[arg(long)]
+    only_speed: bool,
     /// Copy a disk of this many MiB, half of it random data. Memory is measured with a quarter of it, and ten times that.
     #[arg(long, default_value_t = 2048)]
     mib: u64,
@@ -64,7 +69,9 @@ fn main() -> anyhow::Result<()> {
     let mut result = figures::Result::new("import");
     let bench = Bench::start(&args)?;
     bench.measure_speed(&args, &mut result)?;
-    bench.measure_memory(&args, &mut result)?;
+    if !args.only_speed {
+        bench.measure_memory(&args, &mut result)?;
+    }
     result.print(args.json);
     Ok(())
 }
@@ -97,16 +104,18 @@ impl Bench {
         })
     }
 
-    /// Writes `source.qcow2`.
-    fn create_source(&self, mib: u64) -> anyhow::Result<()> {
+    /// Writes `IMAGE.qcow2`, a disk of `mib` with `data_mib` of random data.
+    fn create_source(&self, image: &str, mib: u64, data_mib: u64) -> anyhow::Result<()> {
         let path = self.local.join("source.raw");
         let (file, mut data) = (File::create(&path)?, vec![0; MIB as usize]);
         rand::rng().fill_bytes(&mut data);
         file.set_len(mib * MIB)?;
-        for at in (0..mib).filter(|at| (at / RUN_MIB).is_multiple_of(2)) {
+        let stride_mib = mib / data_mib.div_ceil(RUN_MIB);
+        for at in (0..data_mib).map(|it| it / RUN_MIB * stride_mib + it % RUN_MIB) {
             file.write_all_at(&data, at * MIB)?;
         }
-        self.convert(&["-f", "raw", "-O", "qcow2", "source.raw", "source.qcow2"])?;
+        let result = format!("{image}.qcow2");
+        self.convert(&["-f", "raw", "-O", "qcow2", "source.raw", &result])?;
         Ok(fs::remove_file(path)?)
     }
 
@@ -127,14 +136,14 @@ impl Bench {
         Ok(())
     }
 
-    fn import_line() -> String {
-        format!("image import source.qcow2 --volume {VOLUME}")
+    fn import_line(image: &str) -> String {
+        format!("image import {image}.qcow2 --volume {VOLUME}")
     }
 
     /// Deletes the image, and waits until the deletion of its file cannot disturb a measurement.
-    fn delete_image(&self) -> anyhow::Result<()> {
+    fn delete_image(&self, image: &str) -> anyhow::Result<()> {
         let client = &self.cluster.client;
-        client.run("image delete source")?;
+        client.run(&format!("image delete {image}"))?;
         client.eventually(|| {
             let files = client.list(&format!("volume files {VOLUME}"))?;
             ensure!(files.is_empty(), "files are left: {files:?}");
@@ -144,16 +153,19 @@ impl Bench {
 
     /// The seconds that `copy` takes with a cold page cache.
     fn timed<T>(&self, copy: impl FnOnce() -> anyhow::Result<T>) -> anyhow::Result<f64> {
-        evict(&self.local.join("source.qcow2"))?;
+        for image in ["source.qcow2", "thin.qcow2"] {
+            evict(&self.local.join(image))?;
+        }
         evict(&self.export)?;
         let began = Instant::now();
         copy()?;
         Ok(began.elapsed().as_secs_f64())
     }
 
-    /// Speeds in MiB of the disk, allocated or not, per second.
+    /// Speeds in MiB of the disk, allocated or not, per second. Also the times for a thin disk with the same data.
     fn measure_speed(&self, args: &Args, result: &mut figures::Result) -> anyhow::Result<()> {
-        self.create_source(args.mib)?;
+        self.create_source("source", args.mib, args.mib / 2)?;
+        self.create_source("thin", THIN_MIB, args.mib / 2)?;
         let (served, local) = (self.export.join("peer.raw"), self.local.join("peer.raw"));
         let peers = [
             (
@@ -167,39 +179,41 @@ impl Bench {
                 &local,
             ),
         ];
-        let mut samples = Samples::default();
+        let (client, mut samples) = (&self.cluster.client, Samples::default());
         for _ in 0..args.rounds {
-            samples.add(
-                "import",
-                self.timed(|| self.cluster.client.run(&Self::import_line()))?,
-            );
-            self.delete_image()?;
+            for image in ["source", "thin"] {
+                let seconds = self.timed(|| client.run(&Self::import_line(image)))?;
+                samples.add(&format!("import {image}"), seconds);
+                let seconds = self.timed(|| client.run(&format!("image verify {image}")))?;
+                samples.add(&format!("verify {image}"), seconds);
+                self.delete_image(image)?;
+            }
             for (name, target, file) in &peers {
                 let arguments = ["-f", "qcow2", "-O", "raw", "source.qcow2", target];
                 samples.add(name, self.timed(|| self.convert(&arguments))?);
                 fs::remove_file(file)?;
             }
         }
-        let speed = |name| args.mib as f64 / samples.median(name);
+        let speeds = |name| Vec::from_iter(samples.all(name).iter().map(|s| args.mib as f64 / s));
+        let ours = speeds("import source");
         for (name, ..) in peers {
-            result.add_beside(
-                name,
-                speed("import"),
-                "MiB/s",
-                "qemu-img convert",
-                speed(name),
-            );
+            result.add_paired(name, &ours, "MiB/s", "qemu-img convert", &speeds(name));
         }
-        Ok(())
+        for step in ["import", "verify"] {
+            let [thin, small] = ["thin", "source"].map(|it| samples.all(&format!("{step} {it}")));
+            let name = format!("{step}_1_tib_time_over_small");
+            result.add_paired(&name, thin, "s", "the small disk", small);
+        }
+        Ok(fs::remove_file(self.local.join("thin.qcow2"))?)
     }
 
     /// Each program's peak resident memory with the large disk, beside that with the small one.
     fn measure_memory(&self, args: &Args, result: &mut figures::Result) -> anyhow::Result<()> {
-        let peaks_with = |mib| {
+        let peaks_with = |mib: u64| {
             let mut peaks = BTreeMap::new();
-            self.create_source(mib)?;
-            run_watched(&self.cluster, &Self::import_line(), &mut peaks)?;
-            self.delete_image().map(|()| peaks)
+            self.create_source("source", mib, mib / 2)?;
+            run_watched(&self.cluster, &Self::import_line("source"), &mut peaks)?;
+            self.delete_image("source").map(|()| peaks)
         };
         let (small, large) = (peaks_with(args.mib / 4)?, peaks_with(args.mib / 4 * 10)?);
         for (program, small_mib) in small {

@@ -44,6 +44,7 @@ mod stale_records;
 mod storage;
 mod storage_moves;
 mod system_disk;
+mod thin_images;
 mod trash;
 mod typed_input;
 mod uplinks;

@@ -91,15 +91,16 @@ impl Scene {
 
     /// Reads a disk as an upload does, skipping what is unallocated.
     fn read(&self, name: &str, declared: Option<ImageFormat>) -> Result<Vec<u8>, String> {
-        const BLOCK: usize = 64 << 10;
         let image = LocalImage::open_as(&self.path(name), declared)
             .map_err(|it| it.to_string())?
             .image;
         let mut disk = vec![0; image.size_bytes() as usize];
-        for (block, offset) in disk.chunks_mut(BLOCK).zip((0..).step_by(BLOCK)) {
-            if image.unallocated_bytes(offset, BLOCK as u64).unwrap() < block.len() as u64 {
-                image.read(block, offset).map_err(|it| it.to_string())?;
-            }
+        let mut offset = 0;
+        while offset < image.size_bytes() {
+            let range = image.next_data(offset).map_err(|it| it.to_string())?;
+            let data = &mut disk[range.start as usize..range.end as usize];
+            image.read(data, range.start).map_err(|it| it.to_string())?;
+            offset = range.end;
         }
         Ok(disk)
     }
@@ -122,6 +123,28 @@ impl Scene {
             error.contains(words) && !error.contains("clusterctl-image-"),
             "{name}: {error}"
         );
+    }
+}
+
+#[test]
+fn only_the_data_of_thin_images_is_read() {
+    let Some(scene) = Scene::new("only_the_data_of_thin_images_is_read") else {
+        return;
+    };
+    for options in ["raw", "qcow2", "qcow2 -o preallocation=metadata"] {
+        scene.run(&format!(
+            "rm -f thin; qemu-img create -f {options} thin 3G; qemu-io -f {} -c 'write 2G 64k' thin",
+            options.split(' ').next().unwrap()
+        ));
+        let image = LocalImage::open(&scene.path("thin")).unwrap().image;
+        let (mut offset, mut steps, mut bytes) = (0, 0, 0);
+        while offset < image.size_bytes() {
+            let range = image.next_data(offset).unwrap();
+            (offset, steps, bytes) = (range.end, steps + 1, bytes + range.end - range.start);
+        }
+        // A preallocated file may end with one written block.
+        let is_thin = (64 << 10..=MIB as u64).contains(&bytes) && steps < 20;
+        assert!(is_thin, "{options}: {bytes} bytes in {steps} steps");
     }
 }
 

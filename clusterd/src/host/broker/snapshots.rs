@@ -7,6 +7,7 @@ use proto::broker as wire;
 use super::error::{BrokerError, refused};
 use super::requests::{file, wire_files};
 use super::{Broker, CALL_TIMEOUT, PROBE_TIMEOUT, SNAPSHOT_TIMEOUT};
+use crate::node_lease::Lease;
 
 /// The size of one read. Each call reopens its files.
 const READ_BYTES: u32 = 16 << 20;
@@ -160,6 +161,30 @@ impl Broker {
         });
         if let Err(error) = renewed.await {
             tracing::debug!(%error, "the broker's lease was not renewed");
+        }
+    }
+
+    /// Passes lease renewals on to the broker during a call that may take longer than one lease.
+    pub(crate) async fn renewing<T>(
+        &self,
+        lease: &Lease,
+        writer: Writer,
+        call: impl Future<Output = T>,
+    ) -> T {
+        let mut lease = lease.watch();
+        // The lease may have been renewed since the writer's deadline was read.
+        lease.mark_changed();
+        let renewals = async {
+            while lease.changed().await.is_ok() {
+                let deadline_ns = lease.borrow_and_update().deadline_ns;
+                self.renew(writer, deadline_ns).await;
+            }
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            result = call => result,
+            never = renewals => never,
         }
     }
 

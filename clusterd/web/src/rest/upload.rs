@@ -212,19 +212,24 @@ async fn send_stored(
     if kind == ImageKind::Firmware {
         image.check_firmware().map_err(refused)?;
     }
-    let image = Arc::new(image);
-    for offset in (0..image.size_bytes()).step_by(CHUNK_BYTES) {
+    let (disk_bytes, image) = (image.size_bytes(), Arc::new(image));
+    let mut offset = 0;
+    while offset < disk_bytes {
         let image = image.clone();
-        let chunk = blocking(move || {
-            let mut chunk = vec![0; (image.size_bytes() - offset).min(CHUNK_BYTES as u64) as usize];
-            image.read(&mut chunk, offset).map(|()| chunk)
+        let read = blocking(move || {
+            let range = image.next_data(offset)?;
+            let mut chunk = vec![0; (range.end - range.start) as usize];
+            if !chunk.is_empty() {
+                image.read(&mut chunk, range.start)?;
+            }
+            std::io::Result::Ok((range, chunk))
         });
-        send_chunk(
-            parts,
-            offset,
-            &chunk.await?.map_err(|error| damaged(&error))?,
-        )
-        .await;
+        let (range, chunk) = read.await?.map_err(|error| damaged(&error))?;
+        // The end of the disk need not be a block boundary, so a hole there is left to the end marker.
+        if range.start < disk_bytes {
+            send_chunk(parts, range.start, &chunk).await;
+        }
+        offset = range.end;
     }
     Ok(())
 }

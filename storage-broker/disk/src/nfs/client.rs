@@ -137,6 +137,20 @@ impl NfsClient {
         self.call(GETATTR, credential, &arguments, decode).await
     }
 
+    /// Returns a file's modification time on the server's clock, in nanoseconds.
+    pub(crate) async fn modified_ns(
+        &self,
+        credential: Credential,
+        file: &FileHandle,
+    ) -> Result<u64> {
+        let arguments = nfs3::GETATTR3args {
+            object: file.wire(),
+        };
+        let decode = |reply: &mut Decoder| reply.fixed::<nfs3::fattr3>().map(|it| it.mtime);
+        let time = self.call(GETATTR, credential, &arguments, decode).await?;
+        Ok(u64::from(time.seconds) * 1_000_000_000 + u64::from(time.nseconds))
+    }
+
     /// Sends SETATTR exactly once.
     pub async fn setattr(
         &self,

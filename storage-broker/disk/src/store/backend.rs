@@ -10,6 +10,7 @@ use cluster_model::ids::Token;
 use futures::stream::BoxStream;
 
 use super::files::PrivatePath;
+use super::image::Image;
 use super::{Adopted, DiskStat, DiskToDelete, NewDisk, Probe, StoredBackup, VolumeError};
 use crate::nfs::FileHandle;
 use crate::volume::{DiskPath, VolumeUrl};
@@ -57,7 +58,8 @@ pub(super) trait Fence: Send + Sync {
 pub(super) trait Files: Space + PrivateFiles + StateBackups {
     async fn list(&self) -> Result<Vec<(String, DiskStat)>>;
 
-    async fn create_disk(&self, disk: &NewDisk) -> Result<()>;
+    /// `image` is the disk's opened source.
+    async fn create_disk(&self, disk: &NewDisk, image: Option<&Image>) -> Result<()>;
 
     /// Must not shorten the file, however late the storage executes the request.
     async fn grow_disk(&self, path: &DiskPath, size_bytes: u64, token: Token) -> Result<()>;

@@ -1,7 +1,8 @@
 //! Copies an image into a file on an NFS volume, within the server's transfer size and with regular COMMITs.
 
 use bytes::Bytes;
-use futures::stream::{FuturesUnordered, StreamExt};
+use futures::TryStreamExt;
+use futures::stream::FuturesUnordered;
 
 use super::VolumeError;
 use super::image::{BLOCK_BYTES, Image};
@@ -32,26 +33,26 @@ impl NfsVolume {
             file,
             write_bytes_max: limits.write_bytes_max as usize,
         };
-        let mut offset = 0;
-        while offset < image.size_bytes {
+        let (mut blocks, mut has_ended) = (image.blocks(), false);
+        while !has_ended {
             let mut in_flight = FuturesUnordered::new();
-            let (mut verifiers, mut written_blocks) = (Vec::new(), 0);
+            let (mut verifiers, mut uncommitted_bytes) = (Vec::new(), 0);
             loop {
-                while offset < image.size_bytes
-                    && in_flight.len() < IN_FLIGHT
-                    && (written_blocks + in_flight.len()) * BLOCK_BYTES < UNCOMMITTED_BYTES_MAX
-                {
-                    in_flight.push(async move {
-                        let block = image.block(offset).await?.unwrap_or_default();
-                        target.write(offset, block).await.map_err(failed)
-                    });
-                    offset += BLOCK_BYTES as u64;
+                let has_room = uncommitted_bytes + BLOCK_BYTES <= UNCOMMITTED_BYTES_MAX;
+                let takes_block = !has_ended && has_room && in_flight.len() < IN_FLIGHT;
+                tokio::select! {
+                    block = blocks.try_next(), if takes_block => match block? {
+                        Some((offset, block)) => {
+                            uncommitted_bytes += block.len();
+                            in_flight.push(target.write(offset, block));
+                        }
+                        None => has_ended = true,
+                    },
+                    written = in_flight.try_next(), if !in_flight.is_empty() => {
+                        verifiers.extend(written.map_err(failed)?.into_iter().flatten());
+                    }
+                    else => break,
                 }
-                let Some(written) = in_flight.next().await.transpose()? else {
-                    break;
-                };
-                written_blocks += usize::from(!written.is_empty());
-                verifiers.extend(written);
             }
             let committed = client.commit(credential, file).await.map_err(failed)?;
             if verifiers.iter().any(|seen| *seen != committed.verifier) {

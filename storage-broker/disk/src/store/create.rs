@@ -51,13 +51,12 @@ impl Drop for Busy<'_> {
 }
 
 impl NfsVolume {
-    pub(super) async fn create(&self, disk: &NewDisk) -> Result<(), VolumeError> {
+    pub(super) async fn create(
+        &self,
+        disk: &NewDisk,
+        image: Option<&Image>,
+    ) -> Result<(), VolumeError> {
         let _busy = Busy::take(&self.busy, &disk.path)?;
-        // Opened first, so that a missing image leaves no file behind.
-        let image = match &disk.source {
-            Some(source) => Some(Image::of(source, disk.size_bytes).await?),
-            None => None,
-        };
         let what = format!("create disk `{}`", disk.path);
         let client = match image {
             Some(_) => self.copy_client().await?,
@@ -89,7 +88,7 @@ impl NfsVolume {
             .await
             .map_err(|error| self.failed(&what, error))?;
         if let Some(image) = image {
-            self.copy(&client, data, &file, &image, &what).await?;
+            self.copy(&client, data, &file, image, &what).await?;
         }
         // Read the attributes back: some servers map groups, which would defeat fencing.
         match self.existing(&client, &file, disk).await {

@@ -1,6 +1,7 @@
-//! Reads the initial contents of a new disk from a local image or an idle disk, skipping blocks of zeroes.
+//! Reads the initial contents of a new disk from a local image or an idle disk, skipping holes and blocks of zeroes.
 
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -8,12 +9,16 @@ use bytes::Bytes;
 use disk_image::DiskImage;
 pub use disk_image::ImageError;
 use disk_image::{ImageFormat, Layout};
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt};
 
-use super::Source;
+use super::{DataMap, Source};
 use crate::disk::Disk;
 
-/// The size of one read.
+/// The size of the longest block.
 pub(crate) const BLOCK_BYTES: usize = 256 << 10;
+/// Concurrent reads of a local image, which may have to decompress it.
+const READS_IN_FLIGHT: usize = 4;
 
 /// An open, validated image.
 #[derive(Clone, Debug)]
@@ -26,19 +31,23 @@ pub(crate) struct Image {
 #[derive(Clone, Debug)]
 enum Contents {
     File(Arc<DiskImage>),
-    Disk(Arc<dyn Disk>),
+    Disk(Arc<dyn Disk>, DataMap),
 }
 
 impl Image {
     /// Opens the source of a new disk, and checks that it fits.
-    pub(crate) async fn of(source: &Source, disk_bytes: u64) -> Result<Image, ImageError> {
+    pub(crate) async fn of(
+        source: &Source,
+        map: DataMap,
+        disk_bytes: u64,
+    ) -> Result<Image, ImageError> {
         match source {
             Source::File(path) => Image::open(path, disk_bytes).await,
             Source::Disk(disk, name) => {
                 let size_bytes = disk.size_bytes();
                 Image::fits(
                     name.into(),
-                    Contents::Disk(disk.clone()),
+                    Contents::Disk(disk.clone(), map),
                     size_bytes,
                     disk_bytes,
                 )
@@ -102,27 +111,63 @@ impl Image {
         })
     }
 
-    /// Reads the block at `offset`. Returns `None` if it is all zeroes.
-    pub(crate) async fn block(&self, offset: u64) -> Result<Option<Bytes>, ImageError> {
-        let length = (self.size_bytes - offset).min(BLOCK_BYTES as u64) as usize;
-        let block = match self.contents.clone() {
-            Contents::Disk(disk) => {
-                let read = disk.read(offset, length as u32).await;
-                read.map_err(io::Error::other)
+    /// Reads the blocks that are not all zeroes, each with its offset, in ascending order.
+    pub(crate) fn blocks(&self) -> BoxStream<'static, Result<(u64, Bytes), ImageError>> {
+        let pieces = match &self.contents {
+            Contents::Disk(disk, map) => {
+                let pieces = map.read(disk.clone(), self.size_bytes);
+                pieces.map_err(io::Error::other).boxed()
             }
             Contents::File(image) => {
-                let read = tokio::task::spawn_blocking(move || {
-                    let mut block = vec![0; length];
-                    image.read(&mut block, offset).map(|()| Bytes::from(block))
-                });
-                read.await
-                    .unwrap_or_else(|error| Err(io::Error::other(error)))
+                let ranges = stream::try_unfold((image.clone(), 0), next_range);
+                let image = image.clone();
+                let reads = ranges.map_ok(move |range| read_range(image.clone(), range));
+                reads.try_buffered(READS_IN_FLIGHT).boxed()
             }
         };
-        let block = block.map_err(|source| ImageError::Read {
-            path: self.path.clone(),
+        let path = self.path.clone();
+        let blocks = pieces.map_ok(|piece| stream::iter(nonzero_blocks(piece)).map(io::Result::Ok));
+        let failed = move |source| ImageError::Read {
+            path: path.clone(),
             source,
-        })?;
-        Ok(block.iter().any(|byte| *byte != 0).then_some(block))
+        };
+        blocks.try_flatten().map_err(failed).boxed()
     }
+}
+
+/// A local image, and the offset from which it has not been searched.
+type Search = (Arc<DiskImage>, u64);
+
+async fn next_range((image, mut offset): Search) -> io::Result<Option<(Range<u64>, Search)>> {
+    let search = move || {
+        while offset < image.size_bytes() {
+            let range = image.next_data(offset)?;
+            offset = range.end;
+            if !range.is_empty() {
+                return Ok(Some((range, (image, offset))));
+            }
+        }
+        Ok(None)
+    };
+    tokio::task::spawn_blocking(search).await?
+}
+
+async fn read_range(image: Arc<DiskImage>, range: Range<u64>) -> io::Result<(u64, Bytes)> {
+    let read = move || {
+        let mut data = vec![0; (range.end - range.start) as usize];
+        image.read(&mut data, range.start)?;
+        Ok((range.start, data.into()))
+    };
+    tokio::task::spawn_blocking(read).await?
+}
+
+fn nonzero_blocks((offset, data): (u64, Bytes)) -> Vec<(u64, Bytes)> {
+    static ZEROES: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
+    let blocks = (offset..)
+        .step_by(BLOCK_BYTES)
+        .zip(data.chunks(BLOCK_BYTES));
+    blocks
+        .filter(|(_, block)| **block != ZEROES[..block.len()])
+        .map(|(offset, block)| (offset, data.slice_ref(block)))
+        .collect()
 }

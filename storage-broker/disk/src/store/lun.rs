@@ -9,11 +9,12 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use cluster_model::ids::Token;
+use futures::stream::BoxStream;
 use futures::{Stream, StreamExt, TryStreamExt};
 use tokio::sync::OnceCell;
 
 use super::backend::{Fence, Files, Space, Volume};
-use super::image::{BLOCK_BYTES, Image};
+use super::image::Image;
 use super::{
     Adopted, DiskStat, DiskToDelete, NewDisk, Probe, VolumeError, VolumeRef, check_existing,
 };
@@ -172,16 +173,11 @@ impl LunVolume {
 }
 
 /// Streams the blocks of an image that are not all zeroes.
-fn blocks(image: Option<&Image>) -> impl Stream<Item = Result<(u64, Bytes)>> + Send + '_ {
-    let offsets = (0..image.map_or(0, |image| image.size_bytes)).step_by(BLOCK_BYTES);
-    let read = futures::stream::iter(offsets).map(move |offset| async move {
-        let Some(image) = image else {
-            return Ok(None);
-        };
-        Ok(image.block(offset).await?.map(|block| (offset, block)))
-    });
-    read.buffered(IN_FLIGHT)
-        .try_filter_map(|block| std::future::ready(Ok(block)))
+fn blocks(image: Option<&Image>) -> BoxStream<'static, Result<(u64, Bytes)>> {
+    match image {
+        Some(image) => image.blocks().err_into().boxed(),
+        None => futures::stream::empty().boxed(),
+    }
 }
 
 fn handle_of(info: &FileInfo) -> FileHandle {
@@ -247,11 +243,7 @@ impl Files for LunVolume {
             .collect())
     }
 
-    async fn create_disk(&self, disk: &NewDisk) -> Result<()> {
-        let image = match &disk.source {
-            Some(source) => Some(Image::of(source, disk.size_bytes).await?),
-            None => None,
-        };
+    async fn create_disk(&self, disk: &NewDisk, image: Option<&Image>) -> Result<()> {
         if self.already_exists(disk).await? {
             return Ok(());
         }
@@ -264,7 +256,7 @@ impl Files for LunVolume {
             token: disk.token,
             is_scattered: name.ends_with(".snap"),
         };
-        let (target, _) = self.draft(&what, create, blocks(image.as_ref())).await?;
+        let (target, _) = self.draft(&what, create, blocks(image)).await?;
         let publish = Request::Publish {
             target,
             name,

@@ -5,20 +5,21 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use futures::TryStreamExt;
 use nix::fcntl::{AT_FDCWD, AtFlags, OFlag};
 
 use super::{
     DirVolume, Record, Result, file_identity, parent, remove, sidecar_path, sync_directory,
 };
-use crate::store::image::{BLOCK_BYTES, Image};
+use crate::store::image::Image;
 use crate::store::{DiskToDelete, NewDisk, VolumeError, check_existing};
 
 impl DirVolume {
-    pub(in crate::store) async fn create(&self, disk: &NewDisk) -> Result<()> {
-        let image = match &disk.source {
-            Some(source) => Some(Image::of(source, disk.size_bytes).await?),
-            None => None,
-        };
+    pub(in crate::store) async fn create(
+        &self,
+        disk: &NewDisk,
+        image: Option<&Image>,
+    ) -> Result<()> {
         let wanted = disk.clone();
         let begun = self
             .work("create a disk", move |volume| volume.begin_disk(&wanted))
@@ -28,10 +29,8 @@ impl DirVolume {
         };
         let file = std::sync::Arc::new(file);
         if let Some(image) = image {
-            for offset in (0..image.size_bytes).step_by(BLOCK_BYTES) {
-                let Some(block) = image.block(offset).await? else {
-                    continue;
-                };
+            let mut blocks = image.blocks();
+            while let Some((offset, block)) = blocks.try_next().await? {
                 let file = file.clone();
                 self.work("copy the image", move |volume| {
                     file.write_all_at(&block, offset)
@@ -206,7 +205,7 @@ mod tests {
         volume.adopt("1111").await.unwrap();
 
         let late = volume.begin_disk(&disk(12)).unwrap().unwrap();
-        volume.create(&disk(14)).await.unwrap();
+        volume.create(&disk(14), None).await.unwrap();
         let place = directory.path().join("d.raw");
         std::fs::write(&place, [7; 4096]).unwrap();
         late.write_all_at(&[1; 4096], 0).unwrap();
@@ -240,7 +239,7 @@ mod tests {
         let reference = VolumeRef::parse(&url, "", "cluster-one", 50_000).unwrap();
         let volume = DirVolume::new(directory.path().into(), reference);
         volume.adopt("1111").await.unwrap();
-        volume.create(&disk(10)).await.unwrap();
+        volume.create(&disk(10), None).await.unwrap();
         let path = disk(10).path;
         // One host hangs just before its rename.
         let stalled = directory.path().join(sidecar_path(&path, "claim-01"));

@@ -9,6 +9,7 @@ use nix::fcntl::{FallocateFlags, OFlag, fallocate};
 use super::{DirVolume, Result, file_identity};
 use crate::nfs::FileHandle;
 use crate::store::backend::{Fence, Files, Volume};
+use crate::store::image::Image;
 use crate::store::listing::existing;
 use crate::store::{Adopted, DiskStat, DiskToDelete, NewDisk, Probe};
 use crate::volume::{DiskPath, VolumeUrl};
@@ -134,8 +135,8 @@ impl Files for DirVolume {
         .await
     }
 
-    async fn create_disk(&self, disk: &NewDisk) -> Result<()> {
-        self.create(disk).await
+    async fn create_disk(&self, disk: &NewDisk, image: Option<&Image>) -> Result<()> {
+        self.create(disk, image).await
     }
 
     async fn delete_disk(&self, disk: &DiskToDelete) -> Result<()> {

@@ -11,6 +11,7 @@ use crate::nfs::FileHandle;
 use crate::nfs::client::SetAttributes;
 use crate::nfs::mount::ask_root;
 use crate::store::backend::{Fence, Files, Volume};
+use crate::store::image::Image;
 use crate::store::{Adopted, DiskStat, DiskToDelete, NewDisk, Probe, VolumeError};
 use crate::volume::{DiskPath, VolumeUrl};
 
@@ -127,8 +128,8 @@ impl Files for NfsVolume {
             .map_err(|error| self.failed(&format!("grow disk `{path}`"), error))
     }
 
-    async fn create_disk(&self, disk: &NewDisk) -> Result<()> {
-        self.create(disk).await
+    async fn create_disk(&self, disk: &NewDisk, image: Option<&Image>) -> Result<()> {
+        self.create(disk, image).await
     }
 
     async fn delete_disk(&self, disk: &DiskToDelete) -> Result<()> {
