@@ -65,6 +65,17 @@ def test_a_qcow2_file_is_converted(cluster: Cluster, admin: Rest, tmp_path: Path
     assert_stored(cluster, name, upload(admin, name, qcow2.read_bytes()))
 
 
+def test_the_holes_of_a_qcow2_file_are_skipped(cluster: Cluster, admin: Rest, tmp_path: Path) -> None:
+    qcow2 = tmp_path / "qcow2"
+    run_program("qemu-img", "create", "-f", "qcow2", qcow2, "1T")
+    run_program("qemu-io", "-c", "write -P 7 512G 64k", qcow2)
+    response = upload(admin, "thin", qcow2.read_bytes())
+    assert response.status_code == 200, response.text
+    expected = hashlib.sha256(((512 << 30) // BLOCK_BYTES).to_bytes(8, "big") + b"\7" * BLOCK_BYTES).hexdigest()
+    assert response.json()["sha256"] == expected
+    assert cluster.rest().post("/v1/images/thin/verify")["image"]["sha256"] == expected
+
+
 def test_curl_uploads_a_file(cluster: Cluster, tmp_path: Path) -> None:
     file = tmp_path / "install.iso"
     file.write_bytes(CONTENTS)
