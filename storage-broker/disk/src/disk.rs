@@ -21,6 +21,7 @@
 mod brokered;
 mod engine;
 mod fenced;
+mod flush_pattern;
 mod local;
 mod open;
 mod shared;
@@ -271,6 +272,12 @@ pub trait Disk: Send + Sync + fmt::Debug {
 
     /// Writes data, which is durable only after a later [`Disk::flush`].
     async fn write(&self, offset: u64, data: Bytes) -> Result<(), DiskError>;
+
+    /// Writes data and puts it on stable storage (force unit access, FUA). Other writes need not become durable.
+    async fn write_through(&self, offset: u64, data: Bytes) -> Result<(), DiskError> {
+        self.write(offset, data).await?;
+        self.flush().await
+    }
 
     /// Zeroes a range, with the same guarantees as [`Disk::write`]. With `may_free` the volume may deallocate the
     /// range; otherwise it reserves the space if it can. A flush that starts before this call ends need not cover all

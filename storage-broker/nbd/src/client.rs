@@ -352,7 +352,7 @@ async fn run_connection<S>(
 {
     let (reader, mut writer) = tokio::io::split(stream);
     let write = async {
-        write_all(frames, &mut writer, timeout).await?;
+        write_all(frames, &mut writer, Some(timeout)).await?;
         // The disk was dropped, so disconnect cleanly.
         let goodbye = Request {
             flags: 0,

@@ -31,7 +31,7 @@ pub(crate) struct Frame<Held = ()> {
 pub(crate) async fn write_all<Held>(
     mut queue: mpsc::Receiver<Frame<Held>>,
     stream: &mut (impl AsyncWrite + Unpin),
-    timeout: Duration,
+    timeout: Option<Duration>,
 ) -> io::Result<()> {
     let mut batch = Vec::with_capacity(BATCH_MAX);
     let mut gathered = BytesMut::new();
@@ -53,11 +53,14 @@ pub(crate) async fn write_all<Held>(
     Ok(())
 }
 
-/// Awaits `future`, and fails with [`io::ErrorKind::TimedOut`] after `timeout`.
+/// Awaits `future`, and fails with [`io::ErrorKind::TimedOut`] after `timeout`, if there is one.
 pub(crate) async fn within<T, E: From<io::Error>>(
-    timeout: Duration,
+    timeout: impl Into<Option<Duration>>,
     future: impl Future<Output = Result<T, E>>,
 ) -> Result<T, E> {
+    let Some(timeout) = timeout.into() else {
+        return future.await;
+    };
     let late = |_| {
         let why = format!("the peer did not respond within {timeout:?}");
         io::Error::new(io::ErrorKind::TimedOut, why)

@@ -50,23 +50,22 @@ pub async fn serve(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send,
     exports: &[Export],
 ) -> Result<(), ServeError> {
-    serve_within(stream, exports, transmission::CLIENT_TIMEOUT).await
+    serve_within(stream, exports, Some(transmission::CLIENT_TIMEOUT)).await
 }
 
-/// Like [`serve`], with practically no request timeout. For a child process that the server may suspend in the middle
+/// Like [`serve`], with no request timeout. For a child process that the server may suspend in the middle
 /// of a request, and that cannot reconnect.
 pub async fn serve_child(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send,
     exports: &[Export],
 ) -> Result<(), ServeError> {
-    const YEAR: Duration = Duration::from_secs(365 * 86_400);
-    serve_within(stream, exports, YEAR).await
+    serve_within(stream, exports, None).await
 }
 
 async fn serve_within<S>(
     mut stream: S,
     exports: &[Export],
-    client_timeout: Duration,
+    client_timeout: Option<Duration>,
 ) -> Result<(), ServeError>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send,
@@ -100,13 +99,13 @@ where
     let mut stream = within(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await?;
     let options = handshake::negotiate(&mut stream, client, exports, Security::Done);
     let chosen = within(HANDSHAKE_TIMEOUT, options).await?;
-    transmit(stream, chosen, transmission::CLIENT_TIMEOUT).await
+    transmit(stream, chosen, Some(transmission::CLIENT_TIMEOUT)).await
 }
 
 async fn transmit<S>(
     stream: S,
     chosen: Negotiated,
-    client_timeout: Duration,
+    client_timeout: Option<Duration>,
 ) -> Result<(), ServeError>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send,

@@ -12,7 +12,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::Bytes;
 use cluster_model::ids::Token;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -20,12 +19,13 @@ use host_util::lock::MutexExt;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
+use super::flush_pattern::FlushPattern;
 use super::open::{Opened, open_file};
 use super::shared::Shared;
 use super::writes::{Sequence, WriteLog};
 use super::{
-    DiskError, DiskSpec, DiskState, DiskStatus, DrainError, Drained, OpenError, RekeyError,
-    RekeyReason, UNCOMMITTED_BYTES_MAX,
+    DiskSpec, DiskState, DiskStatus, DrainError, Drained, OpenError, RekeyError, RekeyReason,
+    UNCOMMITTED_BYTES_MAX,
 };
 use crate::dialer::Dialer;
 use crate::nfs::client::{Limits, ReadReply};
@@ -37,9 +37,12 @@ use crate::volume::NfsUrl;
 mod pump;
 mod reads;
 mod replies;
+mod requests;
 mod zeroes;
 
 use reads::{Piece, Reads};
+pub(super) use requests::Request;
+use requests::{Flush, SharedRequest, WriteRequest};
 use zeroes::Zeroes;
 
 /// The amount of uncommitted data at which the engine commits without a flush from the guest.
@@ -60,54 +63,11 @@ const STALL_PAUSE: Duration = Duration::from_secs(1);
 /// The retry interval after NFS3ERR_JUKEBOX.
 const JUKEBOX_PAUSE: Duration = Duration::from_millis(100);
 
-/// A request from the disk's handle.
-#[derive(Debug)]
-pub(crate) enum Request {
-    Read {
-        offset: u64,
-        length: u32,
-        reply: oneshot::Sender<Bytes>,
-    },
-    Write {
-        offset: u64,
-        data: Bytes,
-        reply: oneshot::Sender<Result<(), DiskError>>,
-    },
-    WriteZeroes {
-        offset: u64,
-        length: u64,
-        reply: oneshot::Sender<Result<(), DiskError>>,
-    },
-    Flush {
-        reply: oneshot::Sender<()>,
-    },
-    Drain {
-        reply: oneshot::Sender<Result<Drained, DrainError>>,
-    },
-}
-
 /// A request to switch to a token that has been claimed and confirmed.
 #[derive(Debug)]
 pub(crate) struct Rekey {
     pub(crate) token: Token,
     pub(crate) reply: oneshot::Sender<Result<(), RekeyError>>,
-}
-
-/// A guest write, split to the server's transfer size.
-#[derive(Debug)]
-struct WriteRequest {
-    pieces_left: usize,
-    reply: oneshot::Sender<Result<(), DiskError>>,
-}
-
-/// The state that the pieces of one write share; `None` once the guest has its reply.
-type SharedRequest = Arc<std::sync::Mutex<Option<WriteRequest>>>;
-
-#[derive(Debug)]
-struct Flush {
-    /// All writes before this sequence number must become durable.
-    end: Sequence,
-    reply: oneshot::Sender<()>,
 }
 
 /// The state of the connection to the server.
@@ -191,6 +151,7 @@ pub(crate) struct Engine {
     zeroes: VecDeque<Zeroes>,
     reads: Reads,
     flushes: VecDeque<Flush>,
+    flush_pattern: FlushPattern,
     drains: Vec<oneshot::Sender<Result<Drained, DrainError>>>,
     commit_sent: bool,
 
@@ -236,6 +197,7 @@ impl Engine {
             zeroes: VecDeque::new(),
             reads: Reads::default(),
             flushes: VecDeque::new(),
+            flush_pattern: FlushPattern::default(),
             drains: Vec::new(),
             commit_sent: false,
             in_doubt: false,
@@ -265,7 +227,12 @@ impl Engine {
                 && self.zeroes.len() < READS_MAX;
             let next_timer = self.next_timer();
             tokio::select! {
-                Some(rekey) = rekeys.recv() => self.rekey(rekey),
+                // Without room, only this channel shows that the handle is gone.
+                rekey = rekeys.recv(), if !(room && rekeys.is_closed()) => match rekey {
+                    Some(rekey) => self.rekey(rekey),
+                    None if room => {}
+                    None => return,
+                },
                 request = requests.recv(), if room => match request {
                     Some(request) => self.admit(request),
                     None => return,
@@ -326,51 +293,6 @@ impl Engine {
         self.close_deadline = None;
         if let Link::Up { client } = &self.link {
             client.connection().close("the route to the server changed");
-        }
-    }
-
-    /// Queues a request, split to the server's transfer size.
-    fn admit(&mut self, request: Request) {
-        match request {
-            Request::Read {
-                offset,
-                length,
-                reply,
-            } => {
-                self.reads
-                    .push(offset, length, self.limits.read_bytes_max, reply);
-            }
-            Request::Write {
-                offset,
-                data,
-                reply,
-            } => {
-                let piece = self.limits.write_bytes_max as usize;
-                let pieces_left = data.len().div_ceil(piece);
-                let shared = Arc::new(std::sync::Mutex::new(Some(WriteRequest {
-                    pieces_left,
-                    reply,
-                })));
-                for start in (0..data.len()).step_by(piece) {
-                    let end = data.len().min(start + piece);
-                    let sequence = self
-                        .writes
-                        .push(offset + start as u64, data.slice(start..end));
-                    self.write_requests.insert(sequence, shared.clone());
-                }
-            }
-            Request::WriteZeroes {
-                offset,
-                length,
-                reply,
-            } => self.zeroes.push_back(Zeroes::new(offset, length, reply)),
-            Request::Flush { reply } => {
-                self.flushes.push_back(Flush {
-                    end: self.writes.end(),
-                    reply,
-                });
-            }
-            Request::Drain { reply } => self.drains.push(reply),
         }
     }
 

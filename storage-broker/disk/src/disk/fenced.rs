@@ -103,6 +103,25 @@ impl FencedDisk {
             .map_err(|_| DiskError::Closed)?;
         answer.await.map_err(|_| DiskError::Closed)
     }
+
+    async fn write_data(&self, offset: u64, data: Bytes, through: bool) -> Result<(), DiskError> {
+        let length = data.len() as u64;
+        check_range(offset, length, self.size_bytes())?;
+        if data.is_empty() {
+            return Ok(());
+        }
+        self.request(|reply| Request::Write {
+            offset,
+            data,
+            through,
+            reply,
+        })
+        .await??;
+        self.shared
+            .written_bytes
+            .fetch_add(length, Ordering::Relaxed);
+        Ok(())
+    }
 }
 
 #[async_trait]
@@ -134,21 +153,11 @@ impl Disk for FencedDisk {
     }
 
     async fn write(&self, offset: u64, data: Bytes) -> Result<(), DiskError> {
-        let length = data.len() as u64;
-        check_range(offset, length, self.size_bytes())?;
-        if data.is_empty() {
-            return Ok(());
-        }
-        self.request(|reply| Request::Write {
-            offset,
-            data,
-            reply,
-        })
-        .await??;
-        self.shared
-            .written_bytes
-            .fetch_add(length, Ordering::Relaxed);
-        Ok(())
+        self.write_data(offset, data, false).await
+    }
+
+    async fn write_through(&self, offset: u64, data: Bytes) -> Result<(), DiskError> {
+        self.write_data(offset, data, true).await
     }
 
     async fn write_zeroes(
@@ -178,7 +187,7 @@ impl Disk for FencedDisk {
     }
 
     async fn flush(&self) -> Result<(), DiskError> {
-        self.request(|reply| Request::Flush { reply }).await
+        self.request(|reply| Request::Flush { reply }).await?
     }
 
     fn hold(&self) {

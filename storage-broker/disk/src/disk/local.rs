@@ -20,6 +20,7 @@ use bytes::Bytes;
 use cluster_model::ids::Token;
 use nix::fcntl::OFlag;
 use nix::sys::stat::Mode;
+use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
 
 use super::{
@@ -88,6 +89,8 @@ pub struct LocalDisk {
     status: watch::Sender<DiskStatus>,
     /// Limits the blocking threads in use.
     threads: Semaphore,
+    /// The runtime that provides them; `None` for each caller's own.
+    runtime: Option<Handle>,
     counters: Arc<Counters>,
     read_bytes: AtomicU64,
     written_bytes: AtomicU64,
@@ -192,6 +195,7 @@ impl LocalDisk {
                 token: spec.token,
             }),
             threads: Semaphore::new(IN_FLIGHT_MAX),
+            runtime: None,
             counters: Arc::default(),
             read_bytes: AtomicU64::new(0),
             written_bytes: AtomicU64::new(0),
@@ -205,6 +209,15 @@ impl LocalDisk {
     pub fn guarded_by(self, guard: Arc<dyn WriteGuard>) -> LocalDisk {
         LocalDisk {
             guard: Some(guard),
+            ..self
+        }
+    }
+
+    /// Uses the blocking threads of `runtime` for all callers, so that several disks share its limit on threads.
+    #[must_use]
+    pub fn blocking_on(self, runtime: Handle) -> LocalDisk {
+        LocalDisk {
+            runtime: Some(runtime),
             ..self
         }
     }
@@ -287,12 +300,12 @@ impl LocalDisk {
             .await
             .map_err(|_| DiskError::Closed)?;
         let file = self.file.clone();
-        tokio::task::spawn_blocking(move || {
+        let runtime = self.runtime.clone().unwrap_or_else(Handle::current);
+        let running = runtime.spawn_blocking(move || {
             let _counted = counted;
             operation(&file)
-        })
-        .await
-        .map_err(|_| DiskError::Closed)
+        });
+        running.await.map_err(|_| DiskError::Closed)
     }
 
     async fn sync(&self, counted: Arc<PendingRequest>) -> Result<(), DiskError> {

@@ -10,6 +10,7 @@ use crate::nfs::scripted_server::{Behavior, DISK, ScriptedServer};
 
 mod probes;
 mod reconnects;
+mod stable_writes;
 mod zeroes;
 
 const SIZE: usize = 1 << 20;

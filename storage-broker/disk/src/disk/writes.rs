@@ -4,6 +4,7 @@
 //! the file in the guest's order, also during a replay, however the server reorders its work.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use bytes::Bytes;
 
@@ -34,6 +35,10 @@ struct Entry {
     done: usize,
     /// The verifier of the first accepted part.
     verifier: Option<Verifier>,
+    /// Whether the server is asked to put the data on stable storage before it replies.
+    requests_stable: bool,
+    /// Whether the server has reported all `done` bytes as stable.
+    is_stable: bool,
     state: State,
 }
 
@@ -75,11 +80,26 @@ impl WriteLog {
             data,
             done: 0,
             verifier: None,
+            requests_stable: false,
+            is_stable: false,
             state: State::Waiting,
         };
         self.entries.insert(sequence, entry);
         self.waiting.insert(sequence);
         sequence
+    }
+
+    /// Makes a queued WRITE ask for stable storage. Only the reply shows whether the server complied.
+    pub(crate) fn request_stable(&mut self, sequence: Sequence) {
+        if let Some(entry) = self.entries.get_mut(&sequence) {
+            entry.requests_stable = true;
+        }
+    }
+
+    /// Whether a WRITE asks for stable storage.
+    pub(crate) fn requests_stable(&self, sequence: Sequence) -> bool {
+        let entry = self.entries.get(&sequence);
+        entry.is_some_and(|entry| entry.requests_stable)
     }
 
     /// Returns the next sequence number.
@@ -124,7 +144,12 @@ impl WriteLog {
 
     /// Whether everything before `end` is on stable storage.
     pub(crate) fn committed_before(&self, end: Sequence) -> bool {
-        self.entries.range(..end).next().is_none()
+        self.are_committed(0..end)
+    }
+
+    /// Whether these WRITEs are on stable storage, and no replay of an older one can undo them.
+    pub(crate) fn are_committed(&self, sequences: Range<Sequence>) -> bool {
+        self.entries.range(sequences).next().is_none()
     }
 
     /// Whether everything before `end` has been answered.
@@ -193,6 +218,7 @@ impl WriteLog {
                 verifier_changed: false,
             };
         };
+        entry.is_stable = stable && (entry.is_stable || entry.done == 0);
         entry.done = (entry.done + count).min(entry.data.len());
         // Keep the first part's verifier: the later parts are useless if the server has lost that one.
         entry.verifier.get_or_insert(verifier);
@@ -204,7 +230,7 @@ impl WriteLog {
                 verifier_changed: server_restarted,
             };
         }
-        let (offset, length) = (entry.offset, entry.data.len());
+        let (offset, length, is_stable) = (entry.offset, entry.data.len(), entry.is_stable);
         // A stable WRITE that overlaps an older uncommitted one stays in the log. Replaying only the older one would
         // undo it.
         let above_older = || {
@@ -212,7 +238,7 @@ impl WriteLog {
                 .range(..sequence)
                 .any(|(_, older)| older.overlaps(offset, length))
         };
-        if stable && !above_older() {
+        if is_stable && !above_older() {
             self.entries.remove(&sequence);
             self.bytes -= length;
         } else if let Some(entry) = self.entries.get_mut(&sequence) {

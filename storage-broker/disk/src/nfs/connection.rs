@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use host_util::lock::MutexExt;
 use nfs3_types::rpc;
 use nfs3_types::xdr_codec::{Opaque, Pack};
@@ -392,8 +392,7 @@ async fn write_calls(
 }
 
 async fn send(socket: &mut WriteHalf, batch: &[u8], data: &[u8]) -> std::io::Result<()> {
-    socket.write_all(batch).await?;
-    socket.write_all(data).await?;
+    socket.write_all_buf(&mut Buf::chain(batch, data)).await?;
     // TLS may still be buffering the last record.
     socket.flush().await
 }
@@ -428,7 +427,8 @@ async fn read_replies(
                 if let Err(why) = deliver(&mut records, &mut received, &calls) {
                     break why;
                 }
-                if received.capacity() - received.len() < 4096 {
+                // A larger incomplete record has its space already, and growing the buffer would copy it.
+                if received.capacity() < 4096 {
                     received.reserve(64 << 10);
                 }
             }

@@ -58,6 +58,10 @@ pub(crate) struct ServerState {
     pub(crate) scramble: bool,
     /// Whether WRITEs are answered as stable.
     pub(crate) stable: bool,
+    /// The answer to a WRITE that asks for stable storage.
+    pub(crate) committed: stable_how,
+    /// The number of such WRITEs.
+    pub(crate) stable_requests: usize,
     /// The status with which CREATE fails.
     pub(crate) create_status: nfsstat3,
     pub(crate) access: u32,
@@ -93,6 +97,8 @@ impl ScriptedServer {
             write_bytes_max: 64 << 10,
             scramble: false,
             stable: false,
+            committed: stable_how::FILE_SYNC,
+            stable_requests: 0,
             create_status: nfsstat3::NFS3ERR_ROFS,
             access: 0x3f,
             setattrs: 0,
@@ -407,12 +413,15 @@ fn execute(
             let count = arguments.data.len().min(world.write_bytes_max as usize);
             let start = arguments.offset as usize;
             world.volatile[start..start + count].copy_from_slice(&arguments.data[..count]);
-            let committed = if world.stable {
-                world.durable[start..start + count].copy_from_slice(&arguments.data[..count]);
-                stable_how::FILE_SYNC
-            } else {
-                stable_how::UNSTABLE
+            let requests_stable = arguments.stable != stable_how::UNSTABLE;
+            world.stable_requests += usize::from(requests_stable);
+            let committed = match world.stable || requests_stable {
+                true => world.committed,
+                false => stable_how::UNSTABLE,
             };
+            if committed != stable_how::UNSTABLE {
+                world.durable[start..start + count].copy_from_slice(&arguments.data[..count]);
+            }
             ok.pack(reply).unwrap();
             let file_wcc = wcc_data::default();
             WRITE3resok {

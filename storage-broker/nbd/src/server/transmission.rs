@@ -49,7 +49,7 @@ struct Job {
 pub(super) async fn run<S>(
     stream: S,
     session: &Session,
-    client_timeout: Duration,
+    client_timeout: Option<Duration>,
 ) -> Result<(), ServeError>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send,
@@ -103,7 +103,7 @@ where
 async fn read_requests(
     reader: impl AsyncRead + Unpin,
     jobs: mpsc::Sender<Job>,
-    client_timeout: Duration,
+    client_timeout: Option<Duration>,
 ) -> Result<(), ServeError> {
     let mut reader = BufReader::with_capacity(BUFFER_BYTES, reader);
     let requests = Arc::new(Semaphore::new(REQUESTS_MAX));
@@ -236,6 +236,10 @@ async fn execute(
             return refused(errno::INVAL, "the READ exceeds the advertised maximum size");
         }
         command::READ => return Ok(Answer::Data(disk.read(offset, length).await?)),
+        command::WRITE if flags & flag::FUA != 0 => {
+            disk.write_through(offset, payload).await?;
+            return Ok(Answer::Done);
+        }
         command::WRITE => disk.write(offset, payload).await?,
         command::WRITE_ZEROES => {
             let may_free = flags & flag::NO_HOLE == 0;

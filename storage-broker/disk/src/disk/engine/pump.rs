@@ -77,14 +77,11 @@ impl Engine {
         // The server may have restarted with a smaller limit. The rest follows as after a short write.
         let data = data.slice(..data.len().min(self.limits.write_bytes_max as usize));
         let sent = Instant::now();
-        let call = client.start_write(
-            slot,
-            self.credential(),
-            &self.file,
-            offset,
-            &data,
-            Stable::UNSTABLE,
-        );
+        let stable = match self.writes.requests_stable(sequence) {
+            true => Stable::FILE_SYNC,
+            false => Stable::UNSTABLE,
+        };
+        let call = client.start_write(slot, self.credential(), &self.file, offset, &data, stable);
         self.writes.mark_sent(sequence);
         self.calls.push(
             call.map(move |result| Completion::Write {
@@ -171,7 +168,7 @@ impl Engine {
             && self.writes.committed_before(flush.end)
         {
             if let Some(flush) = self.flushes.pop_front() {
-                let _ = flush.reply.send(());
+                let _ = flush.reply.send(Ok(()));
             }
         }
     }

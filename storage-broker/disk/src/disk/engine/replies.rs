@@ -143,7 +143,11 @@ impl Engine {
             request.pieces_left -= 1;
         }
         if let Some(request) = slot.take_if(|request| request.pieces_left == 0) {
-            let _ = request.reply.send(Ok(()));
+            // The server may have answered a stable WRITE as unstable.
+            match self.writes.are_committed(request.durable) {
+                true => drop(request.reply.send(Ok(()))),
+                false => self.queue_flush(request.reply),
+            }
         }
     }
 

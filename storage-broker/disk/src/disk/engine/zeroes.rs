@@ -30,6 +30,7 @@ impl Zeroes {
     ) -> Zeroes {
         let request = WriteRequest {
             pieces_left: 1,
+            durable: 0..0,
             reply,
         };
         Zeroes {

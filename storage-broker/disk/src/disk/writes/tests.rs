@@ -106,6 +106,19 @@ fn write_split_by_a_restart_is_not_committed() {
 }
 
 #[test]
+fn short_write_is_stable_only_if_every_part_is() {
+    for (first, second) in [(true, true), (true, false), (false, true)] {
+        let mut log = WriteLog::default();
+        log.push(0, data(1, 8));
+        for stable in [first, second] {
+            send(&mut log);
+            log.answered(0, 4, stable, A);
+        }
+        assert_eq!(log.is_empty(), first && second, "{first}, {second}");
+    }
+}
+
+#[test]
 fn stable_overwrite_is_kept_for_replay() {
     let mut log = WriteLog::default();
     log.push(0, data(1, 8));
