@@ -374,7 +374,7 @@ impl monitor_server::Monitor for Control {
         let bytes = request.into_inner().map(|sent| sent.map(|sent| sent.data));
         let (client, answers) = proto::pipe::of_stream(bytes);
         let ended = self.monitor.ended().clone();
-        tokio::spawn(async move {
+        self.monitor.export_runtime().spawn(async move {
             let served = ended.run_until_cancelled(nbd::serve(client, &exports));
             if let Some(Err(error)) = served.await {
                 tracing::warn!(%error, "an NBD client disconnected");

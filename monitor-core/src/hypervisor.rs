@@ -130,6 +130,11 @@ pub trait Hypervisor: fmt::Debug + Send + Sync + 'static {
         None
     }
 
+    /// Returns the runtime on which the exports are served.
+    fn export_runtime(&self) -> tokio::runtime::Handle {
+        tokio::runtime::Handle::current()
+    }
+
     fn console(&self) -> &Arc<Console>;
 
     /// Asks the guest to shut down, if it supports that, and waits until it has. The caller limits the wait.

@@ -214,6 +214,11 @@ impl Monitor {
         self.machine.exports()
     }
 
+    /// Returns the runtime on which the exports are served.
+    pub(crate) fn export_runtime(&self) -> tokio::runtime::Handle {
+        self.machine.export_runtime()
+    }
+
     pub fn console(&self) -> &Arc<Console> {
         self.machine.console()
     }

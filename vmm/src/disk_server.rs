@@ -4,8 +4,10 @@
 //! QEMU and export drivers mirror the gate in a [`RequestGate`], where requests wait instead of failing. A *drain* also
 //! waits for the requests in flight and flushes the disks, as a migration needs before it hands them over.
 
+mod socket;
 #[cfg(test)]
 mod tests;
+mod thread;
 mod write_queue;
 
 use std::ops::Range;
@@ -20,27 +22,15 @@ use futures::future::try_join_all;
 use host_util::lock::MutexExt;
 use monitor_core::hypervisor::{Disk, DrainError, RekeyError, WatchedDisk};
 use nbd::Export;
-use nix::sys::socket::setsockopt;
-use nix::sys::socket::sockopt::{SndBuf, SndBufForce};
 use storage_disk::disk::{DiskError, DiskStatistics, DiskStatus, Drained, Extent, ProbeError};
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock, RwLockReadGuard, watch};
+use tokio_util::sync::CancellationToken;
 
+use self::socket::Socket;
+pub use self::socket::socket_pair;
+pub use self::thread::DiskThread;
 use self::write_queue::WriteQueue;
 use crate::nvram::Nvram;
-
-/// The send buffer of each end of a disk's connection. With the default, a 1 MiB request takes five wakeups.
-const SOCKET_BUFFER_BYTES: usize = 2 << 20;
-
-/// Creates a disk's connection to QEMU.
-pub fn socket_pair() -> std::io::Result<(UnixStream, UnixStream)> {
-    let (near, far) = UnixStream::pair()?;
-    for end in [&near, &far] {
-        // Without privileges, `net.core.wmem_max` limits the size.
-        setsockopt(end, SndBufForce, &SOCKET_BUFFER_BYTES)
-            .or_else(|_| setsockopt(end, SndBuf, &SOCKET_BUFFER_BYTES))?;
-    }
-    Ok((near, far))
-}
 
 /// Admits or blocks the requests of NBD clients, and tracks those in flight.
 #[derive(Debug)]
@@ -132,7 +122,29 @@ impl RequestGate {
     }
 }
 
-/// Exports each disk under its number. A flush covers `nvram` too.
+/// Serves a disk on the current runtime until QEMU closes its end of `socket`, or `closed` is cancelled.
+pub(crate) fn serve(
+    closed: CancellationToken,
+    socket: UnixStream,
+    disk: Arc<dyn Disk>,
+    read_only: bool,
+) -> std::io::Result<()> {
+    let socket = Socket::new(socket)?;
+    let export = [Export {
+        name: String::new(),
+        disk,
+        read_only,
+    }];
+    tokio::spawn(async move {
+        let served = closed.run_until_cancelled(nbd::serve_child(socket, &export));
+        if let Some(Err(error)) = served.await {
+            tracing::warn!(%error, "QEMU's connection to a disk was lost");
+        }
+    });
+    Ok(())
+}
+
+/// Exports each disk under its number, as [`for_qemu`] provides it.
 pub fn exports(
     disks: &[Arc<WatchedDisk>],
     gate: &Arc<RequestGate>,
@@ -140,12 +152,7 @@ pub fn exports(
 ) -> Arc<[Export]> {
     let exports = disks.iter().enumerate().map(|(number, disk)| Export {
         name: number.to_string(),
-        disk: Arc::new(ServedDisk {
-            disk: disk.clone(),
-            gate: gate.clone(),
-            nvram: nvram.cloned(),
-            queue: None,
-        }),
+        disk: for_qemu(disk, gate, nvram),
         read_only: false,
     });
     exports.collect()
@@ -161,7 +168,7 @@ pub fn for_qemu(
         disk: disk.clone(),
         gate: gate.clone(),
         nvram: nvram.cloned(),
-        queue: Some(Arc::default()),
+        queue: Arc::default(),
     })
 }
 
@@ -171,7 +178,7 @@ struct ServedDisk {
     disk: Arc<WatchedDisk>,
     gate: Arc<RequestGate>,
     nvram: Option<Arc<Nvram>>,
-    queue: Option<Arc<WriteQueue>>,
+    queue: Arc<WriteQueue>,
 }
 
 fn bytes(offset: u64, length: u64) -> Range<u64> {
@@ -179,19 +186,12 @@ fn bytes(offset: u64, length: u64) -> Range<u64> {
 }
 
 impl ServedDisk {
-    /// Waits for the queued writes to `range`. No admission is held meanwhile, because they may need one.
-    async fn settled(&self, range: Range<u64>) -> Result<(), DiskError> {
-        match &self.queue {
-            Some(queue) => queue.settled(range).await,
-            None => Ok(()),
-        }
-    }
-
+    /// Runs a request after the queued writes to `range`. It holds no admission meanwhile, because they may need one.
     async fn request<T, F>(&self, range: Range<u64>, run: impl Fn() -> F) -> Result<T, DiskError>
     where
         F: Future<Output = Result<T, DiskError>>,
     {
-        self.settled(range).await?;
+        self.queue.settled(range).await?;
         self.complete(self.gate.admitted_owned().await, run).await
     }
 
@@ -207,10 +207,17 @@ impl ServedDisk {
     {
         loop {
             match run().await {
-                Err(DiskError::GivenBack) if self.queue.is_some() => drop(admitted),
+                Err(DiskError::GivenBack) => drop(admitted),
                 result => return result,
             }
             admitted = self.gate.admitted_owned().await;
+        }
+    }
+
+    async fn save_nvram(&self) -> Result<(), DiskError> {
+        match &self.nvram {
+            Some(nvram) => nvram.save().await,
+            None => Ok(()),
         }
     }
 }
@@ -228,22 +235,27 @@ impl Disk for ServedDisk {
 
     async fn write(&self, offset: u64, data: Bytes) -> Result<(), DiskError> {
         let range = bytes(offset, data.len() as u64);
-        let room = match &self.queue {
-            Some(queue) => queue.reserve(&range, self.size_bytes()).await,
-            None => None,
-        };
-        let Some((queue, room)) = self.queue.as_ref().zip(room) else {
+        let Some(room) = self.queue.reserve(&range, self.size_bytes()).await else {
             let write = || self.disk.write(offset, data.clone());
             return self.request(range, write).await;
         };
-        queue.settled(range.clone()).await?;
+        self.queue.settled(range.clone()).await?;
         // The admission lasts until the write has completed, so a drain waits for it.
         let (admitted, served) = (self.gate.admitted_owned().await, self.clone());
-        queue.spawn((range, room), async move {
+        self.queue.spawn((range, room), async move {
             let write = || served.disk.write(offset, data.clone());
             served.complete(admitted, write).await
         });
         Ok(())
+    }
+
+    async fn write_through(&self, offset: u64, data: Bytes) -> Result<(), DiskError> {
+        // A guest without a write cache never flushes.
+        let write = || async {
+            self.save_nvram().await?;
+            self.disk.write_through(offset, data.clone()).await
+        };
+        self.request(bytes(offset, data.len() as u64), write).await
     }
 
     async fn write_zeroes(
@@ -268,9 +280,7 @@ impl Disk for ServedDisk {
 
     async fn flush(&self) -> Result<(), DiskError> {
         let flush = || async {
-            if let Some(nvram) = &self.nvram {
-                nvram.save().await?;
-            }
+            self.save_nvram().await?;
             self.disk.flush().await
         };
         self.request(0..u64::MAX, flush).await
@@ -305,6 +315,8 @@ impl Disk for ServedDisk {
     }
 
     async fn drain(&self, timeout: Duration) -> Result<Drained, DrainError> {
+        let settled = tokio::time::timeout(timeout, self.queue.settled(0..u64::MAX)).await;
+        settled.map_err(|_| DrainError::TimedOut(timeout))??;
         self.disk.drain(timeout).await
     }
 

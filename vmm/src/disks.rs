@@ -8,11 +8,16 @@ use host_util::lock::MutexExt;
 use migration_core::HostError;
 use monitor_core::hypervisor::DiskFiles;
 use storage_disk::dialer::Dialer;
-use storage_disk::disk::{Disk, DiskSpec, LocalDisk, LocalFile, StorageRoutes, open_disk};
+use storage_disk::disk::{
+    Disk, DiskSpec, LocalDisk, LocalFile, OpenError, StorageRoutes, open_disk,
+};
 use storage_disk::snapshot::SnapshotWriter;
 use storage_disk::watched::WatchedDisk;
+use tokio::runtime::Handle;
 
 use crate::build_error::BuildError;
+use crate::builtin::machine::AssembleError;
+use crate::disk_server::DiskThread;
 use crate::passed_files::PassedFiles;
 use crate::spec::{MachineDisk, MachineImage, ValidatedSpec};
 
@@ -22,21 +27,45 @@ pub struct VolumeFiles {
     spec: ValidatedSpec,
     /// Local files, which a confined monitor cannot open itself.
     handed: PassedFiles,
-    /// Each disk's current location.
-    disks: Arc<Mutex<Vec<DiskSpec>>>,
+    disks: Arc<Mutex<Vec<KnownDisk>>>,
+    /// The thread of the hot-added disk that was opened last, until that disk is inserted.
+    added: Arc<Mutex<Option<DiskThread>>>,
+}
+
+/// One disk of the VM.
+#[derive(Clone, Debug)]
+struct KnownDisk {
+    /// Its current location.
+    spec: DiskSpec,
+    /// The thread for all its files; `None` if the driver uses the monitor's runtime.
+    thread: Option<DiskThread>,
 }
 
 impl VolumeFiles {
     pub fn new(spec: ValidatedSpec, handed: PassedFiles) -> VolumeFiles {
-        let disks = Arc::new(Mutex::new(spec.disks().to_vec()));
+        VolumeFiles::on_threads(&[], spec, handed)
+    }
+
+    /// Like [`VolumeFiles::new`], for disks that were opened on `threads`.
+    pub(crate) fn on_threads(
+        threads: &[DiskThread],
+        spec: ValidatedSpec,
+        handed: PassedFiles,
+    ) -> VolumeFiles {
+        let disks = spec.disks().iter().enumerate();
+        let disks = disks.map(|(number, disk)| KnownDisk {
+            spec: disk.clone(),
+            thread: threads.get(number).cloned(),
+        });
         VolumeFiles {
+            disks: Arc::new(Mutex::new(disks.collect())),
+            added: Arc::default(),
             spec,
             handed,
-            disks,
         }
     }
 
-    fn disks(&self) -> MutexGuard<'_, Vec<DiskSpec>> {
+    fn disks(&self) -> MutexGuard<'_, Vec<KnownDisk>> {
         self.disks.locked()
     }
 
@@ -44,12 +73,21 @@ impl VolumeFiles {
         &self.handed
     }
 
-    /// Records a hot-added disk.
-    pub(crate) fn insert(&self, number: usize, disk: &MachineDisk) -> Result<(), HostError> {
-        let (disk, mut disks) = (self.spec.later_disk(disk, Token::NONE)?, self.disks());
+    /// Records the disk that [`DiskFiles::open`] has just opened, and returns its thread.
+    pub(crate) fn insert(
+        &self,
+        number: usize,
+        disk: &MachineDisk,
+    ) -> Result<DiskThread, HostError> {
+        let thread = self.added.locked().take().ok_or("the disk is not open")?;
+        let disk = KnownDisk {
+            spec: self.spec.later_disk(disk, Token::NONE)?,
+            thread: Some(thread.clone()),
+        };
+        let mut disks = self.disks();
         let number = number.min(disks.len());
         disks.insert(number, disk);
-        Ok(())
+        Ok(thread)
     }
 
     /// Forgets a hot-removed disk.
@@ -66,40 +104,69 @@ impl VolumeFiles {
         ways: Option<&StorageRoutes>,
     ) -> Result<Arc<dyn Disk>, HostError> {
         let known = self.disks().get(disk).cloned().ok_or("no such disk")?;
-        let mut open = known.snapshot(path.parse()?, token);
+        let mut open = known.spec.snapshot(path.parse()?, token);
         open.arrives = false;
         if let Some(ways) = ways {
             // A brokered volume has no direct route, so a list without it is outdated.
             let known = open.relay.take().filter(|_| open.volume.is_brokered());
             open.relay = ways.get(&open.volume).cloned().or(known);
         }
-        self.open_as(&open).await
+        self.open_as(known.thread.as_ref(), &open).await
     }
 
     /// Opens an image for reading.
     pub async fn open_image(&self, image: &MachineImage) -> Result<Arc<dyn Disk>, HostError> {
-        self.open_as(&self.spec.image(image)?).await
+        self.open_as(None, &self.spec.image(image)?).await
     }
 
-    async fn open_as(&self, open: &DiskSpec) -> Result<Arc<dyn Disk>, HostError> {
-        if open.volume.is_served() {
-            return Ok(open_disk(open, &dialer(&self.spec)).await?);
+    async fn open_as(
+        &self,
+        thread: Option<&DiskThread>,
+        open: &DiskSpec,
+    ) -> Result<Arc<dyn Disk>, HostError> {
+        let file = match open.volume.is_served() {
+            true => None,
+            false => {
+                let file = self.handed.take(open.path.as_str());
+                Some(file.ok_or("clusterd has not passed the file to the monitor")?)
+            }
+        };
+        Ok(open_file(thread, open, file, &dialer(&self.spec)).await?)
+    }
+
+    async fn open_sized(
+        &self,
+        thread: Option<&DiskThread>,
+        file: &MachineDisk,
+        token: Token,
+    ) -> Result<Arc<dyn Disk>, HostError> {
+        let open = self.spec.later_disk(file, token)?;
+        let opened = self.open_as(thread, &open).await?;
+        let (found, expected) = (opened.size_bytes(), file.size_bytes);
+        if found != expected {
+            return Err(format!("{} has {found} bytes, expected {expected}", file.path).into());
         }
-        let file = self.handed.take(open.path.as_str());
-        let file = file.ok_or("clusterd has not passed the file to the monitor")?;
-        Ok(Arc::new(LocalDisk::from_file(file, open)))
+        Ok(opened)
     }
 }
 
 #[async_trait]
 impl DiskFiles for VolumeFiles {
     async fn open(&self, file: &MachineDisk, token: Token) -> Result<Arc<dyn Disk>, HostError> {
-        let opened = self.open_as(&self.spec.later_disk(file, token)?).await?;
-        let (found, expected) = (opened.size_bytes(), file.size_bytes);
-        if found != expected {
-            return Err(format!("{} has {found} bytes, expected {expected}", file.path).into());
-        }
+        let thread = DiskThread::start().await.map_err(AssembleError::Host)?;
+        let opened = self.open_sized(Some(&thread), file, token).await?;
+        *self.added.locked() = Some(thread);
         Ok(opened)
+    }
+
+    async fn open_copy(
+        &self,
+        disk: usize,
+        file: &MachineDisk,
+        token: Token,
+    ) -> Result<Arc<dyn Disk>, HostError> {
+        let known = self.disks().get(disk).cloned().ok_or("no such disk")?;
+        self.open_sized(known.thread.as_ref(), file, token).await
     }
 
     fn relocate(&self, disk: usize, file: &MachineDisk) {
@@ -107,8 +174,26 @@ impl DiskFiles for VolumeFiles {
         if let Ok(moved) = self.spec.later_disk(file, Token::NONE)
             && let Some(known) = self.disks().get_mut(disk)
         {
-            *known = moved;
+            known.spec = moved;
         }
+    }
+}
+
+/// Opens a served file on `thread`, or else on the current runtime. A `local` file has no tasks of its own.
+async fn open_file(
+    thread: Option<&DiskThread>,
+    spec: &DiskSpec,
+    local: Option<LocalFile>,
+    dialer: &Dialer,
+) -> Result<Arc<dyn Disk>, OpenError> {
+    match (local, thread) {
+        (Some(file), _) => {
+            // With blocking threads for each disk, a VM with many disks could exceed its cgroup's limit on tasks.
+            let disk = LocalDisk::from_file(file, spec).blocking_on(Handle::current());
+            Ok(Arc::new(disk))
+        }
+        (None, Some(thread)) => thread.open(spec, dialer).await,
+        (None, None) => open_disk(spec, dialer).await,
     }
 }
 
@@ -160,6 +245,16 @@ pub async fn open_disks(
     local_disks: Vec<Option<LocalFile>>,
     local_snapshots: Vec<Vec<Option<LocalFile>>>,
 ) -> Result<Vec<Arc<WatchedDisk>>, BuildError> {
+    open_disks_on(&[], spec, local_disks, local_snapshots).await
+}
+
+/// Like [`open_disks`], and opens the files of each disk on its thread.
+pub(crate) async fn open_disks_on(
+    threads: &[DiskThread],
+    spec: &ValidatedSpec,
+    local_disks: Vec<Option<LocalFile>>,
+    local_snapshots: Vec<Vec<Option<LocalFile>>>,
+) -> Result<Vec<Arc<WatchedDisk>>, BuildError> {
     let dialer = dialer(spec);
     let mut disks = Vec::new();
     let mut local_snapshots = local_snapshots.into_iter();
@@ -173,10 +268,8 @@ pub async fn open_disks(
         .zip(opened)
         .enumerate()
     {
-        let disk: Arc<dyn Disk> = match file {
-            Some(file) => Arc::new(LocalDisk::from_file(file, open)),
-            None => open_disk(open, &dialer).await?,
-        };
+        let thread = threads.get(index);
+        let disk = open_file(thread, open, file, &dialer).await?;
         let (found, expected) = (disk.size_bytes(), recorded.size_bytes);
         if found != expected {
             return Err(BuildError::DiskSize {
@@ -189,10 +282,7 @@ pub async fn open_disks(
         let files = local_snapshots.next().unwrap_or_default();
         let mut kept = Vec::new();
         for (snapshot, file) in snapshots.zip(files) {
-            let file: Arc<dyn Disk> = match file {
-                Some(file) => Arc::new(LocalDisk::from_file(file, &snapshot.disk)),
-                None => open_disk(&snapshot.disk, &dialer).await?,
-            };
+            let file = open_file(thread, &snapshot.disk, file, &dialer).await?;
             kept.push(SnapshotWriter::new(
                 snapshot.id,
                 snapshot.keeps,

@@ -7,10 +7,11 @@
 
 use std::fs::File;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use cluster_model::ids::Token;
+use futures::future::try_join_all;
 use migration_core::{HostError, MemorySink, MemorySource, TransferTimes};
 use monitor_core::hypervisor::{
     Disk, DrainError, Guest, GuestReport, HostUsage, Hypervisor, MachineEvent, PauseTimedOut,
@@ -19,6 +20,7 @@ use monitor_core::hypervisor::{
 use monitor_core::monitor::{EventChannels, Monitor};
 use nbd::Export;
 use storage_disk::disk::StorageRoutes;
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 use crate::build_error::BuildError;
@@ -26,8 +28,8 @@ use crate::builtin::machine::AssembleError;
 use crate::clock;
 use crate::confine::{self, ThreadKind, narrow};
 use crate::console::Console;
-use crate::disk_server::{self, RequestGate};
-use crate::disks::{VolumeFiles, open_disks};
+use crate::disk_server::{self, DiskThread, RequestGate};
+use crate::disks::{VolumeFiles, open_disks_on};
 use crate::gate::{Gate, OnLapse};
 use crate::handles::Handles;
 use crate::no_memory::NoMemory;
@@ -63,6 +65,8 @@ struct ExportDriver {
     requests: Arc<RequestGate>,
     disks: Vec<Arc<WatchedDisk>>,
     exports: Arc<[Export]>,
+    /// Serves all disks, because a connection chooses its disk only during the handshake.
+    thread: DiskThread,
     snapshots: VolumeFiles,
     console: Arc<Console>,
     memory_counts: Option<File>,
@@ -78,7 +82,9 @@ pub async fn start(
     measures: Vec<Measure>,
 ) -> Result<Arc<Monitor>, BuildError> {
     let events = EventChannels::default();
-    let disks = open_disks(spec, handles.local_disks, handles.local_snapshots).await?;
+    let thread = DiskThread::start().await.map_err(AssembleError::Host)?;
+    let threads = vec![thread.clone(); spec.disks().len()];
+    let disks = open_disks_on(&threads, spec, handles.local_disks, handles.local_snapshots).await?;
     let requests = Arc::<RequestGate>::default();
     let exports = disk_server::exports(&disks, &requests, None);
     let held = disks.iter().map(|disk| disk.clone() as Arc<dyn Disk>);
@@ -93,7 +99,8 @@ pub async fn start(
         requests,
         disks,
         exports,
-        snapshots: VolumeFiles::new(spec.clone(), handles.handed),
+        thread,
+        snapshots: VolumeFiles::on_threads(&threads, spec.clone(), handles.handed),
         console: Arc::default(),
         memory_counts: handles.memory_counts,
         measures,
@@ -122,6 +129,10 @@ impl Hypervisor for ExportDriver {
         Some(self.exports.clone())
     }
 
+    fn export_runtime(&self) -> Handle {
+        self.thread.runtime().clone()
+    }
+
     async fn open_snapshot(
         &self,
         disk: usize,
@@ -137,7 +148,12 @@ impl Hypervisor for ExportDriver {
     }
 
     async fn drain(&self, timeout: Duration) -> Result<(), DrainError> {
-        self.requests.drain(&self.disks, timeout).await
+        let began = Instant::now();
+        self.requests.drain(&[], timeout).await?;
+        // A client need not flush, so this is the last chance to report that a queued write has failed.
+        let left = timeout.saturating_sub(began.elapsed());
+        let drains = self.exports.iter().map(|it| it.disk.drain(left));
+        try_join_all(drains).await.map(drop)
     }
 
     fn save(&self) -> Result<Vec<u8>, HostError> {

@@ -68,7 +68,7 @@ struct Arguments {
     incoming: bool,
 }
 
-/// Threads for everything but vCPUs.
+/// Threads for everything but vCPUs and the disks that are served over NBD.
 const THREADS_MIN: usize = 2;
 /// One for each channel of the widest migration. More would only idle, in every monitor of a large host.
 const THREADS_MAX: usize = 16;

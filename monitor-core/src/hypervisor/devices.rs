@@ -19,6 +19,16 @@ pub trait DiskFiles: Send + Sync {
     /// If it cannot be opened, or has another size.
     async fn open(&self, file: &MachineDisk, token: Token) -> Result<Arc<dyn Disk>, HostError>;
 
+    /// Like [`DiskFiles::open`], for the copy of `disk` or of one of its snapshots in a storage move.
+    async fn open_copy(
+        &self,
+        _disk: usize,
+        file: &MachineDisk,
+        token: Token,
+    ) -> Result<Arc<dyn Disk>, HostError> {
+        self.open(file, token).await
+    }
+
     /// Records a disk's new volume, where its later snapshots will be.
     fn relocate(&self, disk: usize, file: &MachineDisk);
 }

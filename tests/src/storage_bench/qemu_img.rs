@@ -6,11 +6,12 @@ use std::process::Stdio;
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
-use nbd::Export;
-use storage_disk::disk::Disk;
+use storage_disk::dialer::Dialer;
+use storage_disk::disk::{Disk, DiskSpec};
+use storage_disk::snapshot::SnapshotWriter;
 use storage_disk::watched::WatchedDisk;
 use tokio::process::Command;
-use vmm::disk_server::{RequestGate, for_qemu};
+use vmm::disk_server::{DiskThread, RequestGate, for_qemu, socket_pair};
 
 use crate::cluster::PATIENCE;
 
@@ -30,36 +31,51 @@ pub const LOADS: [(&str, u32, &str); 5] = [
     ("flushed_4k", 500, "-s 4k -d 1 -w --flush-interval 1"),
 ];
 
-/// Wraps a disk in the layers that a monitor puts between it and QEMU.
-pub fn exports(disk: Arc<dyn Disk>) -> Arc<[Export]> {
-    let disk = Arc::new(WatchedDisk::new(disk, Vec::new()));
-    let gate = Arc::<RequestGate>::default();
-    gate.allow();
-    Arc::new([Export {
-        name: String::new(),
-        disk: for_qemu(&disk, &gate, None),
-        read_only: false,
-    }])
+/// A disk with the thread and the layers that a monitor puts between it and QEMU.
+pub struct ServedDisk {
+    /// The disk without those layers.
+    pub disk: Arc<dyn Disk>,
+    served: Arc<dyn Disk>,
+    thread: DiskThread,
 }
 
-/// Serves one connection as a monitor does, and returns QEMU's end.
-pub fn connect(exports: &Arc<[Export]>) -> anyhow::Result<Stdio> {
-    connect_over(vmm::disk_server::socket_pair()?, exports)
-}
+impl ServedDisk {
+    pub async fn open(spec: &DiskSpec) -> anyhow::Result<ServedDisk> {
+        ServedDisk::open_with_snapshots(spec, Vec::new()).await
+    }
 
-/// Like [`connect`], over the caller's sockets.
-pub fn connect_over(
-    (near, far): (UnixStream, UnixStream),
-    exports: &Arc<[Export]>,
-) -> anyhow::Result<Stdio> {
-    near.set_nonblocking(true)?;
-    let (near, exports) = (tokio::net::UnixStream::from_std(near)?, exports.clone());
-    tokio::spawn(async move {
-        if let Err(error) = nbd::serve_child(near, &exports).await {
-            eprintln!("NBD: {error}");
-        }
-    });
-    Ok(OwnedFd::from(far).into())
+    pub(super) async fn open_with_snapshots(
+        spec: &DiskSpec,
+        snapshots: Vec<SnapshotWriter>,
+    ) -> anyhow::Result<ServedDisk> {
+        let thread = DiskThread::start().await?;
+        let disk = thread.open(spec, &Dialer::default()).await?;
+        let watched = Arc::new(WatchedDisk::new(disk.clone(), snapshots));
+        let gate = Arc::<RequestGate>::default();
+        gate.allow();
+        Ok(ServedDisk {
+            served: for_qemu(&watched, &gate, None),
+            disk,
+            thread,
+        })
+    }
+
+    /// Waits for the queued writes, and flushes them.
+    pub(super) async fn flush(&self) -> anyhow::Result<()> {
+        Ok(self.served.flush().await?)
+    }
+
+    /// Serves one connection, and returns QEMU's end.
+    pub fn connect(&self) -> anyhow::Result<Stdio> {
+        self.connect_over(socket_pair()?)
+    }
+
+    /// Like [`ServedDisk::connect`], over the caller's sockets.
+    pub fn connect_over(&self, (near, far): (UnixStream, UnixStream)) -> anyhow::Result<Stdio> {
+        let served = self.served.clone();
+        self.thread.serve(Default::default(), near, served, false)?;
+        Ok(OwnedFd::from(far).into())
+    }
 }
 
 /// Returns requests per second. `qemu-img` stops its clock before the last flush.

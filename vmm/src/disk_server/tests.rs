@@ -73,6 +73,39 @@ async fn failed_queued_write_fails_the_next_flush() {
 }
 
 #[tokio::test]
+async fn failed_queued_write_fails_a_drain_and_a_write_through() {
+    let folder = tempfile::tempdir().unwrap();
+    let (_, disk, gate) = served(&folder);
+    let served = ServedDisk {
+        disk,
+        gate,
+        nvram: None,
+        queue: Arc::default(),
+    };
+    let room = served.queue.reserve(&(0..BLOCK), BLOCK).await.unwrap();
+    let failure = async { Err(DiskError::Closed) };
+    served.queue.spawn((0..BLOCK, room), failure);
+    let drained = served.drain(Duration::from_secs(60)).await;
+    assert_eq!(drained, Err(DrainError::Disk(DiskError::Closed)));
+    let written = served.write_through(BLOCK, block(1)).await;
+    assert_eq!(written, Err(DiskError::Closed));
+}
+
+#[tokio::test]
+async fn exports_queue_writes_but_not_a_write_through() {
+    let folder = tempfile::tempdir().unwrap();
+    let (_, disk, gate) = served(&folder);
+    let exported = &exports(std::slice::from_ref(&disk), &gate, None)[0].disk;
+    disk.hold();
+    assert_eq!(exported.write(0, block(1)).now_or_never(), Some(Ok(())));
+    let mut through = exported.write_through(0, block(2));
+    assert!(poll!(&mut through).is_pending());
+    disk.release();
+    through.await.unwrap();
+    assert_eq!(std::fs::read(folder.path().join("a.raw")).unwrap()[0], 2);
+}
+
+#[tokio::test]
 async fn the_gate_is_not_idle_while_a_request_waits_for_storage() {
     let gate = RequestGate::default();
     gate.allow();

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use cluster_model::replicated::limits::FIRMWARE_BYTES_MAX;
 use cluster_model::replicated::state::{Bus, OnIsolation};
+use futures::future::try_join_all;
 use migration_core::{HostError, PAGE_SIZE, Region};
 use monitor_core::hypervisor::{Disk, Hypervisor};
 use monitor_core::monitor::{EventChannels, Monitor};
@@ -29,9 +30,10 @@ use super::hotplug::Devices;
 use super::tpm::Tpm;
 use super::{QemuDriver, VIEWERS_MAX, saved_memory};
 use crate::build_error::BuildError;
+use crate::builtin::machine::AssembleError;
 use crate::console::Console;
-use crate::disk_server::RequestGate;
-use crate::disks::{VolumeFiles, open_copies, open_disks};
+use crate::disk_server::{DiskThread, RequestGate};
+use crate::disks::{VolumeFiles, open_copies, open_disks_on};
 use crate::gate::{Gate, OnLapse};
 use crate::handles::Handles;
 use crate::nvram::{Nvram, Part, VariableFlash};
@@ -65,7 +67,9 @@ async fn build(
     let file = spec.file();
     let named = file.qemu.as_ref().ok_or(StartError::NotNamed)?;
     let copies = open_copies(spec, &handles.local_disks).await?;
-    let disks = open_disks(spec, handles.local_disks, handles.local_snapshots).await?;
+    let threads = try_join_all(file.disks.iter().map(|_| DiskThread::start())).await;
+    let threads = threads.map_err(AssembleError::Host)?;
+    let disks = open_disks_on(&threads, spec, handles.local_disks, handles.local_snapshots).await?;
     let held: Vec<Arc<dyn Disk>> = disks.iter().map(|disk| disk.clone() as _).collect();
     let nvram = held
         .iter()
@@ -73,7 +77,7 @@ async fn build(
         .find(|(_, known)| known.bus == Bus::Nvram);
     let parts = Parts {
         spec,
-        files: VolumeFiles::new(spec.clone(), handles.handed),
+        files: VolumeFiles::on_threads(&threads, spec.clone(), handles.handed),
         nvram: Arc::new(Nvram::new(nvram.map(|(disk, _)| disk.clone()))),
         requests: Arc::default(),
         reporter: Arc::new(OutcomeReporter::new(events.guest())),
@@ -97,8 +101,9 @@ async fn build(
         ..
     } = parts;
     let served = Arc::new(Disks::new(requests.clone(), nvram.clone()));
-    for (number, (disk, config)) in disks.into_iter().zip(&file.disks).enumerate() {
-        served.insert(number, config, disk);
+    let disks = disks.into_iter().zip(threads);
+    for (number, ((disk, thread), config)) in disks.zip(&file.disks).enumerate() {
+        served.insert(number, config, disk, thread);
     }
     for (number, socket) in qemu.disks {
         served.serve_inherited(number, socket)?;

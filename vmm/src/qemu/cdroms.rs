@@ -73,8 +73,8 @@ impl Cdroms {
             }
             if let Some(image) = wanted {
                 let disk = files.open_image(image).await?;
-                let node =
-                    exports::add(&self.guest, disk.clone(), true, Default::default()).await?;
+                let serve = |socket| exports::serve(socket, disk.clone(), true);
+                let node = exports::add(&self.guest, true, serve).await?;
                 // QEMU may insert the medium after a timeout. This placeholder makes the next attempt remove it.
                 self.media.locked()[number] = Some(Medium {
                     path: String::new(),

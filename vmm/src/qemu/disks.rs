@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::exports;
 use super::guest::QemuGuest;
-use crate::disk_server::{self, RequestGate};
+use crate::disk_server::{self, DiskThread, RequestGate};
 use crate::nvram::Nvram;
 use crate::spec::MachineDisk;
 
@@ -27,6 +27,14 @@ pub(super) struct Drive {
     nodes: Option<Nodes>,
     /// Ends its connections.
     closed: CancellationToken,
+    thread: DiskThread,
+}
+
+impl Drive {
+    fn serve(&self, socket: UnixStream) -> std::io::Result<()> {
+        let (closed, disk) = (self.closed.clone(), self.served.clone());
+        (self.thread).serve(closed, socket, disk, self.config.read_only)
+    }
 }
 
 /// A disk's nodes in QEMU's block graph.
@@ -76,14 +84,21 @@ impl Disks {
         found.cloned()
     }
 
-    /// Adds a disk that QEMU does not know yet.
-    pub fn insert(&self, number: usize, config: &MachineDisk, disk: Arc<WatchedDisk>) {
+    /// Adds a disk that QEMU does not know yet, and that was opened on `thread`.
+    pub fn insert(
+        &self,
+        number: usize,
+        config: &MachineDisk,
+        disk: Arc<WatchedDisk>,
+        thread: DiskThread,
+    ) {
         let drive = Drive {
             config: config.clone(),
             served: disk_server::for_qemu(&disk, &self.gate, Some(&self.nvram)),
             disk,
             nodes: None,
             closed: CancellationToken::new(),
+            thread,
         };
         let mut drives = self.lock();
         let number = number.min(drives.len());
@@ -98,13 +113,7 @@ impl Disks {
             raw: format!("disk{number}"),
             connection: format!("nbd{number}"),
         });
-        let (disk, closed) = (drive.served.clone(), drive.closed.clone());
-        Ok(exports::serve_until(
-            closed,
-            socket,
-            disk,
-            drive.config.read_only,
-        )?)
+        Ok(drive.serve(socket)?)
     }
 
     fn set_nodes(&self, drive: &Drive, nodes: Nodes) {
@@ -118,8 +127,7 @@ impl Disks {
     }
 
     async fn open_connection(guest: &Arc<QemuGuest>, drive: &Drive) -> Result<String, HostError> {
-        let read_only = drive.config.read_only;
-        exports::add(guest, drive.served.clone(), read_only, drive.closed.clone()).await
+        exports::add(guest, drive.config.read_only, |socket| drive.serve(socket)).await
     }
 
     /// Returns the node for a disk's device, and creates it if necessary.

@@ -231,8 +231,8 @@ impl Hotplug for Devices {
         disk: Arc<WatchedDisk>,
     ) -> Result<(), HostError> {
         let device = config.device().ok_or("the disk has no slot")?;
-        self.files.insert(number, config)?;
-        self.disks.insert(number, config, disk);
+        let thread = self.files.insert(number, config)?;
+        self.disks.insert(number, config, disk, thread);
         let open = OpenDevice {
             state: PlugState::Unplugged,
             model: self.models.disk(number, config),

@@ -60,19 +60,20 @@ impl Monitor {
         let files = files.ok_or("this monitor cannot move disks in place")?;
         let mut copies = Vec::new();
         for (number, config) in &request.targets {
-            let mut snapshots = Vec::new();
+            let (number, mut snapshots) = (*number as usize, Vec::new());
             for snapshot in &config.snapshots {
                 let file = MachineDisk {
                     path: snapshot.path.clone(),
                     size_bytes: snapshot.keeps.file_bytes(config.size_bytes),
                     ..config.clone()
                 };
-                snapshots.push((snapshot.clone(), files.open(&file, request.token).await?));
+                let file = files.open_copy(number, &file, request.token).await?;
+                snapshots.push((snapshot.clone(), file));
             }
             copies.push(DiskCopy {
-                number: *number as usize,
+                number,
                 config: config.clone(),
-                file: files.open(config, request.token).await?,
+                file: files.open_copy(number, config, request.token).await?,
                 snapshots,
             });
         }

@@ -1,16 +1,13 @@
 //! A disk that this program opens as a monitor does: through a storage broker in another process.
 
 use std::process::Command;
-use std::sync::Arc;
 
 use anyhow::{Context, ensure};
 use cluster_model::Token;
-use nbd::Export;
 use proto::broker::broker_client::BrokerClient;
 use proto::broker::luns_client::LunsClient;
 use proto::broker::{AdoptVolumeRequest, CreateDiskRequest, SignInRequest, Volume};
-use storage_disk::dialer::Dialer;
-use storage_disk::disk::{Disk, DiskSpec, open_disk};
+use storage_disk::disk::DiskSpec;
 use storage_disk::relay::Relay;
 use tempfile::TempDir;
 use test_servers::host;
@@ -25,9 +22,7 @@ const TOKEN: Token = Token(1);
 
 /// An open disk, and its broker, which is killed when this is dropped.
 pub struct BrokeredDisk {
-    pub disk: Arc<dyn Disk>,
-    /// The disk as QEMU sees it.
-    pub exports: Arc<[Export]>,
+    pub served: qemu_img::ServedDisk,
     _broker: Process,
     _directory: TempDir,
 }
@@ -84,10 +79,8 @@ impl BrokeredDisk {
             relay: Some(relay),
             ..DiskSpec::new(url.parse()?, NAME.parse()?, UID, TOKEN)
         };
-        let disk = open_disk(&spec, &Dialer::default()).await?;
         Ok(BrokeredDisk {
-            exports: qemu_img::exports(disk.clone()),
-            disk,
+            served: qemu_img::ServedDisk::open(&spec).await?,
             _broker: broker,
             _directory: directory,
         })
@@ -95,7 +88,7 @@ impl BrokeredDisk {
 
     /// Runs `qemu-img bench` on the disk, and returns requests per second.
     pub async fn rate(&self, count: u32, how: &str) -> anyhow::Result<f64> {
-        let input = qemu_img::connect(&self.exports)?;
+        let input = self.served.connect()?;
         qemu_img::rate(qemu_img::BY_NBD, input, count, how).await
     }
 }

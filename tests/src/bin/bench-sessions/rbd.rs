@@ -13,7 +13,7 @@ use test_servers::ceph::{self, Ceph};
 use test_servers::host;
 use tests::figures;
 use tests::storage_bench::Process;
-use tests::storage_bench::qemu_img::{BY_NBD, LOADS, connect_over, rate};
+use tests::storage_bench::qemu_img::{BY_NBD, LOADS, rate};
 
 use crate::broker::BrokeredDisk;
 use crate::rounds::{Pairs, Side, add_loads};
@@ -47,7 +47,7 @@ pub async fn measure(
             (Side::Baseline, true) => rate(&image, Stdio::null(), count, how).await,
             // A monitor enlarges its sockets' buffers. `qemu-nbd` cannot, so here both sides keep the default.
             (Side::Ours, false) => {
-                let input = connect_over(UnixStream::pair()?, &ours.exports)?;
+                let input = ours.served.connect_over(UnixStream::pair()?)?;
                 rate(BY_NBD, input, count, how).await
             }
             (Side::Baseline, false) => {

@@ -56,11 +56,12 @@ pub async fn measure(
 
 /// The time that `qemu-img` reports omits the last flush, so this uses its own clock, which includes the program's start.
 async fn write_mib_s(ours: &BrokeredDisk) -> anyhow::Result<f64> {
-    ours.disk.discard(0, u64::from(DISK_MIB) << 20).await?;
-    ours.disk.flush().await?;
+    let disk = &ours.served.disk;
+    disk.discard(0, u64::from(DISK_MIB) << 20).await?;
+    disk.flush().await?;
     let began = Instant::now();
     ours.rate(DISK_MIB, "-s 1M -d 8 -w").await?;
-    ours.disk.flush().await?;
+    disk.flush().await?;
     Ok(f64::from(DISK_MIB) / began.elapsed().as_secs_f64())
 }
 

@@ -78,6 +78,17 @@ async fn io_is_measured(cluster: &TestCluster) -> anyhow::Result<()> {
     cluster.wait("the I/O metrics", measured).await
 }
 
+async fn has_disk_threads(cluster: &TestCluster, expected: usize) -> anyhow::Result<()> {
+    let tasks = format!("/proc/{}/task", cluster.vm(VM).await?.monitor_pid);
+    let is_expected = async || {
+        let tasks = std::fs::read_dir(&tasks)?.flatten();
+        let names = tasks.filter_map(|task| std::fs::read(task.path().join("comm")).ok());
+        let threads = names.filter(|name| name == b"disk\n").count();
+        Ok((threads == expected).then_some(()))
+    };
+    cluster.wait("one thread for each disk", is_expected).await
+}
+
 #[test]
 fn hotplugged_vm_migrates_and_fails_over() -> anyhow::Result<()> {
     in_lab("qemu_hotplug", async |mut cluster| {
@@ -116,6 +127,8 @@ fn hotplugged_vm_migrates_and_fails_over() -> anyhow::Result<()> {
             guest_finds(&cluster, PING).await?;
             set(&cluster, "--remove-disk 3 --remove-nic 0").await?;
         }
+        // Three disks and the NVRAM.
+        has_disk_threads(&cluster, 4).await?;
         wait_working(&cluster, 1).await?;
         fail_over(&mut cluster).await?;
         holds(&cluster, "/dev/vdb", "virtio").await?;
