@@ -23,6 +23,9 @@ pub struct Figure {
     pub peer: Option<String>,
     /// value ÷ peer's value.
     pub ratio: Option<f64>,
+    /// The lowest and highest of the rounds: of the ratio if there is one, otherwise of the value.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub spread: Option<[f64; 2]>,
 }
 
 impl Result {
@@ -41,6 +44,7 @@ impl Result {
             unit: unit.into(),
             peer: None,
             ratio: None,
+            spread: None,
         });
     }
 
@@ -52,7 +56,23 @@ impl Result {
             unit: unit.into(),
             peer: Some(format!("{peer}: {peer_value:.3} {unit}")),
             ratio: Some(value / peer_value),
+            spread: None,
         });
+    }
+
+    /// Adds the ratio of two medians. `ours[n]` and `theirs[n]` are from the same round.
+    pub fn add_paired(&mut self, name: &str, ours: &[f64], unit: &str, peer: &str, theirs: &[f64]) {
+        let [value, peer_value] = [ours, theirs].map(|all| percentile(all, 0.5));
+        self.add_beside(name, value, unit, peer, peer_value);
+        self.set_spread(ours.iter().zip(theirs).map(|(ours, theirs)| ours / theirs));
+    }
+
+    /// Gives the latest figure the spread of its rounds.
+    pub fn set_spread(&mut self, rounds: impl IntoIterator<Item = f64>) {
+        let rounds = Vec::from_iter(rounds);
+        if let Some(figure) = self.figures.last_mut() {
+            figure.spread = Some([0.0, 1.0].map(|share| percentile(&rounds, share)));
+        }
     }
 
     /// Prints the table on stderr and, if asked, the object on stdout.
@@ -63,8 +83,11 @@ impl Result {
                 (Some(peer), Some(ratio)) => format!("   {ratio:.2} × {peer}"),
                 _ => String::new(),
             };
+            let spread = figure.spread.map_or_else(String::new, |[lowest, highest]| {
+                format!("   ({lowest:.2} to {highest:.2})")
+            });
             eprintln!(
-                "  {:<36} {:>12.3} {}{beside}",
+                "  {:<36} {:>12.3} {}{beside}{spread}",
                 figure.name, figure.value, figure.unit
             );
         }

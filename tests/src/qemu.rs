@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, bail, ensure};
 use proto::admin::MigrationView;
@@ -16,6 +16,8 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::process::{Child, Command};
+
+use crate::measure;
 
 const PATIENCE: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -36,11 +38,15 @@ pub struct MigrationOptions {
 
 #[derive(Clone, Copy, Debug)]
 pub struct MigrationResult {
-    /// From the command to its end.
+    /// From the command to the source's last byte.
     pub total: Duration,
+    /// From the command until the destination runs, like the `total_us` of a Baton migration.
+    pub elapsed: Duration,
+    /// The CPU time of the source and of the destination, without the start of one and the exit of the other.
+    pub cpu_s: [f64; 2],
     /// QEMU's definition of downtime: from the source's pause to its last byte.
     pub downtime: Duration,
-    /// Baton's definition of downtime: from the source's pause until the destination runs.
+    /// Baton's definition of downtime: from the source's STOP timestamp to the destination's RESUME.
     pub blackout: Duration,
     /// On the wire.
     pub sent_bytes: u64,
@@ -75,6 +81,8 @@ pub struct QemuVm {
     folder: PathBuf,
     arguments: Vec<String>,
     process_count: u32,
+    /// Whether migrations omit QEMU's description of the device state, as they do under Baton.
+    pub omits_description: bool,
     process: Process,
 }
 
@@ -98,6 +106,7 @@ impl QemuVm {
             folder: folder.to_owned(),
             arguments,
             process_count: 1,
+            omits_description: false,
             process,
         })
     }
@@ -147,38 +156,43 @@ impl QemuVm {
         )
         .await?;
         self.process_count += 1;
+        let cpu_before_s = [self.process.cpu_s()?, there.cpu_s()?];
         for process in [&mut self.process, &mut there] {
             process.prepare(way).await?;
+            let value = self.omits_description;
+            let property =
+                json!({ "path": "/machine", "property": "suppress-vmdesc", "value": value });
+            process.ask("qom-set", property).await?;
         }
         let port = free_port()?;
         let uri = format!("tcp:{DESTINATION}:{port}");
         there.ask("migrate-incoming", json!({ "uri": uri })).await?;
-        let began = Instant::now();
+        let began = SystemTime::now().duration_since(UNIX_EPOCH)?;
         self.process.ask("migrate", json!({ "uri": uri })).await?;
-        let mut is_cancelled = false;
-        let response = loop {
-            let response = self.process.ask("query-migrate", json!({})).await?;
-            match response["status"].as_str() {
-                Some("completed") => break response,
-                Some("cancelled") if is_cancelled => return Ok(None),
-                Some("failed" | "cancelled") => bail!("QEMU's migration: {response}"),
-                _ if began.elapsed() > patience && !is_cancelled => {
-                    is_cancelled = true;
-                    self.process.ask("migrate_cancel", json!({})).await?;
-                }
-                _ => {}
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        };
-        // The source can report completion before the destination runs.
-        while there.ask("query-status", json!({})).await?["status"] != "running" {
-            ensure!(began.elapsed() < PATIENCE, "the destination does not run");
-            tokio::time::sleep(POLL_INTERVAL).await;
+        // Polling would cost the source CPU time.
+        let resumed = tokio::time::timeout(patience, there.resumed()).await;
+        if !matches!(resumed, Ok(Ok(()))) {
+            self.process.ask("migrate_cancel", json!({})).await?;
         }
+        let response = self.process.migration_end().await?;
+        match (response["status"].as_str(), resumed) {
+            (Some("completed"), Ok(resumed)) => resumed?,
+            (Some("completed"), Err(_)) => {
+                tokio::time::timeout(PATIENCE, there.resumed()).await??
+            }
+            (Some("cancelled"), Err(_)) => return Ok(None),
+            _ => bail!("QEMU's migration: {response}"),
+        }
+        let cpu_s = [
+            self.process.cpu_s()? - cpu_before_s[0],
+            there.cpu_s()? - cpu_before_s[1],
+        ];
         let number = |at: &Value| at.as_u64().context("a number in query-migrate");
         let moved = MigrationResult {
             total: Duration::from_millis(number(&response["total-time"])?),
             downtime: Duration::from_millis(number(&response["downtime"])?),
+            elapsed: there.switched.saturating_sub(began),
+            cpu_s,
             blackout: there.switched.saturating_sub(self.process.switched),
             sent_bytes: number(&response["ram"]["transferred"])?,
         };
@@ -252,27 +266,53 @@ impl Process {
         Ok(())
     }
 
+    fn cpu_s(&self) -> anyhow::Result<f64> {
+        measure::cpu_s(self.child.id().context("QEMU has exited")?)
+    }
+
+    /// Waits for the outgoing migration to end, and returns its statistics.
+    async fn migration_end(&mut self) -> anyhow::Result<Value> {
+        let deadline = Instant::now() + PATIENCE;
+        loop {
+            let response = self.ask("query-migrate", json!({})).await?;
+            if let Some("completed" | "failed" | "cancelled") = response["status"].as_str() {
+                return Ok(response);
+            }
+            ensure!(Instant::now() < deadline, "QEMU's migration: {response}");
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn resumed(&mut self) -> anyhow::Result<()> {
+        while self.next_message().await?["event"] != "RESUME" {}
+        Ok(())
+    }
+
+    async fn next_message(&mut self) -> anyhow::Result<Value> {
+        let line = self.input.next_line().await?.context("QEMU has exited")?;
+        let message: Value = serde_json::from_str(&line)?;
+        if message["event"] == "STOP" || message["event"] == "RESUME" {
+            let part = |unit: &str| message["timestamp"][unit].as_u64().unwrap_or_default();
+            self.switched =
+                Duration::from_secs(part("seconds")) + Duration::from_micros(part("microseconds"));
+        }
+        Ok(message)
+    }
+
     async fn ask(&mut self, command: &str, arguments: Value) -> anyhow::Result<Value> {
         let line = json!({ "execute": command, "arguments": arguments }).to_string();
         self.output.write_all(line.as_bytes()).await?;
         let answer = async {
-            while let Some(line) = self.input.next_line().await? {
-                let mut response: Value = serde_json::from_str(&line)?;
+            loop {
+                let mut response = self.next_message().await?;
                 if let Some(error) = response.get("error") {
                     bail!("QEMU refuses {command}: {error}");
-                }
-                if response["event"] == "STOP" || response["event"] == "RESUME" {
-                    let part =
-                        |unit: &str| response["timestamp"][unit].as_u64().unwrap_or_default();
-                    self.switched = Duration::from_secs(part("seconds"))
-                        + Duration::from_micros(part("microseconds"));
                 }
                 // Skip the greeting and asynchronous events.
                 if let Some(answer) = response.get_mut("return") {
                     return Ok(answer.take());
                 }
             }
-            bail!("QEMU ended at {command}")
         };
         tokio::time::timeout(PATIENCE, answer)
             .await

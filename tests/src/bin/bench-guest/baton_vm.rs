@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use clusterctl::client::change;
@@ -11,10 +12,17 @@ use tests::loopback::Contents;
 use tests::pc;
 use tests::writer::{Hypervisor, Writer};
 
+use crate::process::Process;
+
 pub const VM: &str = "measured";
 
-/// The guest of [`BatonVm::random`] prints this when it has filled its memory.
+/// The guest of [`random_image`] prints this when it has filled its memory.
 pub const FILLED: &str = "R";
+
+/// The interval for checking whether a migration's source has exited.
+const SAMPLE_EVERY: Duration = Duration::from_millis(10);
+/// The interval for asking the cluster whether it has aborted a migration. Each request costs it a TLS handshake.
+const ABORT_CHECK_EVERY: Duration = Duration::from_secs(10);
 
 /// Migration options. The defaults are the cluster's settings.
 #[derive(Clone, Copy, Default)]
@@ -33,6 +41,21 @@ impl Options {
     }
 }
 
+/// Builds an idle guest that fills its memory with random data.
+pub fn random_image(folder: &Path, memory_mib: u64) -> anyhow::Result<PathBuf> {
+    let guest = Writer {
+        memory_mib,
+        contents: Some(Contents::Random),
+        dirty_mib_s: 0,
+        working_set_mib: 0,
+    };
+    let image = guest.build(folder, Hypervisor::Qemu)?;
+    // A BIOS does not boot from a disk of less than a cylinder.
+    let file = fs::File::options().write(true).open(&image)?;
+    file.set_len(2 << 20)?;
+    Ok(image)
+}
+
 /// Baton's side of a comparison.
 pub struct BatonVm {
     pub cluster: TestCluster,
@@ -46,41 +69,46 @@ impl BatonVm {
         BatonVm::boot(&pc::worker_image()?, "--memory 256", pc::READY).await
     }
 
-    /// Boots an idle guest whose memory is full of random data.
-    pub async fn random(folder: &Path, memory_mib: u64) -> anyhow::Result<BatonVm> {
-        let guest = Writer {
-            memory_mib,
-            contents: Some(Contents::Random),
-            dirty_mib_s: 0,
-            working_set_mib: 0,
-        };
-        let image = guest.build(folder, Hypervisor::Qemu)?;
-        // A BIOS does not boot from a disk of less than a cylinder.
-        fs::File::options()
-            .write(true)
-            .open(&image)?
-            .set_len(2 << 20)?;
-        BatonVm::boot(&image, &format!("--memory {memory_mib}"), FILLED).await
-    }
-
     /// Boots `image` and waits until the guest prints `ready`.
     pub async fn boot(image: &Path, options: &str, ready: &str) -> anyhow::Result<BatonVm> {
+        let ours = BatonVm::start(image, options, None).await?;
+        ours.wait_for(ready).await?;
+        Ok(ours)
+    }
+
+    /// Starts `image`, on the volume at `volume_url` or on the cluster's own NFS server.
+    pub async fn start(
+        image: &Path,
+        options: &str,
+        volume_url: Option<&str>,
+    ) -> anyhow::Result<BatonVm> {
         let setup = Setup {
             fast: false,
             relay: false,
             ..Setup::default()
         };
         let cluster = TestCluster::start(setup).await?;
+        let volume = volume_url.map_or("vol-a", |_| "bench");
+        if let Some(url) = volume_url {
+            cluster.does(&format!("volume add {volume} {url}")).await?;
+        }
         let file = image.display().to_string();
-        let import = ["image", "import", &file, "--name", "guest"];
+        let import = [
+            "image", "import", &file, "--name", "guest", "--volume", volume,
+        ];
         cluster.ctl(&import).await?.ended(0)?;
-        let create = format!("vm create {VM} --firmware bios --disk vol-a:40MiB:guest {options}");
-        cluster.does(&create).await?;
-        cluster.terminal(VM).await?.wait_for(ready).await?;
+        let create = format!("vm create {VM} --firmware bios --disk {volume}:40MiB:guest");
+        cluster.does(&format!("{create} {options}")).await?;
+        cluster.wait_running(VM).await?;
         Ok(BatonVm {
             cluster,
             image: image.to_owned(),
         })
+    }
+
+    pub async fn wait_for(&self, text: &str) -> anyhow::Result<()> {
+        self.cluster.terminal(VM).await?.wait_for(text).await?;
+        Ok(())
     }
 
     pub async fn set_paused(&self, paused: bool) -> anyhow::Result<()> {
@@ -97,6 +125,18 @@ impl BatonVm {
         how: Options,
         downtime_max_ms: u32,
     ) -> anyhow::Result<MigrationView> {
+        let source = self.process("qemu").await?;
+        let id = self.begin_migration(how, downtime_max_ms).await?;
+        let is_running = || source.resident_mib().is_ok();
+        self.finish_migration(&id, is_running).await
+    }
+
+    /// Returns the migration's ID.
+    pub async fn begin_migration(
+        &self,
+        how: Options,
+        downtime_max_ms: u32,
+    ) -> anyhow::Result<String> {
         let request = VmMigrateRequest {
             change: Some(change(None, "bench")),
             name: VM.into(),
@@ -107,80 +147,44 @@ impl BatonVm {
             ..Default::default()
         };
         let reply = self.cluster.api().await?.api.vm_migrate(request).await?;
-        let begun = reply.into_inner().migration.context("no migration")?;
-        let end = self.cluster.wait_migration(&begun.id).await?;
+        Ok(reply.into_inner().migration.context("no migration")?.id)
+    }
+
+    /// Waits for a migration without loading the cluster: it polls `is_source_running` instead.
+    pub async fn finish_migration(
+        &self,
+        id: &str,
+        mut is_source_running: impl FnMut() -> bool,
+    ) -> anyhow::Result<MigrationView> {
+        let mut exited = async || {
+            while is_source_running() {
+                tokio::time::sleep(SAMPLE_EVERY).await;
+            }
+        };
+        while (tokio::time::timeout(ABORT_CHECK_EVERY, exited()).await).is_err() {
+            let shown = self
+                .cluster
+                .does(&format!("-o json migration show {id}"))
+                .await?;
+            let view: MigrationView = serde_json::from_str(&shown)?;
+            ensure!(view.state() != MigrationState::Aborted, "{}", view.reason);
+        }
+        let end = self.cluster.wait_migration(id).await?;
         ensure!(end.state() == MigrationState::CutOver, "{}", end.reason);
+        // Otherwise the times would lack the transit of one message.
+        ensure!(end.same_host, "the nodes do not share a clock");
         Ok(end)
     }
 
-    /// Finds the last process in the monitor's process tree whose name starts with `program`.
+    /// Lists the VM's monitor and its descendants.
+    pub async fn processes(&self) -> anyhow::Result<Vec<Process>> {
+        Ok(Process(self.cluster.vm(VM).await?.monitor_pid).tree())
+    }
+
+    /// Finds the last of the VM's processes whose name starts with `program`.
     pub async fn process(&self, program: &str) -> anyhow::Result<Process> {
-        let mut open = vec![Process(self.cluster.vm(VM).await?.monitor_pid)];
-        let mut found = None;
-        while let Some(process) = open.pop() {
-            open.extend(process.children());
-            if process.read("comm")?.starts_with(program) {
-                found = Some(process);
-            }
-        }
-        found.with_context(|| format!("the machine has no {program}"))
-    }
-}
-
-/// A process, as `/proc` shows it.
-pub struct Process(u32);
-
-impl Process {
-    pub fn arguments(&self) -> anyhow::Result<Vec<String>> {
-        Ok(self.read("cmdline")?.split('\0').map(Into::into).collect())
-    }
-
-    /// The CPU time of all its threads (proc_pid_stat(5), fields 14 and 15).
-    pub fn cpu_s(&self) -> anyhow::Result<f64> {
-        let stat = self.read("stat")?;
-        let (_, fields) = stat.rsplit_once(')').context("no statistics")?;
-        let ticks = fields
-            .split_whitespace()
-            .skip(11)
-            .take(2)
-            .map(str::parse::<f64>);
-        Ok(ticks.sum::<Result<f64, _>>()? / 100.0)
-    }
-
-    pub fn resident_mib(&self) -> anyhow::Result<f64> {
-        self.memory_mib("VmRSS:")
-    }
-
-    pub fn peak_mib(&self) -> anyhow::Result<f64> {
-        self.memory_mib("VmHWM:")
-    }
-
-    fn memory_mib(&self, field: &str) -> anyhow::Result<f64> {
-        let status = self.read("status")?;
-        let (_, rest) = status.split_once(field).context("it has ended")?;
-        let kib: f64 = rest.split_whitespace().next().unwrap_or_default().parse()?;
-        Ok(kib / 1024.0)
-    }
-
-    pub fn uses_kvm(&self) -> anyhow::Result<bool> {
-        Ok(self.read("maps")?.contains("kvm-vcpu"))
-    }
-
-    fn children(&self) -> Vec<Process> {
-        let parent = format!("\nPPid:\t{}\n", self.0);
-        let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-        entries
-            .filter_map(|entry| entry.file_name().to_str()?.parse().ok().map(Process))
-            .filter(|other| {
-                other
-                    .read("status")
-                    .is_ok_and(|text| text.contains(&parent))
-            })
-            .collect()
-    }
-
-    fn read(&self, file: &str) -> anyhow::Result<String> {
-        let path = format!("/proc/{}/{file}", self.0);
-        fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))
+        let mut processes = self.processes().await?.into_iter();
+        let found = processes.rfind(|process| process.is_named(program));
+        found.with_context(|| format!("the VM has no {program}"))
     }
 }

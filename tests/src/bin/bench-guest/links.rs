@@ -1,14 +1,18 @@
 //! Compression and several channels, on loopback links that are shaped to 1 Gbit/s each.
+//!
+//! Both sides are timed from the source's first connection until the guest runs on the destination.
 
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use proto::admin::Transport;
+use proto::admin::{MigrationView, Transport};
 use tests::figures::{self, percentile};
 use tests::linux::PROMPT;
-use tests::qemu::{DESTINATION, MigrationOptions, copied_in};
+use tests::pc;
+use tests::qemu::{DESTINATION, MigrationOptions};
 
-use crate::baton_vm::{BatonVm, Options, VM};
+use crate::baton_vm::{BatonVm, FILLED, Options, VM, random_image};
 use crate::plain_qemu::{PlainQemu, with_tls};
 
 const MEMORY_MIB: u64 = 256;
@@ -52,8 +56,12 @@ fn shape(ours: &BatonVm, links: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn mib_s(took: std::time::Duration) -> f64 {
+fn mib_s(took: Duration) -> f64 {
     MEMORY_MIB as f64 / took.as_secs_f64()
+}
+
+fn rate_of(end: &MigrationView) -> f64 {
+    mib_s(Duration::from_micros(end.total_us))
 }
 
 pub async fn measure(
@@ -63,17 +71,18 @@ pub async fn measure(
 ) -> anyhow::Result<()> {
     compression(result, rounds, downtime_ms).await?;
     let folder = tempfile::tempdir()?;
-    let ours = BatonVm::random(folder.path(), MEMORY_MIB).await?;
+    let image = random_image(folder.path(), MEMORY_MIB)?;
+    let ours = BatonVm::boot(&image, &format!("--memory {MEMORY_MIB}"), FILLED).await?;
     let mut rates = [const { Vec::new() }; 2];
     for _ in 0..rounds {
         for (links, rates) in (1..).zip(&mut rates) {
             shape(&ours, links)?;
             let end = ours.migrate(Options::over(Transport::Multichannel), downtime_ms);
-            rates.push(mib_s(copied_in(&end.await?)));
+            rates.push(rate_of(&end.await?));
         }
     }
-    let [one, two] = rates.map(|all| percentile(&all, 0.5));
-    result.add_beside("multichannel_over_one_link", two, "MiB/s", "one link", one);
+    let [one, two] = &rates;
+    result.add_paired("multichannel_over_one_link", two, "MiB/s", "one link", one);
     Ok(())
 }
 
@@ -83,17 +92,18 @@ async fn compression(
     rounds: u32,
     downtime_ms: u32,
 ) -> anyhow::Result<()> {
-    let ours = BatonVm::worker().await?;
-    ours.cluster.shell(VM, REST).await?;
+    let memory = format!("--memory {MEMORY_MIB}");
+    let ours = BatonVm::start(&pc::worker_image()?, &memory, None).await?;
     let twin = PlainQemu::of(&ours).await?;
-    let mut plain = twin.boot(PROMPT).await?;
+    let ((), mut plain) = tokio::try_join!(ours.wait_for(pc::READY), twin.boot(PROMPT))?;
+    ours.cluster.shell(VM, REST).await?;
     plain.type_line(REST).await?;
     let zstd = MigrationOptions {
         multifd: 2,
         zstd: true,
         ..with_tls(downtime_ms)
     };
-    let rate = async |how| anyhow::Ok(mib_s(copied_in(&ours.migrate(how, downtime_ms).await?)));
+    let rate = async |how| anyhow::Ok(rate_of(&ours.migrate(how, downtime_ms).await?));
     let (adaptive, tcp) = (
         Options::over(Transport::Compression),
         Options::over(Transport::Tcp),
@@ -103,9 +113,9 @@ async fn compression(
     for _ in 0..rounds {
         shape(&ours, 1)?;
         let compressed = ours.migrate(adaptive, downtime_ms).await?;
-        rates[0].push(mib_s(copied_in(&compressed)));
+        rates[0].push(rate_of(&compressed));
         let native = plain.migrate(zstd).await?;
-        rates[1].push(mib_s(native.total));
+        rates[1].push(mib_s(native.elapsed));
         let bytes: u64 = compressed.rounds.iter().map(|round| round.bytes).sum();
         sent_mib[0].push(bytes as f64 / f64::from(1 << 20));
         sent_mib[1].push(native.sent_bytes as f64 / f64::from(1 << 20));
@@ -114,19 +124,24 @@ async fn compression(
         rates[3].push(rate(adaptive).await?);
         rates[4].push(rate(Options { channels: 2, ..tcp }).await?);
     }
-    let [slow, zstd, slow_tcp, fast, fast_tcp] = rates.map(|all| percentile(&all, 0.5));
-    result.add_beside("compressed_over_qemu_zstd", slow, "MiB/s", "QEMU", zstd);
-    let [sent, native_sent] = sent_mib.map(|all| percentile(&all, 0.5));
-    result.add_beside("compressed_size", sent, "MiB", "QEMU", native_sent);
-    result.add_beside("compressed_over_tcp", slow, "MiB/s", "tcp", slow_tcp);
-    result.add_beside(
+    let [slow, zstd, slow_tcp, fast, fast_tcp] = &rates;
+    result.add_paired("compressed_over_qemu_zstd", slow, "MiB/s", "QEMU", zstd);
+    let [sent, native_sent] = &sent_mib;
+    result.add_paired("compressed_size", sent, "MiB", "QEMU", native_sent);
+    result.add_paired("compressed_over_tcp", slow, "MiB/s", "tcp", slow_tcp);
+    result.add_paired(
         "adaptive_over_tcp_fast_link",
         fast,
         "MiB/s",
         "tcp",
         fast_tcp,
     );
-    let worst = (slow / slow_tcp.max(zstd)).min(fast / fast_tcp);
+    let (worst, ours, best) = [(slow, zstd), (slow, slow_tcp), (fast, fast_tcp)]
+        .into_iter()
+        .map(|(ours, other)| (percentile(ours, 0.5) / percentile(other, 0.5), ours, other))
+        .min_by(|one, other| one.0.total_cmp(&other.0))
+        .context("no comparison")?;
     result.add("adaptive_over_best", worst, "× (the worse link)");
+    result.set_spread(ours.iter().zip(best).map(|(ours, best)| ours / best));
     Ok(())
 }

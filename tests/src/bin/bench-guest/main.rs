@@ -2,11 +2,13 @@
 
 mod baton_vm;
 mod blackout;
+mod cpu;
 mod disk;
 mod freeze;
 mod links;
 mod network;
 mod plain_qemu;
+mod process;
 mod start;
 mod stream;
 
@@ -28,7 +30,7 @@ struct Args {
     /// Starts, streams and runs on a disk, of each kind; the median counts.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// Migrations on either side whose blackout is measured.
+    /// Migrations on either side whose downtime is measured.
     #[arg(long, default_value_t = 11, value_parser = clap::value_parser!(u32).range(1..))]
     migrations: u32,
     /// The downtime limit of both sides while throughput is measured, ms.
@@ -43,9 +45,10 @@ struct Args {
 enum Part {
     /// From the start to the guest's prompt, and the supervisor's memory then.
     Start,
-    /// How long a working guest stands still when it moves.
+    /// The downtime of a working guest's migration (root, nfs-ganesha, qemu-block-extra).
+    #[value(alias = "downtime")]
     Blackout,
-    /// How fast its memory gets across.
+    /// The speed and CPU time of the memory transfer.
     Stream,
     /// Compression and several channels, on shaped links (root).
     Links,
@@ -78,7 +81,7 @@ async fn measure(args: &Args, result: &mut figures::Result) -> anyhow::Result<()
         eprintln!("{part:?}");
         match part {
             Part::Start => start::measure(result, args.rounds).await,
-            Part::Blackout => blackout::measure(result, args.migrations).await,
+            Part::Blackout => in_own_network(|| blackout::measure(result, args.migrations)),
             Part::Stream => stream::measure(result, args.rounds, args.downtime_ms).await,
             Part::Links => in_own_network(|| links::measure(result, args.rounds, args.downtime_ms)),
             Part::Network => in_own_network(|| network::measure(result, args.rounds)),

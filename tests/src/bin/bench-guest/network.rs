@@ -4,7 +4,7 @@ use std::process::Command;
 use std::time::Instant;
 
 use anyhow::ensure;
-use tests::figures::{self, percentile};
+use tests::figures;
 use tests::lab::SWITCH;
 use tests::linux::PROMPT;
 use tests::pc;
@@ -54,7 +54,6 @@ pub async fn measure(result: &mut figures::Result, rounds: u32) -> anyhow::Resul
         plain.type_line(&send).await?;
         native.push(tokio::try_join!(receive(&listener), plain.wait_for(PROMPT))?.0);
     }
-    let [carried, native] = [carried, native].map(|all| percentile(&all, 0.5));
-    result.add_beside("network_over_native", carried, "MiB/s", "QEMU", native);
+    result.add_paired("network_over_native", &carried, "MiB/s", "QEMU", &native);
     Ok(())
 }

@@ -1,12 +1,15 @@
-//! The same VM on plain QEMU, with a local disk file. The hardware comes from the command line of Baton's QEMU, so the
-//! two cannot drift apart.
+//! The same VM on plain QEMU. The hardware comes from the command line of Baton's QEMU, so the two cannot drift apart.
 
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::ensure;
 use tests::qemu::{MigrationOptions, QemuVm};
 
 use crate::baton_vm::BatonVm;
+
+/// Any user but root, whom the NFS server squashes.
+const NFS_USER: u32 = 5000;
 
 /// Plain QEMU's side of a comparison.
 pub struct PlainQemu {
@@ -15,17 +18,30 @@ pub struct PlainQemu {
 }
 
 impl PlainQemu {
-    /// Copies the configuration of Baton's running VM.
+    /// Copies the configuration of Baton's running VM, with a local disk file.
     pub async fn of(ours: &BatonVm) -> anyhow::Result<PlainQemu> {
+        PlainQemu::with_disk(ours, None).await
+    }
+
+    /// Copies the configuration of Baton's running VM. With `export`, a directory that an NFS server exports on
+    /// 127.0.0.1, QEMU's NFS driver accesses the disk.
+    pub async fn with_disk(ours: &BatonVm, export: Option<&Path>) -> anyhow::Result<PlainQemu> {
         let folder = tempfile::tempdir()?;
-        let disk = folder.path().join("disk.raw");
+        let disk = export.unwrap_or(folder.path()).join("plain.raw");
         let mut convert = Command::new("qemu-img");
         convert.arg("convert").args([&ours.image, &disk]);
         ensure!(convert.status()?.success(), "{convert:?} failed");
+        let file = match export {
+            Some(_) => {
+                std::os::unix::fs::chown(&disk, Some(NFS_USER), None)?;
+                format!("nfs://127.0.0.1{}?uid={NFS_USER}", disk.display())
+            }
+            None => disk.display().to_string(),
+        };
 
         let qemu = ours.process("qemu").await?;
         let mut arguments = hardware(&qemu.arguments()?, qemu.uses_kvm()?);
-        let drive = format!("if=none,id=own,format=raw,file={}", disk.display());
+        let drive = format!("if=none,id=own,format=raw,file={file}");
         let device = "virtio-blk-pci,drive=own,bootindex=0";
         arguments.extend(["-drive", &drive, "-device", device].map(Into::into));
         Ok(PlainQemu { folder, arguments })

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use tests::figures::{self, percentile};
+use tests::figures;
 use tests::linux::PROMPT;
 
 use crate::baton_vm::{BatonVm, VM};
@@ -23,8 +23,7 @@ pub async fn measure(result: &mut figures::Result, rounds: u32) -> anyhow::Resul
         ours.cluster.terminal(VM).await?.wait_for(PROMPT).await?;
         ours_s.push(begun.elapsed().as_secs_f64());
     }
-    let [ours_s, plain_s] = [ours_s, plain_s].map(|all| percentile(&all, 0.5));
-    result.add_beside("start_over_plain_qemu", ours_s, "s", "QEMU", plain_s);
+    result.add_paired("start_over_plain_qemu", &ours_s, "s", "QEMU", &plain_s);
     let resident_mib = ours.process("vmm").await?.resident_mib()?;
     result.add("supervisor_idle_mib", resident_mib, "MiB");
     Ok(())
