@@ -14,15 +14,21 @@
 //!
 //! The downtime limit is a ceiling, not a target: stopping as soon as the prediction is below the limit would pause an idle guest for
 //! the whole limit. Rounds continue while the next one is cheap and is expected to remove a quarter of the remaining data, so the VM
-//! is paused at a local minimum. If the prediction stays above the limit, the policy escalates as far as the caller allows:
+//! is paused at a local minimum. They also end once they have stopped removing that much in fact, whatever is expected.
+//! If the prediction stays above the limit, the policy escalates as far as the caller allows:
 //!
 //! | step | condition | effect |
 //! |---|---|---|
-//! | [`slow_down`] | the remaining data hardly shrinks, checked after the second round or after 10 s | the vCPUs are throttled more in each round |
+//! | [`slow_down`] | the remaining data hardly shrinks because the link is too slow, checked after the second round or after 10 s | the vCPUs are throttled more in each round |
 //! | post-copy | the same, as an alternative | immediate cutover; the destination fetches the remaining pages on demand |
 //! | stop and copy | no progress for 30 s, or for many short rounds at maximum throttling | the VM is paused until the rest is sent |
 //! | give up | stop and copy would take too long | the VM continues unthrottled on the source, and the error gives the figures |
 
+mod switchover;
+mod trend;
+
+pub(crate) use self::switchover::{SwitchoverLimit, switchover_limit_us};
+use self::trend::{above_minimum, has_leveled_off, is_stuck, shrank_to_percent};
 use crate::pages::PAGE_SIZE;
 use crate::stats::RoundStats;
 use serde::{Deserialize, Serialize};
@@ -37,11 +43,11 @@ const THROUGHPUT_ROUNDS: usize = 3;
 /// The least data for a throughput measurement. Less than a batch mostly measures latency.
 const THROUGHPUT_BYTES_MIN: u64 = 1 << 20;
 
-/// The number of recent rounds that are searched for the smallest remainder.
-const MINIMUM_ROUNDS: usize = 4;
+/// A round that sends this much measures the link even on a busy host.
+const BULK_BYTES_MIN: u64 = 16 << 20;
 
-/// The tolerance above that minimum.
-const MINIMUM_SLACK_PERCENT: u64 = 25;
+/// The link is not the obstacle if it is this many times as fast as the guest's dirty rate, or as a round.
+const LINK_HEADROOM: u64 = 4;
 
 /// After this long, even one round shows whether the guest converges, unless it sent mostly zero pages, which do not
 /// measure the link.
@@ -53,15 +59,6 @@ const SLOWER_PERCENT: u8 = 10;
 /// If a round leaves this share of the previous remainder, the guest has rewritten its whole working set, and its true
 /// dirty rate is unknown.
 const SATURATED_PERCENT: u64 = 90;
-
-/// The time allowed without progress, because a burst of writes may end.
-const PATIENCE_US: u64 = 30_000_000;
-
-/// The remaining data must shrink by this much to count as progress, percent.
-const PROGRESS_PERCENT: u64 = 5;
-
-/// Rounds without progress that are allowed while throttling may still begin or increase.
-const STUCK_ROUNDS_MIN: u32 = 4;
 
 /// Limits on a migration's impact on the guest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -284,7 +281,7 @@ pub fn judge(policy: &Policy, progress: &Progress<'_>) -> Verdict {
     }
     let rounds = progress.rounds.len() as u32;
     let now = predict(progress);
-    let fits = fits(policy, &now);
+    let fits = fits(policy, progress, &now);
     let bound_reached = rounds >= policy.rounds_max
         || progress.elapsed_us >= policy.copy_max_ms.saturating_mul(1000);
 
@@ -325,25 +322,31 @@ pub fn judge(policy: &Policy, progress: &Progress<'_>) -> Verdict {
     if bound_reached {
         return Verdict::Stop(StopReason::BoundReached { rounds });
     }
-    let most_to_gain_us = time_us(now.remaining_bytes, now.copy_bytes_s);
+    let most_to_gain_us = time_us(now.remaining_bytes, link_bytes_s(progress));
     if most_to_gain_us < policy.gain_min_us {
         return Verdict::Stop(StopReason::NothingToGain {
             remaining_bytes: now.remaining_bytes,
         });
     }
-    if pays(policy, &now) {
+    let has_leveled_off =
+        has_leveled_off(policy, progress.rounds) || (is_small(&now) && mostly_waited(progress));
+    if pays(policy, &now) && !has_leveled_off {
         return Verdict::AnotherRound;
     }
     // The remainder is well above a recent minimum, so this round hit a burst of writes. Wait for a calmer one. This
     // terminates, because the minimum covers only the last few rounds.
     if above_minimum(progress.rounds)
+        && !(has_leveled_off && is_small(&now))
         && now.next_round_us <= policy.round_max_ms.saturating_mul(1000)
     {
         return Verdict::AnotherRound;
     }
     Verdict::Stop(StopReason::NoLongerPays {
         remaining_bytes: now.remaining_bytes,
-        expected_bytes: now.expected_bytes,
+        expected_bytes: match has_leveled_off {
+            true => now.expected_bytes.max(now.remaining_bytes),
+            false => now.expected_bytes,
+        },
     })
 }
 
@@ -352,10 +355,7 @@ pub fn judge(policy: &Policy, progress: &Progress<'_>) -> Verdict {
 pub fn slow_down(policy: &Policy, progress: &Progress<'_>) -> u8 {
     let before = slowed(progress.rounds);
     let now = predict(progress);
-    if before >= policy.slow_max_percent
-        || fits(policy, &now)
-        || !is_stalling(policy, progress, &now)
-    {
+    if before >= policy.slow_max_percent || !needs_throttling(policy, progress) {
         return before;
     }
     let run_percent = u64::from(100 - before.min(99));
@@ -372,22 +372,46 @@ pub fn slow_down(policy: &Policy, progress: &Progress<'_>) -> u8 {
         .min(policy.slow_max_percent)
 }
 
+/// Whether the guest dirties memory too fast for the link to reach the downtime limit.
+pub(crate) fn needs_throttling(policy: &Policy, progress: &Progress<'_>) -> bool {
+    let now = predict(progress);
+    !fits(policy, progress, &now)
+        && is_stalling(policy, progress, &now)
+        && now.dirty_bytes_s.saturating_mul(LINK_HEADROOM) > link_bytes_s(progress)
+}
+
 /// Returns the last round's throttling, in percent.
 fn slowed(rounds: &[RoundStats]) -> u8 {
     rounds.last().map_or(0, |round| round.slowed_percent)
 }
 
-fn fits(policy: &Policy, now: &Prediction) -> bool {
-    now.blackout_us <= u64::from(policy.downtime_max_ms) * 1000
+/// Whether a cutover would meet the downtime limit. The rounds that leave a small remainder were slowed by the host and
+/// not by the link, so that remainder is judged by the link's speed.
+fn fits(policy: &Policy, progress: &Progress<'_>, now: &Prediction) -> bool {
+    let bytes_s = match is_small(now) {
+        true => link_bytes_s(progress),
+        false => now.copy_bytes_s,
+    };
+    let copy_us = time_us(now.remaining_bytes, bytes_s);
+    copy_budget_us(policy, progress).is_some_and(|budget_us| copy_us <= budget_us)
 }
 
-/// Returns the last remainder as a percentage of the previous one, or `None` before the second round.
-fn shrank_to_percent(rounds: &[RoundStats]) -> Option<u64> {
-    let [.., before, last] = rounds else {
-        return None;
-    };
-    let (before, last) = (before.dirty_pages_after, last.dirty_pages_after);
-    Some(saturate(u128::from(last) * 100 / u128::from(before.max(1))))
+/// Returns the part of the downtime limit that is left for copying, if any.
+fn copy_budget_us(policy: &Policy, progress: &Progress<'_>) -> Option<u64> {
+    let limit_us = u64::from(policy.downtime_max_ms) * 1000;
+    limit_us.checked_sub(progress.fixed_us.saturating_add(progress.harvest_us))
+}
+
+/// Whether the last round took far longer than its pages need on the link. A smaller round would be no shorter.
+fn mostly_waited(progress: &Progress<'_>) -> bool {
+    let last = progress.rounds.last().copied().unwrap_or_default();
+    let bytes = last.pages.saturating_mul(PAGE_SIZE as u64);
+    time_us(bytes, link_bytes_s(progress)).saturating_mul(LINK_HEADROOM) < last.duration_us
+}
+
+/// Whether too little remains for another round to measure the link.
+fn is_small(now: &Prediction) -> bool {
+    now.remaining_bytes < THROUGHPUT_BYTES_MIN
 }
 
 /// Whether the rounds remove too little, by both the prediction and the last two rounds (or one long first round).
@@ -399,33 +423,6 @@ fn is_stalling(policy: &Policy, progress: &Progress<'_>, now: &Prediction) -> bo
         progress.elapsed_us >= SURE_AFTER_US && progress.rounds.last().is_some_and(mostly_sent)
     };
     !takes_its_share(policy, now) && did.unwrap_or_else(is_sure)
-}
-
-/// Whether the migration has stopped making progress. Progress is less remaining data than ever, or more throttling.
-fn is_stuck(policy: &Policy, rounds: &[RoundStats]) -> bool {
-    let Some((first, later)) = rounds.split_first() else {
-        return false;
-    };
-    let (mut least_pages, mut slowed_percent) = (first.dirty_pages_after, first.slowed_percent);
-    let (mut stuck_us, mut stuck_rounds) = (0u64, 0);
-    for round in later {
-        let goal = u128::from(least_pages) * u128::from(100 - PROGRESS_PERCENT);
-        if u128::from(round.dirty_pages_after) * 100 < goal || round.slowed_percent > slowed_percent
-        {
-            least_pages = least_pages.min(round.dirty_pages_after);
-            slowed_percent = slowed_percent.max(round.slowed_percent);
-            (stuck_us, stuck_rounds) = (0, 0);
-        } else {
-            stuck_us = stuck_us.saturating_add(round.duration_us);
-            stuck_rounds += 1;
-        }
-    }
-    // A hypervisor raises its throttling on a timer, so short rounds count only once that has reached its limit.
-    let is_throttled = slowed_percent >= policy.slow_max_percent;
-    // One long round is too little to tell a slow descent from none.
-    let rounds_min = if is_throttled { 2 } else { STUCK_ROUNDS_MIN };
-    (stuck_us >= PATIENCE_US && stuck_rounds >= rounds_min)
-        || (is_throttled && stuck_rounds + 1 >= policy.rounds_max)
 }
 
 /// Whether the next round is expected to remove `gain_min_percent` of the remaining data.
@@ -441,17 +438,22 @@ fn pays(policy: &Policy, now: &Prediction) -> bool {
         && now.next_round_us <= policy.round_max_ms.saturating_mul(1000)
 }
 
-/// Whether what remains is clearly more than the least of the few rounds before.
-fn above_minimum(rounds: &[RoundStats]) -> bool {
-    let Some((last, before)) = rounds.split_last() else {
-        return false;
-    };
-    let recent = &before[before.len().saturating_sub(MINIMUM_ROUNDS)..];
-    let Some(least) = recent.iter().map(|r| r.dirty_pages_after).min() else {
-        return false;
-    };
-    u128::from(last.dirty_pages_after) * 100
-        > u128::from(least) * u128::from(100 + MINIMUM_SLACK_PERCENT)
+/// Returns the link's speed: the throughput up to the latest large round, unless the recent one is higher.
+fn link_bytes_s(progress: &Progress<'_>) -> u64 {
+    let is_bulk = |round: &RoundStats| nonzero_bytes(round) >= BULK_BYTES_MIN;
+    let bulk = progress.rounds.iter().rposition(is_bulk).map(|last| {
+        let rounds = &progress.rounds[..=last];
+        throughput(&Progress {
+            rounds,
+            ..*progress
+        })
+    });
+    throughput(progress).max(bulk.unwrap_or(0))
+}
+
+/// Zero pages cost only a scan, and the last dirty pages are rarely zero.
+fn nonzero_bytes(round: &RoundStats) -> u64 {
+    (round.pages.saturating_sub(round.zero_pages)).saturating_mul(PAGE_SIZE as u64)
 }
 
 /// Returns the recent time-weighted throughput in bytes per second: never 0, and never above the bandwidth limit.
@@ -461,9 +463,7 @@ fn throughput(progress: &Progress<'_>) -> u64 {
         if age >= THROUGHPUT_ROUNDS && bytes >= THROUGHPUT_BYTES_MIN {
             break;
         }
-        // Exclude zero pages: they cost only a scan, and the last dirty pages are rarely zero.
-        let pages = round.pages.saturating_sub(round.zero_pages);
-        bytes = bytes.saturating_add(pages.saturating_mul(PAGE_SIZE as u64));
+        bytes = bytes.saturating_add(nonzero_bytes(round));
         duration_us = duration_us.saturating_add(round.duration_us);
     }
     let measured = if bytes < THROUGHPUT_BYTES_MIN {

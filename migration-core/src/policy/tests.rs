@@ -1,5 +1,6 @@
 //! Tests the policy against tables, and against a simulated guest whose future the oracle knows.
 
+use super::trend::PATIENCE_US;
 use super::*;
 use proptest::prelude::*;
 
@@ -347,6 +348,98 @@ fn bandwidth_limit_caps_the_prediction() {
     };
     assert_eq!(predict(&capped).copy_bytes_s, 10 * MIB);
     assert!(predict(&capped).blackout_us > 1_000_000);
+}
+
+/// Simulates a guest that dirties 4 MiB/s on a busy host. The link carries 200 MiB/s, but each round also waits for a CPU.
+fn light_guest_on_a_busy_host(delays_ms: &[u64]) -> Vec<RoundStats> {
+    let (mut rounds, mut pages) = (Vec::new(), 512 * MIB / PAGE);
+    for (number, delay_ms) in (1..=60).zip(delays_ms.iter().cycle()) {
+        let duration_us = time_us(pages * PAGE, 200 * MIB) + delay_ms * 1_000;
+        // The guest waits for a CPU too.
+        let dirty_pages_after =
+            bytes_in(4 * MIB, duration_us.min(200_000) + duration_us / 20) / PAGE;
+        rounds.push(RoundStats {
+            number,
+            pages: std::mem::replace(&mut pages, dirty_pages_after),
+            duration_us,
+            dirty_pages_after,
+            ..RoundStats::default()
+        });
+    }
+    rounds
+}
+
+#[test]
+fn light_guest_on_a_busy_host_stops_early_and_unthrottled() {
+    let policy = Policy {
+        slow_max_percent: 95,
+        ..Policy::default()
+    };
+    for delays_ms in [
+        &[100][..],
+        &[30, 180, 60, 200, 40, 120],
+        &[200, 20, 40, 80, 160],
+        // Each round takes longer than the downtime limit.
+        &[400],
+    ] {
+        let trajectory = light_guest_on_a_busy_host(delays_ms);
+        let (rounds, verdict) = drive(&policy, &trajectory);
+        assert!(matches!(verdict, Verdict::Stop(_)), "{verdict:?}");
+        assert!(rounds <= 3, "{rounds} rounds with {delays_ms:?}");
+        for done in 1..=rounds {
+            assert!(!needs_throttling(&policy, &progress(&trajectory[..done])));
+        }
+    }
+}
+
+#[test]
+fn throttling_needs_a_slow_link() {
+    let policy = Policy {
+        slow_max_percent: 95,
+        ..Policy::default()
+    };
+    // The first round measures the link. The later ones send 8 MiB in half a second.
+    let needs = |first_us| {
+        let mut rounds = vec![round(2, 8, 500_000, 8); 5];
+        rounds[0] = round(1, 1024, first_us, 8);
+        needs_throttling(&policy, &progress(&rounds))
+    };
+    assert!(needs(64_000_000));
+    assert!(!needs(2_000_000));
+}
+
+#[test]
+fn small_remainder_on_a_slow_link_respects_the_limit() {
+    let mut rounds = vec![round(1, 64, 64_000_000, 0), round(2, 1, 1_000_000, 0)];
+    rounds
+        .iter_mut()
+        .for_each(|round| round.dirty_pages_after = 250);
+    let policy = Policy::default();
+    assert_eq!(judge(&policy, &progress(&rounds)), Verdict::AnotherRound);
+    assert!(needs_throttling(&policy, &progress(&rounds)));
+}
+
+#[test]
+fn first_request_pauses_a_light_guest() {
+    let policy = Policy::default();
+    let trajectory = light_guest_on_a_busy_host(&[30, 180, 60, 200, 40, 120]);
+    let (rounds, _) = drive(&policy, &trajectory);
+    let limit_us = switchover_limit_us(&policy, &progress(&trajectory[..rounds]), None).unwrap();
+    assert!(limit_us <= 300_000 - FIXED_US, "{limit_us}");
+    // QEMU compares the remainder with what it has just sent in that time.
+    let fits =
+        |round: &RoundStats| round.dirty_pages_after * round.duration_us < round.pages * limit_us;
+    assert!(trajectory[rounds..rounds + 2].iter().any(fits));
+}
+
+#[test]
+fn large_remainder_gets_a_tight_limit_that_doubles() {
+    let rounds = [round(1, 100, 100_000, 20)];
+    let limit = |earlier| switchover_limit_us(&Policy::default(), &progress(&rounds), earlier);
+    let limit_us = 20_100;
+    assert_eq!(limit(None), Some(limit_us));
+    let after = |age_us| limit(Some(SwitchoverLimit { limit_us, age_us }));
+    assert_eq!((after(100_000), after(250_000)), (None, Some(2 * limit_us)));
 }
 
 proptest! {

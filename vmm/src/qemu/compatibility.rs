@@ -23,6 +23,16 @@ pub(super) struct Compatibility {
     features: Vec<String>,
 }
 
+/// The JSON that precedes QEMU's migration stream.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct StreamHeader {
+    #[serde(flatten)]
+    pub compatibility: Compatibility,
+    /// See [`QemuGuest::omit_description`]. It is set only for a destination that knows this field.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub omits_description: bool,
+}
+
 /// A difference that prevents the destination from running the source's guest.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Incompatibility {

@@ -60,6 +60,8 @@ pub(super) struct QemuGuest {
     permitted: Mutex<Option<ResumePermission>>,
     /// The start of the current pause, whatever caused it (CLOCK_MONOTONIC); 0 while the guest runs.
     stopped_ns: AtomicU64,
+    /// The time of QEMU's RESUME event (CLOCK_MONOTONIC); 0 from a `cont` until that event.
+    resumed_ns: AtomicU64,
     /// Whether the guest's clock must be set after a long pause.
     pub clock_is_behind: AtomicBool,
     pub clock_latch: ClockLatch,
@@ -107,6 +109,8 @@ pub(super) struct MigrationProgress {
     pub status: String,
     /// The number of dirty bitmap synchronizations.
     pub pass: u64,
+    /// Whether QEMU has resumed the guest since the migration began.
+    pub has_resumed: bool,
 }
 
 impl MigrationProgress {
@@ -183,9 +187,12 @@ impl QemuGuest {
     ) -> Result<Arc<QemuGuest>, QmpError> {
         let known = Arc::<OnceLock<Weak<QemuGuest>>>::default();
         let (reader, told) = (known.clone(), reporter.clone());
-        let qmp = Qmp::start(socket, GREETING_TIMEOUT, move |message| {
+        let qmp = Qmp::start_with_ages(socket, GREETING_TIMEOUT, move |message, age| {
             match (message, reader.get().and_then(Weak::upgrade)) {
-                (QmpMessage::Event(name, data), Some(guest)) => guest.on_event(&name, &data),
+                (QmpMessage::Event(name, data), Some(guest)) => {
+                    let at_ns = clock::monotonic_ns().saturating_sub(age.as_nanos() as u64);
+                    guest.on_event(&name, &data, at_ns);
+                }
                 (QmpMessage::Event(..), None) => {}
                 (QmpMessage::Ended(why), guest) => {
                     // Wake the tasks that wait for the end of a migration.
@@ -211,6 +218,7 @@ impl QemuGuest {
             reporter,
             permitted: Mutex::default(),
             stopped_ns: AtomicU64::new(0),
+            resumed_ns: AtomicU64::new(0),
             clock_is_behind: AtomicBool::new(false),
             clock_latch: ClockLatch::default(),
             health: Mutex::default(),
@@ -288,7 +296,7 @@ impl QemuGuest {
     }
 
     /// Handles an event on the QMP reader thread, and so must not wait for a reply.
-    fn on_event(self: Arc<Self>, event: &str, data: &Value) {
+    fn on_event(self: Arc<Self>, event: &str, data: &Value, at_ns: u64) {
         let end = self.health().on_event(event, data);
         if let Some(end) = end {
             self.reporter.request(end);
@@ -300,8 +308,12 @@ impl QemuGuest {
                     self.deleted.send_if_modified(|all| all.insert(id.into()));
                 }
             }
-            "STOP" => self.note_stop(),
-            "RESUME" => self.resumed(),
+            "STOP" => self.note_stop(at_ns),
+            "RESUME" => {
+                self.resumed_ns.store(at_ns, Ordering::SeqCst);
+                self.migration.send_modify(|it| it.has_resumed = true);
+                self.resumed();
+            }
             "MIGRATION" => {
                 self.migration.send_modify(|migration| {
                     migration.status = data["status"].as_str().unwrap_or_default().to_owned();
@@ -326,14 +338,9 @@ impl QemuGuest {
         }
     }
 
-    fn note_stop(&self) {
+    fn note_stop(&self, at_ns: u64) {
         // Keep the earliest time.
-        let _ = self.stopped_ns.compare_exchange(
-            0,
-            clock::monotonic_ns(),
-            Ordering::SeqCst,
-            Ordering::SeqCst,
-        );
+        let _ = (self.stopped_ns).compare_exchange(0, at_ns, Ordering::SeqCst, Ordering::SeqCst);
     }
 
     /// Returns whether the guest has been paused for so long that its clock must be set.
@@ -416,7 +423,7 @@ impl QemuGuest {
         if !stop_confirmed {
             self.suspend_process(timeout.saturating_sub(GATE_TIMEOUT))?;
         }
-        self.note_stop();
+        self.note_stop(clock::monotonic_ns());
         Ok(self.stopped_ns.load(Ordering::SeqCst))
     }
 
@@ -440,6 +447,13 @@ impl QemuGuest {
         let each = each.map(|(name, on)| json!({ "capability": name, "state": on }));
         let all = json!({ "capabilities": each.collect::<Vec<_>>() });
         self.ask("migrate-set-capabilities", all).map(drop)
+    }
+
+    /// Sets whether the migration stream ends without QEMU's JSON description of the device state. Only analysis tools
+    /// read it, and composing it takes milliseconds of the downtime. Both sides must agree.
+    pub fn omit_description(&self, omit: bool) -> Result<(), HostError> {
+        let property = json!({ "path": "/machine", "property": "suppress-vmdesc", "value": omit });
+        self.ask("qom-set", property).map(drop)
     }
 
     pub fn lend(&self, name: &str, file: impl AsFd) -> Result<(), HostError> {
@@ -520,7 +534,7 @@ impl Guest for QemuGuest {
         self.requests.allow();
         self.clock_latch.close(&self.qmp);
         self.set_links(true);
-        let now_ns = clock::monotonic_ns();
+        self.resumed_ns.store(0, Ordering::SeqCst);
         let told = {
             let mut permitted = self.permitted();
             let thawed = self.process.thaw().map_err(|_| QmpError::Ended);
@@ -545,7 +559,11 @@ impl Guest for QemuGuest {
             Ok(Err(error)) | Err(error) => self.reporter.fail(error.to_string()),
         }
         self.reporter.repeat();
-        now_ns
+        // The event precedes the reply.
+        match self.resumed_ns.load(Ordering::SeqCst) {
+            0 => clock::monotonic_ns(),
+            resumed_ns => resumed_ns,
+        }
     }
 
     fn pause(&self, timeout: Duration) -> Result<u64, PauseTimedOut> {
@@ -585,7 +603,7 @@ impl Guest for QemuGuest {
         if let Err(error) = thawed.and_then(|()| self.send_stop()) {
             self.reporter.fail(error.to_string());
         }
-        self.note_stop();
+        self.note_stop(clock::monotonic_ns());
         self.poll_wakeup.notify_one();
         self.reporter.repeat();
         Ok(())

@@ -15,7 +15,7 @@ use migration_core::stream::{StreamFeatures, StreamLayout, StreamSink};
 use migration_core::{BoxStream, HostError, Region};
 use serde_json::{Value, json};
 
-use super::compatibility::Compatibility;
+use super::compatibility::{Compatibility, StreamHeader};
 use super::consoles::on_runtime;
 use super::guest::{MigrationProgress, QemuGuest, blocking};
 use crate::qemu_process::MigrationDialer;
@@ -67,11 +67,15 @@ impl StreamSink for IncomingStream {
     }
 
     async fn open(&self, header: &[u8], layout: StreamLayout) -> Result<Vec<BoxStream>, HostError> {
-        self.compatibility
-            .admits(&serde_json::from_slice(header)?)?;
+        let header: StreamHeader = serde_json::from_slice(header)?;
+        self.compatibility.admits(&header.compatibility)?;
         let dialer = self.dialer.lock().ok().and_then(|mut dialer| dialer.take());
         let (guest, dialer) = (self.guest.clone(), dialer.filter(|_| layout.lanes > 1));
-        let sockets = blocking(move || guest.begin_to_receive(layout, dialer)).await?;
+        let sockets = blocking(move || {
+            guest.omit_description(header.omits_description)?;
+            guest.begin_to_receive(layout, dialer)
+        });
+        let sockets = sockets.await?;
         let lane = |socket: UnixStream| {
             rustix::net::sockopt::set_socket_send_buffer_size(&socket, SOCKET_BUFFER_BYTES)?;
             Ok(Box::new(on_runtime(socket)?) as BoxStream)
@@ -136,26 +140,28 @@ impl QemuGuest {
             async { drop(tokio::time::timeout(LOAD_MAX, migration.wait_for(is_loaded)).await) };
         tokio::runtime::Handle::current().block_on(loaded);
         let status = migration.borrow().status.clone();
+        let timed_out = || format!("QEMU did not load the VM within {LOAD_MAX:?}").into();
         match status.as_str() {
             "completed" => {}
             "postcopy-active" => {
-                while self.status()? == "inmigrate" && began.elapsed() < LOAD_MAX {
+                while self.status()? == "inmigrate" {
+                    if began.elapsed() > LOAD_MAX {
+                        return Err(timed_out());
+                    }
                     std::thread::sleep(LOAD_POLL);
                 }
             }
             "failed" | "cancelled" => return Err(self.failure_reason().into()),
-            _ => return Err(format!("QEMU did not load the VM within {LOAD_MAX:?}").into()),
+            _ => return Err(timed_out()),
         }
         if let Some(why) = self.reporter.outcome.borrow().broken.clone() {
             return Err(why.into());
         }
-        match self.status()?.as_str() {
-            stands @ ("running" | "inmigrate") => Err(format!(
-                "QEMU reports the status `{stands}` for a VM that should be paused"
-            )
-            .into()),
-            _ => Ok(()),
+        // QEMU sends that event before it reports the end of loading.
+        if migration.borrow().has_resumed {
+            return Err("QEMU resumed a VM that should be paused".into());
         }
+        Ok(())
     }
 
     /// Prepares a loaded VM that stays paused for its next migration or memory snapshot. May block.

@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
+use futures::future::join_all;
 use migration_core::stream::{
     Outflow, StreamEvent, StreamFeatures, StreamLayout, StreamSource, Switchover,
 };
@@ -26,12 +27,12 @@ use monitor_core::hypervisor::Disk;
 use monitor_core::hypervisor::SENT_WHILE_PAUSED;
 use serde_json::{Value, json};
 use tokio::net::UnixStream;
-use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
+use tokio::sync::{mpsc, watch};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use self::rounds::{Rounds, Sample};
-use super::compatibility::Compatibility;
+use super::compatibility::{Compatibility, StreamHeader};
 use super::consoles::on_runtime;
 use super::guest::{MigrationProgress, QemuGuest, blocking};
 use super::kvmclock::ClockLatch;
@@ -50,14 +51,20 @@ const BYTES_S_MIN: u64 = 10;
 /// QEMU's first throttling step and the following ones, percent.
 const THROTTLE_FIRST_PERCENT: u8 = 20;
 const THROTTLE_STEP_PERCENT: u8 = 10;
+/// QEMU throttles once the guest has twice dirtied more than this share of what was sent in a second, percent.
+const THROTTLE_TRIGGER_PERCENT: u8 = 50;
 /// The time that QEMU may take to connect, to answer, or to finish an earlier migration.
 const QEMU_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval at which QEMU's counters are read. They are also read after each pass.
 const SAMPLE_EVERY: Duration = Duration::from_millis(50);
 /// The shortest time between readings, because the passes of an idle guest take microseconds.
 const SAMPLE_PAUSE: Duration = Duration::from_millis(5);
+/// That time once the switchover is requested. QEMU applies a new limit within 100 ms, and its passes until then form one round.
+const SAMPLE_PAUSE_REQUESTED: Duration = Duration::from_millis(125);
 /// Disks are flushed this often during the copy, which leaves little for the flush within the downtime.
 const FLUSH_EVERY: Duration = Duration::from_millis(500);
+/// The pause between flushes once the switchover is near.
+const FLUSH_EVERY_NEAR_END: Duration = Duration::from_millis(10);
 
 type Events = mpsc::Sender<Result<StreamEvent, HostError>>;
 
@@ -77,6 +84,8 @@ pub(super) struct OutgoingStream {
 pub(super) struct Attempt {
     quiet: AtomicBool,
     post_copy: AtomicBool,
+    omits_description: AtomicBool,
+    has_requested_switchover: AtomicBool,
     /// Cancelled when the migration ends without post-copy.
     pre_copy: CancellationToken,
 }
@@ -112,6 +121,10 @@ impl StreamSource for OutgoingStream {
         }
     }
 
+    fn omit_description(&self) {
+        self.attempt.omits_description.store(true, Ordering::SeqCst);
+    }
+
     async fn begin(
         &self,
         layout: StreamLayout,
@@ -121,7 +134,21 @@ impl StreamSource for OutgoingStream {
         tokio::spawn(self.clone().start(layout, throttle_max_percent)).await?
     }
 
+    async fn allow_throttling(&self, max_percent: u8) -> Result<(), HostError> {
+        if max_percent < THROTTLE_FIRST_PERCENT {
+            return Ok(());
+        }
+        let parameters = json!({
+            "throttle-trigger-threshold": THROTTLE_TRIGGER_PERCENT,
+            "cpu-throttle-initial": THROTTLE_FIRST_PERCENT,
+            "cpu-throttle-increment": THROTTLE_STEP_PERCENT,
+            "max-cpu-throttle": max_percent.min(99),
+        });
+        self.ask("migrate-set-parameters", parameters).await
+    }
+
     async fn request_switchover(&self, when: Switchover) -> Result<(), HostError> {
+        (self.attempt.has_requested_switchover).store(true, Ordering::SeqCst);
         let limit_ms = match when {
             Switchover::Within(limit) => u64::try_from(limit.as_millis()).unwrap_or(u64::MAX),
             Switchover::Now => DOWNTIME_MS_MAX,
@@ -178,7 +205,10 @@ impl OutgoingStream {
         {
             return Err("QEMU is still ending the previous migration".into());
         }
-        let header = serde_json::to_vec(&*self.compatibility)?;
+        let header = serde_json::to_vec(&StreamHeader {
+            compatibility: (*self.compatibility).clone(),
+            omits_description: self.attempt.omits_description.load(Ordering::SeqCst),
+        })?;
         let multifd = self.listener.as_deref().filter(|_| layout.lanes > 1);
         multifd.inspect(|sockets| sockets.discard_pending());
         let pair = multifd.is_none().then(StdStream::pair).transpose()?;
@@ -238,15 +268,17 @@ impl OutgoingStream {
                 ("auto-converge", throttles),
             ],
         )?;
-        let mut parameters = json!({
+        guest.omit_description(self.attempt.omits_description.load(Ordering::SeqCst))?;
+        // Auto-converge cannot be enabled later. QEMU compares the dirtied with the sent bytes, which are equal for any
+        // guest in its last passes, so until `allow_throttling` it gets the highest trigger and the lowest throttling
+        // that it accepts (migration_trigger_throttle in migration/ram.c).
+        let parameters = json!({
             "downtime-limit": DOWNTIME_MS_MIN,
             "max-bandwidth": BYTES_S_MAX,
+            "throttle-trigger-threshold": 100,
+            "cpu-throttle-initial": 1,
+            "max-cpu-throttle": 1,
         });
-        if throttles {
-            parameters["cpu-throttle-initial"] = THROTTLE_FIRST_PERCENT.into();
-            parameters["cpu-throttle-increment"] = THROTTLE_STEP_PERCENT.into();
-            parameters["max-cpu-throttle"] = throttle_max_percent.min(99).into();
-        }
         guest.ask("migrate-set-parameters", parameters)?;
         let uri = match socket {
             Some(socket) => guest
@@ -265,10 +297,10 @@ impl OutgoingStream {
 
     /// Reports on QEMU's migration while the engine listens, and sees it to its end in any case.
     async fn supervise(self, events: Events, mut lanes_closed: mpsc::Receiver<Infallible>) {
-        let copying = CancellationToken::new();
-        tokio::spawn(flush_ahead(self.disks.clone(), copying.clone()));
+        let (is_near_end, flushes) = watch::channel(false);
+        tokio::spawn(flush_ahead(self.disks.clone(), flushes));
         tokio::select! {
-            () = self.report(&events, copying.drop_guard()) => {}
+            () = self.report(&events, is_near_end) => {}
             () = events.closed() => {}
         }
         let is_over = self.guest.migration.borrow().is_over();
@@ -286,9 +318,8 @@ impl OutgoingStream {
         self.guest.poll_wakeup.notify_one();
     }
 
-    async fn report(&self, events: &Events, copying: impl Send) {
-        self.report_rounds(events).await;
-        drop(copying);
+    async fn report(&self, events: &Events, is_near_end: watch::Sender<bool>) {
+        self.report_rounds(events, is_near_end).await;
         let mut progress = self.guest.migration.subscribe();
         let is_complete = (progress.wait_for(MigrationProgress::is_over).await)
             .is_ok_and(|progress| progress.status == "completed");
@@ -302,7 +333,7 @@ impl OutgoingStream {
     }
 
     /// Reports QEMU's counters until it has paused the guest or failed.
-    async fn report_rounds(&self, events: &Events) -> Option<()> {
+    async fn report_rounds(&self, events: &Events, is_near_end: watch::Sender<bool>) -> Option<()> {
         let mut progress = self.guest.migration.subscribe();
         let (began, mut rounds) = (Instant::now(), Rounds::default());
         let report = async |event| events.send(Ok(event)).await.ok();
@@ -321,6 +352,8 @@ impl OutgoingStream {
             }
             let reply = blocking(move || Ok(query?.answer(QEMU_TIMEOUT)?)).await;
             if let Some(sample) = reply.ok().and_then(|reply| Sample::of(&reply, at)) {
+                let is_near = rounds.ends_within(sample, FLUSH_EVERY);
+                is_near_end.send_if_modified(|known| std::mem::replace(known, is_near) != is_near);
                 report(StreamEvent::Progress(sample.progress)).await?;
                 let round = match now.is_paused() {
                     true => rounds.finish(sample),
@@ -334,23 +367,29 @@ impl OutgoingStream {
                 return Some(());
             }
             let has_stopped = |it: &MigrationProgress| it.is_paused() || it.is_over();
-            drop(timeout(SAMPLE_PAUSE, progress.wait_for(has_stopped)).await);
+            let pause = match self.attempt.has_requested_switchover.load(Ordering::SeqCst) {
+                true => SAMPLE_PAUSE_REQUESTED,
+                false => SAMPLE_PAUSE,
+            };
+            drop(timeout(pause, progress.wait_for(has_stopped)).await);
             let has_news = |it: &MigrationProgress| has_stopped(it) || it.pass != now.pass;
             drop(timeout(SAMPLE_EVERY, progress.wait_for(has_news)).await);
         }
     }
 }
 
-async fn flush_ahead(disks: Arc<[Arc<dyn Disk>]>, copying: CancellationToken) {
-    while copying
-        .run_until_cancelled(sleep(FLUSH_EVERY))
-        .await
-        .is_some()
-    {
-        for disk in disks.iter() {
-            // The flush at the switchover reports failures.
-            let _ = disk.flush().await;
+/// Flushes the disks until the sender is dropped.
+async fn flush_ahead(disks: Arc<[Arc<dyn Disk>]>, mut is_near_end: watch::Receiver<bool>) {
+    loop {
+        let pause = match *is_near_end.borrow_and_update() {
+            true => FLUSH_EVERY_NEAR_END,
+            false => FLUSH_EVERY,
+        };
+        if let Ok(Err(_)) = timeout(pause, is_near_end.changed()).await {
+            return;
         }
+        // The flush at the switchover reports failures.
+        join_all(disks.iter().map(|disk| disk.flush())).await;
     }
 }
 

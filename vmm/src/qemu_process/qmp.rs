@@ -12,7 +12,7 @@ use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
 use std::os::unix::net::UnixStream;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use host_util::lock::MutexExt;
 use nix::errno::Errno;
@@ -25,6 +25,8 @@ const LINE_BYTES_MAX: u64 = 1 << 20;
 const TEXT_CHARS_MAX: usize = 300;
 /// The limit for outstanding replies; only a few threads send commands.
 const WAITING_MAX: usize = 64;
+/// An event that seems older than this shows that the wall clock was stepped, and counts as new.
+const EVENT_AGE_MAX: Duration = Duration::from_secs(1);
 /// The greeting is treated as the reply to a command with this ID.
 const GREETING_ID: u64 = 0;
 
@@ -134,6 +136,15 @@ impl Qmp {
         timeout: Duration,
         on_message: impl Fn(QmpMessage) + Send + 'static,
     ) -> Result<Qmp, QmpError> {
+        Qmp::start_with_ages(socket, timeout, move |message, _| on_message(message))
+    }
+
+    /// Like [`Qmp::start`]. `on_message` also receives the time since QEMU's timestamp of an event.
+    pub(crate) fn start_with_ages(
+        socket: UnixStream,
+        timeout: Duration,
+        on_message: impl Fn(QmpMessage, Duration) + Send + 'static,
+    ) -> Result<Qmp, QmpError> {
         let ended = |_| QmpError::Ended;
         let reader = socket.try_clone().map_err(ended)?;
         let qmp = Qmp {
@@ -154,7 +165,7 @@ impl Qmp {
                     ended: true,
                     ..PendingReplies::default()
                 };
-                on_message(QmpMessage::Ended(why));
+                on_message(QmpMessage::Ended(why), Duration::ZERO);
             })
             .map_err(ended)?;
         greeting.answer(timeout)?;
@@ -268,7 +279,7 @@ impl CommandWriter {
 fn listen(
     socket: UnixStream,
     waiting: &Mutex<PendingReplies>,
-    on_message: &impl Fn(QmpMessage),
+    on_message: &impl Fn(QmpMessage, Duration),
 ) -> String {
     let mut lines = BufReader::new(socket);
     let mut line = Vec::new();
@@ -293,7 +304,8 @@ fn listen(
         };
         if let Some(event) = message["event"].as_str() {
             let event = clip(event);
-            on_message(QmpMessage::Event(event, message["data"].take()));
+            let age = age(&message["timestamp"], SystemTime::now()).unwrap_or_default();
+            on_message(QmpMessage::Event(event, message["data"].take()), age);
             continue;
         }
         // Unknown messages and unexpected replies are dropped.
@@ -303,6 +315,14 @@ fn listen(
             let _ = waits.try_send(answer);
         }
     }
+}
+
+/// Returns the time since an event's timestamp, if that is plausible.
+fn age(timestamp: &Value, now: SystemTime) -> Option<Duration> {
+    let seconds = Duration::from_secs(timestamp["seconds"].as_u64()?);
+    let at = seconds.checked_add(Duration::from_micros(timestamp["microseconds"].as_u64()?))?;
+    let age = now.duration_since(UNIX_EPOCH).ok()?.checked_sub(at)?;
+    (age <= EVENT_AGE_MAX).then_some(age)
 }
 
 /// Parses a reply and its command's ID. Only `return` counts as success.

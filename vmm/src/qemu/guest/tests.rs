@@ -73,6 +73,37 @@ fn resume_without_a_permit_suspends_qemu() {
 }
 
 #[test]
+fn pause_begins_at_the_stop_timestamp() {
+    let (guest, mut peer) = disobedient(true);
+    let earlier = Duration::from_millis(100);
+    let at = (std::time::SystemTime::now() - earlier).duration_since(std::time::UNIX_EPOCH);
+    let (at, before_ns) = (at.unwrap(), clock::monotonic_ns());
+    let timestamp = json!({ "seconds": at.as_secs(), "microseconds": at.subsec_micros() });
+    writeln!(
+        peer,
+        "{}",
+        json!({ "event": "STOP", "timestamp": timestamp })
+    )
+    .unwrap();
+    until(|| guest.stopped_ns.load(Ordering::SeqCst) != 0);
+    // An event that a stalled host delivers very late counts as new.
+    let has_stalled = clock::monotonic_ns() - before_ns > 800_000_000;
+    assert!(guest.pause(LONG).unwrap() < before_ns || has_stalled);
+}
+
+#[tokio::test]
+async fn guest_that_qemu_has_resumed_does_not_count_as_loaded() {
+    let completed = json!({ "event": "MIGRATION", "data": { "status": "completed" } });
+    for (event, is_loaded) in [("STOP", true), ("RESUME", false)] {
+        let (guest, mut peer) = disobedient(true);
+        let lines = format!("{}\n{completed}\n", json!({ "event": event }));
+        peer.write_all(lines.as_bytes()).unwrap();
+        let loaded = blocking(move || guest.wait_until_loaded()).await;
+        assert_eq!(loaded.is_ok(), is_loaded, "{loaded:?}");
+    }
+}
+
+#[test]
 fn qemu_exit_fails_the_vm_with_its_stderr() {
     let (guest, peer) = disobedient(true);
     peer.shutdown(std::net::Shutdown::Both).unwrap();

@@ -75,6 +75,14 @@ impl Rounds {
         (self.count == 0 || self.sent_pages(sample) > 0).then(|| self.end(sample))
     }
 
+    /// Whether QEMU would send what remains within `limit`, at its rate in the current round.
+    pub fn ends_within(&self, sample: Sample, limit: Duration) -> bool {
+        let remaining_pages = sample.progress.remaining_bytes / PAGE_SIZE as u64;
+        let elapsed = sample.at.saturating_sub(self.start.at);
+        u128::from(remaining_pages) * elapsed.as_micros()
+            <= u128::from(self.sent_pages(sample)) * limit.as_micros()
+    }
+
     fn sent_pages(&self, sample: Sample) -> u64 {
         (sample.progress.pages).saturating_sub(self.start.progress.pages)
     }
@@ -158,6 +166,16 @@ mod tests {
             assert!(rounds[1].duration_us > 100_000_000, "{:?}", rounds[1]);
             assert!(rounds.len() < 30, "{}", rounds.len());
         }
+    }
+
+    #[test]
+    fn end_is_near_when_little_remains() {
+        let is_near = |remaining_pages: u64| {
+            let ram = json!({ "normal": 1_000, "remaining": remaining_pages * 4096 });
+            let sample = Sample::of(&json!({ "ram": ram }), Duration::from_secs(1));
+            Rounds::default().ends_within(sample.unwrap(), Duration::from_millis(500))
+        };
+        assert!(is_near(500) && !is_near(501));
     }
 
     #[test]

@@ -212,3 +212,14 @@ fn pending_replies_are_limited() {
     pending.pop();
     assert!(give().is_ok());
 }
+
+#[test]
+fn implausible_timestamps_have_no_age() {
+    let now = UNIX_EPOCH + Duration::from_secs(100);
+    let of = |seconds: u64, micros: u64| {
+        age(&json!({ "seconds": seconds, "microseconds": micros }), now)
+    };
+    assert_eq!(of(99, 997_500), Some(Duration::from_micros(2_500)));
+    assert_eq!([of(100, 1), of(98, 0), of(u64::MAX, u64::MAX)], [None; 3]);
+    assert_eq!(age(&Value::Null, now), None);
+}

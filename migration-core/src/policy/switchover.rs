@@ -1,0 +1,41 @@
+//! Chooses the limit that makes a hypervisor pause the guest, once the policy has decided to stop.
+//!
+//! The hypervisor pauses when it expects to send the rest within that limit, at the rate at which it has just been
+//! sending. A limit makes it pause at the end of a pass. In mid-pass, up to twice as much would remain.
+
+use super::{Policy, Progress, copy_budget_us, is_small, predict};
+
+/// The hypervisor's unit of time.
+const LIMIT_US_MIN: u64 = 1_000;
+
+/// If the hypervisor has not paused the guest this long after a request, it is allowed twice the time for the rest.
+const RELAX_AFTER_US: u64 = 250_000;
+
+/// An earlier request that has not yet made the hypervisor pause.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SwitchoverLimit {
+    pub limit_us: u64,
+    pub age_us: u64,
+}
+
+/// Returns the limit to request, or `None` if the earlier request stands.
+pub(crate) fn switchover_limit_us(
+    policy: &Policy,
+    progress: &Progress<'_>,
+    earlier: Option<SwitchoverLimit>,
+) -> Option<u64> {
+    let now = predict(progress);
+    // In short passes the hypervisor sends only what the guest dirties, and mistakes that for the link's speed. It
+    // would never expect to be fast enough for a tight limit.
+    let needed_us = match is_small(&now) {
+        true => now
+            .next_round_us
+            .max(copy_budget_us(policy, progress).unwrap_or(0)),
+        false => now.next_round_us,
+    };
+    match earlier {
+        None => Some(needed_us.max(LIMIT_US_MIN)),
+        Some(earlier) if earlier.age_us < RELAX_AFTER_US => None,
+        Some(earlier) => Some(needed_us.max(earlier.limit_us.saturating_mul(2))),
+    }
+}
