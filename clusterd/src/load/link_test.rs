@@ -14,9 +14,9 @@ use tonic::transport::Channel;
 
 use crate::member::Member;
 
-/// The pauses after a test that succeeded, and after one that failed.
-const INTERVAL: Duration = Duration::from_secs(24 * 3_600);
-const RETRY_INTERVAL: Duration = Duration::from_secs(600);
+/// Other work can slow a test down, so tests are repeated and the best counts. The pause between them grows fourfold.
+const PAUSE_MIN: Duration = Duration::from_secs(60);
+const PAUSE_MAX: Duration = Duration::from_secs(24 * 3_600);
 /// A test ends after this time or this many requests (32 MiB), so that it barely disturbs other traffic.
 const DURATION_MAX: Duration = Duration::from_millis(250);
 const REQUESTS_MAX: usize = 128;
@@ -27,27 +27,23 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, Default)]
 pub(super) struct LinkTest {
     bytes_s: u64,
+    pause: Duration,
     next: Option<Instant>,
 }
 
 impl LinkTest {
-    /// Runs a test if one is due, and returns the latest result; 0: none.
+    /// Runs a test if one is due, and returns the best result; 0: none.
     pub(super) async fn bytes_s(&mut self, member: &Member) -> u64 {
         let Some(channel) = self.due(member) else {
             return self.bytes_s;
         };
-        let result = tokio::time::timeout(TIMEOUT, measure(channel)).await;
-        let pause = match result.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer"))) {
-            Ok(bytes_s) => {
-                self.bytes_s = bytes_s;
-                INTERVAL
-            }
-            Err(status) => {
-                tracing::debug!(%status, "the link test failed");
-                RETRY_INTERVAL
-            }
-        };
-        self.next = Some(Instant::now() + pause);
+        match tokio::time::timeout(TIMEOUT, measure(channel)).await {
+            Ok(Ok(bytes_s)) => self.bytes_s = self.bytes_s.max(bytes_s),
+            Ok(Err(status)) => tracing::debug!(%status, "the link test failed"),
+            Err(_) => tracing::debug!("the link test timed out"),
+        }
+        self.pause = (self.pause * 4).clamp(PAUSE_MIN, PAUSE_MAX);
+        self.next = Some(Instant::now() + self.pause);
         self.bytes_s
     }
 
