@@ -40,9 +40,20 @@ impl Capabilities {
     /// The stream may consist of several parallel byte streams (*lanes*).
     pub const LANES: Capabilities = Capabilities(1 << 6);
 
+    /// Chunks may omit the checksum of their data, because TLS protects it (`BareChunk` frames).
+    pub(crate) const BARE_CHUNKS: Capabilities = Capabilities(1 << 7);
+
+    /// The hypervisor may omit the description of its stream's format, which it would compose during the downtime.
+    pub(crate) const NO_DESCRIPTION: Capabilities = Capabilities(1 << 8);
+
     /// The capabilities that only apply to a hypervisor's stream.
-    pub(crate) const STREAMS: Capabilities =
-        Capabilities(Capabilities::STREAM.0 | Capabilities::CHUNKS.0 | Capabilities::LANES.0);
+    pub(crate) const STREAMS: Capabilities = Capabilities(
+        Capabilities::STREAM.0
+            | Capabilities::CHUNKS.0
+            | Capabilities::LANES.0
+            | Capabilities::BARE_CHUNKS.0
+            | Capabilities::NO_DESCRIPTION.0,
+    );
 
     /// All capabilities of this release. A destination offers [`POST_COPY`](Self::POST_COPY) and
     /// [`STREAM`](Self::STREAM) only if its host and hypervisor support them.

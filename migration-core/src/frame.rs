@@ -155,6 +155,17 @@ kinds! {
     ChunkAck = 28, "ChunkAck", 8 * LANES_MAX as usize;
     /// The length of each lane, or the switch to post-copy.
     StreamEnd = 29, "StreamEnd", 8 + 8 * LANES_MAX as usize;
+    /// A *Chunk* on an authenticated connection. Its checksum covers only its prefix.
+    BareChunk = 30, "Chunk", ChunkPrefix::BYTES + CHUNK_BYTES_MAX;
+}
+
+impl Kind {
+    fn checksum(self, payload: &[u8]) -> u64 {
+        match self {
+            Kind::BareChunk => xxh3_64(payload.get(..ChunkPrefix::BYTES).unwrap_or(payload)),
+            _ => xxh3_64(payload),
+        }
+    }
 }
 
 /// A verified frame header.
@@ -220,7 +231,8 @@ impl Header {
 
     /// Checks the payload's length and checksum.
     pub fn verify(&self, payload: &[u8]) -> Result<(), FrameError> {
-        if payload.len() == self.length as usize && xxh3_64(payload) == self.payload_sum {
+        if payload.len() == self.length as usize && self.kind.checksum(payload) == self.payload_sum
+        {
             Ok(())
         } else {
             Err(FrameError::PayloadChecksum {
@@ -249,7 +261,7 @@ impl Frame {
     /// Wraps a buffer that already starts with space for the header.
     pub fn around(kind: Kind, bytes: Vec<u8>) -> Frame {
         debug_assert!(bytes.len() - HEADER_BYTES <= kind.limit());
-        let payload_sum = xxh3_64(&bytes[HEADER_BYTES..]);
+        let payload_sum = kind.checksum(&bytes[HEADER_BYTES..]);
         Frame {
             kind,
             bytes,
@@ -304,7 +316,7 @@ impl SharedFrame {
         debug_assert!(payload.len() <= kind.limit());
         SharedFrame {
             kind,
-            payload_sum: xxh3_64(&payload),
+            payload_sum: kind.checksum(&payload),
             payload,
         }
     }

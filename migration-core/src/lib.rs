@@ -43,7 +43,9 @@
 //! | `frame` | Frame encoding |
 //! | `delta` | Delta encoding of resent pages |
 //! | `compression` | Adaptive page compression |
+//! | `socket_options` | TCP and kernel TLS options |
 //! | `net` | Connector and acceptor traits, and TCP |
+//! | `relay` | One thread for each channel |
 //! | `tls` | Pinned TLS, optionally over RDMA |
 //! | `wire` | Frame I/O with timeouts |
 //! | `disks` | Storage migration |
@@ -55,8 +57,6 @@
 //! | `send` | The source side |
 //! | `receive` | The destination side |
 //! | `fuzzing` | Entry points for the fuzzer |
-
-#![forbid(unsafe_code)]
 
 mod admission;
 mod capabilities;
@@ -78,7 +78,9 @@ pub mod policy;
 mod post_copy;
 mod rate_limit;
 mod receive;
+mod relay;
 mod send;
+mod socket_options;
 mod stats;
 pub mod stream;
 pub mod tls;

@@ -2,6 +2,7 @@
 //!
 //! A monitor passes them to the migration engine, which opens one connection per *channel*.
 
+use crate::socket_options::limit_unsent;
 use async_trait::async_trait;
 use futures::future::BoxFuture;
 use host_util::lock::MutexExt;
@@ -26,15 +27,6 @@ impl<T: AsyncRead + AsyncWrite + Unpin + Send + Any> Stream for T {}
 /// A stream of any kind. One indirect call per system call has no measurable cost.
 pub type BoxStream = Box<dyn Stream>;
 
-/// Returns the local and peer addresses of a plain TCP stream.
-#[cfg(feature = "rdma")]
-pub(crate) fn ends(stream: &BoxStream) -> Option<(IpAddr, IpAddr)> {
-    let stream: &dyn Any = &**stream;
-    let tcp = stream.downcast_ref::<TcpStream>()?;
-    let ends = (tcp.local_addr().ok()?, tcp.peer_addr().ok()?);
-    Some((ends.0.ip().to_canonical(), ends.1.ip().to_canonical()))
-}
-
 /// Opens the source's connections.
 #[async_trait]
 pub trait Connector: Send + Sync + 'static {
@@ -47,6 +39,11 @@ pub trait Connector: Send + Sync + 'static {
 
     /// Whether any connection has used RDMA.
     fn uses_rdma(&self) -> bool {
+        false
+    }
+
+    /// Whether the connections detect any change to their data, which makes a checksum of guest memory unnecessary.
+    fn is_authenticated(&self) -> bool {
         false
     }
 }
@@ -65,6 +62,9 @@ const SILENT_FOR: Duration = Duration::from_secs(10);
 /// A segment size that fits any path: 1,280 bytes (RFC 8200, section 5) minus the IPv6 header and the TCP header with
 /// timestamps.
 const SMALL_SEGMENT_BYTES: u32 = 1_280 - 40 - 20 - 12;
+
+/// The most data that waits in a socket. With a deeper queue, a slow link would hold data that a faster one could carry.
+const UNSENT_BYTES_MAX: usize = 1 << 20;
 
 /// Connects over plain TCP, and distributes the channels over the destination's addresses.
 #[derive(Debug)]
@@ -105,6 +105,7 @@ impl TcpConnector {
         if self.small_packets.load(Ordering::Relaxed) {
             setsockopt(&socket, TcpMaxSeg, &SMALL_SEGMENT_BYTES)?;
         }
+        limit_unsent(&socket, UNSENT_BYTES_MAX)?;
         socket.connect(to).await
     }
 

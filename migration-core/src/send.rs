@@ -103,6 +103,9 @@ pub async fn send_stream<S: MachineSource + ?Sized>(
 ) -> Result<Sent, SendFailed> {
     options.required = Capabilities::STREAM;
     options.capabilities = hypervisor.features().restrict(options.capabilities);
+    if !connector.is_authenticated() {
+        options.capabilities = options.capabilities.except(Capabilities::BARE_CHUNKS);
+    }
     let (peer, machine) = ((connector, credentials), (machine, hypervisor.regions()));
     let mut driver = Driver::new(peer, machine, options, status, cancel);
     let result = driver.run_stream(hypervisor).await;

@@ -1,14 +1,14 @@
 //! The interface for hypervisors that serialize guest memory themselves, such as QEMU.
 //!
 //! The hypervisor writes one or more *lanes*: byte streams that the engine does not interpret. The engine cuts each lane
-//! into numbered chunks, and any connection carries any chunk. The source keeps a chunk until the destination's hypervisor
-//! has read it, so the hypervisors never see a broken connection.
+//! into numbered chunks, which one thread per connection relays. The source keeps a chunk until the destination's
+//! hypervisor has read it, so the hypervisors never see a broken connection.
 //!
 //! ```text
-//!  lane 0 ─┐            ┌─ compress? ─ TLS ─► channel 0 ─┐           ┌─► lane 0
-//!  lane 1 ─┼─► outbox ──┤                                ├─► inbox ──┼─► lane 1
-//!  lane 2 ─┘     ▲      └─ compress? ─ TLS ─► channel 1 ─┘     │     └─► lane 2
-//!                └───────────────── acknowledgements ──────────┘
+//!  lanes 0, 1 ─► outbox ─► compress? ─► TLS ═ channel 0 ═► inbox ─► lanes 0, 1
+//!  lane 2     ─► outbox ─► compress? ─► TLS ═ channel 1 ═► inbox ─► lane 2
+//!                   ▲                                        │
+//!                   └─────────── acknowledgements ───────────┘
 //! ```
 //!
 //! The *switchover* is the moment at which the hypervisor pauses the guest. It may send the rest only with *Quiet*, the
@@ -16,6 +16,7 @@
 
 pub(crate) mod adapters;
 pub(crate) mod codec;
+mod compression_policy;
 mod flow;
 pub(crate) mod inbox;
 pub(crate) mod outbox;
@@ -31,6 +32,7 @@ use crate::error::HostError;
 use crate::net::BoxStream;
 pub use crate::options::{LANES_MAX, StreamLayout};
 use crate::pages::Region;
+pub use crate::relay::relayed;
 use crate::stats::RoundStats;
 
 /// The optional features that a hypervisor supports.
@@ -118,12 +120,20 @@ pub trait StreamSource: Send + Sync + 'static {
         StreamFeatures::default()
     }
 
+    /// Reports, before [`begin`](Self::begin), that the destination needs no description of the stream's format.
+    fn omit_description(&self) {}
+
     /// Starts the migration while the guest runs. The vCPUs may be throttled by up to `throttle_max_percent`.
     async fn begin(
         &self,
         layout: StreamLayout,
         throttle_max_percent: u8,
     ) -> Result<Outflow, HostError>;
+
+    /// Reports that the migration does not converge without throttling. A hypervisor should not throttle before that.
+    async fn allow_throttling(&self, _max_percent: u8) -> Result<(), HostError> {
+        Ok(())
+    }
 
     /// Asks for the switchover. It may be called again with a different condition.
     async fn request_switchover(&self, when: Switchover) -> Result<(), HostError>;

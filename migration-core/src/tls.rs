@@ -16,41 +16,43 @@
 //!
 //! Resumption and early data are disabled, because both would admit a peer that did not sign this handshake.
 //!
-//! Kernel TLS (`CONFIG_TLS`) would save a copy, but not every kernel has it, so records are always encrypted here.
-//! [`kernel_seals`] reports whether a host supports it.
+//! The kernel protects the records if it can ([`kernel_seals`]), and rustls does otherwise. The peer sees no difference.
 
 mod identity;
+mod kernel;
 pub mod rdma;
+mod session;
+mod stream;
 mod verify;
 
 pub use identity::{Fingerprint, Identity, IdentityError};
 
 use crate::net::{Acceptor, BoxStream, Connector};
+use crate::relay::{self, relayed};
 use async_trait::async_trait;
 use futures::future::BoxFuture;
 use host_util::lock::MutexExt;
+use kernel::KernelStream;
+use rustls::client::UnbufferedClientConnection;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::ServerName;
-use rustls::server::NoServerSessionStorage;
+use rustls::server::{NoServerSessionStorage, UnbufferedServerConnection};
 use rustls::{ClientConfig, ServerConfig, SupportedCipherSuite};
+use session::Session;
+use std::any::Any;
 use std::fmt;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
+use stream::TlsStream;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 use tokio::time::timeout;
-use tokio_rustls::TlsStream;
 use verify::{PinnedDestination, PinnedSource};
 
 /// The application protocol name, which prevents confusion with any other TLS service.
 pub const ALPN: &[u8] = b"baton-memory/1";
-
-/// The limit of buffered encrypted output. It holds a whole frame, which saves system calls.
-const SEND_BUFFER_BYTES: usize = 1 << 20;
-
-/// Bytes taken from the network at once: the record layer alone would ask for 4 KiB at a time.
-const READ_AHEAD_BYTES: usize = 128 << 10;
 
 /// The time allowed for a rejected peer to read the alert.
 const ALERT_MAX: Duration = Duration::from_millis(300);
@@ -97,16 +99,24 @@ fn aes_is_fast() -> bool {
     }
 }
 
-/// Whether this host's kernel supports kTLS. Nothing here depends on it.
+/// Whether the kernel protects the records of TCP connections. That needs Linux 6.14, with the `tls` module loaded.
 pub fn kernel_seals() -> bool {
-    std::fs::read_to_string("/proc/sys/net/ipv4/tcp_available_ulp")
-        .is_ok_and(|names| names.split_whitespace().any(|name| name == "tls"))
+    kernel::is_available()
+}
+
+/// Returns the TCP socket that carries a TLS stream.
+pub(crate) fn tcp_under(stream: &BoxStream) -> Option<&TcpStream> {
+    let stream: &dyn Any = &**stream;
+    match stream.downcast_ref::<TlsStream>() {
+        Some(tls) => relay::tcp(tls.transport()),
+        None => stream.downcast_ref::<KernelStream>()?.tcp().ok(),
+    }
 }
 
 /// Opens the source's TLS connections, only to the announced destination.
 pub struct TlsConnector<C> {
     inner: C,
-    tls: tokio_rustls::TlsConnector,
+    tls: Arc<ClientConfig>,
     uses_rdma: AtomicBool,
     devices: Option<rdma::Devices>,
 }
@@ -128,11 +138,12 @@ impl<C> TlsConnector<C> {
         config.alpn_protocols = vec![ALPN.to_vec()];
         config.resumption = rustls::client::Resumption::disabled();
         config.enable_early_data = false;
+        config.enable_secret_extraction = true;
         // The server name is only a placeholder.
         config.enable_sni = false;
         Ok(TlsConnector {
             inner,
-            tls: Arc::new(config).into(),
+            tls: Arc::new(config),
             uses_rdma: AtomicBool::new(false),
             devices: None,
         })
@@ -140,9 +151,9 @@ impl<C> TlsConnector<C> {
 
     /// Offers RDMA to the destination.
     pub fn by_rdma(mut self, devices: rdma::Devices) -> TlsConnector<C> {
-        let mut config = ClientConfig::clone(self.tls.config());
+        let mut config = ClientConfig::clone(&self.tls);
         config.alpn_protocols.insert(0, rdma::ALPN.to_vec());
-        self.tls = Arc::new(config).into();
+        self.tls = Arc::new(config);
         self.devices = Some(devices);
         self
     }
@@ -157,24 +168,23 @@ impl<C> fmt::Debug for TlsConnector<C> {
 #[async_trait]
 impl<C: Connector> Connector for TlsConnector<C> {
     async fn connect(&self, channel: u16) -> io::Result<BoxStream> {
-        let stream = self.inner.connect(channel).await?;
-        let stream = BufReader::with_capacity(READ_AHEAD_BYTES, stream);
+        let stream = relayed(self.inner.connect(channel).await?);
         let name = ServerName::try_from("monitor").map_err(io::Error::other)?;
-        let tls = self
-            .tls
-            .connect_with(name, stream, |session| {
-                session.set_buffer_limit(Some(SEND_BUFFER_BYTES));
-            })
-            .await
-            .map_err(|error| authentication_error("the destination", error))?;
+        let client = UnbufferedClientConnection::new(self.tls.clone(), name);
+        let mut tls = TlsStream::new(stream, Session::Client(client.map_err(io::Error::other)?));
+        (tls.handshake().await).map_err(|error| authentication_error("the destination", error))?;
         let (stream, by_rdma) =
-            select_transport(tls.into(), self.devices.as_ref(), rdma::End::Source).await?;
+            select_transport(tls, self.devices.as_ref(), rdma::End::Source).await?;
         self.uses_rdma.fetch_or(by_rdma, Ordering::Relaxed);
         Ok(stream)
     }
 
     fn uses_rdma(&self) -> bool {
         self.uses_rdma.load(Ordering::Relaxed)
+    }
+
+    fn is_authenticated(&self) -> bool {
+        true
     }
 
     fn send_small_packets(&self) {
@@ -185,7 +195,7 @@ impl<C: Connector> Connector for TlsConnector<C> {
 /// Accepts the destination's TLS connections, only from the announced source.
 pub struct TlsAcceptor<A> {
     inner: A,
-    tls: tokio_rustls::TlsAcceptor,
+    tls: Arc<ServerConfig>,
     expected: ExpectedSource,
     refused: Arc<AtomicU64>,
     devices: Option<rdma::Devices>,
@@ -208,9 +218,10 @@ impl<A> TlsAcceptor<A> {
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         config.max_early_data_size = 0;
+        config.enable_secret_extraction = true;
         Ok(TlsAcceptor {
             inner,
-            tls: Arc::new(config).into(),
+            tls: Arc::new(config),
             expected,
             refused: Arc::default(),
             devices: None,
@@ -219,9 +230,9 @@ impl<A> TlsAcceptor<A> {
 
     /// Accepts RDMA if the source offers it.
     pub fn by_rdma(mut self, devices: rdma::Devices) -> TlsAcceptor<A> {
-        let mut config = ServerConfig::clone(self.tls.config());
+        let mut config = ServerConfig::clone(&self.tls);
         config.alpn_protocols.insert(0, rdma::ALPN.to_vec());
-        self.tls = Arc::new(config).into();
+        self.tls = Arc::new(config);
         self.devices = Some(devices);
         self
     }
@@ -256,7 +267,7 @@ impl<A: Acceptor> Acceptor for TlsAcceptor<A> {
 
 async fn secure(
     securing: BoxFuture<'static, io::Result<BoxStream>>,
-    tls: &tokio_rustls::TlsAcceptor,
+    tls: &Arc<ServerConfig>,
     expected: &ExpectedSource,
     devices: Option<&rdma::Devices>,
 ) -> io::Result<BoxStream> {
@@ -265,19 +276,13 @@ async fn secure(
         // Reject before doing any work for an unauthenticated client.
         return Err(refusal("no source has been announced yet"));
     }
-    let stream = BufReader::with_capacity(READ_AHEAD_BYTES, stream);
-    let accepting = tls.accept_with(stream, |session| {
-        session.set_buffer_limit(Some(SEND_BUFFER_BYTES));
-    });
-    let secured = match accepting.into_fallible().await {
-        Ok(secured) => secured,
-        Err((error, stream)) => {
-            let _ = timeout(ALERT_MAX, drain_after_alert(stream)).await;
-            return Err(authentication_error("the client", error));
-        }
-    };
-    let session = secured.get_ref().1;
-    let shown = session
+    let server = UnbufferedServerConnection::new(tls.clone()).map_err(io::Error::other)?;
+    let mut secured = TlsStream::new(relayed(stream), Session::Server(server));
+    if let Err(error) = secured.handshake().await {
+        let _ = timeout(ALERT_MAX, drain_after_alert(secured.into_parts().0)).await;
+        return Err(authentication_error("the client", error));
+    }
+    let shown = (secured.state())
         .peer_certificates()
         .and_then(|certificates| certificates.first())
         .map(Fingerprint::of);
@@ -285,15 +290,13 @@ async fn secure(
     if !shown.is_some_and(|shown| expected.prove(&shown)) {
         return Err(refusal("another source was announced during the handshake"));
     }
-    Ok(
-        select_transport(secured.into(), devices, rdma::End::Destination)
-            .await?
-            .0,
-    )
+    Ok(select_transport(secured, devices, rdma::End::Destination)
+        .await?
+        .0)
 }
 
 /// Drains the input, because closing with unread data could destroy the alert.
-async fn drain_after_alert(mut stream: BufReader<BoxStream>) {
+async fn drain_after_alert(mut stream: BoxStream) {
     if stream.shutdown().await.is_ok() {
         let mut rest = stream.take(ALERT_WASTE_BYTES);
         let _ = tokio::io::copy(&mut rest, &mut tokio::io::sink()).await;
@@ -311,12 +314,12 @@ fn authentication_error(peer: &str, error: io::Error) -> io::Error {
 
 /// Continues with the negotiated application protocol. Also returns whether the stream uses RDMA.
 async fn select_transport(
-    tls: TlsStream<BufReader<BoxStream>>,
+    tls: TlsStream,
     devices: Option<&rdma::Devices>,
     end: rdma::End,
 ) -> io::Result<(BoxStream, bool)> {
-    match (tls.get_ref().1.alpn_protocol(), devices) {
-        (Some(ALPN), _) => Ok((Box::new(tls), false)),
+    match (tls.state().alpn_protocol(), devices) {
+        (Some(ALPN), _) => Ok((kernel::offload(tls)?, false)),
         (Some(rdma::ALPN), Some(devices)) => rdma::switch_to_rdma(tls, devices, end).await,
         _ => Err(refusal("the peer does not support the migration protocol")),
     }

@@ -6,8 +6,11 @@
 use crate::error::{FrameError, ReceiveError, SendError};
 use crate::frame::{Frame, HEADER_BYTES, Header, Kind, SharedFrame};
 use crate::net::BoxStream;
-use bytes::Buf;
+use crate::socket_options::{LinkSample, sample_link};
+use crate::tls::tcp_under;
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use std::io;
+use std::os::fd::{AsFd, OwnedFd};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::time::{Instant, timeout};
@@ -56,6 +59,7 @@ impl WireError {
 /// The halves share a lock, which TLS holds while it encrypts or decrypts. Contention is negligible, because one
 /// direction carries only occasional replies.
 pub fn split(stream: BoxStream, dead_after: Duration) -> (FrameReader, FrameWriter) {
+    let tcp = tcp_under(&stream).and_then(|tcp| tcp.as_fd().try_clone_to_owned().ok());
     let (reader, writer) = tokio::io::split(stream);
     (
         FrameReader {
@@ -66,6 +70,8 @@ pub fn split(stream: BoxStream, dead_after: Duration) -> (FrameReader, FrameWrit
         FrameWriter {
             stream: writer,
             sequence: 0,
+            tcp,
+            written_bytes_s: 0,
         },
     )
 }
@@ -81,19 +87,36 @@ impl FrameReader {
     /// Reads a frame, and returns its verified header. The payload is in the first `length` bytes of `buffer`, which
     /// grows as needed. The caller must verify the payload's checksum, and can do that on another thread.
     pub async fn next(&mut self, buffer: &mut Vec<u8>) -> Result<Header, WireError> {
+        let header = self.header().await?;
+        let length = header.length as usize;
+        if buffer.len() < length {
+            buffer.resize(length, 0);
+        }
+        self.fill(&mut buffer[..length]).await?;
+        Ok(header)
+    }
+
+    /// Like [`next`](Self::next), for a payload that is passed on without a copy. `buffer` is reused once the earlier
+    /// payloads have been dropped.
+    pub async fn next_shared(
+        &mut self,
+        buffer: &mut BytesMut,
+    ) -> Result<(Header, Bytes), WireError> {
+        let header = self.header().await?;
+        buffer.reserve(header.length as usize);
+        self.fill(buffer.limit(header.length as usize)).await?;
+        Ok((header, buffer.split().freeze()))
+    }
+
+    async fn header(&mut self) -> Result<Header, WireError> {
         let mut bytes = [0; HEADER_BYTES];
-        self.fill(&mut bytes).await?;
+        self.fill(&mut bytes[..]).await?;
         let header = Header::decode(&bytes)?;
         if header.sequence != self.sequence {
             let (expected, found) = (self.sequence, header.sequence);
             return Err(FrameError::Sequence { expected, found }.into());
         }
         self.sequence = self.sequence.wrapping_add(1);
-        let length = header.length as usize;
-        if buffer.len() < length {
-            buffer.resize(length, 0);
-        }
-        self.fill(&mut buffer[..length]).await?;
         Ok(header)
     }
 
@@ -134,11 +157,11 @@ impl FrameReader {
         while matches!(self.stream.read(&mut waste).await, Ok(read) if read > 0) {}
     }
 
-    async fn fill(&mut self, mut rest: &mut [u8]) -> Result<(), WireError> {
-        while !rest.is_empty() {
+    async fn fill(&mut self, mut rest: impl BufMut) -> Result<(), WireError> {
+        while rest.has_remaining_mut() {
             // Time each read separately, because a whole frame may take longer on a slow link.
             let since = Instant::now();
-            let read = timeout(self.dead_after, self.stream.read(rest)).await;
+            let read = timeout(self.dead_after, self.stream.read_buf(&mut rest)).await;
             // A peer sends heartbeats until it dies, so a close after silence means that the link failed first.
             let was_silent = since.elapsed() > self.dead_after / 3;
             match read {
@@ -152,7 +175,7 @@ impl FrameReader {
                         closed,
                     )));
                 }
-                Ok(Ok(read)) => rest = &mut rest[read..],
+                Ok(Ok(_)) => {}
             }
         }
         Ok(())
@@ -163,9 +186,22 @@ impl FrameReader {
 pub struct FrameWriter {
     stream: WriteHalf<BoxStream>,
     sequence: u32,
+    /// The socket that carries the stream, if that is known.
+    tcp: Option<OwnedFd>,
+    /// The rate at which the stream accepted the last shared frame.
+    written_bytes_s: u64,
 }
 
 impl FrameWriter {
+    /// Returns TCP's measurements of the link. Other transports are measured by the duration of a write.
+    pub fn sample_link(&self) -> LinkSample {
+        let measured = self.tcp.as_ref().and_then(|tcp| sample_link(tcp).ok());
+        measured.unwrap_or(LinkSample {
+            bytes_s: self.written_bytes_s,
+            queued_bytes: 0,
+        })
+    }
+
     /// Writes and flushes a frame, and returns its size.
     ///
     /// Not cancel-safe: no frame may follow an interrupted write.
@@ -190,8 +226,11 @@ impl FrameWriter {
         .encode(&mut header);
         self.sequence = self.sequence.wrapping_add(1);
         let mut bytes = Buf::chain(&header[..], &frame.payload[..]);
+        let began = Instant::now();
         self.stream.write_all_buf(&mut bytes).await?;
         self.stream.flush().await?;
+        let took_ns = began.elapsed().as_nanos() as u64;
+        self.written_bytes_s = frame.wire_bytes() * 1_000_000_000 / took_ns.max(1);
         Ok(frame.wire_bytes())
     }
 

@@ -21,8 +21,8 @@ use crate::{build, guest};
 #[derive(Args)]
 pub struct EmulatedArgs {
     /// The tests to run: `left` (default), which the last `cargo xtask test --kvm-elsewhere` skipped; `sample`, a short
-    /// run if it skipped any; `kvm`, all suites that need KVM; `machine` (minutes), `lifecycle`, `isolation`, `field`
-    /// or `attack`.
+    /// run if it skipped any; `kvm`, all suites that need KVM; `machine` (minutes), `lifecycle`, `isolation`, `field`,
+    /// `attack` or `kernel-tls`.
     part: Option<String>,
 }
 
@@ -65,6 +65,10 @@ pub fn some(suite: &str, only: &[&str], cost: u32) -> Selection {
 
 /// The part with the tests that an earlier run skipped.
 const LEFT: &str = "left";
+
+/// The part that migrates with kernel TLS, and the Debian suite whose kernel can replace that protocol's keys.
+const KERNEL_TLS: &str = "kernel-tls";
+const KERNEL_TLS_SUITE: &str = "trixie-backports";
 
 /// Returns the tests of a part. Tests without guests are omitted, because they need no emulated host.
 fn part(name: &str) -> anyhow::Result<Vec<Selection>> {
@@ -141,8 +145,13 @@ fn part(name: &str) -> anyhow::Result<Vec<Selection>> {
                 16,
             ),
         ],
+        KERNEL_TLS => vec![
+            some("migration_core", &["tls::tests::"], 1),
+            some("migration", &["lanes::lanes_cross_tls"], 1),
+            some("monitor", &["working_guest_moves"], 2),
+        ],
         other => bail!(
-            "unknown part {other:?}; expected one of left, sample, kvm, machine, lifecycle, isolation, field, attack"
+            "unknown part {other:?}; expected one of left, sample, kvm, machine, lifecycle, isolation, field, attack, kernel-tls"
         ),
     })
 }
@@ -322,7 +331,7 @@ pub fn run(args: &EmulatedArgs) -> anyhow::Result<()> {
             .map(|(number, share)| {
                 let log = folder.join(format!("{name}-{number}.log"));
                 let programs = &programs;
-                scope.spawn(move || machine(programs, share, &log))
+                scope.spawn(move || machine(name, programs, share, &log))
             })
             .collect();
         machines
@@ -343,7 +352,7 @@ pub fn run(args: &EmulatedArgs) -> anyhow::Result<()> {
 }
 
 /// Runs tests in one emulated host, and returns the number that passed.
-fn machine(programs: &Path, share: &[&Selection], log: &Path) -> anyhow::Result<usize> {
+fn machine(part: &str, programs: &Path, share: &[&Selection], log: &Path) -> anyhow::Result<usize> {
     let trials = share
         .iter()
         .map(|&trial| {
@@ -358,6 +367,10 @@ fn machine(programs: &Path, share: &[&Selection], log: &Path) -> anyhow::Result<
     {
         // The emulated host cannot build anything.
         command.env("BATON_LINUX_GUEST", guest::folder()?);
+    }
+    if part == KERNEL_TLS {
+        command.env("EMULATED_SUITE", KERNEL_TLS_SUITE);
+        command.env("EMULATED_MODULES", "tls aesni-intel");
     }
     command
         .args(["bash", "-c", &script(programs, &trials)])

@@ -200,6 +200,12 @@ const SUITES: &[Suite] = &[
         figures: " tests passed",
     },
     Suite {
+        name: "emulated-kernel-tls",
+        description: "migration with kernel TLS, in emulated hosts",
+        tasks: &["emulated kernel-tls"],
+        figures: " tests passed",
+    },
+    Suite {
         name: "emulated-lifecycle",
         description: "migrations, daemon crashes and node failures, in emulated hosts",
         tasks: &["emulated lifecycle"],

@@ -1,16 +1,20 @@
-//! One connection on the destination: a reader task, a thread that writes guest memory, and a task that replies.
+//! One connection on the destination: a reader task and a task that replies, both on the channel's own thread.
 //!
 //! The destination's driver starts one such *channel* per admitted connection. Frames pass through [`Intake`] strictly
-//! in order, so the newest copy of a page wins. Writing memory may block on page faults, and has its own thread so that
-//! heartbeats continue.
+//! in order, so the newest copy of a page wins. The reader passes a hypervisor's chunks on itself. Writing guest memory
+//! may block on page faults, and has a second thread so that heartbeats continue.
 
 use super::intake::{ChannelEvent, Intake};
 use crate::error::ReceiveError;
 use crate::frame::{Frame, Header, Kind, encode_numbers};
 use crate::machine::MemorySink;
+use crate::relay;
+use crate::stream::inbox::Inbox;
 use crate::wire::{FrameReader, FrameWriter, WireError};
+use bytes::BytesMut;
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 /// Frames read ahead of the thread that writes memory.
@@ -38,12 +42,21 @@ pub fn start<S: MemorySink + ?Sized>(
 ) -> Channel {
     let (reader, writer) = halves;
     let (answers, outgoing) = mpsc::channel(ANSWERS_MAX);
+    let (thread, inbox) = (
+        relay::thread(channel),
+        intake.inbox().filter(|_| has_chunks),
+    );
+    tasks.spawn_on(
+        answer(channel, writer, outgoing, inbox.cloned(), heartbeat),
+        &thread,
+    );
+    if inbox.is_some() {
+        tasks.spawn_on(relay_chunks(channel, reader, intake, reports), &thread);
+        return Channel { answers };
+    }
     let (frames, mut incoming) = mpsc::channel::<Item>(READ_AHEAD);
     let (give_back, buffers) = mpsc::channel(READ_AHEAD + 1);
-    let inbox = intake.acknowledges().filter(|_| has_chunks);
-    let delivered = inbox.map(|inbox| inbox.watch_delivered());
-    tasks.spawn(answer(writer, outgoing, delivered, heartbeat));
-    tasks.spawn(read(reader, frames, buffers));
+    tasks.spawn_on(read(reader, frames, buffers), &thread);
     tasks.spawn_blocking(move || {
         while let Some(item) = incoming.blocking_recv() {
             let report = match item {
@@ -65,6 +78,36 @@ pub fn start<S: MemorySink + ?Sized>(
         }
     });
     Channel { answers }
+}
+
+/// Reads and handles the frames of a hypervisor's stream, none of which blocks.
+async fn relay_chunks<S: MemorySink + ?Sized>(
+    channel: u16,
+    mut reader: FrameReader,
+    mut intake: Intake<S>,
+    reports: mpsc::Sender<Report>,
+) {
+    let mut buffer = BytesMut::new();
+    loop {
+        let taken = match reader.next_shared(&mut buffer).await {
+            Ok((header, payload)) => intake.take_shared(&header, &payload),
+            Err(_) if intake.is_finished() => return,
+            Err(error) => {
+                let _ = (reports.send((channel, Err(error.at_destination(channel))))).await;
+                return;
+            }
+        };
+        let Some(report) = taken.transpose() else {
+            // The lane's writer runs next, while the chunk is in the CPU's cache.
+            tokio::task::yield_now().await;
+            continue;
+        };
+        let over = report.is_err();
+        if reports.send((channel, report)).await.is_err() || over {
+            // A close with unread data could destroy the error reply to the source.
+            return reader.drain().await;
+        }
+    }
 }
 
 type Item = Result<(Header, Vec<u8>), WireError>;
@@ -93,22 +136,19 @@ async fn read(
 }
 
 async fn answer(
+    channel: u16,
     mut writer: FrameWriter,
     mut outgoing: mpsc::Receiver<Frame>,
-    mut delivered: Option<watch::Receiver<Vec<u64>>>,
+    inbox: Option<Arc<Inbox>>,
     heartbeat: Duration,
 ) {
-    // Acknowledgements on earlier connections may have been lost.
-    let known = delivered.as_mut().filter(|it| !it.borrow().is_empty());
-    known.into_iter().for_each(watch::Receiver::mark_changed);
+    if let Some(inbox) = &inbox {
+        inbox.acknowledge_again(channel);
+    }
     loop {
         let acknowledgement = async {
-            let delivered = delivered.as_mut()?;
-            delivered.changed().await.ok()?;
-            Some(encode_numbers(
-                Kind::ChunkAck,
-                &delivered.borrow_and_update(),
-            ))
+            let counts = inbox.as_ref()?.next_acknowledgement(channel).await;
+            Some(encode_numbers(Kind::ChunkAck, &counts))
         };
         let mut frame = tokio::select! {
             biased;

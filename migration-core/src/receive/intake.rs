@@ -1,7 +1,7 @@
 //! Validates the frames of one channel, writes their pages to memory, and reports progress.
 //!
-//! This code is synchronous and has no socket. The receiver runs it on a blocking thread, because a new page costs a fault, and
-//! tests feed it bytes.
+//! This code is synchronous and has no socket. For pages, the receiver runs it on a blocking thread, because a new page
+//! costs a fault.
 //!
 //! A *channel* is one of a migration's parallel connections. All carry pages, in passes called *rounds*. Channel 0 also
 //! carries the control frames, whose order is enforced here: *Setup* (the memory layout), *Quiet* (the source's promise
@@ -20,6 +20,7 @@ use crate::machine::MemorySink;
 use crate::pages::{PAGE_SIZE, Region};
 use crate::stream::codec::Decoder;
 use crate::stream::inbox::Inbox;
+use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -174,11 +175,11 @@ impl<S: MemorySink + ?Sized> Intake<S> {
         }
     }
 
-    /// The inbox whose deliveries this channel acknowledges.
-    pub fn acknowledges(&self) -> Option<&Inbox> {
+    /// The inbox of a hypervisor's stream.
+    pub fn inbox(&self) -> Option<&Arc<Inbox>> {
         match &self.target {
-            Target::Stream(inbox) if self.channel == 0 => Some(inbox),
-            _ => None,
+            Target::Stream(inbox) => Some(inbox),
+            Target::Pages(_) => None,
         }
     }
 
@@ -201,6 +202,32 @@ impl<S: MemorySink + ?Sized> Intake<S> {
         arrived.and_then(|()| self.dispatch(header, payload))
     }
 
+    /// Like [`take`](Self::take), for a source that sends chunks. Keeps their payload, and never blocks.
+    pub fn take_shared(
+        &mut self,
+        header: &Header,
+        payload: &Bytes,
+    ) -> Result<Option<ChannelEvent>, ReceiveError> {
+        match header.kind {
+            Kind::Chunk | Kind::BareChunk => {}
+            Kind::Stream => {
+                let (kind, what) = (Kind::Stream.label(), "chunks were negotiated");
+                return Err(self.bad(FrameError::Unexpected { kind, what }));
+            }
+            _ => return self.take(header, payload),
+        }
+        header.verify(payload).map_err(|error| self.bad(error))?;
+        self.require_order(header.kind)?;
+        self.stream(header, payload).map(|()| None)
+    }
+
+    fn require_order(&self, kind: Kind) -> Result<(), ReceiveError> {
+        self.check_order(kind).map_err(|what| {
+            let kind = kind.label();
+            self.bad(FrameError::Unexpected { kind, what })
+        })
+    }
+
     fn bad(&self, source: FrameError) -> ReceiveError {
         ReceiveError::Protocol {
             channel: self.channel,
@@ -216,7 +243,7 @@ impl<S: MemorySink + ?Sized> Intake<S> {
     }
 
     /// Handles a frame of a hypervisor's stream.
-    fn stream(&mut self, header: &Header, payload: &[u8]) -> Result<(), ReceiveError> {
+    fn stream(&mut self, header: &Header, payload: &Bytes) -> Result<(), ReceiveError> {
         let channel = self.channel;
         let bad = |source| ReceiveError::Protocol { channel, source };
         let failed = host("pass the stream to the hypervisor");
@@ -234,7 +261,7 @@ impl<S: MemorySink + ?Sized> Intake<S> {
                 self.stream_end = Some(StreamEnd::decode(payload).map_err(bad)?);
                 return Ok(());
             }
-            Kind::Chunk => {
+            Kind::Chunk | Kind::BareChunk => {
                 let (prefix, data) = self.decoder.decode(payload).map_err(bad)?;
                 inbox.put(prefix, data, self.reconnected).map_err(bad)?;
             }
@@ -250,12 +277,7 @@ impl<S: MemorySink + ?Sized> Intake<S> {
         payload: &[u8],
     ) -> Result<Option<ChannelEvent>, ReceiveError> {
         let kind = header.kind;
-        self.check_order(kind).map_err(|what| {
-            self.bad(FrameError::Unexpected {
-                kind: kind.label(),
-                what,
-            })
-        })?;
+        self.require_order(kind)?;
         let channel = self.channel;
         let bad = |source| ReceiveError::Protocol { channel, source };
         match kind {
@@ -263,8 +285,9 @@ impl<S: MemorySink + ?Sized> Intake<S> {
             Kind::Packed => self.packed(header, payload).map(|()| None),
             Kind::Changes => self.changes(header, payload).map(|()| None),
             Kind::Zero => self.zero(header, payload).map(|()| None),
-            Kind::Stream | Kind::StreamOpen | Kind::Chunk | Kind::StreamEnd => {
-                self.stream(header, payload).map(|()| None)
+            Kind::Stream | Kind::StreamOpen | Kind::Chunk | Kind::BareChunk | Kind::StreamEnd => {
+                self.stream(header, &Bytes::copy_from_slice(payload))
+                    .map(|()| None)
             }
             Kind::Heartbeat => Ok(None),
             Kind::Away => Ok(Some(ChannelEvent::Away)),
@@ -376,6 +399,7 @@ impl<S: MemorySink + ?Sized> Intake<S> {
             | Kind::Zero
             | Kind::Stream
             | Kind::Chunk
+            | Kind::BareChunk
             | Kind::RoundEnd
                 if self.ended =>
             {

@@ -2,7 +2,8 @@
 //!
 //! The source's driver starts one such *channel* per connection. The writer sends queued frames in order within the
 //! bandwidth limit, and heartbeats while idle. It counts every memory frame in totals that the destination verifies at
-//! the end. The reader passes replies and errors to the driver.
+//! the end. With a hypervisor's stream, it also takes chunks from the outbox. The reader passes replies and errors to
+//! the driver. Both run on the channel's own thread.
 //!
 //! The *driver* is the task that runs the migration. A *scan thread* reads dirty pages into frames for one channel.
 
@@ -14,7 +15,9 @@ use crate::frame::{
 };
 use crate::pages::PAGE_SIZE;
 use crate::rate_limit::RateLimiter;
-use crate::stream::outbox::Outbox;
+use crate::relay;
+use crate::stream::codec::Encoder;
+use crate::stream::outbox::{Chunk, Outbox};
 use crate::wire::{FrameReader, FrameWriter};
 use host_util::lock::MutexExt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -43,8 +46,10 @@ pub enum Outgoing {
         pages: u64,
         zero_pages: u64,
     },
-    /// Send this part of a hypervisor's stream.
-    Shared(SharedFrame),
+    /// Send the outbox's chunks between further requests; with `None`, stop doing so.
+    Feed(Option<Encoder>),
+    /// Send the header of a hypervisor's stream to a peer that does not support chunks.
+    StreamHeader(SharedFrame),
     /// Report the channel's totals once all earlier frames are written.
     Flush(oneshot::Sender<ChannelTotals>),
 }
@@ -123,9 +128,11 @@ pub fn start(
         give_back,
         link: Arc::clone(&link),
         totals: ChannelTotals::default(),
+        encoder: None,
     };
-    tasks.spawn(writing.run(orders));
-    tasks.spawn(listen(channel, reader, common.clone()));
+    let thread = relay::thread(channel);
+    tasks.spawn_on(writing.run(orders), &thread);
+    tasks.spawn_on(listen(channel, reader, common.clone()), &thread);
     Channel {
         outgoing,
         buffers: Some(buffers),
@@ -141,25 +148,30 @@ struct ChannelWriter {
     give_back: mpsc::Sender<Vec<u8>>,
     link: Arc<Link>,
     totals: ChannelTotals,
+    /// Present while the channel sends chunks.
+    encoder: Option<Encoder>,
 }
 
 impl ChannelWriter {
     async fn run(mut self, mut orders: mpsc::Receiver<Outgoing>) {
+        let outbox = self.common.outbox.clone();
         loop {
-            let order = tokio::time::timeout(self.common.heartbeat, orders.recv()).await;
-            let done = match order {
-                Err(_) => self.beat().await,
-                Ok(None) => break,
-                Ok(Some(Outgoing::Flush(done))) => {
-                    let _ = done.send(self.totals);
-                    Ok(())
-                }
-                Ok(Some(Outgoing::Shared(frame))) => self.send_shared(&frame).await,
-                Ok(Some(Outgoing::Frame {
-                    frame,
-                    pages,
-                    zero_pages,
-                })) => self.send(frame, pages, zero_pages).await,
+            let (feeding, channel) = (
+                outbox.get().filter(|_| self.encoder.is_some()),
+                self.channel,
+            );
+            let chunk = async {
+                let outbox = feeding?;
+                Some((outbox.next(channel).await, outbox))
+            };
+            let done = tokio::select! {
+                biased;
+                order = orders.recv() => match order {
+                    Some(order) => self.obey(order).await,
+                    None => break,
+                },
+                Some((chunk, outbox)) = chunk => self.send_chunk(&chunk, outbox).await,
+                () = tokio::time::sleep(self.common.heartbeat) => self.beat().await,
             };
             if let Err(source) = done {
                 let error = SendError::Connection {
@@ -171,6 +183,32 @@ impl ChannelWriter {
             }
         }
         self.writer.close().await;
+    }
+
+    async fn obey(&mut self, order: Outgoing) -> std::io::Result<()> {
+        match order {
+            Outgoing::Frame {
+                frame,
+                pages,
+                zero_pages,
+            } => self.send(frame, pages, zero_pages).await?,
+            Outgoing::Feed(encoder) => self.encoder = encoder,
+            Outgoing::StreamHeader(frame) => self.send_shared(&frame).await?,
+            Outgoing::Flush(done) => drop(done.send(self.totals)),
+        }
+        Ok(())
+    }
+
+    async fn send_chunk(&mut self, chunk: &Chunk, outbox: &Outbox) -> std::io::Result<()> {
+        let Some(encoder) = &mut self.encoder else {
+            return Ok(());
+        };
+        let frame = encoder.encode(chunk, || self.writer.sample_link());
+        if frame.kind == Kind::Stream {
+            // The peer does not acknowledge these. The chunk exists, so this cannot fail.
+            let _ = outbox.acknowledge(&[chunk.prefix.number + 1]);
+        }
+        self.send_shared(&frame).await
     }
 
     async fn beat(&mut self) -> std::io::Result<()> {

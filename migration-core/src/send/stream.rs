@@ -15,14 +15,17 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 use super::channel::Outgoing;
-use super::{Driver, flatten};
+use super::{Driver, flatten, micros};
 use crate::capabilities::Capabilities;
 use crate::error::{HostError, SendError};
 use crate::frame::{Kind, STREAM_HEADER_BYTES_MAX, SharedFrame, StreamEnd, StreamOpen};
 use crate::machine::MachineSource;
 use crate::net::BoxStream;
 use crate::pages::{PAGE_SIZE, total_pages};
-use crate::policy::{PostCopy, StopReason, Verdict, predict};
+use crate::policy::{
+    PostCopy, StopReason, SwitchoverLimit, Verdict, needs_throttling, predict, switchover_limit_us,
+};
+use crate::relay::{self, channel_of};
 use crate::stats::{RoundStats, SendStage};
 use crate::stream::codec::Encoder;
 use crate::stream::outbox::{Outbox, Phase};
@@ -31,9 +34,6 @@ use crate::stream::{StreamEvent, StreamLayout, StreamProgress, StreamSource, Swi
 
 /// The protocol sees one round; the hypervisor's own rounds are inside the stream.
 const ROUND: u32 = 1;
-
-/// If the hypervisor has not paused the guest this long after a request, it is allowed twice the time for the rest.
-const RELAX_EVERY: Duration = Duration::from_millis(250);
 
 /// The time allowed for the hypervisor to slow down when the link fails.
 const SLOW_DOWN_MAX: Duration = Duration::from_millis(200);
@@ -45,7 +45,6 @@ struct Transfer {
     events: mpsc::Receiver<Result<StreamEvent, HostError>>,
     outbox: Arc<Outbox>,
     readers: JoinSet<()>,
-    feeders: JoinSet<()>,
     /// The write half of lane 0.
     requests: WriteHalf<BoxStream>,
     progress: StreamProgress,
@@ -54,6 +53,8 @@ struct Transfer {
     /// The wire bytes sent before the current round.
     bytes_before: u64,
     requested: Option<Request>,
+    /// Whether the hypervisor has been allowed to throttle the guest.
+    may_throttle: bool,
     began: Instant,
 }
 
@@ -71,6 +72,9 @@ impl<S: MachineSource + ?Sized> Driver<S> {
         hypervisor: Arc<dyn StreamSource>,
     ) -> Result<(), SendError> {
         self.prepare().await?;
+        if self.agreed(Capabilities::NO_DESCRIPTION) {
+            hypervisor.omit_description();
+        }
         let mut transfer = self.begin_stream(hypervisor).await?;
         let reason = self.stream_rounds(&mut transfer).await?;
         self.pause_and_drain(reason).await?;
@@ -106,7 +110,8 @@ impl<S: MachineSource + ?Sized> Driver<S> {
         let (mut readers, mut requests) = (JoinSet::new(), None);
         for (lane, stream) in (0..lanes).zip(outflow.lanes) {
             let ((reader, writer), outbox) = (tokio::io::split(stream), outbox.clone());
-            readers.spawn(async move { outbox.read_lane(lane, reader).await });
+            let thread = relay::thread(channel_of(lane));
+            readers.spawn_on(async move { outbox.read_lane(lane, reader).await }, &thread);
             requests.get_or_insert(writer);
         }
         let requests = requests.filter(|_| is_valid);
@@ -121,11 +126,11 @@ impl<S: MachineSource + ?Sized> Driver<S> {
             events: outflow.events,
             outbox,
             readers,
-            feeders: JoinSet::new(),
             progress: StreamProgress::default(),
             next_round_bytes: 0,
             bytes_before: 0,
             requested: None,
+            may_throttle: false,
             began: Instant::now(),
         })
     }
@@ -133,18 +138,19 @@ impl<S: MachineSource + ?Sized> Driver<S> {
     /// Starts sending chunks on the current connections.
     async fn feed_channels(&mut self, transfer: &mut Transfer) -> Result<(), SendError> {
         transfer.outbox.requeue();
-        if !self.agreed(Capabilities::CHUNKS) {
+        let agreed = self.status.borrow().agreed.capabilities;
+        let channels = if agreed.has(Capabilities::CHUNKS) {
+            self.send_frame(0, transfer.opening.encode()).await?;
+            self.options.channels
+        } else {
             let header = SharedFrame::new(Kind::Stream, transfer.opening.header.clone().into());
-            self.order(0, Outgoing::Shared(header)).await?;
-            let (outbox, queue) = (transfer.outbox.clone(), self.channels[0].outgoing.clone());
-            transfer.feeders.spawn(feed_unnumbered(outbox, queue));
-            return Ok(());
-        }
-        self.send_frame(0, transfer.opening.encode()).await?;
-        for channel in &self.channels {
-            let encoder = Encoder::new(self.agreed(Capabilities::PACKED), self.options.channels);
-            let (outbox, queue) = (transfer.outbox.clone(), channel.outgoing.clone());
-            transfer.feeders.spawn(feed(outbox, queue, encoder));
+            self.order(0, Outgoing::StreamHeader(header)).await?;
+            1
+        };
+        for channel in 0..channels {
+            let encoder = Encoder::new(agreed, self.options.cap.clone(), channels);
+            self.order(channel.into(), Outgoing::Feed(Some(encoder)))
+                .await?;
         }
         Ok(())
     }
@@ -191,10 +197,9 @@ impl<S: MachineSource + ?Sized> Driver<S> {
         if !self.may_reconnect(&lost) || !self.agreed(Capabilities::CHUNKS) {
             return Err(lost);
         }
-        transfer.feeders.shutdown().await;
         // A hypervisor that is blocked in a write may hold locks that the guest needs, so it gets room for a trickle.
         let _ = timeout(SLOW_DOWN_MAX, transfer.hypervisor.set_link_down(true)).await;
-        transfer.outbox.set_phase(Phase::Unlimited);
+        transfer.outbox.disconnect();
         let events = &mut transfer.events;
         let ended = async {
             loop {
@@ -268,7 +273,7 @@ impl<S: MachineSource + ?Sized> Driver<S> {
         let reason = match verdict {
             Verdict::AnotherRound => {
                 self.set_stage(SendStage::ModifiedPages);
-                return Ok(());
+                return self.throttle_if_needed(transfer).await;
             }
             Verdict::GiveUp(mut why) => {
                 why.dirty_bytes_s = dirty_bytes_s;
@@ -276,15 +281,19 @@ impl<S: MachineSource + ?Sized> Driver<S> {
             }
             Verdict::Stop(reason) => reason,
         };
-        // A limit makes the hypervisor pause at the end of a pass. In mid-pass, up to twice as much would remain.
-        let when = match (reason, requested.map(|request| (request.when, request.at))) {
+        let earlier = requested.and_then(|request| match request.when {
+            Switchover::Within(limit) => Some(SwitchoverLimit {
+                limit_us: micros(limit),
+                age_us: micros(request.at.elapsed()),
+            }),
+            Switchover::Now | Switchover::PostCopy => None,
+        });
+        let limit_us = switchover_limit_us(&self.options.policy, &self.progress(began), earlier);
+        let when = match (reason, limit_us) {
             (StopReason::PostCopy { .. }, _) => Switchover::PostCopy,
             (StopReason::StopAndCopy { .. }, _) => Switchover::Now,
-            (_, Some((_, at))) if at.elapsed() < RELAX_EVERY => return Ok(()),
-            (_, Some((Switchover::Within(limit), _))) => {
-                Switchover::Within(limit.saturating_mul(2))
-            }
-            _ => Switchover::Within(Duration::from_micros(prediction.next_round_us.max(1_000))),
+            (_, Some(limit_us)) => Switchover::Within(Duration::from_micros(limit_us)),
+            (_, None) => return Ok(()),
         };
         // Rounds that pass while the hypervisor has yet to pause are not why the copy ends.
         let reason = match (reason, requested) {
@@ -296,6 +305,19 @@ impl<S: MachineSource + ?Sized> Driver<S> {
         let what = "pause the VM in the hypervisor";
         let requested = self.supervise(transfer.hypervisor.request_switchover(when));
         (requested.await?).map_err(|source| SendError::Host { what, source })
+    }
+
+    async fn throttle_if_needed(&mut self, transfer: &mut Transfer) -> Result<(), SendError> {
+        let (policy, progress) = (&self.options.policy, self.progress(transfer.began));
+        if transfer.may_throttle || !needs_throttling(policy, &progress) {
+            return Ok(());
+        }
+        transfer.may_throttle = true;
+        let what = "throttle the guest";
+        let allowed = transfer
+            .hypervisor
+            .allow_throttling(policy.slow_max_percent);
+        (self.supervise(allowed).await?).map_err(|source| SendError::Host { what, source })
     }
 
     /// Sends *Quiet* and the rest of the stream, or leaves the rest for post-copy.
@@ -310,7 +332,9 @@ impl<S: MachineSource + ?Sized> Driver<S> {
         let (began, read_before) = (Instant::now(), transfer.outbox.read_bytes());
         let mut round = self.begin_round(self.rounds.len() as u32 + 1, &[]);
         let end = if follows {
-            transfer.feeders.shutdown().await;
+            for channel in 0..self.channels.len() {
+                self.order(channel, Outgoing::Feed(None)).await?;
+            }
             let remaining_bytes = transfer.progress.remaining_bytes;
             StreamEnd::Follows { remaining_bytes }
         } else {
@@ -332,7 +356,7 @@ impl<S: MachineSource + ?Sized> Driver<S> {
                 connector: self.connector.clone(),
                 credentials: self.credentials,
                 options: self.options.clone(),
-                compresses: self.agreed(Capabilities::PACKED),
+                agreed: self.status.borrow().agreed.capabilities,
                 outbox: transfer.outbox,
                 readers: transfer.readers,
                 requests: transfer.requests,
@@ -376,30 +400,6 @@ impl<S: MachineSource + ?Sized> Driver<S> {
             });
         }
         Ok(event)
-    }
-}
-
-/// Sends chunks on one channel. A faster channel takes more of them.
-async fn feed(outbox: Arc<Outbox>, queue: mpsc::Sender<Outgoing>, mut encoder: Encoder) {
-    while let Ok(slot) = queue.reserve().await {
-        let chunk = outbox.next().await;
-        let frame = encoder.encode(&chunk, &outbox).await;
-        let wire_bytes = frame.wire_bytes();
-        slot.send(Outgoing::Shared(frame));
-        outbox.sent(chunk.prefix, wire_bytes);
-    }
-}
-
-/// Sends the only lane as *Stream* frames, which are never acknowledged.
-async fn feed_unnumbered(outbox: Arc<Outbox>, queue: mpsc::Sender<Outgoing>) {
-    while let Ok(slot) = queue.reserve().await {
-        let chunk = outbox.next().await;
-        let frame = SharedFrame::new(Kind::Stream, chunk.data());
-        let wire_bytes = frame.wire_bytes();
-        slot.send(Outgoing::Shared(frame));
-        outbox.sent(chunk.prefix, wire_bytes);
-        // The chunk exists, so this cannot fail.
-        let _ = outbox.acknowledge(&[chunk.prefix.number + 1]);
     }
 }
 

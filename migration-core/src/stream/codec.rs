@@ -8,115 +8,87 @@ use std::time::Instant;
 use bytes::Bytes;
 use zstd::bulk::{Compressor, Decompressor};
 
-use super::outbox::{Chunk, Outbox};
+use super::compression_policy::{Choice, CompressionPolicy};
+use super::outbox::Chunk;
+use crate::capabilities::Capabilities;
 use crate::error::FrameError;
 use crate::frame::{ChunkPrefix, Kind, SharedFrame};
+use crate::options::BandwidthCap;
+use crate::socket_options::LinkSample;
 
 /// zstd's fastest level with entropy coding.
 const LEVEL: i32 = 1;
-/// While chunks are sent uncompressed, the start of one in this many is compressed as a sample.
-const SAMPLE_EVERY: u32 = 8;
+/// The part of a chunk that is compressed as a sample. Shorter chunks hold protocol messages, and are sent as they are.
 const SAMPLE_BYTES: usize = 16 << 10;
-/// The first measurements include zstd's allocations and can be a hundred times too slow, so the best of this many counts.
-const WARM_UP_SAMPLES: u32 = 4;
-/// Data that keeps more of its size than this, in thousandths, is not worth compressing.
-const RATIO_MAX: u64 = 950;
 
 /// Encodes the chunks of one channel.
 pub struct Encoder {
+    kind: Kind,
     /// `None` if compression is off.
     compression: Option<Box<Compression>>,
 }
 
 struct Compression {
     zstd: Compressor<'static>,
-    /// The number of compressors that can run at the same time.
-    threads: u64,
-    cost: Cost,
-    /// The average compressed size in thousandths; 0 until measured.
-    ratio: u64,
-    chunks: u32,
-}
-
-/// An estimate of the time that compression takes.
-#[derive(Default)]
-struct Cost {
-    ns_per_kib: u64,
-    samples: u32,
-}
-
-impl Cost {
-    fn is_known(&self) -> bool {
-        self.samples >= WARM_UP_SAMPLES
-    }
-
-    fn record(&mut self, ns_per_kib: u64) {
-        let known = self.ns_per_kib;
-        match self.samples {
-            0 => self.ns_per_kib = ns_per_kib,
-            1..WARM_UP_SAMPLES => self.ns_per_kib = known.min(ns_per_kib),
-            // A thread that was preempted is not a slow compressor.
-            _ => average(&mut self.ns_per_kib, ns_per_kib.min(known * 2)),
-        }
-        self.samples = self.samples.saturating_add(1);
-    }
+    policy: CompressionPolicy,
+    /// The bandwidth limit, and the number of channels that share it.
+    cap: BandwidthCap,
+    channels: u16,
 }
 
 impl Encoder {
-    /// An encoder for one of `channels` channels.
-    pub fn new(compresses: bool, channels: u16) -> Encoder {
-        // Half of the CPUs are left for encryption, the hypervisor and the guests.
-        let cpus = std::thread::available_parallelism().map_or(1, usize::from) as u64;
+    /// An encoder for one of `channels` channels, which uses the `agreed` capabilities.
+    pub fn new(agreed: Capabilities, cap: BandwidthCap, channels: u16) -> Encoder {
+        let kind = match agreed.has(Capabilities::CHUNKS) {
+            true if agreed.has(Capabilities::BARE_CHUNKS) => Kind::BareChunk,
+            true => Kind::Chunk,
+            false => Kind::Stream,
+        };
+        let compresses = kind != Kind::Stream && agreed.has(Capabilities::PACKED);
         let zstd = compresses.then(|| Compressor::new(LEVEL).ok()).flatten();
         let compression = zstd.map(|zstd| Compression {
             zstd,
-            threads: u64::from(channels).min(cpus / 2).max(1),
-            cost: Cost::default(),
-            ratio: 0,
-            chunks: 0,
+            policy: CompressionPolicy::default(),
+            cap,
+            channels,
         });
         Encoder {
+            kind,
             compression: compression.map(Box::new),
         }
     }
 
-    pub async fn encode(&mut self, chunk: &Chunk, outbox: &Outbox) -> SharedFrame {
-        let compressed = self.compress(chunk, outbox).await;
-        let payload = compressed.unwrap_or_else(|| chunk.payload.clone());
-        SharedFrame::new(Kind::Chunk, payload)
-    }
-
-    async fn compress(&mut self, chunk: &Chunk, outbox: &Outbox) -> Option<Bytes> {
-        let (compression, data) = (self.compression.as_mut()?, chunk.data());
-        // Short chunks hold protocol messages, which are not typical of guest memory.
-        if data.len() < SAMPLE_BYTES {
-            return None;
-        }
-        if !compression.pays(data.len(), outbox) {
-            if !compression.cost.is_known() || compression.chunks.is_multiple_of(SAMPLE_EVERY) {
-                compression.compress(chunk.prefix, &data[..SAMPLE_BYTES]);
-            }
-            compression.chunks = compression.chunks.wrapping_add(1);
-            return None;
-        }
-        let (mut compression, prefix) = (self.compression.take()?, chunk.prefix);
-        let work = move || (compression.compress(prefix, &data), compression);
-        let (payload, compression) = tokio::task::spawn_blocking(work).await.ok()?;
-        self.compression = Some(compression);
-        payload
+    /// Encodes a chunk. `link` samples the connection that will carry it.
+    pub fn encode(&mut self, chunk: &Chunk, link: impl FnOnce() -> LinkSample) -> SharedFrame {
+        let compression = self.compression.as_mut();
+        let payload = match compression.and_then(|it| it.compress_if_faster(chunk, link)) {
+            Some(compressed) => compressed,
+            None if self.kind == Kind::Stream => chunk.data(),
+            None => chunk.payload.clone(),
+        };
+        SharedFrame::new(self.kind, payload)
     }
 }
 
 impl Compression {
-    fn pays(&self, bytes: usize, outbox: &Outbox) -> bool {
-        if !self.cost.is_known() || self.ratio > RATIO_MAX {
-            return false;
+    fn compress_if_faster(
+        &mut self,
+        chunk: &Chunk,
+        link: impl FnOnce() -> LinkSample,
+    ) -> Option<Bytes> {
+        let data = chunk.data();
+        if data.len() < SAMPLE_BYTES {
+            return None;
         }
-        let (flow, in_flight_bytes) = outbox.flow();
-        let bytes_s = self.threads * 1_024_000_000_000 / self.cost.ns_per_kib.max(1);
-        // An uncompressed chunk for a link that would otherwise idle also shows when the link has become faster.
-        let gap_ns = self.cost.ns_per_kib * bytes as u64 / 1_024 / self.threads;
-        flow.is_slower_than(bytes_s) && flow.stays_busy(in_flight_bytes, gap_ns)
+        let mut link = link();
+        if let cap @ 1.. = self.cap.bytes_s() {
+            link.bytes_s = link.bytes_s.min(cap / u64::from(self.channels.max(1)));
+        }
+        match self.policy.choose(data.len(), link) {
+            Choice::Compress => self.compress(chunk.prefix, &data),
+            Choice::Sample => self.compress(chunk.prefix, &data[..SAMPLE_BYTES]).and(None),
+            Choice::Skip => None,
+        }
     }
 
     /// Returns the payload, if it is shorter than the data.
@@ -132,19 +104,9 @@ impl Compression {
         let mut rest = std::io::Cursor::new(&mut payload);
         rest.set_position(ChunkPrefix::BYTES as u64);
         let length = self.zstd.compress_to_buffer(data, &mut rest).ok()?;
-        let ns_per_kib = began.elapsed().as_nanos() as u64 * 1_024 / data.len() as u64;
-        self.cost.record(ns_per_kib.max(1));
-        average(&mut self.ratio, (length * 1_000 / data.len()) as u64);
+        (self.policy).record(data.len(), length, began.elapsed().as_nanos() as u64);
         (length < data.len()).then(|| payload.into())
     }
-}
-
-fn average(mean: &mut u64, sample: u64) {
-    *mean = match *mean {
-        0 => sample,
-        known => (known * 3 + sample) / 4,
-    }
-    .max(1);
 }
 
 /// Decodes the chunks of one channel.
@@ -155,15 +117,15 @@ pub struct Decoder {
 
 impl Decoder {
     /// Returns the prefix and the uncompressed data.
-    pub fn decode(&mut self, payload: &[u8]) -> Result<(ChunkPrefix, Vec<u8>), FrameError> {
+    pub fn decode(&mut self, payload: &Bytes) -> Result<(ChunkPrefix, Bytes), FrameError> {
         let (prefix, data) = ChunkPrefix::decode(payload)?;
         if !prefix.compressed {
-            return Ok((prefix, data.to_vec()));
+            return Ok((prefix, payload.slice_ref(data)));
         }
         let mut raw = Vec::with_capacity(prefix.length as usize);
         let zstd = self.zstd.get_or_insert_default();
         match zstd.decompress_to_buffer(data, &mut raw) {
-            Ok(length) if length == prefix.length as usize => Ok((prefix, raw)),
+            Ok(length) if length == prefix.length as usize => Ok((prefix, raw.into())),
             _ => Err(FrameError::Malformed {
                 kind: Kind::Chunk.label(),
                 what: "invalid zstd data, or not of its declared size",
@@ -177,7 +139,7 @@ mod tests {
     use super::*;
     use crate::frame::CHUNK_BYTES_MAX;
 
-    fn payload(compressed: bool, length: usize, data: &[u8]) -> Vec<u8> {
+    fn payload(compressed: bool, length: usize, data: &[u8]) -> Bytes {
         let prefix = ChunkPrefix {
             lane: 0,
             compressed,
@@ -188,20 +150,24 @@ mod tests {
             true => zstd::bulk::compress(data, LEVEL).unwrap(),
             false => data.to_vec(),
         };
-        [&prefix.encode()[..], &data].concat()
+        [&prefix.encode()[..], &data].concat().into()
     }
 
     #[test]
-    fn slow_outliers_do_not_disable_compression() {
-        let mut cost = Cost::default();
-        for ns_per_kib in [341_000, 24_000, 3_000, 5_000] {
-            assert!(!cost.is_known());
-            cost.record(ns_per_kib);
-        }
-        assert!(cost.is_known());
-        assert_eq!(cost.ns_per_kib, 3_000);
-        cost.record(100_000);
-        assert_eq!(cost.ns_per_kib, 3_750);
+    fn uncompressed_chunk_is_never_copied() {
+        let sent = payload(false, 100, &[7; 100]);
+        let (prefix, _) = ChunkPrefix::decode(&sent).unwrap();
+        let chunk = Chunk {
+            prefix,
+            payload: sent,
+        };
+        let mut encoder = Encoder::new(Capabilities::OURS, BandwidthCap::default(), 1);
+        let frame = encoder.encode(&chunk, LinkSample::default);
+        let (_, data) = Decoder::default().decode(&frame.payload).unwrap();
+        assert_eq!(
+            (frame.kind, data.as_ptr()),
+            (Kind::BareChunk, chunk.data().as_ptr())
+        );
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Decides how much of a stream may be in flight, and whether compressing it is faster. The caller supplies the time.
+//! Decides how much of a stream may be in flight. The caller supplies the time.
 //!
 //! The hypervisor does not know about the engine's queues, and may pause the guest as soon as it has written its last dirty
 //! page. Whatever is still in flight then adds to the downtime, so the window shrinks towards the end of the copy.
@@ -15,17 +15,14 @@ const WINDOW_BYTES_MIN: u64 = 128 << 10;
 const WINDOW_BYTES_FIRST: u64 = 1 << 20;
 const CHUNK_BYTES_MIN: u64 = 32 << 10;
 
-/// The range of the queueing delay during pre-copy.
+/// The range of the queueing delay during pre-copy. A longer queue would only push its chunks out of the CPU's cache.
 const QUEUE_NS_MIN: u64 = 1_000_000;
-const QUEUE_NS_MAX: u64 = 30_000_000;
+const QUEUE_NS_MAX: u64 = 10_000_000;
 /// The queueing delay during post-copy, when a requested page waits behind the queue.
 const QUEUE_NS_POST_COPY: u64 = 4_000_000;
 
 /// Rates are measured over this much time with data in flight.
 const SPAN_NS: u64 = 25_000_000;
-
-/// Compression must be this much faster than the link, because it takes CPU time from the other stages.
-const COMPRESSION_MARGIN_PERCENT: u64 = 125;
 
 /// The situation that the window is sized for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,9 +41,6 @@ pub struct Flow {
     pub phase: Phase,
     /// Uncompressed bytes per second; 0 until measured.
     stream_bytes_s: u64,
-    /// Bytes per second on the link, and their slowly decaying maximum.
-    wire_bytes_s: u64,
-    link_bytes_s: u64,
     round_trip_ns: u64,
     span: Span,
     /// The time of the last acknowledgement, or of the first send after an idle period.
@@ -57,7 +51,6 @@ pub struct Flow {
 struct Span {
     ns: u64,
     stream_bytes: u64,
-    wire_bytes: u64,
 }
 
 fn scaled(value: u64, multiplier: u64, divisor: u64) -> u64 {
@@ -77,8 +70,6 @@ impl Flow {
         Flow {
             phase,
             stream_bytes_s: 0,
-            wire_bytes_s: 0,
-            link_bytes_s: 0,
             round_trip_ns: u64::MAX,
             span: Span::default(),
             since_ns: 0,
@@ -98,20 +89,16 @@ impl Flow {
     }
 
     /// Records the acknowledgement of a chunk that was read at `read_ns`.
-    pub fn delivered(&mut self, stream_bytes: u64, wire_bytes: u64, read_ns: u64, now_ns: u64) {
+    pub fn delivered(&mut self, stream_bytes: u64, read_ns: u64, now_ns: u64) {
         self.round_trip_ns = self.round_trip_ns.min(now_ns.saturating_sub(read_ns));
         self.span.ns += now_ns.saturating_sub(std::mem::replace(&mut self.since_ns, now_ns));
         self.span.stream_bytes += stream_bytes;
-        self.span.wire_bytes += wire_bytes;
         if self.span.ns < SPAN_NS {
             return;
         }
         let span = std::mem::take(&mut self.span);
-        let per_second = |bytes| scaled(bytes, 1_000_000_000, span.ns).max(1);
-        average(&mut self.stream_bytes_s, per_second(span.stream_bytes));
-        average(&mut self.wire_bytes_s, per_second(span.wire_bytes));
-        let decayed = self.link_bytes_s - self.link_bytes_s / 64;
-        self.link_bytes_s = decayed.max(self.wire_bytes_s);
+        let bytes_s = scaled(span.stream_bytes, 1_000_000_000, span.ns);
+        average(&mut self.stream_bytes_s, bytes_s.max(1));
     }
 
     /// Returns the limit of unacknowledged uncompressed bytes.
@@ -133,17 +120,6 @@ impl Flow {
     pub fn chunk_bytes(&self) -> usize {
         (self.window_bytes() / 4).clamp(CHUNK_BYTES_MIN, CHUNK_BYTES_MAX as u64) as usize
     }
-
-    /// Whether the link is clearly slower than compressors with a combined speed of `bytes_s`. False until it is measured.
-    pub fn is_slower_than(&self, bytes_s: u64) -> bool {
-        let needed = scaled(self.link_bytes_s, COMPRESSION_MARGIN_PERCENT, 100);
-        self.link_bytes_s != 0 && bytes_s > needed
-    }
-
-    /// Whether the link needs longer than `ns` for the bytes in flight, so that it does not idle meanwhile.
-    pub fn stays_busy(&self, in_flight_wire_bytes: u64, ns: u64) -> bool {
-        in_flight_wire_bytes >= scaled(self.link_bytes_s, ns, 1_000_000_000)
-    }
 }
 
 #[cfg(test)]
@@ -158,12 +134,12 @@ mod tests {
     /// Sends whole windows for a second over a link, and returns the flow and its last rate.
     fn after_a_second(link_bytes_s: u64, round_trip_ns: u64) -> (Flow, u64) {
         let (mut flow, mut now_ns, mut rate) = (Flow::new(BULK), 0, 0);
-        flow.delivered(1, 1, 0, round_trip_ns);
+        flow.delivered(1, 0, round_trip_ns);
         while now_ns < 1_000_000_000 {
             let window = flow.window_bytes();
             let took_ns = scaled(window, 1_000_000_000, link_bytes_s).max(round_trip_ns);
             flow.resume(now_ns);
-            flow.delivered(window, window, now_ns, now_ns + took_ns);
+            flow.delivered(window, now_ns, now_ns + took_ns);
             now_ns += took_ns;
             rate = scaled(window, 1_000_000_000, took_ns);
         }
@@ -186,16 +162,8 @@ mod tests {
     #[test]
     fn window_shrinks_before_the_pause() {
         let (mut flow, _) = after_a_second(1_000 * MIB, 200_000);
-        assert!(flow.window_bytes() > 20 * MIB);
+        assert!(flow.window_bytes() > 8 * MIB);
         flow.read(1 << 40);
         assert!(flow.window_bytes() < 2 * MIB, "{}", flow.window_bytes());
-    }
-
-    #[test]
-    fn compression_needs_a_slower_link() {
-        assert!(!Flow::new(BULK).is_slower_than(400 * MIB), "not measured");
-        let is_slower = |link| after_a_second(link, 200_000).0.is_slower_than(400 * MIB);
-        assert!(is_slower(118 * MIB));
-        assert!(!is_slower(1_180 * MIB));
     }
 }

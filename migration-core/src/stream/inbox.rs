@@ -10,6 +10,7 @@ use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::Duration;
 
+use bytes::Bytes;
 use host_util::lock::{LockResultExt, MutexExt};
 use tokio::io::{AsyncWrite, AsyncWriteExt, ReadHalf};
 use tokio::sync::{Notify, watch};
@@ -21,6 +22,7 @@ use super::{LANES_MAX, StreamLayout, StreamSink};
 use crate::error::{FrameError, HostError};
 use crate::frame::{CHUNK_BYTES_MAX, ChunkPrefix, Kind, StreamOpen};
 use crate::net::BoxStream;
+use crate::relay::{self, channel_of, relayed};
 
 const LANES: usize = LANES_MAX as usize;
 
@@ -36,7 +38,7 @@ const UNNUMBERED_STALL_MAX: Duration = Duration::from_secs(10);
 struct Lane {
     /// The number of the next chunk that the writer takes.
     next: u64,
-    waiting: BTreeMap<u64, Vec<u8>>,
+    waiting: BTreeMap<u64, Bytes>,
 }
 
 impl Lane {
@@ -54,6 +56,8 @@ struct State {
     lanes: [Lane; LANES],
     buffered_bytes: usize,
     delivered_bytes: u64,
+    /// Whether the source sends *Stream* frames.
+    is_unnumbered: bool,
     /// Whether the hypervisor can read nothing more.
     closed: bool,
 }
@@ -64,6 +68,8 @@ pub struct Inbox {
     state: Mutex<State>,
     has_chunk: [Notify; LANES],
     has_room: Condvar,
+    /// For each channel, whether one of its lanes has delivered a chunk.
+    has_delivered: [Notify; LANES],
     opening: watch::Sender<Option<StreamOpen>>,
     /// For each lane, the number of chunks that the hypervisor has accepted.
     delivered: watch::Sender<Vec<u64>>,
@@ -95,7 +101,7 @@ impl Inbox {
     }
 
     /// Adds a chunk. Only a source that has reconnected `may_repeat` one.
-    pub fn put(&self, at: ChunkPrefix, data: Vec<u8>, may_repeat: bool) -> Result<(), FrameError> {
+    pub fn put(&self, at: ChunkPrefix, data: Bytes, may_repeat: bool) -> Result<(), FrameError> {
         let refuse = |what| Err(unexpected(Kind::Chunk, what));
         if self.layout().is_some_and(|layout| at.lane >= layout.lanes) {
             return refuse("its lane does not exist");
@@ -137,10 +143,11 @@ impl Inbox {
         }
         // The code that closed the inbox reports the reason.
         if !state.closed {
+            state.is_unnumbered = true;
             state.buffered_bytes += data.len();
             let lane = &mut state.lanes[0];
             let number = lane.next + lane.waiting.len() as u64;
-            lane.waiting.insert(number, data.to_vec());
+            lane.waiting.insert(number, Bytes::copy_from_slice(data));
             self.has_chunk[0].notify_one();
         }
         Ok(())
@@ -164,11 +171,24 @@ impl Inbox {
         self.delivered.subscribe()
     }
 
+    /// Waits until `channel` has something to acknowledge, and returns the counts of all lanes. Cancel-safe.
+    pub async fn next_acknowledgement(&self, channel: u16) -> Vec<u64> {
+        self.has_delivered[usize::from(channel)].notified().await;
+        self.delivered.borrow().clone()
+    }
+
+    /// Makes `channel` repeat its acknowledgement, which an earlier connection may have lost.
+    pub fn acknowledge_again(&self, channel: u16) {
+        if !self.delivered.borrow().is_empty() {
+            self.has_delivered[usize::from(channel)].notify_one();
+        }
+    }
+
     pub fn delivered_bytes(&self) -> u64 {
         self.state().delivered_bytes
     }
 
-    async fn take(&self, lane: usize) -> Vec<u8> {
+    async fn take(&self, lane: usize) -> Bytes {
         loop {
             {
                 let lane = &mut self.state().lanes[lane];
@@ -192,12 +212,16 @@ impl Inbox {
                 let mut state = self.state();
                 state.buffered_bytes -= data.len();
                 state.delivered_bytes += data.len() as u64;
+                // Notifying costs a system call even if nobody waits.
+                if state.is_unnumbered {
+                    self.has_room.notify_one();
+                }
             }
-            self.has_room.notify_one();
             self.delivered.send_modify(|counts| {
                 counts.resize(counts.len().max(lane + 1), 0);
                 counts[lane] += 1;
             });
+            self.has_delivered[usize::from(channel_of(lane as u16))].notify_one();
         }
     }
 
@@ -279,12 +303,13 @@ async fn deliver(
     };
     let (mut writers, mut opened) = (JoinSet::new(), Some(opened));
     for (lane, stream) in lanes.into_iter().enumerate().take(LANES) {
-        let (reader, writer) = tokio::io::split(stream);
+        let (reader, writer) = tokio::io::split(relayed(stream));
         if let Some(opened) = opened.take() {
             let _ = opened.send(reader);
         }
         let inbox = inbox.clone();
-        writers.spawn(async move { inbox.write_lane(lane, writer).await });
+        let thread = relay::thread(channel_of(lane as u16));
+        writers.spawn_on(async move { inbox.write_lane(lane, writer).await }, &thread);
     }
     let failed = writers.join_next().await;
     inbox.close();
@@ -318,25 +343,30 @@ mod tests {
     async fn chunks_come_out_in_order_and_once() {
         let inbox = opened();
         for number in [2, 0] {
-            inbox.put(at(0, number), vec![number as u8], false).unwrap();
+            inbox
+                .put(at(0, number), vec![number as u8].into(), false)
+                .unwrap();
         }
         assert!(inbox.counts().is_err(), "chunk 1 is missing");
-        assert_eq!(inbox.take(0).await, [0]);
+        assert_eq!(inbox.take(0).await[..], [0]);
         for number in [0, 2] {
-            assert!(inbox.put(at(0, number), vec![9], false).is_err());
-            inbox.put(at(0, number), vec![9], true).unwrap();
+            assert!(inbox.put(at(0, number), vec![9].into(), false).is_err());
+            inbox.put(at(0, number), vec![9].into(), true).unwrap();
         }
-        inbox.put(at(0, 1), vec![1], false).unwrap();
+        inbox.put(at(0, 1), vec![1].into(), false).unwrap();
         assert_eq!(inbox.counts().unwrap(), [3]);
-        assert_eq!([inbox.take(0).await, inbox.take(0).await], [[1], [2]]);
+        assert_eq!([inbox.take(0).await, inbox.take(0).await].concat(), [1, 2]);
     }
 
     #[test]
     fn withheld_chunk_cannot_exhaust_memory() {
         let inbox = opened();
-        assert!(inbox.put(at(1, 0), vec![0], false).is_err(), "no such lane");
-        assert!(inbox.put(at(0, u64::MAX), vec![0], false).is_err());
-        let put = |number: &u64| inbox.put(at(0, *number), vec![0; CHUNK_BYTES_MAX], false);
+        assert!(
+            inbox.put(at(1, 0), vec![0].into(), false).is_err(),
+            "no such lane"
+        );
+        assert!(inbox.put(at(0, u64::MAX), vec![0].into(), false).is_err());
+        let put = |number: &u64| inbox.put(at(0, *number), vec![0; CHUNK_BYTES_MAX].into(), false);
         let accepted = (1..).take_while(|number| put(number).is_ok()).count();
         assert_eq!(accepted * CHUNK_BYTES_MAX, BUFFERED_BYTES_MAX);
     }

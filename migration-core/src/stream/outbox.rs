@@ -1,8 +1,9 @@
 //! Cuts lanes into chunks, hands them to the channels, and keeps them until they are acknowledged.
 //!
 //! A *lane* is one byte stream of a hypervisor's migration data, and a *channel* is one connection to the peer. The
-//! sender runs one reader per lane and one feeder per channel. Unacknowledged chunks are resent after a reconnect, so
-//! the hypervisor never sees a link failure. Reading pauses while the [`Flow`] window is full.
+//! sender reads each lane on the thread of the channel that carries it; a single lane is carried by all channels.
+//! Unacknowledged chunks are resent after a reconnect, so the hypervisor never sees a link failure. A lane is read only
+//! when a channel is about to need a chunk, and not while the [`Flow`] window is full.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard};
@@ -18,9 +19,13 @@ pub use super::flow::Phase;
 use crate::clock::monotonic_ns;
 use crate::error::FrameError;
 use crate::frame::{CHUNK_BYTES_MAX, ChunkPrefix, Kind};
+use crate::relay::channel_of;
 
 /// The most unacknowledged chunks of a lane. It bounds the bookkeeping when chunks are tiny.
 pub const LANE_CHUNKS_MAX: u64 = 4_096;
+
+/// The most chunks of a lane that wait for a channel. More would leave the CPU's cache before they are encrypted.
+const READ_AHEAD_CHUNKS: usize = 1;
 
 /// Chunks are cut from buffers of this size, so that short ones waste no memory.
 const BUFFER_BYTES: usize = 4 * (ChunkPrefix::BYTES + CHUNK_BYTES_MAX);
@@ -43,14 +48,14 @@ impl Chunk {
 struct Unacknowledged {
     chunk: Chunk,
     read_ns: u64,
-    /// 0 until it is sent on the current connections.
-    wire_bytes: u64,
 }
 
 #[derive(Debug, Default)]
 struct Lane {
     acknowledged: u64,
     chunks: VecDeque<Unacknowledged>,
+    /// The chunks that no channel has taken yet.
+    waiting: usize,
     ended: bool,
 }
 
@@ -63,12 +68,11 @@ impl Lane {
 #[derive(Debug)]
 struct State {
     lanes: Vec<Lane>,
-    /// Chunks that no channel has taken yet.
-    ready: VecDeque<Chunk>,
-    /// Chunks that have not reached a channel's queue: those in `ready`, and those being compressed.
-    unsent: usize,
+    /// The chunks that no channel has taken yet, for each channel that has its own lanes.
+    ready: Vec<VecDeque<Chunk>>,
+    /// Whether the channels have failed. The lanes are then read without waiting for them.
+    is_disconnected: bool,
     unacknowledged_bytes: u64,
-    in_flight_wire_bytes: u64,
     read_bytes: u64,
     acknowledged_bytes: u64,
     /// The time at which a chunk was last read or acknowledged.
@@ -80,27 +84,29 @@ struct State {
 #[derive(Debug)]
 pub struct Outbox {
     state: Mutex<State>,
-    has_chunk: Notify,
-    has_room: Notify,
+    /// One for each queue in `ready`.
+    has_chunk: Vec<Notify>,
+    /// One for each lane.
+    has_room: Vec<Notify>,
     drained: Notify,
 }
 
 impl Outbox {
     pub fn new(lanes: u16, phase: Phase) -> Outbox {
+        let queues = 0..=channel_of(lanes.saturating_sub(1));
         Outbox {
             state: Mutex::new(State {
                 lanes: (0..lanes).map(|_| Lane::default()).collect(),
-                ready: VecDeque::new(),
-                unsent: 0,
+                ready: queues.clone().map(|_| VecDeque::new()).collect(),
+                is_disconnected: false,
                 unacknowledged_bytes: 0,
-                in_flight_wire_bytes: 0,
                 read_bytes: 0,
                 acknowledged_bytes: 0,
                 moved_ns: monotonic_ns(),
                 flow: Flow::new(phase),
             }),
-            has_chunk: Notify::new(),
-            has_room: Notify::new(),
+            has_chunk: queues.map(|_| Notify::new()).collect(),
+            has_room: (0..lanes).map(|_| Notify::new()).collect(),
             drained: Notify::new(),
         }
     }
@@ -121,9 +127,9 @@ impl Outbox {
 
     /// Reads a lane to its end. A read error also ends it, because the hypervisor reports its failures itself.
     pub async fn read_lane(&self, lane: u16, mut from: impl AsyncRead + Unpin) {
-        let mut buffer = BytesMut::new();
+        let (mut buffer, has_room) = (BytesMut::new(), &self.has_room[usize::from(lane)]);
         loop {
-            let limit = self.wait(&self.has_room, |state| state.room(lane)).await;
+            let limit = self.wait(has_room, |state| state.room(lane)).await;
             if buffer.capacity() < ChunkPrefix::BYTES + limit {
                 buffer = BytesMut::with_capacity(BUFFER_BYTES);
             }
@@ -132,31 +138,26 @@ impl Outbox {
                 Ok(0) | Err(_) => break,
                 Ok(_) => self.state().push(lane, buffer.split()),
             }
-            self.has_chunk.notify_one();
+            self.has_chunk[usize::from(channel_of(lane))].notify_one();
         }
         self.state().lanes[usize::from(lane)].ended = true;
         self.drained.notify_waiters();
     }
 
-    /// Takes the next chunk to send. The caller reports it with [`sent`](Self::sent).
-    pub async fn next(&self) -> Chunk {
-        self.wait(&self.has_chunk, |state| state.ready.pop_front())
-            .await
-    }
-
-    /// Records that a chunk is in a channel's queue.
-    pub fn sent(&self, prefix: ChunkPrefix, wire_bytes: u64) {
-        let mut state = self.state();
-        let lane = &mut state.lanes[usize::from(prefix.lane)];
-        let index = prefix.number.checked_sub(lane.acknowledged);
-        if let Some(chunk) = index.and_then(|index| lane.chunks.get_mut(index as usize)) {
-            chunk.wire_bytes = wire_bytes;
-            state.in_flight_wire_bytes += wire_bytes;
-        }
-        state.unsent = state.unsent.saturating_sub(1);
-        if state.unsent == 0 {
+    /// Takes the next chunk for a channel, which must send it before any later frame. Cancel-safe.
+    pub async fn next(&self, channel: u16) -> Chunk {
+        let queue = usize::from(channel) % self.has_chunk.len();
+        let take = |state: &mut State| {
+            let chunk = state.ready[queue].pop_front()?;
+            state.lanes[usize::from(chunk.prefix.lane)].waiting -= 1;
+            Some((chunk, state.is_drained()))
+        };
+        let (chunk, is_drained) = self.wait(&self.has_chunk[queue], take).await;
+        self.has_room[usize::from(chunk.prefix.lane)].notify_waiters();
+        if is_drained {
             self.drained.notify_waiters();
         }
+        chunk
     }
 
     /// Releases the first `counts[lane]` chunks of each lane.
@@ -176,46 +177,58 @@ impl Outbox {
                 lane.acknowledged += 1;
                 state.unacknowledged_bytes -= bytes;
                 state.acknowledged_bytes += bytes;
-                state.in_flight_wire_bytes -= done.wire_bytes;
                 state.moved_ns = now_ns;
-                (state.flow).delivered(bytes, done.wire_bytes, done.read_ns, now_ns);
+                state.flow.delivered(bytes, done.read_ns, now_ns);
             }
         }
-        self.has_room.notify_waiters();
+        self.wake_readers(state);
         Ok(())
     }
 
     /// Queues all unacknowledged chunks again, for new connections. No task may hold a chunk.
     pub fn requeue(&self) {
         let (state, now_ns) = (&mut *self.state(), monotonic_ns());
-        let lanes = state.lanes.iter_mut();
-        let mut all: Vec<_> = lanes.flat_map(|lane| &mut lane.chunks).collect();
+        let lanes = state.lanes.iter();
+        let mut all: Vec<_> = lanes.flat_map(|lane| &lane.chunks).collect();
         all.sort_by_key(|chunk| chunk.read_ns);
-        all.iter_mut().for_each(|chunk| chunk.wire_bytes = 0);
-        state.ready = all.iter().map(|it| it.chunk.clone()).collect();
-        state.unsent = state.ready.len();
-        (state.in_flight_wire_bytes, state.moved_ns) = (0, now_ns);
+        state.ready.iter_mut().for_each(VecDeque::clear);
+        for Unacknowledged { chunk, .. } in all {
+            state.ready[usize::from(channel_of(chunk.prefix.lane))].push_back(chunk.clone());
+        }
+        for lane in &mut state.lanes {
+            lane.waiting = lane.chunks.len();
+        }
+        (state.is_disconnected, state.moved_ns) = (false, now_ns);
         state.flow.resume(now_ns);
+        self.wake_readers(state);
     }
 
-    /// Waits until all lanes have ended and every chunk is in a channel's queue. Returns each lane's number of chunks.
+    /// Reads the lanes without a channel, up to the largest window, until [`requeue`](Self::requeue).
+    pub fn disconnect(&self) {
+        self.state().is_disconnected = true;
+        self.set_phase(Phase::Unlimited);
+    }
+
+    /// Waits until all lanes have ended and the channels have taken every chunk. Returns each lane's number of chunks.
     pub async fn drained(&self) -> Vec<u64> {
         self.wait(&self.drained, |state| {
-            let is_drained = state.unsent == 0 && state.lanes.iter().all(|lane| lane.ended);
-            is_drained.then(|| state.lanes.iter().map(Lane::count).collect())
+            (state.is_drained()).then(|| state.lanes.iter().map(Lane::count).collect())
         })
         .await
     }
 
     pub fn set_phase(&self, phase: Phase) {
-        self.state().flow.phase = phase;
-        self.has_room.notify_waiters();
+        let state = &mut *self.state();
+        state.flow.phase = phase;
+        self.wake_readers(state);
     }
 
-    /// The measurements, and the bytes in flight on the link.
-    pub(super) fn flow(&self) -> (Flow, u64) {
-        let state = self.state();
-        (state.flow, state.in_flight_wire_bytes)
+    fn wake_readers(&self, state: &State) {
+        for (lane, has_room) in (0..).zip(&self.has_room) {
+            if state.room(lane).is_some() {
+                has_room.notify_waiters();
+            }
+        }
     }
 
     pub fn read_bytes(&self) -> u64 {
@@ -234,12 +247,19 @@ impl Outbox {
 }
 
 impl State {
+    fn is_drained(&self) -> bool {
+        (self.lanes.iter()).all(|lane| lane.ended && lane.waiting == 0)
+    }
+
     /// The size of the lane's next chunk, if it may be read now.
     fn room(&self, lane: u16) -> Option<usize> {
-        let waiting = self.lanes[usize::from(lane)].chunks.len() as u64;
+        let lane = &self.lanes[usize::from(lane)];
+        let unacknowledged = lane.chunks.len() as u64;
         // The hypervisor may stop reading one lane until another catches up, so each lane can always send one chunk.
-        let fits = waiting == 0
-            || (waiting < LANE_CHUNKS_MAX && self.unacknowledged_bytes < self.flow.window_bytes());
+        let fits = unacknowledged == 0
+            || ((lane.waiting < READ_AHEAD_CHUNKS || self.is_disconnected)
+                && unacknowledged < LANE_CHUNKS_MAX
+                && self.unacknowledged_bytes < self.flow.window_bytes());
         fits.then(|| self.flow.chunk_bytes())
     }
 
@@ -261,13 +281,39 @@ impl State {
         self.unacknowledged_bytes += length as u64;
         self.read_bytes += length as u64;
         self.moved_ns = now_ns;
-        self.unsent += 1;
-        self.ready.push_back(chunk.clone());
-        let chunks = &mut self.lanes[usize::from(lane)].chunks;
-        chunks.push_back(Unacknowledged {
+        self.ready[usize::from(channel_of(lane))].push_back(chunk.clone());
+        let lane = &mut self.lanes[usize::from(lane)];
+        lane.waiting += 1;
+        lane.chunks.push_back(Unacknowledged {
             chunk,
             read_ns: now_ns,
-            wire_bytes: 0,
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn lane_is_read_only_as_its_channel_takes_chunks() {
+        let outbox = Outbox::new(3, Phase::Unlimited);
+        let data = vec![7; 4 * CHUNK_BYTES_MAX];
+        let mut reader = Box::pin(outbox.read_lane(2, &data[..]));
+        let mut chunks_read = || {
+            let _ = (&mut reader).now_or_never();
+            outbox.read_bytes() / CHUNK_BYTES_MAX as u64
+        };
+        assert_eq!(chunks_read(), 1);
+        assert!(outbox.next(0).now_or_never().is_none());
+        assert_eq!(outbox.next(1).await.prefix.number, 0);
+        assert_eq!(chunks_read(), 2);
+        outbox.disconnect();
+        assert_eq!(chunks_read(), 4);
+        outbox.acknowledge(&[0, 0, 1]).unwrap();
+        outbox.requeue();
+        assert_eq!(outbox.next(1).await.prefix.number, 1);
     }
 }

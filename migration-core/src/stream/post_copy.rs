@@ -11,6 +11,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::BytesMut;
 use tokio::io::WriteHalf;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -21,6 +22,7 @@ use super::codec::{Decoder, Encoder};
 use super::inbox::{Delivery, Inbox};
 use super::outbox::{Outbox, Phase};
 use crate::admission;
+use crate::capabilities::Capabilities;
 use crate::clock::monotonic_ns;
 use crate::error::{FrameError, ReceiveError};
 use crate::frame::{Frame, Kind, decode_numbers, encode_numbers};
@@ -44,7 +46,8 @@ const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 struct Endpoint {
     outbox: Arc<Outbox>,
     inbox: Arc<Inbox>,
-    compresses: bool,
+    /// The capabilities that outgoing chunks may use.
+    agreed: Capabilities,
     cap: BandwidthCap,
     heartbeat: Duration,
     /// Cancelled on the destination once it has all memory.
@@ -63,13 +66,13 @@ impl Endpoint {
     }
 
     async fn read(&self, mut reader: FrameReader) -> Result<(), WireError> {
-        let (mut buffer, mut decoder) = (Vec::new(), Decoder::default());
+        let (mut buffer, mut decoder) = (BytesMut::new(), Decoder::default());
         loop {
-            let header = reader.next(&mut buffer).await?;
-            let payload = &buffer[..header.length as usize];
+            let (header, payload) = reader.next_shared(&mut buffer).await?;
+            let payload = &payload;
             header.verify(payload)?;
             match header.kind {
-                Kind::Chunk => {
+                Kind::Chunk | Kind::BareChunk => {
                     let (prefix, data) = decoder.decode(payload)?;
                     self.inbox.put(prefix, data, true)?;
                 }
@@ -87,7 +90,7 @@ impl Endpoint {
     }
 
     async fn write(&self, mut writer: FrameWriter) -> std::io::Result<Infallible> {
-        let mut encoder = Encoder::new(self.compresses, 1);
+        let mut encoder = Encoder::new(self.agreed, self.cap.clone(), 1);
         let mut limiter = RateLimiter::new(self.cap.clone(), monotonic_ns());
         let mut delivered = self.inbox.watch_delivered();
         delivered.mark_changed();
@@ -97,7 +100,7 @@ impl Endpoint {
                 if may_send_at > Instant::now() {
                     tokio::time::sleep_until(may_send_at).await;
                 }
-                self.outbox.next().await
+                self.outbox.next(0).await
             };
             let mut frame = tokio::select! {
                 biased;
@@ -106,8 +109,7 @@ impl Endpoint {
                     encode_numbers(Kind::ChunkAck, &delivered.borrow_and_update())
                 }
                 chunk = next => {
-                    let frame = encoder.encode(&chunk, &self.outbox).await;
-                    self.outbox.sent(chunk.prefix, frame.wire_bytes());
+                    let frame = encoder.encode(&chunk, || writer.sample_link());
                     let wait_ns = limiter.take(writer.write_shared(&frame).await?, monotonic_ns());
                     may_send_at = Instant::now() + Duration::from_nanos(wait_ns);
                     continue;
@@ -127,7 +129,7 @@ pub struct Remainder {
     pub connector: Arc<dyn Connector>,
     pub credentials: Credentials,
     pub options: SendOptions,
-    pub compresses: bool,
+    pub agreed: Capabilities,
     pub outbox: Arc<Outbox>,
     /// The tasks that read the lanes.
     pub readers: JoinSet<()>,
@@ -142,7 +144,7 @@ impl Remainder {
         let endpoint = Endpoint {
             outbox: self.outbox,
             inbox: Arc::default(),
-            compresses: self.compresses,
+            agreed: self.agreed,
             cap: self.options.cap.clone(),
             heartbeat: self.options.heartbeat,
             complete: CancellationToken::new(),
@@ -203,7 +205,7 @@ impl Fetch {
         let endpoint = Endpoint {
             outbox: Arc::new(Outbox::new(1, Phase::Unlimited)),
             inbox: self.delivery.inbox.clone(),
-            compresses: false,
+            agreed: Capabilities::CHUNKS,
             cap: BandwidthCap::default(),
             heartbeat: self.options.heartbeat,
             complete: CancellationToken::new(),

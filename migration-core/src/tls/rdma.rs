@@ -6,9 +6,7 @@
 
 use std::io;
 
-use tokio::io::BufReader;
-use tokio_rustls::TlsStream;
-
+use super::stream::TlsStream;
 use crate::net::BoxStream;
 
 #[cfg(feature = "rdma")]
@@ -70,14 +68,17 @@ pub(super) enum End {
 /// Switches to RDMA if both sides can, and otherwise keeps TCP. Also returns whether it switched.
 #[cfg(feature = "rdma")]
 pub(super) async fn switch_to_rdma(
-    mut tls: TlsStream<BufReader<BoxStream>>,
+    mut tls: TlsStream,
     devices: &Devices,
     end: End,
 ) -> io::Result<(BoxStream, bool)> {
     use ::rdma::{RdmaStream, Turn, agree};
     use std::net::{IpAddr, Ipv6Addr};
 
-    let (own, peer) = crate::net::ends(tls.get_ref().0.get_ref()).unwrap_or((
+    let ends = crate::relay::tcp(tls.transport())
+        .and_then(|tcp| Some((tcp.local_addr().ok()?, tcp.peer_addr().ok()?)))
+        .map(|(own, peer)| (own.ip().to_canonical(), peer.ip().to_canonical()));
+    let (own, peer) = ends.unwrap_or((
         IpAddr::V6(Ipv6Addr::UNSPECIFIED),
         IpAddr::V6(Ipv6Addr::UNSPECIFIED),
     ));
@@ -93,13 +94,9 @@ pub(super) async fn switch_to_rdma(
         tracing::warn!(%own, %peer, "migrating over TCP: RDMA is not available on both hosts");
         return Ok((Box::new(tls), false));
     };
-    let under = tls.get_mut().0;
     // The peer's next bytes on the TCP connection may already be buffered.
-    let heard = under.buffer().to_vec();
-    let nothing: BoxStream = Box::new(tokio::io::empty());
-    let tcp = std::mem::replace(under.get_mut(), nothing);
-    let stream: BoxStream = Box::new(RdmaStream::new(path, tcp, &heard)?);
-    *under = BufReader::with_capacity(super::READ_AHEAD_BYTES, stream);
+    let tls =
+        tls.replace_transport(|tcp, heard| Ok(Box::new(RdmaStream::new(path, tcp, heard)?)))?;
     tracing::info!(%own, %peer, "migrating over RDMA");
     Ok((Box::new(tls), true))
 }
@@ -107,7 +104,7 @@ pub(super) async fn switch_to_rdma(
 /// Unreachable without the `rdma` feature.
 #[cfg(not(feature = "rdma"))]
 pub(super) async fn switch_to_rdma(
-    _: TlsStream<BufReader<BoxStream>>,
+    _: TlsStream,
     devices: &Devices,
     _: End,
 ) -> io::Result<(BoxStream, bool)> {

@@ -1,3 +1,5 @@
+mod records;
+
 use super::*;
 use crate::net::{TcpAcceptor, TcpConnector};
 use rustls::sign::CertifiedKey;
@@ -131,7 +133,10 @@ async fn negotiates_alpn_and_the_fastest_suite() {
     let connector = TlsConnector::new(tcp, &source, destination.fingerprint()).unwrap();
     let stream = tokio::net::TcpStream::connect(address).await.unwrap();
     let name = ServerName::try_from("monitor").unwrap();
-    let stream = connector.tls.connect(name, stream).await.unwrap();
+    let stream = tokio_rustls::TlsConnector::from(connector.tls)
+        .connect(name, stream)
+        .await
+        .unwrap();
     let session = stream.get_ref().1;
     assert_eq!(
         session.protocol_version(),
@@ -154,7 +159,7 @@ async fn other_alpn_is_rejected() {
     for protocols in [vec![], vec![b"h2".to_vec()]] {
         let tcp = TcpConnector::new(vec![]);
         let connector = TlsConnector::new(tcp, &source, destination.fingerprint()).unwrap();
-        let mut config = ClientConfig::clone(connector.tls.config());
+        let mut config = ClientConfig::clone(&connector.tls);
         config.alpn_protocols = protocols;
         let connect = async {
             let stream = tokio::net::TcpStream::connect(address).await.unwrap();

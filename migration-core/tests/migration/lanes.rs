@@ -18,6 +18,7 @@ use tokio::sync::{mpsc, watch};
 
 use crate::fake::{Fake, regions};
 use crate::rig::{Attempt, Cut, Outcome, credentials, network, network_cut, network_cut_later};
+use crate::tls::Scene;
 
 const MIB: usize = 1 << 20;
 /// Each lane's bytes before and after the pause.
@@ -254,6 +255,29 @@ async fn lanes_stay_ordered_across_reconnects() {
             (cuts, channels)
         );
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lanes_cross_tls_without_checksums_if_both_sides_can() {
+    const BARE_CHUNKS: Capabilities = Capabilities(1 << 7);
+    let released = Capabilities::OURS.except(BARE_CHUNKS);
+    for (source, destination) in [
+        (Capabilities::OURS, Capabilities::OURS),
+        (released, Capabilities::OURS),
+        (Capabilities::OURS, released),
+    ] {
+        let (mut attempt, pair) = (Scene::arranged().await.attempt(2), Arc::<Pair>::default());
+        attempt.send_options.capabilities = source;
+        attempt.receive_options.capabilities = destination;
+        let status = migrate(attempt, &pair).await.source.unwrap().status;
+        assert_eq!(pair.all_intact().await, 3);
+        let is_bare = status.agreed.capabilities.has(BARE_CHUNKS);
+        assert_eq!(is_bare, source == destination);
+    }
+    let (caller, port, _) = network(0, Cut::Never);
+    let outcome = migrate(Attempt::new(caller, port, 2), &Arc::default()).await;
+    let agreed = outcome.source.unwrap().status.agreed;
+    assert!(!agreed.capabilities.has(BARE_CHUNKS), "without TLS");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -3,7 +3,9 @@
 use crate::fake::Fake;
 use crate::rig::{Attempt, Cut, network};
 use async_trait::async_trait;
-use migration_core::{HostError, OwnStream, RoundStats, SendError, SendStage, Streamed};
+use migration_core::{
+    Capabilities, HostError, OwnStream, RoundStats, SendError, SendStage, Streamed,
+};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use tokio::sync::{mpsc, watch};
@@ -127,10 +129,16 @@ async fn stream_finishes_after_quiet() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rest_is_released_only_with_quiet() {
+    // Compression would make the position of a cut unpredictable.
+    let uncompressed = |caller, port| {
+        let mut attempt = Attempt::new(caller, port, 1);
+        attempt.send_options.capabilities = Capabilities::OURS.except(Capabilities::PACKED);
+        attempt
+    };
     let whole = {
         let (_, source, sink) = machines();
         let (caller, port, record) = network(0, Cut::Never);
-        Attempt::new(caller, port, 1)
+        uncompressed(caller, port)
             .run(&source, &sink)
             .await
             .source
@@ -142,7 +150,7 @@ async fn rest_is_released_only_with_quiet() {
         let (hypervisor, source, sink) = machines();
         hypervisor.endless.store(tenth == 1, SeqCst);
         let (caller, port, _) = network(0, Cut::Sent(whole * tenth / 10));
-        let failed = Attempt::new(caller, port, 1)
+        let failed = uncompressed(caller, port)
             .run(&source, &sink)
             .await
             .source

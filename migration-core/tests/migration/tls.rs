@@ -16,7 +16,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
 /// A destination on a local port, and the identity of its source.
-struct Scene {
+pub struct Scene {
     address: SocketAddr,
     source: Identity,
     destination: Fingerprint,
@@ -41,7 +41,7 @@ impl Scene {
     }
 
     /// Creates a scene whose source is announced.
-    async fn arranged() -> Scene {
+    pub async fn arranged() -> Scene {
         let scene = Scene::new().await;
         scene.expected.announce(scene.source.fingerprint()).unwrap();
         scene
@@ -52,7 +52,7 @@ impl Scene {
         Arc::new(TlsConnector::new(tcp, who, self.destination).unwrap())
     }
 
-    fn attempt(&self, channels: u16) -> Attempt {
+    pub fn attempt(&self, channels: u16) -> Attempt {
         let caller = self.caller(&self.source, self.address);
         Attempt::new(caller, Arc::clone(&self.port), channels)
     }

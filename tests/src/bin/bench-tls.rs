@@ -41,7 +41,7 @@ struct Args {
 async fn main() -> anyhow::Result<()> {
     let args = Args::parse();
     let kernel = if tls::kernel_seals() { "yes" } else { "no" };
-    eprintln!("the kernel could seal TLS records itself (kTLS): {kernel}; records are sealed here");
+    eprintln!("kernel TLS is in use: {kernel}");
     let suite = tls::provider().cipher_suites[0].suite();
     eprintln!("the monitors here agree on {suite:?}");
     let mut result = figures::Result::new("tls");

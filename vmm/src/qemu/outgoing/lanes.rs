@@ -9,9 +9,11 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use migration_core::BoxStream;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, DuplexStream, ReadBuf};
+use migration_core::stream::relayed;
+use tokio::io::{
+    AsyncRead, AsyncReadExt, AsyncWriteExt, DuplexStream, ReadBuf, ReadHalf, WriteHalf,
+};
 use tokio::net::UnixStream;
-use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
@@ -24,7 +26,7 @@ const BUFFER_BYTES: usize = 256 << 10;
 pub type Open = mpsc::Sender<Infallible>;
 
 /// Reads from QEMU. When it is dropped, a task discards the rest.
-struct Reader(Option<(OwnedReadHalf, Open)>);
+struct Reader(Option<(ReadHalf<BoxStream>, Open)>);
 
 impl AsyncRead for Reader {
     fn poll_read(
@@ -53,8 +55,7 @@ impl Drop for Reader {
 
 /// A lane that only QEMU writes.
 pub fn one_way(socket: UnixStream, open: Open) -> BoxStream {
-    let (reader, writer) = socket.into_split();
-    writer.forget();
+    let (reader, _) = tokio::io::split(relayed(Box::new(socket)));
     Box::new(tokio::io::join(
         Reader(Some((reader, open))),
         tokio::io::sink(),
@@ -64,20 +65,19 @@ pub fn one_way(socket: UnixStream, open: Open) -> BoxStream {
 /// The main lane of a migration that may use post-copy. QEMU does not finish before its return path has ended, so that
 /// is ended here when the lane is dropped, or when `pre_copy` is cancelled.
 pub fn with_return_path(socket: UnixStream, open: Open, pre_copy: CancellationToken) -> BoxStream {
-    let (reader, mut writer) = socket.into_split();
+    let (reader, mut writer) = tokio::io::split(relayed(Box::new(socket)));
     let (requests, mut messages) = tokio::io::duplex(BUFFER_BYTES);
     tokio::spawn(async move {
         let relay = relay_messages(&mut messages, &mut writer);
         pre_copy.run_until_cancelled(relay).await;
         // This fails only if QEMU has already finished.
         let _ = writer.write_all(&RETURN_PATH_END).await;
-        writer.forget();
     });
     Box::new(tokio::io::join(Reader(Some((reader, open))), requests))
 }
 
 /// Passes on whole messages only: a 16-bit type, a 16-bit length and the data.
-async fn relay_messages(from: &mut DuplexStream, to: &mut OwnedWriteHalf) -> io::Result<()> {
+async fn relay_messages(from: &mut DuplexStream, to: &mut WriteHalf<BoxStream>) -> io::Result<()> {
     loop {
         let mut message = vec![0; 4];
         from.read_exact(&mut message).await?;
