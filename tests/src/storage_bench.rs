@@ -1,5 +1,6 @@
 //! Helpers for storage benchmarks: an NFS server process, and requests at a fixed queue depth.
 
+pub mod first_writes;
 pub mod qemu_img;
 
 use std::io::{BufRead, BufReader};

@@ -11,11 +11,17 @@
 //!  read:  entry? ── yes ─► the block in this file          no ─► the next newer snapshot's file … ─► the disk itself;
 //!                                                          start again if an entry has appeared meanwhile
 //! ```
+//! A change tracker may also list blocks that were not written, but it never omits one that was.
+//!
 //! The caller supplies the list of files ([`cluster_model::storage::snapshots`]).
 
+mod committer;
 mod cow_disk;
 mod merge;
+mod status;
+mod table;
 mod view;
+mod write_ahead;
 mod writer;
 
 #[cfg(test)]
@@ -24,10 +30,12 @@ mod tests;
 pub use cluster_model::storage::snapshots::{BLOCK_BYTES, ENTRY_BYTES};
 use xxhash_rust::xxh3::xxh3_64;
 
+pub use self::committer::Observer;
 pub use self::cow_disk::{CowDisk, WritePause};
 pub use self::merge::Merge;
 pub use self::view::{SnapshotLayer, SnapshotView, ViewError};
-pub use self::writer::{Observer, SnapshotWriter};
+pub use self::write_ahead::ExactTracking;
+pub use self::writer::SnapshotWriter;
 
 /// The number of entries in a table page, which is read at once and covers 32 MiB of the disk.
 pub(crate) const PAGE_ENTRIES: u64 = 512;
@@ -39,7 +47,7 @@ pub(crate) enum Entry {
     Unchanged,
     /// The block was all zeroes.
     Zeroes,
-    /// The block has been written, and this file does not hold its old contents.
+    /// The block may have been written, and this file does not hold its old contents.
     Changed,
     /// The old contents are in this file, with this checksum.
     Preserved(u64),

@@ -229,7 +229,7 @@ impl WatchedDisk {
     /// Wraps a disk and its snapshot files. Tracking is initially off.
     pub fn new(disk: Arc<dyn Disk>, kept: Vec<SnapshotWriter>) -> WatchedDisk {
         WatchedDisk {
-            disk: CowDisk::new(disk, kept),
+            disk: CowDisk::new(disk, kept).with_write_ahead(),
             is_watched: AtomicBool::new(false),
             written: Mutex::default(),
         }
@@ -311,6 +311,15 @@ impl Disk for WatchedDisk {
         }
         let length = data.len() as u64;
         let change = self.disk.write(offset, data);
+        self.tracked(offset, length, change).await
+    }
+
+    async fn write_through(&self, offset: u64, data: Bytes) -> Result<(), DiskError> {
+        if let Some(written) = self.written() {
+            written.throttle().await;
+        }
+        let length = data.len() as u64;
+        let change = self.disk.write_through(offset, data);
         self.tracked(offset, length, change).await
     }
 

@@ -5,6 +5,7 @@
 
 mod backups;
 mod clocks;
+mod crashes;
 mod disasters;
 mod disks;
 mod moves;
@@ -46,7 +47,8 @@ const BASIC: &[Action] = &[
     action("snapshot", 4, World::snapshot),
     action("revert", 2, World::revert),
     action("delete-snapshot", 2, World::delete_snapshot),
-    action("backup", 6, World::back_up),
+    action("backup", 5, World::back_up),
+    action("crash-writes", 1, World::crash_during_writes),
     action("restore", 2, World::restore),
     action("verify-backup", 1, World::verify_backup),
     action("damage-backup", 1, World::damage_backup),

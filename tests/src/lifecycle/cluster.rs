@@ -365,7 +365,7 @@ impl Drop for Cluster {
 /// Sends SIGKILL to a process of the cluster, and waits until it has released its ports and locks.
 ///
 /// A dying process loses its command line earlier than those, so its absence from a listing proves nothing.
-fn kill(pid: i32) {
+pub(super) fn kill(pid: i32) {
     // An error means that it has exited already.
     let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::SIGKILL);
     // A listing of the threads can end early while they exit, so this reads their count.

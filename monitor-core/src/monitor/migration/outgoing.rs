@@ -117,6 +117,10 @@ impl Monitor {
         tokio::spawn(relay(Arc::downgrade(self), disks, over.clone()));
         tokio::spawn(final_sent(watch_status, over.clone()));
         let sending = async move {
+            // Trimming the change trackers now keeps that work out of the downtime.
+            let _exact: Vec<_> = (monitor.machine.current_disks().iter())
+                .map(|disk| disk.cow_disk().track_exactly())
+                .collect();
             let attempt = async {
                 match job {
                     Job::Vm(request) => monitor.attempt(*request, (status, copied), cancel).await,

@@ -12,7 +12,10 @@ use futures::future::{join_all, try_join_all};
 use host_util::lock::MutexExt;
 use tokio::sync::{OwnedRwLockWriteGuard, RwLock, watch};
 
-use super::writer::{Observer, SnapshotWriter};
+use super::committer::Observer;
+use super::status;
+use super::write_ahead::{ExactTracking, WriteAhead};
+use super::writer::SnapshotWriter;
 use crate::disk::{
     Disk, DiskError, DiskState, DiskStatistics, DiskStatus, DrainError, Drained, Extent,
     ProbeError, RekeyError, StorageRoutes,
@@ -33,6 +36,7 @@ struct Inner {
     kept: Mutex<Vec<Arc<SnapshotWriter>>>,
     /// Held files of retired snapshots, whose last writes may still be under way.
     abandoned: Mutex<Vec<Arc<dyn Disk>>>,
+    write_ahead: Arc<WriteAhead>,
     /// The worst status of the disk and its snapshot files.
     status: watch::Sender<DiskStatus>,
 }
@@ -41,6 +45,7 @@ struct Inner {
 #[derive(Debug)]
 pub struct WritePause {
     _writers: OwnedRwLockWriteGuard<()>,
+    _exact: ExactTracking,
 }
 
 impl fmt::Debug for CowDisk {
@@ -52,19 +57,6 @@ impl fmt::Debug for CowDisk {
     }
 }
 
-fn severity(state: &DiskState) -> u8 {
-    match state {
-        DiskState::Ready => 0,
-        DiskState::Reconnecting { .. } => 1,
-        DiskState::Stalled {
-            unpromised: true, ..
-        } => 2,
-        DiskState::Stalled { .. } => 3,
-        DiskState::NeedsRekey { .. } => 4,
-        DiskState::Failed { .. } => 5,
-    }
-}
-
 impl Inner {
     fn disk(&self) -> Arc<dyn Disk> {
         self.disk.locked().clone()
@@ -72,6 +64,12 @@ impl Inner {
 
     fn kept(&self) -> Vec<Arc<SnapshotWriter>> {
         self.lock().clone()
+    }
+
+    fn trackers(&self) -> Vec<Arc<SnapshotWriter>> {
+        let mut kept = self.kept();
+        kept.retain(|kept| kept.keeps == SnapshotKind::Changes);
+        kept
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<Arc<SnapshotWriter>>> {
@@ -93,18 +91,7 @@ impl Inner {
         self.status.send_if_modified(|shown| {
             let all = self.all();
             let all = all.iter().map(|disk| disk.watch().borrow().clone());
-            let all: Vec<DiskStatus> = all.collect();
-            let token = all.iter().map(|status| status.token).min();
-            // The disk's own state wins a tie.
-            let worst = all
-                .into_iter()
-                .rev()
-                .max_by_key(|status| severity(&status.state));
-            let now = worst.zip(token).map(|(worst, token)| DiskStatus {
-                state: worst.state,
-                token,
-            });
-            match now.filter(|now| now != shown) {
+            match status::combine(all.collect()).filter(|now| now != shown) {
                 Some(now) => {
                     *shown = now;
                     true
@@ -115,13 +102,21 @@ impl Inner {
     }
 
     async fn preserve(&self, offset: u64, length: u64) -> Result<(), DiskError> {
+        if self.lock().iter().all(|kept| kept.admit(offset, length)) {
+            return Ok(());
+        }
         loop {
             let (kept, disk) = (self.kept(), &*self.disk());
+            let contents = kept.iter().find(|it| it.keeps == SnapshotKind::Contents);
+            let contents = contents.map(|kept| kept.id);
             let keeping = kept.iter().map(|kept| async move {
+                // A backup may be reading a tracker that is older than the snapshot. Marking ahead would enlarge that backup,
+                // and gain nothing: each block that is new to this tracker waits for its copy too.
+                let may_mark_ahead = || Some(kept.id) > contents && self.write_ahead.is_allowed();
                 tokio::select! {
                     biased;
                     () = kept.cancelled.cancelled() => Ok(()),
-                    done = kept.preserve(disk, offset, length) => done,
+                    done = kept.preserve(disk, (offset, length), &may_mark_ahead) => done,
                 }
             });
             try_join_all(keeping).await?;
@@ -156,6 +151,7 @@ impl CowDisk {
             writers: Arc::default(),
             kept: Mutex::default(),
             abandoned: Mutex::default(),
+            write_ahead: Arc::default(),
             status,
         });
         forward_status(&inner, &disk);
@@ -170,6 +166,19 @@ impl CowDisk {
         }
         disk.take(kept.into_iter().map(Arc::new).collect());
         disk
+    }
+
+    /// Lets the trackers mark ahead. Only a monitor may: a trim removes entries, so no other writer may follow under its token.
+    pub(crate) fn with_write_ahead(self) -> CowDisk {
+        let inner = Arc::downgrade(&self.inner);
+        let trackers = move || Some(inner.upgrade()?.trackers());
+        self.inner.write_ahead.enable(trackers);
+        self
+    }
+
+    /// Trims the trackers in the background and keeps them exact, so that a later drain does not have to write them.
+    pub fn track_exactly(&self) -> ExactTracking {
+        self.inner.write_ahead.suspend(&self.inner.trackers())
     }
 
     /// Replaces the list of snapshots. Among those with contents, only the newest stays.
@@ -287,12 +296,18 @@ impl CowDisk {
 
     /// Flushes the disk, and blocks further writes until the result is dropped.
     pub async fn pause_writes(&self) -> Result<WritePause, DiskError> {
+        // A backup reads the trackers once its snapshot is taken.
+        let exact = self.track_exactly();
+        join_all(self.inner.trackers().iter().map(|tracker| tracker.trim())).await;
         // Flush most of the data while the guest is still running.
         self.inner.disk().flush().await?;
         let writers = self.inner.writers.clone().write_owned().await;
         // A write whose future was dropped may still be in flight.
         self.inner.disk().flush().await?;
-        Ok(WritePause { _writers: writers })
+        Ok(WritePause {
+            _writers: writers,
+            _exact: exact,
+        })
     }
 
     /// Adds the `new` snapshots, and from then on maintains only those in `ids`.
@@ -327,6 +342,12 @@ impl Disk for CowDisk {
         let _writer = self.inner.writers.read().await;
         self.inner.preserve(offset, data.len() as u64).await?;
         self.inner.disk().write(offset, data).await
+    }
+
+    async fn write_through(&self, offset: u64, data: Bytes) -> Result<(), DiskError> {
+        let _writer = self.inner.writers.read().await;
+        self.inner.preserve(offset, data.len() as u64).await?;
+        self.inner.disk().write_through(offset, data).await
     }
 
     async fn write_zeroes(
@@ -444,6 +465,7 @@ impl Disk for CowDisk {
         let waited = async {
             // A write that is still preserving old contents has not reached the disk yet.
             let _writers = self.inner.writers.write().await;
+            join_all(self.inner.kept().iter().map(|kept| kept.finish())).await;
         };
         if self.inner.lock().is_empty() {
             return self.inner.disk().drain(timeout).await;

@@ -1,5 +1,8 @@
 //! Tests snapshots of local disks with concurrent writers.
 
+mod commits;
+mod storage;
+
 use std::str::FromStr;
 use std::sync::Arc;
 
@@ -405,26 +408,6 @@ async fn tracked_discard_frees_and_records_blocks() {
     disk.discard(0, DISK_BYTES).await.unwrap();
     assert!(scene.used_bytes("disk.raw") < BLOCK_BYTES);
     assert_eq!(noted(&scene).await, [5, 6]);
-}
-
-#[tokio::test]
-async fn tracker_lookahead_is_bounded() {
-    let scene = Fixture::new();
-    let disk = scene.disk().await;
-    scene.take(&disk, 1, SnapshotKind::Changes).await;
-    let (mut updates, mut count) = (0, 0);
-    for block in 0..400 {
-        disk.write(block * BLOCK_BYTES, vec![1; 512].into())
-            .await
-            .unwrap();
-        let now = noted(&scene).await.len();
-        updates += usize::from(std::mem::replace(&mut count, now) != now);
-    }
-    assert!(
-        updates < 80 && (400..=500).contains(&count),
-        "{updates} {count}"
-    );
-    assert_eq!(noted(&scene).await, Vec::from_iter(0..count as u64));
 }
 
 #[tokio::test]
