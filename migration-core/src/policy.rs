@@ -438,10 +438,16 @@ fn pays(policy: &Policy, now: &Prediction) -> bool {
         && now.next_round_us <= policy.round_max_ms.saturating_mul(1000)
 }
 
-/// Returns the link's speed: the throughput up to the latest large round, unless the recent one is higher.
+/// Returns the link's speed: the throughput up to the latest large round, unless the recent one is higher. That round
+/// counts only for a while, because the link may have become slower.
 fn link_bytes_s(progress: &Progress<'_>) -> u64 {
     let is_bulk = |round: &RoundStats| nonzero_bytes(round) >= BULK_BYTES_MIN;
-    let bulk = progress.rounds.iter().rposition(is_bulk).map(|last| {
+    let is_recent = |last: &usize| {
+        let later = progress.rounds[last + 1..].iter();
+        later.fold(0, |us: u64, round| us.saturating_add(round.duration_us)) < SURE_AFTER_US
+    };
+    let last_bulk = progress.rounds.iter().rposition(is_bulk);
+    let bulk = last_bulk.filter(is_recent).map(|last| {
         let rounds = &progress.rounds[..=last];
         throughput(&Progress {
             rounds,

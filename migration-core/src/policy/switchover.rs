@@ -11,6 +11,10 @@ const LIMIT_US_MIN: u64 = 1_000;
 /// If the hypervisor has not paused the guest this long after a request, it is allowed twice the time for the rest.
 const RELAX_AFTER_US: u64 = 250_000;
 
+/// The same for a limit that already takes all of the allowed downtime. The policy still expects the rest to fit, and a
+/// hypervisor with a lower estimate of the link would otherwise never pause.
+const EXCEED_AFTER_US: u64 = 2_000_000;
+
 /// An earlier request that has not yet made the hypervisor pause.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SwitchoverLimit {
@@ -25,17 +29,21 @@ pub(crate) fn switchover_limit_us(
     earlier: Option<SwitchoverLimit>,
 ) -> Option<u64> {
     let now = predict(progress);
+    let budget_us = copy_budget_us(policy, progress)
+        .unwrap_or(0)
+        .max(LIMIT_US_MIN);
     // In short passes the hypervisor sends only what the guest dirties, and mistakes that for the link's speed. It
     // would never expect to be fast enough for a tight limit.
     let needed_us = match is_small(&now) {
-        true => now
-            .next_round_us
-            .max(copy_budget_us(policy, progress).unwrap_or(0)),
-        false => now.next_round_us,
+        true => budget_us,
+        false => now.next_round_us.clamp(LIMIT_US_MIN, budget_us),
     };
-    match earlier {
-        None => Some(needed_us.max(LIMIT_US_MIN)),
-        Some(earlier) if earlier.age_us < RELAX_AFTER_US => None,
-        Some(earlier) => Some(needed_us.max(earlier.limit_us.saturating_mul(2))),
+    let Some(SwitchoverLimit { limit_us, age_us }) = earlier else {
+        return Some(needed_us);
+    };
+    let doubled_us = limit_us.saturating_mul(2);
+    match limit_us < budget_us {
+        true => (age_us >= RELAX_AFTER_US).then(|| doubled_us.clamp(needed_us, budget_us)),
+        false => (age_us >= EXCEED_AFTER_US).then_some(doubled_us),
     }
 }

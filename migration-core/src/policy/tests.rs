@@ -409,6 +409,34 @@ fn throttling_needs_a_slow_link() {
 }
 
 #[test]
+fn link_that_becomes_slow_leads_to_throttling_before_giving_up() {
+    let policy = Policy {
+        slow_max_percent: 95,
+        ..Policy::default()
+    };
+    let mut rounds = vec![round(2, 12, 400_000, 12); 5];
+    rounds[0] = round(1, 3_000, 10_000_000, 12);
+    while !needs_throttling(&policy, &progress(&rounds)) {
+        assert_eq!(judge(&policy, &progress(&rounds)), Verdict::AnotherRound);
+        rounds.push(rounds[1]);
+    }
+}
+
+#[test]
+fn limit_exceeds_the_allowed_downtime_only_after_a_long_wait() {
+    let (rounds, budget_us) = ([round(1, 100, 100_000, 20)], 300_000 - FIXED_US - 100);
+    let mut progress = progress(&rounds);
+    (progress.fixed_us, progress.harvest_us) = (FIXED_US, 100);
+    let after = |limit_us, age_us| {
+        let earlier = Some(SwitchoverLimit { limit_us, age_us });
+        switchover_limit_us(&Policy::default(), &progress, earlier)
+    };
+    assert_eq!(after(200_000, 250_000), Some(budget_us));
+    assert_eq!(after(budget_us, 1_000_000), None);
+    assert_eq!(after(budget_us, 2_000_000), Some(2 * budget_us));
+}
+
+#[test]
 fn small_remainder_on_a_slow_link_respects_the_limit() {
     let mut rounds = vec![round(1, 64, 64_000_000, 0), round(2, 1, 1_000_000, 0)];
     rounds
