@@ -9,3 +9,9 @@ pub fn monotonic_ns() -> u64 {
         .map(|t| (t.tv_sec() as u64).saturating_mul(1_000_000_000) + t.tv_nsec() as u64)
         .unwrap_or(0)
 }
+
+/// Returns the CPU time of the calling thread, in nanoseconds.
+pub fn thread_cpu_ns() -> u64 {
+    let used = clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID);
+    used.map_or(0, |used| std::time::Duration::from(used).as_nanos() as u64)
+}

@@ -3,14 +3,13 @@
 //! A *chunk* is a numbered piece of a hypervisor's migration stream. Each connection (*channel*) has its own encoder
 //! and decoder. The decoder never expands a chunk beyond its declared size, which is limited.
 
-use std::time::Instant;
-
 use bytes::Bytes;
 use zstd::bulk::{Compressor, Decompressor};
 
 use super::compression_policy::{Choice, CompressionPolicy};
 use super::outbox::Chunk;
 use crate::capabilities::Capabilities;
+use crate::clock::thread_cpu_ns;
 use crate::error::FrameError;
 use crate::frame::{ChunkPrefix, Kind, SharedFrame};
 use crate::options::BandwidthCap;
@@ -93,7 +92,7 @@ impl Compression {
 
     /// Returns the payload, if it is shorter than the data.
     fn compress(&mut self, prefix: ChunkPrefix, data: &[u8]) -> Option<Bytes> {
-        let began = Instant::now();
+        let began_ns = thread_cpu_ns();
         let prefix = ChunkPrefix {
             compressed: true,
             ..prefix
@@ -104,7 +103,7 @@ impl Compression {
         let mut rest = std::io::Cursor::new(&mut payload);
         rest.set_position(ChunkPrefix::BYTES as u64);
         let length = self.zstd.compress_to_buffer(data, &mut rest).ok()?;
-        (self.policy).record(data.len(), length, began.elapsed().as_nanos() as u64);
+        (self.policy).record(data.len(), length, thread_cpu_ns().saturating_sub(began_ns));
         (length < data.len()).then(|| payload.into())
     }
 }

@@ -3,10 +3,15 @@
 //! A channel's thread either compresses or feeds its link. Compression starts on, and yields only if the link would
 //! idle for longer than the smaller chunk saves.
 
+use std::collections::VecDeque;
+
 use crate::socket_options::LinkSample;
 
-/// The link's rate is the median of this many samples, because bursts and stalls distort single ones.
-const RATE_SAMPLES: usize = 7;
+/// The link's rate is estimated from this many recent samples.
+const RATE_SAMPLES: usize = 64;
+/// The estimate is the highest of this fraction of the lowest samples. A rate-limited link that compression leaves partly
+/// idle delivers most chunks in fast bursts, whereas a fast link stalls only rarely.
+const RATE_QUANTILE_DIVISOR: usize = 8;
 /// The first measurements include zstd's allocations and can be a hundred times too slow, so the best of this many counts.
 const WARM_UP_SAMPLES: u32 = 4;
 /// Data that keeps more of its size than this, in thousandths, is not worth compressing.
@@ -28,9 +33,9 @@ pub enum Choice {
 /// The estimates of one channel.
 #[derive(Debug, Default)]
 pub struct CompressionPolicy {
-    rates: [u64; RATE_SAMPLES],
+    rates: VecDeque<u64>,
     chunks: u32,
-    /// The time that compression takes.
+    /// The CPU time that compression takes.
     ns_per_kib: u64,
     measurements: u32,
     /// The average compressed size in thousandths; 0 until measured.
@@ -40,12 +45,14 @@ pub struct CompressionPolicy {
 impl CompressionPolicy {
     pub fn choose(&mut self, bytes: usize, link: LinkSample) -> Choice {
         self.chunks = self.chunks.wrapping_add(1);
-        self.rates[self.chunks as usize % RATE_SAMPLES] = link.bytes_s;
-        let mut rates = self.rates;
-        rates.sort_unstable();
+        self.rates.push_front(link.bytes_s);
+        self.rates.truncate(RATE_SAMPLES);
+        let mut rates = Vec::from(self.rates.clone());
+        let quantile = rates.len() / RATE_QUANTILE_DIVISOR;
+        let (_, &mut bytes_s, _) = rates.select_nth_unstable(quantile);
         let bytes = bytes as u64;
         let cost_ns = u128::from(self.ns_per_kib) * u128::from(bytes) / 1_024;
-        let sent_meanwhile = u128::from(rates[RATE_SAMPLES / 2]) * cost_ns / 1_000_000_000;
+        let sent_meanwhile = u128::from(bytes_s) * cost_ns / 1_000_000_000;
         let pays = |ratio: u64| {
             let saved = bytes * 1_000_u64.saturating_sub(ratio) / 1_000;
             sent_meanwhile <= u128::from(link.queued_bytes.max(saved))
@@ -74,7 +81,7 @@ impl CompressionPolicy {
         match self.measurements {
             0 => self.ns_per_kib = measured,
             1..WARM_UP_SAMPLES => self.ns_per_kib = known.min(measured),
-            // A thread that was preempted is not a slow compressor.
+            // One stall, such as a page fault, does not make a slow compressor.
             _ => average(&mut self.ns_per_kib, measured.min(known * 2)),
         }
         self.measurements = self.measurements.saturating_add(1);
@@ -126,6 +133,19 @@ mod tests {
     #[test]
     fn slow_link_gets_every_chunk_compressed() {
         assert_eq!(transfer(120 * MB, |_| 420).0, 1_000);
+    }
+
+    #[test]
+    fn bursts_of_a_slow_link_do_not_end_compression() {
+        let mut policy = CompressionPolicy::default();
+        for index in 0..200 {
+            let link = LinkSample {
+                bytes_s: if index % 5 == 0 { 60 * MB } else { 5_000 * MB },
+                queued_bytes: 0,
+            };
+            assert_eq!(policy.choose(CHUNK, link), Choice::Compress);
+            policy.record(CHUNK, CHUNK * 42 / 100, COMPRESS_NS);
+        }
     }
 
     #[test]

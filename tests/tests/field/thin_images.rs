@@ -124,6 +124,12 @@ async fn holes_are_never_read_and_restores_bypass_the_daemon() -> anyhow::Result
     reads_at_most(&cluster, DATA_BYTES, cluster.does(verify)).await?;
 
     let stored = File::options().write(true).open(root.join(path))?;
+    let size_bytes = stored.metadata()?.len();
+    let mut tail = [0; 512];
+    File::open(root.join(path))?.read_exact_at(&mut tail, size_bytes - 512)?;
+    stored.set_len(size_bytes - 512)?;
+    cluster.refuses(verify, "no longer matches").await?;
+    stored.write_all_at(&tail, size_bytes - 512)?;
     stored.write_all_at(b"damage in a hole", 70 * MIB)?;
     for _also_with_the_new_map in 0..2 {
         cluster.refuses(verify, "no longer matches").await?;

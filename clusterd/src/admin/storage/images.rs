@@ -1,5 +1,6 @@
 //! API calls that import and manage images, including the disks of VMs that are being imported.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use cluster_model::{
@@ -306,15 +307,19 @@ impl AdminService {
         let broker = self.backend.broker()?;
         let (progress, answers) = mpsc::channel(ANSWERS_MAX);
         tokio::spawn(async move {
+            // The checksum does not cover zeroes at the end.
+            let stored_bytes = AtomicU64::new(0);
             let read = broker.sum_image(&state, (&image, me), |bytes| {
+                stored_bytes.store(bytes, Ordering::Relaxed);
                 report_progress(&progress, bytes)
             });
             let read = tokio::select! {
                 read = read => read,
                 () = progress.closed() => return,
             };
+            let is_whole = stored_bytes.load(Ordering::Relaxed) >= image.size_bytes;
             let verdict = match read {
-                Ok(found) if found == brought => Ok(ImageProgress {
+                Ok(found) if found == brought && is_whole => Ok(ImageProgress {
                     bytes: image.size_bytes,
                     image: Some(view(&state, &name, &image)),
                 }),

@@ -85,8 +85,10 @@ impl Broker {
             };
             let content = tokio::time::timeout(SNAPSHOT_TIMEOUT, answers.message()).await;
             let content = content.map_err(silent)?.map_err(refused(what))?;
+            // The last report is the file's size.
+            content.iter().for_each(|content| said(content.bytes));
             match content {
-                Some(content) if content.sha256.is_empty() => said(content.bytes),
+                Some(content) if content.sha256.is_empty() => {}
                 content => return sum(what, &content.unwrap_or_default()),
             }
         }
