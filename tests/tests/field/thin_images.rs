@@ -124,16 +124,19 @@ async fn holes_are_never_read_and_restores_bypass_the_daemon() -> anyhow::Result
     reads_at_most(&cluster, DATA_BYTES, cluster.does(verify)).await?;
 
     let stored = File::options().write(true).open(root.join(path))?;
-    let size_bytes = stored.metadata()?.len();
-    let mut tail = [0; 512];
-    File::open(root.join(path))?.read_exact_at(&mut tail, size_bytes - 512)?;
-    stored.set_len(size_bytes - 512)?;
-    cluster.refuses(verify, "no longer matches").await?;
-    stored.write_all_at(&tail, size_bytes - 512)?;
     stored.write_all_at(b"damage in a hole", 70 * MIB)?;
     for _also_with_the_new_map in 0..2 {
         cluster.refuses(verify, "no longer matches").await?;
     }
+    // Trailing zeroes are not part of the checksum.
+    let padded = source.with_file_name("padded.raw");
+    fs::write(&padded, [data(0), vec![0; 2 * MIB as usize]].concat())?;
+    let padded = json(&cluster, &format!("image import {}", padded.display())).await?;
+    let padded = root.join(text(&padded, "path"));
+    File::options().write(true).open(padded)?.set_len(2 * MIB)?;
+    let verify = "image verify padded";
+    cluster.refuses(verify, "no longer matches").await?;
+
     cluster.does("-y image delete thin").await?;
     let is_gone = async || Ok((!map.exists()).then_some(()));
     cluster.wait("the map to be deleted", is_gone).await
