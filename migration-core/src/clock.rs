@@ -11,7 +11,7 @@ pub fn monotonic_ns() -> u64 {
 }
 
 /// Returns the CPU time of the calling thread, in nanoseconds.
-pub fn thread_cpu_ns() -> u64 {
+pub(crate) fn thread_cpu_ns() -> u64 {
     let used = clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID);
     used.map_or(0, |used| std::time::Duration::from(used).as_nanos() as u64)
 }

@@ -60,7 +60,7 @@ fn start(channel: u16) -> io::Result<Handle> {
 
 /// Returns the channel whose thread handles a lane. The main lane, which is nearly idle if there are others, shares
 /// channel 0.
-pub fn channel_of(lane: u16) -> u16 {
+pub(crate) fn channel_of(lane: u16) -> u16 {
     lane.saturating_sub(1)
 }
 

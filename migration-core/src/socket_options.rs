@@ -53,7 +53,7 @@ pub struct LinkSample {
 }
 
 /// Returns the kernel's measurements of a TCP connection.
-pub fn sample_link(socket: &impl AsFd) -> io::Result<LinkSample> {
+pub(crate) fn sample_link(socket: &impl AsFd) -> io::Result<LinkSample> {
     let info = getsockopt(socket, TcpInfo)?;
     let mut rate = [0; 8];
     rate[..4].copy_from_slice(&info[DELIVERY_RATE].to_ne_bytes());
@@ -65,12 +65,12 @@ pub fn sample_link(socket: &impl AsFd) -> io::Result<LinkSample> {
 }
 
 /// Makes writes wait while more than `bytes` have not been transmitted.
-pub fn limit_unsent(socket: &impl AsFd, bytes: usize) -> io::Result<()> {
+pub(crate) fn limit_unsent(socket: &impl AsFd, bytes: usize) -> io::Result<()> {
     Ok(setsockopt(socket, UnsentLimit, &bytes)?)
 }
 
 /// Lets kernel TLS decrypt directly into the reader's buffer. A padded record is still accepted, but decrypted twice.
-pub fn expect_no_padding(socket: &impl AsFd) -> io::Result<()> {
+pub(crate) fn expect_no_padding(socket: &impl AsFd) -> io::Result<()> {
     Ok(setsockopt(socket, ExpectNoPadding, &true)?)
 }
 

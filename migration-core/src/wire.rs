@@ -98,7 +98,7 @@ impl FrameReader {
 
     /// Like [`next`](Self::next), for a payload that is passed on without a copy. `buffer` is reused once the earlier
     /// payloads have been dropped.
-    pub async fn next_shared(
+    pub(crate) async fn next_shared(
         &mut self,
         buffer: &mut BytesMut,
     ) -> Result<(Header, Bytes), WireError> {
@@ -194,7 +194,7 @@ pub struct FrameWriter {
 
 impl FrameWriter {
     /// Returns TCP's measurements of the link. Other transports are measured by the duration of a write.
-    pub fn sample_link(&self) -> LinkSample {
+    pub(crate) fn sample_link(&self) -> LinkSample {
         let measured = self.tcp.as_ref().and_then(|tcp| sample_link(tcp).ok());
         measured.unwrap_or(LinkSample {
             bytes_s: self.written_bytes_s,

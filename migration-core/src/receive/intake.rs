@@ -176,7 +176,7 @@ impl<S: MemorySink + ?Sized> Intake<S> {
     }
 
     /// The inbox of a hypervisor's stream.
-    pub fn inbox(&self) -> Option<&Arc<Inbox>> {
+    pub(crate) fn inbox(&self) -> Option<&Arc<Inbox>> {
         match &self.target {
             Target::Stream(inbox) => Some(inbox),
             Target::Pages(_) => None,
@@ -203,7 +203,7 @@ impl<S: MemorySink + ?Sized> Intake<S> {
     }
 
     /// Like [`take`](Self::take), for a source that sends chunks. Keeps their payload, and never blocks.
-    pub fn take_shared(
+    pub(crate) fn take_shared(
         &mut self,
         header: &Header,
         payload: &Bytes,

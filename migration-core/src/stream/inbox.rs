@@ -172,13 +172,13 @@ impl Inbox {
     }
 
     /// Waits until `channel` has something to acknowledge, and returns the counts of all lanes. Cancel-safe.
-    pub async fn next_acknowledgement(&self, channel: u16) -> Vec<u64> {
+    pub(crate) async fn next_acknowledgement(&self, channel: u16) -> Vec<u64> {
         self.has_delivered[usize::from(channel)].notified().await;
         self.delivered.borrow().clone()
     }
 
     /// Makes `channel` repeat its acknowledgement, which an earlier connection may have lost.
-    pub fn acknowledge_again(&self, channel: u16) {
+    pub(crate) fn acknowledge_again(&self, channel: u16) {
         if !self.delivered.borrow().is_empty() {
             self.has_delivered[usize::from(channel)].notify_one();
         }

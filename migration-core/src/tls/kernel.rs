@@ -34,7 +34,7 @@ const CLOSE_NOTIFY: [u8; 2] = [1, 0];
 const KEY_UPDATE: [u8; 5] = [24, 0, 0, 1, 0];
 
 /// Whether this kernel can protect a connection and replace its keys.
-pub fn is_available() -> bool {
+pub(crate) fn is_available() -> bool {
     static AVAILABLE: LazyLock<bool> = LazyLock::new(|| {
         let log = |error: &io::Error| tracing::debug!(%error, "kernel TLS is unavailable");
         probe().inspect_err(log).is_ok()

@@ -191,14 +191,14 @@ pub enum KeySchedule {
 pub type Key = (u64, ConnectionTrafficSecrets);
 
 impl KeySchedule {
-    pub fn next_sending_key(&mut self) -> io::Result<Key> {
+    pub(crate) fn next_sending_key(&mut self) -> io::Result<Key> {
         match self {
             KeySchedule::Client(client) => client.update_tx_secret().map_err(invalid),
             KeySchedule::Server(server) => server.update_tx_secret().map_err(invalid),
         }
     }
 
-    pub fn next_receiving_key(&mut self) -> io::Result<Key> {
+    pub(crate) fn next_receiving_key(&mut self) -> io::Result<Key> {
         match self {
             KeySchedule::Client(client) => client.update_rx_secret().map_err(invalid),
             KeySchedule::Server(server) => server.update_rx_secret().map_err(invalid),

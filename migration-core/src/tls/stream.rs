@@ -114,7 +114,7 @@ impl TlsStream {
 
     /// Continues the session over another transport. `replace` gets the former one and the bytes that were read ahead.
     #[cfg(feature = "rdma")]
-    pub fn replace_transport(
+    pub(crate) fn replace_transport(
         mut self,
         replace: impl FnOnce(BoxStream, &[u8]) -> io::Result<BoxStream>,
     ) -> io::Result<TlsStream> {

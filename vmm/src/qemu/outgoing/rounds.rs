@@ -76,7 +76,7 @@ impl Rounds {
     }
 
     /// Whether QEMU would send what remains within `limit`, at its rate in the current round.
-    pub fn ends_within(&self, sample: Sample, limit: Duration) -> bool {
+    pub(crate) fn ends_within(&self, sample: Sample, limit: Duration) -> bool {
         let remaining_pages = sample.progress.remaining_bytes / PAGE_SIZE as u64;
         let elapsed = sample.at.saturating_sub(self.start.at);
         u128::from(remaining_pages) * elapsed.as_micros()
