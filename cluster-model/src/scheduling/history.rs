@@ -34,7 +34,7 @@ pub struct CpuHistory {
 
 /// The distribution of a VM's CPU demand in the near future, in thousandths of a CPU.
 ///
-/// It is serialized as a pair, so that the estimates of 100,000 VMs fit in one message between nodes.
+/// An estimate is serialized as a pair, so that the estimates of 100,000 VMs fit in one message between nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Pair", into = "Pair")]
 pub struct CpuEstimate {
