@@ -214,14 +214,19 @@ pub fn free_bytes(directory: &Path) -> Option<u64> {
     Some(stat.blocks_available().saturating_mul(block_bytes))
 }
 
+/// The part of its reserve that a node releases when its disk is full.
+pub(crate) const RELEASED_RESERVE_BYTES: u64 = 32 << 20;
+
 /// Returns the usage of a directory's file system, or 0 if unknown. Space reserved for root does not count as
-/// available.
+/// available. Nor does the space that the node may have released, which would make a small full disk look healthy.
 pub fn disk_permille(directory: &Path) -> u16 {
     let Ok(stat) = nix::sys::statfs::statfs(directory) else {
         return 0;
     };
     let used = stat.blocks().saturating_sub(stat.blocks_free());
-    let all = used.saturating_add(stat.blocks_available()).max(1);
+    let block_bytes = u64::try_from(stat.block_size()).unwrap_or(1).max(1);
+    let available = (stat.blocks_available()).saturating_sub(RELEASED_RESERVE_BYTES / block_bytes);
+    let all = used.saturating_add(available).max(1);
     u16::try_from(u128::from(used) * 1_000 / u128::from(all)).unwrap_or(1_000)
 }
 

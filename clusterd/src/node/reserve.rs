@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use nix::fcntl::posix_fallocate;
 
-use crate::check::host::free_bytes;
+use crate::check::host::{RELEASED_RESERVE_BYTES, free_bytes};
 
 /// Enough for several hours of a busy log.
-const BYTES: u64 = 64 << 20;
+const BYTES: u64 = 2 * RELEASED_RESERVE_BYTES;
 /// The reserve is released if less space is free.
 const NEEDED_BYTES: u64 = 32 << 20;
 /// Short, so that the reserve is back before the disk fills again.
@@ -53,7 +53,7 @@ fn adjust(data_dir: &Path, free_bytes: u64) -> io::Result<()> {
         File::options()
             .write(true)
             .open(&path)?
-            .set_len(BYTES / 2)?;
+            .set_len(BYTES - RELEASED_RESERVE_BYTES)?;
         tracing::error!(folder = %data_dir.display(), "the disk is full; released half of the space reserved for the Raft log. Free some space");
     }
     if whole || free_bytes <= 4 * BYTES {

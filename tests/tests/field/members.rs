@@ -274,7 +274,7 @@ async fn node_reports_a_nearly_full_disk() -> anyhow::Result<()> {
     let reserve = folder.join("reserve");
     cluster
         .wait("room kept for the log", async || {
-            Ok(reserve.exists().then_some(()))
+            Ok((reserve.metadata().is_ok_and(|it| it.len() == 64 << 20)).then_some(()))
         })
         .await?;
 
@@ -282,6 +282,14 @@ async fn node_reports_a_nearly_full_disk() -> anyhow::Result<()> {
     let mut filling = std::fs::File::create(&fill)?;
     while filling.write_all(&[1; 1 << 20]).is_ok() {}
     filling.set_len(filling.metadata()?.len() - (12 << 20))?;
+    // The space that the node gains from its reserve must not end the alert.
+    cluster
+        .wait("half of the reserve released", async || {
+            Ok((reserve.metadata()?.len() == 32 << 20).then_some(()))
+        })
+        .await?;
+    let used = clusterd::check::host::disk_permille(&folder);
+    ensure!(used >= 900, "{used}");
     let told = alert(&cluster, "disk-full").await?;
     ensure!(told.contains(&others[0]), "{told}");
     drop(filling);
