@@ -13,11 +13,13 @@
 //!      └───────────────── the next row reuses the cluster and VM ───────────────┘
 //! ```
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::ensure;
 
 pub mod children;
+mod isolation;
 pub mod matrix;
 mod runner;
 mod table;
@@ -77,6 +79,8 @@ pub enum Action {
     Applied(Role),
     /// Waits until the node is declared lost.
     Lost(Role),
+    /// Waits until the node is declared isolated.
+    Isolated(Role),
     /// Checks that the node's guest stays paused until the other nodes have decided the migration.
     StaysStopped(Role),
     /// Checks that the node's guest stays paused for one second.
@@ -142,11 +146,24 @@ pub struct Row {
     pub cell: Option<(Step, Fault)>,
     /// Whether pre-merge CI runs the row. The long tier runs all rows.
     pub pre_merge: bool,
+    /// The cluster's setting `storage_leases`.
+    storage_leases: bool,
 }
 
-/// Returns the rows of the failure table, then the additional rows of the crash matrix.
+/// The settings that a row needs. Rows with the same profile share a cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Profile {
+    /// Selects the default leases instead of the fast ones.
+    default_leases: bool,
+    storage_leases: bool,
+}
+
+/// Returns the rows of the failure table, then the additional rows of the crash matrix and those with an isolated node.
 pub fn rows() -> impl Iterator<Item = &'static Row> {
-    table::ROWS.iter().chain(matrix::ROWS)
+    table::ROWS
+        .iter()
+        .chain(matrix::ROWS)
+        .chain(isolation::ROWS)
 }
 
 /// Creates a long-tier row that expects a prompt decision.
@@ -166,6 +183,7 @@ const fn row(
         delay: DecisionDelay::Prompt,
         cell: None,
         pre_merge: false,
+        storage_leases: true,
     }
 }
 
@@ -180,6 +198,14 @@ impl Row {
 
     const fn decided(self, delay: DecisionDelay) -> Row {
         Row { delay, ..self }
+    }
+
+    /// Without storage leases, a node that reaches only the storage is lost instead of isolated.
+    const fn without_storage_leases(self) -> Row {
+        Row {
+            storage_leases: false,
+            ..self
+        }
     }
 
     pub fn title(&self) -> String {
@@ -202,10 +228,13 @@ impl Row {
         }
     }
 
-    /// Whether the row restarts a daemon, which must return before its node is declared lost.
-    fn restarts_a_daemon(&self) -> bool {
+    fn profile(&self) -> Profile {
         let starts = |action: &Action| matches!(action, Action::StartDaemon(_));
-        self.actions.iter().any(starts)
+        Profile {
+            // A restarted daemon must return before its node is declared lost.
+            default_leases: self.actions.iter().any(starts),
+            storage_leases: self.storage_leases,
+        }
     }
 }
 
@@ -218,16 +247,14 @@ pub async fn play(guest: Guest, rows: &[&Row]) -> anyhow::Result<()> {
 /// Like [`play`], with that value of `migration_transport`.
 pub async fn play_over(transport: Option<&str>, guest: Guest, rows: &[&Row]) -> anyhow::Result<()> {
     let mut wrong = Vec::new();
-    for default_leases in [false, true] {
+    let profiles: BTreeSet<Profile> = rows.iter().map(|row| row.profile()).collect();
+    for profile in profiles {
         let mut current: Option<Runner> = None;
-        for row in rows
-            .iter()
-            .filter(|row| row.restarts_a_daemon() == default_leases)
-        {
+        for row in rows.iter().filter(|row| row.profile() == profile) {
             let begun = std::time::Instant::now();
             let mut here = match current.take() {
                 Some(current) => current,
-                None => Runner::set(guest, default_leases, transport).await?,
+                None => Runner::set(guest, profile, transport).await?,
             };
             match here.play(row).await {
                 Ok(outcome) => {

@@ -83,12 +83,12 @@ pub const FAULTS: [Fault; 8] = [
 /// Cells without a row, each with its reason.
 pub const UNTESTED: &[(Step, Fault, &str)] = &[];
 
-const SENDING: Point = Held(&[(Source, "agent.before_send")]);
+pub(super) const SENDING: Point = Held(&[(Source, "agent.before_send")]);
 /// The guest is paused and its disks are drained, but the source has not reported *quiet*.
 const STOPPED: Point = Held(&[(Source, "source.before_quiet")]);
-const QUIET: Point = Held(&[(Source, "source.after_quiet")]);
+pub(super) const QUIET: Point = Held(&[(Source, "source.after_quiet")]);
 /// The destination is about to claim, the source has not sent everything.
-const EARLY_CLAIM: Point = HeldThen(
+pub(super) const EARLY_CLAIM: Point = HeldThen(
     (Source, "source.after_quiet"),
     &[(Destination, "agent.before_claim")],
 );
@@ -138,6 +138,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Restarts],
     )
     .at(Setup, SourceWithoutQuorum)
+    .without_storage_leases()
     .decided(NodeLoss),
     row(
         "a destination cut off before the source sends",
@@ -244,6 +245,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Restarts],
     )
     .at(Quiet, SourceWithoutQuorum)
+    .without_storage_leases()
     .decided(NodeLoss),
     row(
         "a destination cut off after the source's quiet stays stopped while the abort is decided",
@@ -320,6 +322,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Restarts],
     )
     .at(Claim, SourceWithoutQuorum)
+    .without_storage_leases()
     .decided(NodeLoss),
     row(
         "a destination cut off while it claims stays stopped, though its claim lands",
@@ -453,6 +456,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Restarts],
     )
     .at(Proposed, DestinationWithoutQuorum)
+    .without_storage_leases()
     .decided(NodeLoss),
     // The log has the cutover.
     row(
@@ -557,7 +561,8 @@ pub(super) const ROWS: &[Row] = &[
         ],
         &[Restarts],
     )
-    .at(Cleanup, DestinationWithoutQuorum),
+    .at(Cleanup, DestinationWithoutQuorum)
+    .without_storage_leases(),
     row(
         "the storage restarts when the destination runs",
         Third,

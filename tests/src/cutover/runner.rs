@@ -17,7 +17,7 @@ use proto::admin::{
 };
 use vmm::builtin::devices::selfcheck::witness::{self, WitnessEvent};
 
-use super::{Outcome, Point, Role, Row};
+use super::{Outcome, Point, Profile, Role, Row};
 use crate::cluster::{Setup, TestCluster, TestVm};
 use crate::counter::{self, counted, counts_beyond};
 
@@ -108,14 +108,14 @@ impl std::fmt::Display for RowResult {
 }
 
 impl Runner {
-    /// Starts the cluster and its VM. `default_leases` selects the default leases instead of the fast ones.
+    /// Starts the cluster and its VM.
     pub(super) async fn set(
         guest: Guest,
-        default_leases: bool,
+        profile: Profile,
         transport: Option<&str>,
     ) -> anyhow::Result<Runner> {
         let setup = Setup {
-            fast: !default_leases,
+            fast: !profile.default_leases,
             ..Setup::default()
         };
         let cluster = TestCluster::start(setup).await?;
@@ -125,6 +125,7 @@ impl Runner {
             settings: Some(Settings {
                 losses_max: Some(200),
                 crashes_max: Some(200),
+                storage_leases: Some(profile.storage_leases),
                 migration_transport: transport.map(Into::into),
                 ..Settings::default()
             }),

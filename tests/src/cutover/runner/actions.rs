@@ -34,11 +34,25 @@ impl RowRun<'_> {
             | Action::Reached(..)
             | Action::Applied(_)
             | Action::Lost(_)
+            | Action::Isolated(_)
             | Action::StaysStopped(_)
             | Action::WaitsStopped(_)
             | Action::Stops(_) => {}
         }
         Ok(())
+    }
+
+    /// Waits until the other nodes report the node in that state.
+    async fn declared(&self, role: Role, state: NodeState) -> anyhow::Result<()> {
+        let name = self.name(role);
+        self.cluster
+            .wait(&format!("{name} to be {state:?}"), async || {
+                let mut api = self.api_without(role).await?;
+                let reply = api.api.node_list(NodeListRequest {}).await?;
+                let mut nodes = reply.into_inner().nodes.into_iter();
+                Ok((nodes.any(|it| it.name == name && it.state() == state)).then_some(()))
+            })
+            .await
     }
 
     async fn perform(&mut self, action: Action) -> anyhow::Result<()> {
@@ -81,20 +95,8 @@ impl RowRun<'_> {
                     })
                     .await?;
             }
-            Action::Lost(role) => {
-                let lost = self.name(role);
-                self.cluster
-                    .wait("the loss", async || {
-                        let mut api = self.api_without(role).await?;
-                        let request = NodeListRequest {};
-                        let nodes = api.api.node_list(request).await?.into_inner().nodes;
-                        let seen = nodes.into_iter().find(|node| node.name == lost);
-                        Ok(seen
-                            .filter(|node| node.state() == NodeState::Lost)
-                            .map(|_| ()))
-                    })
-                    .await?;
-            }
+            Action::Lost(role) => self.declared(role, NodeState::Lost).await?,
+            Action::Isolated(role) => self.declared(role, NodeState::Isolated).await?,
             Action::StaysStopped(role) => {
                 self.stopped_until(role, async || {
                     let request = MigrationListRequest {
