@@ -169,6 +169,9 @@ pub const LUNS: u32 = 4;
 /// Volumes can be SMB shares and RBD pools, which have accounts.
 pub const STORAGE_ACCOUNTS: u32 = 4;
 
+/// The log has local users, sessions and the cluster's identity providers.
+pub const SIGN_IN: u32 = 4;
+
 /// VMs can run on storage leases, and an isolated node keeps them ([`crate::ownership::storage_lease`]).
 pub(crate) const STORAGE_LEASES: u32 = 4;
 

@@ -14,5 +14,6 @@ pub mod ephemeral;
 mod sealed;
 mod store;
 
+pub(crate) use sealed::SealingKey;
 pub use sealed::{NoRandomness, RecoveryKey, RecoveryKeyError, random};
 pub use store::{CertificateStore, CertificateStoreError, NodeCertificates, TlsClientSetup};

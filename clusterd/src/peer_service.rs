@@ -278,11 +278,14 @@ impl Peer for PeerService {
         let member = self.member()?;
         let (state, volume) = (member.state(), VolumeId(request.get_ref().volume));
         let account = match caller(&request)?.shown {
+            Credential::Node(identity) if volume.0 == 0 => {
+                accounts::for_sign_in(&state, identity.node).find(|it| it.key == request.get_ref().key)
+            }
             Credential::Node(identity) => accounts::for_node(&state, identity.node, volume),
             _ => None,
         };
         let account = account
-            .ok_or_else(|| Status::permission_denied("the caller does not use that volume"))?;
+            .ok_or_else(|| Status::permission_denied("the caller does not need that key"))?;
         let key = member.keeper.account_key(account);
         let key = key.ok_or_else(|| Status::not_found("this node lacks the key too"))?;
         Ok(Response::new(AccountKeyReply { key: key.to_vec() }))

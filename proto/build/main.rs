@@ -112,6 +112,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "operations.proto",
         "remotes.proto",
         "web.proto",
+        "accounts.proto",
     ];
     let files: Vec<String> = files.iter().map(|file| format!("proto/{file}")).collect();
     for file in &files {
@@ -128,6 +129,14 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         // See `src/secrets.rs`.
         .skip_debug([
             ".baton.admin.v1.StorageCredentials",
+            ".baton.admin.v1.SignInRequest",
+            ".baton.admin.v1.PasswordProof",
+            ".baton.admin.v1.OidcProof",
+            ".baton.admin.v1.SignInReply",
+            ".baton.admin.v1.UserAddRequest",
+            ".baton.admin.v1.UserSetRequest",
+            ".baton.admin.v1.DirectorySetRequest",
+            ".baton.admin.v1.OidcSetRequest",
             ".baton.broker.v1.Account",
             ".baton.peer.v1.AccountKeyReply",
         ])

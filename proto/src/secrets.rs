@@ -16,6 +16,14 @@ macro_rules! hide {
 
 hide!(
     admin::StorageCredentials,
+    admin::SignInRequest,
+    admin::PasswordProof,
+    admin::OidcProof,
+    admin::SignInReply,
+    admin::UserAddRequest,
+    admin::UserSetRequest,
+    admin::DirectorySetRequest,
+    admin::OidcSetRequest,
     broker::Account,
     broker::account::Secret,
     peer::AccountKeyReply

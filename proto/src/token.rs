@@ -132,6 +132,14 @@ fn hash(what: &'static str, prefix: &'static str, hex: &str) -> Result<[u8; 32],
         })
 }
 
+impl AccessToken {
+    /// Derives the code that continues this session in another origin. The code does not reveal the token.
+    pub fn handover_code(&self) -> String {
+        let derived = crate::tls::sha256(format!("handover:{}", self.secret.0).as_bytes());
+        format!("{}.{}", self.id, Secret::new(&derived).0)
+    }
+}
+
 /// Lets one cluster pair with the cluster that issued it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

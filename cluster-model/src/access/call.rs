@@ -179,6 +179,16 @@ calls! {
     SignInLinkCreate: Viewer,  Look,    Reads;
     VmLoad:           Viewer,  Look,    Reads;
 
+    SignOut:           Viewer, Look,    Changes;
+    UserAdd:           Admin,  Cluster, Changes;
+    UserList:          Admin,  Cluster, Reads;
+    UserSet:           Admin,  Cluster, Changes;
+    UserRemove:        Admin,  Cluster, Changes;
+    SignInSettingsGet: Admin,  Cluster, Reads;
+    DirectorySet:      Admin,  Cluster, Changes;
+    DirectoryCheck:    Admin,  Cluster, Reads;
+    OidcSet:           Admin,  Cluster, Changes;
+
     RuleSet:         Operator, Cluster, Changes;
     RuleList:        Viewer,   Look,    Reads;
 

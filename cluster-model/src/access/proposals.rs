@@ -20,7 +20,7 @@ use crate::access::authorization::{CallerIdentity, Denied, authorise_tagged};
 use crate::access::call::Call;
 use crate::ids::{LogIndex, MigrationId, Name, NodeId, VmId};
 use crate::replicated::command::remote::RemoteCommand;
-use crate::replicated::command::{Command, Envelope, SchedulingCommand, TrashCommand};
+use crate::replicated::command::{Command, Envelope, SchedulingCommand, SignInCommand, TrashCommand};
 use crate::replicated::state::{
     ClusterState, Desired, ImageChange, MigrationCause, Node, SnapshotChange,
 };
@@ -171,6 +171,7 @@ impl ClusterState {
         };
         match command {
             Command::Operation(command) => command.authorize(self, who),
+            Command::SignIn(command) if command.closes_only(&bearer.token) => Ok(()),
             Command::CreateVm { spec, disks, .. } => self.authorize_spec(who, None, spec, disks),
             Command::DefineVm {
                 vm, spec, disks, ..
@@ -338,6 +339,7 @@ impl ClusterState {
             | Command::RevokeJoinToken { .. }
             | Command::CreateAccessToken { .. }
             | Command::RevokeAccessToken { .. }
+            | Command::SignIn(_)
             | Command::RotateAuthority { .. }
             | Command::RetireRoot { .. }
             | Command::TrustCluster { .. }
@@ -425,6 +427,7 @@ impl ClusterState {
             | Command::RevokeJoinToken { .. }
             | Command::CreateAccessToken { .. }
             | Command::RevokeAccessToken { .. }
+            | Command::SignIn(_)
             | Command::RotateAuthority { .. }
             | Command::RetireRoot { .. }
             | Command::TrustCluster { .. }
@@ -544,6 +547,15 @@ fn call_of(command: &Command) -> Option<Call> {
         Command::RevokeJoinToken { .. } => Some(Call::JoinTokenRevoke),
         Command::CreateAccessToken { .. } => Some(Call::TokenCreate),
         Command::RevokeAccessToken { .. } => Some(Call::TokenRevoke),
+        Command::SignIn(command) => match **command {
+            SignInCommand::PutUser { .. } => Some(Call::UserSet),
+            SignInCommand::RemoveUser { .. } => Some(Call::UserRemove),
+            SignInCommand::CloseSessions { .. } => Some(Call::TokenRevoke),
+            SignInCommand::SetDirectory(_) => Some(Call::DirectorySet),
+            SignInCommand::SetOidc(_) => Some(Call::OidcSet),
+            // A learner passes sign-ins on to the leader.
+            SignInCommand::OpenSession(_) => None,
+        },
         Command::RotateAuthority { .. } | Command::RetireRoot { .. } => Some(Call::CaRotate),
         Command::TrustCluster { .. } => Some(Call::TrustAdd),
         Command::DistrustCluster { .. } => Some(Call::TrustRemove),

@@ -39,6 +39,7 @@ mod recover;
 pub(crate) mod remotes;
 mod scheduling;
 mod settings;
+mod sign_in;
 mod snapshots;
 mod specs;
 mod stale_records;

@@ -10,6 +10,7 @@ pub(crate) mod operations;
 mod preparation;
 pub(crate) mod remote;
 mod scheduling;
+mod sign_in;
 mod trash;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +21,7 @@ pub use self::luns::{FoundFile, LunStep};
 pub use self::preparation::PreparationStep;
 use self::remote::RemoteCommand;
 pub use self::scheduling::{HostStep, SchedulingCommand};
+pub use self::sign_in::{NewSession, SignInCommand};
 pub use self::trash::TrashCommand;
 use crate::ids::{
     Incarnation, LogIndex, MigrationId, Name, NodeId, RequestId, Token, VmId, VolumeId,
@@ -42,6 +44,12 @@ use crate::text::encoding;
 impl From<RemoteCommand> for Command {
     fn from(command: RemoteCommand) -> Command {
         Command::Remote(Box::new(command))
+    }
+}
+
+impl From<SignInCommand> for Command {
+    fn from(command: SignInCommand) -> Command {
+        Command::SignIn(Box::new(command))
     }
 }
 
@@ -586,6 +594,7 @@ pub enum Command {
         /// Milliseconds since the Unix epoch.
         expires_at_ms: u64,
     },
+    SignIn(Box<SignInCommand>),
     /// Revokes an access token, effective with this entry.
     RevokeAccessToken {
         id: String,

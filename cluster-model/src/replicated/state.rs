@@ -33,6 +33,7 @@ mod scheduling;
 mod segment_set;
 mod shared_directories;
 mod sharing;
+pub mod sign_in;
 mod snapshots;
 mod stale_records;
 pub(crate) mod trash;
@@ -160,6 +161,8 @@ pub struct ClusterState {
     pub lost_ms_since: LogIndex,
     #[serde(default)]
     pub trust: Trust,
+    #[serde(default, skip_serializing_if = "sign_in::SignInState::is_empty")]
+    pub sign_in: sign_in::SignInState,
     /// Answers by request id.
     pub answers: BTreeMap<RequestId, StoredReply>,
     /// The IDs of nodes' own requests, oldest first, for eviction.

@@ -38,6 +38,8 @@ pub fn serve(node: &NodeHandle, routes: Routes) -> Routes {
         .add_service(AdminService::of(node.clone()))
         .add_service(OperationsServer::new(operations))
         .add_service(super::access::sessions::service(node))
+        .add_service(super::access::accounts::service(node))
+        .add_service(super::access::sign_in::service(node))
         .add_service(super::discovery::health(node))
         .add_service(super::discovery::reflection(|builder| builder.build_v1()))
         .add_service(super::discovery::reflection(|builder| {

@@ -1,4 +1,5 @@
-//! Decrypts the accounts of SMB shares and RBD pools for the broker, and exchanges their keys with the other nodes.
+//! Decrypts the accounts of SMB shares and RBD pools for the broker, and exchanges the keys to them and to the sign-in
+//! secrets with the other nodes.
 
 use std::io;
 use std::time::Duration;
@@ -36,7 +37,14 @@ pub(crate) fn open(keeper: &CertificateStore, account: &Account) -> wire::Accoun
 
 /// Whether the state has an account under this key.
 pub(crate) fn is_used(state: &ClusterState, key: &str) -> bool {
-    state.accounts.values().any(|it| it.account.key == key)
+    let of_volumes = state.accounts.values().map(|it| &it.account);
+    (of_volumes.chain(state.sign_in.secrets())).any(|it| it.key == key)
+}
+
+/// Returns the sign-in secrets that a node needs. Any voter may become the leader, which verifies sign-ins.
+pub(crate) fn for_sign_in(state: &ClusterState, node: NodeId) -> impl Iterator<Item = &Account> {
+    let may_lead = state.nodes.get(&node).is_some_and(|it| it.role.may_lead());
+    state.sign_in.secrets().filter(move |_| may_lead)
 }
 
 /// Returns a volume's account if the node needs it.
@@ -81,21 +89,12 @@ pub(crate) async fn fetch_keys(me: NodeId, log: Log, keeper: CertificateStore, d
     loop {
         let state = states.borrow_and_update().clone();
         let needed = state.accounts.keys();
-        let needed = needed.filter_map(|id| Some((*id, for_node(&state, me, *id)?)));
+        let needed = needed.filter_map(|id| Some((Some(*id), for_node(&state, me, *id)?)));
+        let needed = needed.chain(for_sign_in(&state, me).map(|it| (None, it)));
+        let missing: Vec<_> = needed.filter(|(_, it)| keeper.account_key(it).is_none()).collect();
         let mut is_complete = true;
-        for (volume, account) in needed.filter(|(_, it)| keeper.account_key(it).is_none()) {
-            let others = state.nodes.values().filter(|node| node.id != me);
-            let asks = others.map(|node| Box::pin(ask(&dialer, &node.address, volume, account)));
-            let asks: Vec<_> = asks.collect();
-            let key = match asks.is_empty() {
-                true => None,
-                false => select_ok(asks).await.ok().map(|(key, _)| key),
-            };
-            let kept = key.map(|key| keeper.keep_account_key(key, |it| is_used(&state, it)));
-            if let Some(Err(error)) = &kept {
-                tracing::warn!(%error, "cannot save the key to a volume's credentials");
-            }
-            is_complete &= matches!(kept, Some(Ok(())));
+        for (volume, account) in missing {
+            is_complete &= fetch_key(&state, volume, (&keeper, &dialer), account).await;
         }
         if is_complete {
             pause = RETRY_PAUSE;
@@ -109,14 +108,34 @@ pub(crate) async fn fetch_keys(me: NodeId, log: Log, keeper: CertificateStore, d
     }
 }
 
+/// Asks the nodes for the key to a volume's account or to a sign-in secret, and returns whether it is saved.
+pub(crate) async fn fetch_key(
+    state: &ClusterState,
+    volume: Option<VolumeId>,
+    (keeper, dialer): (&CertificateStore, &Dialer),
+    account: &Account,
+) -> bool {
+    let nodes = state.nodes.values();
+    let asks: Vec<_> = nodes.map(|it| Box::pin(ask(dialer, &it.address, volume, account))).collect();
+    let key = match asks.is_empty() {
+        true => None,
+        false => select_ok(asks).await.ok().map(|(key, _)| key),
+    };
+    let kept = key.map(|key| keeper.keep_account_key(key, |it| is_used(state, it)));
+    if let Some(Err(error)) = &kept {
+        tracing::warn!(%error, "cannot save the key to a stored secret");
+    }
+    matches!(kept, Some(Ok(())))
+}
+
 async fn ask(
     dialer: &Dialer,
     address: &str,
-    volume: VolumeId,
+    volume: Option<VolumeId>,
     account: &Account,
 ) -> Result<[u8; 32], ()> {
     let mut client = PeerClient::new(dialer.channel(address).map_err(drop)?);
-    let asked = client.account_key(AccountKeyRequest { volume: volume.0 });
+    let asked = client.account_key(AccountKeyRequest { volume: volume.map_or(0, |it| it.0), key: account.key.clone() });
     let reply = tokio::time::timeout(ASK_TIMEOUT, asked).await;
     let reply = reply.map_err(drop)?.map_err(drop)?;
     CertificateStore::parse_account_key(account, &reply.get_ref().key).ok_or(())

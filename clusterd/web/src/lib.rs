@@ -46,4 +46,5 @@ pub use backend::{Backend, Origin};
 pub use rest::openapi;
 pub use server::{Options, Protocol, Server, StartError};
 pub use session::links::{Grant, SignInLinks};
+pub use session::throttle::{ClientKey, Throttle};
 pub use session::oidc::{OidcConfig, OidcConfigError};

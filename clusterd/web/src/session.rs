@@ -6,7 +6,7 @@
 pub mod links;
 pub mod oidc;
 mod store;
-mod throttle;
+pub mod throttle;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;

@@ -202,6 +202,7 @@ fn rule(command: &Command) -> Rule {
         | Command::RevokeJoinToken { .. }
         | Command::CreateAccessToken { .. }
         | Command::RevokeAccessToken { .. }
+        | Command::SignIn(_)
         | Command::RotateAuthority { .. }
         | Command::RaiseLevel { .. }
         | Command::RetireRoot { .. }

@@ -157,6 +157,7 @@ impl ClusterState {
                 key,
                 refusal,
             } => self.record_sign_in(entry, (*volume, *node), key, refusal.as_deref()),
+            Command::SignIn(command) => self.apply_sign_in(entry, command),
             Command::Trash(command) => self.apply_trash(entry, command),
             Command::LeaveFile {
                 volume,

@@ -247,7 +247,9 @@ impl ClusterState {
         let tokens = &mut self.trust.access_tokens;
         if tokens.len() >= ACCESS_TOKENS_MAX {
             tokens.retain(|_, known| known.expires_at_ms > entry.at_ms);
+            self.end_sessions(|_, _| false);
         }
+        let tokens = &mut self.trust.access_tokens;
         check_count_limit(text!(LimitAccessTokens), tokens.len(), ACCESS_TOKENS_MAX)?;
         let tags: Vec<&str> = token.tags.iter().map(Name::as_str).collect();
         let detail = text!(
@@ -270,6 +272,7 @@ impl ClusterState {
         let Some(token) = self.trust.access_tokens.remove(id) else {
             return Err(TrustRefusal::UnknownAccessToken { id: id.to_owned() }.into());
         };
+        self.end_sessions(|_, _| false);
         let detail = text!(AccessTokenRevoked, id, user = token.user);
         self.note_trust(entry, "access-token.revoked", detail);
         Ok(Outcome::Nothing)
@@ -392,7 +395,7 @@ impl ClusterState {
         Ok(Outcome::Nothing)
     }
 
-    fn note_trust(&mut self, entry: &mut Entry<'_>, kind: &str, detail: String) {
+    pub(super) fn note_trust(&mut self, entry: &mut Entry<'_>, kind: &str, detail: String) {
         let objects = vec![Object::Cluster];
         self.note(entry, Severity::Info, objects, kind, detail, None);
     }
@@ -403,7 +406,7 @@ fn bad_authority(problem: &str) -> Rejection {
     TrustRefusal::BadAuthority { problem }.into()
 }
 
-fn too_large(what: &str, max: usize) -> Rejection {
+pub(super) fn too_large(what: &str, max: usize) -> Rejection {
     Rejection::TooLarge {
         what: what.to_owned(),
         max: max as u64,
@@ -411,7 +414,7 @@ fn too_large(what: &str, max: usize) -> Rejection {
 }
 
 /// Checks that one more item fits. `what` names the items and the remedy.
-fn check_count_limit(what: &str, count: usize, max: usize) -> Result<(), Rejection> {
+pub(super) fn check_count_limit(what: &str, count: usize, max: usize) -> Result<(), Rejection> {
     if count < max {
         Ok(())
     } else {
@@ -428,7 +431,7 @@ fn taken_unless(same: bool, id: &str) -> Applied {
     }
 }
 
-fn check_token_id(id: &str) -> Result<(), Rejection> {
+pub(super) fn check_token_id(id: &str) -> Result<(), Rejection> {
     let plain = |b: u8| b.is_ascii_alphanumeric() || b == b'-' || b == b'_';
     if id.is_empty() || id.len() > TOKEN_ID_BYTES_MAX || !id.bytes().all(plain) {
         let max = TOKEN_ID_BYTES_MAX as u64;

@@ -24,6 +24,7 @@ impl Command {
             Command::JoinNode { name, .. } | Command::CreateJoinToken { node: name, .. } => {
                 format!("node/{name}")
             }
+            Command::SignIn(command) => command.object(),
             Command::RevokeJoinToken { id } => format!("join-token/{id}"),
             Command::CreateAccessToken { id, .. } | Command::RevokeAccessToken { id } => {
                 format!("token/{id}")

@@ -43,6 +43,7 @@ levels! {
         DeleteVm { vm, keep_disks } = FIRST,
         LeaveFile { volume, path, size_bytes, token, keep } = FIRST,
         Trash(command) = TRASH,
+        SignIn(command) = SIGN_IN,
         Lun { volume, node, key, step } = LUNS,
         SetAccount { volume, account } = STORAGE_ACCOUNTS,
         SignedIn { volume, node, key, refusal } = STORAGE_ACCOUNTS,

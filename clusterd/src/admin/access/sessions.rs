@@ -50,7 +50,7 @@ impl Sessions for SessionsService {
             let token = state.trust.access_tokens.get(&bearer.token);
             view.expires_at_ms = token.map_or(0, |token| token.expires_at_ms);
             view.tags = bearer.tags.iter().map(ToString::to_string).collect();
-            view.token_id.clone_from(&bearer.token);
+            view.token_id = state.sign_in.original_token(&bearer.token).to_owned();
         }
         Ok(Response::new(view))
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::ids::{Incarnation, MigrationId, Name, NodeId, SnapshotId, Token, VmId, VolumeId};
 use crate::remote::RemoteCommand;
-use crate::replicated::command::{Command, ReleaseReason, SchedulingCommand, TrashCommand};
+use crate::replicated::command::{Command, ReleaseReason, SchedulingCommand, SignInCommand, TrashCommand};
 use crate::replicated::event::{AlertKind, Severity, Why};
 use crate::replicated::settings::Settings;
 use crate::replicated::state::{
@@ -474,6 +474,9 @@ pub(crate) fn every_command(node: NodeId, vm: VmId, migration: MigrationId) -> V
             expires_at_ms: u64::MAX,
         },
         Command::RevokeAccessToken { id: id() },
+        SignInCommand::RemoveUser { name: id() }.into(),
+        SignInCommand::CloseSessions { ids: vec![id()] }.into(),
+        SignInCommand::SetDirectory(None).into(),
         Command::RotateAuthority {
             expects: 1,
             roots: authority.roots,

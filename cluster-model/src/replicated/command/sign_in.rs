@@ -1,0 +1,67 @@
+//! Defines the commands for local users, sessions and identity providers. All of them need level 4.
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{LogIndex, Name};
+use crate::replicated::state::sign_in::{Directory, Grant, OidcProvider, Session, User};
+use crate::replicated::trust::Sha256;
+
+/// A change of who can sign in, or who has.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum SignInCommand {
+    /// Adds a user, or replaces the revision `expects`.
+    PutUser {
+        name: String,
+        expects: Option<LogIndex>,
+        user: User,
+    },
+    RemoveUser {
+        name: String,
+    },
+    OpenSession(NewSession),
+    /// Ends sessions, together with those that they continue. Unknown IDs are ignored.
+    CloseSessions {
+        ids: Vec<String>,
+    },
+    SetDirectory(Option<Directory>),
+    SetOidc(Option<OidcProvider>),
+}
+
+/// A session whose proof of identity the proposer has verified.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct NewSession {
+    pub id: String,
+    pub secret_hash: Sha256,
+    pub expires_at_ms: u64,
+    /// The name under which the person appears in the log.
+    pub user: Name,
+    /// The hash of the realm and the subject, if the name is to belong to them.
+    pub identity: Option<Sha256>,
+    pub grant: Grant,
+    pub session: Session,
+    /// For a local user, the revision that was verified and its successor. Two sign-ins thus cannot use one code.
+    pub local_user: Option<(LogIndex, User)>,
+}
+
+impl SignInCommand {
+    /// Whether the command does no more than sign this token's holder out.
+    pub(crate) fn closes_only(&self, token: &str) -> bool {
+        matches!(self, SignInCommand::CloseSessions { ids } if *ids == [token])
+    }
+
+    pub(super) fn object(&self) -> String {
+        match self {
+            SignInCommand::PutUser { name, .. } | SignInCommand::RemoveUser { name } => {
+                format!("user/{name}")
+            }
+            SignInCommand::OpenSession(new) => format!("token/{}", new.id),
+            SignInCommand::CloseSessions { ids } => match ids.as_slice() {
+                [id] => format!("token/{id}"),
+                _ => String::new(),
+            },
+            SignInCommand::SetDirectory(_) => "sign-in/directory".to_owned(),
+            SignInCommand::SetOidc(_) => "sign-in/oidc".to_owned(),
+        }
+    }
+}
