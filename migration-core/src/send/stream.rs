@@ -58,6 +58,10 @@ struct Transfer {
     began: Instant,
 }
 
+/// Under a lower bandwidth limit, the hypervisor gets one lane. Each lane buffers about half a MiB that the hypervisor
+/// counts as sent, and that a slow link would still have to carry while the guest is paused.
+const PARALLEL_BYTES_S_MIN: u64 = 8 << 20;
+
 /// The latest request for the switchover.
 #[derive(Clone, Copy)]
 struct Request {
@@ -93,7 +97,10 @@ impl<S: MachineSource + ?Sized> Driver<S> {
         let post_copy = self.options.policy.post_copy == PostCopy::Allowed;
         let channels = self.options.channels;
         // QEMU does not combine several lanes with post-copy.
-        let is_parallel = self.agreed(Capabilities::LANES) && channels > 1 && !post_copy;
+        let is_parallel = self.agreed(Capabilities::LANES)
+            && channels > 1
+            && !post_copy
+            && !(1..PARALLEL_BYTES_S_MIN).contains(&self.options.cap.bytes_s());
         let lanes = if is_parallel { channels + 1 } else { 1 };
         let layout = StreamLayout { lanes, post_copy };
         self.set_stage(SendStage::MemoryCopy);
