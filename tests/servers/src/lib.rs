@@ -1,10 +1,13 @@
-//! Real storage servers for tests and benchmarks, on the loopback interface of a private network namespace.
+//! Real storage and directory servers for tests and benchmarks, on the loopback interface of a private network namespace.
 //!
 //! | Module | Purpose |
 //! |---|---|
 //! | `host` | Namespaces, and programs that end with the test |
 //! | `ceph` | A Ceph cluster with one monitor and one OSD |
 //! | `samba` | Samba as a file server, or as an Active Directory domain controller |
+//!
+//! The program `test-domain` runs a [`samba::Directory`] for tests in other languages. It needs root, prints one line of
+//! JSON when the server is ready, and stops when its standard input closes.
 
 pub mod ceph;
 pub mod host;

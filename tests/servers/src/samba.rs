@@ -1,7 +1,8 @@
 //! Samba as a file server, or as an Active Directory domain controller.
 //!
-//! Start both inside [`host::isolated`].
+//! Start [`Samba`] and [`Domain`] inside [`host::isolated`].
 
+mod directory;
 mod domain;
 mod site;
 
@@ -10,6 +11,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
+pub use directory::Directory;
 pub use domain::Domain;
 use site::Site;
 

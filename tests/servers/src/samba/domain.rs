@@ -9,7 +9,7 @@ use super::{PASSWORD, USER};
 use crate::host::{self, Server};
 
 /// The path of the configuration that provisioning writes.
-const CONFIG: &str = "dc/etc/smb.conf";
+pub(super) const CONFIG: &str = "dc/etc/smb.conf";
 /// The shortest ticket lifetime that Samba can be configured with.
 const TICKET_LIFETIME: Duration = Duration::from_secs(3600);
 /// Kerberos's usual tolerance for clock differences.
@@ -42,8 +42,6 @@ impl Domain {
         let hosts = format!("127.0.0.1 localhost {} baton.test\n", Domain::HOST);
         site.write("hosts", &hosts);
         host::run(Command::new("mount").args(["-n", "--bind", &site.file("hosts"), "/etc/hosts"]));
-        std::fs::create_dir_all(site.file("dc/etc")).expect("the domain's directory");
-        site.write(CONFIG, "");
         let mut domain = Domain {
             server: None,
             site,
@@ -78,9 +76,7 @@ impl Domain {
 
     /// Runs `samba-tool` on the domain's database, and returns its output.
     pub fn tool(&self, arguments: &[&str]) -> String {
-        let config = ["--configfile", &self.site.file(CONFIG)];
-        self.site
-            .run(&[&["samba-tool"], arguments, &config].concat())
+        tool(&self.site, arguments)
     }
 
     /// Changes the password of [`USER`], and rewrites the keytab.
@@ -97,11 +93,7 @@ impl Domain {
 
     /// Returns the bad attempts of [`USER`] since the last good one. They are counted only with a lockout threshold.
     pub fn bad_attempts(&self) -> u32 {
-        let shown = self.tool(&["user", "show", USER, "--attributes=badPwdCount"]);
-        let count = shown
-            .lines()
-            .find_map(|it| it.strip_prefix("badPwdCount: "));
-        count.and_then(|it| it.parse().ok()).expect("badPwdCount")
+        bad_attempts(&self.site, USER)
     }
 
     /// Restarts the server so that new tickets, and their sessions, end after `lifetime`, which is at most an hour.
@@ -164,27 +156,12 @@ impl Domain {
     }
 
     fn provision(&self) {
-        self.tool(&[
-            "domain",
-            "provision",
-            "--server-role=dc",
-            "--dns-backend=NONE",
-            "--host-name=dc",
-            "--host-ip=127.0.0.1",
-            &format!("--realm={}", Domain::REALM),
-            &format!("--domain={}", Domain::NAME),
-            &format!("--adminpass={PASSWORD}"),
-            &format!("--targetdir={}", self.site.file("dc")),
-        ]);
-        let config = std::fs::read_to_string(self.site.file(CONFIG));
-        let config = format!(
-            "{}\n[global]\ninterfaces = 127.0.0.1\nbind interfaces only = yes\ndisable netbios = yes\n\
-             load printers = no\nserver services = s3fs, kdc, rpc, winbindd\nold password allowed period = 0\n\
+        let settings = format!(
+            "interfaces = 127.0.0.1\nserver services = s3fs, kdc, rpc, winbindd\n\
              kdc:service ticket lifetime = 1\n[vms]\npath = {}\nread only = no\nforce user = root\n",
-            config.expect("the provisioned configuration"),
             self.site.file("vms")
         );
-        self.site.write(CONFIG, &config);
+        provision(&self.site, &settings);
     }
 
     fn export_keytab(&self) {
@@ -193,4 +170,45 @@ impl Domain {
         let _ = std::fs::remove_file(&keytab);
         self.tool(&["domain", "exportkeytab", &keytab, "--principal", USER]);
     }
+}
+
+/// Runs `samba-tool` on a domain's database, and returns its output.
+pub(super) fn tool(site: &Site, arguments: &[&str]) -> String {
+    let config = ["--configfile", &site.file(CONFIG)];
+    site.run(&[&["samba-tool"], arguments, &config].concat())
+}
+
+/// Creates a domain's database and configuration. `settings` continue `[global]`, and may begin other sections.
+pub(super) fn provision(site: &Site, settings: &str) {
+    std::fs::create_dir_all(site.file("dc/etc")).expect("the domain's directory");
+    site.write(CONFIG, "");
+    let arguments = [
+        "domain",
+        "provision",
+        "--server-role=dc",
+        "--dns-backend=NONE",
+        "--host-name=dc",
+        "--host-ip=127.0.0.1",
+        &format!("--realm={}", Domain::REALM),
+        &format!("--domain={}", Domain::NAME),
+        &format!("--adminpass={PASSWORD}"),
+        &format!("--targetdir={}", site.file("dc")),
+    ];
+    tool(site, &arguments);
+    let config = std::fs::read_to_string(site.file(CONFIG));
+    let config = format!(
+        "{}\n[global]\nbind interfaces only = yes\ndisable netbios = yes\nload printers = no\n\
+         old password allowed period = 0\n{settings}",
+        config.expect("the provisioned configuration"),
+    );
+    site.write(CONFIG, &config);
+}
+
+/// Returns an account's bad attempts since the last good one.
+pub(super) fn bad_attempts(site: &Site, user: &str) -> u32 {
+    let shown = tool(site, &["user", "show", user, "--attributes=badPwdCount"]);
+    let count = shown
+        .lines()
+        .find_map(|it| it.strip_prefix("badPwdCount: "));
+    count.and_then(|it| it.parse().ok()).expect("badPwdCount")
 }
