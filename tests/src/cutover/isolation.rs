@@ -65,7 +65,7 @@ pub(super) const ROWS: &[Row] = &[
     )
     .decided(NodeLoss),
     row(
-        "a destination isolated when it runs keeps the VM",
+        "a destination isolated with its permit, before it runs, loses the VM",
         Third,
         PERMITTED,
         &[
@@ -74,6 +74,6 @@ pub(super) const ROWS: &[Row] = &[
             Release,
             Heal,
         ],
-        &[Moves],
+        &[Restarts],
     ),
 ];
