@@ -9,7 +9,8 @@
 //! | `cpu_options` | CPU flags and baselines |
 //! | [`migration_networks`] | Networks that may carry migration traffic |
 //! | [`settings`] | Cluster-wide settings |
-//! | `trust` | Certificate, token and audit records |
+//! | `audit` | Audit records |
+//! | `trust` | Certificate and token records |
 //! | [`event`] | Events and alerts |
 //! | [`rejection`] | Reasons for rejecting a command |
 //! | [`reply`] | Replies, which the state stores for repeated requests |
@@ -21,6 +22,7 @@
 //! | `apply` | The only writer of the state |
 
 pub(crate) mod apply;
+pub(crate) mod audit;
 pub mod command;
 pub mod cpu;
 mod cpu_options;

@@ -3,7 +3,7 @@
 //! The replicated state keeps only the last few thousand of each. Only the leader writes them, so each appears in one
 //! log.
 
-use cluster_model::{AuditRecord, Event, Severity, worded};
+use cluster_model::{AuditRecord, Event, LogIndex, Severity, Trust, worded};
 
 use crate::log::Log;
 
@@ -12,7 +12,7 @@ pub async fn write(log: Log) {
     let mut states = log.raft.state();
     let newest = states.borrow().clone();
     let mut event_seen = newest.events.back().map(|event| position(event));
-    let mut audit_seen = newest.trust.audit.back().map(|record| record.index);
+    let mut audit_seen = newest.applied;
     drop(newest);
     while states.changed().await.is_ok() {
         let state = states.borrow_and_update().clone();
@@ -21,15 +21,24 @@ pub async fn write(log: Log) {
         let new = events.take_while(|event| Some(position(event)) > event_seen);
         let new: Vec<_> = new.cloned().collect();
         event_seen = new.first().map(|event| position(event)).or(event_seen);
-        let records = state.trust.audit.iter().rev();
-        let asked = records.take_while(|record| Some(record.index) > audit_seen);
-        let asked: Vec<_> = asked.cloned().collect();
-        audit_seen = asked.first().map(|record| record.index).or(audit_seen);
+        let asked = requests_after(&state.trust, audit_seen);
+        audit_seen = state.applied;
         if leads {
             new.iter().rev().for_each(|event| log_event(event));
-            asked.iter().rev().for_each(|record| log_audit(record));
+            asked.into_iter().for_each(log_audit);
         }
     }
+}
+
+/// Lists the records after an entry, oldest first. It omits activities, which their nodes have logged already.
+fn requests_after(trust: &Trust, seen: LogIndex) -> Vec<&AuditRecord> {
+    let mut records: Vec<&AuditRecord> = Vec::new();
+    for list in [&trust.audit, &trust.accesses, &trust.refusals] {
+        let new = list.iter().rev().take_while(|record| record.index > seen);
+        records.extend(new.filter(|it| it.node.is_empty()).map(|it| &**it));
+    }
+    records.sort_by_key(|record| record.index);
+    records
 }
 
 fn position(event: &Event) -> (u64, u32) {
@@ -57,12 +66,16 @@ fn log_audit(record: &AuditRecord) {
         target: "audit",
         index = %record.index,
         actor = record.actor,
+        person = record.person,
+        token = record.asked.token,
         from = record.asked.from,
         call = record.asked.method,
         object = worded(&record.object),
         reason = record.asked.reason,
         request = record.request,
         refused = worded(&record.refused),
+        changes = serde_json::to_string(&record.changes).unwrap_or_default(),
+        changes_omitted = record.changes_omitted,
         "asked"
     );
 }

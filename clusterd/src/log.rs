@@ -5,7 +5,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use cluster_model::{
-    ClusterState, Command, Envelope, LogIndex, Name, Outcome, Rejection, Reply, RequestId,
+    AuditContext, ClusterState, Command, Envelope, LogIndex, Name, Outcome, Rejection, Reply,
+    RequestId,
 };
 
 use crate::clock::Clock;
@@ -92,7 +93,22 @@ impl Log {
         request: RequestId,
         command: Command,
     ) -> Result<(LogIndex, Outcome), CommandError> {
+        self.submit(self.envelope(actor, request, command)).await
+    }
+
+    /// Like [`Log::propose`], for a request that the audit log records.
+    pub(crate) async fn propose_audited(
+        &self,
+        actor: &str,
+        request: RequestId,
+        asked: Option<AuditContext>,
+        command: Command,
+    ) -> Result<(LogIndex, Outcome), CommandError> {
         let envelope = self.envelope(actor, request, command);
+        self.submit(Envelope { asked, ..envelope }).await
+    }
+
+    async fn submit(&self, envelope: Envelope) -> Result<(LogIndex, Outcome), CommandError> {
         let applied = self
             .raft
             .propose_or_forward(&envelope, PROPOSE_TIMEOUT)

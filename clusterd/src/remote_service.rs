@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use cluster_model::access::{Activity, AuditContext};
 use cluster_model::remote::{self, ClusterIdentity, RemoteCommand, protocol};
 use cluster_model::{Command, DiskId, MigrationState, Name, RequestId, Sha256, worded};
 use host_util::failpoint;
@@ -23,6 +24,8 @@ use crate::remote::{files, keys};
 
 /// The largest identity that a caller without a certificate can have parsed.
 const IDENTITY_BYTES_MAX: usize = 512 << 10;
+/// The name of a pairing request in the audit log.
+const PAIR_METHOD: &str = "RemotePair";
 
 pub(crate) fn service(node: NodeHandle) -> RemoteServer<RemoteService> {
     RemoteServer::new(RemoteService { node })
@@ -57,12 +60,13 @@ fn cluster_of<T>(request: &Request<T>) -> Result<String, Status> {
 async fn propose(
     member: &Member,
     peer: &str,
+    asked: Option<AuditContext>,
     command: Command,
 ) -> Result<Result<(), remote::Response>, Status> {
     let request = RequestId(format!("{}/{}", member.me.node, uuid::Uuid::new_v4()));
     match member
         .log
-        .propose(&format!("remote/{peer}"), request, command)
+        .propose_audited(&format!("remote/{peer}"), request, asked, command)
         .await
     {
         Ok(_) => Ok(Ok(())),
@@ -99,7 +103,7 @@ async fn respond(
         Ok(Some(command)) => {
             failpoint::reach(before).await.map_err(unavailable)?;
             let peer = member.state().remotes.label(cluster);
-            if let Err(refusal) = propose(member, &peer, command).await? {
+            if let Err(refusal) = propose(member, &peer, None, command).await? {
                 return Ok(refusal);
             }
             failpoint::reach(after).await.map_err(unavailable)?;
@@ -110,7 +114,11 @@ async fn respond(
 }
 
 /// Pairs with a caller that has a valid token. The inner error is the refusal.
-async fn accept(member: &Member, request: PairRequest) -> Result<Result<(), String>, Status> {
+async fn accept(
+    member: &Member,
+    from: &str,
+    request: PairRequest,
+) -> Result<Result<(), String>, Status> {
     let identity = (request.identity.len() <= IDENTITY_BYTES_MAX).then_some(&request.identity);
     let identity = identity.and_then(|json| serde_json::from_slice::<ClusterIdentity>(json).ok());
     let Some((name, identity)) = Name::new(request.name).ok().zip(identity) else {
@@ -119,16 +127,24 @@ async fn accept(member: &Member, request: PairRequest) -> Result<Result<(), Stri
     let secret_hash = Sha256(Secret::from_text(&request.secret).hash());
     // Anyone can call this, so a wrong token costs neither a log entry nor a quorum read.
     let (state, now_ms) = (member.state(), member.host.clock.wall_ms());
-    if let Err(rejection) = state.invitation(&name, &secret_hash, &identity.id, now_ms) {
-        return Ok(Err(rejection.to_string()));
-    }
+    let is_first_use = match state.invitation(&name, &secret_hash, &identity.id, now_ms) {
+        Ok(invitation) => invitation.used_by.is_none(),
+        Err(rejection) => return Ok(Err(rejection.to_string())),
+    };
     let peer = name.to_string();
     let command = RemoteCommand::Accept {
         name,
         secret_hash,
         identity,
     };
-    Ok(match propose(member, &peer, command.into()).await? {
+    // A retry changes nothing, so it gets no audit record.
+    let asked = is_first_use.then(|| AuditContext {
+        from: from.to_owned(),
+        method: PAIR_METHOD.to_owned(),
+        ..AuditContext::default()
+    });
+    let proposed = propose(member, &peer, asked, command.into()).await?;
+    Ok(match proposed {
         Err(remote::Response::Refused(why) | remote::Response::Busy(why)) => Err(why),
         _ => Ok(()),
     })
@@ -139,14 +155,25 @@ impl Remote for RemoteService {
     async fn pair(&self, request: Request<PairRequest>) -> Result<Response<PairReply>, Status> {
         let member = self.member()?;
         let mut reply = PairReply::default();
-        match accept(&member, request.into_inner()).await? {
+        let caller = request.extensions().get::<Caller>();
+        let from = caller.map(|it| it.from.clone()).unwrap_or_default();
+        match accept(&member, &from, request.into_inner()).await? {
             Ok(()) => {
                 let state = member.state();
                 member.keeper.believe(&state).map_err(unavailable)?;
                 let identity = serde_json::to_vec(&protocol::own_identity(&state));
                 reply.identity = identity.map_err(unavailable)?;
             }
-            Err(why) => reply.refused = why,
+            Err(why) => {
+                self.node.record(Activity {
+                    actor: "nobody".to_owned(),
+                    from,
+                    method: PAIR_METHOD.to_owned(),
+                    refused: why.clone(),
+                    ..Activity::default()
+                });
+                reply.refused = why;
+            }
         }
         Ok(Response::new(reply))
     }

@@ -61,7 +61,7 @@ def test_generated_values_do_not_count_as_changes(ansible: Ansible) -> None:
 
 def test_check_mode_predicts_and_changes_nothing(ansible: Ansible, admin: Rest) -> None:
     admin.create_vm("checked")
-    before = admin.get("/v1/vms"), admin.get("/v1/audit")
+    before = admin.get("/v1/vms"), admin.get("/v1/audit", kind="change")
     results = ansible.play(
         vm("checked", spec=small_spec()),
         vm("checked", state="running", spec=small_spec(priority=1)),
@@ -73,7 +73,7 @@ def test_check_mode_predicts_and_changes_nothing(ansible: Ansible, admin: Rest) 
     assert outcomes(results)[:4] == ["ok", "changed", "changed", "changed"]
     assert results[4]["code"] == "E-SPEC"
     assert (results[1]["diff"]["after"]["state"], results[1]["diff"]["after"]["spec"]["priority"]) == ("running", 1)
-    assert (admin.get("/v1/vms"), admin.get("/v1/audit")) == before
+    assert (admin.get("/v1/vms"), admin.get("/v1/audit", kind="change")) == before
 
 
 def test_disks_are_detached_only_on_request(ansible: Ansible, admin: Rest) -> None:

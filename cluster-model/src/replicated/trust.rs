@@ -1,4 +1,4 @@
-//! Defines the cluster's certificate authority, join and access tokens, roles and audit log.
+//! Defines the cluster's certificate authority, join and access tokens, and roles.
 //!
 //! ```text
 //!  root CA ──signs──► intermediate CA ──signs──► issuing CA (90 days) ──signs──► node certificates (7 days)
@@ -18,7 +18,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 pub use self::refusal::TrustRefusal;
-use crate::ids::{LogIndex, Name, NodeId, NodeRole};
+use crate::ids::{Name, NodeId, NodeRole};
+use crate::replicated::audit::AuditRecord;
 
 /// The limit on stored join tokens, which are needed only for minutes.
 pub const JOIN_TOKENS_MAX: usize = 1_024;
@@ -32,8 +33,6 @@ pub const PEM_BYTES_MAX: usize = 16 * 1024;
 pub const SEALED_KEY_BYTES_MAX: usize = 4 * 1024;
 /// The longest id of a token, bytes: a UUID has 36.
 pub const TOKEN_ID_BYTES_MAX: usize = 64;
-/// Audit records kept in the state; older ones are in the nodes' own logs.
-pub const AUDIT_MAX: usize = 4_096;
 /// Tags per access token or VM.
 pub const TAGS_MAX: usize = 32;
 
@@ -101,8 +100,14 @@ pub struct Trust {
     pub access_tokens: BTreeMap<String, AccessToken>,
     /// The clusters that may send VMs, by local name.
     pub clusters: BTreeMap<Name, TrustedCluster>,
-    /// Oldest first.
+    /// The audit log's changes, oldest first.
     pub audit: VecDeque<Arc<AuditRecord>>,
+    /// Its sign-ins, consoles and downloads, oldest first.
+    #[serde(skip_serializing_if = "VecDeque::is_empty")]
+    pub accesses: VecDeque<Arc<AuditRecord>>,
+    /// Its refused calls and failed sign-ins, oldest first.
+    #[serde(skip_serializing_if = "VecDeque::is_empty")]
+    pub refusals: VecDeque<Arc<AuditRecord>>,
 }
 
 /// The replicated part of the certificate authority.
@@ -215,33 +220,4 @@ pub struct TrustedCluster {
     pub root_pem: String,
     /// The hash of the root certificate.
     pub fingerprint: Sha256,
-}
-
-/// The origin and reason of a user's request, carried in its log entry.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct AuditContext {
-    /// The address that the request came from, or `local`.
-    pub from: String,
-    pub reason: String,
-    /// The API method, such as `VmCreate`.
-    pub method: String,
-    /// A digest of the request, which is the same for a retry.
-    #[serde(default)]
-    pub content: u64,
-}
-
-/// A change that a user requested.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct AuditRecord {
-    pub index: LogIndex,
-    /// Milliseconds since the Unix epoch.
-    pub at_ms: u64,
-    pub actor: String,
-    pub asked: AuditContext,
-    /// The request ID.
-    pub request: String,
-    /// The object, such as `vm/web-1`; empty for the cluster itself.
-    pub object: String,
-    /// The rejection; empty on success. Show it with [`crate::worded`].
-    pub refused: String,
 }

@@ -6,9 +6,9 @@ use super::encoding::{MARKERS, decode, encode};
 use super::*;
 use crate::access::every_command;
 use crate::ids::{LogIndex, MigrationId, NodeId};
+use crate::replicated::audit::AuditContext;
 use crate::replicated::command::{Command, Envelope};
 use crate::replicated::reply::Reply;
-use crate::replicated::trust::AuditContext;
 use crate::testing::World;
 
 /// Writes the markers as `<`, `|` and `>`.
@@ -21,10 +21,8 @@ fn stored(text: &str) -> String {
 fn request(world: &mut World, command: Command) -> Reply {
     let envelope = Envelope {
         asked: Some(AuditContext {
-            from: String::new(),
-            reason: String::new(),
-            method: String::new(),
             content: 1,
+            ..AuditContext::default()
         }),
         ..world.envelope(command)
     };

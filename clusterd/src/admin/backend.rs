@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use cluster_model::access::Authority;
+use cluster_model::access::{Activity, Authority};
 use cluster_model::cluster::links::LinkReport;
 use cluster_model::{ClusterState, Envelope, NodeId, Observed, Reply, VmId};
 use proto::admin::{NodeCheckReply, VmBackupPart, VmBackupRequest, VmConsoleOutput, VmDisksOutput};
@@ -80,6 +80,8 @@ pub trait Backend: Send + Sync + 'static {
         envelope: Envelope,
         credential: Option<&str>,
     ) -> Result<Reply, BackendError>;
+    /// Audits a refusal, or a call that changes nothing. Never waits.
+    fn record(&self, _activity: Activity) {}
     /// Confirms with a quorum that this node's state is current.
     async fn confirm(&self) -> Result<(), BackendError>;
     /// Creates a cluster with this node as its first member.

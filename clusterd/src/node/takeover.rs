@@ -22,7 +22,7 @@ pub(crate) fn entry(reason: &str, command: Command) -> Envelope {
             from: "local".into(),
             reason: reason.into(),
             method: "Recover".into(),
-            content: 0,
+            ..AuditContext::default()
         }),
         command,
     }

@@ -65,13 +65,15 @@ impl ClusterState {
             safeguards: Safeguards::ALL,
             sequence: 0,
         };
-        let (tokens_before, object) = (self.token_last, command.object(self));
+        let (tokens_before, draft) = (self.token_last, self.draft_record(index, envelope));
         let reply = match self.dispatch_level0(&mut entry, command) {
             Ok(outcome) => Reply::Done { index, outcome },
             Err(rejection) => Reply::Rejected(rejection),
         };
         self.warn_of_token_exhaustion(&mut entry, tokens_before);
-        self.record_asked(index, envelope, object, &reply);
+        if let Some(draft) = draft {
+            self.store_record(draft, command, &reply);
+        }
         if let Some(record) = self.trust.audit.back_mut() {
             reword(&mut Arc::make_mut(record).refused);
         }

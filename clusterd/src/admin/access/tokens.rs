@@ -1,12 +1,11 @@
-//! API calls for join tokens, access tokens and the audit log.
+//! API calls for join tokens and access tokens.
 
 use cluster_model::access::{Role, Sha256};
-use cluster_model::{ClusterState, Command, Liveness, Node, NodeRole, worded};
+use cluster_model::{ClusterState, Command, Liveness, Node, NodeRole};
 use proto::admin::{
-    AuditListReply, AuditListRequest, AuditView, Done, JoinTokenListReply, JoinTokenListRequest,
-    JoinTokenRevokeRequest, JoinTokenState, JoinTokenView, NodeAddReply, NodeAddRequest,
-    NodeJoinReply, NodeJoinRequest, TokenCreateReply, TokenCreateRequest, TokenListReply,
-    TokenListRequest, TokenRevokeRequest, TokenView,
+    Done, JoinTokenListReply, JoinTokenListRequest, JoinTokenRevokeRequest, JoinTokenState,
+    JoinTokenView, NodeAddReply, NodeAddRequest, NodeJoinReply, NodeJoinRequest, TokenCreateReply,
+    TokenCreateRequest, TokenListReply, TokenListRequest, TokenRevokeRequest, TokenView,
 };
 use proto::token::{ADDRESSES_MAX, AccessToken, JoinToken, Secret};
 use tonic::{Code, Status};
@@ -22,8 +21,6 @@ pub(in crate::admin) const JOIN_TTL_S_MAX: u64 = 7 * 24 * 3_600;
 /// An access token's default lifetime.
 const ACCESS_TTL_S: u64 = 30 * 24 * 3_600;
 const ACCESS_TTL_S_MAX: u64 = 366 * 24 * 3_600;
-/// Audit records in one answer at most.
-const AUDIT_ROWS_MAX: u32 = 4_096;
 
 pub(in crate::admin) fn ttl(asked_s: u64, default_s: u64, max_s: u64) -> Result<u64, Status> {
     match asked_s {
@@ -278,6 +275,7 @@ impl AdminService {
                 expires_at_ms: token.expires_at_ms,
                 made_by: token.made_by.clone(),
                 expired: token.expires_at_ms <= now_ms,
+                session: state.sign_in.sessions.contains_key(id),
             });
         Ok(TokenListReply {
             tokens: tokens.collect(),
@@ -293,41 +291,5 @@ impl AdminService {
         let command = Command::RevokeAccessToken { id: request.id };
         let (index, _) = self.propose(&change, command).await?;
         Ok(Done { log_index: index.0 })
-    }
-
-    pub(in crate::admin) async fn audit_list(
-        &self,
-        _: &Principal,
-        request: AuditListRequest,
-    ) -> Result<AuditListReply, Status> {
-        let state = self.cluster_state()?;
-        let limit = match request.limit {
-            0 => AUDIT_ROWS_MAX,
-            limit => limit.min(AUDIT_ROWS_MAX),
-        };
-        let is = |wanted: &str, is: &str| wanted.is_empty() || wanted == is;
-        let mut records: Vec<AuditView> = state
-            .trust
-            .audit
-            .iter()
-            .rev()
-            .filter(|record| record.at_ms >= request.since_ms)
-            .filter(|record| is(&request.actor, &record.actor))
-            .filter(|record| is(&request.object, &record.object))
-            .take(limit as usize)
-            .map(|record| AuditView {
-                index: record.index.0,
-                at_ms: record.at_ms,
-                actor: record.actor.clone(),
-                from: record.asked.from.clone(),
-                method: record.asked.method.clone(),
-                object: worded(&record.object),
-                reason: record.asked.reason.clone(),
-                request: record.request.clone(),
-                refused: worded(&record.refused),
-            })
-            .collect();
-        records.reverse();
-        Ok(AuditListReply { records })
     }
 }

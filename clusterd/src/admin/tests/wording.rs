@@ -33,10 +33,8 @@ async fn events_holds_aborts_and_refusals_are_shown_in_words() {
             actor: "test".into(),
             at_ms: 1_000_000,
             asked: Some(cluster_model::AuditContext {
-                from: String::new(),
-                reason: String::new(),
-                method: String::new(),
                 content: 1,
+                ..Default::default()
             }),
             command,
         };

@@ -6,9 +6,10 @@ use proptest::prelude::*;
 
 use super::{access_token, authority, found, founded, issuing, rotate, trusted};
 use crate::ids::{LogIndex, NodeId, RequestId};
+use crate::replicated::audit::{AUDIT_MAX, AuditContext};
 use crate::replicated::command::{Command, Envelope};
 use crate::replicated::state::{ClusterState, NodeRole};
-use crate::replicated::trust::{AUDIT_MAX, AuditContext, Role};
+use crate::replicated::trust::Role;
 use crate::testing::{World, hash, join, join_token, name};
 
 fn asked_for(world: &World, reason: &str, command: Command) -> Envelope {
@@ -18,7 +19,7 @@ fn asked_for(world: &World, reason: &str, command: Command) -> Envelope {
             from: "192.0.2.7".into(),
             reason: reason.into(),
             method: "Test".into(),
-            content: 0,
+            ..AuditContext::default()
         }),
         ..world.envelope(command)
     }
