@@ -40,7 +40,8 @@ pub fn run(task: &Task) -> anyhow::Result<()> {
         }
         Task::Check => check_console().and_then(|()| check_python()),
         Task::Browser { args } => {
-            let programs = build::programs(Profile::Dev, &PROGRAMS)?;
+            let names = [&PROGRAMS[..], &["test-domain"]].concat();
+            let programs = build::programs(Profile::Dev, &names)?;
             build::run(
                 npm()?
                     .args(["test", "--"])

@@ -3,7 +3,8 @@
 import { AxeBuilder } from "@axe-core/playwright";
 import type { Page } from "@playwright/test";
 
-import { button, expect, field, openDialog, test } from "./support/test.ts";
+import { button, expect, field, fill, openDialog, signInWithPassword, submit, test } from "./support/test.ts";
+import { oneTimeCode } from "./support/totp.ts";
 
 async function expectAccessible(page: Page): Promise<void> {
   // A new address is rendered by the next frame. Until then, the previous page would pass for it.
@@ -41,6 +42,33 @@ test("the sign-in page", async ({ page }) => {
   await expectAccessible(page);
 });
 
+test("the steps of a password sign-in, and the account's dialogs", async ({ admin: page, cluster }) => {
+  const password = "correct horse battery";
+  await page.goto("/#/users");
+  const dialog = await openDialog(page, "Add user");
+  await fill(dialog, { Name: "axel", Password: password, "Repeat the password": password });
+  await field(dialog, "Role").selectOption("admin");
+  await field(dialog, "Require a second factor").check();
+  await expectAccessible(page);
+  await submit(page, "Add user");
+  await button(page, "Sign out").click();
+  await expect(field(page, "Password")).toBeVisible();
+  await expectAccessible(page);
+
+  await signInWithPassword(page, "axel", password);
+  const secret = await page.getByRole("figure", { name: "Secret" }).locator("code").innerText();
+  await expectAccessible(page);
+  await field(page, "One-time code").fill(oneTimeCode(secret));
+  await button(page, "Verify").click();
+  await expect(dialog).toContainText("Save your recovery codes");
+  await expectAccessible(page);
+  await submit(page, "Close");
+  await expectAccessible(page);
+  await openDialog(page, "Account", "Change password");
+  await expectAccessible(page);
+  await cluster.ctl("user", "remove", "axel", "--yes");
+});
+
 test("every page", async ({ admin: page, cluster }) => {
   test.slow();
   await cluster.runVm("web", "n1", "--tag", "prod");
@@ -49,6 +77,7 @@ test("every page", async ({ admin: page, cluster }) => {
   await cluster.ctl("migrate", "web");
   await cluster.ctl("vm", "backup", "web", "--to-volume", "vol-a");
   await cluster.ctl("backup", "schedule", "set", "yearly", "--tag", "none", "--to-volume", "vol-a", "--keep-last", "1");
+  await cluster.ctl("quota", "set", "prod", "--max-vcpus", "8");
   const [migration] = await cluster.json<{ id: string }[]>("migration", "list", "--all", "--vm", "web");
   const operations = await cluster.json<{ id: string; kind: string }[]>("operation", "list", "--all");
 
@@ -75,7 +104,14 @@ test("every page", async ({ admin: page, cluster }) => {
   await expect(button(page, "Ctrl+Alt+Del")).toBeEnabled();
   await expectAccessible(page);
 
-  const dialogs = { "vms/web/snapshots": ["Edit", "Migrate"], vms: ["Create VM"], "nodes/n2": ["Drain"] };
+  const dialogs = {
+    "vms/web/snapshots": ["Edit", "Migrate"],
+    vms: ["Create VM"],
+    "nodes/n2": ["Drain"],
+    quotas: ["Add quota"],
+    "users/directory": ["Connect a directory"],
+    "users/oidc": ["Connect a provider"],
+  };
   for (const [path, buttons] of Object.entries(dialogs)) {
     await page.goto(`/#/${path}`);
     for (const name of buttons) {
@@ -85,4 +121,5 @@ test("every page", async ({ admin: page, cluster }) => {
       await expect(button(page, name)).toBeFocused();
     }
   }
+  await cluster.ctl("quota", "remove", "prod", "--yes");
 });

@@ -3,7 +3,18 @@
 import type { Locator, Page } from "@playwright/test";
 
 import type { Cluster } from "./support/cluster.ts";
-import { button, commandOf, expect, field, openDialog, rowOf, submit, submitOperation, test } from "./support/test.ts";
+import {
+  button,
+  commandOf,
+  expect,
+  field,
+  fill,
+  openDialog,
+  rowOf,
+  submit,
+  submitOperation,
+  test,
+} from "./support/test.ts";
 
 const SSH_KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8g ann's laptop";
 
@@ -23,10 +34,6 @@ async function applyBothWays(page: Page, cluster: Cluster, action: string): Prom
   await submit(page, action);
   await cluster.shell(command.replaceAll("clicked", "typed"));
   expect(await definitionOf(cluster, "typed"), command).toEqual(await definitionOf(cluster, "clicked"));
-}
-
-async function fill(within: Locator, values: Record<string, string>): Promise<void> {
-  for (const [label, value] of Object.entries(values)) await field(within, label).fill(value);
 }
 
 async function upload(page: Page, file: string): Promise<void> {

@@ -87,7 +87,10 @@ test("without a quorum, the console says so and is read-only", async ({ admin: p
   await expect(banner).toBeVisible();
   await expect(rowOf(page, "Virtual machines", "kept")).toContainText("Stopped");
   await expect(rowOf(page, "Virtual machines", "steady")).toContainText("Running");
-  await expect(banner.getByRole("link", { name: "n2" })).toHaveAttribute("href", `${cluster.origin("n2")}/#/vms`);
+  await expect(banner.getByRole("link", { name: "n2" })).toHaveAttribute(
+    "href",
+    new RegExp(`^${cluster.origin("n2")}/#/.*vms$`),
+  );
   await expect(button(page, "Create VM")).toBeDisabled();
   await expect(button(page, "Start kept")).toHaveAttribute("title", "Unavailable without a quorum");
   await banner.getByRole("link", { name: "Other VMs" }).click();
@@ -124,13 +127,6 @@ test("while the serving daemon restarts, the page is stale and links to other no
   await expect(rows).toHaveCount(1);
   await expect(page.getByRole("main")).toHaveClass("stale");
   await expect(banner.getByRole("link")).toHaveText(["n2", "n3"]);
-  const [other] = await Promise.all([
-    page.context().waitForEvent("page"),
-    banner.getByRole("link", { name: "n2" }).click({ modifiers: ["ControlOrMeta"] }),
-  ]);
-  await expect(other).toHaveURL(`${cluster.origin("n2")}/#/events?q=tick-`);
-  await expect(button(other, "Sign in")).toBeVisible();
-  await other.close();
   // The other two may have to elect a leader first.
   await expect(() => cluster.createVm("tick-during", "--request-id", "tick-during")).toPass();
   await cluster.createVm("tick-still");
@@ -141,4 +137,51 @@ test("while the serving daemon restarts, the page is stale and links to other no
   await cluster.createVm("tick-after");
 
   await expect(rows).toHaveText([/tick-after/, /tick-still/, /tick-during/, /tick-before/]);
+});
+
+test("after its node is killed, the session continues on another node, once", async ({ admin: page, cluster }) => {
+  const tile = page.getByRole("group", { name: "Node n1" }).locator(".badge");
+  await Promise.all([page.waitForResponse("**/v1/session/handover"), page.reload()]);
+  await expect(tile).toHaveText("Up");
+  await cluster.kill("n1");
+  const link = page.getByRole("alert").filter({ hasText: "Node n1 is unreachable" }).getByRole("link", { name: "n2" });
+  await expect(link).toBeVisible();
+  await expect(tile).toHaveText("Unknown");
+
+  // Cookies ignore the port, so nodes on one address would share them.
+  await page.context().clearCookies();
+  await page.evaluate(() => (location.hash = "#/?from=n1"));
+  await expect(link).toHaveAttribute("href", /code=.*from/);
+  const address = (await link.getAttribute("href")) ?? "";
+  await link.click();
+  await expect(button(page, "Sign out")).toBeVisible();
+  await expect(page).toHaveURL(`${cluster.origin("n2")}/#/?from=n1`);
+  const devTools = await page.context().newCDPSession(page);
+  const { entries } = await devTools.send("Page.getNavigationHistory");
+  expect(entries.map(({ url }) => url).join()).not.toContain("code=");
+
+  await page.context().clearCookies();
+  await page.goto("about:blank");
+  await page.goto(address);
+  await expect(page.getByRole("alert")).toContainText("already used");
+  expect(page.url()).not.toContain("code=");
+
+  await cluster.restart("n1");
+  await cluster.untilUp("n1");
+});
+
+test("a proxy's error page means unreachable, and does not end the session", async ({ admin: page }) => {
+  const banner = page.getByRole("alert").filter({ hasText: "The proxy cannot reach a node" });
+  await expect(page.getByRole("group", { name: "Node n2" })).toBeVisible();
+  for (const status of [502, 503, 504]) {
+    await page.route("**/v1/**", (route) => route.fulfill({ status, contentType: "text/html", body: "<h1>Down</h1>" }));
+    await page.evaluate(() => document.dispatchEvent(new Event("visibilitychange")));
+    await expect(banner).toBeVisible();
+    await expect(banner.getByRole("link")).toHaveCount(0);
+    await expect(page.getByRole("group", { name: "Node n2" })).toBeVisible();
+    await page.unrouteAll({ behavior: "wait" });
+    await page.evaluate(() => document.dispatchEvent(new Event("visibilitychange")));
+    await expect(banner).toBeHidden();
+  }
+  await expect(button(page, "Sign out")).toBeVisible();
 });

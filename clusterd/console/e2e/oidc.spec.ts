@@ -3,7 +3,7 @@
 import type { Page } from "@playwright/test";
 
 import { PROVIDER_LABEL } from "./support/provider.ts";
-import { button, expect, test } from "./support/test.ts";
+import { button, expect, field, fill, openDialog, rowOf, submit, test } from "./support/test.ts";
 
 async function signInAs(page: Page, user: string): Promise<void> {
   await page.context().clearCookies();
@@ -29,4 +29,33 @@ test("a user without a mapped group, or who declines, is not signed in", async (
     await expect(page.getByRole("alert")).toContainText(message);
     expect(await sessionOf(page)).toHaveProperty("error");
   }
+});
+
+test("a provider that is connected in the console replaces that of the configuration file", async ({
+  admin: page,
+  cluster,
+  provider,
+}) => {
+  await page.goto("/#/users/oidc");
+  await expect(page.getByText(`This node offers ${PROVIDER_LABEL}`)).toBeVisible();
+  const dialog = await openDialog(page, "Connect a provider");
+  await expect(dialog).toContainText(`${cluster.origin()}/v1/session/oidc/callback`);
+  await dialog.getByText("Advanced").click();
+  await fill(dialog, {
+    Issuer: provider.issuer,
+    "Name on the sign-in page": PROVIDER_LABEL,
+    "Client ID": "baton",
+    "Client secret": provider.secret,
+    Scopes: "profile groups",
+    Group: "visitors",
+    "Limit to tags": "shop",
+  });
+  await field(dialog, "Role").selectOption("operator");
+  await submit(page, "Save");
+  await expect(rowOf(page, "Groups", "visitors")).toContainText(/Operator\s*shop/);
+
+  await signInAs(page, "guest");
+  await expect(button(page, "Sign out")).toBeVisible();
+  expect(await sessionOf(page)).toMatchObject({ role: "operator", tags: ["shop"] });
+  await cluster.ctl("sign-in", "oidc", "remove", "--yes");
 });

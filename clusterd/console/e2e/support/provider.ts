@@ -19,7 +19,7 @@ const GROUPS: Record<string, string[]> = {
 export const PROVIDER_LABEL = "Example SSO";
 
 export class IdentityProvider {
-  private readonly secret = randomBytes(24).toString("hex");
+  readonly secret = randomBytes(24).toString("hex");
 
   private constructor(private readonly server: Server) {}
 

@@ -14,7 +14,10 @@ export { expect };
 
 const SETUP = { scope: "worker", timeout: 180_000 } as const;
 
-export const test = base.extend<{ admin: Page }, { provider: IdentityProvider; cluster: Cluster }>({
+export const test = base.extend<
+  { admin: Page; allowedHosts: string[] },
+  { provider: IdentityProvider; cluster: Cluster }
+>({
   provider: [
     // eslint-disable-next-line no-empty-pattern -- Playwright reads a fixture's dependencies from this pattern
     async ({}, use) => {
@@ -45,13 +48,17 @@ export const test = base.extend<{ admin: Page }, { provider: IdentityProvider; c
     await use(cluster.origin());
   },
 
+  allowedHosts: async ({ cluster, provider }, use) => {
+    await use([cluster.address("n1"), cluster.address("n2"), new URL(provider.issuer).host]);
+  },
+
   // Fails a test whose pages throw, violate the content security policy or contact anything else.
-  context: async ({ context, cluster, provider }, use) => {
+  context: async ({ context, cluster, allowedHosts }, use) => {
     const problems: string[] = [];
-    const allowed = [cluster.address("n1"), cluster.address("n2"), new URL(provider.issuer).host];
     const check = (address: string) => {
       const { protocol, host } = new URL(address);
-      if (!["data:", "blob:"].includes(protocol) && !allowed.includes(host)) problems.push(`request to ${address}`);
+      if (!["data:", "blob:"].includes(protocol) && !allowedHosts.includes(host))
+        problems.push(`request to ${address}`);
     };
     context.on("request", (request) => check(request.url()));
     context.on("page", (page) => page.on("websocket", (socket) => check(socket.url())));
@@ -79,6 +86,10 @@ export const test = base.extend<{ admin: Page }, { provider: IdentityProvider; c
 export const button = (within: Page | Locator, name: string) => within.getByRole("button", { name, exact: true });
 export const field = (within: Page | Locator, label: string) => within.getByLabel(label, { exact: true });
 
+export async function fill(within: Page | Locator, values: Record<string, string>): Promise<void> {
+  for (const [label, value] of Object.entries(values)) await field(within, label).fill(value);
+}
+
 /** The state beside a page's title. */
 export const stateOf = (page: Page) => page.locator(".page-title .badge").first();
 
@@ -91,6 +102,11 @@ export const rowOf = (page: Page, table: string, text: string) =>
 
 export async function signInWithToken(page: Page, token: string): Promise<void> {
   await field(page, "Access token").fill(token);
+  await button(page, "Sign in").click();
+}
+
+export async function signInWithPassword(page: Page, user: string, password: string): Promise<void> {
+  await fill(page, { User: user, Password: password });
   await button(page, "Sign in").click();
 }
 

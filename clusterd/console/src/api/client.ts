@@ -2,12 +2,14 @@
 import { toast } from "../ui/toast";
 import { whyDenied } from "./roles";
 import { ROUTES } from "./routes.gen";
-import { answeredAt, quorumLost, reachable, session, sessionEnded } from "./state";
+import { answeredAt, behindProxy, quorumLost, reachable, session, sessionEnded } from "./state";
 import type { Operation, Reply, RequestArgument } from "./types";
 
 /** A change whose connection fails is sent this often. Its idempotency key makes that safe. */
 const CHANGE_ATTEMPTS = 3;
 const RETRY_DELAY_MS = 500;
+/** A proxy answers with one of these if it cannot reach a node. */
+const GATEWAY_STATUSES = [502, 503, 504];
 
 /** A refusal by the server or, with status 0, a connection failure. */
 export class ApiError extends Error {
@@ -93,8 +95,35 @@ function address(operation: Operation, { path = {}, query = {} }: AnyRequest): s
   return search.size > 0 ? `${filled}?${search.toString()}` : filled;
 }
 
-/** Sends a request to any path, and returns its JSON. */
+/** Settles when the latest sign-in has finished. */
+let signingIn: Promise<unknown> = Promise.resolve();
+
+/** Runs a sign-in. A new password ends the old session before the new cookie arrives, which must not sign the user out. */
+export function replaceSession<Result>(signIn: () => Promise<Result>): Promise<Result> {
+  const result = signIn();
+  signingIn = result.catch(() => undefined);
+  return result;
+}
+
+/** Sends a request to any path, and returns its JSON. Status 401 ends the session. */
 export async function send(path: string, init?: RequestInit): Promise<unknown> {
+  const sentAs = session.peek();
+  try {
+    return await exchange(path, init);
+  } catch (error) {
+    if (!sentAs || !(error instanceof ApiError) || error.status !== 401) throw error;
+    await signingIn;
+    const current = session.peek();
+    if (current === sentAs) {
+      sessionEnded.value = true;
+      session.value = null;
+    } else if (current?.user === sentAs.user) return send(path, init);
+    throw error;
+  }
+}
+
+/** Like `send`, but a refusal leaves the session as it is. */
+export async function exchange(path: string, init?: RequestInit): Promise<unknown> {
   let response: Response;
   let text: string;
   try {
@@ -105,12 +134,10 @@ export async function send(path: string, init?: RequestInit): Promise<unknown> {
     reachable.value = false;
     throw new ApiError(0, "", "The node that serves this console does not respond.");
   }
-  reachable.value = true;
-  if (response.status === 401 && session.peek()) {
-    sessionEnded.value = true;
-    session.value = null;
-  }
-  if (!response.ok) throw parseError(response.status, text);
+  const failure = response.ok ? undefined : parseError(response.status, text);
+  if (failure?.status === 0) behindProxy.value = true;
+  reachable.value = failure?.status !== 0;
+  if (failure) throw failure;
   answeredAt.value = new Date().toISOString();
   const warning = response.headers.get("Baton-Warning");
   const reply: unknown = text ? JSON.parse(text) : undefined;
@@ -121,12 +148,14 @@ export async function send(path: string, init?: RequestInit): Promise<unknown> {
 /** Converts the body of an error response. */
 export function parseError(status: number, text: string): ApiError {
   try {
-    const { error } = JSON.parse(text) as { error: { code: string; message: string } };
-    return new ApiError(status, error.code, error.message);
+    const { code, message } = (JSON.parse(text) as { error: Record<string, unknown> }).error;
+    if (typeof code === "string" && typeof message === "string") return new ApiError(status, code, message);
   } catch {
     // A proxy in front of the node answers in its own format.
-    return new ApiError(status, "", `The server answered with HTTP status ${status}.`);
   }
+  return GATEWAY_STATUSES.includes(status)
+    ? new ApiError(0, "", `The proxy cannot reach a node (HTTP status ${status}).`)
+    : new ApiError(status, "", `The server answered with HTTP status ${status}.`);
 }
 
 /** Collects all pages of a list. `page` receives the page token and returns the items and `next_page`. */

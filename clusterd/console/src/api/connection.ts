@@ -1,8 +1,9 @@
-// Keeps the cluster status, the node list and the event stream current while a user is signed in.
+// Keeps the cluster status, the node list, the handover code and the event stream current while a user is signed in.
 import { call } from "./client";
 import { streamEvents } from "./events";
 import { keepFresh } from "./refresh";
-import { cluster, nodes, reachable } from "./state";
+import { loadHandover } from "./session";
+import { cluster, handover, nodes, reachable } from "./state";
 
 const STATUS_EVERY_MS = 3000;
 /** A node that has lost power sends no reset, so only a timeout detects it. Longer than the wait for a quorum. */
@@ -33,11 +34,20 @@ export function connect(): () => void {
     },
     { on: ["node."], everyMs: NODES_EVERY_MS },
   );
+  const handoverCode = keepFresh(
+    async (signal) => {
+      const reply = await loadHandover(signal).catch(() => undefined);
+      if (reply && !signal.aborted) handover.value = reply;
+    },
+    { on: ["node."], everyMs: NODES_EVERY_MS },
+  );
   return () => {
     status.stop();
     nodeList.stop();
+    handoverCode.stop();
     stopEvents?.();
     cluster.value = undefined;
     nodes.value = [];
+    handover.value = undefined;
   };
 }

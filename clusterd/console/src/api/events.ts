@@ -1,5 +1,6 @@
 // Shares one stream of cluster events among all pages, and resumes it after a disconnection.
 import { url } from "./client";
+import { reachable } from "./state";
 import type { Schema } from "./types";
 
 export type ClusterEvent = Schema<"EventView">;
@@ -39,7 +40,12 @@ export function streamEvents(afterIndex: number, onInterrupted: () => void): () 
   };
 
   connect();
+  // A stream from a node that has lost power stays open and silent, while a proxy already uses another node.
+  const stopWatching = reachable.subscribe((isReachable) => {
+    if (!isReachable) reconnect();
+  });
   return () => {
+    stopWatching();
     clearTimeout(timer);
     source.close();
   };

@@ -1,15 +1,16 @@
 // Keeps outdated states and measurements from being shown as current.
-import { cluster, nodes, quorumLost } from "./state";
+import { cluster, nodes, quorumLost, reachable } from "./state";
 import type { Schema } from "./types";
 
 type Node = Schema<"NodeView">;
 type Placed = Pick<Schema<"VmView">, "node" | "state">;
 
-/** Without a quorum, the serving node knows only its own state. */
-export const isOutOfTouch = (node: string) => quorumLost.value && node !== "" && node !== cluster.value?.node;
+/** Without a quorum, the serving node knows only its own state. While it is unreachable, nothing reports that state. */
+export const isOutOfTouch = (node: string) =>
+  node !== "" && (node === cluster.value?.node ? !reachable.value : quorumLost.value);
 
 export function knownNode(node: Node): Node {
-  if (!quorumLost.value) return node;
+  if (!quorumLost.value && !isOutOfTouch(node.name)) return node;
   // The state of a link comes from the reports of both ends, which only a leader has.
   const links = node.links.map((link) => ({ ...link, state: "unknown", active: false }));
   return { ...node, leader: false, state: isOutOfTouch(node.name) ? "unknown" : node.state, links };

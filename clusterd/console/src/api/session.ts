@@ -1,8 +1,8 @@
 // Signs in and out, and decides which operations the user can call.
-import { ApiError, send } from "./client";
+import { ApiError, changes, exchange, replaceSession, send } from "./client";
 import { whyDenied } from "./roles";
 import { ROUTES } from "./routes.gen";
-import { quorumLost, reachable, session, sessionEnded } from "./state";
+import { type Handover, quorumLost, reachable, session, sessionEnded } from "./state";
 import type { Operation, Schema } from "./types";
 
 const SESSION = "/v1/session";
@@ -17,10 +17,37 @@ export async function loadSession() {
   }
 }
 
-export async function signIn(credential: { token: string } | { code: string }) {
-  const init = { method: "POST", headers: { "Content-Type": "application/json" }, body: JSON.stringify(credential) };
-  session.value = (await send(SESSION, init)) as Schema<"SessionView">;
-  sessionEnded.value = false;
+/** A password. The further fields answer the server's steps, or change the password or the second factor. */
+export interface PasswordProof {
+  user: string;
+  password: string;
+  code?: string;
+  new_password?: string;
+  set_up_totp?: boolean;
+  totp_secret?: string;
+  totp_code?: string;
+}
+
+/** The result of a correct proof: a session, or what else the server needs. */
+export type Step =
+  | { step: "done"; recoveryCodes: string[] }
+  | { step: "code" }
+  | { step: "totp"; totp_secret: string; totp_uri: string };
+
+type SignInReply = Exclude<Step, { step: "done" }> | (Schema<"SessionView"> & { recovery_codes?: string[] });
+
+export function signIn(proof: { token: string } | { code: string } | PasswordProof): Promise<Step> {
+  const init = { method: "POST", headers: { "Content-Type": "application/json" }, body: JSON.stringify(proof) };
+  return replaceSession(async (): Promise<Step> => {
+    const reply = (await exchange(SESSION, init)) as SignInReply;
+    if ("step" in reply) return reply;
+    const { recovery_codes: recoveryCodes = [], ...view } = reply;
+    session.value = view;
+    sessionEnded.value = false;
+    // The new session has a new handover code.
+    changes.dispatchEvent(new Event("change"));
+    return { step: "done", recoveryCodes };
+  });
 }
 
 export async function signOut() {
@@ -29,9 +56,13 @@ export async function signOut() {
   sessionEnded.value = false;
 }
 
-/** Returns the label of the OIDC provider, if one is configured. */
-export async function oidcLabel() {
-  return ((await send(`${SESSION}/methods`)) as { oidc: string | null }).oidc;
+/** Returns the label of the OIDC provider, if there is one, and whether anyone can sign in with a password. */
+export async function loadMethods(signal: AbortSignal) {
+  return (await send(`${SESSION}/methods`, { signal })) as { oidc: string | null; password: boolean };
+}
+
+export async function loadHandover(signal: AbortSignal) {
+  return (await send(`${SESSION}/handover`, { signal })) as Handover;
 }
 
 /** Returns why the user cannot call an operation now, or `undefined` if they can. The server checks again. */

@@ -56,7 +56,7 @@ export function relative(at: string | null, now = Date.now()): string {
 const upperFirst = (text: string) => text.charAt(0).toUpperCase() + text.slice(1);
 
 const OPENING_WORD =
-  /^(?:an?|the|this|that|these|there|its?|no|not|nothing|only|all|every|one|if|after|without|from|too|failover|cannot|could|based|cancelled|created|keep)[ ,:]/;
+  /^(?:an?|the|this|that|these|there|its?|no|not|nothing|only|all|every|one|if|after|without|from|too|failover|sign-in|cannot|could|based|cancelled|created|keep)[ ,:]/;
 
 /** Capitalizes a sentence from the server, unless it may begin with a name: the node `n1` is not "N1". */
 export const capitalize = (text: string) => (OPENING_WORD.test(text) ? upperFirst(text) : text);

@@ -25,6 +25,9 @@ export interface PageProps {
 /** `href("vms", name)` is `#/vms/NAME`. */
 export const href = (...segments: string[]) => `#/${segments.map(encodeURIComponent).join("/")}`;
 
+export const withQuery = (target: string, query: URLSearchParams) =>
+  query.size > 0 ? `${target}?${query.toString()}` : target;
+
 export function navigate(target: string, { replace = false } = {}) {
   if (replace) history.replaceState(null, "", target);
   else history.pushState(null, "", target);
@@ -37,7 +40,7 @@ export function queryParameter(name: string): [string, (value: string) => void] 
     const { segments, query } = parse();
     if (value) query.set(name, value);
     else query.delete(name);
-    navigate(href(...segments) + (query.size > 0 ? `?${query.toString()}` : ""), { replace: true });
+    navigate(withQuery(href(...segments), query), { replace: true });
   };
   return [route.value.query.get(name) ?? "", set];
 }

@@ -2,7 +2,7 @@
 import { KeyRound, Plus } from "lucide-preact";
 import { call } from "../api/client";
 import { useQuery } from "../api/query";
-import { ROLES } from "../api/roles";
+import { type Role, ROLE_HINTS, ROLES } from "../api/roles";
 import { session } from "../api/state";
 import type { Schema } from "../api/types";
 import { clusterctl } from "../lib/command";
@@ -19,12 +19,6 @@ import { Empty, Loaded } from "../ui/states";
 import { type Column, Table } from "../ui/table";
 
 type Token = Schema<"TokenView">;
-
-const ROLE_HINTS = {
-  viewer: "Can view the cluster.",
-  operator: "Can also manage VMs and drain nodes.",
-  admin: "Can do everything.",
-};
 
 const isMine = ({ id }: Token) => id === session.value?.token_id;
 
@@ -98,7 +92,7 @@ export default function Tokens() {
   );
 }
 
-const NEW_TOKEN = { user: "", role: "viewer" as (typeof ROLES)[number], tags: "", ttl: "30d" };
+const NEW_TOKEN = { user: "", role: "viewer" as Role, tags: "", ttl: "30d" };
 
 function CreateDialog() {
   const { values, field } = useForm(NEW_TOKEN);

@@ -2,9 +2,9 @@
 import { OctagonAlert, Unplug } from "lucide-preact";
 import { Fragment } from "preact";
 import { isSilent } from "../api/known";
-import { answeredAt, cluster, nodes, quorumLost, reachable } from "../api/state";
+import { answeredAt, behindProxy, cluster, handover, nodes, quorumLost, reachable } from "../api/state";
 import { dateTime } from "../lib/format";
-import { href, route } from "../lib/router";
+import { href, route, withQuery } from "../lib/router";
 
 /** Keeps the banner short in a large cluster. */
 const CONSOLES_SHOWN = 5;
@@ -17,8 +17,9 @@ export function Banners() {
       <p class="banner warn" role="alert">
         <Unplug />
         <span>
-          <strong>Node {node} is unreachable.</strong> The data shown is stale: it was last updated on{" "}
-          <time dateTime={since}>{dateTime(since)}</time>. Reconnecting… <OtherConsoles />
+          <strong>{behindProxy.value ? "The proxy cannot reach a node." : `Node ${node} is unreachable.`}</strong> The
+          data shown is stale: it was last updated on <time dateTime={since}>{dateTime(since)}</time>. Reconnecting…{" "}
+          {!behindProxy.value && <OtherConsoles />}
         </span>
       </p>
     );
@@ -36,22 +37,25 @@ export function Banners() {
   );
 }
 
-/** Links to the current page on other nodes. Only a node's API address serves the console; its other links do not. */
+/** Links to the current page on other nodes. The handover code continues the session there. */
 function OtherConsoles() {
-  const others = nodes.value
-    .filter(({ name, state }) => name !== cluster.value?.node && state !== "joining")
-    .toSorted((a, b) => Number(isSilent(a)) - Number(isSilent(b)))
+  const isDown = (name: string) => nodes.value.some((node) => node.name === name && isSilent(node));
+  const others = (handover.value?.nodes ?? [])
+    .filter(({ name }) => name !== cluster.value?.node)
+    .toSorted((a, b) => Number(isDown(a.name)) - Number(isDown(b.name)))
     .slice(0, CONSOLES_SHOWN);
   if (others.length === 0) return null;
   const { segments, query } = route.value;
-  const page = href(...segments) + (query.size > 0 ? `?${query.toString()}` : "");
+  const page = withQuery(href(...segments), query);
+  const code = handover.value?.code;
+  const target = code ? withQuery(href("sign-in"), new URLSearchParams({ code, next: page.slice(1) })) : page;
   return (
     <>
-      Open the console on{" "}
-      {others.map(({ name, address }, index) => (
+      Continue on{" "}
+      {others.map(({ name, url }, index) => (
         <Fragment key={name}>
           {index > 0 && (index === others.length - 1 ? " or " : ", ")}
-          <a href={`https://${address}/${page}`} title={address}>
+          <a href={new URL(`/${target}`, url).href} title={url}>
             {name}
           </a>
         </Fragment>

@@ -5,6 +5,7 @@ import {
   Bell,
   Database,
   Disc3,
+  Gauge,
   Globe,
   KeyRound,
   LayoutDashboard,
@@ -17,6 +18,7 @@ import {
   Server,
   Settings,
   ShieldCheck,
+  Users,
   Waypoints,
 } from "lucide-preact";
 import type { FunctionComponent } from "preact";
@@ -53,6 +55,7 @@ export const GROUPS: Record<string, Section[]> = {
     section("images", "Images", Disc3, "i", () => import("../pages/images")),
     section("backups", "Backups", Archive, "b", () => import("../pages/backups")),
     section("networks", "Networks", Network, "w", () => import("../pages/networks")),
+    section("quotas", "Quotas", Gauge, "q", () => import("../pages/quotas")),
   ],
   Placement: [
     section("ha", "High availability", ShieldCheck, "h", () => import("../pages/ha")),
@@ -66,6 +69,7 @@ export const GROUPS: Record<string, Section[]> = {
   ],
   Administration: [
     section("remotes", "Remotes", Globe, "x", () => import("../pages/remotes")),
+    section("users", "Users and sign-in", Users, "u", () => import("../pages/users")),
     section("tokens", "Access tokens", KeyRound, "t", () => import("../pages/tokens")),
     section("settings", "Settings", Settings, "c", () => import("../pages/settings")),
   ],

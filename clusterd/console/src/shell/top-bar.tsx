@@ -1,12 +1,13 @@
 // The bar above each page: search, the cluster's health, the theme and the user.
 import { Keyboard, LogOut, Menu as MenuIcon, Moon, Search, Sun } from "lucide-preact";
 import { signOut } from "../api/session";
-import { cluster, reachable, session } from "../api/state";
+import { cluster, handover, reachable, session } from "../api/state";
 import { count } from "../lib/format";
 import { href } from "../lib/router";
 import { theme, toggleTheme } from "../lib/theme";
 import type { Tone } from "../ui/badge";
 import { Button } from "../ui/button";
+import { AccountMenu } from "./account";
 import { openSearch } from "./search";
 import { openHelp } from "./shortcuts";
 import { SIDEBAR_ID } from "./sidebar";
@@ -23,6 +24,7 @@ export function TopBar() {
   const [tone, text] = health();
   const dark = theme.value === "dark";
   const { user, role, tags = [] } = session.value ?? {};
+  const { person, realm } = handover.value ?? {};
   return (
     <div class="top-bar">
       <button type="button" class="button ghost icon drawer-button" aria-label="Navigation" popovertarget={SIDEBAR_ID}>
@@ -46,9 +48,10 @@ export function TopBar() {
         onClick={toggleTheme}
       />
       <span class="user wide-only">
-        <strong>{user}</strong>
+        <strong title={user}>{person ?? user}</strong>
         <span>{tags.length > 0 ? `${role ?? ""} of ${tags.join(", ")}` : role}</span>
       </span>
+      {realm === "local" && person && <AccountMenu user={person} />}
       <Button variant="ghost" icon={LogOut} label="Sign out" onClick={signOut} />
     </div>
   );

@@ -66,7 +66,8 @@ export function Dialog({ children, ...frame }: DialogProps) {
 }
 
 interface FormDialogProps extends DialogProps {
-  operation: Operation;
+  /** Unset if every role can submit it. */
+  operation?: Operation;
   /** The equivalent command, from `clusterctl()`. */
   command: string;
   /** The text of the submit button. */

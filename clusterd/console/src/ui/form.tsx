@@ -67,6 +67,10 @@ export function Field(
 interface TextProps extends FieldProps, Binding<string> {
   placeholder?: string;
   secret?: boolean;
+  /** Tells password managers what the field holds. */
+  autocomplete?: "username" | "current-password" | "new-password" | "one-time-code";
+  /** It takes the focus when it appears. */
+  focused?: boolean;
   /** Makes it a text area of this height. */
   rows?: number;
   suggestions?: readonly string[];
@@ -74,15 +78,21 @@ interface TextProps extends FieldProps, Binding<string> {
   problem?: string | false;
 }
 
-export function TextField({ label, hint, onChange, secret, rows, suggestions, problem, ...rest }: TextProps) {
+export function TextField(props: TextProps) {
+  const { label, hint, onChange, secret, autocomplete, focused, rows, suggestions, problem, ...rest } = props;
   const control = useRef<HTMLInputElement & HTMLTextAreaElement>(null);
   const listId = useId();
   useLayoutEffect(() => control.current?.setCustomValidity(problem || ""), [problem]);
+  useLayoutEffect(() => {
+    if (focused) control.current?.focus();
+  }, [focused]);
   const shared = {
     ...rest,
     ref: control,
     spellcheck: false,
-    autocomplete: "off",
+    autocapitalize: "none" as const,
+    autocomplete: autocomplete ?? "off",
+    name: autocomplete,
     onInput: () => onChange(control.current?.value ?? ""),
   };
   return (

@@ -13,11 +13,13 @@ interface MenuProps {
   text?: string;
   icon?: LucideIcon;
   small?: boolean;
+  /** It has no border. A small one never has. */
+  ghost?: boolean;
   children: ComponentChildren;
 }
 
 /** The list is a popover, so that a scrolling table does not clip it and the browser handles Escape. */
-export function Menu({ label, text, icon: Icon = Ellipsis, small, children }: MenuProps) {
+export function Menu({ label, text, icon: Icon = Ellipsis, small, ghost = small, children }: MenuProps) {
   const id = useId();
   const button = useRef<HTMLButtonElement>(null);
   const list = useRef<HTMLDivElement>(null);
@@ -50,7 +52,7 @@ export function Menu({ label, text, icon: Icon = Ellipsis, small, children }: Me
       <button
         ref={button}
         type="button"
-        class={`button ${text ? "" : "icon"} ${small ? "small ghost" : ""}`}
+        class={`button ${text ? "" : "icon"} ${small ? "small" : ""} ${ghost ? "ghost" : ""}`}
         aria-label={text ? undefined : label}
         popovertarget={id}
         onClick={place}

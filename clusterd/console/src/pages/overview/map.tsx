@@ -3,7 +3,7 @@ import { ArrowRight, Monitor, Server } from "lucide-preact";
 import { useMemo } from "preact/hooks";
 import { isNodeLoadKnown, knownNode } from "../../api/known";
 import { useQuery } from "../../api/query";
-import { quorumLost } from "../../api/state";
+import { quorumLost, reachable } from "../../api/state";
 import type { Schema } from "../../api/types";
 import { useVms, type VmSummary } from "../../api/vms";
 import { count, number } from "../../lib/format";
@@ -48,7 +48,7 @@ export function ClusterMap() {
 
   const legend = Object.entries(LEGEND).map(([tone, text]) => (
     <small key={tone} class={`legend ${tone}`}>
-      {tone === "neutral" && quorumLost.value ? "Stopped or unknown" : text}
+      {tone === "neutral" && (quorumLost.value || !reachable.value) ? "Stopped or unknown" : text}
     </small>
   ));
   return (

@@ -66,7 +66,7 @@ export function Hardware({ vm }: { vm: Vm }) {
               "Hardware revision": pc?.hardware_revision,
               Clock: pc && (pc.local_time ? "Local time" : "UTC"),
               Kernel: kernel && <code>{kernel.kernel}</code>,
-              "Command line": kernel && <code>{kernel.cmdline}</code>,
+              "Command line": kernel && (kernel.cmdline === HIDDEN ? <Hidden /> : <code>{kernel.cmdline}</code>),
             }}
           />
         </Card>
@@ -81,15 +81,26 @@ export function Hardware({ vm }: { vm: Vm }) {
                 }}
               />
             </Card>
-            {pc.cloud_init && (
-              <Card title="Cloud-init">
-                <pre>{[pc.cloud_init.user_data, pc.cloud_init.network_config].filter(Boolean).join("\n")}</pre>
-              </Card>
-            )}
+            {pc.cloud_init && <CloudInit parts={[pc.cloud_init.user_data, pc.cloud_init.network_config]} />}
           </div>
         )}
       </div>
     </>
+  );
+}
+
+/** With the setting `hide_user_data`, viewers get this text in place of values that can hold secrets. */
+const HIDDEN = "(hidden from viewers)";
+
+function Hidden() {
+  return <span class="muted">Hidden from viewers by a cluster setting.</span>;
+}
+
+function CloudInit({ parts }: { parts: string[] }) {
+  return (
+    <Card title="Cloud-init">
+      {parts.includes(HIDDEN) ? <Hidden /> : <pre>{parts.filter(Boolean).join("\n")}</pre>}
+    </Card>
   );
 }
 
