@@ -1,0 +1,153 @@
+//! Signs people in with their accounts in Active Directory or another LDAP directory.
+//!
+//! ```text
+//!  find:   TLS ─► bind as the service account ─► search for the name ─► Candidate    (any server)
+//!  verify: bind as the person ─► bind as the service account ─► groups ─► Verified    (the same server)
+//! ```
+
+mod client;
+mod connection;
+mod error;
+mod groups;
+mod people;
+pub(in crate::admin) mod recheck;
+mod server;
+mod settings;
+mod tree;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use cluster_model::replicated::state::sign_in::{Grant, Realm};
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tonic::{Code, Status};
+
+use self::client::Client;
+use self::connection::Bind;
+use self::error::{DirectoryError, within};
+use self::groups::Groups;
+use self::people::Person;
+use self::tree::{Found, Tree};
+use super::sign_in::Verified;
+use crate::admin::error::status;
+use crate::member::NodeHandle;
+
+/// Anyone can cause a lookup, and each has its own connection.
+const LOOKUPS_MAX: usize = 8;
+/// Together, these three stay below the time for which a node waits for the leader's verdict.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
+const FIND_TIMEOUT: Duration = Duration::from_secs(20);
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(12);
+/// The directory's failures do not count against a client, so their log lines need a limit of their own.
+const LOG_INTERVAL_MS: u64 = 10_000;
+
+static LOOKUPS: Semaphore = Semaphore::const_new(LOOKUPS_MAX);
+
+/// An account whose password has not been verified yet.
+pub(super) struct Candidate {
+    node: NodeHandle,
+    client: Arc<Client>,
+    tree: Tree,
+    account: Person,
+    _permit: SemaphorePermit<'static>,
+}
+
+/// Finds the one account that a typed name denotes.
+pub(super) async fn find(node: &NodeHandle, typed: &str) -> Result<Option<Candidate>, Status> {
+    let Ok(Ok(permit)) = tokio::time::timeout(QUEUE_TIMEOUT, LOOKUPS.acquire()).await else {
+        let message = "too many sign-ins at once; try again";
+        return Err(status(Code::Unavailable, "E-BUSY", message));
+    };
+    let client = Client::current(node).await;
+    let Some(client) = client.map_err(|error| unusable(node, &error))? else {
+        return Ok(None);
+    };
+    let lookup = client.on_any_server(|tree| async move {
+        let found = people::by_name(&tree, typed).await?;
+        Ok((tree, found))
+    });
+    let lookup = within(FIND_TIMEOUT, lookup).await;
+    match lookup.map_err(|error| unusable(node, &error))? {
+        (tree, Found::One(account)) => Ok(Some(Candidate {
+            node: node.clone(),
+            client,
+            tree,
+            account,
+            _permit: permit,
+        })),
+        (_, Found::Several) => {
+            tracing::warn!(user = typed, "several directory accounts have this name");
+            Ok(None)
+        }
+        (_, Found::Nothing) => Ok(None),
+    }
+}
+
+impl Candidate {
+    /// Returns the identifier that the account keeps when it is renamed or moved.
+    pub(super) fn subject(&self) -> &str {
+        &self.account.subject
+    }
+
+    /// Returns the login name, as the directory spells it.
+    pub(super) fn person(&self) -> &str {
+        &self.account.login
+    }
+
+    /// Returns `None` if the password is wrong, or if the account is disabled, locked or expired.
+    pub(super) async fn verify(self, password: &str) -> Result<Option<Verified>, Status> {
+        let account = &self.account;
+        if account.is_disabled(self.node.clock().wall_ms()) {
+            return Ok(None);
+        }
+        let (client, tree) = (&self.client, self.tree);
+        let verdict = within(VERIFY_TIMEOUT, verdict(client, tree, account, password)).await;
+        match verdict.map_err(|error| unusable(&self.node, &error))? {
+            Verdict::Refused => Ok(None),
+            Verdict::NoRole => {
+                let message = "this account is in no group that has a role in this cluster; ask an administrator";
+                Err(status(Code::PermissionDenied, "E-DENIED", message))
+            }
+            Verdict::Granted(grant) => {
+                let (subject, login) = (&account.subject, &account.login);
+                Ok(Some(Verified::new(Realm::Directory, subject, login, grant)))
+            }
+        }
+    }
+}
+
+enum Verdict {
+    Refused,
+    NoRole,
+    Granted(Grant),
+}
+
+/// Tries the password once. A second server would count a second failure against the account.
+async fn verdict(
+    client: &Client,
+    mut tree: Tree,
+    account: &Person,
+    password: &str,
+) -> Result<Verdict, DirectoryError> {
+    if let Bind::Refused(answer) = tree.connection.bind(&account.dn, password).await? {
+        tracing::info!(user = account.login, answer, "the directory refused a user");
+        return Ok(Verdict::Refused);
+    }
+    // People often may not read groups, and the recheck must see the same ones.
+    tree.connection = client.bind_service(tree.connection).await?;
+    let groups = Groups::resolve(&tree, &client.settings.groups).await?;
+    let grant = groups::grant(&groups.of(&tree, account).await?);
+    Ok(grant.map_or(Verdict::NoRole, Verdict::Granted))
+}
+
+/// Logs the cause, and keeps it from a caller who has not signed in.
+fn unusable(node: &NodeHandle, error: &DirectoryError) -> Status {
+    static LOGGED_INTERVAL: AtomicU64 = AtomicU64::new(0);
+    let interval = node.clock().wall_ms() / LOG_INTERVAL_MS;
+    if LOGGED_INTERVAL.swap(interval, Ordering::Relaxed) != interval {
+        tracing::warn!(%error, "cannot use the directory for a sign-in");
+    }
+    let message = "the directory is not available; try again later, or sign in as a local user. An administrator can find the cause with: clusterctl sign-in directory check";
+    status(Code::Unavailable, "E-PROVIDER", message)
+}
