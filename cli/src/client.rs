@@ -3,14 +3,18 @@
 mod credentials;
 mod error;
 mod quorum;
+mod root_probe;
+mod sign_in;
 mod tls;
 mod tls_error;
 
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt};
+use proto::admin::accounts_client::AccountsClient;
 use proto::admin::admin_client::AdminClient;
 use proto::admin::operations_client::OperationsClient;
+use proto::admin::quotas_client::QuotasClient;
 use proto::admin::remotes_client::RemotesClient;
 use proto::admin::sessions_client::SessionsClient;
 use proto::admin::{Change, VersionRequest};
@@ -23,6 +27,8 @@ pub use credentials::{Bearer, TOKEN_BYTES_MAX, token, token_file};
 pub use error::{CliError, exit};
 pub use quorum::{QuorumChannel, ask as ask_confirmed, unconfirmed_since};
 pub(crate) use quorum::{take_warnings, warn};
+pub(crate) use root_probe::presented_root;
+pub(crate) use sign_in::SignInClient;
 
 /// The socket of the node on this host, as its package sets it up.
 pub const LOCAL_SOCKET: &str = "/var/lib/baton/clusterd.sock";
@@ -92,6 +98,9 @@ pub struct Client {
     pub operations: OperationsClient<InterceptedService<QuorumChannel, Bearer>>,
     /// Pairing, and moves between clusters.
     pub remotes: RemotesClient<InterceptedService<QuorumChannel, Bearer>>,
+    pub(crate) quotas: QuotasClient<InterceptedService<QuorumChannel, Bearer>>,
+    /// Local users and sign-in settings.
+    pub(crate) accounts: AccountsClient<InterceptedService<QuorumChannel, Bearer>>,
     /// Sign-in links for the web console.
     pub sessions: SessionsClient<InterceptedService<QuorumChannel, Bearer>>,
     endpoint: Endpoint,
@@ -114,6 +123,11 @@ impl Client {
                 bearer.clone(),
             )
             .max_decoding_message_size(MESSAGE_BYTES_MAX),
+            quotas: QuotasClient::with_interceptor(QuorumChannel(channel.clone()), bearer.clone()),
+            accounts: AccountsClient::with_interceptor(
+                QuorumChannel(channel.clone()),
+                bearer.clone(),
+            ),
             sessions: SessionsClient::with_interceptor(
                 QuorumChannel(channel.clone()),
                 bearer.clone(),
@@ -211,18 +225,20 @@ async fn is_ready(channel: Channel, bearer: Bearer) -> bool {
 
 async fn channel(server: &Server, token: Option<&AccessToken>) -> Result<Channel, CliError> {
     match server {
-        Server::Socket(path) => {
-            // The channel is lazy, so connect once to report a missing server now.
-            tokio::net::UnixStream::connect(path)
-                .await
-                .map_err(|error| CliError::socket(path, &error))?;
-            Ok(proto::unix::channel(path))
-        }
+        Server::Socket(path) => socket_channel(path).await,
         Server::Network(address) => {
             let token = token.ok_or_else(|| CliError::NoToken(address.clone()))?;
             tls::channel(address, token).await
         }
     }
+}
+
+async fn socket_channel(path: &str) -> Result<Channel, CliError> {
+    // The channel is lazy, so connect once to report a missing server now.
+    tokio::net::UnixStream::connect(path)
+        .await
+        .map_err(|error| CliError::socket(path, &error))?;
+    Ok(proto::unix::channel(path))
 }
 
 /// Builds the metadata of a changing request. The ID defaults to a random one, and the actor is the local user.

@@ -10,13 +10,15 @@
 //! | [`span`] | Durations |
 //! | [`private_file`] | Files that contain secrets |
 //! | `yaml` | YAML parsing with limits |
-//! | `ssh_keys` | SSH public keys |
 //! | [`client`] | Connections, credentials, errors and exit codes |
 //! | `text_file` | Text files that users supply |
-//! | `user_data` | Checks cloud-init user data |
-//! | `prompt` | Reads secrets from the terminal |
+//! | `user_data` | Reads files of cloud-init user data |
+//! | `prompt` | Reads answers and secrets from the terminal |
+//! | `password` | Reads passwords from files and prompts |
+//! | `ca_file` | CA certificates in PEM or DER |
 //! | [`output`] | Tables, JSON, YAML and confirmation prompts |
 //! | [`contexts`] | Saved connections |
+//! | `logins` | The contexts that hold a session |
 //! | `invocation` | [`Context`], the global options |
 //! | `backup_directory` | Local backup directories |
 //! | [`upload`] | Opens, converts and uploads images |
@@ -33,6 +35,7 @@
 mod stderr;
 
 mod backup_directory;
+mod ca_file;
 pub mod client;
 pub mod commands;
 mod compat;
@@ -42,14 +45,17 @@ pub mod demo;
 pub mod fuzzing;
 mod invocation;
 pub mod local;
+mod logins;
 #[cfg(test)]
 mod manual;
 mod operations;
 pub mod output;
+mod password;
 pub mod private_file;
 mod prompt;
+#[cfg(test)]
+mod shared_examples;
 pub mod span;
-mod ssh_keys;
 mod text_file;
 pub mod upload;
 mod user_data;
@@ -81,7 +87,8 @@ Examples:
   clusterctl dev up                               Start a three-node test cluster on this host
   sudo clusterctl cluster init                    Create a cluster on its first node
   clusterctl node add n2                          Print the join command for a new node
-  clusterctl context add prod n1:7440             Save a connection and token on your workstation
+  clusterctl login n1:7440                        Sign in from your workstation
+  clusterctl context add prod n1:7440             Save a connection with an access token
   clusterctl vm create web-1 --image os.qcow2     Create and start a VM
   clusterctl migrate web-1 --to n3                Live-migrate the VM
   clusterctl drain n1 --dry-run                   Show which VMs would migrate, where and why
@@ -113,7 +120,7 @@ pub struct Args {
         help_heading = GLOBAL
     )]
     server: Option<String>,
-    /// The context to use, as saved by `context add`.
+    /// The context to use, as saved by `login` or `context add`.
     #[arg(
         long,
         short = 'C',
@@ -229,15 +236,33 @@ enum Command {
     Cpu(cpu::Args),
     /// Run the scheduler offline, on an exported cluster.
     Plan(plan::Args),
+    /// Sign in with a password, and save the session in a context.
+    ///
+    /// Without -C, an address gets a context that is named after its cluster, unless an earlier
+    /// sign-in has created one.
+    Login(commands::login::Args),
+    /// End the context's session.
+    Logout,
+    /// Manage local users.
+    #[command(subcommand)]
+    User(commands::user::Command),
+    /// Configure sign-in with a directory or an OpenID Connect provider.
+    #[command(subcommand)]
+    SignIn(commands::sign_in::Command),
     /// Manage access tokens.
     #[command(subcommand)]
-    Token(token::Command),
+    Token(token::AllCommands),
+    /// Limit the resources of each team's VMs.
+    #[command(subcommand)]
+    Quota(commands::quota::Command),
     /// Manage saved cluster connections.
     #[command(subcommand)]
     Context(context::Command),
-    /// Show the audit log: who changed what, from where and why.
+    /// Show the audit log: changes, sign-ins, consoles, downloads and refusals.
     #[command(after_help = "Examples:
-  clusterctl audit --since 7d --object vm/web")]
+  clusterctl audit --since 7d --object vm/web
+  clusterctl audit --person ann@example.com --details
+  clusterctl audit --kind refusal --since 1h")]
     Audit(audit::Args),
     /// Show cluster events.
     #[command(after_help = "Examples:
@@ -422,7 +447,12 @@ async fn run(args: Args, output: Format, version: &str) -> Result<ExitCode, CliE
         timeout_given: args.timeout_given,
     };
     let c = &context;
-    match args.command {
+    // These commands use other tokens than the context's.
+    let has_own_token = matches!(
+        args.command,
+        Command::Context(_) | Command::Dev(_) | Command::Demo(_)
+    );
+    let outcome = match args.command {
         Command::Cluster(command) => command.run(c).await,
         Command::Status => cluster::status(c).await,
         Command::Node(command) => command.run(c).await,
@@ -444,7 +474,12 @@ async fn run(args: Args, output: Format, version: &str) -> Result<ExitCode, CliE
         Command::Capacity(args) => capacity::run(c, args).await,
         Command::Cpu(args) => cpu::run(c, args).await,
         Command::Plan(args) => plan::run(c, args).await,
-        Command::Token(command) => token::run(c, command).await,
+        Command::Login(args) => commands::login::run(c, args).await,
+        Command::Logout => commands::login::logout(c).await,
+        Command::User(command) => commands::user::run(c, command).await,
+        Command::SignIn(command) => commands::sign_in::run(c, command).await,
+        Command::Token(command) => command.run(c).await,
+        Command::Quota(command) => commands::quota::run(c, command).await,
         Command::Context(command) => context::run(c, command).await,
         Command::Audit(args) => audit::run(c, args).await,
         Command::Events(args) => events::run(c, args).await,
@@ -463,6 +498,10 @@ async fn run(args: Args, output: Format, version: &str) -> Result<ExitCode, CliE
             output::text(format!("clusterctl {version}"))?;
             Ok(ExitCode::SUCCESS)
         }
+    };
+    match outcome {
+        Err(error) if !has_own_token => Err(commands::login::with_advice(c, error)),
+        outcome => outcome,
     }
 }
 
@@ -491,6 +530,8 @@ mod tests {
             "node join-tokens revoke j1",
             "token create ada --role operator --tag web --tag db --ttl 30d",
             "token revoke t1 -y",
+            "token sessions",
+            "user set ann --password-stdin",
             "audit --since 1h --actor ada --object vm/web-1 --limit 5",
             "context add lab n1:7440,n2:7440 --token-file /t --no-check",
             "context use lab",
@@ -518,6 +559,11 @@ mod tests {
             "node add n2 --ttl 0m",
             "token create ada",
             "token create ada --role king",
+            "login --password secret",
+            "login --new-password-file f",
+            "user set ann",
+            "user set ann --disable --enable",
+            "sign-in oidc set --group-tags shop",
             "audit --limit 0",
             "vm delete web --purge --keep-disks",
             "volume trash restore",

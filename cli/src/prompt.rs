@@ -1,4 +1,4 @@
-//! Prompts for a secret on the terminal, without echo.
+//! Prompts on the terminal. Secrets are read without echo.
 
 use std::io::{IsTerminal, Read, Write};
 
@@ -10,9 +10,36 @@ use crate::client::{CliError, TOKEN_BYTES_MAX};
 const CANCEL_KEYS: [u8; 2] = [0x03, 0x04];
 /// Backspace and Delete.
 const ERASE_KEYS: [u8; 2] = [0x08, 0x7f];
+/// Ctrl-U.
+const ERASE_LINE_KEY: u8 = 0x15;
 
-/// Prompts for a secret. Without a terminal, the error suggests `instead`.
+/// Whether a user can answer prompts.
+pub(crate) fn is_possible() -> bool {
+    std::io::stdin().is_terminal()
+}
+
+/// Prompts for a visible answer. Without a terminal, the error suggests `instead`.
+pub(crate) fn text(question: &str, instead: &str) -> Result<String, CliError> {
+    if !is_possible() {
+        return Err(CliError::Local(format!(
+            "cannot prompt for the {question}, because standard input is not a terminal; try: {instead}"
+        )));
+    }
+    eprint!("{question}: ");
+    let mut answer = String::new();
+    match std::io::stdin().read_line(&mut answer)? {
+        0 => Err(CliError::Interrupted("nothing was done".into())),
+        _ => Ok(answer.trim().to_owned()),
+    }
+}
+
+/// Prompts for a token or a key, and removes the spaces that pasting may add.
 pub fn secret(question: &str, instead: &str) -> Result<String, CliError> {
+    Ok(password(question, instead)?.trim().to_owned())
+}
+
+/// Prompts for a secret, and keeps its spaces. Without a terminal, the error suggests `instead`.
+pub(crate) fn password(question: &str, instead: &str) -> Result<String, CliError> {
     let stdin = std::io::stdin();
     if !stdin.is_terminal() {
         return Err(CliError::Local(format!(
@@ -39,8 +66,10 @@ fn line(typed: impl Iterator<Item = std::io::Result<u8>>) -> Result<String, CliE
                 return Err(CliError::Interrupted("nothing was done".into()));
             }
             byte if ERASE_KEYS.contains(&byte) => {
-                bytes.pop();
+                // Erases a whole character, including the continuation bytes of UTF-8.
+                while bytes.pop().is_some_and(|last: u8| last & 0xc0 == 0x80) {}
             }
+            ERASE_LINE_KEY => bytes.clear(),
             _ if bytes.len() >= TOKEN_BYTES_MAX => {
                 return Err(CliError::Local(format!(
                     "the input is longer than {TOKEN_BYTES_MAX} characters"
@@ -49,9 +78,8 @@ fn line(typed: impl Iterator<Item = std::io::Result<u8>>) -> Result<String, CliE
             byte => bytes.push(byte),
         }
     }
-    let text = String::from_utf8(bytes)
-        .map_err(|_| CliError::Local("the input is not UTF-8 text; paste it again".into()))?;
-    Ok(text.trim().to_owned())
+    String::from_utf8(bytes)
+        .map_err(|_| CliError::Local("the input is not UTF-8 text; paste it again".into()))
 }
 
 /// Disables echo, signals and line editing, which limits lines to 4,096 bytes, until it is dropped.
@@ -88,7 +116,8 @@ mod tests {
 
     #[test]
     fn line_ends_at_return_and_applies_erase() {
-        assert_eq!(typed(" BT1.ax\x7fbc \rmore").expect("a line"), "BT1.abc");
+        assert_eq!(typed(" BT1.ax\x7fbc \rmore").expect("a line"), " BT1.abc ");
+        assert_eq!(typed("old\x15ä☃\x7fb").expect("a line"), "äb");
         assert_eq!(typed("\x7f\x7fa").expect("a line"), "a");
     }
 

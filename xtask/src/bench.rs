@@ -55,7 +55,7 @@ enum Bench {
     Remote,
     /// The scheduler's plans compared with those of other planners, and its speed at 1,000 nodes.
     Plan,
-    /// The web console with 10,000 VMs, and commits with 200 event streams; needs Node.js and Chromium.
+    /// The web console with 10,000 VMs, and commits with 200 event streams or wrong passwords; needs Node.js and Chromium.
     Api,
 }
 
@@ -68,6 +68,8 @@ pub fn run(args: &BenchArgs) -> anyhow::Result<()> {
         Bench::Backup => "bench-backup",
         Bench::Import => "bench-import",
         Bench::Remote => "bench-remote",
+        // `--only sign-in` needs no browser.
+        Bench::Api if args.args.iter().any(|it| it.ends_with("sign-in")) => "bench-api",
         Bench::Api => crate::web::npm().map(|_| "bench-api")?,
         Bench::Flood => "bench-flood",
         Bench::Raft => return standalone("bench-raft", &args.args),

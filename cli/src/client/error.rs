@@ -34,7 +34,7 @@ pub enum CliError {
     Connect { server: String, cause: String },
     /// A network server was selected without an access token.
     #[error(
-        "error E-TOKEN: {0} requires an access token, and none was given\n  try: clusterctl context add NAME {0} --token-file FILE   (or --token BT1.…; without either, it prompts)\n       CLUSTERCTL_TOKEN=BT1.… in the environment; on the node itself: sudo clusterctl -s {LOCAL_SOCKET} …"
+        "error E-TOKEN: {0} requires an access token, and none was given\n  try: clusterctl login {0}   (with a user name and password)\n       clusterctl context add NAME {0} --token-file FILE   (or --token BT1.…; without either, it prompts)\n       CLUSTERCTL_TOKEN=BT1.… in the environment; on the node itself: sudo clusterctl -s {LOCAL_SOCKET} …"
     )]
     NoToken(String),
     /// The token is malformed. The message never includes it.
@@ -42,7 +42,7 @@ pub enum CliError {
     BadToken(String),
     /// The server's certificate does not belong to the cluster that issued the token.
     #[error(
-        "error E-TRUST: the server at {server} is not part of the cluster that issued the token: {why}\n  the token was not sent; the address may belong to another cluster, or the connection may be intercepted\n  try: compare the fingerprint: clusterctl context show (here) and clusterctl cluster ca show (on a node);\n       after `cluster ca rotate --root` ask an administrator for a new token"
+        "error E-TRUST: the server at {server} is not part of the cluster that issued the token: {why}\n  the token was not sent; the address may belong to another cluster, or the connection may be intercepted\n  try: compare the fingerprint: clusterctl context show (here) and clusterctl cluster ca show (on a node);\n       after `cluster ca rotate --root` ask an administrator for a new token, or run clusterctl login --ca-sha256 HEX"
     )]
     Trust { server: String, why: String },
     /// An established connection broke.
@@ -91,6 +91,21 @@ impl CliError {
         CliError::Local(error.to_string())
     }
 
+    /// Reports a server that may not receive a password.
+    pub(crate) fn untrusted(problem: &str) -> CliError {
+        CliError::Refused {
+            code: "E-TRUST".into(),
+            message: format!(
+                "{problem}; it did not receive the password\n  try: on a node, run clusterctl cluster ca show, and pass that root with --ca-sha256 HEX"
+            ),
+        }
+    }
+
+    /// Whether this is a refusal with that code.
+    pub(crate) fn has_code(&self, wanted: &str) -> bool {
+        matches!(self, CliError::Refused { code, .. } if code == wanted)
+    }
+
     /// Puts `context` before the message of a refusal or a local error. The code stays.
     pub(crate) fn about(mut self, context: &str) -> CliError {
         if let CliError::Refused { message, .. } | CliError::Local(message) = &mut self {
@@ -117,7 +132,7 @@ impl CliError {
             CliError::Address(_) => exit::MISUSED,
             CliError::Refused { code, .. } => match code.as_str() {
                 "E-NOTFOUND" => exit::NOT_FOUND,
-                "E-TOKEN" | "E-DENIED" => exit::DENIED,
+                "E-TOKEN" | "E-DENIED" | "E-SIGNIN" | "E-THROTTLED" | "E-TRUST" => exit::DENIED,
                 "E-NOQUORUM" | "E-NOREPORTS" => exit::NO_QUORUM,
                 "E-TIMEOUT" | "E-LEAVING" => exit::TIMED_OUT,
                 "E-CONFIRM" | "E-NAME" => exit::MISUSED,

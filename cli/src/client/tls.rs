@@ -27,6 +27,11 @@ pub(super) async fn channel(address: &str, token: &AccessToken) -> Result<Channe
     let root = token
         .root()
         .map_err(|error| CliError::BadToken(error.to_string()))?;
+    pinned_channel(address, root).await
+}
+
+/// Like [`channel`], with the fingerprint of the root certificate instead of a token.
+pub(super) async fn pinned_channel(address: &str, root: [u8; 32]) -> Result<Channel, CliError> {
     let config = proto::tls::client(Expect::Root(root), None).map_err(CliError::local)?;
     let uri = |scheme: &str| {
         format!("{scheme}://{address}")
@@ -49,7 +54,7 @@ pub(super) async fn channel(address: &str, token: &AccessToken) -> Result<Channe
         .map_err(|error| refused(address, &error))
 }
 
-async fn handshake(
+pub(super) async fn handshake(
     address: &str,
     config: Arc<ClientConfig>,
 ) -> Result<ClientStream<TcpStream>, TlsError> {
@@ -106,7 +111,7 @@ fn classify(error: io::Error) -> TlsError {
     }
 }
 
-fn refused(address: &str, error: &(dyn Error + 'static)) -> CliError {
+pub(super) fn refused(address: &str, error: &(dyn Error + 'static)) -> CliError {
     match find_tls_error(error) {
         Some(TlsError::Untrusted(why)) => CliError::Trust {
             server: address.to_owned(),

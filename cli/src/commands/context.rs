@@ -215,19 +215,26 @@ async fn add(
     let mut contexts = Contexts::load(&path)?;
     contexts.put(name, Entry::of(&endpoint));
     contexts.save(&path)?;
-    let usage = if contexts.current.as_deref() == Some(name) {
-        "it is the current context; try: clusterctl status".to_owned()
-    } else {
-        format!(
-            "try: clusterctl -C {name} status; to make it the default: clusterctl context use {name}"
-        )
-    };
+    let usage = usage(name, contexts.current.as_deref() == Some(name));
     let text = format!("✔ saved context {name} ({found})\n  {usage}");
     print_context(c, &contexts, name, &text)
 }
 
+/// Tells how to use a context that was just saved.
+pub(super) fn usage(name: &str, is_current: bool) -> String {
+    if is_current {
+        return "it is the current context; try: clusterctl status".to_owned();
+    }
+    format!(
+        "try: clusterctl -C {name} status; to make it the default: clusterctl context use {name}"
+    )
+}
+
 /// Verifies the token, adds the voters to a network endpoint, and describes the cluster.
-async fn discover(endpoint: &mut Endpoint, on_the_network: bool) -> Result<String, CliError> {
+pub(super) async fn discover(
+    endpoint: &mut Endpoint,
+    on_the_network: bool,
+) -> Result<String, CliError> {
     let mut connection = Connection::open(endpoint).await?;
     let version = connection
         .api

@@ -12,6 +12,28 @@ use crate::client::CliError;
 use crate::output::{self, Format};
 use crate::span;
 
+// `Command` is public, so a new variant there would break programs that match on it.
+#[derive(Debug, Subcommand)]
+pub(crate) enum AllCommands {
+    #[command(flatten)]
+    Released(Command),
+    /// List the sessions of people who have signed in. `token revoke` ends one.
+    Sessions,
+}
+
+impl AllCommands {
+    pub(crate) async fn run(self, c: &Context) -> Result<ExitCode, CliError> {
+        match self {
+            AllCommands::Released(command) => run(c, command).await,
+            AllCommands::Sessions => {
+                let mut sessions = list(c).await?;
+                sessions.retain(|token| token.session && !token.expired);
+                c.print(&sessions, table(&sessions))
+            }
+        }
+    }
+}
+
 /// Subcommands of `token`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
@@ -34,7 +56,7 @@ Examples:
         #[arg(long, default_value = "30d", value_parser = span::lifetime_s)]
         ttl: u64,
     },
-    /// List access tokens, without their secrets.
+    /// List access tokens, without their secrets. JSON output includes the sessions.
     List,
     /// Revoke an access token immediately.
     Revoke {
@@ -55,7 +77,7 @@ pub enum Role {
 }
 
 impl Role {
-    fn word(self) -> &'static str {
+    pub(super) fn word(self) -> &'static str {
         match self {
             Role::Viewer => "viewer",
             Role::Operator => "operator",
@@ -95,20 +117,12 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             }
         }
         Command::List => {
-            let tokens = c
-                .connect()
-                .await?
-                .api
-                .token_list(TokenListRequest {})
-                .await?
-                .into_inner()
-                .tokens;
-            match c.output {
-                Format::Json => output::json(&tokens)?,
-                Format::Table => output::table(
-                    &["ID", "USER", "ROLE", "TAGS", "VALID UNTIL", "CREATED BY"],
-                    tokens.iter().map(row).collect(),
-                )?,
+            let tokens = list(c).await?;
+            c.print(&tokens, table(tokens.iter().filter(|token| !token.session)))?;
+            let sessions = tokens.iter().filter(|it| it.session && !it.expired).count();
+            if c.output == Format::Table && sessions > 0 {
+                let sessions = output::counted(sessions as u64, "session");
+                eprintln!("and {sessions}; see: clusterctl token sessions");
             }
         }
         Command::Revoke { id } => {
@@ -136,12 +150,29 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     Ok(ExitCode::SUCCESS)
 }
 
+async fn list(c: &Context) -> Result<Vec<TokenView>, CliError> {
+    let mut connection = c.connect().await?;
+    let reply = connection.api.token_list(TokenListRequest {}).await?;
+    Ok(reply.into_inner().tokens)
+}
+
+fn table<'t>(tokens: impl IntoIterator<Item = &'t TokenView>) -> String {
+    output::table_string(
+        &["ID", "USER", "ROLE", "TAGS", "VALID UNTIL", "CREATED BY"],
+        tokens.into_iter().map(row).collect(),
+    )
+}
+
+/// Describes what a role with these tags applies to.
+pub(super) fn scope(tags: &[String]) -> String {
+    if tags.is_empty() {
+        return "all VMs and the cluster".to_owned();
+    }
+    format!("VMs with the tag {}", tags.join(" or "))
+}
+
 fn creation_notice(reply: &TokenCreateReply, user: &str, role: Role, tags: &[String]) -> String {
-    let scope = if tags.is_empty() {
-        "all VMs and the cluster".to_owned()
-    } else {
-        format!("VMs with the tag {}", tags.join(" or "))
-    };
+    let scope = scope(tags);
     format!(
         "✔ token {} for {user}: {} of {scope}, until {}\n  it cannot be shown again; on {user}'s workstation: clusterctl context add NAME HOST:PORT   (then paste it)\n  to revoke it: clusterctl token revoke {}",
         reply.id,

@@ -3,6 +3,7 @@
 //!
 //! The tests use `clusterctl` as an administrator does, and check its exit codes and messages.
 
+mod audit;
 mod backups;
 mod bridges;
 mod clocks;
@@ -11,6 +12,7 @@ mod compat;
 mod contexts;
 mod data_safety;
 mod devices;
+mod directory;
 mod drain_waits;
 mod exports;
 mod fences;
@@ -21,6 +23,7 @@ mod identity;
 mod images;
 mod imports;
 mod knfsd;
+mod local_users;
 mod luns;
 mod members;
 mod migrations;
@@ -44,6 +47,7 @@ mod stale_records;
 mod storage;
 mod storage_moves;
 mod system_disk;
+mod teams;
 mod thin_images;
 mod trash;
 mod typed_input;

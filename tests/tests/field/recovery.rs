@@ -8,6 +8,7 @@ use serde_json::json;
 use tests::cluster::{TestCluster, TestVm};
 use tests::ctl::{self, CommandOutput};
 
+use super::local_users::Workstation;
 use super::{check_disk, followers, setup, status};
 
 /// Runs a `clusterd` subcommand on a node's data directory.
@@ -145,6 +146,7 @@ async fn restore_returns_to_the_backed_up_state() -> anyhow::Result<()> {
         "--no-start",
     ];
     cluster.ctl(&early).await?.ended(0)?;
+    let ann = Workstation::of_ann(&cluster, "n1").await?;
     let create = ["cluster", "backup", "create", "--to", &backup];
     cluster.ctl(&create).await?.ended(0)?;
     cluster
@@ -156,6 +158,9 @@ async fn restore_returns_to_the_backed_up_state() -> anyhow::Result<()> {
     restore(&mut cluster, &backup).await?;
     cluster.ctl(&["vm", "show", "early"]).await?.ended(0)?;
     cluster.ctl(&["vm", "show", "late"]).await?.ended(3)?;
+    // The session and the password are in the backup.
+    ann.ctl("vm list").await?.ended(0)?;
+    ann.ctl("login --password-file ~/plain").await?.ended(0)?;
     // New nodes can join the restored cluster.
     let status = status(&cluster).await?;
     ensure!(

@@ -32,7 +32,6 @@ impl ErrorCode {
             // These have their own variants of `CliError`.
             "E-ADDRESS" => exit::MISUSED,
             "E-CONNECT" => exit::NO_QUORUM,
-            "E-TRUST" => exit::DENIED,
             code => CliError::Refused {
                 code: code.into(),
                 message: String::new(),

@@ -61,7 +61,7 @@ impl CredentialArgs {
             credentials.password = std::env::var(PASSWORD).or_else(|_| {
                 let other_ways =
                     "--password-file FILE, or BATON_STORAGE_PASSWORD in the environment";
-                prompt::secret("password (not shown)", other_ways)
+                prompt::password("password (not shown)", other_ways)
             })?;
         }
         Ok(Some(credentials))

@@ -21,6 +21,7 @@ pub(super) const CODES: &[ErrorCode] = &[
         causes: &[
             "Another command is changing the same VM's backups in a local directory.",
             "A node is at its limit of concurrent migrations. Further migrations wait in the queue.",
+            "Too many passwords are waiting to be verified.",
         ],
         next_steps: &[
             "Wait for the other work to end.",

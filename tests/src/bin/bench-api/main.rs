@@ -1,4 +1,6 @@
-//! Measures the web console with many VMs, and the cost of open event streams for commits.
+//! Measures the web console with many VMs, and the cost of open event streams and of wrong passwords for commits.
+
+mod sign_in;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -6,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use clap::Parser;
+use clap::{Parser, ValueEnum};
 use clusterctl::client::change;
 use futures::{StreamExt, TryStreamExt, stream};
 use proto::admin::{CaShowRequest, ClusterStatusRequest, VmCreateRequest};
@@ -29,17 +31,42 @@ struct Args {
     /// The number of stopped VMs in the console's list.
     #[arg(long, default_value_t = 10_000)]
     vms: usize,
-    /// Rounds of commits with and without streams.
-    #[arg(long, default_value_t = 5)]
+    /// Rounds of commits with and without streams or wrong passwords. More than 40 would need too many users.
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=40))]
     rounds: u32,
+    /// Run only this part.
+    #[arg(long)]
+    only: Option<Part>,
+}
+
+#[derive(Clone, Copy, PartialEq, ValueEnum)]
+enum Part {
+    Streams,
+    SignIn,
+    Console,
 }
 
 #[tokio::main(worker_threads = 2)]
 async fn main() -> anyhow::Result<()> {
     let args = Args::parse();
     let mut result = figures::Result::new("api");
+    let runs = |part: Part| args.only.is_none_or(|only| only == part);
+    if runs(Part::Streams) {
+        streams(&mut result, args.rounds).await?;
+    }
+    if runs(Part::SignIn) {
+        sign_in::run(&mut result, args.rounds).await?;
+    }
+    if runs(Part::Console) {
+        console(&mut result, args.vms).await?;
+    }
+    result.print(args.json);
+    Ok(())
+}
+
+async fn streams(result: &mut figures::Result, rounds: u32) -> anyhow::Result<()> {
     for (name, pace) in [("paced", PACE), ("saturated", Duration::ZERO)] {
-        let (with, without) = commit_latencies(args.rounds, pace).await?;
+        let (with, without) = commit_latencies(rounds, pace).await?;
         result.add_beside(
             &format!("{name}_commit_with_streams_ms"),
             with,
@@ -48,8 +75,6 @@ async fn main() -> anyhow::Result<()> {
             without,
         );
     }
-    console(&mut result, args.vms).await?;
-    result.print(args.json);
     Ok(())
 }
 
