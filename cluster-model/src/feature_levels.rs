@@ -169,8 +169,17 @@ pub const LUNS: u32 = 4;
 /// Volumes can be SMB shares and RBD pools, which have accounts.
 pub const STORAGE_ACCOUNTS: u32 = 4;
 
+/// Broken optional parts and expiring certificates raise alerts.
+pub(crate) const FAULT_ALERTS: u32 = 4;
+
 /// The log has local users, sessions and the cluster's identity providers.
 pub const SIGN_IN: u32 = 4;
+
+/// Tags can have quotas, and user data can be hidden from viewers.
+pub(crate) const TEAMS: u32 = 4;
+
+/// The audit log has people, tokens and changed fields, and also refusals, consoles and downloads.
+pub const AUDIT_DETAILS: u32 = 4;
 
 /// VMs can run on storage leases, and an isolated node keeps them ([`crate::ownership::storage_lease`]).
 pub(crate) const STORAGE_LEASES: u32 = 4;

@@ -21,6 +21,7 @@ mod kvm;
 pub(crate) mod links;
 mod multipath;
 pub mod node;
+pub(crate) mod optional_parts;
 mod qemu;
 #[cfg(test)]
 mod tests;
@@ -32,6 +33,7 @@ use proto::broker::VolumeProbe;
 use crate::config::Config;
 pub use finding::{Finding, State, any_failed, table};
 use host::{Cpu, DiskSpace, Link};
+pub use optional_parts::exposed_secrets;
 
 /// The only version of the KVM API that there has been since Linux 2.6.22.
 const KVM_API: i32 = 12;

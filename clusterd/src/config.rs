@@ -108,8 +108,13 @@ pub enum ConfigError {
     Oidc(#[from] ::web::OidcConfigError),
     #[error("[alert-webhook]: {0}")]
     Webhook(String),
-    #[error("--{flag}: {problem}")]
+    /// `flag` may also be a table of the file, in brackets.
+    #[error("{}{flag}: {problem}", dashes(.flag))]
     Value { flag: &'static str, problem: String },
+}
+
+fn dashes(flag: &str) -> &'static str {
+    if flag.starts_with('[') { "" } else { "--" }
 }
 
 impl Config {
@@ -117,7 +122,11 @@ impl Config {
     pub fn check_optional(&self) -> Result<(), ConfigError> {
         self.web.check()?;
         let webhook = self.alert_webhook.as_ref();
-        (webhook.map_or(Ok(()), WebhookConfig::check)).map_err(ConfigError::Webhook)
+        (webhook.map_or(Ok(()), WebhookConfig::check)).map_err(ConfigError::Webhook)?;
+        crate::fencing::check(&self.fence).map_err(|error| ConfigError::Value {
+            flag: "[fence]",
+            problem: error.to_string(),
+        })
     }
 
     /// Returns the facts that this node registers, except for those that need a probe.

@@ -14,14 +14,21 @@
 //! An agent receives its options on standard input, because other users could read a command line (FenceAgentAPI.md of
 //! the ClusterLabs fence-agents: `name=value` lines; `status` exits with 0 for on and 2 for off).
 
+mod probes;
+
 use std::collections::BTreeMap;
+use std::fmt;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
+use cluster_model::Name;
 use serde::Deserialize;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
+
+pub(crate) use self::probes::{Probe, Probes};
 
 /// The timeout of one action. Some agents wait for the host to stop.
 const ACTION_TIMEOUT: Duration = Duration::from_secs(60);
@@ -30,6 +37,8 @@ const STATUS_POLLS: u32 = 30;
 const STATUS_INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 1 } else { 1_000 });
 /// Limits the agent output that events and errors quote.
 const OUTPUT_BYTES_MAX: usize = 300;
+/// Options that are off by default and weaken a check. Some agents enable them whenever they are present, even as `0`.
+const OMITTED_IF_FALSE: [&str; 3] = ["ssl_insecure", "notls", "missing_as_off"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Power {
@@ -38,7 +47,7 @@ pub enum Power {
 }
 
 /// The method for powering off one host.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Deserialize)]
 #[serde(
     untagged,
     deny_unknown_fields,
@@ -58,6 +67,56 @@ pub enum FenceAgent {
         /// The program and its first arguments.
         command: Vec<String>,
     },
+}
+
+/// Omits the options and arguments, which may be secret.
+impl fmt::Debug for FenceAgent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("FenceAgent").field(&self.name()).finish()
+    }
+}
+
+/// A table `[fence.NAME]` that can never work.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TableError {
+    #[error("`{0}` is not a node name; use the name that `clusterctl node list` shows")]
+    Name(String),
+    #[error("the table of {0} names no program")]
+    NoProgram(String),
+    #[error("the program {program} for {node} does not exist or is not executable")]
+    NotExecutable { node: String, program: String },
+}
+
+/// Checks the names and programs of the fence tables, without running an agent.
+pub(crate) fn check(tables: &BTreeMap<String, FenceAgent>) -> Result<(), TableError> {
+    tables.iter().try_for_each(|(node, agent)| {
+        Name::new(node).map_err(|_| TableError::Name(node.clone()))?;
+        match agent.program() {
+            "" => Err(TableError::NoProgram(node.clone())),
+            program if is_executable(program) => Ok(()),
+            _ => Err(TableError::NotExecutable {
+                node: node.clone(),
+                program: agent.name().to_owned(),
+            }),
+        }
+    })
+}
+
+fn is_executable(program: &str) -> bool {
+    let runs = |path: &Path| {
+        let metadata = path.metadata();
+        metadata.is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o111 != 0)
+    };
+    if program.contains('/') {
+        return runs(Path::new(program));
+    }
+    let directories = std::env::var_os("PATH").unwrap_or_default();
+    std::env::split_paths(&directories).any(|directory| runs(&directory.join(program)))
+}
+
+fn is_false(value: &str) -> bool {
+    let words = ["0", "no", "off", "false"];
+    words.iter().any(|it| it.eq_ignore_ascii_case(value.trim()))
 }
 
 /// Converts TOML values to the text that fence agents read, one option per line.
@@ -112,12 +171,53 @@ struct AgentOutput {
 impl FenceAgent {
     /// Returns the program's file name, for messages.
     pub fn name(&self) -> &str {
-        let program = match self {
-            FenceAgent::Agent { agent, .. } => agent.as_str(),
-            FenceAgent::Command { command } => command.first().map_or("", String::as_str),
-        };
+        // A whole command line in place of the program may contain a secret.
+        let program = self.program().split(' ').next().unwrap_or_default();
         let file = Path::new(program).file_name();
         file.and_then(|file| file.to_str()).unwrap_or(program)
+    }
+
+    fn program(&self) -> &str {
+        match self {
+            FenceAgent::Agent { agent, .. } => agent,
+            FenceAgent::Command { command } => command.first().map_or("", String::as_str),
+        }
+    }
+
+    /// Whether the table itself, rather than a script that it names, has a password or a similar option.
+    pub(crate) fn has_secret(&self) -> bool {
+        let is_secret = |name: &String| {
+            let words = ["pass", "secret", "token", "community"];
+            words.iter().any(|word| name.contains(word)) && !name.ends_with("script")
+        };
+        matches!(self, FenceAgent::Agent { options, .. } if options.keys().any(is_secret))
+    }
+
+    /// Prepares a program's output for events and alerts, which viewers read. Agents repeat each option that they do
+    /// not know, so any value may be a password.
+    fn redact(&self, output: &str) -> String {
+        let mut values: Vec<&str> = match self {
+            FenceAgent::Agent { options, .. } => {
+                // A trace of the session with the device may show the password from a script.
+                if (options.iter()).any(|(name, it)| name.starts_with("verbose") && !is_false(it)) {
+                    return "its verbose output is withheld".to_owned();
+                }
+                options.values().map(String::as_str).collect()
+            }
+            FenceAgent::Command { command } => (command.iter().skip(1))
+                .flat_map(|word| [word.as_str(), word.split_once('=').map_or("", |it| it.1)])
+                .collect(),
+        };
+        for value in &mut values {
+            *value = value.trim().trim_matches('"');
+        }
+        values.retain(|value| !matches!(*value, "" | "0" | "1"));
+        // One value may be part of another.
+        values.sort_by_key(|value| std::cmp::Reverse(value.len()));
+        let mut text =
+            (values.iter()).fold(output.to_owned(), |it, value| it.replace(value, "***"));
+        text.truncate(text.floor_char_boundary(OUTPUT_BYTES_MAX));
+        text
     }
 
     async fn act(&self, action: &'static str) -> Result<AgentOutput, FenceError> {
@@ -126,7 +226,9 @@ impl FenceAgent {
             FenceAgent::Agent { agent, options } => {
                 let mut input = format!("action={action}\n");
                 for (name, value) in options.iter().filter(|(name, _)| *name != "action") {
-                    input.push_str(&format!("{name}={value}\n"));
+                    if !(is_false(value) && OMITTED_IF_FALSE.contains(&&*name.replace('-', "_"))) {
+                        input.push_str(&format!("{name}={value}\n"));
+                    }
                 }
                 (Command::new(agent), input)
             }
@@ -165,7 +267,6 @@ impl FenceAgent {
             [] => output.stderr.trim_ascii(),
             said => said,
         };
-        let said = &said[..said.len().min(OUTPUT_BYTES_MAX)];
         Ok(AgentOutput {
             code: output.status.code(),
             said: String::from_utf8_lossy(said).into_owned(),
@@ -181,7 +282,7 @@ impl FenceAgent {
             action,
             said: match ended.said.is_empty() {
                 true => format!("it exited with {code}"),
-                false => ended.said,
+                false => self.redact(&ended.said),
             },
         }
     }
@@ -222,7 +323,7 @@ mod tests {
     use super::*;
 
     /// Simulates a host with two files: `power` holds `on` or `off`, and `told` records the agent's input.
-    fn program(folder: &Path, script: &str) -> String {
+    pub(super) fn program(folder: &Path, script: &str) -> String {
         let path = folder.join("fence_test");
         let text = format!("#!/bin/sh\ncd {}\n{script}\n", folder.display());
         std::fs::write(&path, text).unwrap();
@@ -285,7 +386,10 @@ esac"#;
         let parse = |options: &str| {
             toml::from_str::<FenceAgent>(&format!("agent = '{path}'\noptions = {{ {options} }}"))
         };
-        let agent = parse("delay = 0.5, ipport = 623, lanplus = true, verbose = false").unwrap();
+        let agent = parse(
+            "delay = 0.5, ipport = 623, lanplus = true, ssl_insecure = false, verbose = false",
+        )
+        .unwrap();
         agent.status().await.unwrap();
         assert_eq!(
             std::fs::read_to_string(directory.path().join("told")).unwrap(),
@@ -309,5 +413,41 @@ esac"#;
             ("fence_redfish", "power")
         );
         assert!(toml::from_str::<BTreeMap<String, FenceAgent>>("n2 = { ip = 'x' }").is_err());
+    }
+
+    #[tokio::test]
+    async fn errors_repeat_no_option_or_argument() {
+        let directory = tempfile::tempdir().unwrap();
+        // The padding puts the limit on quoted output into the middle of the password.
+        let path = program(
+            directory.path(),
+            r#"printf '%268s' . | tr ' ' .; cat; echo "$@"; exit 1"#,
+        );
+        let command = FenceAgent::Command {
+            command: vec![path.clone(), "--key=hunter2-and-more".into()],
+        };
+        for agent in [agent(path, "hunter2-and-more"), command] {
+            let error = agent.status().await.unwrap_err();
+            let shown = format!("{error} {error:?} {agent:?}");
+            assert!(
+                shown.contains("***") && !shown.contains("hunter"),
+                "{shown}"
+            );
+        }
+    }
+
+    #[test]
+    fn tables_that_cannot_work_are_refused() {
+        let checked =
+            |text: &str| check(&toml::from_str(text).unwrap()).map_err(|it| it.to_string());
+        assert_eq!(checked("n2.agent = 'sh'\nn3.command = ['/bin/sh']"), Ok(()));
+        for (text, cause) in [
+            ("n2.agent = 'fence_ipmilann'", "fence_ipmilann for n2"),
+            ("n2.agent = '/etc/passwd'", "not executable"),
+            ("n2.command = []", "no program"),
+            ("'N2.example.com'.agent = 'sh'", "not a node name"),
+        ] {
+            assert!(checked(text).unwrap_err().contains(cause), "{text}");
+        }
     }
 }

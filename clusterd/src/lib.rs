@@ -3,6 +3,7 @@
 //! | Module | Purpose | Layer |
 //! |---|---|---|
 //! | [`clock`] | Boot time and wall time | Base |
+//! | `faults` | Broken optional parts and expiring certificates | Base |
 //! | [`fencing`] | Runs fence agents | Base |
 //! | [`watchdog_device`] | The Linux watchdog API | Base |
 //! | [`option_types`] | Option types that `config` shares with higher layers | Base |
@@ -18,12 +19,14 @@
 //! | [`trust`] | Joins, certificate renewal and peer authorization | Resources |
 //! | [`check`] | Host checks, before and after joining | Resources |
 //! | [`backup`] | Backups of the cluster state | Resources |
+//! | `activity` | Audits refusals, consoles and downloads | Resources |
 //! | [`member`] | Handles that the tasks and APIs of a running node share | Member |
 //! | `load` | The recent load of each VM | Tasks |
 //! | `remote` | Sends requests to paired clusters | Tasks |
 //! | [`agent`] | Reconciles this host with the state; only `permit` lets a guest run | Tasks |
 //! | [`controllers`] | The leader's background decisions | Tasks |
 //! | `operations` | Copies the data of clones, VM backups and restores | Tasks |
+//! | `fault_monitor` | Checks the optional parts and certificates of this node | Tasks |
 //! | [`event_logger`] | Writes events and audit records to the daemon log | Tasks |
 //! | [`service`] | Communicates with systemd | Tasks |
 //! | [`peer_service`] | The API for other nodes | APIs |
@@ -42,6 +45,7 @@
 //! Each module imports only from earlier rows. The layers are not directories, because users' log filters match module
 //! paths.
 
+mod activity;
 pub mod admin;
 pub mod agent;
 pub mod announce;
@@ -53,6 +57,8 @@ mod compat;
 pub mod config;
 pub mod controllers;
 pub mod event_logger;
+mod fault_monitor;
+mod faults;
 pub mod fencing;
 pub mod host;
 pub mod host_stop;

@@ -168,7 +168,8 @@ fn check_config(config: &Config, file: Option<&Path>) -> String {
         Some(file) => eprintln!("read {}", file.display()),
         None => eprintln!("{DEFAULT_FILE} does not exist; using flags and defaults"),
     }
-    let findings = Vec::from_iter(check::loopback(config));
+    let mut findings = Vec::from_iter(check::loopback(config));
+    findings.extend(file.and_then(|file| check::exposed_secrets(config, file)));
     let mut warnings = String::new();
     if !findings.is_empty() {
         eprintln!("{}", check::table(&findings));

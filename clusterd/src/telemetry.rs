@@ -4,6 +4,7 @@
 //! to the same trace without coordination. The destination adds the root span if the migration completes, and the leader
 //! if it is aborted.
 
+mod exporter;
 mod log_queue;
 mod workflows;
 
@@ -22,6 +23,8 @@ use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::trace::{IdGenerator, RandomIdGenerator, SdkTracerProvider};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
+use self::exporter::Exporter;
+pub(crate) use self::exporter::fault;
 use self::log_queue::LogQueue;
 use self::workflows::{Record, Workflows, migration_attributes};
 use crate::clock::Clock;
@@ -68,20 +71,14 @@ pub fn init() {
     if std::env::var_os(ENDPOINT).is_none() {
         return;
     }
-    match opentelemetry_otlp::SpanExporter::builder()
-        .with_tonic()
-        .build()
-    {
-        Ok(exporter) => {
-            let resource = Resource::builder().with_service_name("clusterd").build();
-            let provider = SdkTracerProvider::builder()
-                .with_id_generator(Ids::default())
-                .with_batch_exporter(exporter)
-                .with_resource(resource)
-                .build();
-            let _ = TRACES.set(provider);
-        }
-        Err(error) => tracing::warn!(%error, "cannot set up trace export"),
+    if let Some(exporter) = Exporter::from_environment() {
+        let resource = Resource::builder().with_service_name("clusterd").build();
+        let provider = SdkTracerProvider::builder()
+            .with_id_generator(Ids::default())
+            .with_batch_exporter(exporter)
+            .with_resource(resource)
+            .build();
+        let _ = TRACES.set(provider);
     }
 }
 

@@ -16,6 +16,7 @@ use tokio::sync::Notify;
 use self::outbox::{Outbox, Outcome};
 use self::tracker::{Notification, Role, Tracker};
 use crate::admin::{NodeBackend, alerts};
+use crate::faults::OptionalPart;
 use crate::member::NodeHandle;
 use crate::option_types;
 
@@ -24,12 +25,19 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const FOLLOWER_CHECK_INTERVAL: Duration = Duration::from_secs(4);
 const RETRY_PAUSE_MIN: Duration = Duration::from_secs(1);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
+/// Limits the pause that a receiver asks for, so that a notification gets several attempts before it is dropped.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(600);
+/// A shorter outage of the receiver, such as a restart, is no fault.
+const OUTAGE_TOLERATED: Duration = Duration::from_secs(60);
+const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The outbox, and a signal that it has new entries.
 #[derive(Default)]
 struct Queue {
     outbox: Mutex<Outbox>,
     filled: Notify,
+    /// The cause, while deliveries keep failing.
+    failure: Mutex<Option<String>>,
 }
 
 impl Queue {
@@ -52,7 +60,26 @@ fn count(result: &'static str, notifications: u64) {
 /// Sends notifications until it is dropped.
 pub async fn run(node: NodeHandle, config: option_types::WebhookConfig) {
     let queue = Queue::default();
-    tokio::join!(watch(&node, &queue), deliver(&node, &config, &queue));
+    tokio::join!(
+        watch(&node, &queue),
+        deliver(&node, &config, &queue),
+        report_faults(&node, &config, &queue)
+    );
+}
+
+/// Reports unusable files before a notification needs them, and failing deliveries.
+async fn report_faults(node: &NodeHandle, config: &option_types::WebhookConfig, queue: &Queue) {
+    loop {
+        let config = config.clone();
+        let checked = tokio::task::spawn_blocking(move || (config.check(), config.ca_pem()));
+        if let Ok((checked, ca_pem)) = checked.await {
+            let cause = checked.err().or_else(|| queue.failure.locked().clone());
+            let faults = node.faults();
+            faults.set(OptionalPart::Webhook, cause);
+            faults.certificate("alert-webhook ca-file", ca_pem.as_deref());
+        }
+        tokio::time::sleep(FILE_CHECK_INTERVAL).await;
+    }
 }
 
 async fn watch(node: &NodeHandle, queue: &Queue) {
@@ -77,6 +104,10 @@ async fn watch(node: &NodeHandle, queue: &Queue) {
         let due = tracker.observe(role, active, now, node.clock().wall_ms());
         queue.update(|outbox| outbox.add(role, due, now));
         queue.filled.notify_one();
+        // A follower sends nothing more, so no delivery would ever end its fault.
+        if matches!(role, Role::Follower) && queue.update(|outbox| outbox.oldest(now).is_none()) {
+            *queue.failure.locked() = None;
+        }
         let interval = match role {
             Role::Follower => FOLLOWER_CHECK_INTERVAL,
             Role::Leader(_) | Role::NoQuorum => CHECK_INTERVAL,
@@ -88,21 +119,30 @@ async fn watch(node: &NodeHandle, queue: &Queue) {
 
 async fn deliver(node: &NodeHandle, config: &option_types::WebhookConfig, queue: &Queue) {
     let mut pause = RETRY_PAUSE_MIN;
+    let mut failing_since = None;
     loop {
         let Some((id, notification)) = queue.update(|outbox| outbox.oldest(Instant::now())) else {
+            failing_since = None;
             queue.filled.notified().await;
             continue;
         };
         let outcome = match config.post(body(node, id, &notification)).await {
             Ok(()) => {
                 count("delivered", 1);
+                failing_since = None;
+                *queue.failure.locked() = None;
                 Outcome::Delivered
             }
             Err(error) => {
                 metrics::counter!("clusterd_webhook_failures_total").increment(1);
                 tracing::warn!(kind = notification.kind, %error, "cannot notify the alert webhook");
+                let outage = failing_since.get_or_insert_with(Instant::now).elapsed();
+                if !error.is_temporary() || outage >= OUTAGE_TOLERATED {
+                    *queue.failure.locked() = Some(error.to_string());
+                }
                 if error.is_temporary() {
-                    tokio::time::sleep(pause).await;
+                    let asked = error.retry_after().unwrap_or_default();
+                    tokio::time::sleep(pause.max(asked.min(RETRY_AFTER_MAX))).await;
                     pause = (pause * 2).min(RETRY_PAUSE_MAX);
                     continue;
                 }

@@ -119,6 +119,36 @@ tests:
               runbook_url: file:///usr/share/doc/baton/docs/runbooks.md#batonuplinkdown
       - { alertname: BatonUplinkDown, eval_time: 13m }
 
+  - name: BatonOptionalPartFailing
+    interval: 1m
+    input_series:
+      - { series: 'clusterd_alerts{job="baton",instance="a",kind="part-failing"}', values: 0x2 1x9 0x9 }
+    alert_rule_test:
+      - { alertname: BatonOptionalPartFailing, eval_time: 7m }
+      - alertname: BatonOptionalPartFailing
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: baton, kind: part-failing }
+            exp_annotations:
+              summary: An optional part of a node is broken
+              runbook_url: file:///usr/share/doc/baton/docs/runbooks.md#batonoptionalpartfailing
+      - { alertname: BatonOptionalPartFailing, eval_time: 13m }
+
+  - name: BatonCertificateNotReplaced
+    interval: 1m
+    input_series:
+      - { series: 'clusterd_alerts{job="baton",instance="a",kind="certificate-ends"}', values: 0x2 1x9 0x9 }
+    alert_rule_test:
+      - { alertname: BatonCertificateNotReplaced, eval_time: 7m }
+      - alertname: BatonCertificateNotReplaced
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: baton, kind: certificate-ends }
+            exp_annotations:
+              summary: A certificate expires soon or has expired
+              runbook_url: file:///usr/share/doc/baton/docs/runbooks.md#batoncertificatenotreplaced
+      - { alertname: BatonCertificateNotReplaced, eval_time: 13m }
+
   - name: BatonNodeLossNotTolerated
     interval: 1m
     input_series:

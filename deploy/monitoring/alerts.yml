@@ -111,6 +111,22 @@ groups:
           summary: "The {{ $labels.kind }} certificate expires soon"
           runbook_url: file:///usr/share/doc/baton/docs/runbooks.md#batoncertificateexpiring
 
+      - alert: BatonOptionalPartFailing
+        expr: max by (job, kind) (clusterd_alerts{kind=~"part-failing"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "An optional part of a node is broken"
+          runbook_url: file:///usr/share/doc/baton/docs/runbooks.md#batonoptionalpartfailing
+
+      - alert: BatonCertificateNotReplaced
+        expr: max by (job, kind) (clusterd_alerts{kind=~"certificate-ends"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A certificate expires soon or has expired"
+          runbook_url: file:///usr/share/doc/baton/docs/runbooks.md#batoncertificatenotreplaced
+
       - alert: BatonNeedsAttention
         expr: |
           max by (job, kind) (clusterd_alerts{kind=~"ha-disarmed|kvm-missing|vhost-net-missing|cpu-baseline|votes-needed|failover-capacity|rule-violated|off-migration-networks|move-unfinished|scheduled-vm-absent|backup-prune-failed|operation-failing|token-ends"}) > 0

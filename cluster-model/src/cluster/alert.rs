@@ -11,7 +11,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use self::derived::of_state;
-use crate::feature_levels::{CLUSTER_NETWORKS, PROTECTED_NETWORKS};
+use crate::feature_levels::{CLUSTER_NETWORKS, FAULT_ALERTS, PROTECTED_NETWORKS};
 use crate::ids::{NodeId, VolumeId};
 use crate::replicated::command::Command;
 use crate::replicated::event::{AlertKind, counted};
@@ -22,6 +22,11 @@ use crate::scheduling::uplinks::failed_bridge;
 
 /// The advance warning for a credential that is not renewed automatically.
 const AHEAD_MS: u64 = 30 * 24 * 3_600 * 1_000;
+/// A token with at most this lifetime raises no alert. That covers the 12-hour tokens of sign-ins that have no session
+/// record, even if the nodes' clocks differ.
+const SHORT_TOKEN_MS: u64 = 13 * 3_600 * 1_000;
+/// The most alerts about optional parts and certificates. One mistake on every node must leave room for other alerts.
+const FAULT_ALERTS_MAX: usize = 64;
 /// The disk usage that raises a node's alert.
 const DISK_FULL_PERMILLE: u16 = 900;
 /// The disk usage below which that alert is cleared.
@@ -136,6 +141,9 @@ impl AlertEvaluator<'_> {
                     .map(AlertKind::UplinkDown),
             );
         }
+        if state.level >= FAULT_ALERTS {
+            kinds.extend(self.new_faults());
+        }
         for name in state.operations.schedules.keys() {
             kinds.insert(AlertKind::VmBackupFailed(name.clone()));
             kinds.insert(AlertKind::VmBackupOverdue(name.clone()));
@@ -143,6 +151,39 @@ impl AlertEvaluator<'_> {
         let tokens = state.trust.access_tokens.keys();
         kinds.extend(tokens.map(|id| AlertKind::TokenEnds(id.clone())));
         kinds
+    }
+
+    /// Lists the reported faults that have no alert yet, as far as there is room.
+    fn new_faults(&self) -> impl Iterator<Item = AlertKind> {
+        use AlertKind::{CertificateEnds, PartFailing};
+        let raised: BTreeSet<&AlertKind> = (self.state.alerts.iter().map(|alert| &alert.kind))
+            .filter(|kind| matches!(kind, PartFailing(..) | CertificateEnds(..)))
+            .collect();
+        let room = FAULT_ALERTS_MAX.saturating_sub(raised.len());
+        let of_cluster = self.observed.expiring_certificates.keys();
+        let of_nodes = self.observed.nodes.iter().flat_map(|(&node, load)| {
+            let parts = (load.failing_parts.keys()).map(move |it| PartFailing(node, it.clone()));
+            let certificates = load.expiring_certificates.keys();
+            parts.chain(certificates.map(move |it| CertificateEnds(Some(node), it.clone())))
+        });
+        (of_cluster.map(|it| CertificateEnds(None, it.clone())))
+            .chain(of_nodes)
+            .filter(move |kind| !raised.contains(kind))
+            .take(room)
+    }
+
+    /// Returns the reported cause and remedy of a fault.
+    fn fault(&self, kind: &AlertKind) -> Option<&str> {
+        let nodes = &self.observed.nodes;
+        let text = match kind {
+            AlertKind::PartFailing(node, part) => nodes.get(node)?.failing_parts.get(part),
+            AlertKind::CertificateEnds(Some(node), name) => {
+                nodes.get(node)?.expiring_certificates.get(name)
+            }
+            AlertKind::CertificateEnds(None, name) => self.observed.expiring_certificates.get(name),
+            _ => None,
+        };
+        text.map(String::as_str)
     }
 
     /// Whether the alert is about a node or a volume that is gone.
@@ -153,7 +194,9 @@ impl AlertEvaluator<'_> {
         match kind {
             AlertKind::VolumeSilent(volume) => lacks_volume(volume),
             AlertKind::PathLost(node, volume) => lacks_node(node) || lacks_volume(volume),
-            AlertKind::UplinkDown(node) => lacks_node(node),
+            AlertKind::UplinkDown(node)
+            | AlertKind::PartFailing(node, _)
+            | AlertKind::CertificateEnds(Some(node), _) => lacks_node(node),
             _ => false,
         }
     }
@@ -221,11 +264,20 @@ impl AlertEvaluator<'_> {
                 let is_reported = self.observed.nodes.contains_key(node);
                 is_reported.then(|| self.failed_bridges(*node).next().is_some())
             }
+            AlertKind::PartFailing(node, _) | AlertKind::CertificateEnds(Some(node), _) => {
+                if (state.nodes.get(node)).is_none_or(|it| it.liveness != Liveness::Up) {
+                    return Some(false);
+                }
+                let is_reported = self.observed.nodes.contains_key(node);
+                is_reported.then(|| self.fault(kind).is_some())
+            }
+            AlertKind::CertificateEnds(None, _) => Some(self.fault(kind).is_some()),
             AlertKind::RootEnds => {
                 let authority = state.trust.authority.as_ref();
                 let root = authority.and_then(|authority| authority.roots.last());
                 Some(root.is_some_and(|root| root.ends_at_ms <= self.now_ms + AHEAD_MS))
             }
+            AlertKind::TokenEnds(id) if state.sign_in.sessions.contains_key(id) => Some(false),
             AlertKind::TokenEnds(id) => {
                 let token = state.trust.access_tokens.get(id);
                 Some(token.is_some_and(|token| {
@@ -233,7 +285,8 @@ impl AlertEvaluator<'_> {
                     let life_ms = token.expires_at_ms.saturating_sub(token.made_at_ms);
                     let ahead_ms = AHEAD_MS.min(life_ms / 3);
                     let told_from = token.expires_at_ms.saturating_sub(ahead_ms);
-                    (told_from..token.expires_at_ms).contains(&self.now_ms)
+                    life_ms > SHORT_TOKEN_MS
+                        && (told_from..token.expires_at_ms).contains(&self.now_ms)
                 }))
             }
             // The scheduler raises and clears these.
@@ -326,6 +379,16 @@ impl AlertEvaluator<'_> {
             AlertKind::FailoverCapacity | AlertKind::RuleViolated(_) => String::new(),
             AlertKind::LinksDown => self.observed.link_trouble.clone().unwrap_or_default(),
             AlertKind::UplinkDown(node) => self.uplink_words(*node),
+            AlertKind::PartFailing(node, part) => format!(
+                "{part} is failing on {}: {}",
+                state.node_label(*node),
+                self.fault(kind).unwrap_or_default()
+            ),
+            AlertKind::CertificateEnds(node, name) => {
+                let place = node.map(|node| format!(" on {}", state.node_label(node)));
+                let fault = self.fault(kind).unwrap_or_default();
+                format!("{name}{} {fault}", place.unwrap_or_default())
+            }
             AlertKind::RootEnds => "the cluster's root CA expires within 30 days and is not renewed automatically; run: clusterctl cluster ca rotate --root".to_owned(),
             AlertKind::TokenEnds(id) => {
                 let token = state.trust.access_tokens.get(id);

@@ -122,6 +122,10 @@ pub enum AlertKind {
     LinksDown,
     /// The uplink of a bridge that VMs use is down on a node.
     UplinkDown(NodeId),
+    /// The optional part with this name is broken on a node.
+    PartFailing(NodeId, String),
+    /// The certificate with this name expires soon or has expired. It belongs to a node, or else to the cluster.
+    CertificateEnds(Option<NodeId>, String),
 }
 
 impl AlertKind {
@@ -141,6 +145,8 @@ impl AlertKind {
             AlertKind::RuleViolated(_) => "rule-violated",
             AlertKind::LinksDown => "links-down",
             AlertKind::UplinkDown(_) => "uplink-down",
+            AlertKind::PartFailing(..) => "part-failing",
+            AlertKind::CertificateEnds(..) => "certificate-ends",
         }
     }
 
@@ -153,10 +159,13 @@ impl AlertKind {
             }
             AlertKind::DiskFull(node)
             | AlertKind::OffNetworks(node)
+            | AlertKind::PartFailing(node, _)
+            | AlertKind::CertificateEnds(Some(node), _)
             | AlertKind::UplinkDown(node) => {
                 vec![Object::Node(*node)]
             }
             AlertKind::RootEnds
+            | AlertKind::CertificateEnds(None, _)
             | AlertKind::TokenEnds(_)
             | AlertKind::BackupsFail
             | AlertKind::LinksDown

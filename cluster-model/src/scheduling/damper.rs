@@ -63,6 +63,8 @@ impl Timing {
                 (3_000, true, 5_000)
             }
             AlertKind::LinksDown => (5_000, true, 5_000),
+            // A daemon that has just started has not checked its parts yet.
+            AlertKind::PartFailing(..) | AlertKind::CertificateEnds(..) => (3_000, false, 5_000),
             // A migration or a repair soon ends most of these.
             AlertKind::FailoverCapacity | AlertKind::RuleViolated(_) => (20_000, false, 5_000),
             // These change slowly, or have their own hysteresis.

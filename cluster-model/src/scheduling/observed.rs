@@ -36,6 +36,9 @@ pub struct Observed {
     /// The measured speed of the migration network, if a node has tested it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub link_bytes_s: Option<u64>,
+    /// Like [`NodeLoad::expiring_certificates`], for the certificates in the replicated state.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub expiring_certificates: BTreeMap<String, String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -66,6 +69,12 @@ pub struct NodeLoad {
     /// `None` if it is up. 0 means that it has returned too recently to be trusted.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub uplinks: BTreeMap<String, Option<u64>>,
+    /// The cause and the remedy for each broken optional part, by its name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub failing_parts: BTreeMap<String, String>,
+    /// The date and the remedy for each certificate that expires soon, by its name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub expiring_certificates: BTreeMap<String, String>,
 }
 
 impl NodeLoad {

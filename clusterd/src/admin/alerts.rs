@@ -11,10 +11,11 @@ use super::soft_state::SoftState;
 pub const NO_QUORUM: &str = "no-quorum";
 
 /// Every kind of alert.
-pub const KINDS: [&str; 31] = [
+pub const KINDS: [&str; 33] = [
     NO_QUORUM,
     "backup-prune-failed",
     "backups-fail",
+    "certificate-ends",
     "cpu-baseline",
     "disk-full",
     "failover-capacity",
@@ -30,6 +31,7 @@ pub const KINDS: [&str; 31] = [
     "node-suspect",
     "off-migration-networks",
     "operation-failing",
+    "part-failing",
     "path-lost",
     "reports-unknown",
     "root-ends",

@@ -151,8 +151,24 @@ pub(super) fn read_file(path: &Path) -> Result<Options, ConfigError> {
     })?;
     toml::from_str(&text).map_err(|error| ConfigError::Parse {
         path: path.to_owned(),
-        why: error.to_string().trim_end().to_owned(),
+        why: describe(error, &text),
     })
+}
+
+/// Names the line, the key and the problem. The parser's own text repeats the line and the value, which may be secret.
+fn describe(mut error: toml::de::Error, text: &str) -> String {
+    let before = error.span().and_then(|span| text.get(..span.start));
+    let line = before.map(|before| format!("line {}: ", before.matches('\n').count() + 1));
+    // Without its input, the error ends with the key.
+    error.set_input(None);
+    let mut problem = error.to_string().trim_end().replace('\n', " ");
+    if (problem.starts_with("invalid type: ") || problem.starts_with("invalid value: "))
+        && let Some(end) = problem.rfind(", expected")
+        && let Some(start) = problem[..end].find(['"', '`'])
+    {
+        problem.replace_range(start - 1..end, "");
+    }
+    line.unwrap_or_default() + &problem
 }
 
 impl Options {

@@ -162,3 +162,40 @@ fn sample_file_covers_every_key() {
     documented.sort_unstable();
     assert_eq!(documented, known, "update deploy/clusterd.toml");
 }
+
+#[test]
+fn errors_name_the_line_and_repeat_no_secret() {
+    let directory = tempfile::tempdir().unwrap();
+    for file in [
+        "[alert-webhook]\nurl = https://a/hunter2",
+        "[alert-webhook]\nurl = 'https://a/hunter2",
+        "[alert-webhook]\nulr = 'https://a/hunter2'",
+        "\nalert-webhook = 'https://a/, expected hunter2'",
+        "[fence.n2]\noptions = { password = hunter2 }",
+        "\nfence.n2 = { agnet = 'a', options = { password = 'hunter2' } }",
+    ] {
+        let error = load(directory.path(), file, &[]).unwrap_err().to_string();
+        assert!(error.contains("line 2: "), "{error}");
+        assert!(!error.contains("hunter2"), "{error}");
+    }
+}
+
+#[test]
+fn an_expired_certificate_or_a_missing_agent_fails_only_the_check() {
+    let directory = tempfile::tempdir().unwrap();
+    let (chain, key) = crate::faults::tests::certificate(2020, 2021);
+    let pem = directory.path().join("pair");
+    std::fs::write(&pem, chain + &key).unwrap();
+    let expired = format!("web-certificate = {pem:?}\nweb-key = {pem:?}");
+    for (file, cause) in [
+        (
+            &*expired,
+            "--web-certificate: the certificate expired at 2021",
+        ),
+        ("fence.n2.command = []", "[fence]: the table of n2"),
+    ] {
+        let config = load(directory.path(), file, &["--name", "a"]).unwrap();
+        let error = config.check_optional().unwrap_err().to_string();
+        assert!(error.starts_with(cause), "{error}");
+    }
+}

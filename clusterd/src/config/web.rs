@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use web::OidcConfig;
 
 use super::{Config, ConfigError};
+use crate::clock::Clock;
 use crate::option_types::{OwnCertificate, tls_names};
 
 /// The checked options of the HTTPS server.
@@ -44,6 +45,12 @@ impl WebConfig {
             certificate
                 .load()
                 .map_err(|error| invalid("web-certificate", error))?;
+            let now_ms = Clock::default().wall_ms();
+            if let Some(expired) = certificate.validity().filter(|it| it.ends_at_ms <= now_ms) {
+                let at = proto::instant::utc(expired.ends_at_ms);
+                let problem = format!("the certificate expired at {at}; renew it");
+                return Err(invalid("web-certificate", problem));
+            }
         }
         Ok(self.oidc.as_ref().map_or(Ok(()), OidcConfig::check)?)
     }

@@ -1,5 +1,6 @@
 //! Runs the planners that react to changes of the state: VM starts, migrations, drains, storage paths and operations.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cluster_model::cluster::alert;
@@ -14,11 +15,15 @@ use cluster_model::{ClusterState, Command, Observed};
 use super::leads;
 use super::proposals::Proposer;
 use crate::clock::Clock;
+use crate::faults;
 use crate::lease::leader::Leader;
 use crate::log::Log;
 
 /// The interval for reading migration progress from the reports.
 const PROGRESS_EVERY_MS: u64 = 1_000;
+
+/// The interval for parsing the certificates in the state.
+const CERTIFICATES_EVERY_MS: u64 = 10_000;
 
 /// Time alone makes some plans due.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -34,6 +39,8 @@ struct Planners {
     paths: Paths,
     redirects: Redirects,
     alerts: alert::Recorder,
+    expiring_certificates: BTreeMap<String, String>,
+    certificates_due_ms: u64,
 }
 
 /// Plans and proposes while this node leads.
@@ -56,7 +63,8 @@ pub async fn run(log: Log, leader: Leader, clock: Clock) {
         }
         let (leader, own_clock) = (leader.clone(), clock.clone());
         let pass = proposer.pass((&log, led, &clock), move |planners, state, steady_ms| {
-            let observed = leader.observed(state, &own_clock, Scheduler::has_placements(state));
+            let mut observed = leader.observed(state, &own_clock, Scheduler::has_placements(state));
+            planners.note_certificates(state, &mut observed, steady_ms);
             planners.note_progress(state, &leader, &own_clock, steady_ms);
             planners.look(state, &observed, steady_ms)
         });
@@ -69,6 +77,16 @@ pub async fn run(log: Log, leader: Leader, clock: Clock) {
 }
 
 impl Planners {
+    /// Adds the cluster's expiring certificates to the observations.
+    fn note_certificates(&mut self, state: &ClusterState, observed: &mut Observed, steady_ms: u64) {
+        if steady_ms >= self.certificates_due_ms {
+            self.certificates_due_ms = steady_ms + CERTIFICATES_EVERY_MS;
+            let expiring = faults::expiring_in_state(state, observed.at_ms);
+            self.expiring_certificates = faults::by_subject(expiring);
+        }
+        (observed.expiring_certificates).clone_from(&self.expiring_certificates);
+    }
+
     /// Passes the progress of each active migration to the supervisor.
     fn note_progress(
         &mut self,

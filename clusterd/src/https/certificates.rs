@@ -1,4 +1,4 @@
-//! Chooses the certificate for HTTPS: the administrator's own, or else the node's.
+//! Chooses the certificate for HTTPS: the administrator's own while it is usable, or else the node's.
 //!
 //! Unlike gRPC connections, these never ask for a client certificate, for which a browser would prompt its user.
 
@@ -8,14 +8,41 @@ use host_util::lock::MutexExt;
 use rustls::ServerConfig;
 
 use crate::certificates::CertificateStore;
+use crate::clock::Clock;
 use crate::option_types::{CertificateError, OwnCertificate, server_config};
 
 /// Follows renewals of the certificate.
 pub(super) struct Certificates {
     store: CertificateStore,
     own: Option<OwnCertificate>,
-    /// The last usable configuration, and the version of its source that was last tried.
-    cached: Mutex<Option<(String, Arc<ServerConfig>)>>,
+    loaded: Mutex<Loaded>,
+    /// The node's chain, and the configuration that serves it.
+    of_node: Mutex<Option<(String, Arc<ServerConfig>)>>,
+}
+
+/// The administrator's certificate.
+#[derive(Default)]
+struct Loaded {
+    /// The version of the files that was last tried.
+    version: String,
+    /// The last usable configuration, and its expiry in ms since the Unix epoch.
+    usable: Option<(Arc<ServerConfig>, u64)>,
+}
+
+impl Loaded {
+    fn current(&mut self, own: &OwnCertificate, now_ms: u64) -> Option<Arc<ServerConfig>> {
+        let version = own.version();
+        if version != self.version {
+            self.version = version;
+            // A renewal replaces one file after the other, so the previous pair stays in use after an error.
+            if let Ok(config) = own.load() {
+                let ends_at_ms = own.validity().map_or(u64::MAX, |it| it.ends_at_ms);
+                self.usable = Some((config, ends_at_ms));
+            }
+        }
+        let (config, ends_at_ms) = self.usable.as_ref()?;
+        (now_ms < *ends_at_ms).then(|| config.clone())
+    }
 }
 
 impl Certificates {
@@ -23,39 +50,51 @@ impl Certificates {
         Certificates {
             store,
             own,
-            cached: Mutex::default(),
+            loaded: Mutex::default(),
+            of_node: Mutex::default(),
         }
     }
 
     pub(super) fn current(&self) -> Result<Arc<ServerConfig>, CertificateError> {
-        let node_chain = || {
-            self.store
-                .papers()
-                .map(|papers| papers.chain_pem)
-                .unwrap_or_default()
-        };
-        let node_config =
-            || server_config(node_chain().as_bytes(), self.store.key_pem().as_bytes());
-        let version = self
-            .own
-            .as_ref()
-            .map_or_else(node_chain, OwnCertificate::version);
-        let mut cached = self.cached.locked();
-        if let Some((_, config)) = cached.as_ref().filter(|(known, _)| *known == version) {
+        let now_ms = Clock::default().wall_ms();
+        let own = (self.own.as_ref()).and_then(|own| self.loaded.locked().current(own, now_ms));
+        own.map_or_else(|| self.node_config(), Ok)
+    }
+
+    fn node_config(&self) -> Result<Arc<ServerConfig>, CertificateError> {
+        let papers = self.store.papers();
+        let chain = papers.map(|papers| papers.chain_pem).unwrap_or_default();
+        let mut cached = self.of_node.locked();
+        if let Some((_, config)) = cached.as_ref().filter(|(known, _)| *known == chain) {
             return Ok(config.clone());
         }
-        let config = match self.own.as_ref().map(OwnCertificate::load) {
-            None => node_config()?,
-            Some(Ok(config)) => config,
-            // A renewal replaces one file after the other.
-            Some(Err(error)) => {
-                tracing::warn!(%error, "cannot reload web-certificate; using the previous certificate, or the node's");
-                cached
-                    .take()
-                    .map_or_else(node_config, |(_, previous)| Ok(previous))?
-            }
-        };
-        *cached = Some((version, config.clone()));
+        let config = server_config(chain.as_bytes(), self.store.key_pem().as_bytes())?;
+        *cached = Some((chain, config.clone()));
         Ok(config)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::faults::tests::{YEAR_2030_MS, certificate};
+
+    #[test]
+    fn the_last_usable_pair_is_served_until_it_expires() {
+        let directory = tempfile::tempdir().unwrap();
+        let own = OwnCertificate {
+            chain: directory.path().join("chain"),
+            key: directory.path().join("key"),
+        };
+        let mut loaded = Loaded::default();
+        let mut is_served = |now_ms| loaded.current(&own, now_ms).is_some();
+        assert!(!is_served(0));
+        let (chain, key) = certificate(2020, 2030);
+        std::fs::write(&own.chain, chain).unwrap();
+        std::fs::write(&own.key, key).unwrap();
+        assert!(is_served(YEAR_2030_MS - 1));
+        std::fs::write(&own.key, "damaged").unwrap();
+        assert!(is_served(YEAR_2030_MS - 1));
+        assert!(!is_served(YEAR_2030_MS));
     }
 }

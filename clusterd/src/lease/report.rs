@@ -76,6 +76,12 @@ pub struct NodeReport {
     /// An uplink that has only just returned counts as down for 0 ms.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub uplinks: BTreeMap<String, Option<u64>>,
+    /// The cause and the remedy for each broken optional part, by its name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub failing_parts: BTreeMap<String, String>,
+    /// The date and the remedy for each certificate that expires soon, by its name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub expiring_certificates: BTreeMap<String, String>,
 }
 
 impl NodeReport {
@@ -136,6 +142,9 @@ pub fn observed(state: &ClusterState, reports: &Reports) -> Observed {
         load.other_cpu_permille = reports[node].other_cpu_permille;
         load.memory_pressure_permille = reports[node].memory_pressure_permille;
         load.uplinks.clone_from(&reports[node].uplinks);
+        load.failing_parts.clone_from(&reports[node].failing_parts);
+        load.expiring_certificates
+            .clone_from(&reports[node].expiring_certificates);
     }
     // The last report of a node that has just returned shows the links that failed before its isolation.
     let newest_ns = reports.values().map(|it| it.received_ns).max().unwrap_or(0);
@@ -256,6 +265,8 @@ impl Reporter {
             retries: seen.retries,
             links: Vec::new(),
             uplinks: BTreeMap::new(),
+            failing_parts: BTreeMap::new(),
+            expiring_certificates: BTreeMap::new(),
         }
     }
 

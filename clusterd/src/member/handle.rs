@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use cluster_model::access::Activity;
 use cluster_model::{
     ClusterState, Command, LogIndex, Name, NodeId, Observed, Outcome, RequestId, VmId,
 };
@@ -19,9 +20,11 @@ use tonic::transport::Channel;
 
 use super::Member;
 use super::deferred_service::DeferredService;
+use crate::activity::ActivityQueue;
 use crate::certificates::CertificateStore;
 use crate::clock::Clock;
 use crate::config::Config;
+use crate::faults::Faults;
 use crate::host::broker::Broker;
 use crate::host::monitors::Monitor;
 use crate::lease::report::Reports;
@@ -53,6 +56,8 @@ pub(crate) struct Shared {
     pub(crate) config: Arc<Config>,
     pub(crate) fabrics: crate::option_types::Fabrics,
     pub(crate) clock: Clock,
+    pub(crate) faults: Faults,
+    pub(crate) fence_probes: crate::fencing::Probes,
     pub(crate) keeper: CertificateStore,
     pub(crate) tls_listener: TlsListener,
     pub(crate) dialer: Dialer,
@@ -65,7 +70,9 @@ pub(crate) struct Shared {
     /// Cancelled once the node has opened its log, or found that it has none.
     pub(crate) started: CancellationToken,
     pub(crate) tasks: Mutex<JoinSet<()>>,
+    pub(crate) activities: ActivityQueue,
     pub(crate) sign_in_links: web::SignInLinks,
+    pub(crate) oidc: web::OidcClient,
 }
 
 impl NodeHandle {
@@ -82,6 +89,11 @@ impl NodeHandle {
     /// The unused sign-in links of this node's web console.
     pub(crate) fn sign_in_links(&self) -> &web::SignInLinks {
         &self.shared.sign_in_links
+    }
+
+    /// The broken optional parts and the expiring certificates of this node.
+    pub(crate) fn faults(&self) -> &Faults {
+        &self.shared.faults
     }
 
     pub fn config(&self) -> &Config {
@@ -132,6 +144,12 @@ impl NodeHandle {
             cluster_model::Rejection::NotInitialised,
         ))?;
         member.log.propose(actor, request, command).await
+    }
+
+    /// Audits a request that has no log entry of its own. Never waits.
+    pub(crate) fn record(&self, activity: Activity) {
+        let now_ms = self.clock().wall_ms();
+        (self.shared.activities).record(&self.state(), now_ms, activity);
     }
 
     /// Fetches the nodes' latest reports from the leader.

@@ -33,7 +33,7 @@ use crate::member::{Measurements, Member, NodeError, NodeHandle, Shared};
 use crate::net::{Dialer, TlsListener};
 use crate::node_lease::Lease;
 use crate::option_types::Fabrics;
-use crate::{agent, controllers, event_logger, peer_service, raft, trust};
+use crate::{agent, controllers, event_logger, fault_monitor, faults, peer_service, raft, trust};
 
 /// A running node.
 #[derive(Debug)]
@@ -79,13 +79,17 @@ impl Node {
                 tls_listener: TlsListener::new(keeper.clone()),
                 keeper,
                 clock: Clock::default(),
+                faults: Default::default(),
+                fence_probes: Default::default(),
                 member: watch::channel(None).0,
                 raft_service: DeferredService::default(),
                 initialization: tokio::sync::Mutex::default(),
                 removed: CancellationToken::new(),
                 started: CancellationToken::new(),
                 tasks: Mutex::default(),
+                activities: Default::default(),
                 sign_in_links: Default::default(),
+                oidc: Default::default(),
                 config: Arc::new(config),
                 fabrics,
             }),
@@ -116,6 +120,7 @@ impl Node {
             let served = crate::metrics::serve(address, node.handle.clone()).await?;
             node.handle.spawn(served);
         }
+        node.handle.spawn(fault_monitor::run(node.handle.clone()));
         if let Some(webhook) = node.handle.shared.config.alert_webhook.clone() {
             let notifier = crate::webhook::run(node.handle.clone(), webhook);
             node.handle.spawn(notifier);
@@ -304,6 +309,7 @@ impl NodeHandle {
             log.clone(),
             uplinks_seen,
         ));
+        let own_faults = self.faults().clone();
         self.spawn(heartbeat::renew(renewal, move || {
             let seen = crate::lease::report::Seen {
                 pressure: pressure.borrow().clone(),
@@ -315,6 +321,9 @@ impl NodeHandle {
             report.volumes_reached = Some(probes.keys().copied().collect());
             report.links = reported.dialer.paths().report();
             report.uplinks = uplinks.borrow().clone();
+            report.failing_parts = faults::by_subject(own_faults.failing_parts());
+            let expiring = own_faults.expiring_certificates(reported.host.clock.wall_ms());
+            report.expiring_certificates = faults::by_subject(expiring);
             serde_json::to_vec(&report).unwrap_or_default()
         }));
         self.spawn(crate::lease::disarm::follow(
@@ -408,6 +417,7 @@ impl NodeHandle {
             host.clock.clone(),
         ));
         self.spawn(event_logger::write(log.clone()));
+        self.spawn(self.shared.activities.clone().report(log.clone()));
         self.spawn(crate::telemetry::trace_workflows(
             log.clone(),
             host.clock.clone(),

@@ -8,6 +8,8 @@ use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
+use crate::faults::Validity;
+
 /// The files of `web-certificate` and `web-key`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OwnCertificate {
@@ -44,6 +46,12 @@ impl OwnCertificate {
                 })
         };
         server_config(&read(&self.chain)?, &read(&self.key)?)
+    }
+
+    /// Reads the certificate's validity period.
+    pub(crate) fn validity(&self) -> Option<Validity> {
+        let pem = user_text::file::read(&self.chain, user_text::file::CONFIG_BYTES_MAX);
+        Validity::of_chain(&pem.ok()?)
     }
 
     /// Changes whenever either file is written or replaced.

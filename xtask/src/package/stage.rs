@@ -77,6 +77,10 @@ fn node(tree: &Path, programs: &Path) -> anyhow::Result<()> {
     }
     for (source, destination) in [
         ("deploy/clusterd.toml", "etc/baton/clusterd.toml"),
+        (
+            "deploy/package/baton-node.lintian-overrides",
+            "usr/share/lintian/overrides/baton-node",
+        ),
         ("deploy/systemd", "usr/lib/systemd/system"),
         (
             "deploy/package/package-hook",

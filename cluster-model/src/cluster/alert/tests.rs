@@ -263,3 +263,58 @@ fn a_volume_of_removed_nodes_gets_advice_instead_of_a_silence_alert() {
     let advises = |it: &AlertDescription| it.says.contains("clusterctl volume add shared");
     assert!(shown.iter().any(advises), "{shown:?}");
 }
+
+#[test]
+fn the_token_of_a_sign_in_raises_no_alert() {
+    let mut world = World::new(1, 1_024);
+    let made_ms = world.now_ms;
+    world.done(Command::CreateAccessToken {
+        id: "session".into(),
+        user: name("sso-ann"),
+        role: Role::Admin,
+        tags: BTreeSet::new(),
+        secret_hash: hash("session"),
+        expires_at_ms: made_ms + DAY_MS / 2,
+    });
+    let evening_ms = made_ms + 9 * 3_600_000;
+    assert_eq!(look(&mut world, &Observed::default(), evening_ms), [""; 0]);
+}
+
+#[test]
+fn each_fault_raises_one_alert_from_level_4() {
+    let mut world = World::new(2, 1_024);
+    let fault = |name: &str, text: &str| BTreeMap::from([(name.to_owned(), text.to_owned())]);
+    let healthy = heard(&[(1, true), (2, true)]);
+    let mut broken = healthy.clone();
+    let load = broken.nodes.get_mut(&NodeId(2)).unwrap();
+    load.failing_parts = fault("webhook", "no file; fix it");
+    load.expiring_certificates = fault("web", "expired; renew it");
+    world.state.level = 3;
+    assert_eq!(look(&mut world, &broken, 0), [""; 0]);
+    world.state.level = 4;
+    broken.expiring_certificates = fault("CA", "expires; replace it");
+    look(&mut world, &broken, 0);
+    assert_eq!(
+        Vec::from_iter(world.state.alerts.iter().map(|it| it.says.as_str())),
+        [
+            "webhook is failing on n2: no file; fix it",
+            "CA expires; replace it",
+            "web on n2 expired; renew it"
+        ]
+    );
+    // A new leader has not heard n2 yet.
+    let of_n2 = ["part-failing", "certificate-ends"];
+    assert_eq!(look(&mut world, &heard(&[(1, true)]), 0), of_n2);
+    assert_eq!(look(&mut world, &healthy, 0), [""; 0]);
+}
+
+#[test]
+fn faults_leave_room_for_other_alerts() {
+    let mut world = World::new(1, 1_024);
+    world.state.level = 4;
+    let observed = Observed {
+        expiring_certificates: (0..300).map(|it| (it.to_string(), "ends".into())).collect(),
+        ..Observed::default()
+    };
+    assert_eq!(look(&mut world, &observed, 0).len(), FAULT_ALERTS_MAX);
+}

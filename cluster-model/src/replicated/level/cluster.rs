@@ -11,7 +11,7 @@ use crate::replicated::settings::{
 use crate::replicated::state::recovery::RecoveryNode;
 use crate::replicated::state::{
     Absence, GeneralRule, Liveness, MaintenanceState, MigrationSupport, Network, Node, NodeAddress,
-    NodeFacts, Rule, RuleEffect,
+    NodeFacts, Quota, Rule, RuleEffect,
 };
 use crate::replicated::trust::{Authority, Issuing, Role, Root, TrustedCluster};
 
@@ -26,6 +26,7 @@ levels! {
     }
     struct Why = FIRST { rule, inputs }
     struct Network = DAILY_VERBS { bridge, elsewhere, vlan }
+    struct Quota = TEAMS { vcpus, memory_mib, storage_bytes, priority_max }
     struct Settings = FIRST {
         heartbeat_ms, freeze_ms, lost_ms, downtime_max_ms, migration_channels, migration_timeout_s,
         memory_reserve_mib, cpu_overcommit, settle_ms_min, balance_auto, balance_level,
@@ -43,6 +44,8 @@ levels! {
         cluster_networks = CLUSTER_NETWORKS,
         cluster_fallbacks = CLUSTER_NETWORKS,
         uplink_wait_s = PROTECTED_NETWORKS,
+        hide_user_data = TEAMS,
+        trusted_proxies = SIGN_IN,
         hot_guest = HOT_GUESTS,
         migration_transport = TRANSPORTS,
         migration_bandwidth_mib_s = TRANSPORTS,
@@ -81,6 +84,8 @@ levels! {
         RuleViolated(name) = SCHEDULER,
         LinksDown = CLUSTER_NETWORKS,
         UplinkDown(node) = PROTECTED_NETWORKS,
+        PartFailing(node, part) = FAULT_ALERTS,
+        CertificateEnds(node, certificate) = FAULT_ALERTS,
     }
     struct RecoveryNode = FIRST { name, address, key, issuing }
     enum Object {
