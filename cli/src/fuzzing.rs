@@ -11,12 +11,12 @@ pub fn text(bytes: &[u8]) -> Option<String> {
 
 /// Reads public SSH keys.
 pub fn ssh_keys(text: &str) -> Option<Vec<String>> {
-    crate::ssh_keys::parse(text).ok()
+    proto::cloud_init::ssh_keys::parse(text).ok()
 }
 
 /// Whether cloud-init could use this user data.
 pub fn is_user_data(text: &str) -> bool {
-    crate::user_data::check(text).is_ok()
+    proto::cloud_init::user_data::check(text).is_ok()
 }
 
 /// Reads a file of `vm apply`, and prints it again.

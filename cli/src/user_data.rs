@@ -1,57 +1,32 @@
-//! Checks user data by cloud-init's rules, because a guest ignores unusable data and just comes up unconfigured.
-//!
-//! cloud-init selects the format by the first characters after any white space, in any case (`type_from_starts_with`),
-//! and reads a MIME message if `MIME-Version:` is near the start (`convert_string`).
+//! Reads a file of cloud-init user data.
 
 use std::io::ErrorKind;
 use std::path::Path;
 
 use cluster_model::replicated::limits::CLOUD_INIT_BYTES_MAX;
+use proto::cloud_init::user_data::{UserDataError, check, is_cloud_config};
 
-use crate::{text_file, yaml};
+use crate::text_file;
 
-/// Headers of the formats that are passed on unchecked. `#ps1` is for Cloudbase-Init, which Windows images use.
-const OTHER_HEADERS: [&str; 9] = [
-    "#!",
-    "## template: jinja",
-    "#cloud-boothook",
-    "#cloud-config-archive",
-    "#cloud-config-jsonp",
-    "#include",
-    "#part-handler",
-    "#ps1",
-    "#upstart-job",
-];
-/// The length of the prefix in which cloud-init searches for `MIME-Version:`.
-const MIME_SEARCH_BYTES: usize = 4_096;
 /// The largest user data as UTF-16 with a byte order mark.
 const FILE_BYTES_MAX: u64 = 2 * CLOUD_INIT_BYTES_MAX as u64 + 2;
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum UserDataError {
+pub(crate) enum ReadError {
     #[error("{0}")]
     Read(std::io::Error),
     #[error("it is not UTF-8 or UTF-16 text; if it is compressed, gunzip it first")]
     NotText,
-    #[error(
-        "it is larger than {} KiB, the limit for user data; use `#include` to fetch the rest",
-        CLOUD_INIT_BYTES_MAX >> 10
-    )]
-    TooLarge,
-    #[error(
-        "cloud-init would ignore it; its first line must be a header such as #cloud-config or #!/bin/sh, before any comment"
-    )]
-    NoHeader,
-    #[error("cloud-init would ignore it, because its YAML is invalid: {0}")]
-    Yaml(#[from] yaml::YamlError),
+    #[error(transparent)]
+    Unusable(#[from] UserDataError),
 }
 
 /// Reads and checks a file of user data.
-pub(crate) fn read(path: &Path) -> Result<String, UserDataError> {
+pub(crate) fn read(path: &Path) -> Result<String, ReadError> {
     let text = text_file::try_read(path, FILE_BYTES_MAX).map_err(|error| match error.kind() {
-        ErrorKind::FileTooLarge => UserDataError::TooLarge,
-        ErrorKind::InvalidData => UserDataError::NotText,
-        _ => UserDataError::Read(error),
+        ErrorKind::FileTooLarge => ReadError::Unusable(UserDataError::TooLarge),
+        ErrorKind::InvalidData => ReadError::NotText,
+        _ => ReadError::Read(error),
     })?;
     // Files in the wild repeat keys and boot, so this is no error.
     for key in check(&text)? {
@@ -61,47 +36,17 @@ pub(crate) fn read(path: &Path) -> Result<String, UserDataError> {
         );
     }
     // A script runs only if `#!` is its very first characters, and a blank line would end the headers of a message.
-    Ok(match format(&text) {
-        Some(Format::CloudConfig) => text,
-        _ => text.trim_start().to_owned(),
+    Ok(match is_cloud_config(&text) {
+        true => text,
+        false => text.trim_start().to_owned(),
     })
-}
-
-/// Checks user data, and returns the top-level keys that a cloud-config repeats.
-pub(crate) fn check(text: &str) -> Result<Vec<String>, UserDataError> {
-    if text.len() > CLOUD_INIT_BYTES_MAX {
-        return Err(UserDataError::TooLarge);
-    }
-    match format(text).ok_or(UserDataError::NoHeader)? {
-        Format::CloudConfig => Ok(yaml::repeated_keys(text)?),
-        Format::Other => Ok(Vec::new()),
-    }
-}
-
-enum Format {
-    CloudConfig,
-    Other,
-}
-
-fn format(text: &str) -> Option<Format> {
-    let text = text.trim_start().to_ascii_lowercase();
-    if OTHER_HEADERS.iter().any(|it| text.starts_with(it)) {
-        return Some(Format::Other);
-    }
-    if text.starts_with("#cloud-config") {
-        return Some(Format::CloudConfig);
-    }
-    let version = text.find("mime-version:")?;
-    let mut headers = text[..version].lines();
-    let is_header = |line: &str| !line.is_empty() && !line.starts_with('#');
-    (version < MIME_SEARCH_BYTES && headers.all(is_header)).then_some(Format::Other)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn read_bytes(bytes: &[u8]) -> Result<String, UserDataError> {
+    fn read_bytes(bytes: &[u8]) -> Result<String, ReadError> {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, bytes).unwrap();
         read(file.path())
@@ -155,11 +100,5 @@ mod tests {
             let error = read_bytes(bytes).unwrap_err().to_string();
             assert!(error.contains(cause), "{cause}: {error}");
         }
-    }
-
-    #[test]
-    fn a_repeated_key_is_reported() {
-        let repeated = check("#cloud-config\nruncmd: [a]\nx: 1\nruncmd: [b]\n");
-        assert_eq!(repeated.unwrap(), ["runcmd"]);
     }
 }

@@ -2,11 +2,9 @@
 
 mod locate;
 
-use std::collections::BTreeSet;
 use std::fmt;
 
-use serde::Deserializer as _;
-use serde::de::{self, DeserializeSeed, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::de::{self, DeserializeSeed, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 use serde_norway::Deserializer;
 
@@ -18,43 +16,17 @@ const DEPTH_MAX: usize = 32;
 const VALUES_MAX: usize = 200_000;
 /// The most text after aliases are expanded: the largest user data for each of 500 VMs.
 const TEXT_BYTES_MAX: usize = 16 << 20;
-/// The number of opening brackets between two depth checks of [`check_prefixes`].
-const BRACKETS_PER_CHECK: usize = 2_048;
 
 /// A parse error, whose message has the key and the line.
 pub(crate) type YamlError = serde_norway::Error;
 
 /// Reads all documents. An empty one is `null`.
 pub(crate) fn documents(text: &str) -> Result<Vec<Value>, YamlError> {
-    check_prefixes(text)?;
-    read(text, &mut Usage::default())
-}
-
-/// Checks that the text is one mapping or empty, without expanding aliases. Returns the top-level keys that it repeats.
-pub(crate) fn repeated_keys(text: &str) -> Result<Vec<String>, YamlError> {
-    check_prefixes(text)?;
-    Deserializer::from_str(text).deserialize_any(RepeatedKeys)
-}
-
-fn read(text: &str, used: &mut Usage) -> Result<Vec<Value>, YamlError> {
-    let documents = Deserializer::from_str(text);
-    documents
+    proto::yaml_nesting::check(text).map_err(<YamlError as de::Error>::custom)?;
+    let used = &mut Usage::default();
+    Deserializer::from_str(text)
         .map(|document| Node { used, depth: 0 }.deserialize(document))
         .collect()
-}
-
-/// Finds deep nesting early. The parser scans a whole document before [`Node`] sees any of it, in time quadratic in the
-/// depth of brackets. Counting them would not do, because strings and comments contain unbalanced ones.
-fn check_prefixes(text: &str) -> Result<(), YamlError> {
-    let brackets = text.match_indices(['[', '{']);
-    for (end, _) in brackets.step_by(BRACKETS_PER_CHECK).skip(1) {
-        let mut used = Usage::default();
-        match read(&text[..end], &mut used) {
-            Err(error) if used.is_exceeded => return Err(error),
-            _ => {}
-        }
-    }
-    Ok(())
 }
 
 /// The totals that count against a file's limits.
@@ -62,7 +34,6 @@ fn check_prefixes(text: &str) -> Result<(), YamlError> {
 struct Usage {
     values: usize,
     text_bytes: usize,
-    is_exceeded: bool,
 }
 
 impl Usage {
@@ -70,7 +41,6 @@ impl Usage {
         self.values += 1;
         self.text_bytes += text.len();
         if self.values > VALUES_MAX || self.text_bytes > TEXT_BYTES_MAX {
-            self.is_exceeded = true;
             return Err(E::custom(format!(
                 "the file expands to more than {VALUES_MAX} values or {} MiB; use fewer aliases",
                 TEXT_BYTES_MAX >> 20
@@ -95,7 +65,6 @@ impl Node<'_> {
 
     fn enter<E: de::Error>(&mut self) -> Result<(), E> {
         if self.depth == DEPTH_MAX {
-            self.used.is_exceeded = true;
             return Err(E::custom(format!("nested more than {DEPTH_MAX} deep")));
         }
         self.used.add("")
@@ -198,32 +167,6 @@ impl<F: Fn(&str) -> bool> Visitor<'_> for NewKey<F> {
     }
 }
 
-struct RepeatedKeys;
-
-impl<'de> Visitor<'de> for RepeatedKeys {
-    type Value = Vec<String>;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a mapping of keys to values")
-    }
-
-    fn visit_none<E>(self) -> Result<Vec<String>, E> {
-        Ok(Vec::new())
-    }
-
-    fn visit_unit<E>(self) -> Result<Vec<String>, E> {
-        Ok(Vec::new())
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Vec<String>, A::Error> {
-        let (mut seen, mut repeated) = (BTreeSet::new(), BTreeSet::new());
-        while let Some((key, IgnoredAny)) = map.next_entry::<String, _>()? {
-            repeated.extend(seen.replace(key));
-        }
-        Ok(repeated.into_iter().collect())
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -249,7 +192,7 @@ mod tests {
     #[test]
     fn brackets_in_a_string_are_not_nesting() {
         let text = format!("motd: '{}'", r"\e[1m".repeat(5_000));
-        assert!(documents(&text).is_ok() && repeated_keys(&text).is_ok());
+        assert!(documents(&text).is_ok());
     }
 
     #[test]
@@ -262,6 +205,8 @@ mod tests {
             ("[".repeat(200_000), "nested"),
             ("{a: ".repeat(50_000), "nested"),
             ("[']', ".repeat(40_000), "nested"),
+            (format!("a: 1\na: 2\nb: {}", "[".repeat(250_000)), "nested"),
+            (format!("a: !x 1\nb: {}", "[".repeat(250_000)), "nested"),
             ("- ".repeat(10_000), "nested"),
         ] {
             let error = documents(&text).unwrap_err().to_string();

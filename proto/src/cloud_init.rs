@@ -1,6 +1,9 @@
 //! Generates cloud-init user data and network configuration from [`CloudInitOptions`]. The server does this for API
 //! clients; the CLI does it itself, so that it also works with older servers.
 
+pub mod ssh_keys;
+pub mod user_data;
+
 use std::net::IpAddr;
 
 use serde_json::{Map, Value, json};
@@ -23,7 +26,7 @@ pub enum OptionsError {
     Ip(String),
 }
 
-/// Whether this is a line of an `authorized_keys` file, in which options may precede the key.
+/// Whether this resembles a line of an `authorized_keys` file. New keys must also pass [`ssh_keys::parse`].
 pub fn is_public_key(line: &str) -> bool {
     let kinds = ["ssh-", "ecdsa-", "sk-"];
     let mut words = line.split_whitespace();

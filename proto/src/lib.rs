@@ -16,7 +16,8 @@
 //! | [`tls`] | TLS between cluster members |
 //! | [`token`] | Join, pairing and access tokens |
 //! | [`machine_file`] | A VM's description for its monitor |
-//! | [`cloud_init`] | Generates cloud-init data |
+//! | [`yaml_nesting`] | Limits the depth of YAML before it is parsed |
+//! | [`cloud_init`] | Generates and checks cloud-init data |
 //! | [`os_profile`] | Default hardware by operating system |
 //! | [`plans`] | Converts the planners' results to API messages |
 
@@ -52,6 +53,9 @@ pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descrip
 /// The metadata key of a reply whose change succeeded, but deserves a warning. Its value is ASCII text.
 pub const WARNING_KEY: &str = "baton-warning";
 
+/// Replaces a value that the setting `hide_user_data` hides from the caller. No specification may contain it.
+pub const HIDDEN_TEXT: &str = "(hidden from viewers)";
+
 pub mod address;
 pub mod cloud_init;
 mod compat;
@@ -70,6 +74,7 @@ pub mod typeahead;
 mod unary;
 pub mod unix;
 pub mod words;
+pub mod yaml_nesting;
 
 pub use compat::*;
 

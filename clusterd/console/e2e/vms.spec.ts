@@ -48,9 +48,9 @@ test("a test guest is created, migrated, grown, reverted and cloned", async ({ a
   const dialog = await openDialog(page, "Create VM");
   await field(dialog, "Name").fill("demo");
   await dialog.getByRole("radio", { name: "Test guest" }).check();
-  await field(dialog, "Memory").fill("32");
+  await field(dialog, "Memory").fill("32K");
   await field(dialog, "Size").fill("1M");
-  await expect(dialog).toContainText("Enter a size with a unit");
+  await expect(dialog).toContainText("Enter a size of at least 1 MiB");
   await expect(dialog).toContainText("--memory SIZE");
   await field(dialog, "Memory").fill("32M");
   await field(dialog, "Node").selectOption("n1");

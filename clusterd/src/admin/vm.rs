@@ -13,7 +13,7 @@ pub(super) mod scheduling_policy;
 pub(super) mod snapshots;
 pub(super) mod spec;
 pub(super) mod test_guest;
-mod validation;
+pub(super) mod validation;
 
 use cluster_model::replicated::level::{GUEST_TIMEOUTS, IDENTITY, TRASH};
 use cluster_model::{
@@ -25,6 +25,7 @@ use proto::admin::{
 };
 use tonic::{Code, Status};
 
+use super::access::user_data;
 use super::error::{invalid, rejected, status};
 use super::principal::Principal;
 use super::service::{AdminService, ChangeRequest, name, node_named, parse_change, vm_named};
@@ -83,16 +84,28 @@ impl AdminService {
         }
     }
 
-    /// Completes the specification of a new VM with defaults, and checks that the caller may create it.
+    /// Validates the specification of a new VM, completes it with defaults, and checks that the caller may create it.
     pub(super) fn new_vm(
         &self,
         principal: &Principal,
         _name: &cluster_model::Name,
+        spec: proto::admin::VmSpec,
+        start: bool,
+    ) -> Result<(VmSpec, Vec<DiskSpec>), Status> {
+        validation::check_input(&spec)?;
+        self.accepted_vm(principal, spec, start)
+    }
+
+    /// Like [`AdminService::new_vm`], for a specification whose text is validated or is that of an existing VM.
+    pub(super) fn accepted_vm(
+        &self,
+        principal: &Principal,
         mut spec: proto::admin::VmSpec,
         start: bool,
     ) -> Result<(VmSpec, Vec<DiskSpec>), Status> {
         let state = self.cluster_state()?;
         spec::check_bounds(&spec)?;
+        user_data::refuse_hidden(&mut spec)?;
         proto::os_profile::apply(&mut spec).map_err(|error| invalid(error.to_string()))?;
         mac_addresses::assign(&state, &mut spec);
         san::complete(&mut spec, None);
@@ -153,10 +166,11 @@ impl AdminService {
             true => views::vm(&state, &soft, vm),
             false => views::single_vm(&state, &soft, vm),
         });
-        Ok(VmListReply {
-            vms: views.collect(),
-            next_page,
-        })
+        let mut vms: Vec<_> = views.collect();
+        if state.hides_user_data_from(principal.who()) {
+            vms.iter_mut().for_each(user_data::hide_in_vm);
+        }
+        Ok(VmListReply { vms, next_page })
     }
 
     pub(super) async fn vm_start(

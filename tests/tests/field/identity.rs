@@ -88,7 +88,8 @@ async fn a_saved_specification_recreates_the_same_vm() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_api_client_gets_defaults_from_the_server() -> anyhow::Result<()> {
     let cluster = cluster(1).await?;
-    let options = json!({"ssh_keys": ["ssh-ed25519 AAAA"], "addresses": ["10.0.0.5/24"]});
+    let key = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8g";
+    let options = json!({"ssh_keys": [key], "addresses": ["10.0.0.5/24"]});
     let request = json!({
         "memory_mib": 64, "os_defaults": {}, "nics": [{"bridge": "lan"}],
         "boot": {"disk": {"os": "windows-11", "cloud_init": {"options": options}}},
@@ -102,7 +103,7 @@ async fn an_api_client_gets_defaults_from_the_server() -> anyhow::Result<()> {
     ensure!(boot.tpm && boot.firmware() == Firmware::UefiSecure);
     ensure!((spec.vcpus, spec.disks[0].bus()) == (2, Bus::Sata));
     let cloud_init = boot.cloud_init.context("cloud-init")?;
-    ensure!(cloud_init.user_data.contains("ssh-ed25519 AAAA"));
+    ensure!(cloud_init.user_data.contains(key));
     ensure!(spec.nics[0].mac.len() == 17 && cloud_init.network_config.contains(&spec.nics[0].mac));
     Ok(())
 }

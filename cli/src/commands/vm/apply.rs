@@ -9,6 +9,7 @@ use std::process::ExitCode;
 
 use proto::admin::vm_spec::Boot;
 use proto::admin::{VmApplyReply, VmApplyRequest, VmSpec, VmState, VmView};
+use proto::cloud_init::user_data;
 use serde::Serialize;
 
 pub use self::document::Document;
@@ -17,7 +18,7 @@ use super::{clone, power};
 use crate::Context;
 use crate::client::{CliError, Connection};
 use crate::output::Format;
-use crate::{operations, output, text_file, user_data};
+use crate::{operations, output, text_file};
 
 /// Enough for several hundred ordinary VMs, or seven with the largest user data.
 const FILE_BYTES_MAX: u64 = 256 << 10;
@@ -144,7 +145,7 @@ async fn plan(
     Ok(Plan { request, dry_run })
 }
 
-/// Checks new user data. Data that the VM already has must not block other changes.
+/// Checks new user data, which an older server does not. Data that the VM already has must not block other changes.
 fn check_user_data(request: &VmApplyRequest, before: Option<&VmView>) -> Result<(), CliError> {
     fn of(spec: &VmSpec) -> Option<&str> {
         match &spec.boot {

@@ -4,10 +4,10 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use proto::admin::{CloudInit, CloudInitOptions, NicSpec};
-use proto::cloud_init::generate;
+use proto::cloud_init::{generate, ssh_keys};
 
 use crate::client::CliError;
-use crate::{ssh_keys, text_file, user_data};
+use crate::{text_file, user_data};
 
 /// Twice what cloud-init's data can hold, for comments or UTF-16.
 const KEY_FILE_BYTES_MAX: u64 = 64 << 10;
@@ -98,7 +98,9 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
-    use crate::ssh_keys::tests::KEY;
+
+    const KEY: &str =
+        "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8g";
 
     fn nic() -> NicSpec {
         NicSpec {

@@ -1,12 +1,50 @@
-// Parses what users type into forms. Sizes and durations are written as for clusterctl.
+// Parses what users type into forms. Sizes and durations follow clusterctl: see proto/user-text/tests/examples.json.
 
-const SECONDS: Record<string, number> = { "": 1, s: 1, m: 60, h: 3600, d: 86_400 };
+const SECONDS = { s: 1, m: 60, h: 3600, d: 86_400 };
+const MIB = 1 << 20;
+const SECTOR_BYTES = 512;
 
-/** Returns the bytes of a size such as `512M`, `4G` or `1.5 TiB`, or `undefined`. A unit is required. */
+/** The spellings of each unit of time, and its length in milliseconds. */
+const TIME_UNITS: [RegExp, bigint][] = [
+  [/^ms$/i, 1n],
+  [/^(s|secs?|seconds?)$/i, 1000n],
+  [/^(m|mins?|minutes?)$/i, 60_000n],
+  [/^(h|hrs?|hours?)$/i, 3_600_000n],
+  [/^(d|days?)$/i, 86_400_000n],
+  [/^(w|weeks?)$/i, 604_800_000n],
+  [/^(y|years?)$/i, 31_536_000_000n],
+];
+
+/** Multiplies a decimal number exactly, and rounds down. */
+function times(decimal: string, factor: bigint): bigint {
+  const [whole = "", fraction = ""] = decimal.split(".");
+  return (BigInt(whole + fraction) * factor) / 10n ** BigInt(fraction.length);
+}
+
+const exact = (value: bigint) => (value <= Number.MAX_SAFE_INTEGER ? Number(value) : undefined);
+const wholeNumber = (text: string) => (/^\s*\+?\d+\s*$/.test(text) ? exact(BigInt(text)) : undefined);
+
+/** Returns the bytes of a size, or `undefined`. `G`, `Gi` and `GiB` are binary, `GB` is decimal, no unit is bytes. */
 export function parseSize(text: string): number | undefined {
-  const [, amount, unit] = /^(\d+(?:\.\d+)?)\s*([KMGT])(?:i?B)?$/i.exec(text.trim()) ?? [];
-  if (!amount || !unit) return undefined;
-  return Math.round(Number(amount) * 1024 ** ("KMGT".indexOf(unit.toUpperCase()) + 1));
+  const size = text.trim().toLowerCase();
+  const [, amount, prefix, suffix] = /^(\d+(?:\.\d{1,18})?)\s*(?:b?|([kmgtp])(i?b?))$/.exec(size) ?? [];
+  if (!amount) return undefined;
+  const power = prefix ? "kmgtp".indexOf(prefix) + 1 : 0;
+  return exact(times(amount, (suffix === "b" ? 1000n : 1024n) ** BigInt(power)));
+}
+
+/** Returns the bytes of a disk, rounded up to whole sectors, or `undefined`. */
+export function parseDiskSize(text: string): number | undefined {
+  const bytes = parseSize(text);
+  return bytes && Math.ceil(bytes / SECTOR_BYTES) * SECTOR_BYTES;
+}
+
+/** Returns a size in MiB, rounded up, or `undefined`. A plain whole number is MiB. */
+export function parseMemory(text: string): number | undefined {
+  const [plain, bytes] = [wholeNumber(text), parseSize(text)];
+  if (plain !== undefined || !bytes) return plain ?? bytes;
+  const isMistake = bytes < MIB || (!/[a-z]/i.test(text) && bytes % MIB !== 0);
+  return isMistake ? undefined : Math.ceil(bytes / MIB);
 }
 
 /** Writes bytes exactly, in the largest unit that divides them, for a form or a command. */
@@ -15,10 +53,24 @@ export function sizeText(bytes: number): string {
   return power ? `${bytes / 1024 ** power}${"KMGT".charAt(power - 1)}` : String(bytes);
 }
 
-/** Returns the seconds of a duration such as `90`, `10m`, `2h` or `30d`, or `undefined`. */
+/** Returns the whole seconds of a duration such as `90s`, `1h30m` or `2w`, or `undefined`. Its units must decrease. */
 export function parseDuration(text: string): number | undefined {
-  const [, amount, unit = ""] = /^(\d+)\s*([smhd]?)$/.exec(text.trim()) ?? [];
-  return amount ? Number(amount) * (SECONDS[unit] ?? 1) : undefined;
+  let rest = text.trim().replace(/^\+/, "");
+  let [sum, previous] = [0n, 1n << 64n];
+  do {
+    const [part = "", amount, unit = ""] = /^(\d+(?:\.\d{1,18})?)\s*([a-z]+)\s*/i.exec(rest) ?? [];
+    const length = TIME_UNITS.find(([spellings]) => spellings.test(unit))?.[1];
+    // `M` means months to systemd, and minutes to other programs.
+    if (!amount || !length || unit === "M" || length >= previous) return undefined;
+    [sum, previous, rest] = [sum + times(amount, length), length, rest.slice(part.length)];
+  } while (rest);
+  return sum % 1000n === 0n ? exact(sum / 1000n) : undefined;
+}
+
+/** Returns the seconds of a timeout from one second to one day, or `undefined`. A plain number is seconds. */
+export function parseTimeout(text: string): number | undefined {
+  const seconds = wholeNumber(text) ?? parseDuration(text);
+  return seconds && seconds <= SECONDS.d ? seconds : undefined;
 }
 
 /** Writes seconds exactly, in the largest unit that divides them. */

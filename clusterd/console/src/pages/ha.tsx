@@ -5,13 +5,13 @@ import { useQuery } from "../api/query";
 import type { Schema } from "../api/types";
 import { clusterctl } from "../lib/command";
 import { capitalize, count, dateTime, label, list } from "../lib/format";
-import { parseDuration } from "../lib/parse";
+import { parseTimeout } from "../lib/parse";
 import { href } from "../lib/router";
 import { Badge, Time } from "../ui/badge";
 import { Button } from "../ui/button";
 import { confirm } from "../ui/confirm";
 import { FormDialog, openDialog } from "../ui/dialog";
-import { Advanced, DurationField, TextField, useForm } from "../ui/form";
+import { Advanced, TextField, TimeoutField, useForm } from "../ui/form";
 import { Card, Page, Stat } from "../ui/layout";
 import { Message } from "../ui/message";
 import { Empty, Loaded, Notice } from "../ui/states";
@@ -147,7 +147,7 @@ function Failovers({ failovers }: { failovers: Status["failovers"] }) {
 function DisarmDialog() {
   const { values, field } = useForm({ for: "1h", reason: "" });
   const submit = () =>
-    call("HaDisarm", { query: { reason: values.reason }, body: { duration_s: parseDuration(values.for) } });
+    call("HaDisarm", { query: { reason: values.reason }, body: { duration_s: parseTimeout(values.for) } });
   return (
     <FormDialog
       title="Disarm failover"
@@ -161,7 +161,7 @@ function DisarmDialog() {
         Use this for network maintenance. All VMs keep running without a quorum, even those without a storage lease, and
         the VMs of a failed node do not restart.
       </p>
-      <DurationField label="Arm again after" required hint="At most one day." {...field("for")} />
+      <TimeoutField label="Arm again after" required hint="At most one day." {...field("for")} />
       <TextField label="Reason" hint="Optional, for the audit log." {...field("reason")} />
     </FormDialog>
   );

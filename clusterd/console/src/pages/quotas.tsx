@@ -5,12 +5,12 @@ import { useQuery } from "../api/query";
 import type { Schema } from "../api/types";
 import { clusterctl } from "../lib/command";
 import { bytes, mebibytes, MIB, NONE, number } from "../lib/format";
-import { parseSize, sizeText } from "../lib/parse";
+import { parseMemory, parseSize, sizeText } from "../lib/parse";
 import { Meter } from "../ui/badge";
 import { Button } from "../ui/button";
 import { confirm } from "../ui/confirm";
 import { FormDialog, openDialog } from "../ui/dialog";
-import { FieldRow, NumberField, SizeField, TextField, useForm } from "../ui/form";
+import { FieldRow, MemoryField, NumberField, SizeField, TextField, useForm } from "../ui/form";
 import { Card, Page } from "../ui/layout";
 import { Menu, MenuItem } from "../ui/menu";
 import { Empty, Loaded } from "../ui/states";
@@ -122,10 +122,9 @@ function QuotaDialog({ old, taken = [] }: { old?: Quota; taken?: string[] }) {
   const { vcpus, memory, storage, priority } = values;
   const tag = values.tag.trim();
   const submit = async () => {
-    const memoryBytes = parseSize(memory);
     const quota = {
       vcpus: vcpus ? Number(vcpus) : undefined,
-      memory_mib: memoryBytes && Math.ceil(memoryBytes / MIB),
+      memory_mib: parseMemory(memory),
       storage_bytes: parseSize(storage),
       priority_max: priority ? Number(priority) : undefined,
     };
@@ -156,7 +155,7 @@ function QuotaDialog({ old, taken = [] }: { old?: Quota; taken?: string[] }) {
       )}
       <FieldRow>
         <NumberField label="vCPUs" placeholder="No limit" {...field("vcpus")} />
-        <SizeField label="Memory" placeholder="No limit" {...field("memory")} />
+        <MemoryField label="Memory" placeholder="No limit" {...field("memory")} />
         <SizeField label="Storage" placeholder="No limit" {...field("storage")} />
       </FieldRow>
       <NumberField

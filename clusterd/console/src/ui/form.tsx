@@ -1,7 +1,7 @@
 // Labeled form fields. The browser validates them before a form is submitted.
 import type { ComponentChildren } from "preact";
 import { useEffect, useId, useLayoutEffect, useRef, useState } from "preact/hooks";
-import { parseDuration, parsePairs, parseSize } from "../lib/parse";
+import { parseDuration, parseMemory, parsePairs, parseSize, parseTimeout } from "../lib/parse";
 
 export interface Binding<Value> {
   value: Value;
@@ -122,7 +122,9 @@ function parsedField(parse: (text: string) => unknown, problem: string) {
 }
 
 /** These hold text. Convert it with the functions of lib/parse.ts. */
-export const SizeField = parsedField(parseSize, "Enter a size with a unit, such as 512M or 20G.");
+export const SizeField = parsedField(parseSize, "Enter a size, such as 512M or 20G.");
+export const MemoryField = parsedField(parseMemory, "Enter a size of at least 1 MiB, such as 512M or 4G.");
+export const TimeoutField = parsedField(parseTimeout, "Enter a duration of up to a day, such as 90s, 10m or 2h.");
 export const DurationField = parsedField(parseDuration, "Enter a duration, such as 90s, 10m, 2h or 30d.");
 export const PairsField = parsedField(parsePairs, "Enter KEY=VALUE pairs, separated by commas.");
 

@@ -11,9 +11,10 @@ use tonic::Status;
 
 use super::{OperationsService, spec_of};
 use crate::admin::Principal;
+use crate::admin::access::teams;
 use crate::admin::error::{invalid, rejected};
 use crate::admin::service::{name, parse_change, vm_named, volume_named};
-use crate::admin::vm::spec;
+use crate::admin::vm::{spec, validation};
 
 pub(super) fn desired(start: bool) -> Desired {
     match start {
@@ -43,7 +44,7 @@ impl OperationsService {
         if let Some(Boot::Disk(boot)) = &mut spec.boot {
             boot.hardware_revision.get_or_insert(1);
         }
-        let (spec, disks) = self.admin.new_vm(principal, &name, spec, start)?;
+        let (spec, disks) = self.admin.accepted_vm(principal, spec, start)?;
         Ok(NewVm {
             name,
             spec,
@@ -65,12 +66,14 @@ impl OperationsService {
         let source = vm_named(principal, &state, &request.vm)?;
         let mut spec = spec_of(&state, source);
         spec::forget_identity(&mut spec);
+        let warnings = teams::confine_copy(&state, principal.who(), &mut spec);
         let copy = (name(&request.name)?, spec);
         let task = Task::Clone {
             source: source.id,
             target: self.copy_of(principal, copy, &request.volume, request.start)?,
         };
         let mut operation = self.start(&change, task).await?;
+        operation.warnings.extend(warnings);
         operation
             .warnings
             .extend(crate::admin::vm::san::copy_warning(source));
@@ -88,7 +91,8 @@ impl OperationsService {
         }
         let (state, name) = (self.admin.cluster_state()?, name(&request.name)?);
         let spec = request.spec.ok_or_else(|| invalid("`spec` is missing"))?;
-        let (spec, disks) = self.admin.new_vm(principal, &name, spec, request.start)?;
+        validation::check_import(&spec)?;
+        let (spec, disks) = self.admin.accepted_vm(principal, spec, request.start)?;
         let target = NewVm {
             name,
             spec,

@@ -34,7 +34,7 @@ pub(in crate::admin) fn parse(
         Err(_) => None,
     };
     let secrets = [&given.password, &given.keytab, &given.keyring];
-    if given.user.len() > USER_BYTES_MAX || given.user.contains(char::is_control) {
+    if given.user.len() > USER_BYTES_MAX || given.user.contains(user_text::escape::is_control) {
         return Err(invalid(format!(
             "the user's name must have at most {USER_BYTES_MAX} bytes, and no control characters"
         )));

@@ -6,7 +6,8 @@ use proto::admin as wire;
 use proto::admin::{VmReply, VmSetRequest, VmWishRequest};
 use tonic::Status;
 
-use super::{mac_addresses, san, scheduling_policy, spec, test_guest};
+use super::{mac_addresses, printable, san, scheduling_policy, spec, test_guest, validation};
+use crate::admin::access::{teams, user_data};
 use crate::admin::error::{invalid, rejected};
 use crate::admin::principal::Principal;
 use crate::admin::service::{AdminService, name, parse_change, vm_named};
@@ -32,7 +33,9 @@ impl AdminService {
         let mut change = spec::change(&request.vm.unwrap_or_default());
         let is_plain = request.spec.is_none() && rename.is_none() && !request.dry_run;
         if is_plain && (change.accept_disks || state.level < DAILY_VERBS) {
-            self.fits_some_node(change.of(&vm.spec).memory_mib)?;
+            let changed = change.of(&vm.spec);
+            teams::check(&state, principal.who(), Some(&vm.spec), &changed)?;
+            self.fits_some_node(changed.memory_mib)?;
             if change.accept_disks && self.acquire_disks(&asked, &state, vm).await? {
                 // The other cluster may have added or removed disks, which the administrator has not seen yet.
                 change.accept_disks = false;
@@ -98,6 +101,9 @@ impl AdminService {
                 vm.name
             )));
         }
+        user_data::refuse_hidden(&mut written)?;
+        let stored = before.spec.boot.pc().and_then(|pc| pc.cloud_init.as_ref());
+        validation::check_cloud_init(&written, stored.map_or("", |it| &it.user_data))?;
         // A NIC keeps its slot by its MAC address, while the list may be stale after NICs were added or removed.
         written.nic_slots.clear();
         mac_addresses::assign(state, &mut written);
@@ -112,6 +118,7 @@ impl AdminService {
             self.measure(disk)?;
         }
         let new = state.new_disks(vm.id, &disks);
+        printable::check(&spec, &new, Some(&before.spec))?;
         self.check_spec(principal, (&spec, &new), Some(&before.spec))?;
         // Existing disks were not validated. If one is removed before this applies, it must not be recreated from its
         // unchecked source.

@@ -1,5 +1,5 @@
-//! Refuses control characters in the free text of a VM specification, which events, logs and other users' terminals
-//! would repeat.
+//! Refuses control characters in reasons and in the free text of a VM specification, which events, logs and other
+//! users' terminals would repeat.
 //!
 //! The replicated state does not check this, because older log entries must replay unchanged.
 
@@ -8,6 +8,14 @@ use tonic::Status;
 use user_text::escape;
 
 use crate::admin::error::invalid;
+
+/// The limit on the reason for a change.
+const REASON_BYTES_MAX: usize = 1_024;
+
+/// Whether the text can be the reason for a change.
+pub(in crate::admin) fn is_reason(text: &str) -> bool {
+    text.len() <= REASON_BYTES_MAX && !text.contains(escape::is_control)
+}
 
 /// Checks a specification and its new disks. Text that the VM had `before` is accepted, so the VM can still be changed.
 pub(in crate::admin) fn check(
@@ -23,10 +31,7 @@ pub(in crate::admin) fn check(
         new.extend(disk.image().map(|image| ("image", image)));
     }
     for (field, text) in new {
-        // To the kernel these are white space, and YAML's block scalars end in a newline.
-        let is_space = |character| field == "cmdline" && matches!(character, '\n' | '\t');
-        let is_refused = |&character: &char| escape::is_control(character) && !is_space(character);
-        if let Some(character) = text.chars().find(is_refused) {
+        if let Some(character) = text.chars().find(|&it| escape::is_control(it)) {
             return Err(invalid(format!(
                 "{field} contains the control character {}; remove it",
                 character.escape_default()

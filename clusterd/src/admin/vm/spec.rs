@@ -10,6 +10,7 @@ use cluster_model::{
     NicSpec, OnEnd, OnIsolation, QemuConfig, Transport, Vm, VmChange, VmId, VmSpec, VmUuid,
 };
 use proto::admin as wire;
+use proto::cloud_init::ssh_keys;
 use tonic::{Code, Status};
 
 use crate::admin::error::{invalid, name, status};
@@ -38,7 +39,7 @@ pub fn parse(spec: wire::VmSpec) -> Result<(VmSpec, Vec<DiskSpec>), Status> {
         Some(wire::vm_spec::Boot::Linux(linux)) => Boot::Linux {
             kernel: linux.kernel,
             initrd: linux.initrd,
-            cmdline: linux.cmdline,
+            cmdline: on_one_line(linux.cmdline),
         },
         Some(wire::vm_spec::Boot::Disk(disk)) => Boot::Disk(Box::new(pc(disk, san)?)),
         None => {
@@ -97,6 +98,15 @@ pub fn parse(spec: wire::VmSpec) -> Result<(VmSpec, Vec<DiskSpec>), Status> {
     Ok((spec, disks?))
 }
 
+/// Replaces the tabs and line ends of a kernel command line with spaces. YAML's block scalars end in a newline.
+fn on_one_line(cmdline: String) -> String {
+    const BREAKS: [char; 3] = ['\t', '\n', '\r'];
+    match cmdline.contains(BREAKS) {
+        true => cmdline.trim_end_matches(BREAKS).replace(BREAKS, " "),
+        false => cmdline,
+    }
+}
+
 /// Bounds the work on a request, and so must precede it. The log checks the exact limits later.
 pub(in crate::admin) fn check_bounds(spec: &wire::VmSpec) -> Result<(), Status> {
     let refuse = |problem: String| Err(status(Code::InvalidArgument, "E-SPEC", problem));
@@ -139,6 +149,12 @@ pub(in crate::admin) fn generate_cloud_init(spec: &mut wire::VmSpec) -> Result<(
     if let Some(wire::vm_spec::Boot::Disk(boot)) = &mut spec.boot
         && let Some(cloud_init) = &mut boot.cloud_init
     {
+        if let Some(options) = &mut cloud_init.options {
+            // An entry may be a file of keys. An invalid one has passed validation because the VM already has it.
+            let lines = |text: String| ssh_keys::parse(&text).unwrap_or_else(|_| vec![text]);
+            let entries = std::mem::take(&mut options.ssh_keys);
+            options.ssh_keys = entries.into_iter().flat_map(lines).collect();
+        }
         proto::cloud_init::generate(cloud_init, &spec.nics)
             .map_err(|error| invalid(error.to_string()))?;
     }

@@ -1,13 +1,93 @@
-//! Checks a VM specification against the caller and the nodes before it is proposed.
+//! Checks a VM specification before it is proposed: on its own, and then against the caller and the nodes.
+//!
+//! Text is checked only where it is new. A VM keeps what an older release accepted through changes, clones and restores.
 
+#[cfg(test)]
+mod tests;
+
+use cluster_model::access::TAGS_MAX;
+use cluster_model::replicated::limits::CLOUD_INIT_BYTES_MAX;
 use cluster_model::{
     Boot, ClusterState, DiskSource, DiskSpec, Leftover, Liveness, NicSpec, Node, NodeRole, VmSpec,
 };
+use proto::admin as wire;
+use proto::cloud_init::{ssh_keys, user_data};
 use tonic::{Code, Status};
 
+use super::{printable, san, spec};
 use crate::admin::error::{invalid, rejected, status};
 use crate::admin::principal::Principal;
 use crate::admin::service::{AdminService, node_named};
+
+/// Runs the checks of a new VM that need no cluster state.
+pub(in crate::admin) fn check_input(written: &wire::VmSpec) -> Result<(), Status> {
+    // Clients clone and restore a VM by uploading its disks, and then creating it around them.
+    let is_copy = !written.disks.is_empty() && written.disks.iter().all(|disk| disk.existing);
+    match is_copy {
+        true => check_import(written),
+        false => check_new(written, ""),
+    }
+}
+
+/// Like [`check_input`], for a VM that existed before, and so keeps its user data.
+pub(in crate::admin) fn check_import(written: &wire::VmSpec) -> Result<(), Status> {
+    check_new(written, cloud_init(written).map_or("", |it| &it.user_data))
+}
+
+fn check_new(written: &wire::VmSpec, stored_user_data: &str) -> Result<(), Status> {
+    spec::check_bounds(written)?;
+    if written.tags.len() > TAGS_MAX {
+        return Err(bad_spec(format!("tags: use at most {TAGS_MAX} tags")));
+    }
+    let mut written = written.clone();
+    crate::admin::access::user_data::refuse_hidden(&mut written)?;
+    check_cloud_init(&written, stored_user_data)?;
+    proto::os_profile::apply(&mut written).map_err(|error| invalid(error.to_string()))?;
+    san::complete(&mut written, None);
+    spec::generate_cloud_init(&mut written)?;
+    let (spec, disks) = spec::parse(written)?;
+    printable::check(&spec, &disks, None)
+}
+
+/// Refuses SSH keys and user data that a guest could not use, unless the VM's `stored` user data already has them.
+pub(super) fn check_cloud_init(written: &wire::VmSpec, stored: &str) -> Result<(), Status> {
+    let Some(cloud_init) = cloud_init(written) else {
+        return Ok(());
+    };
+    let keys = cloud_init.options.iter().flat_map(|it| &it.ssh_keys);
+    let texts = [&cloud_init.user_data, &cloud_init.network_config];
+    if keys.clone().chain(texts).map(String::len).sum::<usize>() > CLOUD_INIT_BYTES_MAX {
+        return Err(bad_spec(format!(
+            "cloud_init: the user data, SSH keys and network configuration may have {} KiB together; use `#include` to fetch the rest",
+            CLOUD_INIT_BYTES_MAX >> 10
+        )));
+    }
+    for (index, key) in keys.enumerate() {
+        // Generated user data has each key as a JSON string.
+        if let Err(error) = ssh_keys::parse(key)
+            && !stored.contains(&serde_json::Value::from(key.as_str()).to_string())
+        {
+            let field = format!("cloud_init.options.ssh_keys[{index}]");
+            return Err(bad_spec(format!("{field}: {error}")));
+        }
+    }
+    if !cloud_init.user_data.is_empty() && cloud_init.user_data != stored {
+        user_data::check(&cloud_init.user_data)
+            .map_err(|error| bad_spec(format!("cloud_init.user_data: {error}")))?;
+    }
+    Ok(())
+}
+
+fn cloud_init(spec: &wire::VmSpec) -> Option<&wire::CloudInit> {
+    match &spec.boot {
+        Some(wire::vm_spec::Boot::Disk(boot)) => boot.cloud_init.as_ref(),
+        _ => None,
+    }
+}
+
+fn bad_spec(problem: String) -> Status {
+    status(Code::InvalidArgument, "E-SPEC", problem)
+}
 
 impl AdminService {
     /// Checks that a specification and its new disks are permitted and feasible. Host files that the VM named `before`
@@ -18,7 +98,6 @@ impl AdminService {
         (spec, disks): (&VmSpec, &[DiskSpec]),
         before: Option<&VmSpec>,
     ) -> Result<(), Status> {
-        super::printable::check(spec, disks, before)?;
         // Other names refer to the cluster's images, which the log checks.
         let mut images = disks
             .iter()
@@ -32,6 +111,7 @@ impl AdminService {
             .witness
             .clone()
             .filter(|_| before.is_none_or(|it| it.witness != spec.witness));
+        crate::admin::access::teams::check(&self.state(), principal.who(), before, spec)?;
         principal.may_create(
             &self.state(),
             before,

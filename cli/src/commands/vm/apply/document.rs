@@ -2,12 +2,12 @@
 
 use proto::admin::vm_spec::Boot;
 use proto::admin::{VmSpec, VmView};
+use proto::cloud_init::ssh_keys;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use user_text::{mac, quantity};
 
 use crate::commands::vm::changes;
-use crate::ssh_keys;
 use crate::yaml::{self, KeyPath, Step};
 
 /// The name and the specification of a VM.

@@ -5,11 +5,11 @@ import { ONCE, useLoad } from "../../api/query";
 import type { Schema } from "../../api/types";
 import { clusterctl } from "../../lib/command";
 import { capitalize, count, duration, NONE } from "../../lib/format";
-import { parseDuration } from "../../lib/parse";
+import { parseTimeout } from "../../lib/parse";
 import { href, navigate } from "../../lib/router";
 import { Badge, type Tone } from "../../ui/badge";
 import { FormDialog } from "../../ui/dialog";
-import { Advanced, CheckField, DurationField, FieldRow, SelectField, useForm } from "../../ui/form";
+import { Advanced, CheckField, FieldRow, SelectField, TimeoutField, useForm } from "../../ui/form";
 import { Loaded, Notice } from "../../ui/states";
 import { type Column, Table } from "../../ui/table";
 import { MappingFields, mappingOf, NO_MAPPING, RemoteMoves } from "../remotes/moves";
@@ -52,7 +52,7 @@ export function DrainDialog({ node }: { node: string }) {
   const { values, field } = useForm({ remote: "", deadline: "", onDeadline: "stay", ...NO_MAPPING });
   const { remote, with_storage } = values;
   const { mapping, flags } = mappingOf(values);
-  const deadline_s = parseDuration(values.deadline);
+  const deadline_s = parseTimeout(values.deadline);
   const shutdown_at_deadline = !!deadline_s && values.onDeadline === "shutdown";
   const path = { node };
 
@@ -99,7 +99,7 @@ export function DrainDialog({ node }: { node: string }) {
           <MappingFields volumes={field("volumes")} networks={field("networks")} />
         ) : (
           <FieldRow>
-            <DurationField
+            <TimeoutField
               label="Deadline"
               placeholder="20m"
               hint="When to stop waiting for migrations."

@@ -4,13 +4,14 @@ import { useVolumeNames } from "../../api/names";
 import type { Schema } from "../../api/types";
 import { clusterctl } from "../../lib/command";
 import { MIB } from "../../lib/format";
-import { parseList, parseSize, sizeText } from "../../lib/parse";
+import { parseList, parseMemory, parseSize, sizeText } from "../../lib/parse";
 import { CodeBlock, FormDialog, openDialog } from "../../ui/dialog";
 import {
   Advanced,
   CheckField,
   ChoicesField,
   FieldRow,
+  MemoryField,
   NumberField,
   SizeField,
   TextField,
@@ -32,12 +33,12 @@ function useAllowance(initial?: Schema<"Allowance"> | null) {
     vcpus: String(initial?.vcpus ?? ""),
     storage: size(initial?.storage_bytes, 1),
   });
-  const [memory, storage] = [parseSize(values.memory), parseSize(values.storage)];
+  const [memory, storage] = [parseMemory(values.memory), parseSize(values.storage)];
   const allowance = {
     volumes: values.volumes,
     networks: parseList(values.networks),
     directories: parseList(values.directories),
-    memory_mib: memory && Math.ceil(memory / MIB),
+    memory_mib: memory,
     vcpus: values.vcpus ? Number(values.vcpus) : undefined,
     storage_bytes: storage,
   };
@@ -49,7 +50,7 @@ function useAllowance(initial?: Schema<"Allowance"> | null) {
     volume: listFlag(allowance.volumes, initial?.volumes),
     network: listFlag(allowance.networks, initial?.networks),
     directory: listFlag(allowance.directories, initial?.directories),
-    "max-memory": limitFlag(memory === undefined ? undefined : sizeText(memory), initial?.memory_mib),
+    "max-memory": limitFlag(memory === undefined ? undefined : sizeText(memory * MIB), initial?.memory_mib),
     "max-vcpus": limitFlag(allowance.vcpus?.toString(), initial?.vcpus),
     "max-storage": limitFlag(storage === undefined ? undefined : sizeText(storage), initial?.storage_bytes),
   };
@@ -65,7 +66,7 @@ function useAllowance(initial?: Schema<"Allowance"> | null) {
       <TextField label="Networks or bridges that its VMs may use" placeholder="prod, br0" {...field("networks")} />
       <Advanced title="Limits and directories">
         <FieldRow>
-          <SizeField label="Total memory" placeholder="Unlimited" {...field("memory")} />
+          <MemoryField label="Total memory" placeholder="Unlimited" {...field("memory")} />
           <NumberField label="Total vCPUs" placeholder="Unlimited" {...field("vcpus")} />
           <SizeField label="Total disk size" placeholder="Unlimited" {...field("storage")} />
         </FieldRow>

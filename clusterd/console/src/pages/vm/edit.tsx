@@ -9,9 +9,9 @@ import {
   CheckField,
   DurationField,
   FieldRow,
+  MemoryField,
   NumberField,
   SelectField,
-  SizeField,
   TextField,
   useForm,
 } from "../../ui/form";
@@ -135,7 +135,7 @@ export function EditDialog({ vm }: { vm: Vm }) {
           hint={vm.node && "Applies at the next start."}
           {...field("cpu")}
         />
-        <SizeField
+        <MemoryField
           required
           label="Memory"
           hint={vm.node && "An increase applies at the next start."}

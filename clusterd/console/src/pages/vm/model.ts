@@ -1,14 +1,12 @@
 // Facts about a VM that several of its pages need, and the one way in which they change its definition.
 import { call } from "../../api/client";
 import type { Schema } from "../../api/types";
-import { MIB } from "../../lib/format";
-import { parseSize } from "../../lib/parse";
+import { parseDiskSize, parseMemory } from "../../lib/parse";
 import { toast } from "../../ui/toast";
 
 export type Vm = Schema<"VmView">;
 export type Spec = Schema<"VmSpec">;
 
-const SECTOR_BYTES = 512;
 
 export const OS_NAMES: Record<Schema<"Os">, string> = {
   linux: "Linux",
@@ -60,8 +58,8 @@ export const canStart = ({ state }: HasState) => state === "stopped" || state ==
 export const cpuShare = (vm: Pick<Vm, "cpu_load" | "vcpus">) => vm.cpu_load / Math.max(vm.vcpus, 1);
 
 /** These return 0 for an empty or invalid field. */
-export const parseMebibytes = (text: string) => Math.ceil((parseSize(text) ?? 0) / MIB);
-export const parseDiskBytes = (text: string) => Math.ceil((parseSize(text) ?? 0) / SECTOR_BYTES) * SECTOR_BYTES;
+export const parseMebibytes = (text: string) => parseMemory(text) ?? 0;
+export const parseDiskBytes = (text: string) => parseDiskSize(text) ?? 0;
 
 /** Replaces parts of the definition, unless someone else has changed the VM since `vm` was loaded. */
 export async function changeSpec(vm: Vm, changed: Schema<"VmSpecInput">) {

@@ -9,9 +9,9 @@ import {
   Advanced,
   CheckField,
   FieldRow,
+  MemoryField,
   NumberField,
   SelectField,
-  SizeField,
   TextField,
   useForm,
 } from "../../../ui/form";
@@ -142,7 +142,7 @@ export function CreateDialog({ image }: { image?: Schema<"ImageView"> }) {
           </>
         )}
         <NumberField required label="vCPUs" min={1} max={256} {...field("cpu")} />
-        <SizeField required label="Memory" {...field("memory")} />
+        <MemoryField required label="Memory" {...field("memory")} />
       </FieldRow>
       <DiskList source={source} volumes={volumes} {...field("disks")} value={draft.disks} />
       <NicList networks={networks} value={draft.nics} onChange={setNics} />

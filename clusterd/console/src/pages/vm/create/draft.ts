@@ -57,10 +57,9 @@ export const imagesOf = (draft: Draft) => (draft.source === "image" ? [draft.ima
 /** Fields that depend on an empty one are dropped, as they are disabled in the form. */
 function cloudInit(draft: Draft) {
   if (draft.source !== "image") return undefined;
-  const ssh_keys = draft.sshKeys
-    .split("\n")
-    .map((line) => line.trim())
-    .filter((line) => line && !line.startsWith("#"));
+  // A key as PuTTYgen saves it has several lines.
+  const entries = draft.sshKeys.includes("---- BEGIN") ? [draft.sshKeys] : draft.sshKeys.split("\n");
+  const ssh_keys = entries.map((entry) => entry.trim()).filter((entry) => entry && !/^#.*$/.test(entry));
   const addresses = draft.nics.length > 0 ? parseList(draft.address) : [];
   if (ssh_keys.length + addresses.length === 0) return undefined;
   return {

@@ -8,23 +8,28 @@ const BLOCK_END: &str = "---- END SSH2 PUBLIC KEY ----";
 
 /// An invalid list of public keys. No message repeats the text, which may be secret.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum KeyError {
+pub enum KeyError {
+    /// The text has a private key.
     #[error(
         "this is a private key; use the file that ends in .pub, or \"Save public key\" in PuTTYgen"
     )]
     Private,
+    /// The key is in a format that sshd does not read.
     #[error("this is a PEM key; convert it with: ssh-keygen -i -m PKCS8 -f FILE")]
     Pem,
+    /// The text has only comments and blank lines.
     #[error("it contains no public key; use the file that ends in .pub")]
     Empty,
+    /// This line has something else.
     #[error("line {0} is not a public key; expected a line such as `ssh-ed25519 AAAA… comment`")]
     NotAKey(usize),
+    /// The key in this line cannot be decoded.
     #[error("the key in line {0} is truncated or damaged; copy the whole key again, on one line")]
     Damaged(usize),
 }
 
 /// Returns the keys in the text as lines of an `authorized_keys` file.
-pub(crate) fn parse(text: &str) -> Result<Vec<String>, KeyError> {
+pub fn parse(text: &str) -> Result<Vec<String>, KeyError> {
     let text = text.replace("\r\n", "\n");
     // Concatenated files have a byte order mark in the middle.
     let lines = text.split(['\n', '\r']);
@@ -130,14 +135,14 @@ fn take_string<'b>(blob: &mut &'b [u8]) -> Option<&'b [u8]> {
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
+mod tests {
     use proptest::collection::vec;
     use proptest::prelude::*;
     use proptest::test_runner::RngSeed;
 
     use super::*;
 
-    pub(crate) const KEY: &str =
+    const KEY: &str =
         "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8g";
 
     #[test]

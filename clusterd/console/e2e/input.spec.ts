@@ -1,0 +1,25 @@
+// The forms read sizes and durations as clusterctl and the server do. These cases need no browser.
+
+import { readFileSync } from "node:fs";
+
+import { expect, test } from "@playwright/test";
+
+import { parseDiskSize, parseDuration, parseMemory, parseSize, parseTimeout } from "../src/lib/parse.ts";
+
+const table = new URL("../../../proto/user-text/tests/examples.json", import.meta.url);
+const examples = JSON.parse(readFileSync(table, "utf8")) as Record<string, [string, number | null][]>;
+
+const parsers = {
+  sizes: parseSize,
+  memory: parseMemory,
+  disk_sizes: parseDiskSize,
+  durations: parseDuration,
+  timeouts: parseTimeout,
+};
+
+for (const [kind, parse] of Object.entries(parsers)) {
+  test(`${kind} match the shared examples`, () => {
+    const verdicts = (examples[kind] ?? []).map(([text]) => [text, parse(text) ?? null]);
+    expect(verdicts).toEqual(examples[kind]);
+  });
+}
