@@ -3,13 +3,15 @@
 mod certificates;
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use cluster_model::Liveness;
+use cluster_model::replicated::state::sign_in::{OidcProvider, Session};
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
-use tonic::codegen::http::{Request, Response};
+use tonic::codegen::http::{Request, Response, StatusCode};
 use tonic::service::Routes;
 use tower::ServiceExt;
 use web::{Origin, Protocol, Server};
@@ -17,7 +19,7 @@ use web::{Origin, Protocol, Server};
 use self::certificates::Certificates;
 use crate::certificates::CertificateStore;
 use crate::member::NodeHandle;
-use crate::net::{Authorizer, Caller, Credential, HttpsConnection, HttpsServer};
+use crate::net::{Authorizer, Caller, Credential, HttpsConnection, HttpsServer, TrustedProxies};
 
 /// The node's HTTPS server.
 pub(crate) struct Https {
@@ -55,6 +57,13 @@ impl Https {
         }
     }
 
+    async fn server(&self) -> Option<Server> {
+        let server = self.server.get_or_try_init(|| self.start()).await;
+        let server =
+            server.inspect_err(|error| tracing::error!(%error, "cannot start the HTTPS server"));
+        server.ok().cloned()
+    }
+
     async fn start(&self) -> io::Result<Server> {
         let (backend, node) = (self.backend.clone(), &self.backend.node);
         let options = web::Options {
@@ -80,10 +89,24 @@ impl HttpsServer for Https {
         } else {
             Protocol::Http1
         };
-        match self.server.get_or_try_init(|| self.start()).await {
-            Ok(server) => server.clone().serve(stream, protocol, from).await,
-            Err(error) => tracing::error!(%error, "cannot start the HTTPS server"),
+        if let Some(server) = self.server().await {
+            server.serve(stream, protocol, from).await;
         }
+    }
+
+    async fn respond(&self, request: Request<Body>, from: SocketAddr) -> Response<Body> {
+        if let Some(server) = self.server().await {
+            return server.handle(request, from).await;
+        }
+        let mut response = Response::new(Body::empty());
+        *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+        response
+    }
+}
+
+impl TrustedProxies for NodeHandle {
+    fn contains(&self, address: IpAddr) -> bool {
+        self.state().is_trusted_proxy(address)
     }
 }
 
@@ -132,6 +155,28 @@ impl web::Backend for Gateway {
 
     fn wall_ms(&self) -> u64 {
         self.node.clock().wall_ms()
+    }
+
+    fn is_trusted_proxy(&self, address: IpAddr) -> bool {
+        self.node.state().is_trusted_proxy(address)
+    }
+
+    fn session(&self, token_id: &str) -> Option<Arc<Session>> {
+        self.node.state().sign_in.sessions.get(token_id).cloned()
+    }
+
+    fn oidc_provider(&self) -> Option<Arc<OidcProvider>> {
+        self.node.state().sign_in.oidc.clone()
+    }
+
+    /// Uses the advertised addresses. A name that is merely guessed could send a handover code to another host.
+    fn other_consoles(&self) -> Vec<(String, String)> {
+        let (state, own) = (self.node.state(), self.node.name());
+        let mut others: Vec<_> = state.nodes.values().filter(|it| it.name != own).collect();
+        others.sort_by_key(|it| (it.liveness != Liveness::Up, it.id));
+        (others.iter())
+            .map(|it| (it.name.to_string(), format!("https://{}", it.address)))
+            .collect()
     }
 }
 

@@ -5,6 +5,7 @@
 
 mod breakable;
 mod caller;
+mod dispatch;
 mod interruptible;
 mod keepalive;
 mod paths;
@@ -38,6 +39,7 @@ use crate::certificates::{CertificateStore, CertificateStoreError, TlsClientSetu
 
 pub use self::breakable::Breakable;
 pub use self::caller::{Caller, Credential};
+pub(crate) use self::dispatch::TrustedProxies;
 pub(crate) use self::keepalive::keepalive;
 pub(crate) use self::paths::{Paths, PeerLinks, Route};
 pub(crate) use self::removed::removed_status;
@@ -501,6 +503,7 @@ pub async fn serve(
         .max_frame_size(FRAME_BYTES_MAX)
         .max_concurrent_streams(STREAMS_MAX);
     let service = AuthorizationLayer::new(authorizer).layer(routes.prepare());
+    let service = tls_listener.dispatch(service);
     let server = server.serve_with_incoming_shutdown(service, arriving, signal);
     let overdue = async move {
         if stopped.wait_for(|stopped| *stopped).await.is_err() {

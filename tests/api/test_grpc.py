@@ -16,7 +16,10 @@ from harness.grpc_client import PROTO_DIRECTORY, Stubs, code_of, open_channel
 from harness.programs import run_program
 from harness.rest import Rest
 
-PUBLIC_SERVICES = {f"baton.admin.v1.{name}" for name in ("Admin", "Monitoring", "Operations", "Remotes", "Sessions")}
+PUBLIC_SERVICES = {
+    f"baton.admin.v1.{name}"
+    for name in ("Accounts", "Admin", "Authentication", "Monitoring", "Operations", "Quotas", "Remotes", "Sessions")
+}
 
 
 @pytest.fixture(scope="module")

@@ -22,7 +22,7 @@ SEED = os.environ.get("BATON_FUZZ_SEED", "1")
 CHECKS = "not_a_server_error,status_code_conformance,content_type_conformance,response_headers_conformance"
 CHECKS += ",response_schema_conformance"
 # Streams and long polls do not end in time, and OIDC redirects to another server.
-EXCLUDED_PATHS = "/(watch|wait|console|screen|oidc|callback)$"
+EXCLUDED_PATHS = "/(watch|wait|console|screen|session/oidc|callback)$"
 
 
 @pytest.fixture(scope="module")
@@ -43,6 +43,8 @@ def test_generated_text_cannot_name_a_file_or_a_server() -> None:
         "new": [{"field": "---a-b-1"}],
         "n": 1,
     }
+    sign_in = {"directory": {"servers": ["ldaps://a"]}, "oidc": {"issuer": "https://a"}}
+    assert confine(sign_in) == {"directory": {"servers": [""]}, "oidc": {"issuer": ""}}
 
 
 @pytest.mark.timeout(0 if "BATON_FUZZ_EXAMPLES" in os.environ else 900)

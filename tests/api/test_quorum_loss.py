@@ -10,19 +10,26 @@ from grpc_health.v1.health_pb2_grpc import HealthStub
 from harness.cluster import Cluster, dev_cluster
 from harness.grpc_client import Stubs, code_of, open_channel
 from harness.rest import Rest, error_of, small_spec
+from harness.streams import event_stream
 from harness.waiting import wait_for
 
 
 @pytest.fixture(scope="module")
-def cluster() -> Iterator[Cluster]:
-    """A cluster with the VM `web`, of which only n1 is running."""
+def started() -> Iterator[tuple[Cluster, Rest]]:
+    """A cluster with the VM `web`, of which only n1 is running, and a browser that signed in before the loss."""
     with dev_cluster() as cluster:
         cluster.rest().create_vm("web")
+        browser = cluster.browser(cluster.rest().create_token("viewer", user="early")["token"])
         assert cluster.anonymous().request("GET", "/readyz").status_code == 200
         cluster.kill("n2")
         cluster.kill("n3")
         wait_for("n1 to notice the loss", lambda: cluster.anonymous().request("GET", "/readyz").status_code == 503)
-        yield cluster
+        yield cluster, browser
+
+
+@pytest.fixture(scope="module")
+def cluster(started: tuple[Cluster, Rest]) -> Cluster:
+    return started[0]
 
 
 def test_the_node_is_alive_and_reports_that_it_has_no_quorum(cluster: Cluster, admin: Rest) -> None:
@@ -59,8 +66,22 @@ def test_a_browser_can_sign_in_and_read_stale_data(cluster: Cluster) -> None:
     assert cluster.browser().get("/v1/vms/web", stale_ok="true")["name"] == "web"
 
 
-def test_the_node_is_ready_again_when_the_quorum_returns(cluster: Cluster, admin: Rest) -> None:
+def test_a_sign_out_applies_at_once_and_spreads_when_the_quorum_returns(started: tuple[Cluster, Rest]) -> None:
     # This must remain the module's last test.
+    cluster, browser = started
+    cookie = {"Cookie": "; ".join(f"{it.name}={it.value}" for it in browser.session.cookies)}
+
+    def status_on(node: str) -> int:
+        return cluster.anonymous(node).request("GET", "/v1/session", headers=cookie).status_code
+
+    assert status_on("n1") == 200
+    with event_stream(browser, "/v1/events/watch", params={"stale_ok": "true"}) as events:
+        assert browser.request("DELETE", "/v1/session").status_code == 204
+        *_, last = events
+        assert (last.type, last.data["error"]["code"]) == ("failure", "E-TOKEN")
+    assert status_on("n1") == 401
+
     cluster.start("n2")
     wait_for("n1 to be ready", lambda: cluster.anonymous().request("GET", "/readyz").status_code == 200)
-    wait_for("a confirmed read", lambda: admin.request("GET", "/v1/vms/web").ok)
+    wait_for("a confirmed read", lambda: cluster.rest().request("GET", "/v1/vms/web").ok)
+    wait_for("the session to end on n2", lambda: status_on("n2") == 401)

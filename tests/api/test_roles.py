@@ -27,6 +27,8 @@ BODIES: dict[str, Json] = {
     "VmResize": {"size_bytes": 2 << 20},
     "VmBackupCreate": {"volume": VOLUME},
     "VmRestore": {"from": VOLUME, "name": "restored"},
+    "DirectorySet": {"directory": {}},
+    "OidcSet": {"oidc": {}},
 }
 QUERIES: dict[str, Json] = {
     "ImageUpload": {"volume": "missing"},
@@ -136,7 +138,7 @@ def test_a_token_with_tags_neither_sees_nor_changes_another_vm(
     admin.call("PUT", "/v1/rules/pin", {"kind": "possible-owners", "vms": [FOREIGN_VM], "nodes": [node]})
     admin.post(f"/v1/nodes/{node}/drain")
     wait_for("the drain to report the VM", lambda: admin.get(f"/v1/nodes/{node}/drain")["stuck"])
-    changes = admin.get("/v1/audit", object=f"vm/{FOREIGN_VM}")
+    changes = admin.get("/v1/audit", object=f"vm/{FOREIGN_VM}", kind="change")
 
     client = cluster.rest(token=admin.create_token("operator", tags=["shop"])["token"])
     reached = []
@@ -146,4 +148,4 @@ def test_a_token_with_tags_neither_sees_nor_changes_another_vm(
         if status not in (403, 404) if names_the_vm else FOREIGN_VM in body:
             reached.append(f"{route}: {status} {body}")
     assert not reached, "\n".join(reached)
-    assert admin.get("/v1/audit", object=f"vm/{FOREIGN_VM}") == changes
+    assert admin.get("/v1/audit", object=f"vm/{FOREIGN_VM}", kind="change") == changes

@@ -23,14 +23,8 @@ def cluster() -> Iterator[Cluster]:
         yield cluster
 
 
-def signed_out(cluster: Cluster, node: str = "n1") -> Rest:
-    client = cluster.anonymous(node)
-    client.session.headers["Origin"] = client.url
-    return client
-
-
 def test_the_cookie_is_hidden_from_scripts_and_other_sites(cluster: Cluster, admin: Rest) -> None:
-    token, client = admin.create_token("viewer", user="vera"), signed_out(cluster)
+    token, client = admin.create_token("viewer", user="vera"), cluster.visitor()
     assert client.request("GET", "/v1/session").status_code == 401
     response = client.request("POST", "/v1/session", json={"token": token["token"]})
     (cookie,) = SimpleCookie(response.headers["Set-Cookie"]).values()
@@ -53,8 +47,9 @@ def test_an_altered_cookie_is_refused(cluster: Cluster) -> None:
     browser = cluster.browser()
     ((name, value),) = browser.session.cookies.get_dict().items()
     assert value
-    middle = len(value) // 2
-    altered = value[:middle] + ("b" if value[middle] == "a" else "a") + value[middle + 1 :]
+    # The cookie is a token, which ends with its secret.
+    at = len(value) - 20
+    altered = value[:at] + ("b" if value[at] == "a" else "a") + value[at + 1 :]
     response = cluster.anonymous().request("GET", "/v1/vms", headers={"Cookie": f"{name}={altered}"})
     assert response.status_code == 401
 
@@ -66,16 +61,16 @@ def test_a_link_signs_in_once(cluster: Cluster, admin: Rest) -> None:
     assert page == f"{admin.url}/#/sign-in"
     body = {"code": parse_qs(query)["code"][0]}
 
-    first = signed_out(cluster)
+    first = cluster.visitor()
     session = first.post("/v1/session", body)
     assert (session["user"], session["role"]) == ("olga", "operator")
     assert first.get("/v1/vms/web")["name"] == "web"
-    assert signed_out(cluster).request("POST", "/v1/session", json=body).status_code == 401
+    assert cluster.visitor().request("POST", "/v1/session", json=body).status_code == 401
 
 
 def test_a_link_from_the_unix_socket_signs_in_as_an_administrator(cluster: Cluster) -> None:
     link = cluster.ctl("--server", str(cluster.node("n1").socket), "ui")["url"]
-    browser = signed_out(cluster)
+    browser = cluster.visitor()
     browser.post("/v1/session", {"code": parse_qs(link.partition("?")[2])["code"][0]})
     assert browser.get("/v1/session")["role"] == "admin"
     browser.create_vm("from-link")
@@ -86,7 +81,7 @@ def test_a_link_ends_with_its_token(cluster: Cluster, admin: Rest) -> None:
     link = cluster.ctl("--server", cluster.node("n1").address, "--token", token["token"], "ui")["url"]
     admin.call("DELETE", f"/v1/tokens/{token['id']}")
     body = {"code": parse_qs(link.partition("?")[2])["code"][0]}
-    assert signed_out(cluster).request("POST", "/v1/session", json=body).status_code == 401
+    assert cluster.visitor().request("POST", "/v1/session", json=body).status_code == 401
 
 
 @pytest.mark.parametrize("origin", [None, "null", "https://other.invalid", "https://{ip}:8443", "http://{address}"])
@@ -135,7 +130,7 @@ def test_revocation_on_another_node_ends_open_streams(cluster: Cluster, admin: R
 
 
 def test_signing_out_ends_the_streams_of_that_session_only(cluster: Cluster) -> None:
-    browser, other, copy = cluster.browser(), cluster.browser(), signed_out(cluster)
+    browser, other, copy = cluster.browser(), cluster.browser(), cluster.visitor()
     copy.session.cookies.update(browser.session.cookies)
 
     def sign_out() -> None:
@@ -147,7 +142,7 @@ def test_signing_out_ends_the_streams_of_that_session_only(cluster: Cluster) -> 
 
 
 def test_a_session_stays_signed_out_after_a_daemon_restart(cluster: Cluster) -> None:
-    browser, copy = cluster.browser(node="n2"), signed_out(cluster, "n2")
+    browser, copy = cluster.browser(node="n2"), cluster.visitor("n2")
     copy.session.cookies.update(browser.session.cookies)
     assert browser.request("DELETE", "/v1/session").status_code == 204
     cluster.restart_daemon("n2")
@@ -160,11 +155,10 @@ def test_a_refused_console_closes_with_the_status(admin: Rest) -> None:
 
 
 def test_failed_sign_ins_are_limited(cluster: Cluster) -> None:
-    # No other test signs in to n3, which stays locked for a minute.
-    established, client = cluster.browser(node="n3"), signed_out(cluster, "n3")
+    established, client = cluster.browser(node="n3"), cluster.visitor("n3")
     attempts = [client.request("POST", "/v1/session", json={"token": "BT1.typo"}) for _ in range(SIGN_IN_FAILURES_MAX)]
     assert [attempt.status_code for attempt in attempts] == [401] * SIGN_IN_FAILURES_MAX
     locked = client.request("POST", "/v1/session", json={"token": cluster.token})
-    assert error_of(locked)[0] == 429
+    assert error_of(locked) == (429, "E-BUSY")
     assert 0 < int(locked.headers["Retry-After"]) <= 60
     assert established.get("/v1/session")["role"] == "admin"

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use proto::admin::{
-    admin_server, monitoring_server, operations_server, remotes_server, sessions_server,
+    accounts_server, admin_server, authentication_server, monitoring_server, operations_server,
+    quotas_server, remotes_server, sessions_server,
 };
 use tonic::{Request, Response, Status};
 use tonic_health::pb::health_check_response::ServingStatus;
@@ -17,12 +18,15 @@ use super::{Backend, BackendError, NodeBackend};
 use crate::member::NodeHandle;
 
 /// The services for clients. The others are for nodes.
-const SERVICES: [&str; 6] = [
+const SERVICES: [&str; 9] = [
     admin_server::SERVICE_NAME,
     operations_server::SERVICE_NAME,
     remotes_server::SERVICE_NAME,
     sessions_server::SERVICE_NAME,
     monitoring_server::SERVICE_NAME,
+    accounts_server::SERVICE_NAME,
+    authentication_server::SERVICE_NAME,
+    quotas_server::SERVICE_NAME,
     health_server::SERVICE_NAME,
 ];
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);

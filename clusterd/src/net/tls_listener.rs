@@ -1,7 +1,8 @@
 //! Accepts TLS connections from the network, and authorizes each request before it reaches a service.
 //!
 //! Handshakes run in separate tasks, with a timeout and with limits per source and in total, so slow or numerous
-//! clients cannot delay others. A client that offers only HTTP/2 speaks gRPC; all others go to the HTTPS server.
+//! clients cannot delay others. A client that offers only HTTP/2 goes to the gRPC server, and all others to the HTTPS
+//! server. Each server passes on the requests that are for the other.
 
 use std::collections::{HashMap, HashSet};
 use std::io;
@@ -19,8 +20,10 @@ use rustls::pki_types::UnixTime;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tonic::Status;
+use tonic::codegen::http::{StatusCode, header};
 use tonic::transport::server::Connected;
 
+use super::dispatch::{Dispatch, TrustedProxies};
 use super::{Breakable, Caller, Credential};
 use crate::certificates::CertificateStore;
 
@@ -100,6 +103,8 @@ pub(crate) type HttpsConnection = Breakable<tls::ServerStream<TcpStream>, Connec
 pub(crate) trait HttpsServer: std::fmt::Debug + Send + Sync {
     fn tls_config(&self) -> io::Result<Arc<rustls::ServerConfig>>;
     async fn serve(&self, stream: HttpsConnection, is_http2: bool, from: SocketAddr);
+    /// Answers one request from a connection of the gRPC server.
+    async fn respond(&self, request: HttpRequest, from: SocketAddr) -> HttpResponse;
 }
 
 /// Accepts TLS connections on the node's port. Clones share the connection limits.
@@ -112,6 +117,7 @@ pub struct TlsListener {
     nodes_at: Arc<Mutex<HashSet<IpAddr>>>,
     https: Option<Arc<dyn HttpsServer>>,
     https_connections: Arc<ConnectionCounter>,
+    proxies: Option<Arc<dyn TrustedProxies>>,
 }
 
 impl TlsListener {
@@ -123,6 +129,7 @@ impl TlsListener {
             nodes_at: Arc::default(),
             https: None,
             https_connections: Arc::default(),
+            proxies: None,
         }
     }
 
@@ -131,6 +138,23 @@ impl TlsListener {
         TlsListener {
             https: https.map(|server| Arc::new(server) as Arc<dyn HttpsServer>),
             ..self.clone()
+        }
+    }
+
+    /// A listener that lets `proxies` name the clients of their gRPC requests.
+    pub(crate) fn with_proxies(self, proxies: impl TrustedProxies + 'static) -> TlsListener {
+        TlsListener {
+            proxies: Some(Arc::new(proxies)),
+            ..self
+        }
+    }
+
+    /// Wraps the service that handles this listener's gRPC connections.
+    pub(super) fn dispatch<S>(&self, grpc: S) -> Dispatch<S> {
+        Dispatch {
+            https: self.https.clone(),
+            proxies: self.proxies.clone(),
+            grpc,
         }
     }
 
@@ -345,8 +369,13 @@ pub struct Authorized<S> {
     inner: S,
 }
 
-type HttpRequest = tonic::codegen::http::Request<tonic::body::Body>;
-type HttpResponse = tonic::codegen::http::Response<tonic::body::Body>;
+pub(super) type HttpRequest = tonic::codegen::http::Request<tonic::body::Body>;
+pub(super) type HttpResponse = tonic::codegen::http::Response<tonic::body::Body>;
+
+pub(super) fn is_grpc(request: &HttpRequest) -> bool {
+    let media_type = request.headers().get(header::CONTENT_TYPE);
+    media_type.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"))
+}
 
 impl<S> tower::Service<HttpRequest> for Authorized<S>
 where
@@ -361,6 +390,12 @@ where
     }
 
     fn call(&mut self, request: HttpRequest) -> Self::Future {
+        // gRPC reports errors with status 200, which any other client would take for success.
+        if !is_grpc(&request) {
+            let mut response = HttpResponse::new(tonic::body::Body::empty());
+            *response.status_mut() = StatusCode::UNSUPPORTED_MEDIA_TYPE;
+            return Either::Right(ready(Ok(response)));
+        }
         let caller = request.extensions().get::<Caller>();
         let judged = match caller {
             Some(caller) => (self.authorizer)(caller, request.uri().path()),

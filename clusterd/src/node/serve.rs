@@ -34,7 +34,7 @@ pub(super) fn serve(
             )
         });
         let (tls_listener, authorizer) = (
-            node.shared.tls_listener.with_https(https),
+            (node.shared.tls_listener.with_https(https)).with_proxies(node.clone()),
             authorizer.clone(),
         );
         let (routes, stop) = (routes.clone(), stop.clone());

@@ -1,9 +1,11 @@
 //! The interface between the HTTPS server and the node that runs it.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use axum::http::{Request, Response};
+use cluster_model::replicated::state::sign_in::{OidcProvider, Session};
 use tonic::body::Body;
 
 /// On whose behalf a gRPC call is made.
@@ -11,7 +13,7 @@ use tonic::body::Body;
 pub enum Origin {
     /// A client, which has only the rights of the token in the request.
     Client(SocketAddr),
-    /// The node itself, which creates or revokes the token of a client's session.
+    /// The node itself, which vouches for a user of its Unix socket, or revokes the token of a client's session.
     SignIn(SocketAddr),
 }
 
@@ -29,4 +31,20 @@ pub trait Backend: Send + Sync + 'static {
     fn roots_pem(&self) -> String;
     /// The wall clock, in ms since the Unix epoch.
     fn wall_ms(&self) -> u64;
+    /// Whether a reverse proxy at this address may name its clients.
+    fn is_trusted_proxy(&self, _address: IpAddr) -> bool {
+        false
+    }
+    /// The cluster's record of the session that has this token, if the token is a session's.
+    fn session(&self, _token_id: &str) -> Option<Arc<Session>> {
+        None
+    }
+    /// The cluster's OIDC provider, which takes precedence over the one in the server's options.
+    fn oidc_provider(&self) -> Option<Arc<OidcProvider>> {
+        None
+    }
+    /// The name and console URL of each other node.
+    fn other_consoles(&self) -> Vec<(String, String)> {
+        Vec::new()
+    }
 }

@@ -1,12 +1,13 @@
 //! Identifies the caller of a request by its access token or session cookie.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::header;
 use axum::http::request::Parts;
 use futures::future::BoxFuture;
-use tokio_util::sync::CancellationToken;
+use proto::token::AccessToken;
 
 use crate::backend::Origin;
 use crate::error::ApiError;
@@ -18,32 +19,28 @@ use crate::state::{Peer, Shared};
 /// The client of a REST request. Its token is verified by the gRPC call.
 pub struct Caller {
     pub client: Client,
-    /// Present if the request used the cookie.
-    session: Option<Session>,
-    stop: CancellationToken,
+    uses_cookie: bool,
+    /// Present if the cookie is that of a session that only this node knows.
+    local_session: Option<Session>,
+    shared: Arc<Shared>,
 }
 
 impl Caller {
     /// Finds the request's token, and refuses a change that another site may have caused.
-    pub fn of(shared: &Shared, request: &Parts) -> Result<Caller, ApiError> {
-        let (authorization, session) = match headers::text(&request.headers, header::AUTHORIZATION)
-        {
+    pub fn of(shared: &Arc<Shared>, request: &Parts) -> Result<Caller, ApiError> {
+        let sent = headers::text(&request.headers, header::AUTHORIZATION);
+        let (authorization, local_session) = match sent {
             Some(authorization) => (authorization.to_owned(), None),
-            None => {
-                let id = headers::cookie(&request.headers, COOKIE).ok_or_else(|| {
-                    ApiError::unauthenticated(
-                        "sign in, or send an access token in the header `Authorization: Bearer TOKEN`",
-                    )
-                })?;
-                let session = shared.sessions.find(id, shared.backend.wall_ms());
-                let session = session.ok_or_else(session_ended)?;
-                (session.authorization.clone(), Some(session))
-            }
+            None => read_cookie(shared, request)?,
         };
+        if shared.signed_out.contains(&authorization) {
+            return Err(session_ended());
+        }
         let caller = Caller {
             client: client(shared, Origin::Client(peer(request)), Some(authorization)),
-            session,
-            stop: shared.stop.clone(),
+            uses_cookie: sent.is_none(),
+            local_session,
+            shared: shared.clone(),
         };
         if !request.method.is_safe() {
             caller.check_origin(request)?;
@@ -53,25 +50,46 @@ impl Caller {
 
     /// Checks the origin of a request with a cookie. Browsers never add a token to another site's request.
     pub fn check_origin(&self, request: &Parts) -> Result<(), ApiError> {
-        self.session
-            .as_ref()
-            .map_or(Ok(()), |_| headers::check_origin(request))
+        match self.uses_cookie {
+            true => headers::check_origin(request),
+            false => Ok(()),
+        }
     }
 
-    /// Resolves when open streams must end: with an error if the session is over, and without one if the node stops.
+    /// Resolves when open streams must end: with an error if the session has ended on this node, and without one if
+    /// the node stops. The gRPC call itself ends when its token does.
     pub fn ended(&self) -> BoxFuture<'static, Option<ApiError>> {
-        let (session, stop) = (self.session.clone(), self.stop.clone());
+        let (session, stop) = (self.local_session.clone(), self.shared.stop.clone());
         let now_ms = self.client.backend.wall_ms();
+        let authorization = self.client.authorization.as_deref().unwrap_or_default();
+        let signed_out = self.shared.signed_out.wait_for(authorization);
         let over = async move {
-            let Some(session) = session else {
-                return std::future::pending().await;
-            };
-            let left = Duration::from_millis(session.expires_at_ms.saturating_sub(now_ms));
-            let _ = tokio::time::timeout(left, session.signed_out.cancelled()).await;
+            match session {
+                Some(session) => {
+                    let left = Duration::from_millis(session.expires_at_ms.saturating_sub(now_ms));
+                    let _ = tokio::time::timeout(left, session.signed_out.cancelled()).await;
+                }
+                None => signed_out.await,
+            }
             session_ended()
         };
         Box::pin(stop.run_until_cancelled_owned(over))
     }
+}
+
+/// Returns the `authorization` that the cookie stands for, and the session if only this node knows it.
+fn read_cookie(shared: &Shared, request: &Parts) -> Result<(String, Option<Session>), ApiError> {
+    let cookie = headers::cookie(&request.headers, COOKIE).ok_or_else(|| {
+        ApiError::unauthenticated(
+            "sign in, or send an access token in the header `Authorization: Bearer TOKEN`",
+        )
+    })?;
+    if let Ok(token) = AccessToken::parse(cookie) {
+        return Ok((token.bearer(), None));
+    }
+    let session = shared.sessions.find(cookie, shared.backend.wall_ms());
+    let session = session.ok_or_else(session_ended)?;
+    Ok((session.authorization.clone(), Some(session)))
 }
 
 fn session_ended() -> ApiError {

@@ -78,7 +78,10 @@ impl From<Status> for ApiError {
             }
             _ => status.message(),
         };
-        ApiError::new(http, code, message)
+        match code {
+            "E-THROTTLED" => ApiError::new(StatusCode::TOO_MANY_REQUESTS, code, message),
+            _ => ApiError::new(http, code, message),
+        }
     }
 }
 

@@ -8,6 +8,7 @@ use bytes::{Buf, BufMut, Bytes};
 use futures::stream::BoxStream;
 use futures::{StreamExt, stream};
 use prost::Message;
+use proto::admin::{SessionGetRequest, SessionView};
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::{Request, Response, Status, Streaming};
 
@@ -75,6 +76,12 @@ impl Client {
     ) -> Result<R, ApiError> {
         let mut replies = self.send(path, request.encode_to_vec()).await?.into_inner();
         R::decode(first(&mut replies).await?).map_err(ApiError::internal)
+    }
+
+    /// Verifies the caller's token, and describes it. A known token needs no quorum.
+    pub async fn session(&self) -> Result<SessionView, ApiError> {
+        let path = "/baton.admin.v1.Sessions/SessionGet";
+        self.unary(path, SessionGetRequest {}).await
     }
 }
 

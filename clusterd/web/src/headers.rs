@@ -21,6 +21,10 @@ const DEFAULTS: [(&str, &str); 7] = [
     ("x-frame-options", "DENY"),
 ];
 
+/// The origin under which the client reaches a trusted proxy. A request from one can have it as an extension.
+#[derive(Clone, Debug)]
+pub struct ForwardedOrigin(pub String);
+
 pub fn add_defaults(headers: &mut HeaderMap) {
     for (name, value) in DEFAULTS {
         let entry = headers.entry(HeaderName::from_static(name));
@@ -42,6 +46,9 @@ pub fn cookie<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
 
 /// The origin under which the client reaches this server, such as `https://n1.example.com:7440`.
 pub fn own_origin(request: &Parts) -> Option<String> {
+    if let Some(ForwardedOrigin(origin)) = request.extensions.get::<ForwardedOrigin>() {
+        return Some(origin.clone());
+    }
     let authority = request.uri.authority().map(|authority| authority.as_str());
     let host = authority.or_else(|| text(&request.headers, header::HOST))?;
     Some(format!(
@@ -59,7 +66,7 @@ pub fn check_origin(request: &Parts) -> Result<(), ApiError> {
         false => Err(ApiError::new(
             StatusCode::FORBIDDEN,
             "E-DENIED",
-            "the request's Origin header does not match its Host; scripts should send `Authorization: Bearer TOKEN` instead of a cookie, and a proxy must keep the Host header",
+            "the request's Origin header does not match its Host; scripts should send `Authorization: Bearer TOKEN` instead of a cookie, and a proxy must keep the Host header with its port, or be in trusted_proxies and send X-Forwarded-Host",
         )),
     }
 }

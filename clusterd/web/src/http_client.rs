@@ -28,28 +28,37 @@ pub enum HttpClientError {
 /// # Errors
 /// See [`HttpClientError`].
 pub fn build(ca_file: Option<&Path>) -> Result<reqwest::Client, HttpClientError> {
-    let mut builder = reqwest::Client::builder()
+    let pem = ca_file.map(read_ca_file).transpose()?;
+    Ok(trusting(&pem.unwrap_or_default())?)
+}
+
+/// Like [`build`], with the certificates in `ca_pem`, or the host's if that is empty.
+pub(crate) fn trusting(ca_pem: &str) -> reqwest::Result<reqwest::Client> {
+    let builder = reqwest::Client::builder()
         .redirect(reqwest::redirect::Policy::none())
         .user_agent(concat!("clusterd/", env!("CARGO_PKG_VERSION")))
-        .timeout(TIMEOUT);
-    if let Some(path) = ca_file {
-        let unusable = |why: String| HttpClientError::CaFile {
-            path: path.to_owned(),
-            why,
-        };
-        let pem = user_text::file::read(path, user_text::file::CONFIG_BYTES_MAX)
-            .map_err(|error| unusable(error.to_string()))?;
-        let roots = reqwest::Certificate::from_pem_bundle(pem.as_bytes())
-            .map_err(|error| unusable(error.to_string()))?;
-        if roots.is_empty() {
-            return Err(unusable("it contains no PEM certificate".into()));
-        }
-        builder = roots.into_iter().fold(
-            builder.tls_built_in_root_certs(false),
-            reqwest::ClientBuilder::add_root_certificate,
-        );
+        .timeout(TIMEOUT)
+        .tls_built_in_root_certs(ca_pem.is_empty());
+    reqwest::Certificate::from_pem_bundle(ca_pem.as_bytes())?
+        .into_iter()
+        .fold(builder, reqwest::ClientBuilder::add_root_certificate)
+        .build()
+}
+
+/// Reads a file that must have at least one PEM certificate.
+pub(crate) fn read_ca_file(path: &Path) -> Result<String, HttpClientError> {
+    let unusable = |why: String| HttpClientError::CaFile {
+        path: path.to_owned(),
+        why,
+    };
+    let pem = user_text::file::read(path, user_text::file::CONFIG_BYTES_MAX)
+        .map_err(|error| unusable(error.to_string()))?;
+    let roots = reqwest::Certificate::from_pem_bundle(pem.as_bytes())
+        .map_err(|error| unusable(error.to_string()))?;
+    match roots.is_empty() {
+        true => Err(unusable("it contains no PEM certificate".into())),
+        false => Ok(pem),
     }
-    Ok(builder.build()?)
 }
 
 /// Formats an error with its causes. A request error alone reports only that the request failed.

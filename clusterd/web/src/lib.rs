@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  server ──► headers ──► assets            the console's files
-//!                    ├──► sign_in           sign-in by token, link or OIDC; the cookie stands for an access token
+//!                    ├──► sign_in           sign-in by password, token, link or OIDC; the cookie is an access token
 //!                    └──► rest ──► grpc ──► the node's gRPC services, in this process
 //! ```
 //! This crate decides nothing about the cluster. Every REST request becomes a gRPC call with the caller's token, so both
@@ -13,11 +13,12 @@
 //! | `backend` | The interface to the node |
 //! | `error` | Error responses |
 //! | `headers` | Security headers, cookies and origin checks |
+//! | `forwarded` | The client and origin behind a reverse proxy |
 //! | `body` | Request and response bodies |
 //! | [`http_client`] | The client for outgoing requests |
 //! | `grpc` | In-process gRPC calls |
 //! | `spool` | Temporary files for uploads |
-//! | `session` | Stored sessions, sign-in links and the OIDC client |
+//! | `session` | This node's sessions, sign-in links and the OIDC client |
 //! | `state` | The state that handlers share |
 //! | `caller` | Identifies the caller of a request |
 //! | `assets` | The console's files |
@@ -32,6 +33,7 @@ mod backend;
 mod body;
 mod caller;
 mod error;
+mod forwarded;
 mod grpc;
 mod headers;
 pub mod http_client;
@@ -43,8 +45,11 @@ mod spool;
 mod state;
 
 pub use backend::{Backend, Origin};
+pub use forwarded::client_address;
 pub use rest::openapi;
 pub use server::{Options, Protocol, Server, StartError};
 pub use session::links::{Grant, SignInLinks};
+pub use session::oidc::{
+    OidcClient, OidcConfig, OidcConfigError, OidcError, OidcUser, is_secure_issuer,
+};
 pub use session::throttle::{ClientKey, Throttle};
-pub use session::oidc::{OidcConfig, OidcConfigError};

@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -26,10 +26,11 @@ use crate::body::Unread;
 use crate::error::{ApiError, quoted};
 use crate::session::Sessions;
 use crate::session::links::SignInLinks;
-use crate::session::oidc::{Oidc, OidcConfig, OidcConfigError};
+use crate::session::oidc::{OidcClient, OidcConfig, OidcConfigError};
+use crate::session::signed_out::SignedOut;
 use crate::spool::Spool;
 use crate::state::{Peer, Shared};
-use crate::{assets, headers, rest, sign_in};
+use crate::{assets, forwarded, headers, rest, sign_in};
 
 /// The time that an HTTP/1.1 connection may be idle, or take to send a request's headers.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -43,7 +44,7 @@ const STREAMS_MAX: u32 = 128;
 pub struct Options {
     /// A private directory for sessions and temporary uploads.
     pub directory: PathBuf,
-    /// The identity provider, if any.
+    /// The OIDC provider to use while the cluster has none.
     pub oidc: Option<OidcConfig>,
     /// The one-time links that the node has issued.
     pub links: SignInLinks,
@@ -87,19 +88,16 @@ impl Server {
     /// Loads the stored sessions and builds the routes.
     ///
     /// # Errors
-    /// See [`StartError`].
+    /// Currently none: unreadable sessions and an unusable OIDC provider disable only themselves.
     pub fn new(backend: Arc<dyn Backend>, options: Options) -> Result<Server, StartError> {
-        let unusable = |path: &Path, source| StartError::Directory {
-            path: path.to_owned(),
-            source,
-        };
         let directory = &options.directory;
         let shared = Arc::new(Shared {
             backend,
-            sessions: Sessions::open(directory.join("sessions"))
-                .map_err(|error| unusable(directory, error))?,
+            sessions: Sessions::open(directory.join("sessions")),
             links: options.links,
-            oidc: options.oidc.map(Oidc::new).transpose()?,
+            signed_out: SignedOut::default(),
+            oidc: OidcClient::default(),
+            oidc_table: options.oidc,
             spool: Spool::new(directory.join("uploads")),
             stop: options.stop,
         });
@@ -147,7 +145,18 @@ impl Server {
         }
     }
 
+    /// Answers one request from a connection that the gRPC server has accepted.
+    pub async fn handle(
+        self,
+        request: Request<tonic::body::Body>,
+        peer: SocketAddr,
+    ) -> Response<tonic::body::Body> {
+        let response = self.respond(request.map(Body::new), peer).await;
+        response.map(tonic::body::Body::new)
+    }
+
     async fn respond(self, mut request: Request, peer: SocketAddr) -> Response {
+        let peer = self.identify_client(&mut request, peer);
         // Some gRPC clients also offer HTTP/1.1 in their handshake, and so arrive here.
         let media_type = headers::text(request.headers(), header::CONTENT_TYPE);
         if media_type.is_some_and(|media_type| media_type.starts_with("application/grpc")) {
@@ -174,6 +183,17 @@ impl Server {
         }
         headers::add_defaults(response.headers_mut());
         response
+    }
+
+    /// Returns the client's address. If the peer is a trusted proxy, also notes the origin that the client used.
+    fn identify_client(&self, request: &mut Request, peer: SocketAddr) -> SocketAddr {
+        let is_trusted = |address| self.shared.backend.is_trusted_proxy(address);
+        if let Some(origin) = forwarded::origin(request.headers())
+            && is_trusted(peer.ip().to_canonical())
+        {
+            request.extensions_mut().insert(origin);
+        }
+        forwarded::client_address(peer, request.headers(), is_trusted)
     }
 }
 

@@ -1,10 +1,12 @@
 //! Browser sessions, one-time sign-in links and the OIDC client.
 //!
-//! A session stands for an access token, so roles, tags, revocation and the audit log work as for any other client.
-//! Signing in with a token uses that token. OIDC, and a link from the node's Unix socket, create one for the session.
+//! A session's cookie is an access token, so roles, tags, revocation and the audit log work as for any other client, and
+//! on every node. If the cluster cannot record a session, as without a quorum, this node stores it instead, and the
+//! cookie is a random key to that record.
 
 pub mod links;
 pub mod oidc;
+pub mod signed_out;
 mod store;
 pub mod throttle;
 
@@ -17,6 +19,12 @@ use crate::error::ApiError;
 
 /// The session cookie. Browsers accept this prefix only over HTTPS, and only for the host that set it.
 pub const COOKIE: &str = "__Host-baton-session";
+
+/// The `Set-Cookie` header of a session.
+pub fn cookie(value: &str, lifetime_ms: u64) -> String {
+    let lifetime_s = lifetime_ms.div_ceil(1_000);
+    format!("{COOKIE}={value}; Path=/; Max-Age={lifetime_s}; Secure; HttpOnly; SameSite=Strict")
+}
 
 /// 256 random bits as URL-safe text.
 pub fn random_text() -> Result<String, ApiError> {

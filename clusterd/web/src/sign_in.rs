@@ -1,50 +1,51 @@
-//! Starts and ends sessions.
+//! The routes that start, continue and end sessions.
 
+mod end;
 mod oidc;
+mod start;
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
-use axum::Router;
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use cluster_model::access::Role;
-use proto::admin::{
-    Change, Done, SessionGetRequest, SessionView, TokenCreateReply, TokenCreateRequest,
-    TokenRevokeRequest,
-};
+use axum::{Json, Router};
+use proto::admin::{PasswordProof, SignInMethodsReply, SignInMethodsRequest, SignInRequest};
+use proto::token::AccessToken;
 use serde::Deserialize;
+use serde_json::{Value, json};
 
+use self::start::Outcome;
 use crate::backend::Origin;
-use crate::caller::{client, peer};
+use crate::caller::{Caller, client, peer};
 use crate::error::ApiError;
 use crate::session::links::Grant;
-use crate::session::oidc::Oidc;
-use crate::session::{COOKIE, Record};
+use crate::session::{self, COOKIE};
 use crate::state::Shared;
 use crate::{body, headers, rest};
 
-/// The longest session.
-const LIFETIME_S: u64 = 12 * 3_600;
-/// The longest user name of an access token.
-const NAME_BYTES_MAX: usize = 63;
-
 /// The body of `POST /v1/session`.
 #[derive(Deserialize)]
-#[serde(rename_all = "lowercase")]
+#[serde(untagged, deny_unknown_fields)]
 enum Proof {
-    Token(String),
-    Code(String),
-}
-
-/// A new session.
-pub struct SignedIn {
-    view: SessionView,
-    /// The `Set-Cookie` header.
-    pub cookie: String,
+    Token {
+        token: String,
+    },
+    /// The code of a link, or a handover code.
+    Code {
+        code: String,
+    },
+    Password {
+        user: String,
+        password: String,
+        code: Option<String>,
+        new_password: Option<String>,
+        set_up_totp: Option<bool>,
+        totp_secret: Option<String>,
+        totp_code: Option<String>,
+    },
 }
 
 /// The routes for signing in and out.
@@ -52,201 +53,159 @@ pub fn router() -> Router<Arc<Shared>> {
     Router::new()
         .route("/v1/session", post(create).delete(delete))
         .route("/v1/session/methods", get(methods))
+        .route("/v1/session/handover", get(handover))
         .route("/v1/session/oidc", get(oidc::start))
         .route(oidc::CALLBACK_PATH, get(oidc::callback))
 }
 
-pub async fn create(
-    State(shared): State<Arc<Shared>>,
-    request: Request,
-) -> Result<Response, ApiError> {
+async fn create(State(shared): State<Arc<Shared>>, request: Request) -> Result<Response, ApiError> {
     let (request, body) = request.into_parts();
     // Another site must not sign the browser in to a session of its choice.
     if request.headers.contains_key(header::ORIGIN) {
         headers::check_origin(&request)?;
     }
-    let proof =
-        serde_json::from_value(body::json(&request.headers, body).await?).map_err(|_| {
-            ApiError::invalid("the body: expected either `token` or `code`, as a string")
-        })?;
-    check_throttle(&shared, &request)?;
-    let grant = match proof {
-        Proof::Token(token) => Some(Grant::Token(format!("Bearer {}", token.trim()))),
-        Proof::Code(code) => shared.links.redeem(&code, shared.backend.wall_ms()),
-    };
-    let signed_in = match grant {
-        Some(Grant::Token(authorization)) => {
-            with_token(&shared, &request, authorization, false).await
-        }
-        Some(Grant::LocalUser(user)) => {
-            let reason = "web console sign-in with a link from the Unix socket";
-            with_new_token(&shared, &request, &user, Role::Admin, reason).await
-        }
-        None => Err(ApiError::unauthenticated(
-            "this sign-in link has expired or was already used; create another one: clusterctl ui",
-        )),
-    };
-    let SignedIn { view, cookie } = signed_in.inspect_err(|error| {
-        if error.status == StatusCode::UNAUTHORIZED {
-            record_failure(&shared, &request, &error.message);
-        }
+    // The parser's error could quote a password.
+    let proof = serde_json::from_value(body::json(&request.headers, body).await?).map_err(|_| {
+        ApiError::invalid(
+            "the body: expected either `token`, or `code`, or `user` and `password`; see /v1/openapi.json",
+        )
     })?;
-    Ok((
-        [(header::SET_COOKIE, cookie)],
-        rest::typed_response("SessionView", &view)?,
-    )
-        .into_response())
+    match prove(&shared, &request, proof).await? {
+        Outcome::SignedIn(new) => {
+            let mut view = rest::typed_json("SessionView", &new.view)?;
+            if !new.recovery_codes.is_empty() {
+                view["recovery_codes"] = new.recovery_codes.into();
+            }
+            Ok(([(header::SET_COOKIE, new.cookie)], Json(view)).into_response())
+        }
+        Outcome::Incomplete(reply) => {
+            let step = json!({ "step": reply.step, "totp_secret": reply.totp_secret, "totp_uri": reply.totp_uri });
+            Ok((StatusCode::ACCEPTED, Json(step)).into_response())
+        }
+    }
 }
 
-pub async fn delete(
-    State(shared): State<Arc<Shared>>,
-    request: Parts,
-) -> Result<Response, ApiError> {
+async fn prove(shared: &Arc<Shared>, request: &Parts, proof: Proof) -> Result<Outcome, ApiError> {
+    let outcome = match proof {
+        Proof::Token { token } => {
+            check_throttle(shared, request)?;
+            start::with_token(shared, request, token.trim()).await
+        }
+        Proof::Code { code } => {
+            check_throttle(shared, request)?;
+            redeem(shared, request, code).await
+        }
+        // The leader limits passwords for the whole cluster.
+        Proof::Password {
+            user,
+            password,
+            code,
+            new_password,
+            set_up_totp,
+            totp_secret,
+            totp_code,
+        } => {
+            let password = Some(PasswordProof {
+                user,
+                password,
+                code: code.unwrap_or_default(),
+                new_password: new_password.unwrap_or_default(),
+                set_up_totp: set_up_totp.unwrap_or_default(),
+                totp_secret: totp_secret.unwrap_or_default(),
+                totp_code: totp_code.unwrap_or_default(),
+            });
+            let proof = SignInRequest {
+                password,
+                ..SignInRequest::default()
+            };
+            return start::with_proof(shared, request, proof).await;
+        }
+    };
+    outcome.inspect_err(|error| {
+        if error.status == StatusCode::UNAUTHORIZED {
+            count_for_throttle(shared, request);
+        }
+    })
+}
+
+async fn redeem(shared: &Arc<Shared>, request: &Parts, code: String) -> Result<Outcome, ApiError> {
+    let mut proof = SignInRequest::default();
+    match shared.links.redeem(&code, shared.backend.wall_ms()) {
+        Some(Grant::Token(authorization)) => {
+            let token = authorization.trim_start_matches("Bearer ");
+            return start::with_token(shared, request, token).await;
+        }
+        Some(Grant::LocalUser(user)) => proof.local_user = user,
+        // A link's code has no dot.
+        None if code.contains('.') => proof.handover = code,
+        None => {
+            let message = "this sign-in link has expired, was already used or is for another node; create another one: clusterctl ui";
+            start::report_failure(request, message);
+            return Err(ApiError::unauthenticated(message));
+        }
+    }
+    start::with_proof(shared, request, proof).await
+}
+
+async fn delete(State(shared): State<Arc<Shared>>, request: Parts) -> Result<Response, ApiError> {
     if let Some(cookie) = headers::cookie(&request.headers, COOKIE) {
         headers::check_origin(&request)?;
-        revoke(&shared, peer(&request), shared.sessions.remove(cookie));
+        end::sign_out(&shared, peer(&request), cookie).await;
     }
-    Ok((
-        StatusCode::NO_CONTENT,
-        [(header::SET_COOKIE, cookie("", 0))],
-    )
-        .into_response())
+    let forget = [(header::SET_COOKIE, session::cookie("", 0))];
+    Ok((StatusCode::NO_CONTENT, forget).into_response())
 }
 
-pub async fn methods(State(shared): State<Arc<Shared>>) -> impl IntoResponse {
-    let label = shared.oidc.as_ref().map(Oidc::label);
-    axum::Json(serde_json::json!({ "oidc": label }))
+async fn methods(
+    State(shared): State<Arc<Shared>>,
+    request: Parts,
+) -> Result<Json<Value>, ApiError> {
+    let path = "/baton.admin.v1.Authentication/SignInMethods";
+    let anyone = client(&shared, Origin::Client(peer(&request)), None);
+    let reply: SignInMethodsReply = anyone.unary(path, SignInMethodsRequest {}).await?;
+    let methods = json!({ "oidc": reply.oidc, "password": reply.password });
+    Ok(Json(methods))
 }
 
-pub fn check_throttle(shared: &Shared, request: &Parts) -> Result<(), ApiError> {
-    match shared
-        .sessions
-        .throttle()
-        .is_blocked(peer(request).ip(), shared.backend.wall_ms())
-    {
-        true => Err(ApiError::busy(
+/// Returns what the console needs to continue its session on another node after this one has failed.
+async fn handover(
+    State(shared): State<Arc<Shared>>,
+    request: Parts,
+) -> Result<Json<Value>, ApiError> {
+    let cookie = headers::cookie(&request.headers, COOKIE)
+        .filter(|_| !request.headers.contains_key(header::AUTHORIZATION))
+        .ok_or_else(|| ApiError::unauthenticated("this route needs a session cookie"))?;
+    Caller::of(&shared, &request)?.client.session().await?;
+    let token = AccessToken::parse(cookie).ok();
+    let session = (token.as_ref()).and_then(|token| shared.backend.session(&token.id));
+    let is_unused = (session.as_ref()).is_some_and(|it| it.handover_hash.is_some());
+    let consoles = shared.backend.other_consoles().into_iter();
+    let nodes: Vec<Value> = consoles
+        .map(|(name, url)| json!({ "name": name, "url": url }))
+        .collect();
+    Ok(Json(json!({
+        "code": token.filter(|_| is_unused).map(|token| token.handover_code()),
+        "realm": session.as_ref().map(|it| it.realm),
+        "person": session.as_ref().map(|it| &it.person),
+        "nodes": nodes,
+    })))
+}
+
+/// Applies this node's limit on failures with tokens and links. They cannot be guessed, but each one is logged.
+fn check_throttle(shared: &Shared, request: &Parts) -> Result<(), ApiError> {
+    let (client, now_ms) = (peer(request).ip().into(), shared.backend.wall_ms());
+    let blocked_ms = shared.sessions.throttle().blocked_ms(&client, now_ms);
+    match blocked_ms {
+        Some(_) => Err(ApiError::busy(
             "too many failed sign-ins from this address; wait one minute",
         )),
-        false => Ok(()),
+        None => Ok(()),
     }
 }
 
-pub fn record_failure(shared: &Shared, request: &Parts, cause: &str) {
-    let from = peer(request);
-    tracing::warn!(%from, cause, "a web sign-in failed");
-    metrics::counter!("clusterd_sign_in_failures_total").increment(1);
-    shared
-        .sessions
-        .throttle()
-        .record_failure(from.ip(), shared.backend.wall_ms());
-}
-
-/// Creates an access token for a user whom this node has authenticated, and a session for it.
-pub async fn with_new_token(
-    shared: &Shared,
-    request: &Parts,
-    user: &str,
-    role: Role,
-    reason: &str,
-) -> Result<SignedIn, ApiError> {
-    let user = token_user(user);
-    let creation = TokenCreateRequest {
-        change: change(&user, reason),
-        user,
-        role: role.as_str().to_owned(),
-        tags: Vec::new(),
-        ttl_s: LIFETIME_S,
-    };
-    let node = client(shared, Origin::SignIn(peer(request)), None);
-    let created: TokenCreateReply = node
-        .unary("/baton.admin.v1.Admin/TokenCreate", creation)
-        .await?;
-    with_token(shared, request, format!("Bearer {}", created.token), true).await
-}
-
-async fn with_token(
-    shared: &Shared,
-    request: &Parts,
-    authorization: String,
-    is_own: bool,
-) -> Result<SignedIn, ApiError> {
-    let from = peer(request);
-    let user = client(shared, Origin::Client(from), Some(authorization.clone()));
-    let view: SessionView = user
-        .unary("/baton.admin.v1.Sessions/SessionGet", SessionGetRequest {})
-        .await?;
-    let now_ms = shared.backend.wall_ms();
-    let replaced =
-        headers::cookie(&request.headers, COOKIE).and_then(|old| shared.sessions.remove(old));
-    let ended = replaced
-        .into_iter()
-        .chain(shared.sessions.make_room(&view.user, now_ms));
-    // A link may have been created with the token of the session that it replaces.
-    revoke(
-        shared,
-        from,
-        ended.filter(|old| old.own_token.as_ref() != Some(&view.token_id)),
-    );
-    let record = Record {
-        user: view.user.clone(),
-        expires_at_ms: view.expires_at_ms.min(now_ms + LIFETIME_S * 1_000),
-        own_token: is_own.then(|| view.token_id.clone()),
-    };
-    let lifetime_s = record.expires_at_ms.saturating_sub(now_ms).div_ceil(1_000);
-    let value = shared.sessions.create(record, &authorization)?;
-    tracing::info!(%from, user = view.user, role = view.role, "signed in to the web console");
-    Ok(SignedIn {
-        view,
-        cookie: cookie(&value, lifetime_s),
-    })
-}
-
-/// Revokes the tokens that were created for ended sessions. Only a session knew its token's secret, so a failure, as
-/// without a quorum, leaves no access behind.
-fn revoke(shared: &Shared, from: SocketAddr, ended: impl IntoIterator<Item = Record>) {
-    let requests = ended.into_iter().filter_map(|record| {
-        let change = change(&record.user, "the web console session ended");
-        record.own_token.map(|id| TokenRevokeRequest { change, id })
-    });
-    let requests: Vec<_> = requests.collect();
-    let node = client(shared, Origin::SignIn(from), None);
-    tokio::spawn(shared.stop.clone().run_until_cancelled_owned(async move {
-        for request in requests {
-            if let Err(error) = node
-                .unary::<Done>("/baton.admin.v1.Admin/TokenRevoke", request)
-                .await
-            {
-                tracing::debug!(%error, "cannot revoke the token of an ended web session");
-            }
-        }
-    }));
-}
-
-fn change(actor: &str, reason: &str) -> Option<Change> {
-    Some(Change {
-        request_id: uuid::Uuid::new_v4().to_string(),
-        reason: reason.to_owned(),
-        actor: actor.to_owned(),
-    })
-}
-
-fn cookie(value: &str, lifetime_s: u64) -> String {
-    format!("{COOKIE}={value}; Path=/; Max-Age={lifetime_s}; Secure; HttpOnly; SameSite=Strict")
-}
-
-/// The nearest valid user name for an access token.
-fn token_user(name: &str) -> String {
-    let name = name.to_ascii_lowercase();
-    let words = name.split(|c: char| !c.is_ascii_alphanumeric());
-    let mut user = words
-        .filter(|word| !word.is_empty())
-        .collect::<Vec<_>>()
-        .join("-");
-    user.truncate(NAME_BYTES_MAX);
-    match user.trim_end_matches('-') {
-        "" => "local".to_owned(),
-        user => user.to_owned(),
-    }
+fn count_for_throttle(shared: &Shared, request: &Parts) {
+    let (client, now_ms) = (peer(request).ip().into(), shared.backend.wall_ms());
+    shared.sessions.throttle().record_failure(client, now_ms);
 }
 
 #[cfg(test)]
@@ -254,20 +213,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn any_login_name_becomes_a_valid_token_user() {
-        assert_eq!(
-            token_user("sso-First.Last@Example.com"),
-            "sso-first-last-example-com"
-        );
-        for name in [
-            "",
-            "--",
-            "DOMAIN\\user",
-            "sso-利用者",
-            &"ab.".repeat(40),
-            &"a".repeat(99),
+    fn a_body_has_exactly_one_proof() {
+        let parse = |body: Value| serde_json::from_value::<Proof>(body).ok();
+        let link = parse(json!({"code": "c"}));
+        assert!(matches!(link, Some(Proof::Code { .. })));
+        let second_factor = parse(json!({"user": "u", "password": "p", "code": "c"}));
+        assert!(matches!(second_factor, Some(Proof::Password { .. })));
+        for refused in [
+            json!({}),
+            json!({"token": "t", "code": "c"}),
+            json!({"user": "u", "code": "c"}),
+            json!({"user": "u", "password": "p", "token": "t"}),
+            json!({"local_user": "root"}),
         ] {
-            assert!(cluster_model::Name::new(token_user(name)).is_ok(), "{name}");
+            assert!(parse(refused.clone()).is_none(), "{refused}");
         }
     }
 }

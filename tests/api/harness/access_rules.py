@@ -11,18 +11,21 @@ CALL_TABLE = REPOSITORY / "cluster-model/src/access/call.rs"
 # The operations that anyone may call.
 PUBLIC_PATHS = {"/livez", "/readyz", "/ca.crt", "/v1/openapi.json", "/v1/session/methods"}
 PUBLIC_PATHS |= {"/v1/session/oidc", "/v1/session/oidc/callback"}
-SIGN_IN_AND_OUT = {("POST", "/v1/session"), ("DELETE", "/v1/session")}
+SIGN_IN_AND_OUT = {("POST", "/v1/session"), ("DELETE", "/v1/session"), ("GET", "/v1/session/handover")}
 
 # The operations whose ID is not the name of their call.
 CALL_OF_OPERATION = {
     operation: call
     for call, operations in {
+        "DirectorySet": "DirectoryDelete",
         "Events": "EventList EventWatch",
         "ImagePut": "ImageUpload",
         "MigrationWatch": "MigrationGet",
         "NetworkSet": "NetworkDelete",
         "NodeList": "NodeGet",
+        "OidcSet": "OidcDelete",
         "OperationWatch": "OperationGet OperationWait",
+        "QuotaSet": "QuotaDelete",
         "RuleSet": "RuleDelete",
         "ScheduleSet": "ScheduleDelete",
         "VmList": "VmGet",

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from harness.rest import Rest
+from harness.rest import Rest, new_client_address
 from harness.waiting import TIMEOUT_S, wait_for
 
 REPOSITORY = Path(__file__).resolve().parents[3]
@@ -80,10 +80,15 @@ class Cluster:
     def anonymous(self, node: str = "n1") -> Rest:
         return Rest(self.node(node).url, self.ca_file, None)
 
+    def visitor(self, node: str = "n1") -> Rest:
+        """Returns a browser that has not signed in. It has an address of its own, and sends an Origin header."""
+        client = Rest(self.node(node).url, self.ca_file, None, new_client_address())
+        client.session.headers["Origin"] = client.url
+        return client
+
     def browser(self, token: str | None = None, node: str = "n1") -> Rest:
         """Signs in, and returns a client that sends the session cookie and an Origin header."""
-        client = self.anonymous(node)
-        client.session.headers["Origin"] = client.url
+        client = self.visitor(node)
         client.post("/v1/session", {"token": token or self.token})
         return client
 

@@ -1,21 +1,35 @@
 """A `requests` session for one node's REST API."""
 
+import itertools
+from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Any
 
 import requests
+from requests.adapters import HTTPAdapter
 
 from harness.waiting import TIMEOUT_S, wait_for
 
 Json = dict[str, Any]
 
+_client_numbers = itertools.count(1)
+
+
+def new_client_address() -> str:
+    """Returns a loopback address that no other client has used, and that therefore has no failed sign-ins."""
+    return str(IPv4Address("127.1.0.0") + next(_client_numbers))
+
 
 class Rest:
     """Sends requests with certificate verification and, if there is a token, as its bearer."""
 
-    def __init__(self, url: str, ca_file: Path, token: str | None) -> None:
-        self.url = url
+    def __init__(self, url: str, ca_file: Path, token: str | None, source: str | None = None) -> None:
+        self.url, self.source = url, source
         self.session = requests.Session()
+        if source is not None:
+            adapter = HTTPAdapter()
+            adapter.poolmanager.connection_pool_kw["source_address"] = (source, 0)
+            self.session.mount("https://", adapter)
         # Proxy and CA settings in the environment would override the ones here.
         self.session.trust_env = False
         self.session.verify = str(ca_file)

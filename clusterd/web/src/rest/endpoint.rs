@@ -149,7 +149,7 @@ fn leaves(request: &MessageDescriptor) -> impl Iterator<Item = FieldPath> {
 fn parameter_name(path: &FieldPath) -> String {
     let names: Vec<&str> = path.iter().map(FieldDescriptor::name).collect();
     match names.as_slice() {
-        // One list has a plain token instead of a `Page`.
+        // Some lists have a plain token instead of a `Page`.
         ["page"] => "page_token".to_owned(),
         ["begins", name] => (*name).to_owned(),
         _ => names.join("_"),

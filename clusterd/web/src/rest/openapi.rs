@@ -17,7 +17,7 @@ pub fn document() -> Value {
         let method = endpoint.route.method.as_str().to_lowercase();
         paths[endpoint.route.path()][method] = operation(endpoint, &mut schemas);
     }
-    add_sign_in(&mut paths);
+    add_sign_in(&mut paths, &mut schemas);
     let error = json!({
         "type": "object",
         "required": ["code", "message"],
@@ -68,10 +68,13 @@ fn operation(endpoint: &Endpoint, schemas: &mut Schemas) -> Value {
         operation["requestBody"] =
             json!({ "required": true, "content": { "application/octet-stream": file } });
     } else if route.has_json_body() {
-        let schema = match endpoint.body.last().and_then(contract::message_of) {
+        let mut schema = match endpoint.body.last().and_then(contract::message_of) {
             Some(message) => schemas.reference(&message, Direction::Request),
             None => schemas.object(&method.input(), Direction::Request, &endpoint.hidden()),
         };
+        if let Some(name) = route.required {
+            schema["required"] = json!([name]);
+        }
         operation["requestBody"] =
             json!({ "content": { "application/json": { "schema": schema } } });
     }
@@ -214,7 +217,7 @@ fn response(description: &str, schema: Value) -> Value {
 }
 
 /// Adds the routes that are not gRPC calls.
-fn add_sign_in(paths: &mut Value) {
+fn add_sign_in(paths: &mut Value, schemas: &mut Schemas) {
     let public = |id: &str, summary: &str, status: &str, success: Value| {
         let mut responses = errors();
         responses[status] = success;
@@ -224,25 +227,74 @@ fn add_sign_in(paths: &mut Value) {
         let properties = json!({ name: { "type": "string" } });
         json!({ "type": "object", "properties": properties, "required": [name], "additionalProperties": false })
     };
+    let mut proofs = vec![one("token"), one("code")];
+    proofs.extend(contract::message("PasswordProof").map(|message| {
+        let mut schema = schemas.object(&message, Direction::Request, &[]);
+        schema["required"] = json!(["user", "password"]);
+        schema
+    }));
+    let text = |description: &str| json!({ "type": "string", "description": description });
+    let optional =
+        |description: &str| json!({ "type": ["string", "null"], "description": description });
+    let codes = json!({
+        "type": "array",
+        "items": { "type": "string" },
+        "description": "After a second factor was set up: codes that each replace it once. They are shown only here.",
+    });
+    let extra = json!({ "type": "object", "properties": { "recovery_codes": codes } });
     let session = &mut paths["/v1/session"];
     session["post"] = public(
         "SessionCreate",
-        "Signs a browser in with an access token or the code of a sign-in link, and sets the session cookie.",
+        "Signs a browser in with a password, an access token, a link's code or a handover code, and sets the session cookie.",
         "200",
-        response("Success.", reference("SessionView")),
+        response(
+            "Success.",
+            json!({ "allOf": [reference("SessionView"), extra] }),
+        ),
     );
-    let schema = json!({ "oneOf": [one("token"), one("code")] });
+    session["post"]["responses"]["202"] = response(
+        "The password is correct. Repeat the request with `code`, or with `totp_secret` and `totp_code`.",
+        object(json!({
+            "step": { "type": "string", "enum": ["code", "totp"] },
+            "totp_secret": text("With `totp`: the secret for an authenticator app, in Base32."),
+            "totp_uri": text("With `totp`: the same as an `otpauth://` URI."),
+        })),
+    );
+    let schema = json!({ "oneOf": proofs });
     session["post"]["requestBody"] =
         json!({ "required": true, "content": { "application/json": { "schema": schema } } });
     let ended = json!({ "description": "The session has ended." });
     session["delete"] = public("SessionDelete", "Signs a browser out.", "204", ended);
-    let label = json!({ "type": ["string", "null"], "description": "The name of the OIDC provider, if there is one." });
-    let methods =
-        json!({ "type": "object", "required": ["oidc"], "properties": { "oidc": label } });
+    let methods = object(json!({
+        "oidc": optional("The name of the OIDC provider, if there is one."),
+        "password": { "type": "boolean", "description": "Whether the cluster has local users or a directory." },
+    }));
     paths["/v1/session/methods"]["get"] = public(
         "SessionMethods",
         "Lists the optional sign-in methods.",
         "200",
         response("Success.", methods),
     );
+    let node = object(json!({ "name": text("The node."), "url": text("Its console.") }));
+    let handover = object(json!({
+        "code": optional("Continues the session once, at `URL/#/sign-in?code=CODE`. Null if it was used, or if only this node knows the session."),
+        "realm": { "type": ["string", "null"], "enum": ["local", "directory", "oidc", "token", "socket", null] },
+        "person": optional("The login name."),
+        "nodes": { "type": "array", "items": node, "description": "The other nodes, those that are up first." },
+    }));
+    let operation = &mut paths["/v1/session/handover"]["get"];
+    *operation = public(
+        "SessionHandover",
+        "Returns what a browser needs to continue its session at another node's address.",
+        "200",
+        response("Success.", handover),
+    );
+    operation["security"] = json!([{ "session": [] }]);
+}
+
+/// The schema of an object that has all of its properties.
+fn object(properties: Value) -> Value {
+    let names = properties.as_object().into_iter().flat_map(Map::keys);
+    let required: Vec<&String> = names.collect();
+    json!({ "type": "object", "required": required, "properties": properties })
 }

@@ -55,6 +55,13 @@ pub fn parse(
             "",
         )?;
     }
+    if let Some(name) = endpoint.route.required
+        && !parsed.message.has_field_by_name(name)
+    {
+        return Err(ApiError::invalid(format!(
+            "the body: expected `{name}`; to remove it, use DELETE"
+        )));
+    }
     for ((name, fields), text) in endpoint.bound.iter().zip(path) {
         let (message, field) = leaf(&mut parsed.message, fields);
         let value = json::from_text(&field.kind(), text, name)?;

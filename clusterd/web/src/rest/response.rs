@@ -81,15 +81,15 @@ pub async fn json(
     Ok(response)
 }
 
-/// The JSON response for a generated message of the type `name`.
-pub fn typed(name: &str, message: &impl prost::Message) -> Result<Response, ApiError> {
+/// The JSON of a generated message of the type `name`.
+pub fn typed_json(
+    name: &str,
+    message: &impl prost::Message,
+) -> Result<serde_json::Value, ApiError> {
     let descriptor = contract::message(name);
     let descriptor = descriptor.ok_or_else(|| ApiError::internal(format!("no message {name}")))?;
     let message = decode(&descriptor, message.encode_to_vec().into())?;
-    Ok(body::json_response(
-        json::to_vec(&message, &Mask::default()),
-        false,
-    ))
+    serde_json::from_slice(&json::to_vec(&message, &Mask::default())).map_err(ApiError::internal)
 }
 
 pub fn decode(descriptor: &MessageDescriptor, encoded: Bytes) -> Result<DynamicMessage, ApiError> {

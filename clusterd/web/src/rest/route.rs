@@ -45,6 +45,8 @@ pub struct Route {
     pub fixed: Vec<(&'static str, &'static str)>,
     /// Fields that clients cannot set.
     pub omitted: Vec<&'static str>,
+    /// A member that the body must have, because the call removes the object without it.
+    pub required: Option<&'static str>,
     pub reply: Reply,
     /// Whether success is 201 Created.
     pub creates: bool,
@@ -60,6 +62,7 @@ fn route(method: Method, template: &'static str, call: &'static str) -> Route {
         body: None,
         fixed: Vec::new(),
         omitted: Vec::new(),
+        required: None,
         reply: Reply::Message,
         creates: false,
     }
@@ -103,6 +106,11 @@ impl Route {
 
     pub fn omits(mut self, field: &'static str) -> Route {
         self.omitted.push(field);
+        self
+    }
+
+    pub fn requires(mut self, field: &'static str) -> Route {
+        self.required = Some(field);
         self
     }
 

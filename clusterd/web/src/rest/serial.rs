@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use axum::extract::ws::Message as Frame;
 use axum::http::StatusCode;
-use futures::SinkExt;
 use prost::Message;
 use proto::admin::{VmConsoleOutput, VmListReply, VmListRequest, VmView};
 use proto::typeahead::{Typeahead, fresh};

@@ -1,5 +1,7 @@
 //! Carries a VM's screen or serial console over a WebSocket.
 
+use std::time::Duration;
+
 use axum::extract::FromRequestParts;
 use axum::extract::ws::{CloseFrame, Message as Frame, WebSocket, WebSocketUpgrade, close_code};
 use axum::http::StatusCode;
@@ -12,6 +14,7 @@ use futures::{SinkExt, StreamExt, stream};
 use prost::Message;
 use proto::admin::{VmDisksInput, VmDisksOutput};
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
@@ -28,7 +31,9 @@ const QUEUE: usize = 16;
 /// The longest reason in a close frame (RFC 6455, section 5.5).
 const REASON_BYTES_MAX: usize = 123;
 /// The time allowed for a client to accept the close frame.
-const CLOSE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause between pings, which keep proxies from closing an idle connection.
+const PING_INTERVAL: Duration = Duration::from_secs(15);
 
 /// An open call to a VM's screen or serial console.
 pub struct Stream {
@@ -54,7 +59,7 @@ pub fn input_message(vm: &str, data: Vec<u8>) -> Bytes {
 
 /// The browser's side of a WebSocket.
 pub struct Socket {
-    pub sink: SplitSink<WebSocket, Frame>,
+    pub sink: mpsc::Sender<Frame>,
     pub frames: SplitStream<WebSocket>,
 }
 
@@ -96,7 +101,9 @@ pub async fn upgrade(
         .max_message_size(MESSAGE_BYTES_MAX);
     Ok(upgrade.max_frame_size(MESSAGE_BYTES_MAX).on_upgrade(move |socket| async move {
         let (sink, frames) = socket.split();
-        let mut socket = Socket { sink, frames };
+        let (sender, queue) = mpsc::channel(1);
+        let mut writer = std::pin::pin!(write(sink, queue));
+        let mut socket = Socket { sink: sender, frames };
         let carry = async {
             match endpoint.call {
                 Call::VmConsole => {
@@ -108,9 +115,29 @@ pub async fn upgrade(
         let frame = tokio::select! {
             result = carry => result.map_or_else(|error| refusal(&error), |()| closing(close_code::NORMAL, "")),
             ended = caller.ended() => ended.map_or_else(|| closing(close_code::RESTART, ""), |error| refusal(&error)),
+            () = &mut writer => return,
         };
-        let _ = tokio::time::timeout(CLOSE_TIMEOUT, socket.sink.send(frame)).await;
+        let close = futures::future::join(socket.sink.send(frame), writer);
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, close).await;
     }))
+}
+
+/// Sends the queued frames up to the close frame, and pings between them.
+async fn write(mut sink: SplitSink<WebSocket, Frame>, mut queue: mpsc::Receiver<Frame>) {
+    let mut ping_at = Instant::now() + PING_INTERVAL;
+    loop {
+        let frame = tokio::select! {
+            Some(frame) = queue.recv() => frame,
+            () = tokio::time::sleep_until(ping_at) => {
+                ping_at = Instant::now() + PING_INTERVAL;
+                Frame::Ping(Bytes::new())
+            }
+        };
+        let is_last = matches!(frame, Frame::Close(_));
+        if sink.send(frame).await.is_err() || is_last {
+            return;
+        }
+    }
 }
 
 async fn screen(mut stream: Stream, socket: &mut Socket) -> Result<(), ApiError> {

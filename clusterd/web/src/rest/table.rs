@@ -45,6 +45,9 @@ pub const NOT_ROUTED: &[(&str, &str)] = &[
         "SignInLinkCreate",
         "a browser session must not be able to extend itself",
     ),
+    ("SignIn", "POST /v1/session, which sets a cookie"),
+    ("SignInMethods", "GET /v1/session/methods, without a token"),
+    ("SignOut", "DELETE /v1/session, which clears the cookie"),
 ];
 
 /// All routes that call the gRPC API.
@@ -196,9 +199,29 @@ pub fn routes() -> Vec<Route> {
         get("/v1/why", "Why"),
         get("/v1/audit", "AuditList"),
 
+        get("/v1/quotas", "QuotaList"),
+        put("/v1/quotas/{tag}", "QuotaSet").body("quota")
+            .named("QuotaSet", "Adds or replaces a tag's quota."),
+        delete("/v1/quotas/{tag}", "QuotaSet").omits("quota")
+            .named("QuotaDelete", "Removes a tag's quota."),
+
         get("/v1/tokens", "TokenList"),
         post("/v1/tokens", "TokenCreate"),
         delete("/v1/tokens/{id}", "TokenRevoke"),
+        get("/v1/users", "UserList"),
+        post("/v1/users", "UserAdd"),
+        patch("/v1/users/{user:name}", "UserSet"),
+        delete("/v1/users/{user:name}", "UserRemove"),
+        get("/v1/sign-in", "SignInSettingsGet"),
+        put("/v1/sign-in/directory", "DirectorySet").requires("directory")
+            .named("DirectorySet", "Sets the LDAP or Active Directory servers."),
+        delete("/v1/sign-in/directory", "DirectorySet").omits("directory").omits("bind_password").omits("skip_check")
+            .named("DirectoryDelete", "Removes the directory, and ends its users' sessions."),
+        post("/v1/sign-in/directory/check", "DirectoryCheck"),
+        put("/v1/sign-in/oidc", "OidcSet").requires("oidc")
+            .named("OidcSet", "Sets the OpenID Connect provider."),
+        delete("/v1/sign-in/oidc", "OidcSet").omits("oidc").omits("client_secret").omits("skip_check")
+            .named("OidcDelete", "Removes the OpenID Connect provider, and ends its users' sessions."),
         get("/v1/ca", "CaShow"),
         post("/v1/ca/rotate", "CaRotate"),
         get("/v1/trusted-clusters", "TrustList"),

@@ -1,7 +1,13 @@
-//! The configuration of an OpenID Connect provider, and its client.
+//! The client of an OpenID Connect provider, and the `[oidc]` table that can configure it.
 
+mod claims;
+mod client;
 mod config;
-mod provider;
+mod error;
+mod http;
 
+pub use self::claims::OidcUser;
+pub use self::client::{Attempt, OidcClient};
 pub use self::config::{OidcConfig, OidcConfigError};
-pub use self::provider::{Attempt, Oidc, ProviderError};
+pub use self::error::{OidcError, TOO_MANY_GROUPS};
+pub use self::http::is_secure_issuer;

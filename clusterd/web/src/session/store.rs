@@ -1,4 +1,4 @@
-//! Keeps sessions in memory and on disk, so that they survive a restart of the daemon.
+//! Keeps the sessions that only this node knows, in memory and on disk, so that they survive a restart of the daemon.
 //!
 //! A session's file is named after the hash of its cookie, and its token is encrypted with a key derived from the cookie.
 //! The files alone therefore give no access.
@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard};
 
 use base64::Engine;
@@ -16,7 +16,7 @@ use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
-use super::throttle::Throttle;
+use super::throttle::{ClientKey, Throttle};
 use crate::error::ApiError;
 
 /// Sessions on one node.
@@ -54,33 +54,24 @@ pub struct Sessions {
     directory: PathBuf,
     /// By file name.
     entries: Mutex<HashMap<String, Entry>>,
-    throttle: Mutex<Throttle>,
+    throttle: Mutex<Throttle<ClientKey>>,
 }
 
 impl Sessions {
-    /// Loads the sessions in `directory`. A damaged file only signs its user out.
-    pub fn open(directory: PathBuf) -> io::Result<Sessions> {
-        let mut entries = HashMap::new();
-        let files = match std::fs::read_dir(&directory) {
-            // It is created on demand, because a node must also start on a full disk.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            files => Some(files?),
-        };
-        for file in files.into_iter().flatten() {
-            let file = file?;
-            match serde_json::from_slice(&std::fs::read(file.path())?) {
-                Ok(entry) => drop(entries.insert(file.file_name().to_string_lossy().into(), entry)),
-                Err(_) => std::fs::remove_file(file.path())?,
-            }
-        }
-        Ok(Sessions {
+    /// Loads the sessions in `directory`. A damaged file or an unreadable directory only signs users out.
+    pub fn open(directory: PathBuf) -> Sessions {
+        let entries = load(&directory).unwrap_or_else(|error| {
+            tracing::warn!(%error, directory = %directory.display(), "cannot load the web sessions");
+            HashMap::new()
+        });
+        Sessions {
             directory,
             entries: Mutex::new(entries),
             throttle: Mutex::default(),
-        })
+        }
     }
 
-    pub fn throttle(&self) -> MutexGuard<'_, Throttle> {
+    pub fn throttle(&self) -> MutexGuard<'_, Throttle<ClientKey>> {
         self.throttle.locked()
     }
 
@@ -177,6 +168,23 @@ impl Sessions {
     }
 }
 
+fn load(directory: &Path) -> io::Result<HashMap<String, Entry>> {
+    let mut entries = HashMap::new();
+    let files = match std::fs::read_dir(directory) {
+        // It is created on demand, because a node must also start on a full disk.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        files => Some(files?),
+    };
+    for file in files.into_iter().flatten() {
+        let file = file?;
+        match serde_json::from_slice(&std::fs::read(file.path())?) {
+            Ok(entry) => drop(entries.insert(file.file_name().to_string_lossy().into(), entry)),
+            Err(_) => std::fs::remove_file(file.path())?,
+        }
+    }
+    Ok(entries)
+}
+
 fn file_name(cookie: &str) -> String {
     URL_SAFE_NO_PAD.encode(proto::tls::sha256(format!("name:{cookie}").as_bytes()))
 }
@@ -208,7 +216,7 @@ mod tests {
     #[test]
     fn sessions_persist_without_secrets() {
         let directory = tempfile::tempdir().unwrap();
-        let open = || Sessions::open(directory.path().into()).unwrap();
+        let open = || Sessions::open(directory.path().into());
         let cookie = open()
             .create(record("ada", 100), "Bearer id.secret")
             .unwrap();
@@ -228,7 +236,7 @@ mod tests {
     #[test]
     fn the_hundredth_sign_in_ends_only_that_users_oldest_sessions() {
         let directory = tempfile::tempdir().unwrap();
-        let sessions = Sessions::open(directory.path().into()).unwrap();
+        let sessions = Sessions::open(directory.path().into());
         let other = sessions.create(record("other", 50), "x").unwrap();
         let sign_in = |number: u64| {
             sessions.make_room("ada", 0);

@@ -1,28 +1,29 @@
-//! The `[oidc]` table of the node's configuration, and its mapping from claims to a user and role.
+//! The `[oidc]` table of the node's configuration, which applies while the cluster has no provider.
 
 use std::path::PathBuf;
 
 use cluster_model::access::Role;
-use openidconnect::url::{Host, Url};
+use cluster_model::replicated::state::sign_in::{Grant, GroupGrant, OidcProvider};
 use serde::Deserialize;
-use serde_json::Value;
 
-use crate::http_client::HttpClientError;
+use super::error::OidcError;
+use super::http::is_secure_issuer;
+use crate::http_client::{self, HttpClientError};
 
 /// An OpenID Connect provider, with the groups that may sign in.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct OidcConfig {
-    pub(crate) issuer: String,
-    pub(crate) client_id: String,
+    issuer: String,
+    client_id: String,
     /// Unset for a public client.
-    pub(crate) client_secret_file: Option<PathBuf>,
-    pub(crate) ca_file: Option<PathBuf>,
+    client_secret_file: Option<PathBuf>,
+    ca_file: Option<PathBuf>,
     /// The provider's name on the sign-in page.
-    pub(crate) label: Option<String>,
+    label: Option<String>,
     /// Requested in addition to `openid`.
     #[serde(default = "default_scopes")]
-    pub(crate) scopes: Vec<String>,
+    scopes: Vec<String>,
     user_claim: Option<String>,
     #[serde(default = "default_groups_claim")]
     groups_claim: String,
@@ -34,7 +35,7 @@ pub struct OidcConfig {
     viewer_groups: Vec<String>,
 }
 
-fn default_scopes() -> Vec<String> {
+pub(super) fn default_scopes() -> Vec<String> {
     vec!["profile".into(), "email".into()]
 }
 
@@ -64,87 +65,84 @@ pub enum OidcConfigError {
     Client(#[from] HttpClientError),
 }
 
+impl From<OidcConfigError> for OidcError {
+    fn from(error: OidcConfigError) -> OidcError {
+        OidcError::Unusable(format!("[oidc]: {error}"))
+    }
+}
+
 impl OidcConfig {
     /// Checks the values and the files that they name, without contacting the provider.
     ///
     /// # Errors
     /// See [`OidcConfigError`].
     pub fn check(&self) -> Result<(), OidcConfigError> {
-        if !Url::parse(&self.issuer).is_ok_and(|url| is_secure(&url)) {
+        self.provider()?;
+        self.client_secret()?;
+        Ok(http_client::build(self.ca_file.as_deref()).map(drop)?)
+    }
+
+    /// The provider's name on the sign-in page. Empty for the default.
+    pub fn label(&self) -> &str {
+        self.label.as_deref().unwrap_or_default()
+    }
+
+    /// Reads the secret, which is empty for a public client.
+    ///
+    /// # Errors
+    /// If its file is unreadable.
+    pub fn client_secret(&self) -> Result<String, OidcConfigError> {
+        let Some(path) = &self.client_secret_file else {
+            return Ok(String::new());
+        };
+        match user_text::file::read(path, user_text::file::CONFIG_BYTES_MAX) {
+            Ok(text) => Ok(text.trim().to_owned()),
+            Err(source) => Err(OidcConfigError::Secret {
+                path: path.clone(),
+                source,
+            }),
+        }
+    }
+
+    /// Reads the CA file, and returns the table in the form of the cluster's settings, without the secret.
+    ///
+    /// # Errors
+    /// See [`OidcConfigError`].
+    pub fn provider(&self) -> Result<OidcProvider, OidcConfigError> {
+        if !is_secure_issuer(&self.issuer) {
             return Err(OidcConfigError::Issuer);
         }
-        if self.groups().iter().all(|(_, groups)| groups.is_empty()) {
-            return Err(OidcConfigError::NoGroups);
-        }
-        self.client_secret()?;
-        Ok(crate::http_client::build(self.ca_file.as_deref()).map(drop)?)
-    }
-
-    /// Reads the secret. It is read for each sign-in, so replacing it needs no restart.
-    pub(crate) fn client_secret(&self) -> Result<Option<String>, OidcConfigError> {
-        let read =
-            |path: &PathBuf| match user_text::file::read(path, user_text::file::CONFIG_BYTES_MAX) {
-                Ok(text) => Ok(text.trim().to_owned()),
-                Err(source) => Err(OidcConfigError::Secret {
-                    path: path.clone(),
-                    source,
-                }),
-            };
-        self.client_secret_file.as_ref().map(read).transpose()
-    }
-
-    fn groups(&self) -> [(Role, &[String]); 3] {
-        [
+        let mut groups = Vec::new();
+        for (role, names) in [
             (Role::Admin, &self.admin_groups),
             (Role::Operator, &self.operator_groups),
             (Role::Viewer, &self.viewer_groups),
-        ]
-    }
-
-    /// The groups claim: a key, or a dotted path such as `realm_access.roles`.
-    pub(crate) fn groups_in<'c>(&self, claims: &'c Value) -> Option<&'c Value> {
-        let nested = || {
-            self.groups_claim
-                .split('.')
-                .try_fold(claims, |value, key| value.get(key))
-        };
-        claims.get(&self.groups_claim).or_else(nested)
-    }
-
-    /// The highest role of the user's groups.
-    pub(crate) fn role(&self, claims: &Value) -> Option<Role> {
-        let claim = self.groups_in(claims)?;
-        // Some providers send a single group as a string.
-        let own = claim
-            .as_array()
-            .map_or(std::slice::from_ref(claim), Vec::as_slice);
-        let is_member =
-            |groups: &[String]| groups.iter().any(|group| own.iter().any(|it| it == group));
-        self.groups()
-            .into_iter()
-            .find(|(_, groups)| is_member(groups))
-            .map(|(role, _)| role)
-    }
-
-    /// The user's login name.
-    pub(crate) fn user<'c>(&self, claims: &'c Value) -> Option<&'c str> {
-        let text = |key: &str| claims.get(key)?.as_str();
-        match &self.user_claim {
-            Some(key) => text(key),
-            None => text("preferred_username").or_else(|| text("email")),
+        ] {
+            groups.extend(names.iter().map(|name| GroupGrant {
+                group: name.clone(),
+                grant: Grant {
+                    role,
+                    tags: Default::default(),
+                },
+            }));
         }
+        if groups.is_empty() {
+            return Err(OidcConfigError::NoGroups);
+        }
+        let ca_pem = self.ca_file.as_deref().map(http_client::read_ca_file);
+        Ok(OidcProvider {
+            issuer: self.issuer.clone(),
+            client_id: self.client_id.clone(),
+            client_secret: None,
+            ca_pem: ca_pem.transpose()?.unwrap_or_default(),
+            label: self.label().to_owned(),
+            // An empty list would mean the default scopes.
+            scopes: [vec!["openid".to_owned()], self.scopes.clone()].concat(),
+            user_claim: self.user_claim.clone().unwrap_or_default(),
+            groups_claim: self.groups_claim.clone(),
+            groups,
+        })
     }
-}
-
-/// Whether secrets may be sent to this URL. Plain HTTP is allowed only within this host.
-pub(crate) fn is_secure(url: &Url) -> bool {
-    let is_loopback = match url.host() {
-        Some(Host::Domain(name)) => name == "localhost",
-        Some(Host::Ipv4(address)) => address.is_loopback(),
-        Some(Host::Ipv6(address)) => address.is_loopback(),
-        None => false,
-    };
-    url.scheme() == "https" || (url.scheme() == "http" && is_loopback)
 }
 
 #[cfg(test)]
@@ -153,47 +151,12 @@ mod tests {
 
     use super::*;
 
-    fn config(issuer: &str, groups_claim: &str) -> OidcConfig {
-        let table = json!({
-            "issuer": issuer, "client-id": "baton", "groups-claim": groups_claim,
-            "admin-groups": ["admins"], "viewer-groups": ["staff"],
-        });
-        serde_json::from_value(table).unwrap()
-    }
-
-    #[test]
-    fn the_highest_mapped_group_decides_the_role() {
-        for (key, claims, role) in [
-            (
-                "groups",
-                json!({"groups": ["staff", "admins"]}),
-                Some(Role::Admin),
-            ),
-            ("groups", json!({"groups": "staff"}), Some(Role::Viewer)),
-            ("groups", json!({"groups": ["Admins", "admins2"]}), None),
-            ("groups", json!({"roles": ["admins"]}), None),
-            (
-                "realm.roles",
-                json!({"realm": {"roles": ["admins"]}}),
-                Some(Role::Admin),
-            ),
-            (
-                "https://a.example/groups",
-                json!({"https://a.example/groups": ["staff"]}),
-                Some(Role::Viewer),
-            ),
-        ] {
-            assert_eq!(
-                config("https://id.example", key).role(&claims),
-                role,
-                "{claims}"
-            );
-        }
-    }
-
     #[test]
     fn plain_http_is_refused_except_on_loopback() {
-        let check = |issuer| config(issuer, "groups").check();
+        let check = |issuer: &str| {
+            let table = json!({ "issuer": issuer, "client-id": "baton", "admin-groups": ["a"] });
+            serde_json::from_value::<OidcConfig>(table).unwrap().check()
+        };
         assert!(matches!(
             check("http://id.example"),
             Err(OidcConfigError::Issuer)
