@@ -4,7 +4,7 @@
 //! a stable code in the metadata key `baton-code`.
 //!
 //! The handlers are grouped by resource: `vm`, `node`, `storage`, `network`, `cluster`, `access`, `operations` and
-//! `remotes`. `service` dispatches to them, `principal` authorizes callers, and `views` builds replies.
+//! `remotes`. `pipeline` checks every call before it reaches them, and `views` builds replies.
 
 mod access;
 pub(crate) mod alerts;
@@ -19,6 +19,7 @@ mod node;
 mod node_backend;
 mod operations;
 mod page;
+mod pipeline;
 mod principal;
 mod remotes;
 mod service;

@@ -17,7 +17,6 @@ use proto::admin::{
 };
 use tonic::{Code, Status};
 
-use super::access::visibility::Hidden;
 use super::error::invalid;
 use super::principal::Principal;
 use super::service::{AdminService, name, parse_change};
@@ -100,12 +99,6 @@ impl AdminService {
         principal: &Principal,
         _: ClusterStatusRequest,
     ) -> Result<ClusterStatusReply, Status> {
-        let mut status = self.status().await?;
-        Hidden::from(principal, &self.state()).filter_status(&mut status);
-        Ok(status)
-    }
-
-    async fn status(&self) -> Result<ClusterStatusReply, Status> {
         self.cluster_state()?;
         let quorum = self.backend.confirm().await.is_ok();
         let state = self.cluster_state()?;
@@ -132,12 +125,14 @@ impl AdminService {
             .values()
             .filter(|node| node.role != NodeRole::Witness && !state.lacks_kvm(node))
             .collect();
-        let owned = || state.vms.values().filter(|vm| vm.ownership.owner.is_some());
+        let visible = || state.vms.values().filter(|vm| principal.sees(vm));
+        let owned = || visible().filter(|vm| vm.ownership.owner.is_some());
         let migrations = |active: bool| {
             count(
                 state
                     .migrations
                     .values()
+                    .filter(|migration| principal.sees_records_of(state.vms.get(&migration.vm)))
                     .filter(|migration| {
                         if active {
                             migration.is_active()
@@ -212,7 +207,7 @@ impl AdminService {
                     })
                     .count(),
             ),
-            vms_all: count(state.vms.len()),
+            vms_all: count(visible().count()),
             volumes: count(state.volumes.len()),
             leases_held: count(owned().map(|vm| vm.disks.len()).sum()),
             migrations_active: migrations(true),
@@ -223,7 +218,10 @@ impl AdminService {
                 .map(|node| state.memory_committed_mib(node.id))
                 .sum(),
             cpus: working.iter().map(|node| node.facts.cpus).sum(),
-            vcpus_committed: owned().map(|vm| vm.spec.vcpus).sum(),
+            vcpus_committed: (state.vms.values())
+                .filter(|vm| vm.ownership.owner.is_some())
+                .map(|vm| vm.spec.vcpus)
+                .sum(),
             token_last: state.token_last.0,
             alerts,
             tolerates_one_loss: not_tolerated.is_none(),

@@ -76,6 +76,10 @@ fn known(state: &ClusterState, kind: &str) -> Vec<String> {
 
 /// The known name that a misspelt one is closest to, if it is close at all.
 fn meant(known: Vec<String>, name: &str) -> Option<String> {
+    // No name is close to a longer text, and comparing would take time for each VM.
+    if name.len() > 2 * cluster_model::ids::NAME_BYTES_MAX {
+        return None;
+    }
     let far = 1 + name.len() / 4;
     known
         .into_iter()
@@ -164,6 +168,7 @@ pub fn rejected(state: &ClusterState, rejection: &Rejection) -> Status {
         Rejection::Remote { .. } | Rejection::RemoteBusy { .. } => {
             (Code::FailedPrecondition, "E-REMOTE")
         }
+        Rejection::Quota { .. } => (Code::ResourceExhausted, "E-QUOTA"),
         Rejection::TokensUsedUp => (Code::ResourceExhausted, "E-TOKENS"),
         Rejection::Trust(refusal) => trust(refusal),
         Rejection::TooLarge { .. } => (Code::InvalidArgument, "E-LARGE"),

@@ -9,10 +9,11 @@ use proto::admin::monitoring_server::{Monitoring, MonitoringServer};
 use proto::admin::{LoadSample, VmLoadReply, VmLoadRequest};
 use tonic::metadata::MetadataValue;
 use tonic::service::Routes;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Status};
 
 use super::error::invalid;
-use super::service::{answer, vm_named};
+use super::pipeline::grpc_service;
+use super::service::vm_named;
 use super::{AdminService, NodeBackend, Principal};
 use crate::load::{self, LoadHistory, Sample};
 use crate::member::NodeHandle;
@@ -37,20 +38,24 @@ struct MonitoringService {
     history: LoadHistory,
 }
 
-#[tonic::async_trait]
-impl Monitoring for MonitoringService {
+grpc_service! {
+    impl Monitoring for MonitoringService via admin;
+    unary {
+        vm_load(VmLoadRequest) -> VmLoadReply;
+    }
+}
+
+impl MonitoringService {
     async fn vm_load(
         &self,
-        request: Request<VmLoadRequest>,
-    ) -> Result<Response<VmLoadReply>, Status> {
-        let principal = self.admin.principal("VmLoad", &request).await?;
-        let since = self.admin.unconfirmed("VmLoad", &request).await?;
-        let request = request.into_inner();
-        let mut reply = self.local_load(&principal, &request)?;
+        principal: &Principal,
+        request: VmLoadRequest,
+    ) -> Result<VmLoadReply, Status> {
+        let mut reply = self.local_load(principal, &request)?;
         let mut missing = Vec::new();
         if !request.local_only {
             let asked = self.other_nodes().into_iter().map(|(node, name)| {
-                let samples = self.load_on(node, &principal, &request);
+                let samples = self.load_on(node, principal, &request);
                 async move { samples.await.ok_or(name) }
             });
             for samples in futures::future::join_all(asked).await {
@@ -61,19 +66,14 @@ impl Monitoring for MonitoringService {
             }
             reply.samples.sort_by_key(|sample| sample.at_ms);
         }
-        let mut response = answer(reply, since);
         if !missing.is_empty() {
             let nodes = missing.join(", ");
             let warning = format!("the history may be incomplete: {nodes} did not answer");
-            if let Ok(warning) = warning.parse() {
-                response.metadata_mut().insert(proto::WARNING_KEY, warning);
-            }
+            principal.warning.get_or_init(|| warning);
         }
-        Ok(response)
+        Ok(reply)
     }
-}
 
-impl MonitoringService {
     fn local_load(
         &self,
         principal: &Principal,

@@ -9,8 +9,8 @@ use cluster_model::scheduling::drain::{Wait, waits};
 use cluster_model::scheduling::failback;
 use cluster_model::scheduling::forecast::Forecast;
 use cluster_model::{
-    Command, Liveness, MaintenanceState, MigrationCause, MigrationState, Observed, Rejection,
-    SchedulingCommand, Vm, worded,
+    Command, Liveness, MaintenanceState, MigrationCause, MigrationState, Object, Observed,
+    Rejection, SchedulingCommand, Vm, VmId, worded,
 };
 use proto::admin::{
     DrainMove, DrainState, DrainStatus, DrainWait, NodeCheckReply, NodeCheckRequest,
@@ -20,7 +20,7 @@ use proto::admin::{
 use tonic::{Code, Status};
 
 use self::plans::stranded_warning;
-use super::access::visibility::Hidden;
+use super::access::visibility;
 use super::error::{rejected, status};
 use super::principal::Principal;
 use super::service::{AdminService, name, node_named, parse_change};
@@ -38,7 +38,6 @@ impl AdminService {
         let state = self.cluster_state()?;
         let (soft, reports) = tokio::join!(self.backend.soft_of(&[]), self.backend.link_reports());
         let leader = self.backend.raft().and_then(|raft| raft.leadership.leader);
-        let hidden = Hidden::from(principal, &state);
         let mut links = links::statuses(&state, reports.iter().map(|(node, it)| (*node, &it[..])));
         let nodes = state
             .nodes
@@ -47,7 +46,8 @@ impl AdminService {
                 let mut view = views::node(&state, &soft, leader, node);
                 let own = links.remove(&node.id).unwrap_or_default();
                 view.links = own.into_iter().map(views::link).collect();
-                hidden.filter_node(view)
+                visibility::recount_node(principal, &state, &mut view);
+                view
             })
             .collect();
         Ok(NodeListReply { nodes })
@@ -180,12 +180,6 @@ impl AdminService {
         principal: &Principal,
         request: NodeDrainStatusRequest,
     ) -> Result<DrainStatus, Status> {
-        let mut status = self.drain_status(request).await?;
-        Hidden::from(principal, &self.state()).filter_drain(&mut status);
-        Ok(status)
-    }
-
-    async fn drain_status(&self, request: NodeDrainStatusRequest) -> Result<DrainStatus, Status> {
         let state = self.cluster_state()?;
         let node = node_named(&state, &request.node)?;
         let mut status = DrainStatus {
@@ -228,10 +222,11 @@ impl AdminService {
             _ => DrainState::Incomplete,
         }
         .into();
-        status.machines = u32::try_from(drain.machines.len()).unwrap_or(u32::MAX);
-        let gone = drain
-            .machines
-            .iter()
+        // The pipeline filters the lists, but not the counts.
+        let sees = |vm: &VmId| principal.sees_records_of(state.vms.get(vm));
+        let machines = || drain.machines.iter().filter(|vm| sees(vm));
+        status.machines = u32::try_from(machines().count()).unwrap_or(u32::MAX);
+        let gone = machines()
             .filter(|vm| !left.iter().any(|left| left.id == **vm))
             .count();
         status.gone = u32::try_from(gone).unwrap_or(u32::MAX);
@@ -240,9 +235,8 @@ impl AdminService {
             .iter()
             .filter(|event| event.index > drain.since && event.kind == "vm.displaced");
         let restarts = restarts.filter(|event| {
-            event
-                .objects
-                .contains(&cluster_model::Object::Node(node.id))
+            let is_hidden = |object: &Object| matches!(object, Object::Vm(vm) if !sees(vm));
+            event.objects.contains(&Object::Node(node.id)) && !event.objects.iter().any(is_hidden)
         });
         status.shut_down = u32::try_from(restarts.count())
             .unwrap_or(u32::MAX)
@@ -277,6 +271,7 @@ impl AdminService {
             .values()
             .filter(|migration| {
                 migration.cause == MigrationCause::Drain(node.id)
+                    && sees(&migration.vm)
                     && migration.queued_at_ms >= drain.started_at_ms
                     && matches!(migration.state, MigrationState::CutOver { .. })
             })

@@ -5,9 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use cluster_model::access::Authority;
+use cluster_model::access::{Activity, Authority};
 use cluster_model::cluster::links::LinkReport;
-use cluster_model::{ClusterState, Envelope, Name, NodeId, Observed, Reply, Settings, VmId};
+use cluster_model::replicated::level::AUDIT_DETAILS;
+use cluster_model::{
+    ClusterState, Envelope, Name, NodeId, Observed, Rejection, Reply, Settings, VmId,
+};
 use proto::admin::admin_client::AdminClient;
 use proto::admin::{
     MonitorCheck, NodeCheckReply, NodeCheckRequest, VmBackupRequest, VmConsoleInput,
@@ -33,7 +36,7 @@ use crate::host::broker::Broker;
 use crate::lease::report::{NodeReport, Reporter, Reports};
 use crate::log::PROPOSE_TIMEOUT;
 use crate::member::{AskError, BeginError, NewCluster, NodeHandle, OldVolume};
-use crate::raft::RaftStatus;
+use crate::raft::{COMMAND_BYTES_MAX, ProposeError, RaftStatus};
 use crate::trust::{self, Prepared};
 
 /// The time allowed for this replica to apply an entry after the leader has.
@@ -232,16 +235,29 @@ impl Backend for NodeBackend {
 
     async fn propose(
         &self,
-        envelope: Envelope,
+        mut envelope: Envelope,
         credential: Option<&str>,
     ) -> Result<Reply, BackendError> {
         let member = self.node.member().ok_or(BackendError::NoCluster)?;
-        let applied = member
-            .log
-            .raft
-            .propose_for(&envelope, credential, PROPOSE_TIMEOUT)
-            .await
-            .map_err(|error| BackendError::NoQuorum(error.to_string()))?;
+        if let Some(asked) = &mut envelope.asked
+            && member.state().level < AUDIT_DETAILS
+        {
+            asked.token.clear();
+        }
+        let proposed = (member.log.raft).propose_for(&envelope, credential, PROPOSE_TIMEOUT);
+        let applied = match proposed.await {
+            Ok(applied) => applied,
+            // Nothing was written, and a retry cannot succeed.
+            Err(ProposeError::TooLarge { bytes }) => {
+                return Ok(Reply::Rejected(Rejection::TooLarge {
+                    what: format!(
+                        "bytes in one change; this one has {bytes}, so shorten its texts and lists"
+                    ),
+                    max: COMMAND_BYTES_MAX as u64,
+                }));
+            }
+            Err(error) => return Err(BackendError::NoQuorum(error.to_string())),
+        };
         member
             .log
             .raft
@@ -249,6 +265,10 @@ impl Backend for NodeBackend {
             .await
             .map_err(|error| BackendError::NoQuorum(error.to_string()))?;
         Ok(applied.reply)
+    }
+
+    fn record(&self, activity: Activity) {
+        self.node.record(activity);
     }
 
     async fn confirm(&self) -> Result<(), BackendError> {
@@ -402,8 +422,15 @@ impl Backend for NodeBackend {
                 &member.host,
                 &member.dialer,
                 &member.keeper,
-            )
-            .await;
+            );
+            let optional = check::optional_parts::check(
+                &member.me.config,
+                &state,
+                (self.node.faults(), &self.node.shared.fence_probes),
+                self.node.clock().wall_ms(),
+            );
+            let (mut checked, optional) = tokio::join!(checked, optional);
+            checked.findings.extend(optional);
             return Ok(NodeCheckReply {
                 node: label,
                 checks: checked.findings.into_iter().map(Into::into).collect(),

@@ -1,10 +1,10 @@
-//! The `Operations` gRPC service: authenticates each call and passes it to its handler.
+//! The `Operations` gRPC service, and the functions with which its handlers start operations.
 
 mod apply;
 mod backups;
 mod copies;
 mod schedules;
-mod status;
+pub(super) mod status;
 mod transfers;
 mod validation;
 
@@ -17,10 +17,11 @@ use proto::admin::operations_server::{Operations, OperationsServer};
 use proto::admin::*;
 use tonic::service::Routes;
 use tonic::transport::Channel;
-use tonic::{Code, Request, Response, Status, Streaming};
+use tonic::{Code, Request, Status};
 
 use super::error::status;
-use super::service::{Answers, ChangeRequest, answer};
+use super::pipeline::grpc_service;
+use super::service::ChangeRequest;
 use super::{AdminService, BackendError, NodeBackend, Principal, views};
 use crate::member::{Member, NodeHandle};
 
@@ -28,6 +29,7 @@ use crate::member::{Member, NodeHandle};
 pub fn serve(node: &NodeHandle, routes: Routes) -> Routes {
     node.spawn(crate::operations::run(node.clone(), describe));
     node.spawn(crate::operations::inspection::run(node.clone()));
+    node.spawn(super::access::directory::recheck::run(node.clone()));
     let operations = OperationsService {
         admin: AdminService::new(Arc::new(NodeBackend::new(node.clone()))),
         node: node.clone(),
@@ -40,6 +42,7 @@ pub fn serve(node: &NodeHandle, routes: Routes) -> Routes {
         .add_service(super::access::sessions::service(node))
         .add_service(super::access::accounts::service(node))
         .add_service(super::access::sign_in::service(node))
+        .add_service(super::access::quotas::service(node))
         .add_service(super::discovery::health(node))
         .add_service(super::discovery::reflection(|builder| builder.build_v1()))
         .add_service(super::discovery::reflection(|builder| {
@@ -141,64 +144,33 @@ impl OperationsService {
     }
 }
 
-/// Implements the service. Each request message is named after its call.
-macro_rules! handlers {
-    ($($method:ident($request:ty) -> $reply:ty;)*) => {
-        #[tonic::async_trait]
-        impl Operations for OperationsService {
-            $(
-                async fn $method(&self, request: Request<$request>) -> Result<Response<$reply>, Status> {
-                    let name = stringify!($request).trim_end_matches("Request");
-                    let principal = self.admin.principal(name, &request).await?.with_content(request.get_ref());
-                    let since = self.admin.unconfirmed(name, &request).await?;
-                    let reply = OperationsService::$method(self, &principal, request.into_inner()).await?;
-                    Ok(principal.with_warning(answer(reply, since)))
-                }
-            )*
-
-            type OperationWatchStream = Answers<OperationView>;
-            type OperationReadStream = Answers<DiskChunk>;
-
-            async fn operation_watch(
-                &self,
-                request: Request<OperationWatchRequest>,
-            ) -> Result<Response<Self::OperationWatchStream>, Status> {
-                let principal = self.admin.principal("OperationWatch", &request).await?;
-                self.admin.confirm_watch("OperationWatch", &request).await?;
-                let views = OperationsService::operation_watch(self, &principal, request.into_inner()).await?;
-                Ok(Response::new(self.admin.while_authorized(&principal, None, views)))
-            }
-
-            async fn operation_upload(
-                &self,
-                request: Request<Streaming<OperationUploadRequest>>,
-            ) -> Result<Response<OperationView>, Status> {
-                let principal = self.admin.principal("OperationUpload", &request).await?;
-                let view = OperationsService::operation_upload(self, &principal, request.into_inner()).await?;
-                Ok(Response::new(view))
-            }
-        }
-    };
-}
-
-handlers! {
-    vm_clone(VmCloneRequest) -> OperationView;
-    vm_apply(VmApplyRequest) -> VmApplyReply;
-    vm_shutdown(VmShutdownRequest) -> OperationView;
-    vm_move_disks(VmMoveDisksRequest) -> OperationView;
-    vm_restore(VmRestoreRequest) -> OperationView;
-    vm_import(VmImportRequest) -> OperationView;
-    vm_backup_create(VmBackupCreateRequest) -> OperationView;
-    vm_backup_list(VmBackupListRequest) -> VmBackupListReply;
-    vm_backup_verify(VmBackupVerifyRequest) -> OperationView;
-    vm_backup_prune(VmBackupPruneRequest) -> OperationView;
-    vm_backup_delete(VmBackupDeleteRequest) -> OperationView;
-    image_import(ImageImportRequest) -> OperationView;
-    validation_start(ValidationStartRequest) -> OperationView;
-    schedule_set(ScheduleSetRequest) -> Done;
-    schedule_list(ScheduleListRequest) -> ScheduleListReply;
-    operation_list(OperationListRequest) -> OperationListReply;
-    operation_cancel(OperationCancelRequest) -> OperationView;
-    operation_report(OperationReportRequest) -> OperationView;
-    operation_read(OperationReadRequest) -> Answers<DiskChunk>;
+grpc_service! {
+    impl Operations for OperationsService via admin;
+    unary {
+        vm_clone(VmCloneRequest) -> OperationView;
+        vm_apply(VmApplyRequest) -> VmApplyReply;
+        vm_shutdown(VmShutdownRequest) -> OperationView;
+        vm_move_disks(VmMoveDisksRequest) -> OperationView;
+        vm_restore(VmRestoreRequest) -> OperationView;
+        vm_import(VmImportRequest) -> OperationView;
+        vm_backup_create(VmBackupCreateRequest) -> OperationView;
+        vm_backup_list(VmBackupListRequest) -> VmBackupListReply;
+        vm_backup_verify(VmBackupVerifyRequest) -> OperationView;
+        vm_backup_prune(VmBackupPruneRequest) -> OperationView;
+        vm_backup_delete(VmBackupDeleteRequest) -> OperationView;
+        image_import(ImageImportRequest) -> OperationView;
+        validation_start(ValidationStartRequest) -> OperationView;
+        schedule_set(ScheduleSetRequest) -> Done;
+        schedule_list(ScheduleListRequest) -> ScheduleListReply;
+        operation_list(OperationListRequest) -> OperationListReply;
+        operation_cancel(OperationCancelRequest) -> OperationView;
+        operation_report(OperationReportRequest) -> OperationView;
+    }
+    server_streams {
+        operation_watch(OperationWatchRequest) -> OperationWatchStream<OperationView>;
+        operation_read(OperationReadRequest) -> OperationReadStream<DiskChunk>;
+    }
+    client_streams {
+        operation_upload(OperationUploadRequest) -> OperationView;
+    }
 }

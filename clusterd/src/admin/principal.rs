@@ -1,11 +1,12 @@
 //! Authenticates and authorizes the caller of the admin API, and records it with each change.
 //!
-//! Every call goes through [`Principal::prove`] before it reaches its handler. Access to a VM is checked again after
-//! the VM is looked up ([`Principal::may_touch`]), because only then are its tags known.
+//! Only the request pipeline creates a [`Principal`]. A handler checks access to a VM again when it looks the VM up
+//! ([`Principal::may_touch`]), because its tags may have changed since.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
+use cluster_model::access::Activity;
 use cluster_model::trust::{self, Call, CallerIdentity, Sha256};
 use cluster_model::{ClusterState, DiskSpec, Name, Vm, VmId, VmSpec};
 use prost::Message;
@@ -14,6 +15,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Status};
 
 use super::error::{invalid, status};
+use super::pipeline::{AuthenticationKey, digest};
 use crate::net::{Caller, Credential};
 
 /// The metadata key in which a forwarding node names the local user.
@@ -21,12 +23,7 @@ const FOR_LOCAL: &str = "baton-for-local";
 /// The only host directory from which non-admins and tokens with tags may use images and kernels.
 const IMAGE_FOLDER: &str = "/var/lib/baton/images/";
 
-/// From this format level, a request's digest covers its call, because a start and a stop have the same encoding. Below
-/// it, an older node must recognize a retry.
-const CALL_IN_DIGEST_LEVEL: u32 = 3;
-
-/// The authenticated caller of an API call. Handlers receive it as an argument, and
-/// only [`Principal::prove`] creates one.
+/// The caller of an API call. A handler receives it after the call has passed every stage of the pipeline.
 #[derive(Clone, Debug)]
 pub struct Principal {
     who: CallerIdentity,
@@ -35,8 +32,8 @@ pub struct Principal {
     credential: Option<String>,
     /// A digest of the request.
     content: u64,
-    /// The call's part of `content`.
-    call_digest: u64,
+    /// The cluster's format level, on which the digest depends.
+    level: u32,
     /// Whether the caller is this host's shutdown hook.
     pub(super) is_host_hook: bool,
     /// Goes back to the caller with the reply.
@@ -44,15 +41,14 @@ pub struct Principal {
 }
 
 impl Principal {
-    /// Authenticates and authorizes the call `name`. `now_ms` is the wall time for token expiry.
-    pub(super) fn prove<T>(
-        name: &str,
-        request: &Request<T>,
+    /// Authenticates the caller. `now_ms` is the wall time for token expiry.
+    pub(super) fn prove(
+        _: AuthenticationKey,
+        call: Call,
+        request: &Request<()>,
         state: &ClusterState,
         now_ms: u64,
     ) -> Result<Principal, Status> {
-        let call = Call::parse(name)
-            .ok_or_else(|| Status::internal(format!("no access rule is defined for {name}")))?;
         let caller = request
             .extensions()
             .get::<Caller>()
@@ -62,21 +58,16 @@ impl Principal {
         let is_host_hook = matches!(caller.shown, Credential::Local { .. })
             && credential.is_none()
             && request.metadata().contains_key(super::HOST_HOOK);
-        let principal = Principal {
+        Ok(Principal {
             is_host_hook,
             who,
             call,
             from: caller.from,
             credential,
             content: 0,
-            call_digest: match state.level >= CALL_IN_DIGEST_LEVEL {
-                true => xxhash_rust::xxh3::xxh3_64(call.as_str().as_bytes()),
-                false => 0,
-            },
+            level: state.level,
             warning: Arc::default(),
-        };
-        principal.may_call()?;
-        Ok(principal)
+        })
     }
 
     /// Authorizes the call before its handler runs. Only the check of tags waits until the VM is known.
@@ -96,26 +87,21 @@ impl Principal {
             from: "test".into(),
             credential: None,
             content: 0,
-            call_digest: 0,
+            level: 0,
             is_host_hook: false,
             warning: Arc::default(),
         }
     }
 
-    /// Adds the request's digest, by which the log recognizes a retry.
-    pub(super) fn with_content(self, request: &impl Message) -> Principal {
-        Principal {
-            content: self.call_digest ^ xxhash_rust::xxh3::xxh3_64(&request.encode_to_vec()),
-            ..self
-        }
+    /// Sets the digest of the encoded request, by which the log recognizes a retry.
+    pub(super) fn set_content(&mut self, request: &[u8]) {
+        self.content = digest(self.call, self.level, request);
     }
 
-    /// Attaches the call's warning, if it has one, to its response.
-    pub(super) fn with_warning<T>(&self, mut response: tonic::Response<T>) -> tonic::Response<T> {
-        if let Some(warning) = self.warning.get().and_then(|text| text.parse().ok()) {
-            response.metadata_mut().insert(proto::WARNING_KEY, warning);
-        }
-        response
+    /// Replaces the digest, for a request with parts that differ in each retry.
+    pub(super) fn with_content(mut self, request: &impl Message) -> Principal {
+        self.set_content(&request.encode_to_vec());
+        self
     }
 
     pub(super) fn content(&self) -> u64 {
@@ -153,6 +139,27 @@ impl Principal {
             reason: reason.to_owned(),
             method: self.call.to_string(),
             content: self.content,
+            token: self.token_id(),
+        }
+    }
+
+    /// Builds the audit data for a call that writes no log entry. `refused` is empty if it succeeded.
+    pub(super) fn activity(&self, object: &str, refused: &str) -> Activity {
+        Activity {
+            actor: self.name(""),
+            token: self.token_id(),
+            from: self.from.clone(),
+            method: self.call.to_string(),
+            object: object.to_owned(),
+            reason: String::new(),
+            refused: refused.to_owned(),
+        }
+    }
+
+    fn token_id(&self) -> String {
+        match &self.who {
+            CallerIdentity::Bearer(bearer) => bearer.token.clone(),
+            _ => String::new(),
         }
     }
 
@@ -296,7 +303,7 @@ fn allowed(principal: &Principal, on: Option<&Vm>) -> Result<(), Status> {
         .map_err(|denied| refuse(principal, &denied))
 }
 
-fn refuse(principal: &Principal, denied: &trust::Denied) -> Status {
+pub(super) fn refuse(principal: &Principal, denied: &trust::Denied) -> Status {
     metrics::counter!("clusterd_calls_refused_total").increment(1);
     tracing::warn!(from = principal.from, %denied, "refused");
     match principal.who {

@@ -1,4 +1,4 @@
-//! The `Remotes` gRPC service: authenticates each call and passes it to its handler.
+//! The `Remotes` gRPC service, and the functions that its handlers share.
 
 mod moves;
 mod owners;
@@ -12,10 +12,10 @@ use cluster_model::remote::{self, Peer};
 use proto::admin::remotes_server::{Remotes, RemotesServer};
 use proto::admin::*;
 use tonic::service::Routes;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Code, Status};
 
 use super::error::{not_found, status};
-use super::service::answer;
+use super::pipeline::grpc_service;
 use super::{AdminService, NodeBackend};
 use crate::member::NodeHandle;
 use crate::remote::{client, driver};
@@ -84,35 +84,20 @@ impl RemotesService {
     }
 }
 
-/// Implements the service. Each request message is named after its call.
-macro_rules! handlers {
-    ($($method:ident($request:ty) -> $reply:ty;)*) => {
-        #[tonic::async_trait]
-        impl Remotes for RemotesService {
-            $(
-                async fn $method(&self, request: Request<$request>) -> Result<Response<$reply>, Status> {
-                    let name = stringify!($request).trim_end_matches("Request");
-                    let principal = self.admin.principal(name, &request).await?.with_content(request.get_ref());
-                    let since = self.admin.unconfirmed(name, &request).await?;
-                    let reply = RemotesService::$method(self, &principal, request.into_inner()).await?;
-                    Ok(answer(reply, since))
-                }
-            )*
-        }
-    };
-}
-
-handlers! {
-    remote_add(RemoteAddRequest) -> RemoteAddReply;
-    remote_set(RemoteSetRequest) -> Done;
-    remote_list(RemoteListRequest) -> RemoteListReply;
-    remote_remove(RemoteRemoveRequest) -> Done;
-    volume_share(VolumeShareRequest) -> Done;
-    volume_add_shared(VolumeAddSharedRequest) -> VolumeView;
-    vm_migrate_remote(VmMigrateRemoteRequest) -> VmMigrateRemoteReply;
-    node_drain_remote(NodeDrainRemoteRequest) -> RemotePlan;
-    balance_remote(BalanceRemoteRequest) -> RemotePlan;
-    migration_resolve(MigrationResolveRequest) -> MigrationView;
-    vm_forget(VmForgetRequest) -> Done;
-    remote_take_over(RemoteTakeOverRequest) -> Done;
+grpc_service! {
+    impl Remotes for RemotesService via admin;
+    unary {
+        remote_add(RemoteAddRequest) -> RemoteAddReply;
+        remote_set(RemoteSetRequest) -> Done;
+        remote_list(RemoteListRequest) -> RemoteListReply;
+        remote_remove(RemoteRemoveRequest) -> Done;
+        volume_share(VolumeShareRequest) -> Done;
+        volume_add_shared(VolumeAddSharedRequest) -> VolumeView;
+        vm_migrate_remote(VmMigrateRemoteRequest) -> VmMigrateRemoteReply;
+        node_drain_remote(NodeDrainRemoteRequest) -> RemotePlan;
+        balance_remote(BalanceRemoteRequest) -> RemotePlan;
+        migration_resolve(MigrationResolveRequest) -> MigrationView;
+        vm_forget(VmForgetRequest) -> Done;
+        remote_take_over(RemoteTakeOverRequest) -> Done;
+    }
 }

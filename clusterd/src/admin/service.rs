@@ -1,4 +1,4 @@
-//! The `Admin` gRPC service: authenticates each call and passes it to its handler.
+//! The `Admin` gRPC service, and the functions with which handlers look up objects and propose changes.
 
 mod consistency;
 mod streams;
@@ -12,17 +12,17 @@ use cluster_model::{
     RequestId, Volume, trust,
 };
 use futures::Stream;
-use futures::future::BoxFuture;
 use proto::admin::admin_server::{Admin, AdminServer};
 use proto::admin::*;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::Status;
 
 pub(super) use self::streams::EXPIRY_CHECK;
-use super::backend::{Backend, Served};
+use super::backend::Backend;
 pub(super) use super::error::name;
 use super::error::{invalid, not_found, rejected};
+use super::pipeline::grpc_service;
 use super::principal::Principal;
 use super::views;
 
@@ -44,7 +44,7 @@ pub type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 #[derive(Clone)]
 pub struct AdminService {
     pub(super) backend: Arc<dyn Backend>,
-    token_checks: Arc<Semaphore>,
+    pub(super) token_checks: Arc<Semaphore>,
     planners: Arc<Semaphore>,
     /// Background tasks, which end when the service is dropped.
     _tasks: Arc<JoinSet<()>>,
@@ -63,6 +63,7 @@ impl AdminService {
     /// The API of a running node, ready to be served.
     pub fn of(node: crate::member::NodeHandle) -> AdminServer<AdminService> {
         let mut tasks = JoinSet::new();
+        tasks.spawn(super::access::oidc::monitor(node.clone()));
         tasks.spawn(super::storage::volumes::maintenance::measure(node.clone()));
         tasks.spawn(super::storage::volumes::maintenance::store_definitions(
             node.clone(),
@@ -135,45 +136,6 @@ impl AdminService {
             .warning
             .get_or_init(|| format!("{problem}; see: clusterctl ha status"));
         Ok(())
-    }
-
-    /// Authenticates and authorizes a call. A node that has just restarted, or lags, may not know a valid token yet,
-    /// so a token is refused only on state that a quorum has confirmed.
-    pub(super) fn principal<'a, T>(
-        &'a self,
-        name: &'a str,
-        request: &Request<T>,
-    ) -> BoxFuture<'a, Result<Principal, Status>> {
-        let head =
-            Request::from_parts(request.metadata().clone(), request.extensions().clone(), ());
-        self.authenticate(name, head)
-    }
-
-    fn authenticate<'a>(
-        &'a self,
-        name: &'a str,
-        request: Request<()>,
-    ) -> BoxFuture<'a, Result<Principal, Status>> {
-        Box::pin(async move {
-            self.backend.started().await;
-            let prove = || Principal::prove(name, &request, &self.state(), self.backend.wall_ms());
-            match prove() {
-                Err(refusal)
-                    if refusal.code() == tonic::Code::Unauthenticated
-                        && request.metadata().contains_key("authorization") => {}
-                proved => return proved,
-            }
-            let _permit = self.token_checks.acquire().await;
-            let confirmed = self.backend.confirm().await;
-            prove().map_err(|refusal| match confirmed {
-                Err(super::BackendError::NoQuorum(_)) => super::error::status(
-                    tonic::Code::Unavailable,
-                    "E-NOQUORUM",
-                    "this node is not ready: it cannot verify the access token until it has caught up with the cluster; try again, or use another node: clusterctl --server HOST:PORT",
-                ),
-                _ => refusal,
-            })
-        })
     }
 
     /// Returns the log's earlier answer if this request is a retry. Handlers then skip their checks, because the state
@@ -256,24 +218,30 @@ pub(super) fn parse_change(
     let change = change.ok_or_else(|| {
         invalid("the request has no `change` field; use a clusterctl of this version")
     })?;
-    let fits = |text: &str, max: usize| text.len() <= max && !text.chars().any(char::is_control);
+    let fits =
+        |text: &str, max: usize| text.len() <= max && !text.contains(user_text::escape::is_control);
     if change.request_id.is_empty() || !fits(&change.request_id, REQUEST_ID_BYTES_MAX) {
         return Err(invalid(format!(
             "the request ID (--request-id, Idempotency-Key) must have 1 to {REQUEST_ID_BYTES_MAX} printable characters"
         )));
     }
-    if !fits(&change.actor, ACTOR_BYTES_MAX) || !fits(&change.reason, 1_024) {
+    if !fits(&change.actor, ACTOR_BYTES_MAX) || !super::vm::printable::is_reason(&change.reason) {
         return Err(invalid(
             "actor and reason must be printable, and at most 128 and 1,024 bytes long",
         ));
     }
     Ok(ChangeRequest {
         principal,
-        request: format!("{}/{}", trust::ASKED, change.request_id),
+        request: request_id(&change),
         // An authenticated name overrides the one in the request.
         actor: principal.name(&change.actor),
         reason: change.reason,
     })
+}
+
+/// The ID under which the log remembers a user's request.
+pub(super) fn request_id(change: &Change) -> String {
+    format!("{}/{}", trust::ASKED, change.request_id)
 }
 
 pub(super) fn node_named<'s>(state: &'s ClusterState, text: &str) -> Result<&'s Node, Status> {
@@ -314,192 +282,96 @@ pub(super) fn migration_named<'s>(
     migration.ok_or_else(|| not_found(state, "migration", text))
 }
 
-/// Marks the response as stale if no quorum confirmed it.
-pub(super) fn answer<T>(reply: T, unconfirmed_since_ms: Option<u64>) -> Response<T> {
-    let mut response = Response::new(reply);
-    if let Some(since_ms) = unconfirmed_since_ms {
-        response
-            .metadata_mut()
-            .insert(proto::confirm::HEARD, since_ms.into());
+grpc_service! {
+    impl Admin for AdminService;
+    unary {
+        version(VersionRequest) -> VersionReply;
+        cluster_init(ClusterInitRequest) -> ClusterInitReply;
+        cluster_status(ClusterStatusRequest) -> ClusterStatusReply;
+        settings_get(SettingsGetRequest) -> SettingsReply;
+        settings_set(SettingsSetRequest) -> SettingsReply;
+        node_list(NodeListRequest) -> NodeListReply;
+        node_add(NodeAddRequest) -> NodeAddReply;
+        node_join(NodeJoinRequest) -> NodeJoinReply;
+        join_token_list(JoinTokenListRequest) -> JoinTokenListReply;
+        join_token_revoke(JoinTokenRevokeRequest) -> Done;
+        node_check(NodeCheckRequest) -> NodeCheckReply;
+        node_confirm_off(NodeConfirmOffRequest) -> Done;
+        node_remove(NodeRemoveRequest) -> Done;
+        node_rename(NodeRenameRequest) -> Done;
+        node_drain(NodeDrainRequest) -> DrainPlan;
+        node_drain_status(NodeDrainStatusRequest) -> DrainStatus;
+        node_uncordon(NodeUncordonRequest) -> NodeUncordonReply;
+        vm_create(VmCreateRequest) -> VmReply;
+        vm_list(VmListRequest) -> VmListReply;
+        vm_set(VmSetRequest) -> VmReply;
+        vm_start(VmStartRequest) -> VmReply;
+        vm_stop(VmStopRequest) -> VmReply;
+        vm_delete(VmDeleteRequest) -> Done;
+        vm_migrate(VmMigrateRequest) -> VmMigrateReply;
+        vm_snapshot(VmSnapshotRequest) -> VmReply;
+        vm_resize(VmResizeRequest) -> VmReply;
+        vm_prepare(VmPrepareRequest) -> VmReply;
+        vm_export(VmExportRequest) -> VmReply;
+        vm_wish(VmWishRequest) -> VmReply;
+        network_set(NetworkSetRequest) -> Done;
+        network_list(NetworkListRequest) -> NetworkListReply;
+        volume_add(VolumeAddRequest) -> VolumeView;
+        volume_list(VolumeListRequest) -> VolumeListReply;
+        volume_check(VolumeCheckRequest) -> VolumeView;
+        volume_set(VolumeSetRequest) -> VolumeView;
+        volume_remove(VolumeRemoveRequest) -> Done;
+        volume_files(VolumeFilesRequest) -> VolumeFilesReply;
+        volume_file_leave(VolumeFileLeaveRequest) -> Done;
+        trash_list(TrashListRequest) -> TrashListReply;
+        trash_restore(TrashRestoreRequest) -> Done;
+        trash_empty(TrashEmptyRequest) -> Done;
+        lease_list(LeaseListRequest) -> LeaseListReply;
+        image_list(ImageListRequest) -> ImageListReply;
+        image_delete(ImageDeleteRequest) -> Done;
+        migration_list(MigrationListRequest) -> MigrationListReply;
+        migration_cancel(MigrationCancelRequest) -> MigrationView;
+        migration_limit(MigrationLimitRequest) -> MigrationView;
+        why(WhyRequest) -> WhyReply;
+        balance_run(BalanceRunRequest) -> BalancePlan;
+        balance_status(BalanceStatusRequest) -> BalancePlan;
+        rule_set(RuleSetRequest) -> Done;
+        rule_list(RuleListRequest) -> RuleListReply;
+        node_label(NodeLabelRequest) -> Done;
+        cpu_report(CpuReportRequest) -> CpuReportReply;
+        ha_status(HaStatusRequest) -> HaStatusReply;
+        ha_simulate(HaSimulateRequest) -> HaSimulateReply;
+        ha_disarm(HaDisarmRequest) -> Done;
+        ha_arm(HaArmRequest) -> Done;
+        capacity(CapacityRequest) -> CapacityReply;
+        plan_export(PlanExportRequest) -> PlanExportReply;
+        token_create(TokenCreateRequest) -> TokenCreateReply;
+        token_list(TokenListRequest) -> TokenListReply;
+        token_revoke(TokenRevokeRequest) -> Done;
+        audit_list(AuditListRequest) -> AuditListReply;
+        ca_show(CaShowRequest) -> CaShowReply;
+        ca_rotate(CaRotateRequest) -> CaRotateReply;
+        upgrade_status(UpgradeStatusRequest) -> UpgradeStatusReply;
+        upgrade_finalize(UpgradeFinalizeRequest) -> UpgradeStatusReply;
+        backup_create(BackupCreateRequest) -> BackupView;
+        backup_list(BackupListRequest) -> BackupListReply;
+        backup_read(BackupReadRequest) -> BackupReadReply;
+        backup_verify(BackupVerifyRequest) -> BackupVerifyReply;
+        backup_restore(BackupRestoreRequest) -> BackupVerifyReply;
+        trust_add(TrustAddRequest) -> Done;
+        trust_list(TrustListRequest) -> TrustListReply;
+        trust_remove(TrustRemoveRequest) -> Done;
     }
-    response
-}
-
-/// Generates the RPC methods that authenticate a call and pass it to its handler.
-macro_rules! delegate_rpcs {
-    ($($method:ident($request:ty) -> $reply:ty;)*) => {
-        #[tonic::async_trait]
-        impl Admin for AdminService {
-            $(
-                async fn $method(&self, request: Request<$request>) -> Result<Response<$reply>, Status> {
-                    // Each request message is named after its call.
-                    let name = stringify!($request).trim_end_matches("Request");
-                    let principal = self.principal(name, &request).await?.with_content(request.get_ref());
-                    let since = self.unconfirmed(name, &request).await?;
-                    let reply = AdminService::$method(self, &principal, request.into_inner()).await?;
-                    Ok(principal.with_warning(answer(reply, since)))
-                }
-            )*
-
-            type VmConsoleStream = Answers<VmConsoleOutput>;
-            async fn vm_console(
-                &self,
-                request: Request<Streaming<VmConsoleInput>>,
-            ) -> Result<Response<Self::VmConsoleStream>, Status> {
-                let principal = self.principal("VmConsole", &request).await?;
-                let answers = AdminService::vm_console(self, &principal, request.into_inner()).await?;
-                Ok(Response::new(answers))
-            }
-
-            type VmDisksStream = Answers<VmDisksOutput>;
-            async fn vm_disks(
-                &self,
-                request: Request<Streaming<VmDisksInput>>,
-            ) -> Result<Response<Self::VmDisksStream>, Status> {
-                let principal = self.principal("VmDisks", &request).await?;
-                let answers = self.serve(&principal, Served::Disks, request.into_inner()).await?;
-                Ok(Response::new(answers))
-            }
-
-            type VmScreenStream = Answers<VmDisksOutput>;
-            async fn vm_screen(
-                &self,
-                request: Request<Streaming<VmDisksInput>>,
-            ) -> Result<Response<Self::VmScreenStream>, Status> {
-                let principal = self.principal("VmScreen", &request).await?;
-                let answers = self.serve(&principal, Served::Screen, request.into_inner()).await?;
-                Ok(Response::new(answers))
-            }
-
-            type VmBackupStream = Answers<VmBackupPart>;
-            async fn vm_backup(
-                &self,
-                request: Request<VmBackupRequest>,
-            ) -> Result<Response<Self::VmBackupStream>, Status> {
-                let principal = self.principal("VmBackup", &request).await?;
-                let vm = vm_named(&principal, &*self.cluster_state()?, &request.get_ref().name)?.id;
-                let answers = AdminService::vm_backup(self, &principal, request.into_inner()).await?;
-                Ok(Response::new(self.while_authorized(&principal, Some(vm), answers)))
-            }
-
-            type ImagePutStream = Answers<ImageProgress>;
-            async fn image_put(
-                &self,
-                request: Request<Streaming<ImagePart>>,
-            ) -> Result<Response<Self::ImagePutStream>, Status> {
-                let principal = self.principal("ImagePut", &request).await?;
-                let answers = AdminService::image_put(self, &principal, request.into_inner()).await?;
-                Ok(Response::new(self.while_authorized(&principal, None, answers)))
-            }
-
-            type ImageVerifyStream = Answers<ImageProgress>;
-            async fn image_verify(
-                &self,
-                request: Request<ImageVerifyRequest>,
-            ) -> Result<Response<Self::ImageVerifyStream>, Status> {
-                let principal = self.principal("ImageVerify", &request).await?;
-                let answers = AdminService::image_verify(self, &principal, request.into_inner()).await?;
-                Ok(Response::new(self.while_authorized(&principal, None, answers)))
-            }
-
-            type MigrationWatchStream = Answers<MigrationView>;
-            async fn migration_watch(
-                &self,
-                request: Request<MigrationWatchRequest>,
-            ) -> Result<Response<Self::MigrationWatchStream>, Status> {
-                let principal = self.principal("MigrationWatch", &request).await?;
-                self.confirm_watch("MigrationWatch", &request).await?;
-                let vm = migration_named(&principal, &*self.cluster_state()?, &request.get_ref().migration)?.vm;
-                let answers = AdminService::migration_watch(self, &principal, request.into_inner()).await?;
-                Ok(Response::new(self.while_authorized(&principal, Some(vm), answers)))
-            }
-
-            type EventsStream = Answers<EventView>;
-            async fn events(&self, request: Request<EventsRequest>) -> Result<Response<Self::EventsStream>, Status> {
-                let principal = self.principal("Events", &request).await?;
-                let since = self.unconfirmed("Events", &request).await?;
-                let answers = AdminService::events(self, &principal, request.into_inner()).await?;
-                Ok(answer(answers, since))
-            }
-        }
-    };
-}
-
-delegate_rpcs! {
-    version(VersionRequest) -> VersionReply;
-    cluster_init(ClusterInitRequest) -> ClusterInitReply;
-    cluster_status(ClusterStatusRequest) -> ClusterStatusReply;
-    settings_get(SettingsGetRequest) -> SettingsReply;
-    settings_set(SettingsSetRequest) -> SettingsReply;
-    node_list(NodeListRequest) -> NodeListReply;
-    node_add(NodeAddRequest) -> NodeAddReply;
-    node_join(NodeJoinRequest) -> NodeJoinReply;
-    join_token_list(JoinTokenListRequest) -> JoinTokenListReply;
-    join_token_revoke(JoinTokenRevokeRequest) -> Done;
-    node_check(NodeCheckRequest) -> NodeCheckReply;
-    node_confirm_off(NodeConfirmOffRequest) -> Done;
-    node_remove(NodeRemoveRequest) -> Done;
-    node_rename(NodeRenameRequest) -> Done;
-    node_drain(NodeDrainRequest) -> DrainPlan;
-    node_drain_status(NodeDrainStatusRequest) -> DrainStatus;
-    node_uncordon(NodeUncordonRequest) -> NodeUncordonReply;
-    vm_create(VmCreateRequest) -> VmReply;
-    vm_list(VmListRequest) -> VmListReply;
-    vm_set(VmSetRequest) -> VmReply;
-    vm_start(VmStartRequest) -> VmReply;
-    vm_stop(VmStopRequest) -> VmReply;
-    vm_delete(VmDeleteRequest) -> Done;
-    vm_migrate(VmMigrateRequest) -> VmMigrateReply;
-    vm_snapshot(VmSnapshotRequest) -> VmReply;
-    vm_resize(VmResizeRequest) -> VmReply;
-    vm_prepare(VmPrepareRequest) -> VmReply;
-    vm_export(VmExportRequest) -> VmReply;
-    vm_wish(VmWishRequest) -> VmReply;
-    network_set(NetworkSetRequest) -> Done;
-    network_list(NetworkListRequest) -> NetworkListReply;
-    volume_add(VolumeAddRequest) -> VolumeView;
-    volume_list(VolumeListRequest) -> VolumeListReply;
-    volume_check(VolumeCheckRequest) -> VolumeView;
-    volume_set(VolumeSetRequest) -> VolumeView;
-    volume_remove(VolumeRemoveRequest) -> Done;
-    volume_files(VolumeFilesRequest) -> VolumeFilesReply;
-    volume_file_leave(VolumeFileLeaveRequest) -> Done;
-    trash_list(TrashListRequest) -> TrashListReply;
-    trash_restore(TrashRestoreRequest) -> Done;
-    trash_empty(TrashEmptyRequest) -> Done;
-    lease_list(LeaseListRequest) -> LeaseListReply;
-    image_list(ImageListRequest) -> ImageListReply;
-    image_delete(ImageDeleteRequest) -> Done;
-    migration_list(MigrationListRequest) -> MigrationListReply;
-    migration_cancel(MigrationCancelRequest) -> MigrationView;
-    migration_limit(MigrationLimitRequest) -> MigrationView;
-    why(WhyRequest) -> WhyReply;
-    balance_run(BalanceRunRequest) -> BalancePlan;
-    balance_status(BalanceStatusRequest) -> BalancePlan;
-    rule_set(RuleSetRequest) -> Done;
-    rule_list(RuleListRequest) -> RuleListReply;
-    node_label(NodeLabelRequest) -> Done;
-    cpu_report(CpuReportRequest) -> CpuReportReply;
-    ha_status(HaStatusRequest) -> HaStatusReply;
-    ha_simulate(HaSimulateRequest) -> HaSimulateReply;
-    ha_disarm(HaDisarmRequest) -> Done;
-    ha_arm(HaArmRequest) -> Done;
-    capacity(CapacityRequest) -> CapacityReply;
-    plan_export(PlanExportRequest) -> PlanExportReply;
-    token_create(TokenCreateRequest) -> TokenCreateReply;
-    token_list(TokenListRequest) -> TokenListReply;
-    token_revoke(TokenRevokeRequest) -> Done;
-    audit_list(AuditListRequest) -> AuditListReply;
-    ca_show(CaShowRequest) -> CaShowReply;
-    ca_rotate(CaRotateRequest) -> CaRotateReply;
-    upgrade_status(UpgradeStatusRequest) -> UpgradeStatusReply;
-    upgrade_finalize(UpgradeFinalizeRequest) -> UpgradeStatusReply;
-    backup_create(BackupCreateRequest) -> BackupView;
-    backup_list(BackupListRequest) -> BackupListReply;
-    backup_read(BackupReadRequest) -> BackupReadReply;
-    backup_verify(BackupVerifyRequest) -> BackupVerifyReply;
-    backup_restore(BackupRestoreRequest) -> BackupVerifyReply;
-    trust_add(TrustAddRequest) -> Done;
-    trust_list(TrustListRequest) -> TrustListReply;
-    trust_remove(TrustRemoveRequest) -> Done;
+    server_streams {
+        vm_backup(VmBackupRequest) -> VmBackupStream<VmBackupPart>;
+        image_verify(ImageVerifyRequest) -> ImageVerifyStream<ImageProgress>;
+        migration_watch(MigrationWatchRequest) -> MigrationWatchStream<MigrationView>;
+        events(EventsRequest) -> EventsStream<EventView>;
+    }
+    bidirectional {
+        vm_console(VmConsoleInput) -> VmConsoleStream<VmConsoleOutput>;
+        vm_disks(VmDisksInput) -> VmDisksStream<VmDisksOutput>;
+        vm_screen(VmDisksInput) -> VmScreenStream<VmDisksOutput>;
+        image_put(ImagePart) -> ImagePutStream<ImageProgress>;
+    }
 }

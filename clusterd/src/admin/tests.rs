@@ -1,13 +1,14 @@
 //! Tests the admin API against an in-memory backend.
 
+mod pipeline;
 mod wording;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
-use cluster_model::access::{Authority, Bearer, CallerIdentity, Role};
+use cluster_model::access::{Activity, Authority, Bearer, CallerIdentity, Role};
 use cluster_model::scheduling::fleet::{NodeLoad, Observed};
 use cluster_model::{
     Boot, ClusterState, Command, Desired, DiskSpec, Envelope, FIRST_NODE, FenceClass, Incarnation,
@@ -37,6 +38,7 @@ struct FakeBackend {
     state: watch::Sender<Arc<ClusterState>>,
     /// The leader's reply.
     observed: Result<Observed, String>,
+    recorded: Mutex<Vec<Activity>>,
 }
 
 fn none<T>() -> Result<T, BackendError> {
@@ -77,6 +79,10 @@ impl Backend for FakeBackend {
         let reply = state.apply(LogIndex(state.applied.0 + 1), &envelope);
         self.state.send_replace(Arc::new(state));
         Ok(reply)
+    }
+
+    fn record(&self, activity: Activity) {
+        self.recorded.lock().unwrap().push(activity);
     }
 
     async fn confirm(&self) -> Result<(), BackendError> {
@@ -305,7 +311,11 @@ fn volume_down_at_2() -> Observed {
 
 fn api(state: ClusterState, observed: Result<Observed, String>) -> AdminService {
     let (state, _) = watch::channel(Arc::new(state));
-    AdminService::new(Arc::new(FakeBackend { state, observed }))
+    AdminService::new(Arc::new(FakeBackend {
+        state,
+        observed,
+        recorded: Mutex::default(),
+    }))
 }
 
 fn unknown() -> Result<Observed, String> {
@@ -476,6 +486,7 @@ async fn export_waits_for_volume_measurement() {
     let backend = Arc::new(FakeBackend {
         state: watch::channel(Arc::new(state)).0,
         observed: unknown(),
+        recorded: Mutex::default(),
     });
     let service = AdminService::new(backend.clone());
     let request = local(VmExportRequest {
@@ -511,7 +522,10 @@ fn tags_do_not_defer_the_role_check() {
 #[tokio::test]
 async fn nics_are_checked_before_addresses_are_replaced() {
     let service = api(cluster(), Ok(Observed::default()));
-    for (count, mac, words) in [(2, ":", "nics[0]"), (9, "", "too many devices")] {
+    for (count, mac, words) in [
+        (2, ":", "nics[0]"),
+        (9, "", "spec.nics has 9 elements; the limit is 8"),
+    ] {
         let nic = proto::admin::NicSpec {
             mac: mac.into(),
             mac_generated: true,

@@ -16,6 +16,7 @@ mod directory;
 mod drain_waits;
 mod exports;
 mod fences;
+mod generated_requests;
 mod guests;
 mod host_changes;
 mod host_shutdown;

@@ -46,6 +46,28 @@ async fn repeated_request_takes_effect_once() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_change_too_large_for_the_log_is_an_invalid_request() -> anyhow::Result<()> {
+    let cluster = TestCluster::start(tests::cluster::Setup {
+        nodes: 1,
+        ..setup()
+    })
+    .await?;
+    // Each label is within the limits of a request.
+    let labels = (0..1_000).map(|number| (format!("key-{number}"), "v".repeat(63)));
+    let request = proto::admin::NodeLabelRequest {
+        change: tests::bad_input::change(),
+        node: "n1".into(),
+        set: labels.collect(),
+        remove: Vec::new(),
+    };
+    let refused = cluster.api().await?.api.node_label(request).await.err();
+    let refused = refused.context("the labels were accepted")?;
+    ensure!(refused.code() == tonic::Code::InvalidArgument, "{refused}");
+    ensure!(refused.message().contains("limit of 64512"), "{refused}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reads_without_a_quorum_are_marked_stale() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(setup()).await?;
     let (_, others) = followers(&cluster).await?;

@@ -8,12 +8,13 @@ use proto::admin::{
     SessionGetRequest, SessionView, SignInLinkCreateReply, SignInLinkCreateRequest,
 };
 use proto::token::Secret;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Code, Status};
 use web::Grant;
 
 use super::tokens::no_randomness;
 use crate::admin::error::status;
-use crate::admin::{AdminService, NodeBackend};
+use crate::admin::pipeline::grpc_service;
+use crate::admin::{AdminService, NodeBackend, Principal};
 use crate::member::NodeHandle;
 
 pub(in crate::admin) fn service(node: &NodeHandle) -> SessionsServer<SessionsService> {
@@ -28,14 +29,20 @@ pub(in crate::admin) struct SessionsService {
     node: NodeHandle,
 }
 
-#[tonic::async_trait]
-impl Sessions for SessionsService {
-    // Not confirmed by a quorum, so that the console still opens without one.
+grpc_service! {
+    impl Sessions for SessionsService via admin;
+    unary {
+        session_get(SessionGetRequest) -> SessionView;
+        sign_in_link_create(SignInLinkCreateRequest) -> SignInLinkCreateReply;
+    }
+}
+
+impl SessionsService {
     async fn session_get(
         &self,
-        request: Request<SessionGetRequest>,
-    ) -> Result<Response<SessionView>, Status> {
-        let principal = self.admin.principal("SessionGet", &request).await?;
+        principal: &Principal,
+        _: SessionGetRequest,
+    ) -> Result<SessionView, Status> {
         let mut view = SessionView {
             user: principal.name(""),
             role: principal
@@ -52,14 +59,14 @@ impl Sessions for SessionsService {
             view.tags = bearer.tags.iter().map(ToString::to_string).collect();
             view.token_id = state.sign_in.original_token(&bearer.token).to_owned();
         }
-        Ok(Response::new(view))
+        Ok(view)
     }
 
     async fn sign_in_link_create(
         &self,
-        request: Request<SignInLinkCreateRequest>,
-    ) -> Result<Response<SignInLinkCreateReply>, Status> {
-        let principal = self.admin.principal("SignInLinkCreate", &request).await?;
+        principal: &Principal,
+        request: SignInLinkCreateRequest,
+    ) -> Result<SignInLinkCreateReply, Status> {
         let (state, config) = (self.admin.cluster_state()?, self.node.config());
         let refused = |why: &str| status(Code::FailedPrecondition, "E-REFUSED", why);
         if !config.web.enabled {
@@ -74,7 +81,7 @@ impl Sessions for SessionsService {
         let grant = match (principal.credential(), principal.who()) {
             (Some(credential), _) => Grant::Token(credential.to_owned()),
             (None, CallerIdentity::Local { .. }) if is_voter => {
-                Grant::LocalUser(principal.name(&request.get_ref().actor))
+                Grant::LocalUser(principal.name(&request.actor))
             }
             (None, _) => {
                 return Err(refused(
@@ -84,7 +91,7 @@ impl Sessions for SessionsService {
         };
         let code = Secret::new(&crate::certificates::random().map_err(no_randomness)?);
         let now_ms = self.node.clock().wall_ms();
-        Ok(Response::new(SignInLinkCreateReply {
+        Ok(SignInLinkCreateReply {
             expires_at_ms: self.node.sign_in_links().add(code.expose(), grant, now_ms),
             // Browsers do not send the fragment, so the code appears in no log.
             url: format!(
@@ -92,6 +99,6 @@ impl Sessions for SessionsService {
                 config.web_address(),
                 code.expose()
             ),
-        }))
+        })
     }
 }

@@ -1,80 +1,60 @@
-//! Removes other VMs from cluster-wide replies to a token that is limited to tags.
+//! Limits the counts in shared objects to the VMs that a caller with tags can see. The pipeline filters names.
 
 use std::collections::BTreeSet;
 
-use cluster_model::ClusterState;
-use proto::admin::{BalancePlan, ClusterStatusReply, DrainStatus, NodeView};
+use cluster_model::{ClusterState, Migration, Name, NodeId};
+use proto::admin::{NodeView, VolumeView};
 
 use crate::admin::principal::Principal;
 
-/// The names of the VMs that a caller may not see.
-pub(in crate::admin) struct Hidden<'s>(BTreeSet<&'s str>);
+fn count<T>(items: impl Iterator<Item = T>) -> u32 {
+    u32::try_from(items.count()).unwrap_or(u32::MAX)
+}
 
-impl<'s> Hidden<'s> {
-    pub(in crate::admin) fn from(principal: &Principal, state: &'s ClusterState) -> Hidden<'s> {
-        let vms = principal
-            .narrowed_to()
-            .into_iter()
-            .flat_map(|_| state.vms.values());
-        Hidden(
-            vms.filter(|vm| !principal.sees(vm))
-                .map(|vm| vm.name.as_str())
-                .collect(),
-        )
+pub(in crate::admin) fn recount_node(
+    principal: &Principal,
+    state: &ClusterState,
+    view: &mut NodeView,
+) {
+    if principal.narrowed_to().is_none() {
+        return;
     }
+    let node = NodeId(view.id);
+    let is_shown =
+        |it: &&Migration| it.is_active() && principal.sees_records_of(state.vms.get(&it.vm));
+    let migrations = || state.migrations.values().filter(is_shown);
+    view.vms = count(state.owned_by(node).filter(|vm| principal.sees(vm)));
+    view.migrations_in = count(migrations().filter(|it| it.to == node));
+    view.migrations_out = count(migrations().filter(|it| it.from == node));
+}
 
-    fn appears_in(&self, text: &str) -> bool {
-        let mut words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '-');
-        words.any(|word| self.0.contains(word))
+pub(in crate::admin) fn recount_volume(
+    principal: &Principal,
+    state: &ClusterState,
+    view: &mut VolumeView,
+) {
+    if principal.narrowed_to().is_none() {
+        return;
     }
+    let owned = state.vms.values().filter(|vm| vm.ownership.owner.is_some());
+    let disks = owned
+        .filter(|vm| principal.sees(vm))
+        .flat_map(|vm| &vm.disks);
+    view.leases = count(disks.filter(|disk| disk.volume.0 == view.id));
+}
 
-    fn redact(&self, text: &mut String) {
-        if self.appears_in(text) {
-            *text = "the reason concerns VMs that this token cannot access".into();
-        }
-    }
-
-    pub(in crate::admin) fn filter_status(&self, status: &mut ClusterStatusReply) {
-        status.alerts.retain(|alert| !self.appears_in(&alert.text));
-        self.redact(&mut status.tolerates_why_not);
-    }
-
-    pub(in crate::admin) fn filter_node(&self, mut node: NodeView) -> NodeView {
-        node.serves.retain(|vm| !self.appears_in(vm));
-        self.redact(&mut node.note);
-        node
-    }
-
-    pub(in crate::admin) fn filter_drain(&self, status: &mut DrainStatus) {
-        for vms in [
-            &mut status.waiting,
-            &mut status.stranded,
-            &mut status.returning,
-        ] {
-            vms.retain(|vm| !self.appears_in(vm));
-        }
-        status
-            .moving
-            .retain(|migration| !self.appears_in(&migration.vm));
-        status.stuck.retain(|stuck| !self.appears_in(&stuck.vm));
-        status
-            .stuck
-            .iter_mut()
-            .for_each(|stuck| self.redact(&mut stuck.why));
-        status.waits.retain(|wait| !self.appears_in(&wait.subject));
-        for wait in &mut status.waits {
-            self.redact(&mut wait.why);
-        }
-        self.redact(&mut status.power_off);
-    }
-
-    pub(in crate::admin) fn filter_balance(&self, plan: &mut BalancePlan) {
-        for moves in [&mut plan.moves, &mut plan.left_alone] {
-            moves.retain(|planned| !self.appears_in(&planned.vm));
-            moves
-                .iter_mut()
-                .for_each(|planned| self.redact(&mut planned.why));
-        }
-        self.redact(&mut plan.verdict);
-    }
+/// Returns the caller's tags and all other tags of its VMs, or `None` if it is not limited to tags.
+pub(in crate::admin) fn tags_in_scope(
+    principal: &Principal,
+    state: &ClusterState,
+) -> Option<BTreeSet<Name>> {
+    let own = principal.narrowed_to()?;
+    let visible = state.vms.values().filter(|vm| principal.sees(vm));
+    Some(
+        visible
+            .flat_map(|vm| &vm.spec.tags)
+            .chain(own)
+            .cloned()
+            .collect(),
+    )
 }

@@ -9,6 +9,7 @@ use proto::admin as wire;
 use proto::admin::{Done, RuleKind, RuleListReply, RuleListRequest, RuleSetRequest};
 use tonic::{Code, Status};
 
+use crate::admin::access::visibility;
 use crate::admin::error::{invalid, status};
 use crate::admin::principal::Principal;
 use crate::admin::service::{AdminService, name, node_named, parse_change, vm_named};
@@ -59,9 +60,11 @@ impl AdminService {
         let principal = principal.clone();
         self.plan(move |state| {
             let sees = |vm: &VmId| principal.sees_records_of(state.vms.get(vm));
+            let tags = visibility::tags_in_scope(&principal, state);
             let mut rules: BTreeMap<&Name, wire::Rule> = state
                 .rules
                 .iter()
+                .filter(|(_, rule)| tags.as_ref().is_none_or(|tags| applies(rule, tags, sees)))
                 .map(|(name, rule)| (name, view(state, name, rule, sees)))
                 .collect();
             let visible = violations(state).into_iter();
@@ -79,6 +82,12 @@ impl AdminService {
         })
         .await
     }
+}
+
+/// Whether a rule names one of these tags or VMs.
+fn applies(rule: &Rule, tags: &BTreeSet<Name>, sees: impl Fn(&VmId) -> bool) -> bool {
+    let terms = rule.terms();
+    !terms.tags.is_disjoint(tags) || terms.named_vms().any(|vm| sees(&vm))
 }
 
 fn view(

@@ -10,7 +10,6 @@ use proto::admin::{
 use proto::plans;
 use tonic::Status;
 
-use crate::admin::access::visibility::Hidden;
 use crate::admin::error::{invalid, rejected};
 use crate::admin::principal::Principal;
 use crate::admin::service::{AdminService, node_named, parse_change};
@@ -89,11 +88,10 @@ impl AdminService {
 
     pub(in crate::admin) async fn balance_status(
         &self,
-        principal: &Principal,
+        _: &Principal,
         _: BalanceStatusRequest,
     ) -> Result<BalancePlan, Status> {
-        let (_, mut plan) = self.balance().await?;
-        Hidden::from(principal, &self.state()).filter_balance(&mut plan);
+        let (_, plan) = self.balance().await?;
         Ok(plan)
     }
 

@@ -16,6 +16,7 @@ use vm_backup::{BackupError, Listing, Manifest};
 
 use super::{OperationsService, denied, forwarded};
 use crate::admin::Principal;
+use crate::admin::access::{teams, user_data};
 use crate::admin::error::{invalid, status};
 use crate::admin::service::{name, parse_change, vm_named, volume_named};
 use crate::admin::storage::disk_parts::fault_status;
@@ -183,6 +184,9 @@ impl OperationsService {
             let mut listing = repository.files().await.map_err(backup_status)?;
             listing.backups = vec![repository.manifest(backup).await.map_err(backup_status)?];
             reply.backups = views(principal, &listing, &request, now_ms);
+            if self.admin.state().hides_user_data_from(principal.who()) {
+                reply.backups.iter_mut().for_each(user_data::hide_in_backup);
+            }
             return Ok(reply);
         }
         let vms = match request.vm.as_str() {
@@ -190,13 +194,14 @@ impl OperationsService {
             vm => vec![name(vm)?.to_string()],
         };
         for vm in vms.into_iter().filter(|vm| *vm >= request.page) {
-            if reply.backups.len() >= PAGE_MIN {
-                reply.next_page = vm;
-                break;
-            }
             let listing = repository::of_vm(files.clone(), &vm).list(Some(&vm)).await;
             let listing = listing.map_err(backup_status)?;
             let views = views(principal, &listing, &request, now_ms);
+            // The token of the next page is a VM's name, so it must be one whose backups the caller sees.
+            if reply.backups.len() >= PAGE_MIN && !views.is_empty() {
+                reply.next_page = vm;
+                break;
+            }
             reply.backups.extend(views);
         }
         Ok(reply)
@@ -312,6 +317,7 @@ impl OperationsService {
                 "a VM of cluster {cluster} has the identity saved in this backup, so {name} gets a new UUID and new MAC addresses"
             ));
         }
+        warnings.extend(teams::confine_copy(&state, principal.who(), &mut spec));
         let task = Task::Restore {
             backup: manifest.name,
             from,

@@ -18,13 +18,13 @@ use crate::admin::service::{Answers, parse_change};
 
 const DRAIN_PREFIX: &str = "drain-";
 
-pub(super) fn unknown(id: &str) -> Status {
+pub(in crate::admin) fn unknown(id: &str) -> Status {
     let message = format!("there is no operation {id}; list them: clusterctl operation list");
     status(Code::NotFound, "E-NOTFOUND", message)
 }
 
 /// Accepts `op-12`, `operation/op-12` and `12`.
-pub(super) fn parse_id(text: &str) -> Option<OperationId> {
+pub(in crate::admin) fn parse_id(text: &str) -> Option<OperationId> {
     let text = text.strip_prefix("operation/").unwrap_or(text);
     let number = text.strip_prefix("op-").unwrap_or(text);
     number.parse().ok().map(OperationId)
@@ -218,7 +218,7 @@ fn drain_view(state: &ClusterState, drain: &Drain) -> OperationView {
     }
 }
 
-fn sees(who: &CallerIdentity, operation: &Operation) -> bool {
+pub(in crate::admin) fn sees(who: &CallerIdentity, operation: &Operation) -> bool {
     who.narrowed_to()
         .is_none_or(|tags| !tags.is_disjoint(&operation.tags))
 }

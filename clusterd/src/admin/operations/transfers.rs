@@ -14,12 +14,13 @@ use proto::admin::{
 };
 use tokio_stream::StreamExt;
 use tonic::transport::Channel;
-use tonic::{Code, Status, Streaming};
+use tonic::{Code, Status};
 
 use super::status::{parse_id, unknown};
 use super::{OperationsService, denied, forwarded};
 use crate::admin::Principal;
 use crate::admin::error::{invalid, status};
+use crate::admin::pipeline::Input;
 use crate::admin::service::Answers;
 use crate::admin::storage::disk_parts::fault_status;
 use crate::operations::source::{self, Part};
@@ -88,10 +89,8 @@ impl OperationsService {
     pub(super) async fn operation_upload(
         &self,
         principal: &Principal,
-        mut input: Streaming<OperationUploadRequest>,
+        Input { first, rest: input }: Input<OperationUploadRequest>,
     ) -> Result<OperationView, Status> {
-        let first = input.message().await?;
-        let first = first.ok_or_else(|| invalid("the first message must name the operation"))?;
         let attempt = match self.runner_of(principal, &first.id).await? {
             Runner::Here(attempt) => attempt,
             Runner::Elsewhere(mut client) => {

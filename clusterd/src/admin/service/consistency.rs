@@ -12,15 +12,18 @@ use crate::net::{Caller, Credential};
 impl AdminService {
     /// Confirms a read. Without a quorum it fails, unless the caller accepts a marked reply: then it returns the time
     /// at which the node last had a quorum.
-    pub(in crate::admin) async fn unconfirmed<T>(
+    pub(in crate::admin) async fn unconfirmed(
         &self,
-        name: &str,
-        request: &Request<T>,
+        call: Call,
+        principal: &Principal,
+        request: &Request<()>,
     ) -> Result<Option<u64>, Status> {
         let has = |key| request.metadata().contains_key(key);
-        let Some(call) = Call::parse(name).filter(|_| self.state().cluster.is_some()) else {
+        // `clusterctl` follows the stream of a watch, which catches up.
+        let is_followed = has(ASKS) && matches!(call, Call::MigrationWatch | Call::OperationWatch);
+        if self.state().cluster.is_none() || is_never_confirmed(call) || is_followed {
             return Ok(None);
-        };
+        }
         // The status reports the quorum itself.
         let reads = !call.changes() && !matches!(call, Call::Version | Call::ClusterStatus);
         if has(ASKS) {
@@ -36,8 +39,8 @@ impl AdminService {
         }
         if self.backend.confirm().await.is_ok() {
             // Catching up may have applied the revocation of the caller's token.
-            return Principal::prove(name, request, &self.state(), self.backend.wall_ms())
-                .map(|_| None);
+            principal.recheck(&self.state(), None, self.backend.wall_ms())?;
+            return Ok(None);
         }
         Err(status(
             Code::Unavailable,
@@ -45,18 +48,22 @@ impl AdminService {
             "this node has no quorum, so its state may be outdated; use another node, or accept its last known state with `stale_ok=true` (REST) or the metadata `baton-stale-ok: 1` (gRPC)",
         ))
     }
+}
 
-    /// Confirms the start of a watch. `clusterctl` is exempt, because it follows the stream, which catches up.
-    pub(in crate::admin) async fn confirm_watch<T>(
-        &self,
-        name: &str,
-        request: &Request<T>,
-    ) -> Result<(), Status> {
-        match request.metadata().contains_key(ASKS) {
-            true => Ok(()),
-            false => self.unconfirmed(name, request).await.map(drop),
-        }
-    }
+/// Calls that carry a guest's data, and those without which the console could not open when there is no quorum.
+fn is_never_confirmed(call: Call) -> bool {
+    matches!(
+        call,
+        Call::VmConsole
+            | Call::VmScreen
+            | Call::VmDisks
+            | Call::VmBackup
+            | Call::ImagePut
+            | Call::ImageVerify
+            | Call::OperationUpload
+            | Call::SessionGet
+            | Call::SignInLinkCreate
+    )
 }
 
 /// Calls that read a host's own files and checks, and that a recovery needs without a quorum.

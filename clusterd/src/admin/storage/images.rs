@@ -19,6 +19,7 @@ use tonic::{Code, Status, Streaming};
 
 use crate::admin::BackendError;
 use crate::admin::error::{invalid, name, not_found, status};
+use crate::admin::pipeline::Input;
 use crate::admin::principal::Principal;
 use crate::admin::service::{AdminService, Answers, parse_change, volume_named};
 
@@ -112,10 +113,9 @@ impl AdminService {
     pub(in crate::admin) async fn image_put(
         &self,
         principal: &Principal,
-        mut input: Streaming<ImagePart>,
+        Input { first, rest: input }: Input<ImagePart>,
     ) -> Result<Answers<ImageProgress>, Status> {
-        let first = input.message().await?;
-        let begins = first.as_ref().and_then(|first| first.begins.clone());
+        let begins = first.begins.clone();
         let begins = begins.ok_or_else(|| invalid("the first message must describe the upload"))?;
         let state = self.cluster_state()?;
         let (node, me) = self.here()?;
@@ -125,7 +125,7 @@ impl AdminService {
             let channel = channel.map_err(|error| BackendError::Failed(error.to_string()))?;
             // An interrupted upload also ends the forwarded stream.
             let rest = input.take_while(Result::is_ok).filter_map(Result::ok);
-            let handed = tokio_stream::iter(first).chain(rest);
+            let handed = tokio_stream::once(first).chain(rest);
             let mut handed = tonic::Request::new(handed);
             principal.forward_credentials(handed.metadata_mut());
             let answers = AdminClient::new(channel).image_put(handed).await?;

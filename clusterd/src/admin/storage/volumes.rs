@@ -240,7 +240,7 @@ impl AdminService {
 
     pub(in crate::admin) async fn volume_list(
         &self,
-        _: &Principal,
+        principal: &Principal,
         _: VolumeListRequest,
     ) -> Result<VolumeListReply, Status> {
         let state = self.cluster_state()?;
@@ -252,6 +252,7 @@ impl AdminService {
         let views = state.volumes.values().map(|volume| {
             let (broker, owner) = (broker.clone(), state.volume_owner(volume.id));
             let mut view = views::volume(&state, volume);
+            crate::admin::access::visibility::recount_volume(principal, &state, &mut view);
             let tls_ca = volume.tls_ca.clone().unwrap_or_default();
             let orphan_advice = state.orphan_advice(volume);
             async move {

@@ -3,9 +3,10 @@
 use proto::admin::{VmConsoleInput, VmConsoleOutput};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Status, Streaming};
+use tonic::Status;
 
-use crate::admin::error::{invalid, rejected};
+use crate::admin::error::rejected;
+use crate::admin::pipeline::Input;
 use crate::admin::principal::Principal;
 use crate::admin::service::{AdminService, Answers, vm_named};
 
@@ -13,12 +14,8 @@ impl AdminService {
     pub(in crate::admin) async fn vm_console(
         &self,
         principal: &Principal,
-        mut input: Streaming<VmConsoleInput>,
+        Input { first, mut rest }: Input<VmConsoleInput>,
     ) -> Result<Answers<VmConsoleOutput>, Status> {
-        let first = input
-            .message()
-            .await?
-            .ok_or_else(|| invalid("the first console message must name the VM"))?;
         let state = self.cluster_state()?;
         let vm = vm_named(principal, &state, &first.name)?;
         if vm.ownership.owner.is_none() {
@@ -33,18 +30,14 @@ impl AdminService {
             if !first.data.is_empty() && typed.send(first.data).await.is_err() {
                 return;
             }
-            while let Ok(Some(message)) = input.message().await {
+            while let Ok(Some(message)) = rest.message().await {
                 if typed.send(message.data).await.is_err() {
                     return;
                 }
             }
         };
         self.spawn_while_authorized(principal, Some(vm.id), forward);
-        Ok(self.while_authorized(
-            principal,
-            Some(vm.id),
-            Box::pin(ReceiverStream::new(output)),
-        ))
+        Ok(Box::pin(ReceiverStream::new(output)))
     }
 }
 

@@ -6,10 +6,11 @@ use cluster_model::{Command, LogIndex, Rejection, VmId};
 use proto::admin::{VmDisksInput, VmDisksOutput, VmExportRequest, VmReply};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Status, Streaming};
+use tonic::Status;
 
 use crate::admin::backend::Served;
-use crate::admin::error::{invalid, rejected};
+use crate::admin::error::rejected;
+use crate::admin::pipeline::Input;
 use crate::admin::principal::Principal;
 use crate::admin::service::{AdminService, Answers, node_named, parse_change, vm_named};
 
@@ -51,14 +52,28 @@ impl AdminService {
         self.vm_reply(vm).await
     }
 
-    pub(in crate::admin) async fn serve(
+    pub(in crate::admin) async fn vm_disks(
+        &self,
+        principal: &Principal,
+        input: Input<VmDisksInput>,
+    ) -> Result<Answers<VmDisksOutput>, Status> {
+        self.serve(principal, Served::Disks, input).await
+    }
+
+    pub(in crate::admin) async fn vm_screen(
+        &self,
+        principal: &Principal,
+        input: Input<VmDisksInput>,
+    ) -> Result<Answers<VmDisksOutput>, Status> {
+        self.serve(principal, Served::Screen, input).await
+    }
+
+    async fn serve(
         &self,
         principal: &Principal,
         what: Served,
-        mut input: Streaming<VmDisksInput>,
+        Input { first, mut rest }: Input<VmDisksInput>,
     ) -> Result<Answers<VmDisksOutput>, Status> {
-        let first = input.message().await?;
-        let first = first.ok_or_else(|| invalid("the first message must name the VM"))?;
         let state = self.cluster_state()?;
         let vm = vm_named(principal, &state, &first.name)?;
         if vm.ownership.owner.is_none() {
@@ -75,15 +90,11 @@ impl AdminService {
                 if !message.data.is_empty() && sender.send(message.data).await.is_err() {
                     return;
                 }
-                next = input.message().await.unwrap_or(None);
+                next = rest.message().await.unwrap_or(None);
             }
         };
         self.spawn_while_authorized(principal, Some(vm.id), forward);
-        Ok(self.while_authorized(
-            principal,
-            Some(vm.id),
-            Box::pin(ReceiverStream::new(answers)),
-        ))
+        Ok(Box::pin(ReceiverStream::new(answers)))
     }
 
     /// A monitor refuses a file that is larger than recorded. A VM is then started again, but an export would end.

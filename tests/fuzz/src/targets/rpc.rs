@@ -25,9 +25,9 @@ pub const TARGET: Target = Target {
     run,
     seeds,
     input_bytes_max: 4096,
-    // A view of the cluster in every answer.
+    // The API's descriptors, which the first request loads, and a view of the cluster in every answer.
     memory: MemoryBound {
-        base: 4 << 20,
+        base: 16 << 20,
         each: 512,
     },
 };

@@ -1,0 +1,148 @@
+//! The steps that every authenticated API call passes before and after its handler.
+//!
+//! ```text
+//!  authenticate ─► role ─► limits and validation ─► scope ─► handler
+//!       └───────────┴───────────────┴─────────────────┴─────────┴─► exit: audit, hide other VMs
+//! ```
+//! `grpc_service!` implements a gRPC service in this way. `docs/design/requests.md` explains the design.
+
+mod digest;
+mod exit;
+mod limits;
+mod redaction;
+mod schema;
+mod scope;
+mod stages;
+mod targets;
+
+use tonic::{Request, Status, Streaming};
+
+pub(super) use self::digest::digest;
+pub(super) use self::stages::AuthenticationKey;
+use self::stages::{Admitted, Authenticated};
+use self::targets::{Target, Targeted};
+use super::error::invalid;
+use super::service::AdminService;
+
+/// The messages of a call in which the client streams. The first names the target, and has passed every stage.
+pub(super) struct Input<T> {
+    pub(super) first: T,
+    pub(super) rest: Streaming<T>,
+}
+
+impl AdminService {
+    /// Passes a request for the call `name` through every stage.
+    pub(super) async fn enter<R: Targeted>(
+        &self,
+        name: &'static str,
+        request: Request<R>,
+    ) -> Result<Admitted<R>, Status> {
+        let (head, message) = split(request);
+        let authenticated = Authenticated::new(self, name, head).await?;
+        let permitted = authenticated.check_role(message.target())?;
+        let validated = permitted.validate(message)?;
+        validated.check_scope().await
+    }
+
+    /// Like [`AdminService::enter`], for a client's stream. No message is read before the role is checked.
+    pub(super) async fn enter_stream<R: Targeted>(
+        &self,
+        name: &'static str,
+        request: Request<Streaming<R>>,
+    ) -> Result<Admitted<Input<R>>, Status> {
+        let (head, mut rest) = split(request);
+        let authenticated = Authenticated::new(self, name, head).await?;
+        let permitted = authenticated.check_role(Target::None)?;
+        let first = rest.message().await?;
+        let first = first.ok_or_else(|| invalid("the stream ended before its first message"))?;
+        let validated = permitted.validate(first)?;
+        let admitted = validated.check_scope().await?;
+        Ok(Admitted {
+            principal: admitted.principal,
+            request: Input {
+                first: admitted.request,
+                rest,
+            },
+            exit: admitted.exit,
+        })
+    }
+}
+
+fn split<T>(request: Request<T>) -> (Request<()>, T) {
+    let (metadata, extensions, message) = request.into_parts();
+    (Request::from_parts(metadata, extensions, ()), message)
+}
+
+/// Implements a gRPC service with handlers of the form `(&self, &Principal, Request)`, named like the methods.
+///
+/// `via` names the field that holds the [`AdminService`]. A call's name is that of its stream type or, if it has none,
+/// of its request. Every request needs a row in `targets.rs`.
+macro_rules! grpc_service {
+    (
+        impl $service:ident for $handlers:ident $(via $admin:ident)?;
+        unary { $($unary:ident($unary_request:ty) -> $unary_reply:ty;)* }
+        $(server_streams { $($down:ident($down_request:ty) -> $down_stream:ident<$down_item:ty>;)* })?
+        $(client_streams { $($up:ident($up_request:ty) -> $up_reply:ty;)* })?
+        $(bidirectional { $($both:ident($both_request:ty) -> $both_stream:ident<$both_item:ty>;)* })?
+    ) => {
+        impl $handlers {
+            fn pipeline(&self) -> &$crate::admin::AdminService {
+                &(*self)$(.$admin)?
+            }
+        }
+
+        #[tonic::async_trait]
+        impl $service for $handlers {
+            $(
+                async fn $unary(
+                    &self,
+                    request: tonic::Request<$unary_request>,
+                ) -> Result<tonic::Response<$unary_reply>, tonic::Status> {
+                    let name = stringify!($unary_request).trim_end_matches("Request");
+                    let call = self.pipeline().enter(name, request).await?;
+                    let reply = $handlers::$unary(self, &call.principal, call.request).await;
+                    call.exit.reply(reply)
+                }
+            )*
+            $($(
+                type $down_stream = $crate::admin::service::Answers<$down_item>;
+
+                async fn $down(
+                    &self,
+                    request: tonic::Request<$down_request>,
+                ) -> Result<tonic::Response<Self::$down_stream>, tonic::Status> {
+                    let name = stringify!($down_stream).trim_end_matches("Stream");
+                    let call = self.pipeline().enter(name, request).await?;
+                    let replies = $handlers::$down(self, &call.principal, call.request).await;
+                    call.exit.stream(replies)
+                }
+            )*)?
+            $($(
+                async fn $up(
+                    &self,
+                    request: tonic::Request<tonic::Streaming<$up_request>>,
+                ) -> Result<tonic::Response<$up_reply>, tonic::Status> {
+                    let name = stringify!($up_request).trim_end_matches("Request");
+                    let call = self.pipeline().enter_stream(name, request).await?;
+                    let reply = $handlers::$up(self, &call.principal, call.request).await;
+                    call.exit.reply(reply)
+                }
+            )*)?
+            $($(
+                type $both_stream = $crate::admin::service::Answers<$both_item>;
+
+                async fn $both(
+                    &self,
+                    request: tonic::Request<tonic::Streaming<$both_request>>,
+                ) -> Result<tonic::Response<Self::$both_stream>, tonic::Status> {
+                    let name = stringify!($both_stream).trim_end_matches("Stream");
+                    let call = self.pipeline().enter_stream(name, request).await?;
+                    let replies = $handlers::$both(self, &call.principal, call.request).await;
+                    call.exit.stream(replies)
+                }
+            )*)?
+        }
+    };
+}
+
+pub(super) use grpc_service;
