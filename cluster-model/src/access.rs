@@ -5,6 +5,7 @@
 mod authorization;
 mod call;
 mod proposals;
+mod teams;
 mod workflows;
 
 pub use authorization::{
@@ -14,12 +15,16 @@ pub use call::Call;
 pub use proposals::{
     ASKED, MemberStatus, OWN_ENTRY_BYTES_MAX, OWN_REQUEST_BYTES_MAX, ProposalDenied,
 };
+pub use teams::TeamRefusal;
 
+pub use crate::replicated::audit::{
+    ACTIVITY_REPORTS_MAX, AUDIT_MAX, Activity, ActivityReport, AuditContext, AuditRecord,
+    FieldChange,
+};
 pub use crate::replicated::trust::{
-    ACCESS_TOKENS_MAX, AUDIT_MAX, AccessToken, AuditContext, AuditRecord, Authority, HashError,
-    Issuing, JOIN_TOKENS_MAX, JoinToken, JoinedAs, PEM_BYTES_MAX, Role, Root, SEALED_KEY_BYTES_MAX,
-    Sha256, TAGS_MAX, TOKEN_ID_BYTES_MAX, TRUSTED_CLUSTERS_MAX, Trust, TrustRefusal,
-    TrustedCluster,
+    ACCESS_TOKENS_MAX, AccessToken, Authority, HashError, Issuing, JOIN_TOKENS_MAX, JoinToken,
+    JoinedAs, PEM_BYTES_MAX, Role, Root, SEALED_KEY_BYTES_MAX, Sha256, TAGS_MAX,
+    TOKEN_ID_BYTES_MAX, TRUSTED_CLUSTERS_MAX, Trust, TrustRefusal, TrustedCluster,
 };
 
 #[cfg(test)]

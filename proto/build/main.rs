@@ -113,6 +113,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "remotes.proto",
         "web.proto",
         "accounts.proto",
+        "quotas.proto",
     ];
     let files: Vec<String> = files.iter().map(|file| format!("proto/{file}")).collect();
     for file in &files {

@@ -138,21 +138,25 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
 
 /// Refuses settings that an older node would silently ignore.
 async fn require_known(connection: &mut Connection, names: &[String]) -> Result<(), CliError> {
-    const RECENT: [&str; 6] = [
+    const RECENT: [&str; 8] = [
         "storage_leases",
         "isolation_response",
         "isolation_delay_s",
         "cluster_networks",
         "cluster_fallbacks",
         "uplink_wait_s",
+        "hide_user_data",
+        "trusted_proxies",
     ];
-    let Some(name) = names.iter().find(|name| RECENT.contains(&name.as_str())) else {
+    let recent = || names.iter().filter(|name| RECENT.contains(&name.as_str()));
+    if recent().next().is_none() {
         return Ok(());
-    };
+    }
     let reply = connection.api.settings_get(SettingsGetRequest {}).await?;
-    match reply.into_inner().settings.and_then(|it| it.storage_leases) {
-        Some(_) => Ok(()),
-        None => Err(CliError::local(AssignmentError::OlderNode(name.clone()))),
+    let known = serde_json::json!(reply.into_inner().settings);
+    match recent().find(|name| known[name.as_str()].is_null()) {
+        None => Ok(()),
+        Some(name) => Err(CliError::local(AssignmentError::OlderNode(name.clone()))),
     }
 }
 

@@ -99,16 +99,16 @@ fn secret(text: &str) -> Result<Secret, std::convert::Infallible> {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Limit(Option<u64>);
+pub(super) struct Limit(pub(super) Option<u64>);
 
-fn limit<E>(text: &str, parse: fn(&str) -> Result<u64, E>) -> Result<Limit, E> {
+pub(super) fn limit<E>(text: &str, parse: fn(&str) -> Result<u64, E>) -> Result<Limit, E> {
     match text.trim().to_ascii_lowercase().as_str() {
         "unlimited" | "none" => Ok(Limit(None)),
         _ => parse(text).map(|max| Limit(Some(max))),
     }
 }
 
-fn count(text: &str) -> Result<u64, ValueError> {
+pub(super) fn count(text: &str) -> Result<u64, ValueError> {
     let count = text.trim().parse();
     count.map_err(|_| ValueError::Expected("a whole number or `unlimited`"))
 }

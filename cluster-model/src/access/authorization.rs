@@ -210,8 +210,8 @@ impl ClusterState {
     ///
     /// # Errors
     /// A token that is limited to tags may not attach a kept file or a device, which can hold anyone's data,
-    /// and may not remove a tag that it does not have. Only an admin without tags may attach a LUN or a Fibre Channel
-    /// adapter.
+    /// may not remove a tag that it does not have, and must pass [`ClusterState::check_team_rules`]. Only an admin
+    /// without tags may attach a LUN or a Fibre Channel adapter.
     pub fn authorize_spec(
         &self,
         who: &CallerIdentity,
@@ -242,7 +242,10 @@ impl ClusterState {
         let mut removed = before
             .iter()
             .flat_map(|before| before.tags.difference(&spec.tags));
-        if volumes.any(|volume| volume.is_device()) || removed.any(|tag| !tags.contains(tag)) {
+        if volumes.any(|volume| volume.is_device())
+            || removed.any(|tag| !tags.contains(tag))
+            || self.check_team_rules(who, before, spec).is_err()
+        {
             return Err(Denied {
                 who: who.to_string(),
                 call,

@@ -55,7 +55,7 @@ macro_rules! calls {
                 }
             }
 
-            /// Whether the call may write to the Raft log, and is therefore audited. Console traffic is not logged.
+            /// Whether the call may write to the Raft log, and is therefore audited. See also [`Call::is_recorded`].
             pub fn changes(self) -> bool {
                 match self {
                     $(Call::$call => matches!(Effect::$effect, Effect::Changes),)*
@@ -189,6 +189,9 @@ calls! {
     DirectoryCheck:    Admin,  Cluster, Reads;
     OidcSet:           Admin,  Cluster, Changes;
 
+    QuotaSet:        Admin,    Cluster, Changes;
+    QuotaList:       Viewer,   Look,    Reads;
+
     RuleSet:         Operator, Cluster, Changes;
     RuleList:        Viewer,   Look,    Reads;
 
@@ -218,6 +221,19 @@ impl Call {
     /// Whether the call acts on one VM. A limited token is then checked once the VM is known.
     pub fn concerns_vm(self) -> bool {
         self.scope() == Scope::Machine
+    }
+
+    /// Whether the call is audited although it changes nothing, because it opens a guest or copies data.
+    pub fn is_recorded(self) -> bool {
+        matches!(
+            self,
+            Call::VmConsole
+                | Call::VmScreen
+                | Call::VmDisks
+                | Call::VmBackup
+                | Call::BackupCreate
+                | Call::BackupRead
+        )
     }
 
     /// Parses a method name (`VmCreate`) or a gRPC path (`/baton.admin.v1.Admin/VmCreate`).

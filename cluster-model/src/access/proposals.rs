@@ -101,7 +101,7 @@ pub enum ProposalDenied {
         /// The required prefix.
         beginning: String,
     },
-    /// A user's change lacks its audit context.
+    /// A user's change lacks its audit context, or names another token in it.
     #[error(
         "{node} presented the token of {user} without the request's origin and method; upgrade clusterd on that node"
     )]
@@ -179,6 +179,13 @@ impl ClusterState {
                 let before = self.vms.get(vm).map(|vm| vm.wanted().spec);
                 self.authorize_spec(who, before.as_ref(), spec, &self.new_disks(*vm, disks))
             }),
+            Command::ChangeVm { vm, change } => {
+                authorise_tagged(who, call, self.tags_touched(command)).and_then(|()| {
+                    self.vms.get(vm).map_or(Ok(()), |vm| {
+                        self.authorize_spec(who, Some(&vm.spec), &change.of(&vm.spec), &[])
+                    })
+                })
+            }
             _ => authorise_tagged(who, call, self.tags_touched(command)),
         }
         .map_err(ProposalDenied::Denied)?;
@@ -189,7 +196,9 @@ impl ClusterState {
                 actor: envelope.actor.clone(),
             });
         }
-        if envelope.asked.is_none() {
+        // The audit log takes the person from this token. A node that is still below level 4 names none.
+        let is_own = |token: &str| token.is_empty() || token == bearer.token;
+        if !envelope.asked.as_ref().is_some_and(|it| is_own(&it.token)) {
             return Err(ProposalDenied::Unrecorded {
                 node: node.name.clone(),
                 user: bearer.user.clone(),
@@ -289,6 +298,12 @@ impl ClusterState {
                 }
                 _ => false,
             },
+            // A report that is no refusal must not read like a change.
+            Command::ReportActivity { node, reports } => {
+                let is_access = |method: &str| Call::parse(method).is_some_and(Call::is_recorded);
+                let mut activities = reports.iter().map(|report| &report.activity);
+                *node == me && activities.all(|it| !it.refused.is_empty() || is_access(&it.method))
+            }
             Command::Note { .. } => true,
             Command::LimitMigration { .. }
             | Command::GrowDisk { .. }
@@ -333,6 +348,7 @@ impl ClusterState {
             | Command::SetSettings { .. }
             | Command::LongerLeasesEnded { .. }
             | Command::SetRule { .. }
+            | Command::SetQuota { .. }
             | Command::SetNetwork { .. }
             | Command::FoundTrust { .. }
             | Command::CreateJoinToken { .. }
@@ -421,6 +437,7 @@ impl ClusterState {
             | Command::SetSettings { .. }
             | Command::LongerLeasesEnded { .. }
             | Command::SetRule { .. }
+            | Command::SetQuota { .. }
             | Command::SetNetwork { .. }
             | Command::FoundTrust { .. }
             | Command::CreateJoinToken { .. }
@@ -435,6 +452,7 @@ impl ClusterState {
             | Command::Operation(_)
             | Command::Scheduling(_)
             | Command::Remote(_)
+            | Command::ReportActivity { .. }
             | Command::Note { .. } => None,
         }
     }
@@ -543,6 +561,7 @@ fn call_of(command: &Command) -> Option<Call> {
         Command::LimitMigration { .. } => Some(Call::MigrationLimit),
         Command::SetSettings { .. } => Some(Call::SettingsSet),
         Command::SetRule { .. } => Some(Call::RuleSet),
+        Command::SetQuota { .. } => Some(Call::QuotaSet),
         Command::CreateJoinToken { .. } => Some(Call::NodeAdd),
         Command::RevokeJoinToken { .. } => Some(Call::JoinTokenRevoke),
         Command::CreateAccessToken { .. } => Some(Call::TokenCreate),
@@ -596,6 +615,7 @@ fn call_of(command: &Command) -> Option<Call> {
         | Command::EndPostCopy { .. }
         | Command::LeaveCopies { .. }
         | Command::ReportMigration { .. }
+        | Command::ReportActivity { .. }
         | Command::Note { .. } => None,
     }
 }

@@ -126,6 +126,26 @@ impl Scene {
 }
 
 #[test]
+fn an_arriving_vm_must_fit_the_quota_of_its_tag() {
+    let mut scene = scene();
+    let (_, mut offer) = scene.export();
+    offer.spec.tags.insert(name("shop"));
+    let request = Request::Offer(Box::new(offer));
+    for (vcpus, arrivals) in [(0, 0), (1, 1)] {
+        let quota = Some(crate::replicated::state::Quota {
+            vcpus: Some(vcpus),
+            ..Default::default()
+        });
+        let tag = name("shop");
+        scene.b.done(crate::Command::SetQuota { tag, quota });
+        let response = serve(&mut scene.b, "a", &request);
+        let is_refused = matches!(&response, Response::Refused(why) if why.contains("tag shop"));
+        assert_eq!(is_refused, arrivals == 0, "{response:?}");
+        assert_eq!(scene.b.state.remotes.imports.len(), arrivals);
+    }
+}
+
+#[test]
 fn invalid_offer_is_refused_without_effect() {
     fn linux(kernel: &str) -> Boot {
         Boot::Linux {
@@ -236,6 +256,10 @@ fn first_decision_wins_and_replay_is_refused() {
         scene.exchange();
         let has_it = [&scene.a, &scene.b].map(|it| it.state.vm_named(&name("web")).is_some());
         assert_eq!(has_it, [!commits_first, commits_first]);
+        let audited = scene.b.state.trust.audit.iter().filter(|it| {
+            [&*it.actor, &*it.asked.method, &*it.object] == ["remote/a", "VmArrive", "vm/web"]
+        });
+        assert_eq!(audited.count(), usize::from(commits_first));
         assert!(
             scene.a.state.remotes.exports.is_empty() && scene.b.state.remotes.imports.is_empty()
         );

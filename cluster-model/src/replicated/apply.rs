@@ -35,6 +35,7 @@ mod operations;
 pub(crate) mod ownership;
 mod power_actions;
 mod preparation;
+mod quotas;
 mod recover;
 pub(crate) mod remotes;
 mod scheduling;
@@ -165,10 +166,7 @@ impl ClusterState {
             sequence: 0,
         };
         let tokens_before = self.token_last;
-        let object = match &envelope.asked {
-            Some(_) => envelope.command.object(self),
-            None => String::new(),
-        };
+        let draft = self.draft_record(index, envelope);
         let reply = match self.dispatch(&mut entry, &envelope.command) {
             Ok(outcome) => {
                 self.forget_overridden_stops(&envelope.command);
@@ -177,7 +175,9 @@ impl ClusterState {
             Err(rejection) => Reply::Rejected(rejection),
         };
         self.warn_of_token_exhaustion(&mut entry, tokens_before);
-        self.record_asked(index, envelope, object, &reply);
+        if let Some(draft) = draft {
+            self.store_record(draft, &envelope.command, &reply);
+        }
         self.remember(envelope, reply.clone());
         reply
     }

@@ -26,6 +26,7 @@ pub use self::trash::TrashCommand;
 use crate::ids::{
     Incarnation, LogIndex, MigrationId, Name, NodeId, RequestId, Token, VmId, VolumeId,
 };
+use crate::replicated::audit::{ActivityReport, AuditContext};
 use crate::replicated::command::operations::OperationCommand;
 use crate::replicated::event::{AlertKind, Object, Severity, Why};
 use crate::replicated::settings::Settings;
@@ -33,12 +34,10 @@ use crate::replicated::state::migration_summary::MigrationSummary;
 use crate::replicated::state::recovery::RecoveryNode;
 use crate::replicated::state::{
     Account, Comparison, Desired, DiskSpec, FenceClass, HostKey, HotplugStep, ImageChange,
-    MigrationCause, MigrationOptions, Network, NodeFacts, NodeRole, PowerAction, Rule,
+    MigrationCause, MigrationOptions, Network, NodeFacts, NodeRole, PowerAction, Quota, Rule,
     SnapshotChange, VmChange, VmSpec,
 };
-use crate::replicated::trust::{
-    AuditContext, Authority, Issuing, Role, Root, Sha256, TrustedCluster,
-};
+use crate::replicated::trust::{Authority, Issuing, Role, Root, Sha256, TrustedCluster};
 use crate::text::encoding;
 
 impl From<RemoteCommand> for Command {
@@ -563,6 +562,12 @@ pub enum Command {
         /// The rule; `None` removes it.
         rule: Option<Rule>,
     },
+    /// Adds, replaces or removes a tag's quota.
+    SetQuota {
+        tag: Name,
+        /// `None` removes the quota.
+        quota: Option<Quota>,
+    },
     /// Sets the certificate authority, once, right after the cluster is created.
     FoundTrust {
         /// One root and one issuing CA, created by the first node.
@@ -645,6 +650,12 @@ pub enum Command {
     RaiseLevel {
         /// The next level.
         to: u32,
+    },
+    /// Adds the refusals, consoles and downloads of a node's API to the audit log.
+    ReportActivity {
+        node: NodeId,
+        /// At most [`crate::access::ACTIVITY_REPORTS_MAX`].
+        reports: Vec<ActivityReport>,
     },
     /// Records an automatic action or refusal that changes nothing else.
     Note {

@@ -218,4 +218,7 @@ pub enum Rejection {
     /// A move between clusters has to wait for something that passes by itself.
     #[error("{}", text!(RemoteRefused, problem))]
     RemoteBusy { problem: String },
+    /// The change would exceed a tag's quota.
+    #[error("{}", text!(QuotaRefused, problem))]
+    Quota { problem: String },
 }

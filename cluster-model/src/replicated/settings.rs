@@ -1,6 +1,7 @@
 //! Defines and validates the cluster-wide settings.
 
 mod description;
+pub(crate) mod proxies;
 mod table;
 mod validation;
 
@@ -205,6 +206,10 @@ pub struct Settings {
     pub cluster_fallbacks: bool,
     #[serde(skip_serializing_if = "is_default")]
     pub uplink_wait_s: u32,
+    #[serde(skip_serializing_if = "is_default")]
+    pub hide_user_data: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    pub trusted_proxies: String,
 }
 
 // Defaults of level 3 settings. They are omitted from JSON, because older nodes refuse unknown keys.
@@ -269,6 +274,8 @@ impl Default for Settings {
             cluster_networks: String::new(),
             cluster_fallbacks: false,
             uplink_wait_s: 0,
+            hide_user_data: false,
+            trusted_proxies: String::new(),
         }
     }
 }

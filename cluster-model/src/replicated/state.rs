@@ -24,6 +24,7 @@ pub(crate) mod operations;
 mod power_actions;
 mod preparation;
 mod qemu_config;
+mod quotas;
 pub(crate) mod recovery;
 mod rejection_text;
 pub(crate) mod remotes;
@@ -75,6 +76,7 @@ pub use self::preparation::Preparation;
 pub use self::qemu_config::{
     Bus, CloudInit, Firmware, NicModel, Os, Qemu, QemuConfig, QemuFacts, QemuVersion,
 };
+pub use self::quotas::{Quota, QuotaUsage};
 use self::remotes::Remotes;
 pub use self::rules::{GeneralRule, Labels, Rule, RuleEffect, RuleTerms};
 pub use self::san::{FcAdapter, InvalidSanName, PassedLun, San, VirtualPort, Wwid, Wwn, WwpnSet};
@@ -88,6 +90,7 @@ pub use self::snapshots::{
 };
 pub use self::stale_records::{Comparison, DefinedDisk, DiskChanges, StaleRecord, VolumeListing};
 pub use self::trash::{TrashOrigin, Trashed};
+pub use self::vm_spec::DEFAULT_PRIORITY;
 pub use self::vm_spec::{
     Boot, Definition, Desired, Lease, NicSpec, OnEnd, OnIsolation, Ownership, OwnershipCause,
     PostCopySource, Vm, VmChange, VmSpec,
@@ -100,7 +103,7 @@ use crate::ids::{LogIndex, MigrationId, Name, NodeId, RequestId, Token, VmId, Vo
 pub use crate::replicated::cpu_options::{CpuBaseline, CpuFlags, CpuSyntaxError};
 use crate::replicated::event::{Alert, Event};
 use crate::replicated::reply::Reply;
-use crate::replicated::settings::Settings;
+use crate::replicated::settings::{Settings, proxies};
 use crate::replicated::trust::Trust;
 
 /// Events kept in the state; older ones are in the nodes' own logs. Enough for `why` to reach back
@@ -151,6 +154,9 @@ pub struct ClusterState {
     pub failbacks: BTreeMap<NodeId, Failback>,
     /// Placement rules.
     pub rules: BTreeMap<Name, Rule>,
+    /// Quotas, by tag.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub quotas: BTreeMap<Name, Quota>,
     pub settings: Settings,
     /// The longest `lost_ms` under which a lease may still be valid. A new leader does not know which setting its
     /// predecessor used, so it initially waits this long for every node. [`crate::Command::LongerLeasesEnded`] lowers
@@ -230,6 +236,9 @@ pub struct Leftover {
     /// Set on a kept file that is in the trash, and must be restored before it is used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trash: Option<Box<Trashed>>,
+    /// The tags whose quotas the file counts against while it is kept.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub tags: BTreeSet<Name>,
 }
 
 impl Leftover {
@@ -268,6 +277,13 @@ impl ClusterState {
 
     pub fn volume_named(&self, name: &Name) -> Option<&Volume> {
         self.volumes.values().find(|volume| &volume.name == name)
+    }
+
+    /// Whether the setting `trusted_proxies` includes this address.
+    pub fn is_trusted_proxy(&self, address: core::net::IpAddr) -> bool {
+        let subnets = proxies::parse(&self.settings.trusted_proxies).unwrap_or_default();
+        let address = address.to_canonical();
+        subnets.iter().any(|subnet| subnet.contains(&address))
     }
 
     /// Looks up the network that a NIC names; `None` means that the name is a bridge.

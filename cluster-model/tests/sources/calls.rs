@@ -12,6 +12,7 @@ fn every_admin_method_has_a_role() {
     let files = [
         "admin.proto",
         "operations.proto",
+        "quotas.proto",
         "remotes.proto",
         "web.proto",
     ];

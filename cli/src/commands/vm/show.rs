@@ -94,6 +94,10 @@ pub(super) fn describe(vm: &VmView) -> String {
             .map(|text| format!("warning      {text}")),
     );
     lines.extend(hardware(vm));
+    let specs = serde_json::json!([vm.spec, vm.next]).to_string();
+    if specs.contains(proto::HIDDEN_TEXT) {
+        lines.push(format!("user data    {}", proto::HIDDEN_TEXT));
+    }
     if let (Some(now), Some(next)) = (&vm.spec, &vm.next) {
         let pending = changes::between(now, next).into_iter();
         lines.extend(

@@ -55,6 +55,7 @@ const VIEWER: &[&str] = &[
     "HaSimulate",
     "PlanExport",
     "RuleList",
+    "QuotaList",
     "CaShow",
     "UpgradeStatus",
     "TrustList",
@@ -150,6 +151,7 @@ const ADMIN: &[&str] = &[
     "TrustAdd",
     "TrustRemove",
     "NetworkSet",
+    "QuotaSet",
 ];
 /// Read-only calls that need more than the viewer role.
 const READS: &[&str] = &[
@@ -372,7 +374,7 @@ fn scoped_token_cannot_add_device_or_untag() {
     let state = &world.state;
     assert!(
         state
-            .authorize_spec(&red, Some(&own), &shared, &[disk("a")])
+            .authorize_spec(&red, Some(&shared), &shared, &[disk("a")])
             .is_ok()
     );
     assert!(

@@ -10,10 +10,11 @@ use super::*;
 use crate::SUMMARY_BYTES_MAX;
 use crate::access::{Bearer, Needs};
 use crate::ids::{Incarnation, RequestId};
+use crate::replicated::audit::AuditContext;
 use crate::replicated::event::{Severity, Why};
 use crate::replicated::settings::Settings;
 use crate::replicated::state::{ImageChange, NodeRole, SnapshotChange};
-use crate::replicated::trust::{AuditContext, Role};
+use crate::replicated::trust::Role;
 use crate::testing::{World, name, spec};
 
 /// Two learners, each with a VM tagged with its ID and an incoming migration.
@@ -106,6 +107,7 @@ fn rule(command: &Command) -> Rule {
         | Command::ReportMigration { .. }
         | Command::FileGone { .. }
         | Command::VolumeMeasured { .. }
+        | Command::ReportActivity { .. }
         | Command::Note { .. } => Rule::Own,
         // The listed command is a user's; reports are tested with the operations.
         Command::Scheduling(command) => match command {
@@ -198,6 +200,7 @@ fn rule(command: &Command) -> Rule {
         | Command::LeaveFile { .. }
         | Command::SetSettings { .. }
         | Command::SetNetwork { .. }
+        | Command::SetQuota { .. }
         | Command::CreateJoinToken { .. }
         | Command::RevokeJoinToken { .. }
         | Command::CreateAccessToken { .. }

@@ -19,6 +19,10 @@ impl ClusterState {
         }
         self.check_not_locked(command)?;
         self.check_record_for(command)?;
+        self.within_quotas(command, |state| state.apply_command(entry, command))
+    }
+
+    fn apply_command(&mut self, entry: &mut Entry<'_>, command: &Command) -> Applied {
         match command {
             Command::InitCluster {
                 id,
@@ -255,6 +259,7 @@ impl ClusterState {
             Command::SetSettings { settings } => self.set_settings(entry, settings),
             Command::LongerLeasesEnded { since } => self.longer_leases_ended(*since),
             Command::SetRule { name, rule } => self.set_rule(entry, name, rule.as_ref()),
+            Command::SetQuota { tag, quota } => self.set_quota(entry, tag, quota.as_ref()),
             Command::FoundTrust {
                 authority,
                 first_node_key,
@@ -347,6 +352,9 @@ impl ClusterState {
                 why,
             } => self.redirect(entry, (*volume, *node), *through, ticket, why),
             Command::SetAlert { kind, says } => self.set_alert(entry, kind, says.as_deref()),
+            Command::ReportActivity { node, reports } => {
+                self.record_activity(entry.index, *node, reports)
+            }
             Command::Note {
                 objects,
                 severity,

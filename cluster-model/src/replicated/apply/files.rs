@@ -61,6 +61,7 @@ impl ClusterState {
                 // A file whose creation never completed is deleted.
                 keep: anothers || (keep && disk.made),
                 trash: None,
+                tags: self.with_quota(&vm.spec.tags),
             };
             self.leftovers
                 .insert(Leftover::key(disk.volume, &disk.path), leftover);
@@ -156,9 +157,9 @@ impl ClusterState {
                 max: LEFTOVERS_MAX as u64,
             });
         }
-        let of = match self.leftovers.get(&key) {
-            Some(known) => known.of.clone(),
-            None => entry.recorded_actor(),
+        let (of, tags) = match self.leftovers.get(&key) {
+            Some(known) => (known.of.clone(), known.tags.clone()),
+            None => (entry.recorded_actor(), Default::default()),
         };
         // The next owner must claim the file with a higher token than it ever had.
         self.token_last = self.token_last.max(token);
@@ -172,6 +173,7 @@ impl ClusterState {
             at_ms: entry.at_ms,
             keep,
             trash: None,
+            tags,
         };
         // A snapshot's file is useless without its record, and a file that awaits deletion may be gone.
         if !goes && !path.ends_with(".snap") {

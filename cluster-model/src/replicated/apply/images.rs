@@ -178,6 +178,7 @@ impl ClusterState {
             at_ms: entry.at_ms,
             keep,
             trash: None,
+            tags: Default::default(),
         };
         self.leftovers
             .insert(Leftover::key(left.volume, &left.path), left);

@@ -288,6 +288,7 @@ impl ClusterState {
                     at_ms: entry.at_ms,
                     keep,
                     trash: None,
+                    tags: self.with_quota(&operation.tags),
                 };
                 let key = Leftover::key(file.volume, &file.path);
                 self.leftovers.insert(key, leftover);

@@ -447,6 +447,7 @@ pub(super) fn left_files(
         at_ms,
         keep: false,
         trash: None,
+        tags: Default::default(),
     })
 }
 

@@ -14,6 +14,8 @@ use crate::replicated::state::{
 use crate::replicated::trust::TAGS_MAX;
 use crate::text::text;
 
+pub(super) const PRIORITY_MAX: u16 = 1_000;
+
 impl ClusterState {
     /// Validates and completes the definition that the entry `index` requests for a new or existing VM.
     pub(super) fn definition(
@@ -449,7 +451,7 @@ pub(super) fn bad<T>(field: &str, problem: impl Into<String>) -> Result<T, Rejec
 
 /// Validates the fields that do not describe hardware.
 pub(super) fn check_policy(spec: &VmSpec) -> Result<(), Rejection> {
-    if spec.priority > 1_000 {
+    if spec.priority > PRIORITY_MAX {
         return bad("priority", text!(InvalidPriority, priority = spec.priority));
     }
     if spec

@@ -108,6 +108,7 @@ impl ClusterState {
                 at_ms: entry.at_ms,
                 keep: true,
                 trash: None,
+                tags: self.with_quota(&vm.spec.tags),
             };
             self.leftovers
                 .insert(Leftover::key(file.volume, &file.path), kept);

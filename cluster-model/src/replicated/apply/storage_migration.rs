@@ -89,6 +89,7 @@ impl ClusterState {
                     at_ms: entry.at_ms,
                     keep: false,
                     trash: None,
+                    tags: Default::default(),
                 };
                 original.move_to_trash(trashed.clone().filter(|_| known.disks.contains(old)));
                 left.push(original);
@@ -178,6 +179,7 @@ impl ClusterState {
                 at_ms: entry.at_ms,
                 keep: false,
                 trash: None,
+                tags: Default::default(),
                 path: disk.path,
             };
             let key = Leftover::key(left.volume, &left.path);

@@ -44,6 +44,7 @@ impl Command {
             | Command::EndDrain { node }
             | Command::Uncordon { node, .. }
             | Command::StayAway { node, .. }
+            | Command::ReportActivity { node, .. }
             | Command::EndFailback { node } => named_node(state, *node),
             Command::AddVolume { name, .. } => format!("volume/{name}"),
             Command::RemoveVolume { volume }
@@ -99,6 +100,7 @@ impl Command {
             | Command::LimitMigration { migration, .. }
             | Command::ReportMigration { migration, .. } => named_migration(*migration),
             Command::SetNetwork { name, .. } => format!("network/{name}"),
+            Command::SetQuota { tag, .. } => format!("quota/{tag}"),
             Command::SetRule { name, .. } => format!("rule/{name}"),
             Command::SetAlert { kind, .. } => named(state, kind.objects().first()),
             Command::Operation(command) => command.object(state),

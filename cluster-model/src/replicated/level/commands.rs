@@ -2,6 +2,7 @@
 
 use super::table::levels;
 use crate::feature_levels::*;
+use crate::replicated::audit::{Activity, ActivityReport};
 use crate::replicated::command::{
     Command, FoundFile, LunStep, PreparationStep, ReleaseReason, TrashCommand,
 };
@@ -82,6 +83,7 @@ levels! {
         SetSettings { settings } = FIRST,
         LongerLeasesEnded { since } = FIRST,
         SetRule { name, rule } = FIRST,
+        SetQuota { tag, quota } = TEAMS,
         FoundTrust { authority, first_node_key } = FIRST,
         CreateJoinToken { id, node, role, secret_hash, expires_at_ms } = FIRST,
         RevokeJoinToken { id } = FIRST,
@@ -94,8 +96,11 @@ levels! {
         SetAlert { kind, says } = FIRST,
         Recover { gone, heir, leaves_out, says } = FIRST,
         RaiseLevel { to } = FIRST,
+        ReportActivity { node, reports } = AUDIT_DETAILS,
         Note { objects, severity, kind, detail, why } = FIRST,
     }
+    struct ActivityReport = AUDIT_DETAILS { activity, person, at_ms, repeats }
+    struct Activity = AUDIT_DETAILS { actor, token, from, method, object, reason, refused }
     struct Comparison = COMPARED_RECORDS { as_of, created, changed, unclaimed }
     struct DiskChanges = COMPARED_RECORDS { added, removed }
     enum PreparationStep {

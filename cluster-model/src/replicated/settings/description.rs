@@ -106,6 +106,7 @@ pub enum Group {
     FailureDetection,
     Recovery,
     Backups,
+    Access,
 }
 
 impl fmt::Display for Group {
@@ -117,6 +118,7 @@ impl fmt::Display for Group {
             Group::FailureDetection => "Failure detection",
             Group::Recovery => "Recovery",
             Group::Backups => "Cluster backups",
+            Group::Access => "Access",
         })
     }
 }

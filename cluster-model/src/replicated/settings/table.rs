@@ -366,4 +366,24 @@ pub const SETTINGS: &[Setting] = settings! {
         title: "Volume",
         hint: "It receives a copy of each backup.",
     }
+    hide_user_data in Access(1) {
+        meaning: "Whether viewers are prevented from reading cloud-init data and kernel command lines.",
+        details: "This includes the SMBIOS serial number, which can hold a cloud-init URL. Operators and admins can \
+                  still read them.",
+        allowed: Allowed::Boolean,
+        title: "Hide user data",
+        hint: "Viewers cannot read cloud-init data or kernel command lines.",
+    }
+    trusted_proxies in Access(2) {
+        meaning: "The reverse proxies whose `X-Forwarded-For` header identifies the client.",
+        details: "The audit log and the limits on failed sign-ins then use the client's address. Any host in this \
+                  list can claim any address.",
+        allowed: Allowed::Described(
+            "up to 32 comma-separated addresses or subnets, such as `10.0.0.5,10.0.1.0/24`, or empty",
+        ),
+        check: validation::trusted_proxies,
+        zero: Some("None"),
+        title: "Trusted proxies",
+        hint: "Comma-separated addresses or subnets of reverse proxies.",
+    }
 };

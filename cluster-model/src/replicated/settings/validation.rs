@@ -2,7 +2,9 @@
 
 use serde_json::Value;
 
-use super::{ADDRESSES_MAX, Allowed, MARGIN_MS_MIN, SETTINGS, Setting, Settings, SettingsError};
+use super::{
+    ADDRESSES_MAX, Allowed, MARGIN_MS_MIN, SETTINGS, Setting, Settings, SettingsError, proxies,
+};
 use crate::ids::Name;
 use crate::replicated::migration_networks::Networks;
 use crate::text::text;
@@ -104,6 +106,11 @@ pub(super) fn cluster_networks(settings: &Settings) -> Option<String> {
         Err(wrong) => wrong.to_string(),
     };
     Some(text!(NetworksOrEmpty, wrong))
+}
+
+pub(super) fn trusted_proxies(settings: &Settings) -> Option<String> {
+    let is_valid = proxies::parse(&settings.trusted_proxies).is_some();
+    (!is_valid).then(|| text!(ProxiesOrEmpty, proxies_max = proxies::PROXIES_MAX))
 }
 
 #[cfg(test)]

@@ -72,6 +72,7 @@ impl Rejection {
             | Rejection::TokensUsedUp
             | Rejection::Remote { .. }
             | Rejection::RemoteBusy { .. }
+            | Rejection::Quota { .. }
             | Rejection::TooNew { .. }
             | Rejection::Trust(_)
             | Rejection::RequestTaken { .. }

@@ -550,8 +550,11 @@ pub struct Lease {
     pub token: Token,
 }
 
+/// The priority of a VM that specifies none.
+pub const DEFAULT_PRIORITY: u16 = 500;
+
 fn default_priority() -> u16 {
-    500
+    DEFAULT_PRIORITY
 }
 
 fn default_true() -> bool {

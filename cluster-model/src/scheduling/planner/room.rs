@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 
 use super::{AllowedDisruption, PlacementRequest};
 use crate::feature_levels::SCHEDULER;
-use crate::ids::VmId;
+use crate::ids::{Name, VmId};
 use crate::replicated::command::{Command, SchedulingCommand};
 use crate::replicated::event::Why;
-use crate::replicated::state::{Desired, MigrationCause, Vm};
+use crate::replicated::state::{DEFAULT_PRIORITY, Desired, MigrationCause, Vm};
 use crate::scheduling::fleet::{Fleet, VmDemand};
 use crate::scheduling::moves::{self, Mobility};
 use crate::scheduling::search::{self, Budget};
@@ -89,6 +89,8 @@ pub(super) struct DisplacementPlanner {
     taken: BTreeSet<VmId>,
     /// Hosts whose free capacity in the plan is not all free yet.
     vacated: BTreeSet<usize>,
+    /// The tags that identify teams.
+    teams: BTreeSet<Name>,
     budget: Budget,
 }
 
@@ -98,6 +100,7 @@ impl DisplacementPlanner {
             mobility: Mobility::new(fleet.state, fleet.observed),
             taken: requested,
             vacated: BTreeSet::new(),
+            teams: fleet.state.team_tags().into_iter().cloned().collect(),
             budget: Budget::of_searches(2),
         }
     }
@@ -179,10 +182,8 @@ impl DisplacementPlanner {
             fleet.state.level >= SCHEDULER && !unit.iter().any(is_gone) && !is_tied
         });
         let is_preemptible = |item: &VmDemand<'_>| {
-            item.vm.zip(first.vm).is_some_and(|(victim, vm)| {
-                let policy = victim.spec.scheduling;
-                policy.preemptible && !victim.exported && victim.spec.priority < vm.spec.priority
-            })
+            let pair = item.vm.zip(first.vm);
+            pair.is_some_and(|(victim, vm)| may_preempt(&self.teams, vm, victim))
         };
         let mut migratable: Vec<_> = units
             .iter()
@@ -243,6 +244,19 @@ impl DisplacementPlanner {
         spare_unneeded(fleet, request, host, &mut attempt);
         Some(attempt)
     }
+}
+
+/// A team chooses its VMs' priorities up to the default. It therefore takes a higher one, which an administrator must
+/// allow, to preempt the VM of another team. A VM without tags belongs to no team, and yields to all of them.
+fn may_preempt(teams: &BTreeSet<Name>, vm: &Vm, victim: &Vm) -> bool {
+    let own = || vm.spec.tags.iter().filter(|tag| teams.contains(*tag));
+    let crosses_teams = own().next().is_some()
+        && !victim.spec.tags.is_empty()
+        && !own().any(|tag| victim.spec.tags.contains(tag));
+    victim.spec.scheduling.preemptible
+        && !victim.exported
+        && victim.spec.priority < vm.spec.priority
+        && (!crosses_teams || vm.spec.priority > DEFAULT_PRIORITY)
 }
 
 fn fits(fleet: &mut Fleet<'_>, request: &PlacementRequest<'_>, host: usize) -> bool {

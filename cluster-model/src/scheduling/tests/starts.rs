@@ -108,6 +108,37 @@ fn other_vms_migrate_to_make_room_unless_they_opt_out() {
 }
 
 #[test]
+fn a_team_preempts_another_only_above_the_default_priority() {
+    for (tag, victim_tag, priority, is_preempted) in [
+        ("shop", Some("hr"), 500, false),
+        ("shop", Some("hr"), 501, true),
+        ("shop", Some("shop"), 500, true),
+        ("shop", None, 500, true),
+        ("no-team", Some("hr"), 500, true),
+    ] {
+        let (mut world, name) = (World::new(2, 1_000), crate::testing::name);
+        world.done(crate::Command::CreateAccessToken {
+            id: "t".into(),
+            user: name("ann"),
+            role: crate::Role::Operator,
+            tags: [name("shop")].into(),
+            secret_hash: crate::testing::hash("secret"),
+            expires_at_ms: u64::MAX,
+        });
+        let mut low = sized(600, |spec| spec.scheduling.preemptible = true);
+        (low.priority, low.tags) = (100, victim_tag.into_iter().map(name).collect());
+        let low = world.running_with("low", low, N1);
+        let mut high = sized(600, |spec| spec.priority = priority);
+        high.tags.insert(name(tag));
+        world.running_with("high", high, N2);
+        world.lose(N2);
+        world.settle();
+        let case = format!("{tag} {victim_tag:?} {priority}");
+        assert_eq!(world.node_of(low).is_none(), is_preempted, "{case}");
+    }
+}
+
+#[test]
 fn preemption_needs_opt_in_and_priority() {
     for (preemptible, priority, is_preempted) in
         [(true, 0, true), (false, 0, false), (true, 1_000, false)]

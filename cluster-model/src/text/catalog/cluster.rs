@@ -158,7 +158,17 @@ messages! {
     InvalidRoots "it must have one root or two different roots"
     LimitSealedKey "sealed key (bytes)"
 
+    // apply/quotas.rs
+    TagQuotaSet(tag) "set the quota of tag {tag}"
+    TagQuotaRemoved(tag) "removed the quota of tag {tag}"
+    TagQuotaEmpty "set at least one limit, or remove the quota"
+    TagQuotaExceeded(tag, what, max, used, needed)
+        "the quota of tag {tag} is {max} {what}, with {used} in use, and this change needs {needed} more; free some, or ask an admin to raise the quota; see: clusterctl quota list"
+    TagPriorityExceeded(tag, max, priority)
+        "the quota of tag {tag} allows priorities up to {max}, not {priority}; choose a lower one with --priority"
+
     // settings.rs
+    ProxiesOrEmpty(proxies_max) "up to {proxies_max} comma-separated IP addresses or subnets, or empty"
     InvalidSetting(setting, value, must) "{setting} = {value} is invalid: must be {must}"
     FreezeRange "at least three heartbeats (so that one lost packet freezes no VM) and at most 600000"
     LostRange(lost_min, margin_ms_min)

@@ -91,6 +91,7 @@ messages! {
         "the request id `{request}` was already used for a different request; try again with a new id"
     LimitExceeded(max, what) "limit of {max} exceeded: {what}"
     RemoteRefused(problem) "{problem}"
+    QuotaRefused(problem) "{problem}"
 
     // state/rejection_text.rs
     OfNodes(nodes) " of {nodes}"

@@ -103,6 +103,8 @@ fn reply(settings: &Settings) -> Result<SettingsReply, Status> {
     settings.cluster_networks.get_or_insert_default();
     settings.cluster_fallbacks = Some(stored.cluster_fallbacks);
     settings.uplink_wait_s = Some(stored.uplink_wait_s);
+    settings.hide_user_data = Some(stored.hide_user_data);
+    settings.trusted_proxies.get_or_insert_default();
     Ok(SettingsReply {
         settings: Some(settings),
     })

@@ -83,6 +83,19 @@ pub(super) const CODES: &[ErrorCode] = &[
         manual: Some("placement.md"),
     },
     ErrorCode {
+        name: "E-QUOTA",
+        meaning: "The change would exceed the quota of one of the VM's tags.",
+        causes: &[
+            "The tag's VMs would have too many vCPUs, or too much memory or storage. Stopped VMs, snapshots, kept files and the trash count too.",
+            "The VM's priority is above the quota's limit.",
+        ],
+        next_steps: &[
+            "Compare the usage with the limits in `clusterctl quota list`.",
+            "Shrink or delete VMs, or delete snapshots. An admin can empty the trash, or raise the limit with `clusterctl quota set`.",
+        ],
+        manual: Some("how-to/teams.md#what-counts"),
+    },
+    ErrorCode {
         name: "E-REMOTE",
         meaning: "A pairing, a shared volume or a move between clusters does not allow the request.",
         causes: &[

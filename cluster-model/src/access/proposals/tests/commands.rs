@@ -164,6 +164,13 @@ pub(crate) fn every_command(node: NodeId, vm: VmId, migration: MigrationId) -> V
             vm,
             wish: crate::replicated::state::PowerAction::Reset,
         },
+        Command::SetQuota {
+            tag: name("shop"),
+            quota: Some(crate::replicated::state::Quota {
+                vcpus: Some(8),
+                ..Default::default()
+            }),
+        },
         Command::SetNetwork {
             name: name("lan"),
             network: Some(crate::testing::network(Some(7))),
@@ -597,6 +604,10 @@ pub(crate) fn every_command(node: NodeId, vm: VmId, migration: MigrationId) -> V
             heir: None,
             leaves_out: 0,
             says: text(),
+        },
+        Command::ReportActivity {
+            node,
+            reports: Vec::new(),
         },
         Command::Note {
             objects: Vec::new(),

@@ -143,6 +143,7 @@ impl ClusterState {
                 at_ms,
                 keep: false,
                 trash: None,
+                tags: Default::default(),
             };
             original.move_to_trash(
                 trashed

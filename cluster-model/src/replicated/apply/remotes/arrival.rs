@@ -111,6 +111,7 @@ impl ClusterState {
         for node in nodes {
             match importer.on_node(&vm, node) {
                 Ok(mut arrival) => {
+                    self.check_quotas_for(&arrival.vm)?;
                     arrival.mappings.extend(mappings);
                     arrival.warnings.extend(warnings);
                     return Ok(arrival);

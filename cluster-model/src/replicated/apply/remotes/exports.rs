@@ -367,6 +367,7 @@ impl ClusterState {
                     at_ms: entry.at_ms,
                     keep: keep_files && is_disk,
                     trash: None,
+                    tags: Default::default(),
                 };
                 leftover.move_to_trash(trashed.clone().filter(|_| is_disk));
                 if self.volumes.contains_key(&file.volume) {

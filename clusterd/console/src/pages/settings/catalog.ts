@@ -15,7 +15,7 @@ export interface Setting {
 }
 
 // prettier-ignore
-export const GROUPS = ["Migration", "Load balancing", "Placement", "Failure detection", "Recovery", "Cluster backups"] as const;
+export const GROUPS = ["Migration", "Load balancing", "Placement", "Failure detection", "Recovery", "Cluster backups", "Access"] as const;
 
 // prettier-ignore
 export const SETTINGS: Record<Name, Setting> = {
@@ -60,4 +60,6 @@ export const SETTINGS: Record<Name, Setting> = {
   backup_every_h: { group: "Cluster backups", title: "Interval", hint: "These backups contain no disk data.", unit: "h", zero: "Only on request" },
   backups_kept: { group: "Cluster backups", title: "Backups to keep", hint: "On each node and on the volume." },
   backup_volume: { group: "Cluster backups", title: "Volume", hint: "It receives a copy of each backup.", zero: "None" },
+  hide_user_data: { group: "Access", title: "Hide user data", hint: "Viewers cannot read cloud-init data or kernel command lines." },
+  trusted_proxies: { group: "Access", title: "Trusted proxies", hint: "Comma-separated addresses or subnets of reverse proxies.", zero: "None" },
 };

@@ -1,0 +1,81 @@
+//! Decides which tags and priority a caller that is limited to tags may give a VM, and who may read a VM's secrets.
+//!
+//! `apply` enforces the quotas of a VM's tags, but does not know the caller. These rules keep a caller from avoiding a
+//! quota through its choice of tags, and from affecting the VMs of other teams.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+
+use crate::access::CallerIdentity;
+use crate::ids::Name;
+use crate::replicated::state::{ClusterState, DEFAULT_PRIORITY, Quota, VmSpec};
+use crate::replicated::trust::Role;
+
+/// The reason that a caller that is limited to tags may not use a specification.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum TeamRefusal {
+    #[error("it cannot add the tag {tag}; omit that tag, or ask an admin to add it")]
+    ForeignTag { tag: Name },
+    #[error("its VMs must count against a quota; give the VM the tag {tag}")]
+    AvoidsQuota { tag: Name },
+    #[error(
+        "it may use priorities up to {max}, not {priority}; choose a lower one, or ask an admin to allow it: clusterctl quota set TAG --max-priority {priority}"
+    )]
+    Priority { priority: u16, max: u16 },
+}
+
+impl ClusterState {
+    /// Checks the tags and priority with which the caller creates a VM, or changes one from `before`. Whatever the VM
+    /// already has may stay.
+    pub fn check_team_rules(
+        &self,
+        who: &CallerIdentity,
+        before: Option<&VmSpec>,
+        spec: &VmSpec,
+    ) -> Result<(), TeamRefusal> {
+        let Some(scope) = who.narrowed_to() else {
+            return Ok(());
+        };
+        let is_new = |tag: &&Name| before.is_none_or(|it| !it.tags.contains(*tag));
+        if let Some(tag) = spec.tags.difference(scope).find(is_new) {
+            return Err(TeamRefusal::ForeignTag { tag: tag.clone() });
+        }
+        let limits: [fn(&Quota) -> Option<u64>; 3] =
+            [|it| it.vcpus, |it| it.memory_mib, |it| it.storage_bytes];
+        for limit in limits {
+            let is_limited = |tag: &&Name| self.quotas.get(*tag).and_then(limit).is_some();
+            let counts = |it: &VmSpec| it.tags.intersection(scope).any(|tag| is_limited(&tag));
+            if let Some(tag) = scope.iter().find(is_limited)
+                && !counts(spec)
+                && before.is_none_or(counts)
+            {
+                return Err(TeamRefusal::AvoidsQuota { tag: tag.clone() });
+            }
+        }
+        let (priority, max) = (spec.priority, self.priority_allowed(scope, &spec.tags));
+        if priority > max && before.is_none_or(|it| priority > it.priority) {
+            return Err(TeamRefusal::Priority { priority, max });
+        }
+        Ok(())
+    }
+
+    /// Returns the highest priority that a caller that is limited to `scope` may give a VM with these tags.
+    pub fn priority_allowed(&self, scope: &BTreeSet<Name>, tags: &BTreeSet<Name>) -> u16 {
+        let limit = |tag: &Name| self.quotas.get(tag)?.priority_max;
+        let granted = tags.intersection(scope).filter_map(limit).min();
+        // Choosing a tag without a limit must not avoid the lower limit of another.
+        granted.unwrap_or_else(|| {
+            let limits = scope.iter().filter_map(limit);
+            limits.fold(DEFAULT_PRIORITY, u16::min)
+        })
+    }
+
+    /// Whether replies to the caller omit the parts of a VM that can hold secrets. Nodes have the whole state anyway.
+    pub fn hides_user_data_from(&self, who: &CallerIdentity) -> bool {
+        self.settings.hide_user_data
+            && matches!(who, CallerIdentity::Bearer(bearer) if bearer.role == Role::Viewer)
+    }
+}

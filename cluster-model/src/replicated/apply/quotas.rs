@@ -1,0 +1,142 @@
+//! Sets the quotas of tags, and rejects the requests that would exceed them.
+//!
+//! A request is applied first, and undone if it has raised a tag's usage above a limit. One check therefore covers
+//! every way in which a request can add usage.
+
+#[cfg(test)]
+mod tests;
+
+use super::specs::{PRIORITY_MAX, bad};
+use super::{Applied, Entry};
+use crate::ids::Name;
+use crate::replicated::command::operations::OperationCommand;
+use crate::replicated::command::{Command, TrashCommand};
+use crate::replicated::event::{Object, Severity};
+use crate::replicated::rejection::Rejection;
+use crate::replicated::reply::Outcome;
+use crate::replicated::state::{ClusterState, Quota, QuotaUsage, Vm};
+use crate::text::text;
+
+/// Each request that can add usage measures all tags with a quota.
+const QUOTAS_MAX: usize = 1_000;
+
+impl ClusterState {
+    pub(super) fn set_quota(
+        &mut self,
+        entry: &mut Entry<'_>,
+        tag: &Name,
+        quota: Option<&Quota>,
+    ) -> Applied {
+        let (kind, detail) = match quota {
+            Some(quota) => {
+                self.validate_quota(tag, quota)?;
+                self.quotas.insert(tag.clone(), *quota);
+                ("quota.set", text!(TagQuotaSet, tag))
+            }
+            None => {
+                self.quotas.remove(tag).ok_or_else(|| Rejection::Unknown {
+                    kind: "quota".into(),
+                    what: tag.to_string(),
+                })?;
+                ("quota.removed", text!(TagQuotaRemoved, tag))
+            }
+        };
+        let objects = vec![Object::Cluster];
+        self.note(entry, Severity::Info, objects, kind, detail, None);
+        Ok(Outcome::Nothing)
+    }
+
+    fn validate_quota(&self, tag: &Name, quota: &Quota) -> Result<(), Rejection> {
+        if *quota == Quota::default() {
+            return bad("quota", text!(TagQuotaEmpty));
+        }
+        if let Some(priority) = quota.priority_max.filter(|it| *it > PRIORITY_MAX) {
+            return bad("priority_max", text!(InvalidPriority, priority));
+        }
+        if self.quotas.len() >= QUOTAS_MAX && !self.quotas.contains_key(tag) {
+            return Err(Rejection::TooLarge {
+                what: "quotas".into(),
+                max: QUOTAS_MAX as u64,
+            });
+        }
+        Ok(())
+    }
+
+    /// Applies `command` through `apply`, and undoes it if it exceeds a quota.
+    pub(super) fn within_quotas(
+        &mut self,
+        command: &Command,
+        apply: impl FnOnce(&mut ClusterState) -> Applied,
+    ) -> Applied {
+        if self.quotas.is_empty() || !can_add_usage(command) {
+            return apply(self);
+        }
+        let before = self.clone();
+        let outcome = apply(self)?;
+        let (old, new) = (before.quota_usage(), self.quota_usage());
+        let mut usages = old.iter().zip(new.values());
+        if let Err(rejection) =
+            usages.try_for_each(|((tag, old), new)| self.check_quota(tag, old, new))
+        {
+            *self = before;
+            return Err(rejection);
+        }
+        Ok(outcome)
+    }
+
+    /// Checks a VM that another cluster offers. This is part of the import's plan, which also answers preflight checks.
+    pub(super) fn check_quotas_for(&self, vm: &Vm) -> Result<(), Rejection> {
+        for (tag, old) in self.quota_usage() {
+            if vm.spec.tags.contains(&tag) {
+                let mut new = old.clone();
+                new.add_vm(self, vm);
+                self.check_quota(&tag, &old, &new)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Rejects a value that has both grown and exceeded its limit, so that a team above its quota can still reduce.
+    fn check_quota(&self, tag: &Name, old: &QuotaUsage, new: &QuotaUsage) -> Result<(), Rejection> {
+        let Some(quota) = self.quotas.get(tag) else {
+            return Ok(());
+        };
+        let check = |what: &str, unit: u64, max: Option<u64>, old: u64, new: u64| match max {
+            Some(max) if new > max && new > old => {
+                let (used, needed) = (old.div_ceil(unit), (new - old).div_ceil(unit));
+                let problem = text!(TagQuotaExceeded, tag, what, max = max / unit, used, needed);
+                Err(Rejection::Quota { problem })
+            }
+            _ => Ok(()),
+        };
+        let (memory, storage) = (text!(QuotaMemory), text!(QuotaStorage));
+        check(text!(QuotaVcpus), 1, quota.vcpus, old.vcpus, new.vcpus)?;
+        check(memory, 1, quota.memory_mib, old.memory_mib, new.memory_mib)?;
+        let (old_bytes, new_bytes) = (old.storage_bytes, new.storage_bytes);
+        check(storage, 1 << 20, quota.storage_bytes, old_bytes, new_bytes)?;
+        let Some(max) = quota.priority_max else {
+            return Ok(());
+        };
+        for (vm, priority) in &new.priorities {
+            if *priority > max && old.priorities.get(vm) < Some(priority) {
+                let problem = text!(TagPriorityExceeded, tag, max, priority);
+                return Err(Rejection::Quota { problem });
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Whether a command asks for resources. The others carry out admitted requests, or recover VMs, and are never refused.
+fn can_add_usage(command: &Command) -> bool {
+    match command {
+        Command::CreateVm { .. }
+        | Command::ChangeVm { .. }
+        | Command::DefineVm { .. }
+        | Command::GrowDisk { .. }
+        | Command::Trash(TrashCommand::RestoreVm { .. }) => true,
+        Command::Snapshot { change, .. } => !change.is_owners(),
+        Command::Operation(command) => matches!(**command, OperationCommand::Start { .. }),
+        _ => false,
+    }
+}

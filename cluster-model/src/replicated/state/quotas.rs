@@ -1,0 +1,129 @@
+//! Defines the quotas of tags, and measures what counts against them.
+//!
+//! Usage is what a team has been promised, not what it uses at the moment: stopped VMs, pending changes and the VMs
+//! that operations will create all count. Starts, failovers and the later steps of a workflow therefore never raise it.
+//! `apply` compares usage with the quotas, so a change to what counts needs a format level.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::operations::NewVm;
+use super::{ClusterState, Key, Snapshot, SnapshotKind, Vm};
+use crate::ids::{LogIndex, Name};
+
+/// The limits for all VMs with one tag. `None` is unlimited.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Quota {
+    pub vcpus: Option<u64>,
+    pub memory_mib: Option<u64>,
+    pub storage_bytes: Option<u64>,
+    /// The highest priority of a VM.
+    pub priority_max: Option<u16>,
+}
+
+/// The resources that count against a tag's quota.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct QuotaUsage {
+    pub vcpus: u64,
+    pub memory_mib: u64,
+    pub storage_bytes: u64,
+    /// The priority of each present or future VM, by the entry that created or requested it.
+    pub(crate) priorities: BTreeMap<LogIndex, u16>,
+}
+
+impl QuotaUsage {
+    /// Adds a VM, with the larger of its current and pending values.
+    pub(crate) fn add_vm(&mut self, state: &ClusterState, vm: &Vm) {
+        let vcpus = vm.specs().map(|spec| u64::from(spec.vcpus));
+        self.vcpus += vcpus.max().unwrap_or(0);
+        self.memory_mib += vm.specs().map(|spec| spec.memory_mib).max().unwrap_or(0);
+        for disk in vm.reserved_disks() {
+            self.add_storage(disk.size_bytes.max(disk.grows_to.unwrap_or(0)));
+        }
+        for snapshot in vm.snapshots.iter().filter(|it| is_counted(state, it)) {
+            let memory = snapshot.memory_file().map(|file| file.size_bytes);
+            for bytes in snapshot.disk_bytes.iter().copied().chain(memory) {
+                self.add_storage(bytes);
+            }
+        }
+        self.priorities.insert(LogIndex(vm.id.0), vm.spec.priority);
+    }
+
+    fn add_target(&mut self, operation: LogIndex, target: &NewVm) {
+        self.vcpus += u64::from(target.spec.vcpus);
+        self.memory_mib += target.spec.memory_mib;
+        for disk in &target.disks {
+            self.add_storage(disk.size_bytes);
+        }
+        self.priorities.insert(operation, target.spec.priority);
+    }
+
+    fn add_storage(&mut self, bytes: u64) {
+        self.storage_bytes = self.storage_bytes.saturating_add(bytes);
+    }
+}
+
+/// Change trackers and the snapshots that operations read do not count, so that a full quota never stops a backup.
+fn is_counted(state: &ClusterState, snapshot: &Snapshot) -> bool {
+    let is_read = || {
+        let mut operations = state.open_operations();
+        operations.any(|operation| operation.snapshot == Some(snapshot.id))
+    };
+    snapshot.keeps == SnapshotKind::Contents
+        && !snapshot.deleted
+        && !(snapshot.temporary && is_read())
+}
+
+impl ClusterState {
+    /// Measures the usage of every tag that has a quota.
+    pub fn quota_usage(&self) -> BTreeMap<Name, QuotaUsage> {
+        let mut all = BTreeMap::new();
+        for tag in self.quotas.keys() {
+            let mut usage = QuotaUsage::default();
+            for vm in self.vms.with(Key::tag(tag)) {
+                if vm.spec.tags.contains(tag) {
+                    usage.add_vm(self, vm);
+                }
+            }
+            all.insert(tag.clone(), usage);
+        }
+        // A validation stays open after it has created its VM.
+        for operation in self.open_operations().filter(|it| it.test_vm.is_none()) {
+            let Some(target) = operation.task.target() else {
+                continue;
+            };
+            for tag in &target.spec.tags {
+                if let Some(usage) = all.get_mut(tag) {
+                    usage.add_target(LogIndex(operation.id.0), target);
+                }
+            }
+        }
+        for file in self.leftovers.values().filter(|file| file.keep) {
+            for tag in &file.tags {
+                if let Some(usage) = all.get_mut(tag) {
+                    usage.add_storage(file.size_bytes);
+                }
+            }
+        }
+        all
+    }
+
+    /// Returns those of `tags` that have a quota.
+    pub(crate) fn with_quota(&self, tags: &BTreeSet<Name>) -> BTreeSet<Name> {
+        let limited = tags.iter().filter(|tag| self.quotas.contains_key(*tag));
+        limited.cloned().collect()
+    }
+
+    /// Returns the tags that identify teams: those that have a quota, or to which a token, user or group is limited.
+    pub(crate) fn team_tags(&self) -> BTreeSet<&Name> {
+        let sign_in = &self.sign_in;
+        let of_tokens = self.trust.access_tokens.values().flat_map(|it| &it.tags);
+        let of_users = sign_in.users.values().flat_map(|it| &it.user.grant.tags);
+        let groups = sign_in.directory.iter().flat_map(|it| &it.groups);
+        let groups = groups.chain(sign_in.oidc.iter().flat_map(|it| &it.groups));
+        let of_groups = groups.flat_map(|it| &it.grant.tags);
+        let tags = self.quotas.keys().chain(of_tokens);
+        tags.chain(of_users).chain(of_groups).collect()
+    }
+}
