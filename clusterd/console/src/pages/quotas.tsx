@@ -103,19 +103,15 @@ function Actions({ quota }: { quota: Quota }) {
   );
 }
 
-/** A size field needs a unit, which `sizeText` omits if none divides the size. */
-function sizeField(value: number | null | undefined, unitBytes: number): string {
-  if (value === null || value === undefined) return "";
-  const size = value * unitBytes;
-  return size > 0 && size % 1024 === 0 ? sizeText(size) : `${size / 1024}K`;
-}
+const limitText = (limit: number | null | undefined, unitBytes: number) =>
+  typeof limit === "number" ? sizeText(limit * unitBytes) : "";
 
 function QuotaDialog({ old, taken = [] }: { old?: Quota; taken?: string[] }) {
   const initial = {
     tag: old?.tag ?? "",
     vcpus: String(old?.quota?.vcpus ?? ""),
-    memory: sizeField(old?.quota?.memory_mib, MIB),
-    storage: sizeField(old?.quota?.storage_bytes, 1),
+    memory: limitText(old?.quota?.memory_mib, MIB),
+    storage: limitText(old?.quota?.storage_bytes, 1),
     priority: String(old?.quota?.priority_max ?? ""),
   };
   const { values, field } = useForm(initial);

@@ -27,9 +27,9 @@ const OIDC_ERRORS = new Map([
 const TOKEN_REFUSED =
   "This access token is incomplete, has expired or was revoked. Paste the whole token, which begins with BT1.";
 
-/** A link is often opened just after a node has failed, while the others still elect a leader. */
-const LINK_ATTEMPTS = 20;
-const LINK_RETRY_MS = 1000;
+/** A handover link is often opened just after a node has failed, while the others still elect a leader. */
+const HANDOVER_ATTEMPTS = 20;
+const HANDOVER_RETRY_MS = 1000;
 
 /** The page that a link from another node leads to. It can only be a page of this console. */
 function wantedPage(): string {
@@ -45,13 +45,15 @@ function leave() {
 const isTemporary = (error: unknown) => error instanceof ApiError && [0, 503, 504].includes(error.status);
 
 async function signInWithLink(code: string) {
+  // Even a failed attempt uses up the code of `clusterctl ui`.
+  const attempts = route.peek().query.has("next") ? HANDOVER_ATTEMPTS : 1;
   for (let attempt = 1; ; attempt++) {
     try {
       await signIn({ code });
       break;
     } catch (error) {
-      if (!isTemporary(error) || attempt === LINK_ATTEMPTS) throw error;
-      await new Promise((resolve) => setTimeout(resolve, LINK_RETRY_MS));
+      if (!isTemporary(error) || attempt === attempts) throw error;
+      await new Promise((resolve) => setTimeout(resolve, HANDOVER_RETRY_MS));
     }
   }
   leave();
