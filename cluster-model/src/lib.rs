@@ -60,6 +60,7 @@ pub use node::agent::{
 };
 pub use ownership::lease::{Grant, Heartbeat, HeldLease, LeaseRefusal, Loss, LossOutcome, Term};
 pub use ownership::settle::Settle;
+pub use replicated::audit::{AuditContext, AuditRecord};
 pub use replicated::command::{
     Command, Envelope, HostStep, PreparationStep, ReleaseReason, SchedulingCommand, TrashCommand,
 };
@@ -84,8 +85,8 @@ pub use replicated::state::{
     StoredReply, Vm, VmChange, VmSpec, VmUuid, Volume,
 };
 pub use replicated::trust::{
-    AccessToken, AuditContext, AuditRecord, Authority, Issuing, JoinToken, JoinedAs, Role, Root,
-    Sha256, Trust, TrustRefusal, TrustedCluster,
+    AccessToken, Authority, Issuing, JoinToken, JoinedAs, Role, Root, Sha256, Trust, TrustRefusal,
+    TrustedCluster,
 };
 pub use scheduling::fleet::{Fleet, NodeLoad, Observed};
 pub use scheduling::placement::{Choice, PlacementError, Score};

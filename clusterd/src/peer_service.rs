@@ -279,7 +279,8 @@ impl Peer for PeerService {
         let (state, volume) = (member.state(), VolumeId(request.get_ref().volume));
         let account = match caller(&request)?.shown {
             Credential::Node(identity) if volume.0 == 0 => {
-                accounts::for_sign_in(&state, identity.node).find(|it| it.key == request.get_ref().key)
+                accounts::for_sign_in(&state, identity.node)
+                    .find(|it| it.key == request.get_ref().key)
             }
             Credential::Node(identity) => accounts::for_node(&state, identity.node, volume),
             _ => None,

@@ -20,7 +20,9 @@ use crate::access::authorization::{CallerIdentity, Denied, authorise_tagged};
 use crate::access::call::Call;
 use crate::ids::{LogIndex, MigrationId, Name, NodeId, VmId};
 use crate::replicated::command::remote::RemoteCommand;
-use crate::replicated::command::{Command, Envelope, SchedulingCommand, SignInCommand, TrashCommand};
+use crate::replicated::command::{
+    Command, Envelope, SchedulingCommand, SignInCommand, TrashCommand,
+};
 use crate::replicated::state::{
     ClusterState, Desired, ImageChange, MigrationCause, Node, SnapshotChange,
 };

@@ -91,7 +91,9 @@ pub(crate) async fn fetch_keys(me: NodeId, log: Log, keeper: CertificateStore, d
         let needed = state.accounts.keys();
         let needed = needed.filter_map(|id| Some((Some(*id), for_node(&state, me, *id)?)));
         let needed = needed.chain(for_sign_in(&state, me).map(|it| (None, it)));
-        let missing: Vec<_> = needed.filter(|(_, it)| keeper.account_key(it).is_none()).collect();
+        let missing: Vec<_> = needed
+            .filter(|(_, it)| keeper.account_key(it).is_none())
+            .collect();
         let mut is_complete = true;
         for (volume, account) in missing {
             is_complete &= fetch_key(&state, volume, (&keeper, &dialer), account).await;
@@ -116,7 +118,9 @@ pub(crate) async fn fetch_key(
     account: &Account,
 ) -> bool {
     let nodes = state.nodes.values();
-    let asks: Vec<_> = nodes.map(|it| Box::pin(ask(dialer, &it.address, volume, account))).collect();
+    let asks: Vec<_> = nodes
+        .map(|it| Box::pin(ask(dialer, &it.address, volume, account)))
+        .collect();
     let key = match asks.is_empty() {
         true => None,
         false => select_ok(asks).await.ok().map(|(key, _)| key),
@@ -135,7 +139,10 @@ async fn ask(
     account: &Account,
 ) -> Result<[u8; 32], ()> {
     let mut client = PeerClient::new(dialer.channel(address).map_err(drop)?);
-    let asked = client.account_key(AccountKeyRequest { volume: volume.map_or(0, |it| it.0), key: account.key.clone() });
+    let asked = client.account_key(AccountKeyRequest {
+        volume: volume.map_or(0, |it| it.0),
+        key: account.key.clone(),
+    });
     let reply = tokio::time::timeout(ASK_TIMEOUT, asked).await;
     let reply = reply.map_err(drop)?.map_err(drop)?;
     CertificateStore::parse_account_key(account, &reply.get_ref().key).ok_or(())

@@ -128,7 +128,13 @@ impl ClusterState {
         let terms = |it: &User| {
             let secret = it.totp.as_ref().map(|totp| totp.sealed_secret.clone());
             let lacks_totp = it.require_totp && secret.is_none();
-            (it.grant.clone(), it.disabled, it.password.clone(), secret, lacks_totp)
+            (
+                it.grant.clone(),
+                it.disabled,
+                it.password.clone(),
+                secret,
+                lacks_totp,
+            )
         };
         let record = UserRecord {
             user: user.clone(),

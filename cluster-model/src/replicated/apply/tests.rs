@@ -418,7 +418,7 @@ fn request_id_cannot_be_reused() {
     let asked = |world: &World, actor: &str, content, command| Envelope {
         request: RequestId("api/1".into()),
         actor: actor.into(),
-        asked: Some(crate::replicated::trust::AuditContext {
+        asked: Some(crate::replicated::audit::AuditContext {
             content,
             ..Default::default()
         }),

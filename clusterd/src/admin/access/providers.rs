@@ -77,7 +77,11 @@ pub(super) fn groups(groups: &[GroupAccess]) -> Result<Vec<GroupGrant>, Status> 
 }
 
 /// Encrypts a secret for the log. An empty one is not stored.
-pub(super) fn seal(node: &NodeHandle, field: &str, secret: &str) -> Result<Option<Account>, Status> {
+pub(super) fn seal(
+    node: &NodeHandle,
+    field: &str,
+    secret: &str,
+) -> Result<Option<Account>, Status> {
     if secret.len() > TEXT_BYTES_MAX {
         return Err(invalid(format!("{field}: at most {TEXT_BYTES_MAX} bytes")));
     }

@@ -89,9 +89,9 @@ impl Proof<'_> {
                 let message = "`local_user` is accepted only on a node's Unix socket";
                 Err(status(Code::PermissionDenied, "E-DENIED", message))
             }
-            (Some(Proof::Password(it)), None) if it.user.len() > USER_BYTES_MAX => Err(invalid(
-                format!("user: at most {USER_BYTES_MAX} bytes"),
-            )),
+            (Some(Proof::Password(it)), None) if it.user.len() > USER_BYTES_MAX => {
+                Err(invalid(format!("user: at most {USER_BYTES_MAX} bytes")))
+            }
             (Some(proof), None) => Ok(proof),
             _ => Err(invalid(
                 "set exactly one of password, oidc, token, handover and local_user",
@@ -211,7 +211,11 @@ impl SignInService {
     }
 
     /// A local user hides a directory user of the same name, who can add the domain.
-    async fn verify_password(&self, proof: &PasswordProof, person: &mut Option<String>) -> Result<Step, Status> {
+    async fn verify_password(
+        &self,
+        proof: &PasswordProof,
+        person: &mut Option<String>,
+    ) -> Result<Step, Status> {
         let (state, typed) = (self.node.state(), proof.user.trim());
         if proof.password.is_empty() || typed.is_empty() {
             return Err(wrong_password());
@@ -250,7 +254,13 @@ impl SignInService {
         self.limits.of_account(account, now_ms, verified).await
     }
 
-    fn record_failure(&self, proof: &Proof<'_>, user: Option<String>, from: &str, failure: &Status) {
+    fn record_failure(
+        &self,
+        proof: &Proof<'_>,
+        user: Option<String>,
+        from: &str,
+        failure: &Status,
+    ) {
         let cause = failure.message();
         let way = match proof {
             Proof::Password(_) => "password",

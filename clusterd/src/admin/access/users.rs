@@ -29,7 +29,8 @@ impl AccountsService {
                 vec![it.token.clone()]
             }
             _ => {
-                let message = "the caller has no session; end an access token with: clusterctl token revoke";
+                let message =
+                    "the caller has no session; end an access token with: clusterctl token revoke";
                 return Err(status(Code::FailedPrecondition, "E-REFUSED", message));
             }
         };

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use crate::ids::{Incarnation, MigrationId, Name, NodeId, SnapshotId, Token, VmId, VolumeId};
 use crate::remote::RemoteCommand;
-use crate::replicated::command::{Command, ReleaseReason, SchedulingCommand, SignInCommand, TrashCommand};
+use crate::replicated::command::{
+    Command, ReleaseReason, SchedulingCommand, SignInCommand, TrashCommand,
+};
 use crate::replicated::event::{AlertKind, Severity, Why};
 use crate::replicated::settings::Settings;
 use crate::replicated::state::{

@@ -34,7 +34,9 @@ impl Default for Limits {
 impl Limits {
     /// Counts an attempt. A client of the Unix socket has no key.
     pub(super) fn count_client(&self, key: Option<ClientKey>, now_ms: u64) -> Result<(), Status> {
-        key.map_or(Ok(()), |key| count(&self.clients, key, now_ms, "from this address"))
+        key.map_or(Ok(()), |key| {
+            count(&self.clients, key, now_ms, "from this address")
+        })
     }
 
     pub(super) fn forgive_client(&self, key: Option<ClientKey>) {
@@ -71,8 +73,10 @@ impl Limits {
 
 /// Whether a refusal is the client's fault.
 pub(super) fn counts(refusal: &Status) -> bool {
-    matches!(refusal.code(), Code::Unauthenticated | Code::PermissionDenied)
-        || has_code(refusal, "E-THROTTLED")
+    matches!(
+        refusal.code(),
+        Code::Unauthenticated | Code::PermissionDenied
+    ) || has_code(refusal, "E-THROTTLED")
 }
 
 fn count<K: Eq + Hash>(

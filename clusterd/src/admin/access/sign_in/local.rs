@@ -98,7 +98,11 @@ fn use_code(factor: &mut Totp, secret: &[u8], code: &str, now_ms: u64) -> Result
     let given = totp::hash(code);
     if let Some(step) = totp::step_of(secret, code, factor.last_step, now_ms) {
         factor.last_step = step;
-    } else if let Some(at) = factor.recovery_codes.iter().position(|it| it.matches(&given)) {
+    } else if let Some(at) = factor
+        .recovery_codes
+        .iter()
+        .position(|it| it.matches(&given))
+    {
         factor.recovery_codes.remove(at);
     } else {
         let message = "the code is wrong or was already used; wait for the next one, or enter a recovery code";

@@ -62,7 +62,10 @@ pub(super) fn of(
 
 fn hashed(wanted: &str, identity: &Sha256) -> Result<Name, Status> {
     let words = wanted.split(|c: char| !c.is_ascii_alphanumeric());
-    let mut stem = words.filter(|it| !it.is_empty()).collect::<Vec<_>>().join("-");
+    let mut stem = words
+        .filter(|it| !it.is_empty())
+        .collect::<Vec<_>>()
+        .join("-");
     stem.truncate(NAME_BYTES_MAX - SUFFIX_DIGITS - 1);
     let stem = Some(stem.trim_end_matches('-')).filter(|it| !it.is_empty());
     let suffix = hex::encode(&identity.0[..SUFFIX_DIGITS / 2]);
@@ -79,7 +82,9 @@ mod tests {
     fn different_people_never_share_a_name() {
         let mut state = ClusterState::default();
         let long = "a".repeat(99);
-        let logins = ["ann", "Ann", "Иван", "田中", "ann.lee", "ann_lee", "ann-lee", "", &long, &long];
+        let logins = [
+            "ann", "Ann", "Иван", "田中", "ann.lee", "ann_lee", "ann-lee", "", &long, &long,
+        ];
         let mut names = BTreeSet::new();
         for (subject, login) in logins.iter().enumerate() {
             let subject = subject.to_string();
@@ -99,7 +104,16 @@ mod tests {
     #[test]
     fn local_names_ignore_case_and_cannot_imitate_other_realms() {
         assert_eq!(local(" Ann.Lee ").unwrap(), "ann.lee");
-        for refused in ["", "-a", "a b", "a@b", "CORP\\ann", "sso-ann", "LDAP-ann", "Иван"] {
+        for refused in [
+            "",
+            "-a",
+            "a b",
+            "a@b",
+            "CORP\\ann",
+            "sso-ann",
+            "LDAP-ann",
+            "Иван",
+        ] {
             assert!(local(refused).is_err(), "{refused}");
         }
     }

@@ -95,7 +95,13 @@ async fn derive(hash: &PasswordHash, password: &str) -> Result<(Sha256, SealingK
         HASH_US.store(started.elapsed().as_micros() as u64, Ordering::Relaxed);
         let _ = answer.send(done.map(|()| output));
     };
-    let busy = || status(Code::Unavailable, "E-BUSY", "too many sign-ins at once; try again");
+    let busy = || {
+        status(
+            Code::Unavailable,
+            "E-BUSY",
+            "too many sign-ins at once; try again",
+        )
+    };
     HASHER.try_send(Box::new(job)).map_err(|_| busy())?;
     let output = answered.await.map_err(|_| busy())?;
     let output = output.map_err(|error| status(Code::Internal, "E-INTERNAL", error.to_string()))?;

@@ -190,7 +190,13 @@ fn new_session(
         None => names::of(state, verified.realm, &verified.subject, &verified.login)?,
     };
     let person = verified.person.chars().take(PERSON_CHARS_MAX);
-    let printable = |c| if user_text::escape::is_control(c) { '\u{fffd}' } else { c };
+    let printable = |c| {
+        if user_text::escape::is_control(c) {
+            '\u{fffd}'
+        } else {
+            c
+        }
+    };
     Ok(NewSession {
         id: token.id.clone(),
         secret_hash: Sha256(token.secret.hash()),

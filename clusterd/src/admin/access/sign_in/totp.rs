@@ -69,7 +69,11 @@ mod tests {
 
     #[test]
     fn codes_match_the_test_vectors_of_rfc_6238() {
-        for (time_s, code) in [(59, "287082"), (1_111_111_109, "081804"), (20_000_000_000, "353130")] {
+        for (time_s, code) in [
+            (59, "287082"),
+            (1_111_111_109, "081804"),
+            (20_000_000_000, "353130"),
+        ] {
             assert_eq!(code_at(SECRET, time_s / 30), code);
         }
     }
@@ -79,8 +83,14 @@ mod tests {
         let code = code_at(SECRET, 100);
         let typed = format!(" {} {}", &code[..3], &code[3..]);
         let at = |now, last| step_of(SECRET, &typed, last, now * STEP_MS);
-        assert_eq!([98, 99, 101, 102].map(|now| at(now, 0)), [None, Some(100), Some(100), None]);
-        assert_eq!([99, 100, 101, 9_999].map(|last| at(100, last)), [Some(100), None, None, Some(100)]);
+        assert_eq!(
+            [98, 99, 101, 102].map(|now| at(now, 0)),
+            [None, Some(100), Some(100), None]
+        );
+        assert_eq!(
+            [99, 100, 101, 9_999].map(|last| at(100, last)),
+            [Some(100), None, None, Some(100)]
+        );
         assert_eq!(step_of(SECRET, "", 0, 100 * STEP_MS), None);
     }
 }
