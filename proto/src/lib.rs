@@ -2,6 +2,7 @@
 //!
 //! | Module | Purpose |
 //! |---|---|
+//! | `field_count` | Bounds a request before it is decoded |
 //! | `unary` | Shared code for the generated unary RPCs |
 //! | [`address`] | Parses `host:port` |
 //! | [`instant`] | Timestamps in JSON |
@@ -60,6 +61,7 @@ pub mod address;
 pub mod cloud_init;
 mod compat;
 pub mod confirm;
+mod field_count;
 mod hardware;
 pub mod instant;
 pub mod machine_file;

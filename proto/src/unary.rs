@@ -123,17 +123,24 @@ where
     B: HttpBody + Send + 'static,
     B::Error: Into<StdError> + Send,
 {
-    let method = Method(service, handler);
+    let is_public = request.uri().path().starts_with("/baton.admin.v1.");
+    let method = Method(service, handler, is_public);
     Box::pin(async move { Ok(grpc.unary(method, request).await) })
 }
 
-struct Method<T>(Arc<T>, Handler<T>);
+/// The last field tells whether anyone can call the method.
+struct Method<T>(Arc<T>, Handler<T>, bool);
 
 impl<T> tonic::server::UnaryService<Bytes> for Method<T> {
     type Response = Outgoing;
     type Future = BoxFuture<Response<Outgoing>, Status>;
 
     fn call(&mut self, request: Request<Bytes>) -> Self::Future {
+        if self.2
+            && let Err(refusal) = crate::field_count::check(request.get_ref())
+        {
+            return Box::pin(std::future::ready(Err(refusal)));
+        }
         (self.1)(Arc::clone(&self.0), request)
     }
 }

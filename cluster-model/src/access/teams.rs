@@ -43,23 +43,30 @@ impl ClusterState {
         if let Some(tag) = spec.tags.difference(scope).find(is_new) {
             return Err(TeamRefusal::ForeignTag { tag: tag.clone() });
         }
-        let limits: [fn(&Quota) -> Option<u64>; 3] =
-            [|it| it.vcpus, |it| it.memory_mib, |it| it.storage_bytes];
-        for limit in limits {
-            let is_limited = |tag: &&Name| self.quotas.get(*tag).and_then(limit).is_some();
-            let counts = |it: &VmSpec| it.tags.intersection(scope).any(|tag| is_limited(&tag));
-            if let Some(tag) = scope.iter().find(is_limited)
-                && !counts(spec)
-                && before.is_none_or(counts)
-            {
-                return Err(TeamRefusal::AvoidsQuota { tag: tag.clone() });
-            }
+        if let Some(tag) = self.avoided_quota(scope, before.map(|it| &it.tags), &spec.tags) {
+            return Err(TeamRefusal::AvoidsQuota { tag: tag.clone() });
         }
         let (priority, max) = (spec.priority, self.priority_allowed(scope, &spec.tags));
         if priority > max && before.is_none_or(|it| priority > it.priority) {
             return Err(TeamRefusal::Priority { priority, max });
         }
         Ok(())
+    }
+
+    /// Returns a tag of `scope` whose quota a VM would escape by getting these tags.
+    pub fn avoided_quota<'s>(
+        &self,
+        scope: &'s BTreeSet<Name>,
+        before: Option<&BTreeSet<Name>>,
+        tags: &BTreeSet<Name>,
+    ) -> Option<&'s Name> {
+        let limits: [fn(&Quota) -> Option<u64>; 3] =
+            [|it| it.vcpus, |it| it.memory_mib, |it| it.storage_bytes];
+        limits.into_iter().find_map(|limit| {
+            let is_limited = |tag: &&Name| self.quotas.get(*tag).and_then(limit).is_some();
+            let counts = |it: &BTreeSet<Name>| it.intersection(scope).any(|tag| is_limited(&tag));
+            (scope.iter().find(is_limited)).filter(|_| !counts(tags) && before.is_none_or(counts))
+        })
     }
 
     /// Returns the highest priority that a caller that is limited to `scope` may give a VM with these tags.

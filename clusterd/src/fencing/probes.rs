@@ -60,7 +60,10 @@ impl Probes {
         let latest = self.0.locked();
         let results = latest.as_ref()?.results.borrow();
         let failure = |(node, probe): (&String, &Probe)| {
-            Some(format!("[fence.{node}]: {}", probe.as_ref().err()?))
+            Some(format!(
+                "[fence.{node}]: {} (test it again with: clusterctl node check)",
+                probe.as_ref().err()?
+            ))
         };
         results.iter().find_map(failure)
     }

@@ -106,7 +106,7 @@ async fn groups_give_roles_and_tags(site: &Site) -> anyhow::Result<()> {
     let dora = site.sign_in("dora(ext)", PASSWORD).await?.session;
     let dora = dora.context("a session")?;
     ensure!(dora.role == "operator" && dora.tags == ["shop"], "{dora:?}");
-    site.refuses("carl", PASSWORD, "E-DENIED").await?;
+    site.refuses("carl", PASSWORD, "E-SIGNIN").await?;
 
     let mut everyone = site.settings();
     everyone

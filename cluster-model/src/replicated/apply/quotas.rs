@@ -14,7 +14,8 @@ use crate::replicated::command::{Command, TrashCommand};
 use crate::replicated::event::{Object, Severity};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
-use crate::replicated::state::{ClusterState, Quota, QuotaUsage, Vm};
+use crate::replicated::state::operations::Task;
+use crate::replicated::state::{ClusterState, Quota, QuotaUsage, Vm, VmSpec};
 use crate::text::text;
 
 /// Each request that can add usage measures all tags with a quota.
@@ -68,7 +69,7 @@ impl ClusterState {
         command: &Command,
         apply: impl FnOnce(&mut ClusterState) -> Applied,
     ) -> Applied {
-        if self.quotas.is_empty() || !can_add_usage(command) {
+        if self.quotas.is_empty() || !self.can_add_usage(command) {
             return apply(self);
         }
         let before = self.clone();
@@ -125,18 +126,29 @@ impl ClusterState {
         }
         Ok(())
     }
-}
 
-/// Whether a command asks for resources. The others carry out admitted requests, or recover VMs, and are never refused.
-fn can_add_usage(command: &Command) -> bool {
-    match command {
-        Command::CreateVm { .. }
-        | Command::ChangeVm { .. }
-        | Command::DefineVm { .. }
-        | Command::GrowDisk { .. }
-        | Command::Trash(TrashCommand::RestoreVm { .. }) => true,
-        Command::Snapshot { change, .. } => !change.is_owners(),
-        Command::Operation(command) => matches!(**command, OperationCommand::Start { .. }),
-        _ => false,
+    /// Whether a command can ask for resources under a quota. The others need no copy of the state. They carry out
+    /// admitted requests or recover VMs, and are never refused.
+    fn can_add_usage(&self, command: &Command) -> bool {
+        let has_quota = |spec: &VmSpec| spec.tags.iter().any(|it| self.quotas.contains_key(it));
+        let of_vm = |vm| self.vms.get(vm).is_some_and(|it| it.specs().any(has_quota));
+        match command {
+            Command::CreateVm { spec, .. } => has_quota(spec),
+            Command::DefineVm { vm, spec, .. } => has_quota(spec) || of_vm(vm),
+            Command::ChangeVm { .. } | Command::Trash(TrashCommand::RestoreVm { .. }) => true,
+            Command::GrowDisk { vm, .. } => of_vm(vm),
+            Command::Snapshot { vm, change } => !change.is_owners() && of_vm(vm),
+            Command::Operation(command) => match &**command {
+                OperationCommand::Start { task, .. } => match task.target() {
+                    Some(target) => has_quota(&target.spec),
+                    None => !matches!(
+                        **task,
+                        Task::Backup { .. } | Task::Prune { .. } | Task::Verify { .. }
+                    ),
+                },
+                _ => false,
+            },
+            _ => false,
+        }
     }
 }

@@ -14,7 +14,9 @@ use crate::replicated::command::{NewSession, SignInCommand};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::ClusterState;
-use crate::replicated::state::sign_in::{OidcProvider, Realm, Session, User, UserRecord};
+use crate::replicated::state::sign_in::{
+    OidcProvider, PasswordHash, Realm, Session, User, UserRecord,
+};
 use crate::replicated::trust::{ACCESS_TOKENS_MAX, AccessToken, Sha256, TAGS_MAX, TrustRefusal};
 use crate::text::text;
 
@@ -26,6 +28,8 @@ const SESSIONS_MAX: usize = ACCESS_TOKENS_MAX / 2;
 const USER_SESSIONS_MAX: usize = 32;
 /// Later people get a name with a hash of their identity, which needs no record.
 const NAMES_MAX: usize = 8_192;
+/// A password hash's memory times its passes. Anyone can make the leader compute it.
+const HASH_COST_KIB_MAX: usize = 512 << 10;
 
 impl ClusterState {
     pub(super) fn apply_sign_in(
@@ -67,6 +71,7 @@ impl ClusterState {
                     != provider.as_ref().map(access_terms)
                 {
                     self.end_sessions(|_, it| it.realm == Realm::Oidc);
+                    self.sign_in.oidc_revision = entry.index;
                 }
                 self.sign_in.oidc = provider.clone().map(Arc::new);
                 let detail = match provider {
@@ -103,6 +108,12 @@ impl ClusterState {
     ) -> Result<(), Rejection> {
         if user.grant.tags.len() > TAGS_MAX {
             return Err(too_large(text!(LimitTokenTags), TAGS_MAX));
+        }
+        let PasswordHash {
+            memory_kib, passes, ..
+        } = user.password;
+        if u64::from(memory_kib) * u64::from(passes.max(1)) > HASH_COST_KIB_MAX as u64 {
+            return Err(too_large(text!(LimitHashCost), HASH_COST_KIB_MAX));
         }
         let (kind, detail) = match expects {
             Some(expects) => {
@@ -197,6 +208,9 @@ impl ClusterState {
         }
         if session.realm == Realm::Directory && self.sign_in.directory.is_none() {
             return bad(text!(FieldUser), text!(DirectoryRemoved));
+        }
+        if session.realm == Realm::Oidc && new.oidc_revision != self.sign_in.oidc_revision {
+            return bad(text!(FieldUser), text!(OidcChangedMeanwhile));
         }
         if let Some((expects, _)) = &new.local_user {
             self.check_revision(&session.subject, *expects)?;

@@ -42,6 +42,8 @@ pub struct NewSession {
     pub session: Session,
     /// For a local user, the revision that was verified and its successor. Two sign-ins thus cannot use one code.
     pub local_user: Option<(LogIndex, User)>,
+    /// The OIDC provider's revision before the proof was verified.
+    pub oidc_revision: LogIndex,
 }
 
 impl SignInCommand {

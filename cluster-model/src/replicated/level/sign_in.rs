@@ -16,7 +16,7 @@ levels! {
         SetDirectory(directory) = SIGN_IN,
         SetOidc(provider) = SIGN_IN,
     }
-    struct NewSession = SIGN_IN { id, secret_hash, expires_at_ms, user, identity, grant, session, local_user }
+    struct NewSession = SIGN_IN { id, secret_hash, expires_at_ms, user, identity, grant, session, local_user, oidc_revision }
     struct Session = SIGN_IN { realm, subject, person, parent, handover_hash, is_handed_over }
     enum Realm { Local = SIGN_IN, Directory = SIGN_IN, Oidc = SIGN_IN, Token = SIGN_IN, Socket = SIGN_IN }
     struct Grant = SIGN_IN { role, tags }

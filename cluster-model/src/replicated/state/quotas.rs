@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::operations::NewVm;
 use super::{ClusterState, Key, Snapshot, SnapshotKind, Vm};
 use crate::ids::{LogIndex, Name};
+use crate::replicated::trust::Role;
 
 /// The limits for all VMs with one tag. `None` is unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -115,15 +116,27 @@ impl ClusterState {
         limited.cloned().collect()
     }
 
-    /// Returns the tags that identify teams: those that have a quota, or to which a token, user or group is limited.
+    /// Returns the tags that identify teams: those that have a quota, or to which an operator or admin is limited.
     pub(crate) fn team_tags(&self) -> BTreeSet<&Name> {
         let sign_in = &self.sign_in;
-        let of_tokens = self.trust.access_tokens.values().flat_map(|it| &it.tags);
-        let of_users = sign_in.users.values().flat_map(|it| &it.user.grant.tags);
         let groups = sign_in.directory.iter().flat_map(|it| &it.groups);
         let groups = groups.chain(sign_in.oidc.iter().flat_map(|it| &it.groups));
-        let of_groups = groups.flat_map(|it| &it.grant.tags);
-        let tags = self.quotas.keys().chain(of_tokens);
-        tags.chain(of_users).chain(of_groups).collect()
+        let users = sign_in.users.values().map(|it| &it.user.grant);
+        let grants = users
+            .chain(groups.map(|it| &it.grant))
+            .map(|it| (it.role, &it.tags));
+        let tokens = self
+            .trust
+            .access_tokens
+            .values()
+            .map(|it| (it.role, &it.tags));
+        let of_operators = grants
+            .chain(tokens)
+            .filter(|(role, _)| *role > Role::Viewer);
+        (self
+            .quotas
+            .keys()
+            .chain(of_operators.flat_map(|(_, tags)| tags)))
+        .collect()
     }
 }

@@ -25,6 +25,8 @@ pub struct SignInState {
     pub names: BTreeMap<Name, Sha256>,
     pub directory: Option<Arc<Directory>>,
     pub oidc: Option<Arc<OidcProvider>>,
+    /// The entry that last changed who gets which access through OIDC.
+    pub oidc_revision: LogIndex,
 }
 
 impl SignInState {

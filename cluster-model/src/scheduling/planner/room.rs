@@ -247,11 +247,11 @@ impl DisplacementPlanner {
 }
 
 /// A team chooses its VMs' priorities up to the default. It therefore takes a higher one, which an administrator must
-/// allow, to preempt the VM of another team. A VM without tags belongs to no team, and yields to all of them.
+/// allow, to preempt the VM of another team. A VM that belongs to no team yields to all of them.
 fn may_preempt(teams: &BTreeSet<Name>, vm: &Vm, victim: &Vm) -> bool {
     let own = || vm.spec.tags.iter().filter(|tag| teams.contains(*tag));
     let crosses_teams = own().next().is_some()
-        && !victim.spec.tags.is_empty()
+        && victim.spec.tags.iter().any(|tag| teams.contains(tag))
         && !own().any(|tag| victim.spec.tags.contains(tag));
     victim.spec.scheduling.preemptible
         && !victim.exported

@@ -114,6 +114,7 @@ fn a_team_preempts_another_only_above_the_default_priority() {
         ("shop", Some("hr"), 501, true),
         ("shop", Some("shop"), 500, true),
         ("shop", None, 500, true),
+        ("shop", Some("no-team"), 500, true),
         ("no-team", Some("hr"), 500, true),
     ] {
         let (mut world, name) = (World::new(2, 1_000), crate::testing::name);
@@ -121,7 +122,7 @@ fn a_team_preempts_another_only_above_the_default_priority() {
             id: "t".into(),
             user: name("ann"),
             role: crate::Role::Operator,
-            tags: [name("shop")].into(),
+            tags: [name("shop"), name("hr")].into(),
             secret_hash: crate::testing::hash("secret"),
             expires_at_ms: u64::MAX,
         });

@@ -140,6 +140,8 @@ messages! {
     DirectorySet(servers) "directory sign-in now uses {servers}"
     DirectoryRemoved "directory sign-in is off"
     OidcSet(issuer) "OIDC sign-in now uses {issuer}"
+    LimitHashCost "the cost of a password hash in KiB"
+    OidcChangedMeanwhile "the OIDC settings changed during the sign-in; start again"
     OidcRemoved "the cluster's OIDC provider was removed"
     AccessTokenRevoked(id, user) "access token {id} of {user} revoked"
     NoTrustedRoot

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  find:   TLS ─► bind as the service account ─► search for the name ─► Candidate    (any server)
-//!  verify: bind as the person ─► bind as the service account ─► groups ─► Verified    (the same server)
+//!  verify: groups ─► bind as the person ─► Verified                                   (the same server)
 //! ```
 
 mod client;
@@ -95,7 +95,7 @@ impl Candidate {
         &self.account.login
     }
 
-    /// Returns `None` if the password is wrong, or if the account is disabled, locked or expired.
+    /// Returns `None` if the password is wrong, or if the account is disabled, locked, expired or has no role.
     pub(super) async fn verify(self, password: &str) -> Result<Option<Verified>, Status> {
         let account = &self.account;
         if account.is_disabled(self.node.clock().wall_ms()) {
@@ -103,42 +103,31 @@ impl Candidate {
         }
         let (client, tree) = (&self.client, self.tree);
         let verdict = within(VERIFY_TIMEOUT, verdict(client, tree, account, password)).await;
-        match verdict.map_err(|error| unusable(&self.node, &error))? {
-            Verdict::Refused => Ok(None),
-            Verdict::NoRole => {
-                let message = "this account is in no group that has a role in this cluster; ask an administrator";
-                Err(status(Code::PermissionDenied, "E-DENIED", message))
-            }
-            Verdict::Granted(grant) => {
-                let (subject, login) = (&account.subject, &account.login);
-                Ok(Some(Verified::new(Realm::Directory, subject, login, grant)))
-            }
-        }
+        let grant = verdict.map_err(|error| unusable(&self.node, &error))?;
+        Ok(grant.map(|it| Verified::new(Realm::Directory, &account.subject, &account.login, it)))
     }
-}
-
-enum Verdict {
-    Refused,
-    NoRole,
-    Granted(Grant),
 }
 
 /// Tries the password once. A second server would count a second failure against the account.
+///
+/// Only accounts that can sign in are tried, so that nobody can lock others through Baton, least of all its own.
 async fn verdict(
     client: &Client,
-    mut tree: Tree,
+    tree: Tree,
     account: &Person,
     password: &str,
-) -> Result<Verdict, DirectoryError> {
-    if let Bind::Refused(answer) = tree.connection.bind(&account.dn, password).await? {
-        tracing::info!(user = account.login, answer, "the directory refused a user");
-        return Ok(Verdict::Refused);
-    }
-    // People often may not read groups, and the recheck must see the same ones.
-    tree.connection = client.bind_service(tree.connection).await?;
+) -> Result<Option<Grant>, DirectoryError> {
     let groups = Groups::resolve(&tree, &client.settings.groups).await?;
     let grant = groups::grant(&groups.of(&tree, account).await?);
-    Ok(grant.map_or(Verdict::NoRole, Verdict::Granted))
+    if grant.is_none() || client.is_service_account(account) {
+        tracing::info!(user = account.login, "a directory account has no role");
+        return Ok(None);
+    }
+    if let Bind::Refused(answer) = tree.connection.bind(&account.dn, password).await? {
+        tracing::info!(user = account.login, answer, "the directory refused a user");
+        return Ok(None);
+    }
+    Ok(grant)
 }
 
 /// Logs the cause, and keeps it from a caller who has not signed in.

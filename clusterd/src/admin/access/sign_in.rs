@@ -17,7 +17,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_model::access::{Activity, Role};
+use cluster_model::access::{Activity, MemberStatus, Role};
 use cluster_model::replicated::state::sign_in::{Grant, Realm};
 use proto::admin::authentication_client::AuthenticationClient;
 use proto::admin::authentication_server::{Authentication, AuthenticationServer};
@@ -26,10 +26,10 @@ use proto::admin::{
 };
 use tonic::{Code, Request, Response, Status};
 
-use self::limits::Limits;
+use self::limits::{AccountKind, Limits};
 pub(super) use self::session::Verified;
 use super::{directory, oidc};
-use crate::admin::error::{invalid, status};
+use crate::admin::error::{has_code, invalid, status};
 use crate::admin::{Backend, BackendError, NodeBackend};
 use crate::member::NodeHandle;
 use crate::net::{Caller, Credential};
@@ -47,7 +47,7 @@ pub(in crate::admin) fn service(node: &NodeHandle) -> AuthenticationServer<SignI
     let service = SignInService {
         backend: Arc::new(NodeBackend::new(node.clone())),
         node: node.clone(),
-        limits: Limits::default(),
+        limits: Limits::new(node.clock().clone()),
     };
     AuthenticationServer::new(service).max_decoding_message_size(REQUEST_BYTES_MAX)
 }
@@ -120,8 +120,14 @@ impl Authentication for SignInService {
     ) -> Result<Response<SignInReply>, Status> {
         let caller = request.extensions().get::<Caller>();
         let caller = caller.ok_or_else(|| Status::unauthenticated("cannot identify the caller"))?;
+        let is_member = match &caller.shown {
+            Credential::Node(it) => {
+                self.node.state().peer_standing(it.node) != MemberStatus::Removed
+            }
+            _ => false,
+        };
         let forwarded_for = (request.metadata().get(CLIENT))
-            .filter(|_| matches!(caller.shown, Credential::Node(_)))
+            .filter(|_| is_member)
             .and_then(|it| it.to_str().ok());
         let from = forwarded_for.unwrap_or(&caller.from);
         let proof = Proof::of(request.get_ref(), caller)?;
@@ -173,20 +179,24 @@ impl SignInService {
 
     async fn attempt(&self, proof: &Proof<'_>, from: &str) -> Result<SignInReply, Status> {
         let client = from.parse::<SocketAddr>().ok().map(|it| it.ip().into());
-        let now_ms = self.node.clock().wall_ms();
         // Links and tokens cannot be guessed, so the limit need not keep out an administrator who has one.
-        let client = client.filter(|_| matches!(proof, Proof::Password(_) | Proof::Oidc(_)));
-        self.limits.count_client(client, now_ms)?;
-        let mut person = None;
+        let is_limited = matches!(proof, Proof::Password(_) | Proof::Oidc(_));
+        let limited = client.filter(|_| is_limited);
+        self.limits.count_client(limited)?;
+        let (mut person, oidc_revision) = (None, self.node.state().sign_in.oidc_revision);
         let step = self.verify(proof, &mut person).await;
         match &step {
             Err(failure) if limits::counts(failure) => {
-                self.record_failure(proof, person, from, failure);
+                if is_limited || self.limits.count_bad_token(client) {
+                    self.record_failure(proof, person, from, failure);
+                }
             }
-            _ => self.limits.forgive_client(client),
+            // This answer shows that the name is no local user's.
+            Err(failure) if has_code(failure, "E-PROVIDER") => {}
+            _ => self.limits.forgive_client(limited),
         }
         match step? {
-            Step::Done(verified) => self.open_session(*verified, from).await,
+            Step::Done(verified) => self.open_session(*verified, oidc_revision, from).await,
             Step::More(reply) => Ok(*reply),
         }
     }
@@ -220,13 +230,15 @@ impl SignInService {
         if proof.password.is_empty() || typed.is_empty() {
             return Err(wrong_password());
         }
-        let (name, now_ms) = (typed.to_lowercase(), self.node.clock().wall_ms());
+        let (name, limits) = (typed.to_lowercase(), &self.limits);
         if let Some(known) = state.sign_in.users.get(&name) {
             *person = Some(name.clone());
             // A change of the user clears its failures.
-            let account = format!("local {name} {}", known.revision);
+            let account = format!("{name} {}", known.revision);
             let verified = local::verify(&name, known, proof, &self.node);
-            return self.limits.of_account(account, now_ms, verified).await;
+            return limits
+                .of_account(AccountKind::Local, &account, verified)
+                .await;
         }
         let candidate = match state.sign_in.directory {
             Some(_) => directory::find(&self.node, typed).await?,
@@ -237,10 +249,12 @@ impl SignInService {
                 password::pretend().await;
                 Err(wrong_password())
             };
-            return self.limits.of_unknown(&name, now_ms, unknown).await;
+            return limits
+                .of_account(AccountKind::Unknown, &name, unknown)
+                .await;
         };
         *person = Some(candidate.person().to_owned());
-        let account = format!("directory {}", candidate.subject());
+        let account = candidate.subject().to_owned();
         let verified = async {
             let verified = candidate.verify(&proof.password).await?;
             let verified = verified.ok_or_else(wrong_password)?;
@@ -251,7 +265,9 @@ impl SignInService {
             }
             Ok(Step::Done(Box::new(verified)))
         };
-        self.limits.of_account(account, now_ms, verified).await
+        limits
+            .of_account(AccountKind::Directory, &account, verified)
+            .await
     }
 
     fn record_failure(
@@ -284,7 +300,7 @@ impl SignInService {
 
 /// Does not tell whether the user exists.
 fn wrong_password() -> Status {
-    let message = "the user name or password is wrong, or the account is disabled";
+    let message = "the user name or password is wrong, or the account is disabled or has no role in this cluster";
     status(Code::Unauthenticated, "E-SIGNIN", message)
 }
 

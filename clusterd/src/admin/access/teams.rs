@@ -24,28 +24,42 @@ pub(in crate::admin) fn check(
     })
 }
 
-/// Removes what the caller could not give a new VM from the specification of a clone or restored VM. Returns a warning
-/// for each change.
+/// Adapts the specification of a clone or restored VM to what the caller could give a new VM, because their requests
+/// have no fields for tags and priority. Returns a warning for each change.
 pub(in crate::admin) fn confine_copy(
     state: &ClusterState,
     who: &CallerIdentity,
     spec: &mut wire::VmSpec,
 ) -> Vec<String> {
-    let Some(scope) = who.narrowed_to() else {
-        return Vec::new();
-    };
     let mut warnings = Vec::new();
-    let is_kept = |own: &&Name| spec.tags.iter().any(|tag| tag == own.as_str());
-    let tags: BTreeSet<Name> = scope.iter().filter(is_kept).cloned().collect();
-    if tags.len() < spec.tags.len() {
-        spec.tags = tags.iter().map(Name::to_string).collect();
-        warnings.push("the new VM has only those tags that this token is limited to".to_owned());
+    let mut tags: BTreeSet<Name> = spec.tags.iter().filter_map(|it| it.parse().ok()).collect();
+    let mut max = u16::MAX;
+    if let Some(scope) = who.narrowed_to() {
+        let before = tags.clone();
+        tags.retain(|tag| scope.contains(tag));
+        // A VM that has none of the caller's tags stays refused.
+        while !tags.is_empty()
+            && let Some(tag) = state.avoided_quota(scope, None, &tags)
+        {
+            tags.insert(tag.clone());
+        }
+        if tags != before {
+            spec.tags = tags.iter().map(Name::to_string).collect();
+            let list = spec.tags.join(", ");
+            warnings.push(format!(
+                "the new VM has only those tags that this token is limited to: {list}"
+            ));
+        }
+        max = state.priority_allowed(scope, &tags);
     }
-    let max = u32::from(state.priority_allowed(scope, &tags));
+    let limits = tags
+        .iter()
+        .filter_map(|tag| state.quotas.get(tag)?.priority_max);
+    let max = u32::from(limits.fold(max, u16::min));
     if spec.priority.unwrap_or(DEFAULT_PRIORITY.into()) > max {
         spec.priority = Some(max);
         warnings.push(format!(
-            "the new VM has priority {max}, the highest that this token may use"
+            "the new VM has priority {max}, the highest that this token may use for its tags"
         ));
     }
     warnings

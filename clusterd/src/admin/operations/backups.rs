@@ -318,10 +318,14 @@ impl OperationsService {
             ));
         }
         warnings.extend(teams::confine_copy(&state, principal.who(), &mut spec));
+        let target = self.copy_of(principal, (name, spec), &request.volume, request.start)?;
+        if from.is_none() {
+            crate::admin::vm::printable::check(&target.spec, &target.disks, None)?;
+        }
         let task = Task::Restore {
             backup: manifest.name,
             from,
-            target: self.copy_of(principal, (name, spec), &request.volume, request.start)?,
+            target,
         };
         let operation = self
             .start_or_resume(&change, task, &request.client_key, true)

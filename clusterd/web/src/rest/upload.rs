@@ -139,7 +139,8 @@ pub async fn image(
         .map_err(ApiError::internal)?
         .image;
     let image = image.ok_or_else(|| ApiError::internal("the upload ended without an image"))?;
-    super::typed_response("ImageView", &image)
+    let json = super::typed_json("ImageView", &image)?.to_string();
+    Ok(crate::body::json_response(json.into_bytes(), false))
 }
 
 /// Returns the size of the image, and whether the file must be stored to be read.

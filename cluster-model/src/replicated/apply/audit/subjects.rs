@@ -246,6 +246,11 @@ impl ClusterState {
             // A network configuration can contain keys and passwords.
             it.hide("network_config", network_config);
         }
+        match &mut wanted.spec.boot {
+            Boot::Disk(pc) => it.hide("smbios_serial", pc.smbios_serial.take()),
+            Boot::Linux { cmdline, .. } => it.hide("cmdline", std::mem::take(cmdline)),
+            _ => {}
+        }
         it.show("", &wanted.spec);
         // The stored form omits a default policy, whose other fields would then seem to change too.
         it.show("scheduling", wanted.spec.scheduling);
@@ -282,7 +287,7 @@ impl ClusterState {
         it.show("role", node.role);
         it.show("address", &node.address);
         it.show("maintenance", node.duty);
-        it.show("labels", self.labels_of(id));
+        it.show("labels", self.scheduling.labels_of(id));
     }
 
     fn describe_volume(&self, id: VolumeId, it: &mut Description) {

@@ -91,6 +91,7 @@ fn session(id: &str, parent: Option<&str>) -> NewSession {
             is_handed_over: false,
         },
         local_user: None,
+        oidc_revision: Default::default(),
     }
 }
 

@@ -43,6 +43,7 @@ fn session(id: &str, person: &str, parent: Option<&str>) -> NewSession {
             is_handed_over: false,
         },
         local_user: None,
+        oidc_revision: LogIndex(0),
     }
 }
 
@@ -88,7 +89,8 @@ fn two_sign_ins_cannot_use_one_code() {
 
 #[test]
 fn a_change_of_access_or_credentials_ends_the_users_sessions() {
-    let changes: [(fn(&mut User), bool); 6] = [
+    type Change = fn(&mut User);
+    let changes: [(Change, bool); 6] = [
         (|_| {}, false),
         (|it| it.require_totp = true, false),
         (|it| it.disabled = true, true),
@@ -159,4 +161,29 @@ fn a_name_belongs_to_its_first_identity() {
     world.done(claim("a", 1));
     world.refused(claim("b", 2));
     world.done(claim("c", 1));
+}
+
+#[test]
+fn a_sign_in_does_not_outlast_a_change_of_its_provider() {
+    let mut world = World::new(1, 1_024);
+    let through_oidc = |id| {
+        let mut new = session(id, "sso-ann", None);
+        new.session.realm = Realm::Oidc;
+        open(new)
+    };
+    world.done(through_oidc("before"));
+    let provider = OidcProvider {
+        issuer: "https://id.example".into(),
+        client_id: "baton".into(),
+        client_secret: None,
+        ca_pem: String::new(),
+        label: String::new(),
+        scopes: Vec::new(),
+        user_claim: String::new(),
+        groups_claim: String::new(),
+        groups: Vec::new(),
+    };
+    world.done(SignInCommand::SetOidc(Some(provider)).into());
+    world.refused(through_oidc("verified-before"));
+    assert!(open_ids(&world).is_empty());
 }

@@ -10,6 +10,7 @@ use tokio::sync::Mutex;
 
 use super::connection::{Bind, Connection};
 use super::error::DirectoryError;
+use super::people::Person;
 use super::server::{Server, tls_config};
 use super::tree::{self, Domain, Tree, dns_name};
 use crate::admin::access::providers;
@@ -101,10 +102,14 @@ impl Client {
         *self.refusal.lock().await = None;
     }
 
-    pub(super) async fn bind_service(
-        &self,
-        connection: Connection,
-    ) -> Result<Connection, DirectoryError> {
+    pub(super) fn is_service_account(&self, account: &Person) -> bool {
+        let name = self.settings.bind_user.to_lowercase();
+        let bare = name.rsplit('\\').next().and_then(|it| it.split('@').next());
+        let spaceless = |dn: &str| dn.to_lowercase().replace(' ', "");
+        bare == Some(&account.login.to_lowercase()) || spaceless(&name) == spaceless(&account.dn)
+    }
+
+    async fn bind_service(&self, connection: Connection) -> Result<Connection, DirectoryError> {
         if self.settings.bind_user.is_empty() {
             return match connection.bind_anonymously().await? {
                 Bind::Accepted => Ok(connection),

@@ -4,39 +4,53 @@
 use std::hash::Hash;
 use std::sync::Mutex;
 
+use cluster_model::Name;
 use host_util::lock::MutexExt;
 use tonic::{Code, Status};
 use web::{ClientKey, Throttle};
 
 use crate::admin::error::{has_code, status};
+use crate::clock::Clock;
 
 const ACCOUNT_FAILURES_MAX: u32 = 10;
 const ACCOUNT_WINDOW_MS: u64 = 15 * 60_000;
+/// Sessions that one person's tokens can start in a minute. Each is a log entry, which a viewer cannot otherwise cause.
+const SESSIONS_PER_MINUTE_MAX: u32 = 120;
 
-pub(super) struct Limits {
-    clients: Mutex<Throttle<ClientKey>>,
-    accounts: Mutex<Throttle<String>>,
-    /// Unknown names are limited alike, so that the limit reveals no account. They are kept apart, so that a flood of
-    /// them cannot crowd out the real accounts.
-    unknown: Mutex<Throttle<[u8; 32]>>,
+/// Each kind of account has its own table, so that a flood of one cannot crowd out another.
+#[derive(Clone, Copy)]
+pub(super) enum AccountKind {
+    Local,
+    Directory,
+    /// Unknown names are limited too, or the limit would show which exist.
+    Unknown,
 }
 
-impl Default for Limits {
-    fn default() -> Limits {
-        Limits {
-            clients: Mutex::default(),
-            accounts: Mutex::new(Throttle::new(ACCOUNT_FAILURES_MAX, ACCOUNT_WINDOW_MS)),
-            unknown: Mutex::new(Throttle::new(ACCOUNT_FAILURES_MAX, ACCOUNT_WINDOW_MS)),
-        }
-    }
+pub(super) struct Limits {
+    clock: Clock,
+    clients: Mutex<Throttle<ClientKey>>,
+    /// Wrong tokens and links, which only need a limit on their records.
+    bad_tokens: Mutex<Throttle<ClientKey>>,
+    accounts: [Mutex<Throttle<[u8; 32]>>; 3],
+    sessions: Mutex<Throttle<Name>>,
 }
 
 impl Limits {
+    pub(super) fn new(clock: Clock) -> Limits {
+        let accounts = || Mutex::new(Throttle::new(ACCOUNT_FAILURES_MAX, ACCOUNT_WINDOW_MS));
+        Limits {
+            clock,
+            clients: Mutex::default(),
+            bad_tokens: Mutex::default(),
+            accounts: [accounts(), accounts(), accounts()],
+            sessions: Mutex::new(Throttle::new(SESSIONS_PER_MINUTE_MAX, 60_000)),
+        }
+    }
+
     /// Counts an attempt. A client of the Unix socket has no key.
-    pub(super) fn count_client(&self, key: Option<ClientKey>, now_ms: u64) -> Result<(), Status> {
-        key.map_or(Ok(()), |key| {
-            count(&self.clients, key, now_ms, "from this address")
-        })
+    pub(super) fn count_client(&self, key: Option<ClientKey>) -> Result<(), Status> {
+        let what = "failed sign-ins from this address";
+        key.map_or(Ok(()), |key| self.count(&self.clients, key, what))
     }
 
     pub(super) fn forgive_client(&self, key: Option<ClientKey>) {
@@ -45,29 +59,47 @@ impl Limits {
         }
     }
 
+    /// Counts a wrong token or link, and returns whether it may still be recorded.
+    pub(super) fn count_bad_token(&self, key: Option<ClientKey>) -> bool {
+        key.is_none_or(|key| self.count(&self.bad_tokens, key, "").is_ok())
+    }
+
+    pub(super) fn count_session(&self, user: &Name) -> Result<(), Status> {
+        self.count(&self.sessions, user.clone(), "new sessions of this user")
+    }
+
     pub(super) async fn of_account<T>(
         &self,
-        account: String,
-        now_ms: u64,
+        kind: AccountKind,
+        account: &str,
         attempt: impl Future<Output = Result<T, Status>>,
     ) -> Result<T, Status> {
-        count(&self.accounts, account.clone(), now_ms, "for this account")?;
+        let throttle = &self.accounts[kind as usize];
+        let key = proto::tls::sha256(account.as_bytes());
+        self.count(throttle, key, "failed sign-ins for this account")?;
         let result = attempt.await;
         if !result.as_ref().is_err_and(counts) {
-            self.accounts.locked().forgive(&account);
+            throttle.locked().forgive(&key);
         }
         result
     }
 
-    pub(super) async fn of_unknown<T>(
+    fn count<K: Eq + Hash>(
         &self,
-        name: &str,
-        now_ms: u64,
-        attempt: impl Future<Output = Result<T, Status>>,
-    ) -> Result<T, Status> {
-        let key = proto::tls::sha256(name.as_bytes());
-        count(&self.unknown, key, now_ms, "for this account")?;
-        attempt.await
+        throttle: &Mutex<Throttle<K>>,
+        key: K,
+        what: &str,
+    ) -> Result<(), Status> {
+        let mut throttle = throttle.locked();
+        // Read under the lock: a time before the start of another window would end that window.
+        let now_ms = self.clock.boottime_ns() / 1_000_000;
+        if let Some(left_ms) = throttle.blocked_ms(&key, now_ms) {
+            let minutes = left_ms.div_ceil(60_000);
+            let message = format!("too many {what}; try again in {minutes} min");
+            return Err(status(Code::ResourceExhausted, "E-THROTTLED", message));
+        }
+        throttle.record_failure(key, now_ms);
+        Ok(())
     }
 }
 
@@ -77,20 +109,4 @@ pub(super) fn counts(refusal: &Status) -> bool {
         refusal.code(),
         Code::Unauthenticated | Code::PermissionDenied
     ) || has_code(refusal, "E-THROTTLED")
-}
-
-fn count<K: Eq + Hash>(
-    throttle: &Mutex<Throttle<K>>,
-    key: K,
-    now_ms: u64,
-    whose: &str,
-) -> Result<(), Status> {
-    let mut throttle = throttle.locked();
-    if let Some(left_ms) = throttle.blocked_ms(&key, now_ms) {
-        let minutes = left_ms.div_ceil(60_000);
-        let message = format!("too many failed sign-ins {whose}; try again in {minutes} min");
-        return Err(status(Code::ResourceExhausted, "E-THROTTLED", message));
-    }
-    throttle.record_failure(key, now_ms);
-    Ok(())
 }

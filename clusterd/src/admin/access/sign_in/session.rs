@@ -24,8 +24,6 @@ const PERSON_CHARS_MAX: usize = 128;
 pub(in crate::admin::access) struct Verified {
     realm: Realm,
     subject: String,
-    /// The short name, from which the name in the log is derived.
-    login: String,
     person: String,
     grant: Grant,
     parent: Option<Parent>,
@@ -52,20 +50,11 @@ impl Verified {
         Verified {
             realm,
             subject: subject.to_owned(),
-            login: login.to_owned(),
             person: login.to_owned(),
             grant,
             parent: None,
             local_user: None,
             recovery_codes: Vec::new(),
-        }
-    }
-
-    /// Sets a fuller name than the login name, such as `ann@example.com`.
-    pub(in crate::admin::access) fn known_as(self, person: &str) -> Verified {
-        Verified {
-            person: person.to_owned(),
-            ..self
         }
     }
 
@@ -132,15 +121,19 @@ impl SignInService {
     pub(super) async fn open_session(
         &self,
         verified: Verified,
+        oidc_revision: LogIndex,
         from: &str,
     ) -> Result<SignInReply, Status> {
+        if let Some(parent) = &verified.parent {
+            self.limits.count_session(&parent.user)?;
+        }
         let (state, now_ms) = (self.node.state(), self.node.clock().wall_ms());
         let token = AccessToken {
             ca_sha256: root(&state)?.to_string(),
             id: trust::new_id().map_err(no_randomness)?,
             secret: Secret::new(&certificates::random().map_err(no_randomness)?),
         };
-        let new = new_session(&state, &verified, &token, now_ms)?;
+        let new = new_session(&state, &verified, &token, oidc_revision, now_ms)?;
         let view = SessionView {
             user: new.user.to_string(),
             role: new.grant.role.as_str().to_owned(),
@@ -182,12 +175,13 @@ fn new_session(
     state: &ClusterState,
     verified: &Verified,
     token: &AccessToken,
+    oidc_revision: LogIndex,
     now_ms: u64,
 ) -> Result<NewSession, Status> {
     let parent = verified.parent.as_ref();
     let (user, identity) = match parent {
         Some(parent) => (parent.user.clone(), None),
-        None => names::of(state, verified.realm, &verified.subject, &verified.login)?,
+        None => names::of(state, verified.realm, &verified.subject, &verified.person)?,
     };
     let person = verified.person.chars().take(PERSON_CHARS_MAX);
     let printable = |c| {
@@ -213,6 +207,7 @@ fn new_session(
             is_handed_over: parent.is_some_and(|it| it.is_handed_over),
         },
         local_user: verified.local_user.clone(),
+        oidc_revision,
     })
 }
 
