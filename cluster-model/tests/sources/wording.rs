@@ -27,6 +27,8 @@ const NOT_STORED: &[&str] = &[
     // An assertion, and the reason for a lint exception.
     "tokens only grow",
     "the fields have the meanings",
+    // A type in a serde attribute.
+    "[String; 3]",
     // Parse errors.
     "a SHA-256 hash",
     "expected a UUID",

@@ -191,20 +191,18 @@ impl Principal {
     /// Authorizes the call for a VM. A caller that is limited to tags does not learn whether a missing VM (`None`)
     /// exists.
     pub(super) fn may_touch(&self, vm: Option<&Vm>) -> Result<(), Status> {
-        if self.narrowed_to().is_none() {
+        let Some(tags) = self.narrowed_to() else {
             return Ok(());
+        };
+        if vm.is_some_and(|vm| self.sees(vm)) {
+            return allowed(self, vm);
         }
-        match vm {
-            Some(_) => allowed(self, vm),
-            None => Err(status(
-                Code::PermissionDenied,
-                "E-DENIED",
-                format!(
-                    "{} may not call {} on that VM: the access token is limited to VMs with certain tags",
-                    self.who, self.call
-                ),
-            )),
-        }
+        let denied = trust::Denied {
+            who: self.who.to_string(),
+            call: self.call,
+            needs: trust::Needs::Tags(tags.clone()),
+        };
+        Err(refuse(self, &denied))
     }
 
     /// Repeats the checks of an open call: the token may have been revoked or have expired, or the VM's tags changed.

@@ -27,6 +27,7 @@ fn tagged(tags: &[&str]) -> (World, VmId) {
 /// The calls that a viewer may make. Each following list has the calls that its role adds.
 const VIEWER: &[&str] = &[
     "SessionGet",
+    "SignOut",
     "SignInLinkCreate",
     "VmLoad",
     "RemoteList",
@@ -152,9 +153,20 @@ const ADMIN: &[&str] = &[
     "TrustRemove",
     "NetworkSet",
     "QuotaSet",
+    "UserAdd",
+    "UserList",
+    "UserSet",
+    "UserRemove",
+    "SignInSettingsGet",
+    "DirectorySet",
+    "DirectoryCheck",
+    "OidcSet",
 ];
 /// Read-only calls that need more than the viewer role.
 const READS: &[&str] = &[
+    "UserList",
+    "SignInSettingsGet",
+    "DirectoryCheck",
     "VmScreen",
     "VmConsole",
     "VmDisks",
@@ -190,7 +202,7 @@ fn every_call_requires_its_listed_role() {
                     assert_eq!(denied.needs, Needs::Role(least));
                 }
             }
-            let changes = least > Role::Viewer && !READS.contains(text);
+            let changes = (least > Role::Viewer && !READS.contains(text)) || call == Call::SignOut;
             assert_eq!(call.changes(), changes, "{call}");
         }
     }

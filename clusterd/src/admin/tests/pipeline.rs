@@ -189,7 +189,7 @@ async fn a_conflict_names_the_other_vm_only_to_those_who_see_it() {
     let refused = refused.unwrap_err();
     assert_eq!(code(&refused).1, "E-SPEC");
     assert!(
-        refused.message().contains("used by [another VM]"),
+        refused.message().contains("of [another VM]"),
         "{refused}"
     );
     let refused = Admin::vm_create(&rig.api, local(conflict("b"))).await;
@@ -197,7 +197,7 @@ async fn a_conflict_names_the_other_vm_only_to_those_who_see_it() {
         refused
             .unwrap_err()
             .message()
-            .contains("used by payroll-db")
+            .contains("of payroll-db")
     );
 }
 
@@ -285,7 +285,7 @@ async fn a_repeated_deletion_passes_the_scope_check() {
             .unwrap();
     }
     let another = VmStopRequest {
-        change: change(),
+        change: change_named("another"),
         name: "shop-1".into(),
         ..VmStopRequest::default()
     };
