@@ -16,14 +16,14 @@ import {
   test as base,
 } from "./support/test.ts";
 
-const test = base.extend<{ domain: Domain; proxy: Proxy }>({
+const test = base.extend<{ domain: Domain; haproxy: Proxy }>({
   domain: async ({ cluster }, use) => {
     const domain = await Domain.start();
     await use(domain);
     await domain.stop();
     await cluster.ctl("sign-in", "directory", "remove", "--yes");
   },
-  proxy: async ({ cluster, allowedHosts }, use) => {
+  haproxy: async ({ cluster, allowedHosts }, use) => {
     await cluster.ctl("cluster", "set", `trusted_proxies=${PROXY_ADDRESS}`);
     const proxy = await Proxy.start(cluster);
     allowedHosts.push(proxy.host);
@@ -61,13 +61,13 @@ test("a domain account signs in through HAProxy, and survives the loss of its no
   admin: page,
   cluster,
   domain,
-  proxy,
+  haproxy,
 }) => {
   await connectDirectory(page, domain);
   await button(page, "Sign out").click();
 
   const { domain: name, user, password } = domain.description;
-  const origin = `https://${proxy.host}`;
+  const origin = `https://${haproxy.host}`;
   await expect(() => page.goto(`${origin}/#/events?q=live-`)).toPass();
   await signInWithPassword(page, `${name}\\${user}`, "not the password");
   await expect(page.getByRole("alert")).toContainText("The user name or password is wrong");
@@ -99,7 +99,7 @@ test("a domain account signs in through HAProxy, and survives the loss of its no
   const entry = rowOf(page, "Audit log", "VmSet");
   await expect(entry).toContainText(user);
   await expect(entry).toContainText("memory_mib: 32 → 64");
-  await expect(entry).toContainText("127.0.0.1:");
+  await expect(entry).toContainText("127.0.0.1");
 
   await cluster.restart(serving);
   await cluster.untilUp(serving);

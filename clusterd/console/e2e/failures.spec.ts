@@ -148,8 +148,6 @@ test("after its node is killed, the session continues on another node, once", as
   await expect(link).toBeVisible();
   await expect(tile).toHaveText("Unknown");
 
-  // Cookies ignore the port, so nodes on one address would share them.
-  await page.context().clearCookies();
   await page.evaluate(() => (location.hash = "#/?from=n1"));
   await expect(link).toHaveAttribute("href", /code=.*from/);
   const address = (await link.getAttribute("href")) ?? "";

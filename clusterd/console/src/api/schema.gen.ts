@@ -907,6 +907,41 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/quotas": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists the quotas and their usage. A caller that is limited to tags sees only those tags. */
+        get: operations["QuotaList"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/quotas/{tag}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        /** Adds or replaces a tag's quota. */
+        put: operations["QuotaSet"];
+        post?: never;
+        /** Removes a tag's quota. */
+        delete: operations["QuotaDelete"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/remotes": {
         parameters: {
             query?: never;
@@ -1056,10 +1091,27 @@ export interface paths {
         /** Returns the caller's identity and role. */
         get: operations["SessionGet"];
         put?: never;
-        /** Signs a browser in with an access token or the code of a sign-in link, and sets the session cookie. */
+        /** Signs a browser in with a password, an access token, a link's code or a handover code, and sets the session cookie. */
         post: operations["SessionCreate"];
         /** Signs a browser out. */
         delete: operations["SessionDelete"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/session/handover": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Returns what a browser needs to continue its session at another node's address. */
+        get: operations["SessionHandover"];
+        put?: never;
+        post?: never;
+        delete?: never;
         options?: never;
         head?: never;
         patch?: never;
@@ -1098,6 +1150,76 @@ export interface paths {
         head?: never;
         /** Changes the given cluster settings, and returns all of them. */
         patch: operations["SettingsSet"];
+        trace?: never;
+    };
+    "/v1/sign-in": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Returns the directory and the OIDC provider, without their secrets. */
+        get: operations["SignInSettingsGet"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/sign-in/directory": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        /** Sets the LDAP or Active Directory servers. */
+        put: operations["DirectorySet"];
+        post?: never;
+        /** Removes the directory, and ends its users' sessions. */
+        delete: operations["DirectoryDelete"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/sign-in/directory/check": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Tests each directory server, and optionally reports the access that a user would get. */
+        post: operations["DirectoryCheck"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/sign-in/oidc": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        /** Sets the OpenID Connect provider. */
+        put: operations["OidcSet"];
+        post?: never;
+        /** Removes the OpenID Connect provider, and ends its users' sessions. */
+        delete: operations["OidcDelete"];
+        options?: never;
+        head?: never;
+        patch?: never;
         trace?: never;
     };
     "/v1/tokens": {
@@ -1219,6 +1341,42 @@ export interface paths {
         options?: never;
         head?: never;
         patch?: never;
+        trace?: never;
+    };
+    "/v1/users": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists the local users. */
+        get: operations["UserList"];
+        put?: never;
+        /** Adds a local user. */
+        post: operations["UserAdd"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/users/{user}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post?: never;
+        /** Removes a local user, and ends the user's sessions. */
+        delete: operations["UserRemove"];
+        options?: never;
+        head?: never;
+        /** Changes a local user, and clears the user's failed sign-ins. A change of access or credentials ends the user's sessions. */
+        patch: operations["UserSet"];
         trace?: never;
     };
     "/v1/version": {
@@ -1865,6 +2023,9 @@ export interface components {
         };
         /** @description Reply to Admin.AuditList. */
         AuditListReply: {
+            /** @description Selects the entries before these. Empty if there are none. */
+            next_page: string;
+            /** @description The entries, oldest first. A reply that would be too large has fewer than the limit. */
             records: components["schemas"]["AuditView"][];
         };
         /** @description One entry of the audit log. */
@@ -1872,19 +2033,33 @@ export interface components {
             actor: string;
             /** Format: date-time */
             at: string | null;
+            /** @description The fields that the request changed. Empty below format level 4. */
+            changes: components["schemas"]["FieldChange"][];
+            /** @description The number of further changed fields, which did not fit. */
+            changes_omitted: number;
+            /** @description The number of identical requests that this entry stands for; at least 1. The time is that of the first. */
+            count: number;
             /** @description Where the request came from. */
             from: string;
             /** @description The Raft log entry. */
             index: number;
+            /** @description `change`, `access` (a sign-in, sign-out, console, download or cluster backup) or `refusal`. */
+            kind: string;
             /** @description The API call. */
             method: string;
+            /** @description The node that reported a console, a download or a refusal. Empty if the cluster recorded the request itself. */
+            node: string;
             object: string;
+            /** @description The person who signed in, or the user of the access token. Empty without a token, and below format level 4. */
+            person: string;
             /** @description The reason that the caller gave. */
             reason: string;
             /** @description Why the request was refused. Empty if it succeeded. */
             refused: string;
             /** @description The request ID. */
             request: string;
+            /** @description The ID of the access token, or of the token that the session was started with. Empty like `person`. */
+            token: string;
         };
         /** @description A disk that the client has finished backing up. */
         BackedUpDisk: {
@@ -2205,6 +2380,59 @@ export interface components {
             /** @description Nodes that accept no VMs, because the cluster uses KVM and they do not. */
             nodes_without_kvm: string[];
         };
+        /** @description Reply to Accounts.DirectoryCheck. */
+        DirectoryCheckReply: {
+            servers: components["schemas"]["DirectoryServerCheck"][];
+            /** @description Set if the request named a user, and the directory has that user. */
+            user: components["schemas"]["DirectoryUser"] | null;
+        };
+        /** @description The result of testing one directory server. */
+        DirectoryServerCheck: {
+            /** @description Empty if the server works. */
+            problem: string;
+            server: string;
+        };
+        /** @description An LDAP or Active Directory domain. */
+        DirectorySettings: {
+            /** @description The subtree with the users and groups. Empty: the server's default naming context. */
+            base_dn: string;
+            /** @description The account that searches the directory. Empty: search anonymously. */
+            bind_user: string;
+            /** @description The servers' certificate authorities, in PEM. Empty: those of the host. */
+            ca_pem: string;
+            /** @description Only members of these groups, or of groups nested in them, can sign in. */
+            groups: components["schemas"]["GroupAccess"][];
+            /** @description `ldaps://HOST[:PORT]`, or `ldap://HOST[:PORT]` for StartTLS. They are tried in order. */
+            servers: string[];
+            /** @description The attribute with the login name. Empty: `sAMAccountName` in Active Directory, and `uid` elsewhere. */
+            user_attribute: string;
+        };
+        /** @description An LDAP or Active Directory domain. */
+        DirectorySettingsInput: {
+            /** @description The subtree with the users and groups. Empty: the server's default naming context. */
+            base_dn?: string;
+            /** @description The account that searches the directory. Empty: search anonymously. */
+            bind_user?: string;
+            /** @description The servers' certificate authorities, in PEM. Empty: those of the host. */
+            ca_pem?: string;
+            /** @description Only members of these groups, or of groups nested in them, can sign in. */
+            groups?: components["schemas"]["GroupAccessInput"][];
+            /** @description `ldaps://HOST[:PORT]`, or `ldap://HOST[:PORT]` for StartTLS. They are tried in order. */
+            servers?: string[];
+            /** @description The attribute with the login name. Empty: `sAMAccountName` in Active Directory, and `uid` elsewhere. */
+            user_attribute?: string;
+        };
+        /** @description A user of the directory. */
+        DirectoryUser: {
+            /** @description Whether the account is disabled or has expired. */
+            disabled: boolean;
+            dn: string;
+            /** @description The configured groups that the user belongs to. */
+            groups: string[];
+            /** @description Empty if the user cannot sign in. */
+            role: string;
+            tags: string[];
+        };
         /** @description The virtual hardware of a VM that runs on QEMU. */
         DiskBoot: {
             /** @description Apply `on_crash` when a running guest agent stops answering for this long: 30 to 3600, or 0 for never. Default: never. `VmSet` keeps the current value if this is unset. Needs format level 4. */
@@ -2496,6 +2724,15 @@ export interface components {
             /** @description The port name of set B, with the same format and default. */
             wwpn_b?: string;
         };
+        /** @description A field that a request changed. An empty value was unset or had its default, and a secret is `(hidden)`. */
+        FieldChange: {
+            /** @description The field's path, such as `memory_mib` or `disks.0.size_bytes`. */
+            field: string;
+            /** @description The value after the request. */
+            new: string;
+            /** @description The value before the request. */
+            old: string;
+        };
         /**
          * @description The use of a file on a volume.
          * @enum {string}
@@ -2519,6 +2756,24 @@ export interface components {
          * @enum {string}
          */
         Firmware: "bios" | "uefi" | "uefi-secure";
+        /** @description The access of a group's members. A person gets the highest role of their groups, for the tags of the groups with that role. */
+        GroupAccess: {
+            /** @description The group's name, or in a directory also its distinguished name. */
+            group: string;
+            /** @description viewer, operator or admin. */
+            role: string;
+            /** @description If not empty, the members can access only VMs with one of these tags. */
+            tags: string[];
+        };
+        /** @description The access of a group's members. A person gets the highest role of their groups, for the tags of the groups with that role. */
+        GroupAccessInput: {
+            /** @description The group's name, or in a directory also its distinguished name. */
+            group?: string;
+            /** @description viewer, operator or admin. */
+            role?: string;
+            /** @description If not empty, the members can access only VMs with one of these tags. */
+            tags?: string[];
+        };
         /** @description The counters of the self-checking test guest. */
         GuestView: {
             disk_checks: number;
@@ -2979,6 +3234,40 @@ export interface components {
             /** @description The number of VMs on it. */
             vms: number;
         };
+        /** @description An OpenID Connect provider. */
+        OidcSettings: {
+            /** @description The provider's certificate authorities, in PEM. Empty: those of the host. */
+            ca_pem: string;
+            client_id: string;
+            /** @description Only members of these groups can sign in. */
+            groups: components["schemas"]["GroupAccess"][];
+            /** @description The claim with the groups. Empty: `groups`. */
+            groups_claim: string;
+            issuer: string;
+            /** @description The provider's name on the sign-in page. */
+            label: string;
+            /** @description Requested in addition to `openid`. Empty: `profile` and `email`. */
+            scopes: string[];
+            /** @description The claim with the login name. Empty: the first of the usual ones. */
+            user_claim: string;
+        };
+        /** @description An OpenID Connect provider. */
+        OidcSettingsInput: {
+            /** @description The provider's certificate authorities, in PEM. Empty: those of the host. */
+            ca_pem?: string;
+            client_id?: string;
+            /** @description Only members of these groups can sign in. */
+            groups?: components["schemas"]["GroupAccessInput"][];
+            /** @description The claim with the groups. Empty: `groups`. */
+            groups_claim?: string;
+            issuer?: string;
+            /** @description The provider's name on the sign-in page. */
+            label?: string;
+            /** @description Requested in addition to `openid`. Empty: `profile` and `email`. */
+            scopes?: string[];
+            /** @description The claim with the login name. Empty: the first of the usual ones. */
+            user_claim?: string;
+        };
         /**
          * @description What happens to a VM after its guest reboots or crashes.
          * @enum {string}
@@ -3061,6 +3350,41 @@ export interface components {
         /** @description Reply to Admin.PlanExport. */
         PlanExportReply: {
             json: string;
+        };
+        /** @description The limits for all VMs with one tag, whether they run or not. A resource without a limit is unlimited. */
+        Quota: {
+            /** @description The total memory. */
+            memory_mib: number | null;
+            /** @description The highest priority of a VM, from 0 to 1000. If unset, a caller that is limited to tags may use up to 500. */
+            priority_max: number | null;
+            /** @description The total size of disks, snapshots, kept files and files in the trash. */
+            storage_bytes: number | null;
+            /** @description The total number of vCPUs. */
+            vcpus: number | null;
+        };
+        /** @description The limits for all VMs with one tag, whether they run or not. A resource without a limit is unlimited. */
+        QuotaInput: {
+            /** @description The total memory. */
+            memory_mib?: number | null;
+            /** @description The highest priority of a VM, from 0 to 1000. If unset, a caller that is limited to tags may use up to 500. */
+            priority_max?: number | null;
+            /** @description The total size of disks, snapshots, kept files and files in the trash. */
+            storage_bytes?: number | null;
+            /** @description The total number of vCPUs. */
+            vcpus?: number | null;
+        };
+        /** @description Reply to Quotas.QuotaList. */
+        QuotaListReply: {
+            /** @description Sorted by tag. */
+            quotas: components["schemas"]["QuotaView"][];
+        };
+        /** @description A tag's quota and usage. The usage can exceed a limit that was lowered. */
+        QuotaView: {
+            quota: components["schemas"]["Quota"] | null;
+            tag: string;
+            used_memory_mib: number;
+            used_storage_bytes: number;
+            used_vcpus: number;
         };
         /** @description A node that reaches a volume through another node. */
         RedirectedNode: {
@@ -3440,6 +3764,8 @@ export interface components {
             freeze_ms: number | null;
             /** @description The interval at which each node renews its lease. Allowed values: 100 to 60000. */
             heartbeat_ms: number | null;
+            /** @description Whether viewers are prevented from reading cloud-init data and kernel command lines. */
+            hide_user_data: boolean | null;
             /** @description The convergence policy, for guests that write memory faster than it is copied. Allowed values: `slow`, `leave`, `stop`, `post-copy`. */
             hot_guest: string | null;
             /** @description How long a node must be isolated before its VMs are restarted, if the response is `restart`. Allowed values: 0 to 86400. 0: at once. */
@@ -3476,6 +3802,8 @@ export interface components {
             storage_leases: boolean | null;
             /** @description How long deleted disks stay in the trash, from which they can be restored. Allowed values: 0 to 31536000. 0: no trash. */
             trash_retention_s: number | null;
+            /** @description The reverse proxies whose `X-Forwarded-For` header identifies the client. Allowed values: up to 32 comma-separated addresses or subnets, such as `10.0.0.5,10.0.1.0/24`, or empty. Empty: none. */
+            trusted_proxies: string | null;
             /** @description How long the uplink of a VM's bridge must be down before the VM migrates to a node where it is up. Allowed values: 0 to 86400. 0: never. */
             uplink_wait_s: number | null;
         };
@@ -3525,6 +3853,8 @@ export interface components {
             freeze_ms?: number | null;
             /** @description The interval at which each node renews its lease. Allowed values: 100 to 60000. */
             heartbeat_ms?: number | null;
+            /** @description Whether viewers are prevented from reading cloud-init data and kernel command lines. */
+            hide_user_data?: boolean | null;
             /** @description The convergence policy, for guests that write memory faster than it is copied. Allowed values: `slow`, `leave`, `stop`, `post-copy`. */
             hot_guest?: string | null;
             /** @description How long a node must be isolated before its VMs are restarted, if the response is `restart`. Allowed values: 0 to 86400. 0: at once. */
@@ -3561,8 +3891,21 @@ export interface components {
             storage_leases?: boolean | null;
             /** @description How long deleted disks stay in the trash, from which they can be restored. Allowed values: 0 to 31536000. 0: no trash. */
             trash_retention_s?: number | null;
+            /** @description The reverse proxies whose `X-Forwarded-For` header identifies the client. Allowed values: up to 32 comma-separated addresses or subnets, such as `10.0.0.5,10.0.1.0/24`, or empty. Empty: none. */
+            trusted_proxies?: string | null;
             /** @description How long the uplink of a VM's bridge must be down before the VM migrates to a node where it is up. Allowed values: 0 to 86400. 0: never. */
             uplink_wait_s?: number | null;
+        };
+        /** @description The cluster's identity providers. */
+        SignInSettings: {
+            /** @description Unset if there is no directory. */
+            directory: components["schemas"]["DirectorySettings"] | null;
+            /** @description Whether the directory has a stored `bind_password`. */
+            has_bind_password: boolean;
+            /** @description Whether the provider has a stored `client_secret`. */
+            has_client_secret: boolean;
+            /** @description Unset if the cluster has no provider. A node then uses the `[oidc]` table of its configuration file. */
+            oidc: components["schemas"]["OidcSettings"] | null;
         };
         /** @description A snapshot of all disks of a VM. */
         SnapshotView: {
@@ -3620,6 +3963,8 @@ export interface components {
             /** @description Who created it. */
             made_by: string;
             role: string;
+            /** @description Whether it is the session of a person who has signed in. Always false below format level 4. */
+            session: boolean;
             /** @description The VM tags that it is limited to. Empty: no limit. */
             tags: string[];
             user: string;
@@ -3674,6 +4019,27 @@ export interface components {
             /** @description Everything before this offset is on stable storage. */
             checkpoint: number;
             complete: boolean;
+        };
+        /** @description Reply to Accounts.UserList. */
+        UserListReply: {
+            users: components["schemas"]["UserView"][];
+        };
+        /** @description A local user. */
+        UserView: {
+            disabled: boolean;
+            /** @description Whether the user has a second factor. */
+            has_totp: boolean;
+            name: string;
+            /** @description The number of unused recovery codes. */
+            recovery_codes: number;
+            /** @description Whether the user must have one. */
+            require_totp: boolean;
+            /** @description viewer, operator or admin. */
+            role: string;
+            /** @description The number of open sessions. */
+            sessions: number;
+            /** @description If not empty, the user can access only VMs with one of these tags. */
+            tags: string[];
         };
         /** @description Reply to Admin.Version. */
         VersionReply: {
@@ -4141,6 +4507,10 @@ export interface operations {
                 actor?: string;
                 object?: string;
                 limit?: number;
+                person?: string;
+                token?: string;
+                kind?: string;
+                page_token?: string;
                 /** @description Return the node's last known state without asking a quorum. */
                 stale_ok?: components["parameters"]["stale_ok"];
                 /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
@@ -6038,6 +6408,97 @@ export interface operations {
             "4XX": components["responses"]["Error"];
         };
     };
+    QuotaList: {
+        parameters: {
+            query?: {
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["QuotaListReply"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    QuotaSet: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                tag: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": components["schemas"]["QuotaInput"];
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Done"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    QuotaDelete: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                tag: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Done"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
     RemoteList: {
         parameters: {
             query?: {
@@ -6427,6 +6888,20 @@ export interface operations {
                     token: string;
                 } | {
                     code: string;
+                } | {
+                    /** @description A one-time code or a recovery code, if the user has a second factor. */
+                    code?: string;
+                    /** @description Replaces a local user's password, and ends the user's other sessions. */
+                    new_password?: string;
+                    password: string;
+                    /** @description Asks for the secret of a new second factor. */
+                    set_up_totp?: boolean;
+                    /** @description The current one-time code for `totp_secret`. */
+                    totp_code?: string;
+                    /** @description The `totp_secret` of the previous reply. */
+                    totp_secret?: string;
+                    /** @description `user`, or for a directory also `DOMAIN\user` or `user@domain`. */
+                    user: string;
                 };
             };
         };
@@ -6437,7 +6912,26 @@ export interface operations {
                     [name: string]: unknown;
                 };
                 content: {
-                    "application/json": components["schemas"]["SessionView"];
+                    "application/json": components["schemas"]["SessionView"] & {
+                        /** @description After a second factor was set up: codes that each replace it once. They are shown only here. */
+                        recovery_codes?: string[];
+                    };
+                };
+            };
+            /** @description The password is correct. Repeat the request with `code`, or with `totp_secret` and `totp_code`. */
+            202: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": {
+                        /** @enum {string} */
+                        step: "code" | "totp";
+                        /** @description With `totp`: the secret for an authenticator app, in Base32. */
+                        totp_secret: string;
+                        /** @description With `totp`: the same as an `otpauth://` URI. */
+                        totp_uri: string;
+                    };
                 };
             };
             503: components["responses"]["Error"];
@@ -6464,6 +6958,42 @@ export interface operations {
             "4XX": components["responses"]["Error"];
         };
     };
+    SessionHandover: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": {
+                        /** @description Continues the session once, at `URL/#/sign-in?code=CODE`. Null if it was used, or if only this node knows the session. */
+                        code: string | null;
+                        /** @description The other nodes, those that are up first. */
+                        nodes: {
+                            /** @description The node. */
+                            name: string;
+                            /** @description Its console. */
+                            url: string;
+                        }[];
+                        /** @description The login name. */
+                        person: string | null;
+                        /** @enum {string|null} */
+                        realm: "local" | "directory" | "oidc" | "token" | "socket" | null;
+                    };
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
     SessionMethods: {
         parameters: {
             query?: never;
@@ -6482,6 +7012,8 @@ export interface operations {
                     "application/json": {
                         /** @description The name of the OIDC provider, if there is one. */
                         oidc: string | null;
+                        /** @description Whether the cluster has local users or a directory. */
+                        password: boolean;
                     };
                 };
             };
@@ -6542,6 +7074,196 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["Settings"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    SignInSettingsGet: {
+        parameters: {
+            query?: {
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["SignInSettings"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    DirectorySet: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    /** @description The password of `bind_user`. Unset keeps the stored one, unless the servers, their authorities or the account change. */
+                    bind_password?: string | null;
+                    /** @description Unset removes the directory, and ends its users' sessions. */
+                    directory: components["schemas"]["DirectorySettingsInput"] | null;
+                    /** @description Saves the settings even if no server accepts them. */
+                    skip_check?: boolean;
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["SignInSettings"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    DirectoryDelete: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["SignInSettings"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    DirectoryCheck: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    /** @description A user to look up. No password is needed. */
+                    user?: string;
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["DirectoryCheckReply"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    OidcSet: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    /** @description Empty for a public client. Unset keeps the stored secret, unless the issuer, its authorities or the client change. */
+                    client_secret?: string | null;
+                    /** @description Unset removes the provider. A change of the issuer, the client or the groups ends its users' sessions. */
+                    oidc: components["schemas"]["OidcSettingsInput"] | null;
+                    /** @description Saves the settings even if the provider does not answer. */
+                    skip_check?: boolean;
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["SignInSettings"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    OidcDelete: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["SignInSettings"];
                 };
             };
             503: components["responses"]["Error"];
@@ -6841,6 +7563,154 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["Done"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    UserList: {
+        parameters: {
+            query?: {
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["UserListReply"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    UserAdd: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    /** @description Up to 63 letters, digits, dots, hyphens and underscores. Case is ignored. */
+                    name?: string;
+                    /** @description 12 to 256 characters. */
+                    password?: string;
+                    /** @description Whether the user must set up a second factor at the next sign-in. */
+                    require_totp?: boolean;
+                    /** @description viewer, operator or admin. */
+                    role?: string;
+                    /** @description If not empty, the user can access only VMs with one of these tags. */
+                    tags?: string[];
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["UserView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    UserRemove: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                user: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Done"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    UserSet: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                user: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    /** @description Removes all tags, which gives access to all VMs. */
+                    clear_tags?: boolean;
+                    disabled?: boolean | null;
+                    /** @description Replaces the password. This also removes the second factor, which the old password protects; the user must then set up another. */
+                    password?: string | null;
+                    /** @description Whether the user must have a second factor. */
+                    require_totp?: boolean | null;
+                    /** @description Removes the second factor and the recovery codes. */
+                    reset_totp?: boolean;
+                    /** @description viewer, operator or admin. */
+                    role?: string | null;
+                    /** @description Replaces the tags, unless it is empty. */
+                    tags?: string[];
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["UserView"];
                 };
             };
             503: components["responses"]["Error"];

@@ -10,9 +10,11 @@ import { Button } from "../ui/button";
 import { Dialog, openDialog } from "../ui/dialog";
 import { FilterInput, FilterSelect } from "../ui/form";
 import { Card, Page, Properties } from "../ui/layout";
+import { Message } from "../ui/message";
 import { Empty, Loaded } from "../ui/states";
 import { type Column, Table } from "../ui/table";
 import { EventObjects } from "./events/feed";
+import "./audit.css";
 
 type Entry = Schema<"AuditView">;
 type Change = Schema<"FieldChange">;
@@ -29,10 +31,12 @@ const CHANGES_SHOWN = 2;
 
 const who = ({ person, actor }: Entry) => person || actor;
 
+const withoutPort = (from: string) => from.replace(/^([\d.]+|\[.*\]):\d+$/, "$1");
+
 const result = ({ refused }: Entry) =>
   refused ? <StateBadge state="refused" /> : <StateBadge state="accepted" tone="ok" />;
 
-const describe = ({ field, old, new: value }: Change) => `${field}: ${old || NONE} → ${value || NONE}`;
+const describe = ({ field, old, new: value }: Change) => `${field}: ${old && `${old} → `}${value || NONE}`;
 
 function summary({ refused, reason, changes, changes_omitted, count: repeats }: Entry): string {
   const shown = changes.slice(0, CHANGES_SHOWN).map(describe);
@@ -48,17 +52,25 @@ function matches(entry: Entry, text: string): boolean {
 }
 
 const COLUMNS: Column<Entry>[] = [
-  { title: "Time", width: "200px", cell: ({ at }) => <span class="muted">{dateTime(at)}</span> },
+  { title: "Time", width: "224px", cell: ({ at }) => <span class="muted">{dateTime(at)}</span> },
   { title: "Person", value: who },
-  { title: "From", value: ({ from }) => from || NONE },
+  { title: "From", value: ({ from }) => withoutPort(from) || NONE },
   { title: "Call", value: ({ method }) => method, cell: ({ method }) => <code>{method}</code> },
   { title: "Object", value: ({ object }) => object, cell: ({ object }) => <EventObjects objects={[object]} /> },
-  { title: "Result", width: "110px", value: ({ refused }) => refused, cell: result },
-  { title: "Summary", kind: "text", width: "20%", cell: summary },
+  {
+    title: "Summary",
+    kind: "text",
+    width: "22%",
+    cell: (entry) => (
+      <>
+        {entry.refused && result(entry)} <Message>{summary(entry)}</Message>
+      </>
+    ),
+  },
   {
     title: "Actions",
     kind: "actions",
-    width: "92px",
+    width: "100px",
     cell: (entry) => (
       <Button small variant="ghost" onClick={() => openDialog(<EntryDialog entry={entry} />)}>
         Details
@@ -164,7 +176,9 @@ function EntryDialog({ entry }: { entry: Entry }) {
         }}
       />
       {changes.length > 0 && (
-        <Table label="Changed fields" rows={changes} columns={CHANGE_COLUMNS} rowKey={({ field }) => field} />
+        <div class="changed-fields">
+          <Table label="Changed fields" rows={changes} columns={CHANGE_COLUMNS} rowKey={({ field }) => field} />
+        </div>
       )}
       {changes_omitted > 0 && (
         <p class="muted">The entry has no room for {count(changes_omitted, "more changed field")}.</p>

@@ -24,9 +24,14 @@ function usage(title: string, resource: "vcpus" | "memory_mib" | "storage_bytes"
   const cell = (row: Quota) => {
     const max = row.quota?.[resource] ?? null;
     if (max === null) return <span class="muted">{format(used(row))}, no limit</span>;
-    const text = `${format(used(row))} of ${format(max)}`;
     // A limit of 0 is used up.
-    return <Meter label={`${title} of ${row.tag}`} value={max ? used(row) : 1} max={max || 1} text={text} />;
+    const meter = <Meter label={`${title} of ${row.tag}`} value={max ? used(row) : 1} max={max || 1} text="" />;
+    return (
+      <>
+        {format(used(row))} of {format(max)}
+        {meter}
+      </>
+    );
   };
   return { title, value: used, cell };
 }

@@ -143,13 +143,13 @@ export function SignIn() {
   return (
     <main class="sign-in">
       <div class="card">
-        <header>
+        <div class="sign-in-title">
           <img src={logo} alt="" width={44} height={44} />
           <div>
             <h1>Sign in to Baton</h1>
             <p class="muted">{pending ? `as ${pending.proof.user}` : location.host}</p>
           </div>
-        </header>
+        </div>
         {failure && <ErrorNotice error={failure} />}
         {isFirstTry && oidcError && <Notice tone="bad">{OIDC_ERRORS.get(oidcError) ?? "The sign-in failed."}</Notice>}
         {isFirstTry && sessionEnded.value && (

@@ -205,9 +205,9 @@ export function ChoicesField(props: FieldProps & Binding<string[]> & { options: 
   );
 }
 
-/** Places fields side by side, if there is room. */
-export function FieldRow({ children }: { children: ComponentChildren }) {
-  return <div class="field-row">{children}</div>;
+/** Places fields side by side, if there is room. `wide` is for long labels or values. */
+export function FieldRow({ wide, children }: { wide?: boolean; children: ComponentChildren }) {
+  return <div class={wide ? "field-row wide" : "field-row"}>{children}</div>;
 }
 
 /** Hides rarely needed fields until the user asks for them. */

@@ -6,7 +6,7 @@ export function NewPasswordFields({ label, ...password }: { label: string } & Bi
   const [repeated, setRepeated] = useState("");
   const shared = { secret: true, required: true, autocomplete: "new-password" } as const;
   return (
-    <FieldRow>
+    <FieldRow wide>
       <TextField label={label} hint="At least 12 characters." {...shared} {...password} />
       <TextField
         label="Repeat the password"

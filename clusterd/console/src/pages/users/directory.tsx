@@ -128,7 +128,7 @@ function EditDialog({ settings: { directory: old, has_bind_password } }: { setti
       command={withGroups(command, old?.groups, groups)}
       onSubmit={submit}
     >
-      <FieldRow>
+      <FieldRow wide>
         <TextField
           label="Servers"
           required
@@ -138,7 +138,7 @@ function EditDialog({ settings: { directory: old, has_bind_password } }: { setti
         />
         <AuthoritiesField {...field("ca_pem")} />
       </FieldRow>
-      <FieldRow>
+      <FieldRow wide>
         <TextField
           label="Search account"
           placeholder="baton@example.com"
@@ -157,7 +157,7 @@ function EditDialog({ settings: { directory: old, has_bind_password } }: { setti
       </FieldRow>
       <GroupsField {...field("groups")} />
       <Advanced>
-        <FieldRow>
+        <FieldRow wide>
           <TextField label="Base DN" hint="Empty: the server's default naming context." {...field("base_dn")} />
           <TextField
             label="Login attribute"

@@ -24,7 +24,7 @@ const change = ({ name }: User, body: Body<"UserSet">) => call("UserSet", { path
 function AccessFields({ role, tags, totp }: { role: Binding<Role>; tags: Binding<string>; totp: Binding<boolean> }) {
   return (
     <>
-      <FieldRow>
+      <FieldRow wide>
         <SelectField label="Role" options={ROLES} hint={ROLE_HINTS[role.value]} {...role} />
         <TextField label="Limit to VMs with these tags" hint="Optional." {...tags} />
       </FieldRow>

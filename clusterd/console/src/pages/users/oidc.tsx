@@ -154,11 +154,11 @@ function EditDialog({ settings: { oidc: old, has_client_secret } }: { settings: 
       onSubmit={submit}
     >
       <RedirectUri />
-      <FieldRow>
+      <FieldRow wide>
         <TextField label="Issuer" required placeholder="https://login.example.com/realms/it" {...field("issuer")} />
         <TextField label="Name on the sign-in page" placeholder="single sign-on" {...field("label")} />
       </FieldRow>
-      <FieldRow>
+      <FieldRow wide>
         <TextField label="Client ID" required {...field("client_id")} />
         <TextField
           label="Client secret"
@@ -173,7 +173,7 @@ function EditDialog({ settings: { oidc: old, has_client_secret } }: { settings: 
       <CheckField label="Public client, without a secret" {...field("isPublic")} />
       <GroupsField {...field("groups")} />
       <Advanced>
-        <FieldRow>
+        <FieldRow wide>
           <TextField label="Scopes" placeholder="profile, email" hint="In addition to openid." {...field("scopes")} />
           <TextField label="User claim" placeholder="Automatic" {...field("user_claim")} />
           <TextField label="Groups claim" placeholder="groups" {...field("groups_claim")} />

@@ -7,7 +7,6 @@ import { toast } from "../../ui/toast";
 export type Vm = Schema<"VmView">;
 export type Spec = Schema<"VmSpec">;
 
-
 export const OS_NAMES: Record<Schema<"Os">, string> = {
   linux: "Linux",
   "windows-11": "Windows 11",

@@ -1,1 +1,0 @@
-function e(r){return/^[\w@%+=:,./-]+$/.test(r)?r:`'${r.replaceAll("'","'\\''")}'`}function f(r,c=[],i={}){const l=Object.entries(i).flatMap(([n,t])=>t===!0?[`--${n}`]:t===!1||t===""||t===null||t===void 0?[]:[t].flat().map(s=>`--${n} ${e(String(s))}`));return["clusterctl",r,...c.map(e),...l].join(" ")}export{f as c};
