@@ -151,7 +151,7 @@ def test_a_change_is_audited(cluster: Cluster, admin: Rest, node: str, credentia
     (record,) = admin.get("/v1/audit", object=f"vm/{name}")["records"]
     assert (record["actor"], record["method"], record["reason"]) == ("ann", "VmCreate", "ticket <42> & more")
     assert record["request"] == f"api/{name}"
-    assert "127.0.0.1" in record["from"]
+    assert record["from"].startswith("127.0.0.1:" if credential == "token" else "127.1.")
 
 
 def test_a_token_is_valid_and_then_revoked_on_every_node_at_once(cluster: Cluster, admin: Rest) -> None:

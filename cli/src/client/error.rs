@@ -239,7 +239,7 @@ fn advice_on(code: &str) -> Option<&'static str> {
             "ask an administrator for a new token (clusterctl token create USER --role ROLE), then: clusterctl context add NAME HOST:PORT",
         ),
         "E-DENIED" => Some(
-            "ask an administrator for a token that allows it: clusterctl token create USER --role ROLE",
+            "ask an administrator for more access, or for a token that allows it: clusterctl token create USER --role ROLE",
         ),
         _ => None,
     }

@@ -22,7 +22,7 @@ pub struct Args {
     /// Show only requests from this user or node.
     #[arg(long, default_value = "")]
     actor: String,
-    /// Show only requests from this person, such as ann@example.com.
+    /// Show only requests from people with this name, such as ann or ldap-ann.
     #[arg(long, default_value = "")]
     person: String,
     /// Show only requests with the access token that has this ID.
@@ -109,9 +109,10 @@ fn row(record: &AuditView) -> Vec<String> {
     vec![
         output::utc(record.at_ms),
         record.index.to_string(),
-        match record.person.is_empty() {
+        // Only the actor is unique: a local and a directory user can have the same name.
+        match record.actor.ends_with(&record.person) {
             true => record.actor.clone(),
-            false => record.person.clone(),
+            false => format!("{} ({})", record.actor, record.person),
         },
         record.from.clone(),
         record.method.clone(),

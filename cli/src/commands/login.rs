@@ -35,7 +35,7 @@ Examples:
   clusterctl login --set-up-totp
   clusterctl -C prod login n1:7440 --user ann --password-file ann.txt --ca-file baton.crt")]
 pub(crate) struct Args {
-    /// A node of the cluster, or several with commas. Default: the context's nodes.
+    /// A node of the cluster or its console's URL, or several with commas. Default: the context's nodes.
     #[arg(value_name = "HOST:PORT")]
     address: Option<String>,
     /// A local or directory user: `name`, `DOMAIN\name` or `name@domain`. Default: a prompt that
@@ -70,10 +70,28 @@ struct View {
     recovery_codes: Vec<String>,
 }
 
+/// Accepts the console's URL, and a host without the default port.
+fn with_ports(addresses: &str) -> String {
+    let one = |text: &str| {
+        let text = text.trim();
+        let host = text
+            .strip_prefix("https://")
+            .and_then(|it| it.split('/').next());
+        let host = host.unwrap_or(text);
+        let with_port = format!("{host}:{}", crate::local::API_PORT);
+        match proto::address::host_port(&with_port) {
+            Some(_) => with_port,
+            None => host.to_owned(),
+        }
+    };
+    addresses.split(',').map(one).collect::<Vec<_>>().join(",")
+}
+
 pub(crate) async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
     let path = contexts::path()?;
     let logins = Logins::load(&path)?;
-    let address = args.address.as_deref().or(c.given.server.as_deref());
+    let address = args.address.as_deref().map(with_ports);
+    let address = address.as_deref().or(c.given.server.as_deref());
     let target = Target::choose(&logins, c.given.context.as_deref(), address)?;
     if let Some(name) = &target.context
         && logins.has_access_token(name)
@@ -283,4 +301,16 @@ pub(crate) fn with_advice(c: &Context, error: CliError) -> CliError {
 fn selected(c: &Context, logins: &Logins) -> Option<String> {
     let current = logins.contexts.current.as_ref();
     c.given.context.as_ref().or(current).cloned()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn an_address_can_be_a_url_or_lack_its_port() {
+        let typed = "n1, https://n2:8443/#/vms,[::1],n3:1,::1";
+        assert_eq!(
+            super::with_ports(typed),
+            "n1:7440,n2:8443,[::1]:7440,n3:1,::1"
+        );
+    }
 }

@@ -88,7 +88,8 @@ pub(crate) async fn run(c: &Context, command: Command) -> Result<ExitCode, CliEr
             let before = known.quotas.into_iter().find(|view| view.tag == tag);
             let quota = limits.over(before.and_then(|view| view.quota).unwrap_or_default());
             let done = api.quota_set(request(&tag, Some(quota))).await?;
-            let words = format!("✔ quota of tag {tag}; to see its usage: clusterctl quota list");
+            let words =
+                format!("✔ set the quota of tag {tag}; to see its usage: clusterctl quota list");
             c.print(&done.into_inner(), words)
         }
         Command::Remove { tag } => {

@@ -50,7 +50,7 @@ Examples:
         role: Role,
         /// Limit the token to VMs with one of these tags, without cluster-wide permissions. Can be
         /// repeated.
-        #[arg(long)]
+        #[arg(long, value_delimiter = ',')]
         tag: Vec<String>,
         /// Lifetime of the token, such as 12h or 30d.
         #[arg(long, default_value = "30d", value_parser = span::lifetime_s)]

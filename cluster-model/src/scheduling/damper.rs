@@ -28,6 +28,8 @@ const ONSETS_MAX: u32 = 5;
 /// Each onset multiplies that wait by this factor, up to the limit.
 const CLEAR_GROWTH: u64 = 3;
 const CLEAR_MS_MAX: u64 = 300_000;
+/// An administrator may need several attempts to repair a setting, and watches the alert for the result.
+const REPAIR_CLEAR_MS_MAX: u64 = 10_000;
 /// Onsets are forgotten after this long without a change, or sooner if they raised no alert.
 const MEMORY_MS: u64 = 600_000;
 const UNRAISED_MEMORY_MS: u64 = 60_000;
@@ -205,6 +207,10 @@ impl History {
             says,
         };
         let clear_ms = timing.clear_ms * CLEAR_GROWTH.pow(self.onsets.saturating_sub(1));
+        let clear_ms_max = match kind {
+            AlertKind::PartFailing(..) | AlertKind::CertificateEnds(..) => REPAIR_CLEAR_MS_MAX,
+            _ => CLEAR_MS_MAX,
+        };
         let says = match (condition, active) {
             (Condition::Holds(text), None) => {
                 let is_due = age_ms >= timing.raise_ms || is_intermittent;
@@ -214,7 +220,7 @@ impl History {
             }
             (Condition::Unknown, _) | (_, None) => return None,
             (Condition::Obsolete, Some(_)) => return Some(set(None)),
-            (Condition::Absent, Some(_)) if age_ms >= clear_ms.min(CLEAR_MS_MAX) => {
+            (Condition::Absent, Some(_)) if age_ms >= clear_ms.min(clear_ms_max) => {
                 return Some(set(None));
             }
             (Condition::Absent, Some(text)) => worded(text),

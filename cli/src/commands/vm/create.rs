@@ -91,7 +91,7 @@ pub struct CreateArgs {
     #[arg(long, default_value_t = 500)]
     priority: u16,
     /// Add a tag. Placement rules, backup schedules and access tokens can select VMs by tag. Can be repeated.
-    #[arg(long)]
+    #[arg(long, value_delimiter = ',')]
     tag: Vec<String>,
     /// Disable high availability: do not restart the VM on another node when its node is lost.
     #[arg(long)]

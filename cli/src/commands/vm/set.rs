@@ -90,10 +90,10 @@ pub struct SetArgs {
     #[arg(long, value_name = "NUMBER|MAC")]
     remove_nic: Vec<String>,
     /// Add a tag.
-    #[arg(long, value_name = "TAG")]
+    #[arg(long, value_name = "TAG", value_delimiter = ',')]
     add_tag: Vec<String>,
     /// Remove a tag.
-    #[arg(long, value_name = "TAG")]
+    #[arg(long, value_name = "TAG", value_delimiter = ',')]
     remove_tag: Vec<String>,
     /// Eject all CDs.
     #[arg(long, conflicts_with = "cdrom")]

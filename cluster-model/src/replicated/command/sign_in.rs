@@ -57,6 +57,10 @@ impl SignInCommand {
             SignInCommand::PutUser { name, .. } | SignInCommand::RemoveUser { name } => {
                 format!("user/{name}")
             }
+            // Such a sign-in can change the user's password or second factor.
+            SignInCommand::OpenSession(new) if new.local_user.is_some() => {
+                format!("user/{}", new.session.subject)
+            }
             SignInCommand::OpenSession(new) => format!("token/{}", new.id),
             SignInCommand::CloseSessions { ids } => match ids.as_slice() {
                 [id] => format!("token/{id}"),

@@ -165,7 +165,7 @@ messages! {
     TagQuotaRemoved(tag) "removed the quota of tag {tag}"
     TagQuotaEmpty "set at least one limit, or remove the quota"
     TagQuotaExceeded(tag, what, max, used, needed)
-        "the quota of tag {tag} is {max} {what}, with {used} in use, and this change needs {needed} more; free some, or ask an admin to raise the quota; see: clusterctl quota list"
+        "the quota of tag {tag} is {max} {what}, with {used} in use, and this change adds {needed}; free some (deleted disks count while they are in the trash), or ask an admin to raise the quota; see: clusterctl quota list"
     TagPriorityExceeded(tag, max, priority)
         "the quota of tag {tag} allows priorities up to {max}, not {priority}; choose a lower one with --priority"
 

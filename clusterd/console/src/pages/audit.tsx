@@ -29,7 +29,8 @@ const KINDS = [
 /** A row shows this many changed fields. The details have the others. */
 const CHANGES_SHOWN = 2;
 
-const who = ({ person, actor }: Entry) => person || actor;
+/** Only the actor is unique: a local and a directory user can have the same name. */
+const who = ({ person, actor }: Entry) => (actor.endsWith(person) ? actor : `${actor} (${person})`);
 
 const withoutPort = (from: string) => from.replace(/^([\d.]+|\[.*\]):\d+$/, "$1");
 

@@ -44,13 +44,21 @@ fn list(trust: &Trust, request: &AuditListRequest) -> Result<AuditListReply, Sta
         limit => limit.min(ROWS_MAX),
     };
     let is = |wanted: &str, is: &str| wanted.is_empty() || wanted == is;
-    let person = request.person.to_lowercase();
+    let person = request.person.trim().to_lowercase();
+    // The kind can be omitted, as in `web` for `vm/web`.
+    let is_object = |object: &str| {
+        let name = object.split_once('/').map_or("", |(_, name)| name);
+        let is_wanted = |text: &str| text.eq_ignore_ascii_case(&request.object);
+        request.object.is_empty() || is_wanted(object) || is_wanted(name)
+    };
     let mut matching: Vec<_> = records(trust)
         .filter(|(kind, it)| is(&request.kind, kind) && position(it) < end)
         .filter(|(_, it)| it.at_ms >= request.since_ms)
-        .filter(|(_, it)| is(&request.actor, &it.actor) && is(&request.object, &it.object))
+        .filter(|(_, it)| is(&request.actor, &it.actor) && is_object(&it.object))
         .filter(|(_, it)| is(&request.token, &it.asked.token))
-        .filter(|(_, it)| person.is_empty() || person == it.person.to_lowercase())
+        .filter(|(_, it)| {
+            person.is_empty() || person == it.person.to_lowercase() || person == it.actor
+        })
         .collect();
     matching.sort_by_key(|(_, it)| Reverse(position(it)));
 

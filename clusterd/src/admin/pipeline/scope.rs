@@ -34,7 +34,19 @@ pub(super) fn check(
             call,
             needs: Needs::Tags(tags.clone()),
         };
-        Err(refuse(principal, &denied))
+        let refusal = refuse(principal, &denied);
+        let list: Vec<&str> = tags.iter().map(|tag| tag.as_str()).collect();
+        let message = format!(
+            "{} is limited to VMs tagged {}; give the new VM such a tag, as in: --tag {}",
+            denied.who,
+            list.join(", "),
+            list.first().unwrap_or(&"TAG")
+        );
+        Err(Status::with_metadata(
+            refusal.code(),
+            message,
+            refusal.metadata().clone(),
+        ))
     };
     // A node that lags does not know a new operation yet, so the handler decides about missing ones.
     let hides_operation = |id: &str| match parse_id(id) {

@@ -188,17 +188,9 @@ async fn a_conflict_names_the_other_vm_only_to_those_who_see_it() {
     let refused = Admin::vm_create(&rig.api, by("operator", conflict("a"))).await;
     let refused = refused.unwrap_err();
     assert_eq!(code(&refused).1, "E-SPEC");
-    assert!(
-        refused.message().contains("of [another VM]"),
-        "{refused}"
-    );
+    assert!(refused.message().contains("of [another VM]"), "{refused}");
     let refused = Admin::vm_create(&rig.api, local(conflict("b"))).await;
-    assert!(
-        refused
-            .unwrap_err()
-            .message()
-            .contains("of payroll-db")
-    );
+    assert!(refused.unwrap_err().message().contains("of payroll-db"));
 }
 
 #[tokio::test]

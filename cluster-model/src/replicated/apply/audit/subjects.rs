@@ -13,7 +13,7 @@ use crate::replicated::command::{Command, SchedulingCommand, SignInCommand, Tras
 use crate::replicated::settings::SETTINGS;
 use crate::replicated::state::operations::Task;
 use crate::replicated::state::remotes::Share;
-use crate::replicated::state::sign_in::{Directory, OidcProvider, User};
+use crate::replicated::state::sign_in::{Directory, GroupGrant, OidcProvider, User};
 use crate::replicated::state::{Boot, CloudInit, ClusterState, PowerAction};
 
 /// The object of a command, which need not exist before or after it.
@@ -413,7 +413,7 @@ impl ClusterState {
         it.show("bind_user", bind_user);
         it.hide("bind_password", bind_password);
         it.show("user_attribute", user_attribute);
-        it.show("groups", groups);
+        describe_groups(groups, it);
     }
 
     fn describe_oidc(&self, it: &mut Description) {
@@ -439,7 +439,14 @@ impl ClusterState {
         it.show("scopes", scopes);
         it.show("user_claim", user_claim);
         it.show("groups_claim", groups_claim);
-        it.show("groups", groups);
+        describe_groups(groups, it);
+    }
+}
+
+/// Groups go by name, so that removing one does not seem to change the next.
+fn describe_groups(groups: &[GroupGrant], it: &mut Description) {
+    for GroupGrant { group, grant } in groups {
+        it.show(&format!("groups.{group}"), grant);
     }
 }
 

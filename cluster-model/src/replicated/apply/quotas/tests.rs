@@ -143,7 +143,7 @@ fn every_request_for_more_is_rejected_without_effect() {
         (define(&world, vm, |it, _| it.vcpus = 2), "1 vCPUs"),
         (
             define(&world, vm, |it, _| it.memory_mib = 96),
-            "64 MiB of memory, with 64 in use, and this change needs 32 more",
+            "64 MiB of memory, with 64 in use, and this change adds 32",
         ),
         (
             define(&world, vm, |_, disks| disks.push(disk("data"))),

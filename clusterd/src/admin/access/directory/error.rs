@@ -29,7 +29,7 @@ pub(super) enum DirectoryError {
     )]
     StartTls,
     #[error(
-        "TLS failed: {0}; the server needs a certificate for this host name from an authority in ca_pem or, without ca_pem, from one that the node trusts"
+        "TLS failed: {0}; the server needs a certificate for this host name from an authority in the CA file or, without one, from an authority that the node trusts"
     )]
     Tls(String),
     #[error("the connection failed: {0}")]

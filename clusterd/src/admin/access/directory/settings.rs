@@ -86,7 +86,7 @@ impl AccountsService {
         let working = probes.into_iter().find_map(Result::ok);
         let user = match working {
             Some((tree, groups)) if !typed.is_empty() => {
-                describe(&tree, &groups, &typed, self.node.clock().wall_ms()).await?
+                describe(&client, &tree, &groups, &typed, self.node.clock().wall_ms()).await?
             }
             _ => None,
         };
@@ -191,6 +191,7 @@ fn accept(servers: &[String], probes: &[Probe]) -> Result<(), Status> {
 }
 
 async fn describe(
+    client: &Client,
     tree: &Tree,
     groups: &Groups,
     typed: &str,
@@ -205,6 +206,11 @@ async fn describe(
             )));
         }
     };
+    if client.is_service_account(&person) {
+        return Err(invalid(
+            "user: this account searches the directory, so it cannot sign in; failed sign-ins could lock it",
+        ));
+    }
     let joined = groups.of(tree, &person).await.map_err(unusable)?;
     let disabled = person.is_disabled(now_ms);
     let grant = groups::grant(&joined).filter(|_| !disabled);
