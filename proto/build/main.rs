@@ -196,6 +196,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             "#[serde(default, deny_unknown_fields)]",
         );
     }
+    // Released with these traits, which prost does not derive for a message with a list of messages.
+    config = config.message_attribute(".baton.admin.v1.AuditView", "#[derive(Eq, Hash)]");
     // Disk contents are passed on without being copied.
     for field in [
         ".baton.broker.v1.FileChunk.data",

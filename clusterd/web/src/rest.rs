@@ -32,7 +32,7 @@ use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::state::Shared;
 
-pub use response::typed_json;
+pub(crate) use response::typed_json;
 
 /// The routes of the table, and the OpenAPI document.
 pub fn router() -> Router<Arc<Shared>> {

@@ -157,6 +157,12 @@ async fn a_wrong_service_password_is_tried_once(site: &Site) -> anyhow::Result<(
     site.set(site.settings(), Some("wrong"), true).await?;
     let attempts = (0..4).map(|_| site.refuses("ann", PASSWORD, "E-PROVIDER"));
     futures::future::try_join_all(attempts).await?;
+    // Other changes of the state must not end the pause.
+    for user in ["one", "two"] {
+        let create = format!("token create {user} --role viewer");
+        site.cluster.does(&create).await?;
+        site.refuses("ann", PASSWORD, "E-PROVIDER").await?;
+    }
     let text = alert(&site.cluster, ALERT).await?;
     ensure!(text.contains("refused bind_user"), "{text}");
     // A bind under the former settings may have reset the count.

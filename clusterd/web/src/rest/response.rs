@@ -82,7 +82,7 @@ pub async fn json(
 }
 
 /// The JSON of a generated message of the type `name`.
-pub fn typed_json(
+pub(crate) fn typed_json(
     name: &str,
     message: &impl prost::Message,
 ) -> Result<serde_json::Value, ApiError> {

@@ -44,7 +44,7 @@ pub async fn replace(shared: &Arc<Shared>, from: SocketAddr, cookie: &str, new_t
 }
 
 /// Revokes the tokens of sessions that only this node knew, except those that a new session was started with.
-pub fn revoke_unless_needed(
+pub(crate) fn revoke_unless_needed(
     shared: &Shared,
     from: SocketAddr,
     mut ended: Vec<Record>,

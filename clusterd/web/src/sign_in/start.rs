@@ -37,7 +37,7 @@ pub struct SignedIn {
 }
 
 /// Passes a proof to the `Authentication` service, which also logs and counts its failure.
-pub async fn with_proof(
+pub(crate) async fn with_proof(
     shared: &Arc<Shared>,
     request: &Parts,
     proof: SignInRequest,
@@ -84,7 +84,7 @@ pub async fn with_token(
 }
 
 /// Logs and counts a failure that the `Authentication` service has not seen.
-pub fn report_failure(request: &Parts, cause: &str) {
+pub(crate) fn report_failure(request: &Parts, cause: &str) {
     tracing::warn!(from = %peer(request), cause, "a web sign-in failed");
     metrics::counter!("clusterd_sign_in_failures_total").increment(1);
 }

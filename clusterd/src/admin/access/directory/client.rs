@@ -45,7 +45,7 @@ impl Client {
         }
     }
 
-    /// Returns the client of the cluster's directory. Saving the settings replaces it, even if they are the same.
+    /// Returns the client of the cluster's directory. Changing the settings, or entering the password again, replaces it.
     pub(super) async fn current(node: &NodeHandle) -> Result<Option<Arc<Client>>, DirectoryError> {
         let mut current = CURRENT.lock().await;
         let stored = node.state().sign_in.directory.clone();
@@ -53,7 +53,7 @@ impl Client {
             *current = None;
             return Ok(None);
         };
-        current.take_if(|it| !Arc::ptr_eq(&it.settings, &settings));
+        current.take_if(|it| it.settings != settings);
         if current.is_none() {
             let password = providers::open(node, settings.bind_password.as_ref()).await;
             let password =

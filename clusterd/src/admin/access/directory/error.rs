@@ -39,7 +39,7 @@ pub(super) enum DirectoryError {
     #[error("the server refused a request: {answer}")]
     Refused { code: u32, answer: String },
     #[error(
-        "the server refused bind_user or its password: {0}. To avoid a lockout, Baton rarely tries again; correct the account or the password, and save the directory settings"
+        "the server refused bind_user or its password: {0}. To avoid a lockout, Baton rarely tries again; correct the account, and save the directory settings with its password"
     )]
     ServiceAccount(String),
     #[error("the server refused an anonymous bind: {0}; set bind_user")]

@@ -58,7 +58,7 @@ fn settings_to_enforce(node: &NodeHandle) -> Option<Arc<Directory>> {
 }
 
 fn is_in_force(node: &NodeHandle, settings: &Arc<Directory>) -> bool {
-    settings_to_enforce(node).is_some_and(|it| Arc::ptr_eq(&it, settings))
+    settings_to_enforce(node).is_some_and(|it| it == *settings)
 }
 
 async fn recheck_regularly(node: &NodeHandle, settings: &Arc<Directory>) {

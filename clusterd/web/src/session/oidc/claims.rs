@@ -60,7 +60,7 @@ impl Claims<'_> {
         self.groups().is_none() && (is_referenced || is_flagged)
     }
 
-    pub fn lacks_groups(&self) -> bool {
+    pub(crate) fn lacks_groups(&self) -> bool {
         self.groups().is_none() && !self.omits_groups()
     }
 

@@ -3,7 +3,7 @@
 use crate::http_client::describe;
 
 /// The end of the message of [`OidcError::TooManyGroups`].
-pub const TOO_MANY_GROUPS: &str = "is in too many groups for the provider to send them; in Entra ID, send only the groups that are assigned to the application, or assign app roles and set the groups claim to `roles`";
+pub(crate) const TOO_MANY_GROUPS: &str = "is in too many groups for the provider to send them; in Entra ID, send only the groups that are assigned to the application, or assign app roles and set the groups claim to `roles`";
 
 /// A failed sign-in, or a failed check of the provider.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -50,7 +50,7 @@ pub async fn fetch(http: reqwest::Client, request: HttpRequest) -> Result<HttpRe
 
 /// Sends a token request. Keeps only the members of the response that a sign-in uses, because providers give others,
 /// such as `expires_in`, types that the library rejects.
-pub async fn fetch_tokens(
+pub(crate) async fn fetch_tokens(
     http: reqwest::Client,
     request: HttpRequest,
 ) -> Result<HttpResponse, OidcError> {
