@@ -35,7 +35,7 @@ removal_is_refused() {
 
 only_data_is_left() {
   test ! -e /usr/bin/clusterd
-  grep -q '^listen' /etc/baton/clusterd.toml
+  sudo grep -q '^listen' /etc/baton/clusterd.toml
   [ -n "$(sudo find /var/lib/baton -type f)" ] || fail "the data directory is empty"
   while pgrep --exact 'clusterd|vmm|storage-broker' >/dev/null; do sleep 0.5; done
 }
