@@ -242,7 +242,8 @@ async fn large_guest_converges_beyond_the_timeout() -> anyhow::Result<()> {
                     .rounds
                     .last()
                     .map_or(view.memory_total_bytes, |it| it.dirty_pages_after * 4_096);
-                view.round >= round || (!half && view.remaining_bytes < total / 2)
+                // Nothing remains before the first report either.
+                view.round >= round || (!half && (1..total / 2).contains(&view.remaining_bytes))
             };
             reached(&cluster, &id, "the next round", has_advanced).await?;
         }
