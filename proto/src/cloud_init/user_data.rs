@@ -30,13 +30,13 @@ const MIME_SEARCH_BYTES: usize = 4_096;
 /// Unusable user data. No message repeats a value, which may be secret.
 #[derive(Debug, thiserror::Error)]
 pub enum UserDataError {
-    /// It does not fit into a log entry.
+    /// The user data does not fit into a log entry.
     #[error(
         "it is larger than {} KiB, the limit for user data; use `#include` to fetch the rest",
         CLOUD_INIT_BYTES_MAX >> 10
     )]
     TooLarge,
-    /// It has no known format.
+    /// The user data has no known format.
     #[error(
         "cloud-init would ignore it; its first line must be a header such as #cloud-config or #!/bin/sh, before any comment"
     )]

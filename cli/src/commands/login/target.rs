@@ -4,7 +4,7 @@ use crate::client::CliError;
 use crate::contexts;
 use crate::logins::Logins;
 
-/// Where to sign in, and where to store the session.
+/// The servers for a sign-in, and the context that stores its session.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Target {
     /// `None` for a context that is named after the cluster.

@@ -6,7 +6,7 @@ use crate::ids::{LogIndex, Name};
 use crate::replicated::state::sign_in::{Directory, Grant, OidcProvider, Session, User};
 use crate::replicated::trust::Sha256;
 
-/// A change of who can sign in, or who has.
+/// A change of the local users, sessions or identity providers.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum SignInCommand {

@@ -12,7 +12,7 @@ use super::Account;
 use crate::ids::{LogIndex, Name};
 use crate::replicated::trust::{Role, Sha256};
 
-/// Who can sign in, and who has.
+/// The local users, open sessions and identity providers.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
