@@ -7,6 +7,7 @@ use anyhow::{Context, ensure};
 use clap::Subcommand;
 
 use crate::build::{self, Profile};
+use crate::conda;
 
 /// Subcommands of `cargo xtask web`.
 #[derive(Subcommand)]
@@ -27,8 +28,12 @@ pub enum Task {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<String>,
     },
+    /// Generate a Go client from the OpenAPI document, and test it (needs Java).
+    GoClient,
 }
 
+/// Not in `requirements.txt`, because it is large and only one long test uses it.
+const OPENAPI_GENERATOR: &str = "openapi-generator-cli==7.26.0";
 const PROGRAMS: [&str; 4] = ["clusterctl", "clusterd", "vmm", "storage-broker"];
 
 /// Runs the task.
@@ -49,9 +54,19 @@ pub fn run(task: &Task) -> anyhow::Result<()> {
                     .env("BATON_PROGRAMS", programs),
             )
         }
+        Task::GoClient => {
+            let programs = build::programs(Profile::Dev, &PROGRAMS)?;
+            conda::install("go-nocgo", "go")?;
+            build::run(python("pip")?.args(["install", "--quiet", OPENAPI_GENERATOR]))?;
+            build::run(
+                python("pytest")?
+                    .arg("tools/test_go_client.py")
+                    .env("BATON_PROGRAMS", programs),
+            )
+        }
         Task::Api { args } => {
             let programs = build::programs(Profile::Dev, &PROGRAMS)?;
-            install_grpcurl()?;
+            conda::install("grpcurl", "grpcurl")?;
             build::run(python("pytest")?.args(args).env("BATON_PROGRAMS", programs))
         }
     }
@@ -129,7 +144,7 @@ pub fn npm() -> anyhow::Result<Command> {
 }
 
 /// A command of the Python environment, in the directory of the API tests.
-fn python(tool: &str) -> anyhow::Result<Command> {
+pub fn python(tool: &str) -> anyhow::Result<Command> {
     let (tests, environment) = (
         build::root().join("tests/api"),
         build::target_dir().join("python"),
@@ -148,31 +163,12 @@ fn python(tool: &str) -> anyhow::Result<Command> {
         )
     })?;
     let inherited = std::env::var_os("PATH").unwrap_or_default();
-    let path = std::env::split_paths(&inherited).chain([build::target_dir().join("grpcurl/bin")]);
+    let path = std::env::split_paths(&inherited).chain(conda::directories());
     let mut command = Command::new(programs.join(tool));
     command
         .env("PATH", std::env::join_paths(path)?)
         .current_dir(tests);
     Ok(command)
-}
-
-/// Debian has no grpcurl. Without micromamba its tests use one in PATH, or are skipped.
-fn install_grpcurl() -> anyhow::Result<()> {
-    let prefix = build::target_dir().join("grpcurl");
-    let has_micromamba = Command::new("micromamba").arg("--version").output().is_ok();
-    if !has_micromamba || prefix.join("bin/grpcurl").exists() {
-        return Ok(());
-    }
-    let arguments = [
-        "create",
-        "--quiet",
-        "--yes",
-        "--channel",
-        "conda-forge",
-        "grpcurl",
-        "--prefix",
-    ];
-    build::run(Command::new("micromamba").args(arguments).arg(prefix))
 }
 
 /// Runs `install` unless `stamp` is a copy of the current `lock` file.

@@ -20,5 +20,9 @@ writeFileSync(
   `${HEADER}\n/** The method, path and least role of each operation, and whether a token with tags may use it. */\nexport const ROUTES = {\n${rows.join("")}} as const;\n`,
 );
 
+// A reply has every member unless `fields` selects some.
+for (const schema of Object.values(document.components.schemas)) {
+  if (schema["x-complete"]) schema.required = Object.keys(schema.properties);
+}
 const types = await openapiTS(document, { defaultNonNullable: false });
 writeFileSync("src/api/schema.gen.ts", HEADER + astToString(types));

@@ -18,6 +18,9 @@ pub static ENDPOINTS: LazyLock<Vec<Endpoint>> = LazyLock::new(|| {
     table::routes().into_iter().map(resolve).collect()
 });
 
+/// The request field that `If-None-Match: *` sets.
+const CREATE_ONLY: &str = "create_only";
+
 /// The fields that lead from a request to one of its values.
 pub type FieldPath = Vec<FieldDescriptor>;
 
@@ -52,9 +55,8 @@ impl Endpoint {
             Reply::Upload => contract::message("ImageView")?,
             _ => output,
         };
-        let bindings = route
-            .bindings()
-            .filter(|_| !matches!(route.reply, Reply::Found(_)));
+        let selects = usize::from(matches!(route.reply, Reply::Found(_)));
+        let bindings = route.bindings().take(route.bindings().count() - selects);
         let bound = bindings.map(|(name, dotted)| Some((name, field_path(&input, dotted)?)));
         let mut endpoint = Endpoint {
             call: Call::parse(route.call)?,
@@ -85,6 +87,7 @@ impl Endpoint {
         bound
             .chain(fixed)
             .chain(self.route.omitted.iter().copied())
+            .chain([CREATE_ONLY])
             .collect()
     }
 
@@ -103,6 +106,12 @@ impl Endpoint {
     pub fn revision(&self) -> Option<FieldDescriptor> {
         let field = |name| self.method.input().get_field_by_name(name);
         field("if_defined").or_else(|| field("defined"))
+    }
+
+    /// The field that `If-None-Match: *` sets, if the route can both create and replace.
+    pub fn create_only(&self) -> Option<FieldDescriptor> {
+        let field = self.method.input().get_field_by_name(CREATE_ONLY);
+        field.filter(|_| self.route.method == Method::PUT)
     }
 
     /// Whether the response is an operation that the request has started.

@@ -113,6 +113,7 @@ fn parameters(endpoint: &Endpoint, schemas: &mut Schemas) -> Vec<Value> {
         ("reason", endpoint.change.is_some()),
         ("Idempotency-Key", endpoint.change.is_some()),
         ("If-Match", endpoint.revision().is_some()),
+        ("If-None-Match", endpoint.create_only().is_some()),
         ("stale_ok", endpoint.reads_state()),
         ("fields", endpoint.selects_fields()),
         ("timeout_s", endpoint.route.reply == Reply::Waited),
@@ -127,8 +128,7 @@ fn parameters(endpoint: &Endpoint, schemas: &mut Schemas) -> Vec<Value> {
 
 fn shared_parameters() -> Map<String, Value> {
     let text = || json!({ "type": "string" });
-    let timeout =
-        json!({ "type": "integer", "minimum": 0, "maximum": WAIT_S_MAX, "default": WAIT_S });
+    let timeout = json!({ "type": "integer", "format": "int32", "minimum": 0, "maximum": WAIT_S_MAX, "default": WAIT_S });
     let parameters = [
         (
             "reason",
@@ -147,6 +147,12 @@ fn shared_parameters() -> Map<String, Value> {
             "header",
             text(),
             "The VM's ETag. The request fails with 412 if the VM has changed.",
+        ),
+        (
+            "If-None-Match",
+            "header",
+            text(),
+            "`*`: the request fails with 412 if the object exists.",
         ),
         (
             "stale_ok",

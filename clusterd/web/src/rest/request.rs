@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{HeaderMap, Method, StatusCode, header};
+use cluster_model::Call;
 use prost::Message;
 use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, Value};
 use serde_json::Value as Json;
@@ -25,8 +26,8 @@ pub struct Parsed {
     pub stale_ok: bool,
     pub mask: Mask,
     pub timeout: Duration,
-    /// Whether the request has `If-Match`.
-    pub is_conditional: bool,
+    /// The error code that means that the request's `If-Match` or `If-None-Match` does not hold.
+    pub failed_precondition: Option<&'static str>,
 }
 
 /// Parses a request. `path` has the values of the path parameters.
@@ -41,7 +42,7 @@ pub fn parse(
         stale_ok: false,
         mask: Mask::default(),
         timeout: Duration::from_secs(WAIT_S.into()),
-        is_conditional: false,
+        failed_precondition: None,
     };
     if let Some(body) = body {
         let hidden = match endpoint.body.is_empty() {
@@ -85,6 +86,14 @@ pub fn parse(
 }
 
 impl Parsed {
+    /// Gives the failure of the request's precondition its HTTP status.
+    pub fn refusal(&self, mut error: ApiError) -> ApiError {
+        if self.failed_precondition == Some(error.code.as_str()) {
+            error.status = StatusCode::PRECONDITION_FAILED;
+        }
+        error
+    }
+
     /// Applies the query parameters, and returns `reason`.
     fn read_query(&mut self, endpoint: &Endpoint, query: &str) -> Result<String, ApiError> {
         let (mut reason, mut seen) = (String::new(), Vec::<String>::new());
@@ -158,15 +167,34 @@ impl Parsed {
         {
             let field = endpoint
                 .revision()
-                .ok_or_else(|| ApiError::invalid("only PUT and PATCH of a VM support If-Match"))?;
+                .ok_or_else(|| ApiError::invalid("only a VM and its disks support If-Match"))?;
             let revision = tag.parse().ok().ok_or_else(|| {
                 let message = "If-Match: expected the ETag of the VM";
                 ApiError::new(StatusCode::PRECONDITION_FAILED, "E-STALE", message)
             })?;
             self.message.set_field(&field, Value::U64(revision));
-            self.is_conditional = true;
+            self.failed_precondition = Some("E-STALE");
         }
-        if endpoint.call == cluster_model::Call::Events
+        if endpoint.route.method == Method::PUT
+            && let Some(tag) = text(header::IF_NONE_MATCH.as_str())?
+        {
+            if tag != "*" || self.failed_precondition.is_some() {
+                let message = "If-None-Match: expected `*`, and no If-Match";
+                return Err(ApiError::invalid(message));
+            }
+            match endpoint.create_only() {
+                Some(field) => self.message.set_field(&field, Value::Bool(true)),
+                // These never replace anything.
+                None if matches!(endpoint.call, Call::ImagePut | Call::VmSnapshot) => {}
+                None => {
+                    return Err(ApiError::invalid(
+                        "this route does not support If-None-Match",
+                    ));
+                }
+            }
+            self.failed_precondition = Some("E-EXISTS");
+        }
+        if endpoint.call == Call::Events
             && let Some(id) = text("last-event-id")?
         {
             let position = id.split_once('.');

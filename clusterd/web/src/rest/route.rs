@@ -11,7 +11,7 @@ pub enum Reply {
     Field(&'static str),
     /// The first element of a repeated field.
     FirstOf(&'static str),
-    /// The element of a repeated field whose name is the path parameter.
+    /// The element of a repeated field whose name is the last path parameter.
     Found(&'static str),
     /// The last reply of a stream.
     Last,

@@ -5,7 +5,8 @@ use serde_json::{Map, Value, json};
 
 use super::contract::{self, Source};
 
-/// Responses have every member. In requests, each is optional and unknown ones are refused.
+/// In requests, each member is optional and unknown ones are refused. Responses have every member, but their schemas
+/// require none: `fields` omits members, and so does a node of an older release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Direction {
     Request,
@@ -67,11 +68,10 @@ impl Schemas {
             };
             properties.insert(member.name.clone(), schema);
         }
-        let required: Vec<_> = properties.keys().cloned().collect();
         let mut schema = json!({ "type": "object", "properties": properties });
         match direction {
             Direction::Request => schema["additionalProperties"] = false.into(),
-            Direction::Response => schema["required"] = required.into(),
+            Direction::Response => schema["x-complete"] = true.into(),
         }
         schema
     }
@@ -125,20 +125,19 @@ impl Schemas {
             Kind::Bool => json!({ "type": "boolean" }),
             Kind::String => json!({ "type": "string" }),
             Kind::Bytes => json!({ "type": "string", "contentEncoding": "base64" }),
-            Kind::Double | Kind::Float => json!({ "type": "number" }),
+            Kind::Double | Kind::Float => json!({ "type": "number", "format": "double" }),
+            // Generators choose a 32-bit signed type without a format, and many have no unsigned types.
             Kind::Uint32 | Kind::Fixed32 => {
-                json!({ "type": "integer", "minimum": 0, "maximum": u32::MAX })
+                json!({ "type": "integer", "format": "int64", "minimum": 0, "maximum": u32::MAX })
             }
             Kind::Uint64 | Kind::Fixed64 => {
-                json!({ "type": "integer", "minimum": 0, "maximum": u64::MAX })
+                json!({ "type": "integer", "format": "int64", "minimum": 0 })
             }
-            Kind::Int32
-            | Kind::Sint32
-            | Kind::Sfixed32
-            | Kind::Int64
-            | Kind::Sint64
-            | Kind::Sfixed64 => {
-                json!({ "type": "integer" })
+            Kind::Int32 | Kind::Sint32 | Kind::Sfixed32 => {
+                json!({ "type": "integer", "format": "int32" })
+            }
+            Kind::Int64 | Kind::Sint64 | Kind::Sfixed64 => {
+                json!({ "type": "integer", "format": "int64" })
             }
         }
     }
