@@ -1,6 +1,8 @@
 //! Generates cloud-init user data and network configuration from [`CloudInitOptions`]. The server does this for API
 //! clients; the CLI does it itself, so that it also works with older servers.
 
+pub mod password;
+mod read;
 pub mod ssh_keys;
 pub mod user_data;
 
@@ -8,6 +10,7 @@ use std::net::IpAddr;
 
 use serde_json::{Map, Value, json};
 
+pub use self::read::options_of;
 use crate::admin::{CloudInit, CloudInitOptions, NicSpec};
 
 #[derive(Debug, thiserror::Error)]
@@ -39,8 +42,12 @@ pub fn generate(cloud_init: &mut CloudInit, nics: &[NicSpec]) -> Result<(), Opti
         return Ok(());
     };
     let refuse = |problem| Err(OptionsError::Combination(problem));
-    match (options.ssh_keys.is_empty(), cloud_init.user_data.is_empty()) {
-        (true, _) if !options.user.is_empty() => return refuse("user needs ssh_keys"),
+    let has_no_login = options.ssh_keys.is_empty() && options.password().is_empty();
+    match (has_no_login, cloud_init.user_data.is_empty()) {
+        (true, _) if !options.user.is_empty() => return refuse("user needs ssh_keys or password"),
+        (false, false) if options.ssh_keys.is_empty() => {
+            return refuse("set either password or user_data");
+        }
         (false, false) => return refuse("set either ssh_keys or user_data"),
         // cloud-init ignores a data source without user data, so an empty configuration is generated too.
         (_, true) => cloud_init.user_data = user_data(&options)?,
@@ -72,6 +79,12 @@ fn user_data(options: &CloudInitOptions) -> Result<String, OptionsError> {
     }
     if !options.ssh_keys.is_empty() {
         config.insert("ssh_authorized_keys".into(), json!(options.ssh_keys));
+    }
+    if !options.password().is_empty() {
+        let hash = password::hash(options.password())?;
+        config.insert("password".into(), hash.into());
+        // By default, the user must change the password at the first login.
+        config.insert("chpasswd".into(), json!({ "expire": false }));
     }
     // JSON is valid YAML.
     Ok(format!("#cloud-config\n{}\n", Value::from(config)))

@@ -16,6 +16,7 @@ macro_rules! hide {
 
 hide!(
     admin::StorageCredentials,
+    admin::CloudInitOptions,
     admin::SignInRequest,
     admin::PasswordProof,
     admin::OidcProof,

@@ -166,3 +166,21 @@ def test_a_token_is_valid_and_then_revoked_on_every_node_at_once(cluster: Cluste
         for other in others:
             response = other.request("GET", "/v1/vms", headers={"Authorization": f"Bearer {token['token']}"})
             assert response.status_code == 401
+
+
+def test_messages_name_no_command_but_notes_are_verbatim(admin: Rest) -> None:
+    notes = "first line\nsee: clusterctl vm show wordy"
+    assert admin.create_vm("wordy", notes=notes)["spec"]["notes"] == notes
+    admin.post("/v1/vms/wordy/start")
+    node = admin.wait_for_vm("wordy", "running")["node"]
+    refusal = admin.request("DELETE", "/v1/vms/wordy").json()["error"]["message"]
+    assert refusal.endswith("; stop it first")
+    assert admin.call("GET", "/v1/why?object=vm/wordy")["summary"] == f"wordy is on {node} (start)"
+    admin.delete_vm("wordy")
+
+
+def test_a_repeated_cloud_init_password_changes_nothing(admin: Rest) -> None:
+    spec = small_spec(boot={"disk": {"cloud_init": {"options": {"password": "correct horse"}}}}, disks=[DISK])
+    created = admin.call("PUT", "/v1/vms/hashed", {"spec": spec})["after"]["spec"]["boot"]["disk"]["cloud_init"]
+    assert "$6$" in created["user_data"] and "horse" not in str(created)
+    assert admin.call("PUT", "/v1/vms/hashed", {"spec": spec})["operation"] is None

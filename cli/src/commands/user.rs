@@ -185,7 +185,11 @@ async fn set(c: &Context, args: SetArgs) -> Result<ExitCode, CliError> {
             user.name
         ));
     }
-    let verb = if args.unlock { "unlocked" } else { "changed" };
+    // Each node counts failures on its own, so none knows whether the account was locked.
+    let verb = match args.unlock {
+        true => "cleared any failed sign-ins of",
+        false => "changed",
+    };
     c.print(&user, format!("✔ {verb} {}", summary(&user)))
 }
 

@@ -574,6 +574,11 @@ fn pass_on<T: Send + 'static, O: Send + 'static>(
             let chunk = match from.message().await {
                 Ok(Some(chunk)) => Ok(output(chunk)),
                 Ok(None) => return,
+                // A transport error has no code of the API.
+                Err(status) if std::error::Error::source(&status).is_some() => {
+                    let message = "the connection to the VM was lost; it has stopped or moved, or its node has failed";
+                    Err(BackendError::Failed(message.into()).into())
+                }
                 Err(status) => Err(status),
             };
             let ended = chunk.is_err();

@@ -4,6 +4,8 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use tonic::{Code, Status};
 
+use crate::wording;
+
 /// A refused or failed request.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{code}: {message}")]
@@ -19,7 +21,7 @@ impl ApiError {
         ApiError {
             status,
             code: code.to_owned(),
-            message: message.into(),
+            message: wording::plain(&message.into()),
         }
     }
 

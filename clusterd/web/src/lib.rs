@@ -11,6 +11,7 @@
 //! | Module | Purpose |
 //! |---|---|
 //! | `backend` | The interface to the node |
+//! | `wording` | Rewords messages that were written for the command line |
 //! | `error` | Error responses |
 //! | `headers` | Security headers, cookies and origin checks |
 //! | `forwarded` | The client and origin behind a reverse proxy |
@@ -43,6 +44,7 @@ mod session;
 mod sign_in;
 mod spool;
 mod state;
+mod wording;
 
 pub use backend::{Backend, Origin};
 pub use forwarded::client_address;

@@ -70,3 +70,27 @@ async fn user_data_applies_and_login_survives_migration() -> anyhow::Result<()> 
     terminal.wait_for("as it was told").await?;
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: .ci/long cloud-image"]
+async fn a_password_that_is_set_later_applies_at_the_next_start() -> anyhow::Result<()> {
+    if !all_or_skip("a_password_that_is_set_later_applies_at_the_next_start") {
+        return Ok(());
+    }
+    let cluster = booting(&["--firmware", "bios", "--user", "ada", "--ssh-key", KEY]).await?;
+    cluster.terminal("cloud").await?.wait_for(FINISHED).await?;
+    let file = tempfile::NamedTempFile::new()?;
+    std::fs::write(&file, "engine")?;
+    let set = format!("vm set cloud --password-file {}", file.path().display());
+    cluster.does(&set).await?;
+    cluster.does("vm reboot cloud").await?;
+    let mut terminal = cluster.terminal("cloud").await?;
+    terminal.wait_for(BEGINS).await?;
+    let dialogue = [(FINISHED, ""), ("login: ", "ada"), ("Password: ", "engine")];
+    for (asked, answer) in dialogue {
+        terminal.wait_for(asked).await?;
+        terminal.type_line(answer).await?;
+    }
+    terminal.wait_for(PROMPT).await?;
+    Ok(())
+}

@@ -10,7 +10,7 @@ use serde_json::json;
 const BYTES: usize = 1 << 20;
 const LABEL: [u8; 11] = *b"CIDATA     ";
 
-/// Builds the disk image. `identity` is unique to the VM: cloud-init runs again when it changes.
+/// Builds the disk image. `identity` is unique to the VM. cloud-init runs again when it or the generation changes.
 pub fn disk(config: &CloudInit, identity: &str, name: &str) -> io::Result<Vec<u8>> {
     let mut bytes = Cursor::new(vec![0; BYTES]);
     format_volume(&mut bytes, FormatVolumeOptions::new().volume_label(LABEL))?;
@@ -22,7 +22,11 @@ pub fn disk(config: &CloudInit, identity: &str, name: &str) -> io::Result<Vec<u8
             file.write_all(content.as_bytes())?;
             file.flush()
         };
-        let about = json!({ "instance-id": identity, "local-hostname": name });
+        let instance = match config.generation {
+            0 => identity.to_owned(),
+            generation => format!("{identity}-{generation}"),
+        };
+        let about = json!({ "instance-id": instance, "local-hostname": name });
         write("meta-data", &about.to_string())?;
         write("user-data", &config.user_data)?;
         if !config.network_config.is_empty() {
@@ -39,10 +43,25 @@ mod tests {
     use super::*;
 
     #[test]
+    fn only_a_later_generation_changes_the_instance_id() {
+        for (generation, expected) in [(0, "vm-7"), (2, "vm-7-2")] {
+            let config = CloudInit {
+                generation,
+                ..CloudInit::default()
+            };
+            let made = disk(&config, "vm-7", "web").unwrap();
+            let opened = FileSystem::new(Cursor::new(made), FsOptions::new()).unwrap();
+            let file = opened.root_dir().open_file("meta-data").unwrap();
+            let about: serde_json::Value = serde_json::from_reader(file).unwrap();
+            assert_eq!(about["instance-id"], expected);
+        }
+    }
+
+    #[test]
     fn seed_has_the_nocloud_label_and_files() {
         let mut config = CloudInit {
             user_data: "#cloud-config\n{}\n".repeat(2_000),
-            network_config: String::new(),
+            ..CloudInit::default()
         };
         let made = disk(&config, "vm-7", "web").unwrap();
         let opened = FileSystem::new(Cursor::new(made), FsOptions::new()).unwrap();

@@ -6,12 +6,14 @@ use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
 use proto::admin::{
-    CpuReportRequest, DrainPlan, DrainState, DrainStatus, NodeDrainRemoteRequest, NodeDrainRequest,
-    NodeDrainStatusRequest, NodeState, NodeUncordonRequest,
+    CpuReportRequest, DrainPlan, DrainState, DrainStatus, MigrationListRequest, MigrationView,
+    NodeDrainRemoteRequest, NodeDrainRequest, NodeDrainStatusRequest, NodeState,
+    NodeUncordonRequest,
 };
 
 use super::drain_text::{
-    drain_line, each_plan, limited_waits, moves_table, plan_text, progress_text, wait_text,
+    drain_line, each_plan, limited_waits, moves_table, plan_text, progress_text, retry_text,
+    wait_text,
 };
 use crate::client::{CliError, Connection, exit};
 use crate::commands::remote::moves::{self, MappingArgs};
@@ -278,6 +280,7 @@ pub async fn watch_drain(
     );
     bar.set_prefix(node.to_owned());
     let mut told = BTreeSet::new();
+    let mut attempts: BTreeMap<String, String> = BTreeMap::new();
     let mut waiting: BTreeMap<String, Instant> = BTreeMap::new();
     let mut ended: Option<Instant> = None;
     let watching = async {
@@ -299,6 +302,15 @@ pub async fn watch_drain(
             bar.set_length(u64::from(status.machines));
             bar.set_position(u64::from(status.gone));
             bar.set_message(user_text::escape::lines(&progress_text(&status)));
+            for migration in &status.moving {
+                let earlier = attempts.insert(migration.vm.clone(), migration.id.clone());
+                if earlier.is_some_and(|earlier| earlier != migration.id)
+                    && let Some(text) = retry_reason(connection, migration).await
+                {
+                    let text = user_text::escape::line(&text);
+                    bar.suspend(|| eprintln!("{node} draining: {text}"));
+                }
+            }
             for migration in status.moving.iter().filter(|_| !interactive) {
                 if told.insert(migration.id.clone()) {
                     eprintln!(
@@ -342,6 +354,17 @@ pub async fn watch_drain(
             timeout.as_secs()
         )))
     })
+}
+
+/// Says why a VM needs another migration. The drain continues even if that cannot be looked up.
+async fn retry_reason(connection: &mut Connection, retry: &MigrationView) -> Option<String> {
+    let request = MigrationListRequest {
+        all: true,
+        vm: retry.vm.clone(),
+        ..MigrationListRequest::default()
+    };
+    let reply = connection.api.migration_list(request).await.ok()?;
+    retry_text(&reply.into_inner().migrations, retry)
 }
 
 pub async fn uncordon(c: &Context, mut args: UncordonArgs) -> Result<ExitCode, CliError> {

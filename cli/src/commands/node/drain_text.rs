@@ -1,6 +1,8 @@
 //! Formats the plan, the progress and the result of a drain.
 
-use proto::admin::{DrainMove, DrainPlan, DrainState, DrainStatus, DrainWait};
+use proto::admin::{
+    DrainMove, DrainPlan, DrainState, DrainStatus, DrainWait, MigrationState, MigrationView,
+};
 
 use crate::output;
 
@@ -20,6 +22,22 @@ pub(super) fn progress_text(status: &DrainStatus) -> String {
         words.push(format!("{} waiting", status.waiting.len()));
     }
     words.join(", ")
+}
+
+/// Explains a repeated migration with the latest aborted one in the VM's `history`.
+pub(super) fn retry_text(history: &[MigrationView], retry: &MigrationView) -> Option<String> {
+    let is_earlier =
+        |it: &&MigrationView| it.state() == MigrationState::Aborted && it.id != retry.id;
+    let aborted = history.iter().filter(is_earlier);
+    let failed = aborted.max_by_key(|it| it.ended_at_ms)?;
+    let next = match failed.to == retry.to {
+        true => "again",
+        false => retry.to.as_str(),
+    };
+    Some(format!(
+        "{} did not move to {}: {}; trying {next}",
+        retry.vm, failed.to, failed.reason
+    ))
 }
 
 /// The waits whose time limit is running.
@@ -186,5 +204,33 @@ fn drain_summary(status: &DrainStatus) -> String {
                 .collect::<String>()
         ),
         DrainState::NotDraining => format!("{node}: not-draining"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_destination_comes_with_the_latest_reason() {
+        let attempt = |number: u64, to: &str, state: MigrationState, reason: &str| MigrationView {
+            id: format!("m-{number}"),
+            vm: "web".into(),
+            to: to.into(),
+            state: state.into(),
+            reason: reason.into(),
+            ended_at_ms: number,
+            ..MigrationView::default()
+        };
+        let history = [
+            attempt(9, "n3", MigrationState::Active, ""),
+            attempt(8, "n2", MigrationState::Aborted, "it did not converge"),
+            attempt(1, "n3", MigrationState::Aborted, "it was cancelled"),
+        ];
+        assert_eq!(
+            retry_text(&history, &history[0]).unwrap(),
+            "web did not move to n2: it did not converge; trying n3"
+        );
+        assert_eq!(retry_text(&history[..1], &history[0]), None);
     }
 }

@@ -1,11 +1,12 @@
-//! The cloud-init options of `vm create`.
+//! The cloud-init options of `vm create` and `vm set`.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use proto::admin::{CloudInit, CloudInitOptions, NicSpec};
-use proto::cloud_init::{generate, ssh_keys};
+use proto::admin::{CloudInit, CloudInitOptions, NicSpec, VmSpec};
+use proto::cloud_init::{generate, options_of, password, ssh_keys};
 
+use super::devices::qemu_config;
 use crate::client::CliError;
 use crate::{text_file, user_data};
 
@@ -19,15 +20,21 @@ pub struct CloudInitArgs {
     /// with cloud-init at first boot. Can be repeated.
     #[arg(long, value_name = "KEY|FILE")]
     ssh_key: Vec<String>,
-    /// The user for --ssh-key. Default: the image's user, such as debian or ubuntu.
-    #[arg(long, value_name = "NAME", requires = "ssh_key")]
+    /// The user for --ssh-key and the password. Default: the image's user, such as debian or ubuntu.
+    #[arg(long, value_name = "NAME")]
     user: Option<String>,
+    /// Read the user's password, or a `$6$` hash of it, from this file. Only a hash is stored.
+    #[arg(long, value_name = "FILE")]
+    password_file: Option<PathBuf>,
+    /// Prompt for the user's password.
+    #[arg(long, conflicts_with = "password_file")]
+    ask_password: bool,
     /// A cloud-init user data file (`#cloud-config` or a script), instead of --ssh-key. Anyone who
     /// can view the VM can read this data.
-    #[arg(long, value_name = "FILE", conflicts_with = "ssh_key")]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["ssh_key", "user", "password_file", "ask_password"])]
     user_data: Option<PathBuf>,
     /// A static address for the first network interface, such as 10.0.0.5/24. Default: DHCP.
-    #[arg(long, value_name = "IP/LENGTH", requires = "nic")]
+    #[arg(long, value_name = "IP/LENGTH")]
     address: Vec<String>,
     /// The default gateway for --address.
     #[arg(long, value_name = "IP", requires = "address")]
@@ -62,34 +69,96 @@ fn read_user_data(path: &Path) -> Result<String, CliError> {
 }
 
 impl CloudInitArgs {
+    fn changes_login(&self) -> bool {
+        let has_password = self.ask_password || self.password_file.is_some();
+        has_password || self.user.is_some() || !self.ssh_key.is_empty()
+    }
+
+    pub(crate) fn are_given(&self) -> bool {
+        self.changes_login() || self.user_data.is_some() || !self.address.is_empty()
+    }
+
     /// Builds the cloud-init data. Without such options it returns `None`, and the VM gets no cloud-init disk.
     pub(crate) fn build(&self, nics: &[NicSpec]) -> Result<Option<CloudInit>, CliError> {
-        if self.user_data.is_none() && self.ssh_key.is_empty() && self.address.is_empty() {
-            return Ok(None);
+        let built = || self.edit(&CloudInit::default(), nics);
+        self.are_given().then(built).transpose()
+    }
+
+    /// Replaces the parts of `current` that the options name.
+    fn edit(&self, current: &CloudInit, nics: &[NicSpec]) -> Result<CloudInit, CliError> {
+        let mut edited = options_of(current, nics);
+        let options = edited.options.get_or_insert_with(CloudInitOptions::default);
+        if self.changes_login() && !edited.user_data.is_empty() {
+            return Err(CliError::local(
+                "the VM has custom user data; replace it with --user-data, or add --clear-cloud-init to discard it",
+            ));
         }
-        let mut ssh_keys = Vec::new();
+        if let Some(path) = &self.user_data {
+            edited.user_data = read_user_data(path)?;
+            (options.user, options.password) = (String::new(), None);
+            options.ssh_keys.clear();
+        }
+        if !self.ssh_key.is_empty() {
+            options.ssh_keys.clear();
+        }
         for argument in &self.ssh_key {
-            ssh_keys.extend(keys(argument)?);
+            options.ssh_keys.extend(keys(argument)?);
         }
-        let texts = |ips: &[IpAddr]| ips.iter().map(IpAddr::to_string).collect();
-        let mut cloud_init = CloudInit {
-            user_data: self
-                .user_data
-                .as_deref()
-                .map(read_user_data)
-                .transpose()?
-                .unwrap_or_default(),
-            network_config: String::new(),
-            options: Some(CloudInitOptions {
-                ssh_keys,
-                user: self.user.clone().unwrap_or_default(),
-                addresses: self.address.clone(),
-                gateways: texts(&self.gateway),
-                dns: texts(&self.dns),
-            }),
+        if let Some(user) = &self.user {
+            options.user.clone_from(user);
+        }
+        if self.ask_password || self.password_file.is_some() {
+            let path = self.password_file.as_deref();
+            options.password = Some(crate::password::read_new(path, "--password-file FILE")?);
+            password::reuse(options, &current.user_data);
+        }
+        if !self.address.is_empty() {
+            let texts =
+                |ips: &[IpAddr]| -> Vec<String> { ips.iter().map(IpAddr::to_string).collect() };
+            options.addresses.clone_from(&self.address);
+            (options.gateways, options.dns) = (texts(&self.gateway), texts(&self.dns));
+            edited.network_config.clear();
+        }
+        generate(&mut edited, nics).map_err(CliError::local)?;
+        Ok(edited)
+    }
+}
+
+/// The cloud-init options of `vm set`.
+#[derive(Debug, clap::Args)]
+pub(super) struct CloudInitChanges {
+    #[command(flatten)]
+    data: CloudInitArgs,
+    /// Discard the current cloud-init data. Without other cloud-init options, this removes the cloud-init disk.
+    #[arg(long)]
+    clear_cloud_init: bool,
+    /// Run cloud-init again at the next start, as every change of its data does. It repeats its first-boot steps, and
+    /// replaces the SSH host keys.
+    #[arg(long, conflicts_with = "clear_cloud_init")]
+    rerun_cloud_init: bool,
+}
+
+impl CloudInitChanges {
+    pub(super) fn apply(&self, spec: &mut VmSpec) -> Result<(), CliError> {
+        if !(self.data.are_given() || self.clear_cloud_init || self.rerun_cloud_init) {
+            return Ok(());
+        }
+        let nics = spec.nics.clone();
+        let stored = &mut qemu_config(spec)?.cloud_init;
+        let current = stored.take();
+        let kept = current.as_ref().filter(|_| !self.clear_cloud_init);
+        let mut edited = match kept {
+            Some(kept) => self.data.edit(kept, &nics)?,
+            None if self.data.are_given() => self.data.edit(&CloudInit::default(), &nics)?,
+            None if self.clear_cloud_init => return Ok(()),
+            None => return Err(CliError::local("the VM has no cloud-init data")),
         };
-        generate(&mut cloud_init, nics).map_err(|error| CliError::Local(error.to_string()))?;
-        Ok(Some(cloud_init))
+        edited.generation = current.as_ref().and_then(|it| it.generation);
+        if self.rerun_cloud_init || current.as_ref() != Some(&edited) {
+            edited.generation = Some(edited.generation().saturating_add(1));
+        }
+        *stored = Some(edited);
+        Ok(())
     }
 }
 

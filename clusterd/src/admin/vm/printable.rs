@@ -17,6 +17,16 @@ pub(in crate::admin) fn is_reason(text: &str) -> bool {
     text.len() <= REASON_BYTES_MAX && !text.contains(escape::is_control)
 }
 
+/// Checks a VM's notes, which may have tabs and line ends.
+pub(super) fn notes(text: String) -> Result<String, Status> {
+    match escape::lines(&text) == text {
+        true => Ok(text),
+        false => Err(invalid(
+            "notes may contain no control characters other than tabs and line ends",
+        )),
+    }
+}
+
 /// Checks a specification and its new disks. Text that the VM had `before` is accepted, so the VM can still be changed.
 pub(in crate::admin) fn check(
     spec: &VmSpec,

@@ -80,7 +80,7 @@ impl Serialize for Typed<'_> {
             Value::U64(value) => value.serialize(to),
             Value::F32(value) => value.serialize(to),
             Value::F64(value) => value.serialize(to),
-            Value::String(value) => value.serialize(to),
+            Value::String(value) => crate::wording::of_field(field, value).serialize(to),
             Value::Bytes(value) => STANDARD.encode(value).serialize(to),
             Value::EnumNumber(number) => {
                 let kind = field.kind();

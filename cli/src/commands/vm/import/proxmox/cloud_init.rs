@@ -30,7 +30,7 @@ pub(super) fn read(vm: &mut SourceVm, config: &Setting, interfaces: &[u32]) {
             true => String::new(),
             false => json!({ "version": 2, "ethernets": ethernets }).to_string(),
         },
-        options: None,
+        ..CloudInit::default()
     });
     vm.changed.push("cloud-init sees a new instance, and runs its first-boot steps again; SSH host keys are kept".into());
 }

@@ -1,0 +1,82 @@
+//! The phrases that replace commands and internal terms.
+
+/// Patterns and their replacements, applied in order. `%` stands for a number.
+pub(super) const REPLACEMENTS: &[(&str, &str)] = &[
+    (
+        "cannot issue a run permit: vm-% may not run",
+        "the VM may not run",
+    ),
+    ("cannot issue a run permit: ", "the VM may not run yet: "),
+    (
+        "with fencing token t%, which is unknown",
+        "by an owner that is unknown",
+    ),
+    (" with fencing token t%", ""),
+    (
+        " has the new fencing token t% on ",
+        " renewed its storage leases on ",
+    ),
+    (" under t%", ""),
+    (" since entry #%", ""),
+    (" (cutover at log entry #%)", ""),
+    (" (t% → t%)", ""),
+    (" (t%)", ""),
+    (" has no owner (token t%)", " is on no node"),
+    (" and all its leases moved", " moved"),
+    ("(re-key)", "(storage leases renewed)"),
+    ("(re-keyed)", "(storage leases renewed)"),
+    (". `vm create --no-start` skips this check", ""),
+    (
+        ", or migrate the disks too with --with-storage",
+        ", or migrate the disks too",
+    ),
+    (". Use --no-start to create the VM anyway", ""),
+    ("--with-storage --map-volume", "--map-volume"),
+    ("(--request-id, Idempotency-Key)", "(Idempotency-Key)"),
+    ("--accept-disks cannot", "accept_disks cannot"),
+    (", and `clusterctl` on a node, also work ", " also works "),
+    (
+        "use a clusterctl of this version",
+        "use a client of this version",
+    ),
+];
+
+/// Parts of a command line, and what they do. A command that only shows something has no entry.
+pub(super) const ACTIONS: &[(&str, &str)] = &[
+    ("--accept-disks", "accept the VM's disks"),
+    ("--cancel`", "cancel its revert and delete its snapshots"),
+    ("--protected=false", "turn off its deletion protection"),
+    ("--remove-disk", "detach the disk"),
+    (
+        "--takes-over",
+        "create a cluster that takes the volume over",
+    ),
+    ("cluster ca rotate", "rotate the CA"),
+    ("cluster recover", "scan the volume for VMs"),
+    ("cluster upgrade finalize", "finalize the upgrade"),
+    ("clusterctl drain", "drain the node"),
+    ("ha arm", "arm failover"),
+    ("migration cancel", "cancel the migration"),
+    ("migration resolve", "resolve the move"),
+    ("network add", "define a network"),
+    ("node add", "add the node"),
+    ("node confirm-off", "confirm that the node is off"),
+    ("node remove", "remove the node"),
+    ("operation cancel", "cancel the operation"),
+    ("remote set", "change the remote's settings"),
+    ("sign-in directory check", "check the directory"),
+    ("uncordon", "uncordon the node"),
+    ("--keep-disks", "delete the VM without deleting its disks"),
+    ("vm forget", "forget the VM, which deletes no file"),
+    ("vm move-storage", "move the VM's storage"),
+    ("vm prepare", "prepare the VM's disks"),
+    ("vm reset", "reset the VM"),
+    ("vm start", "start the VM"),
+    ("vm stop", "stop the VM"),
+    ("volume add", "add the volume"),
+    ("volume adopt", "adopt the file"),
+    ("volume check", "check the volume"),
+    ("volume set", "change the volume's settings"),
+    ("volume share", "share the volume"),
+    ("volume trash restore", "restore it from the trash"),
+];

@@ -1,0 +1,104 @@
+//! Hashes a guest user's password, so that neither the cluster nor the guest's seed disk stores it.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
+use ring::rand::{SecureRandom, SystemRandom};
+use sha_crypt::{Sha512Params, sha512_crypt_b64};
+
+use super::OptionsError;
+use crate::admin::CloudInitOptions;
+
+/// The cost of the hash grows with the square of the length.
+const BYTES_MAX: usize = 256;
+/// Gives the 16 characters that SHA-crypt uses.
+const SALT_BYTES: usize = 12;
+/// The methods that cloud-init recognizes. It takes any other hash for the password itself.
+const METHODS: [&str; 5] = ["1", "2a", "2y", "5", "6"];
+const UNRECOGNIZED_METHODS: [&str; 4] = ["y", "gy", "2b", "7"];
+
+/// Returns a SHA-512 crypt hash with a random salt. A hash is returned unchanged.
+pub(super) fn hash(password: &str) -> Result<String, OptionsError> {
+    let refuse = OptionsError::Combination;
+    if password.len() > BYTES_MAX || password.contains(char::is_control) {
+        return Err(refuse("the password may have up to 256 bytes, on one line"));
+    }
+    match method(password) {
+        Some(method) if METHODS.contains(&method) => return Ok(password.to_owned()),
+        Some(method) if UNRECOGNIZED_METHODS.contains(&method) => {
+            return Err(refuse(
+                "this kind of password hash is not supported; use a $6$ hash, or the password itself",
+            ));
+        }
+        _ => {}
+    }
+    let mut salt = [0; SALT_BYTES];
+    let filled = SystemRandom::new().fill(&mut salt).ok();
+    filled
+        .and_then(|()| with_salt(password, &STANDARD_NO_PAD.encode(salt).replace('+', ".")))
+        .ok_or(refuse("the password could not be hashed"))
+}
+
+/// Replaces the password with the hash in the `stored` user data if they match, so that repeating a request changes nothing.
+pub fn reuse(options: &mut CloudInitOptions, stored: &str) {
+    let Some(password) = options.password.as_mut().filter(|it| it.len() <= BYTES_MAX) else {
+        return;
+    };
+    let Some(stored) = super::read::login(stored).and_then(|login| login.password) else {
+        return;
+    };
+    let salt = stored.split('$').nth(2).unwrap_or_default();
+    if with_salt(password, salt).as_ref() == Some(&stored) {
+        *password = stored;
+    }
+}
+
+/// Whether the text is a hash that [`hash`] leaves unchanged.
+pub(super) fn is_hash(text: &str) -> bool {
+    method(text).is_some_and(|method| METHODS.contains(&method))
+}
+
+/// The method of a text in the form `$METHOD$SALT$HASH`.
+fn method(text: &str) -> Option<&str> {
+    let (method, rest) = text.strip_prefix('$')?.split_once('$')?;
+    let (salt, digest) = rest.split_once('$')?;
+    (!salt.is_empty() && !digest.is_empty()).then_some(method)
+}
+
+fn with_salt(password: &str, salt: &str) -> Option<String> {
+    let params = Sha512Params::default();
+    let digest = sha512_crypt_b64(password.as_bytes(), salt.as_bytes(), &params).ok()?;
+    Some(format!("$6${salt}${digest}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// From `openssl passwd -6 -salt pepper 'grüne Äpfel'`.
+    const KNOWN: &str = "$6$pepper$BfeydAxEeCrC6ELFBjd7w6jcP1p/eakeqnZQUwjehvDkgZms.KWxewHkqDRv.vqZLXXayhyh5esofcspelHRv.";
+
+    #[test]
+    fn a_repeated_password_keeps_its_hash() {
+        let stored = super::super::user_data(&CloudInitOptions {
+            password: Some(KNOWN.into()),
+            ..CloudInitOptions::default()
+        });
+        for (password, expected) in [("grüne Äpfel", KNOWN), ("other", "other")] {
+            let mut options = CloudInitOptions {
+                password: Some(password.into()),
+                ..CloudInitOptions::default()
+            };
+            reuse(&mut options, stored.as_ref().unwrap());
+            assert_eq!(options.password(), expected);
+        }
+    }
+
+    #[test]
+    fn only_a_usable_password_is_hashed() {
+        let hashed = hash("$ecret").unwrap();
+        assert!(is_hash(&hashed) && !hashed.contains("$ecret"), "{hashed}");
+        for bad in ["two\nlines", "$y$j9T$salt$digest", &"x".repeat(257)] {
+            assert!(!hash(bad).unwrap_err().to_string().contains(bad));
+        }
+    }
+}
