@@ -52,7 +52,7 @@ pub fn capacity(
     .placed;
     let slots: Vec<u64> = (fleet.hosts.iter())
         .map(|host| {
-            u64::from(host.accepts)
+            u64::from(host.accepts && item.memory_mib <= state.memory_physical_mib(host.node))
                 * (host.memory_free_mib() / item.memory_mib).min(host.vcpus_free() / item.vcpus)
         })
         .collect();

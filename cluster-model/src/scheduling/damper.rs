@@ -65,6 +65,8 @@ impl Timing {
                 (3_000, true, 5_000)
             }
             AlertKind::LinksDown => (5_000, true, 5_000),
+            // Usage can hover around the threshold.
+            AlertKind::MemoryPressure(_) => (3_000, true, 5_000),
             // A daemon that has just started has not checked its parts yet.
             AlertKind::PartFailing(..) | AlertKind::CertificateEnds(..) => (3_000, false, 5_000),
             // A migration or a repair soon ends most of these.

@@ -10,7 +10,7 @@ pub use self::import::DescriptionError;
 use crate::ids::{Name, NodeId};
 use crate::replicated::settings::Settings;
 use crate::replicated::state::{
-    ClusterState, Desired, Labels, Liveness, Node, NodeRole, RuleEffect, SchedulingPolicy, Vm,
+    ClusterState, Desired, HugePages, Labels, Liveness, Node, NodeRole, RuleEffect, SchedulingPolicy, Vm,
 };
 use crate::scheduling::fleet::{Count, Fleet, Observed};
 
@@ -49,6 +49,9 @@ pub struct NodeDescription {
     pub cpus: u32,
     /// The memory that it offers.
     pub memory_mib: u64,
+    /// Its pools of huge pages, in addition to that.
+    #[serde(default, skip_serializing_if = "is_none")]
+    pub huge_pages: HugePages,
     #[serde(default)]
     pub status: NodeStatus,
     /// Whether it has a vote. If no node has one, the quorum is ignored.
@@ -71,6 +74,9 @@ pub struct VmDescription {
     pub vcpus: u32,
     /// The host memory that it counts, including overhead.
     pub memory_mib: u64,
+    /// Its memory if that is in huge pages. `memory_mib` is then only the overhead, which planning derives again.
+    #[serde(default, skip_serializing_if = "is_none")]
+    pub huge_pages: HugePages,
     /// The host memory that it uses.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub used_mib: Option<u32>,
@@ -152,6 +158,7 @@ impl Description {
                 node: vm.ownership.owner.as_ref().and_then(node_name),
                 vcpus: vm.spec.vcpus,
                 memory_mib: item.memory_mib,
+                huge_pages: item.huge_pages,
                 used_mib: observed.vm_memory_mib.get(&vm.id).copied(),
                 cpu_milli: item.cpu_milli,
                 cpu_expected_milli: estimate.map(|it| it.mean_milli),
@@ -197,11 +204,16 @@ impl Description {
     }
 }
 
+fn is_none(huge_pages: &HugePages) -> bool {
+    huge_pages.total_mib() == 0
+}
+
 fn describe_node(state: &ClusterState, node: &Node) -> NodeDescription {
     NodeDescription {
         name: node.name.clone(),
         cpus: node.facts.cpus,
         memory_mib: node.facts.memory_mib,
+        huge_pages: node.facts.huge_pages(),
         status: match node.liveness {
             Liveness::Up if node.role == NodeRole::Witness => NodeStatus::Witness,
             Liveness::Up if state.accepts_vms(node) => NodeStatus::Up,

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 pub(crate) use self::item::{Allocation, VmDemand};
 use self::occupancy::Occupancy;
 use crate::ids::{Name, NodeId, VmId, VolumeId};
-use crate::replicated::state::{ClusterState, Node, Rule, Vm};
+use crate::replicated::state::{ClusterState, HugePages, Node, Rule, Vm};
 pub use crate::scheduling::observed::{NodeLoad, Observed, Reported};
 
 /// Selects the migrations that reserve capacity at their destinations.
@@ -49,9 +49,11 @@ pub(crate) struct Host<'s> {
     pub(crate) is_hidden: bool,
     /// The position of the first host in its fault domain.
     pub(crate) domain: usize,
+    /// Includes overcommit, unless the host is short of memory.
     pub(crate) memory_mib: u64,
     pub(crate) vcpus: u64,
     pub(crate) used: Use,
+    pub(crate) huge_pages_used: HugePages,
     /// The CPU demand of its VMs, in thousandths of a CPU. Reports that disagree can make it negative.
     pub(crate) cpu_milli: i64,
     pub(crate) owned: Vec<&'s Vm>,
@@ -64,6 +66,10 @@ impl Host<'_> {
 
     pub(crate) fn vcpus_free(&self) -> u64 {
         self.vcpus.saturating_sub(self.used.vcpus)
+    }
+
+    pub(crate) fn huge_pages_free(&self) -> HugePages {
+        self.node.facts.huge_pages() - self.huge_pages_used
     }
 
     pub(crate) fn has_room(&self, memory_mib: u64, vcpus: u64) -> bool {
@@ -119,7 +125,9 @@ impl<'s> Fleet<'s> {
                 .as_ref()
                 .and_then(|left| fleet.position(left.with))
             {
-                fleet.hosts[at].used.memory_mib += state.footprint_mib(vm);
+                let host = &mut fleet.hosts[at];
+                host.used.memory_mib += state.footprint_mib(vm);
+                host.huge_pages_used = host.huge_pages_used + vm.spec.huge_pages();
             }
         }
         for migration in state.migrations.values() {
@@ -166,6 +174,7 @@ impl<'s> Fleet<'s> {
         let host = &mut self.hosts[at];
         host.used.memory_mib += item.memory_mib;
         host.used.vcpus += item.vcpus;
+        host.huge_pages_used = host.huge_pages_used + item.huge_pages;
         host.used.machines += 1;
         host.cpu_milli += i64::from(item.cpu_milli);
         self.rules.enter(item, at, |_| true);
@@ -176,6 +185,7 @@ impl<'s> Fleet<'s> {
         let host = &mut self.hosts[at];
         host.used.memory_mib -= item.memory_mib;
         host.used.vcpus -= item.vcpus;
+        host.huge_pages_used = host.huge_pages_used - item.huge_pages;
         host.used.machines -= 1;
         host.cpu_milli -= i64::from(item.cpu_milli);
         self.rules.leave(item, at, |_| true);
@@ -272,15 +282,20 @@ impl<'s> Fleet<'s> {
         self.host(node).map_or(&[], |host| &host.owned)
     }
 
-    /// The memory that a node offers to VMs, after the reserve.
+    /// The memory that a node offers to VMs, after the reserve and with overcommit.
     pub fn memory_offered_mib(&self, node: &Node) -> u64 {
-        offered_mib(self.state, node)
+        offered_mib(self.state, self.observed, node)
     }
 
     /// The memory that a node has left.
     pub fn memory_free_mib(&self, node: &Node) -> u64 {
         self.memory_offered_mib(node)
             .saturating_sub(self.used(node.id).memory_mib)
+    }
+
+    pub(crate) fn huge_pages_free(&self, node: &Node) -> HugePages {
+        let host = self.host(node.id);
+        host.map_or(node.facts.huge_pages(), Host::huge_pages_free)
     }
 
     /// The vCPUs that a node has left.
@@ -316,10 +331,11 @@ impl<'s> Fleet<'s> {
     }
 }
 
-fn offered_mib(state: &ClusterState, node: &Node) -> u64 {
-    node.facts
-        .memory_mib
-        .saturating_sub(state.settings.memory_reserve_mib)
+fn offered_mib(state: &ClusterState, observed: &Observed, node: &Node) -> u64 {
+    match observed.is_short_of_memory(state, node) {
+        true => state.memory_physical_mib(node),
+        false => state.memory_limit_mib(node),
+    }
 }
 
 fn offered_vcpus(state: &ClusterState, node: &Node) -> u64 {
@@ -339,9 +355,10 @@ fn hosts<'s>(state: &'s ClusterState, observed: &'s Observed) -> Vec<Host<'s>> {
             is_silent: observed.silent.contains(&node.id),
             has_failed_uplink: load.is_some_and(NodeLoad::has_failed_uplink),
             domain: domain.map_or(at, |name| *domains.entry(name).or_insert(at)),
-            memory_mib: offered_mib(state, node),
+            memory_mib: offered_mib(state, observed, node),
             vcpus: offered_vcpus(state, node),
             used: Use::default(),
+            huge_pages_used: HugePages::default(),
             cpu_milli: load.map_or(0, |load| {
                 i64::from(load.cpu_permille) * i64::from(node.facts.cpus)
             }),

@@ -8,6 +8,12 @@ use crate::ids::{NodeId, VmId, VolumeId};
 use crate::replicated::state::{ClusterState, Liveness, Node, Vm};
 use crate::scheduling::history::CpuEstimate;
 
+/// A host is under memory pressure if its tasks wait for memory for this share of the time. The balancer then counts a
+/// fifth of its memory as additional load.
+pub(crate) const PRESSURE_PERMILLE: u16 = 100;
+/// An overcommitted host is about to swap when its VMs use this much of its memory.
+const MEMORY_FULL_PERCENT: u64 = 90;
+
 /// The planners' input from heartbeats. This is soft state: it improves plans, and safety does not depend on it.
 /// The leader builds it ([`Observed::of`]) for its own planners and for dry runs.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -153,6 +159,36 @@ impl Observed {
             0 => 0,
             now_ms => now_ms.abs_diff(since_ms),
         }
+    }
+
+    /// Whether overcommit is suspended on a node, because its VMs really use its memory or its host waits for memory.
+    pub(crate) fn is_short_of_memory(&self, state: &ClusterState, node: &Node) -> bool {
+        if state.settings.memory_overcommit_percent <= 100 {
+            return false;
+        }
+        let measured = state
+            .owned_by(node.id)
+            .filter_map(|vm| self.vm_memory_mib.get(&vm.id));
+        let used_mib: u64 = measured.map(|mib| u64::from(*mib)).sum();
+        let load = self.nodes.get(&node.id);
+        load.is_some_and(|load| load.memory_pressure_permille >= PRESSURE_PERMILLE)
+            || used_mib * 100 / MEMORY_FULL_PERCENT >= state.memory_physical_mib(node)
+    }
+
+    /// Describes why a redefinition may not add memory to a running VM now. `apply` cannot know the real usage.
+    pub fn growth_obstacle(&self, state: &ClusterState, after: &Vm) -> Option<String> {
+        let before = state.vms.get(&after.id)?;
+        let node = state.nodes.get(&before.ownership.owner?)?;
+        let added_mib = (state.footprint_mib(after)).saturating_sub(state.footprint_mib(before));
+        let overcommits =
+            state.memory_committed_mib(node.id) + added_mib > state.memory_physical_mib(node);
+        let grows = after.spec.memory_mib > before.spec.memory_mib;
+        (grows && overcommits && self.is_short_of_memory(state, node)).then(|| {
+            format!(
+                "{} is short of memory and cannot overcommit more; migrate {} or other VMs away first",
+                node.name, before.name
+            )
+        })
     }
 
     /// The memory that a migration of the VM has to copy at least once.

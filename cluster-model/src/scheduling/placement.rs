@@ -12,7 +12,7 @@ use crate::ids::{MigrationId, NodeId, VmId};
 use crate::replicated::event::{Why, counted};
 use crate::replicated::rejection::Rejection;
 pub use crate::replicated::rules::placement::{applies, forbidding_rule, may_run, preflight};
-use crate::replicated::rules::placement::{binds_affinity, check_room, check_rule};
+use crate::replicated::rules::placement::{Room, binds_affinity, check_room, check_rule};
 use crate::replicated::rules::requirements::check_accepts_vms;
 pub use crate::replicated::rules::requirements::{Check, compatible, on_networks};
 use crate::replicated::rules::requirements::{requirements, snapshots_can_follow};
@@ -55,8 +55,10 @@ fn constraints_in(
         vm,
         node,
     )?;
-    check_room(fleet.state, vm, node, || {
-        (fleet.memory_free_mib(node), fleet.vcpus_free(node))
+    check_room(fleet.state, vm, node, || Room {
+        memory_mib: fleet.memory_free_mib(node),
+        vcpus: fleet.vcpus_free(node),
+        huge_pages: fleet.huge_pages_free(node),
     })
 }
 

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::{VmId, VolumeId};
-use crate::replicated::state::{Desired, FenceClass, Liveness, Vm};
+use crate::replicated::state::{Desired, FenceClass, HugePages, Liveness, Vm};
 use crate::scheduling::fleet::{Allocation, Fleet, Host, VmDemand};
 use crate::scheduling::search::{self, Budget, Failure};
 
@@ -33,8 +33,8 @@ pub(crate) struct Scenario {
     pub(crate) ineligible: Option<VmId>,
     /// The reason why the other VMs do not fit, if any.
     pub(crate) failure: Option<Failure>,
-    /// The witness: each receiving host in order, with the memory and vCPUs that it receives.
-    needs: Vec<(usize, u64, u64)>,
+    /// The witness: each receiving host in order, with the memory, vCPUs and huge pages that it receives.
+    needs: Vec<(usize, u64, u64, HugePages)>,
     /// The affinity and anti-affinity rules of the lost VMs.
     relations: BTreeSet<usize>,
 }
@@ -148,11 +148,15 @@ impl<'s> Reserve<'s> {
                 other => break other,
             }
         };
-        let mut needs: BTreeMap<usize, (u64, u64)> = BTreeMap::new();
+        let mut needs: BTreeMap<usize, (u64, u64, HugePages)> = BTreeMap::new();
         for one in packed.iter().flatten() {
             fleet.remove(&one.item, one.host);
             let need = needs.entry(one.host).or_default();
-            *need = (need.0 + one.item.memory_mib, need.1 + one.item.vcpus);
+            *need = (
+                need.0 + one.item.memory_mib,
+                need.1 + one.item.vcpus,
+                need.2 + one.item.huge_pages,
+            );
         }
         residents().for_each(|(at, (item, _))| fleet.add(item, at));
         aborted.iter().for_each(|transit| fleet.resume(*transit));
@@ -169,7 +173,7 @@ impl<'s> Reserve<'s> {
             failure: packed.err(),
             needs: needs
                 .into_iter()
-                .map(|(at, (memory_mib, vcpus))| (at, memory_mib, vcpus))
+                .map(|(at, (memory_mib, vcpus, huge_pages))| (at, memory_mib, vcpus, huge_pages))
                 .collect(),
             relations: items
                 .iter()
@@ -228,8 +232,9 @@ impl<'s> Reserve<'s> {
                 .map(|at| scenario.needs[at]);
             let is_valid = !scenario.lost.contains(&to)
                 && relations.is_disjoint(&scenario.relations)
-                && need.ok().is_none_or(|(_, memory_mib, vcpus)| {
-                    fleet.hosts[to].has_room(memory_mib, vcpus)
+                && need.ok().is_none_or(|(_, memory_mib, vcpus, huge_pages)| {
+                    let host = &fleet.hosts[to];
+                    host.has_room(memory_mib, vcpus) && huge_pages.fit_in(host.huge_pages_free())
                 });
             if is_valid || scenario.failure.is_some() {
                 continue;

@@ -362,6 +362,7 @@ fn options_of(fleet: &Fleet<'_>, level: &Level<'_, '_>, classes: Option<&[usize]
         Reverse((
             host.memory_free_mib(),
             host.vcpus_free(),
+            host.huge_pages_free(),
             classes.map_or(*at, |classes| classes[*at]),
         ))
     };

@@ -94,8 +94,8 @@ pub struct Hierarchy {
 pub struct Limits {
     /// Includes the guest's memory.
     pub memory_bytes: u64,
-    /// The CPU time that its vCPUs can use in each period, microseconds. It sets the group's weight. A quota would slow down
-    /// migrations, and stop the vCPUs whenever one had used it up.
+    /// The CPU time that its vCPUs can use in each period, microseconds, scaled by the VM's CPU weight. It sets the group's
+    /// weight. A quota would slow down migrations, and stop the vCPUs whenever one had used it up.
     pub cpu_us: u64,
     /// Processes and threads.
     pub tasks: u32,
@@ -113,7 +113,8 @@ pub fn limits(memory_mib: u64, vcpus: u32) -> Limits {
 }
 
 fn cpu_weight(limits: &Limits) -> u64 {
-    (limits.cpu_us / PERIOD_US * WEIGHT_PER_VCPU).clamp(WEIGHT_PER_VCPU, 10_000)
+    // v1 accepts no less than 2, and v2 no more than 10,000.
+    (limits.cpu_us.saturating_mul(WEIGHT_PER_VCPU) / PERIOD_US).clamp(2, 10_000)
 }
 
 /// Returns the control files to write, with their values.

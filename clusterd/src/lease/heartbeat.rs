@@ -90,11 +90,14 @@ pub(crate) async fn register_with_fabrics(
             if let Some(qemu) = &mut all.qemu {
                 qemu.hardware.fabrics.clone_from(&fabrics);
             }
-            let registered_mib = known.map_or(0, |node| node.facts.memory_mib);
+            let registered_mib = known.map_or(0, |node| config.with_huge_pages_mib(&node.facts));
             if registered_mib != all.memory_mib {
                 all.memory_mib = config.memory_offer_mib(registered_mib);
             }
-            let facts = all.clone().at_level(state.level);
+            let mut facts = all.clone().at_level(state.level);
+            facts.memory_mib = facts
+                .memory_mib
+                .saturating_sub(config.offered_huge_pages_mib(&facts));
             let registered = lease.session_since().is_some();
             let due = registration_due(&state, me.node, me.incarnation, registered, &facts);
             (facts, due.filter(|_| qemu.is_some()))

@@ -3,7 +3,8 @@
 //! An upgrade never reduces what fits. A node that offered all its memory keeps doing so until it is configured otherwise, and
 //! VMs created below level 3 count no overhead. Otherwise the VMs of a full cluster could not restart or fail over.
 
-use crate::replicated::state::{ClusterState, Vm, VmSpec};
+use crate::ids::NodeId;
+use crate::replicated::state::{ClusterState, HugePages, Node, Vm, VmSpec};
 
 /// The level from which new VMs count their overhead.
 pub(crate) const OVERHEAD_LEVEL: u32 = 3;
@@ -42,10 +43,29 @@ pub(crate) fn qemu_overhead_mib(vcpus: u32, memory_mib: u64) -> u64 {
 }
 
 impl ClusterState {
-    /// The memory that a VM counts on its node.
+    /// The ordinary memory that a node has for VMs, after the reserve.
+    pub(crate) fn memory_physical_mib(&self, node: &Node) -> u64 {
+        (node.facts.memory_mib).saturating_sub(self.settings.memory_reserve_mib)
+    }
+
+    /// The ordinary memory that may be assigned to a node's VMs, including overcommit.
+    pub fn memory_limit_mib(&self, node: &Node) -> u64 {
+        let percent = u64::from(self.settings.memory_overcommit_percent);
+        let physical_mib = self.memory_physical_mib(node);
+        physical_mib.max(physical_mib.saturating_mul(percent) / 100)
+    }
+
+    /// The huge pages of the VMs that [`ClusterState::committed`] counts.
+    pub fn huge_pages_committed(&self, node: NodeId) -> HugePages {
+        let vms = self.hosted_by(node).chain(self.served_by(node));
+        vms.fold(HugePages::default(), |sum, vm| sum + vm.spec.huge_pages())
+    }
+
+    /// The ordinary memory that a VM counts on its node.
     pub fn footprint_mib(&self, vm: &Vm) -> u64 {
         // A VM's ID is the index of the entry that created it.
-        match self.overhead_since.is_some_and(|since| vm.id.0 < since.0) {
+        let is_old = self.overhead_since.is_some_and(|since| vm.id.0 < since.0);
+        match is_old && vm.spec.compute().huge_page_mib.is_none() {
             true => vm.spec.memory_mib,
             false => self.new_footprint_mib(&vm.spec),
         }
@@ -53,7 +73,7 @@ impl ClusterState {
 
     /// The memory that a VM would count if it were created now.
     pub fn new_footprint_mib(&self, spec: &VmSpec) -> u64 {
-        spec.memory_mib
+        (spec.memory_mib - spec.huge_pages().total_mib())
             .saturating_add(self.new_overhead_mib(overhead_mib(spec)))
     }
 

@@ -13,7 +13,7 @@ use crate::replicated::cpu::{CpuFeatures, CpuModel};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::rules::guest_cpu::{self, GuestCpu};
 use crate::replicated::state::{
-    ClusterState, Desired, Disk, Node, NodeRole, RuleEffect, StorageMove, Vm,
+    ClusterState, Desired, Disk, HugePages, Node, NodeRole, RuleEffect, StorageMove, Vm,
 };
 use crate::text::text;
 
@@ -162,31 +162,92 @@ pub(crate) fn check_rule(rule: Option<&Name>, vm: &Vm, node: &Node) -> Result<()
     })
 }
 
-/// `free` returns the node's free memory and vCPUs.
+/// An amount of each resource that a node has for VMs.
+pub(crate) struct Room {
+    pub(crate) memory_mib: u64,
+    pub(crate) vcpus: u64,
+    pub(crate) huge_pages: HugePages,
+}
+
+impl Room {
+    fn needed_by(state: &ClusterState, vm: &Vm) -> Room {
+        Room {
+            memory_mib: state.footprint_mib(vm),
+            vcpus: vm.spec.vcpus.into(),
+            huge_pages: vm.spec.huge_pages(),
+        }
+    }
+
+    /// According to the log alone.
+    fn free_on(state: &ClusterState, node: &Node) -> Room {
+        let (memory_mib, vcpus) = state.committed(node.id);
+        let offered_vcpus = u64::from(node.facts.cpus) * u64::from(state.settings.cpu_overcommit);
+        let mut huge_pages = node.facts.huge_pages();
+        if huge_pages.total_mib() != 0 {
+            huge_pages = huge_pages - state.huge_pages_committed(node.id);
+        }
+        Room {
+            memory_mib: state.memory_limit_mib(node).saturating_sub(memory_mib),
+            vcpus: offered_vcpus.saturating_sub(vcpus),
+            huge_pages,
+        }
+    }
+
+    /// Checks that this free room holds `needed`. Even with overcommit, the memory may not exceed `memory_max_mib`.
+    fn check(&self, needed: &Room, node: &Node, memory_max_mib: u64) -> Result<(), Rejection> {
+        let memory_mib = self.memory_mib.min(memory_max_mib);
+        let (pages, pool) = (needed.huge_pages, self.huge_pages);
+        let needs = [
+            (text!(MemoryMib), needed.memory_mib, memory_mib),
+            (text!(VirtualProcessors), needed.vcpus, self.vcpus),
+            (text!(SmallHugePagesMib), pages.small_mib, pool.small_mib),
+            (text!(LargeHugePagesMib), pages.large_mib, pool.large_mib),
+        ];
+        let short = needs.into_iter().find(|(_, needs, free)| needs > free);
+        short.map_or(Ok(()), |(what, needs, free)| {
+            Err(Rejection::NoRoom {
+                node: node.id,
+                what: what.into(),
+                needs,
+                free,
+            })
+        })
+    }
+}
+
+/// `free` returns the node's free resources.
 pub(crate) fn check_room(
     state: &ClusterState,
     vm: &Vm,
     node: &Node,
-    free: impl FnOnce() -> (u64, u64),
+    free: impl FnOnce() -> Room,
 ) -> Result<(), Rejection> {
     // A VM is not counted twice on its own node, unless a storage move runs a second monitor there.
     if vm.ownership.owner == Some(node.id) && vm.disks_made() {
         return Ok(());
     }
-    let (memory_mib, vcpus) = free();
-    let needs = [
-        (text!(MemoryMib), state.footprint_mib(vm), memory_mib),
-        (text!(VirtualProcessors), u64::from(vm.spec.vcpus), vcpus),
-    ];
-    let short = needs.into_iter().find(|(_, needs, free)| needs > free);
-    short.map_or(Ok(()), |(what, needs, free)| {
-        Err(Rejection::NoRoom {
-            node: node.id,
-            what: what.into(),
-            needs,
-            free,
-        })
-    })
+    let needed = Room::needed_by(state, vm);
+    free().check(&needed, node, state.memory_physical_mib(node))
+}
+
+/// Checks that a VM's node has the room for it to grow from `before` to `after`.
+pub(crate) fn check_growth(
+    state: &ClusterState,
+    before: &Vm,
+    after: &Vm,
+    node: &Node,
+) -> Result<(), Rejection> {
+    let (old, new) = (
+        Room::needed_by(state, before),
+        Room::needed_by(state, after),
+    );
+    let needed = Room {
+        memory_mib: new.memory_mib.saturating_sub(old.memory_mib),
+        vcpus: new.vcpus.saturating_sub(old.vcpus),
+        huge_pages: new.huge_pages - old.huge_pages,
+    };
+    let memory_max_mib = (state.memory_physical_mib(node)).saturating_sub(old.memory_mib);
+    Room::free_on(state, node).check(&needed, node, memory_max_mib)
 }
 
 /// Requirements, rules and capacity, according to the log alone.
@@ -203,19 +264,7 @@ fn constraints_now(
             node,
         )
     };
-    let free = move || {
-        let (memory_mib, vcpus) = state.committed(node.id);
-        let settings = &state.settings;
-        let offered_mib = node
-            .facts
-            .memory_mib
-            .saturating_sub(settings.memory_reserve_mib);
-        let offered_vcpus = u64::from(node.facts.cpus) * u64::from(settings.cpu_overcommit);
-        (
-            offered_mib.saturating_sub(memory_mib),
-            offered_vcpus.saturating_sub(vcpus),
-        )
-    };
+    let free = move || Room::free_on(state, node);
     requirements(state, vm, node, |_| false)
         .chain(once_with(move || ("rules", rule())))
         .chain(once_with(move || {

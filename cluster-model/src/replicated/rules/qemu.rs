@@ -151,7 +151,12 @@ fn has(
 pub(crate) fn starts(node: &Node, vm: &Vm) -> Result<(), String> {
     let Some(pc) = vm.pc() else { return Ok(()) };
     let facts = offers(node, pc)?;
-    if vm.spec.vcpus > XAPIC_VCPUS_MAX
+    let mut pools = facts.hardware.huge_pages.by_size().into_iter();
+    if let Some((page_mib, _)) = pools.find(|it| Some(it.0) == pc.compute.huge_page_mib && it.1 == 0)
+    {
+        return Err(text!(NoHugePages, page_mib));
+    }
+    if pc.compute.topology(vm.spec.vcpus).apic_ids() > XAPIC_VCPUS_MAX
         && !facts.qemu.kvm
         && facts.qemu.version < EMULATED_X2APIC_FROM
     {

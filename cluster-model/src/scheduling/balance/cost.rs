@@ -8,6 +8,7 @@
 use super::{Fill, HYSTERESIS_PERMILLE, overload};
 use crate::ids::VmId;
 use crate::replicated::settings::BalanceLevel;
+use crate::scheduling::observed::PRESSURE_PERMILLE;
 use crate::scheduling::fleet::{Fleet, Observed, VmDemand};
 
 /// Full load. The fine unit keeps a small VM on a large host visible.
@@ -17,8 +18,6 @@ pub(super) const OVERLOAD_PERMILLE: u16 = 800;
 const OVERLOAD_WEIGHT: i64 = 8;
 /// The weight of a host of average capacity.
 const AVERAGE_WEIGHT: i64 = 256;
-/// A host whose tasks wait for memory this often counts a fifth of its memory as additional load.
-const PRESSURE_PERMILLE: u16 = 100;
 /// At level *low*, the expected overload that a move must remove, in millionths of a CPU: a fixed part, and a part for
 /// each MiB to copy. A lower price adds moves that follow the errors of the estimates.
 const OVERLOAD_PRICE: i64 = 60_000;

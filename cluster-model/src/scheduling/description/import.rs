@@ -305,6 +305,9 @@ impl Template {
             ..self.node.clone()
         };
         (node.facts.cpus, node.facts.memory_mib) = (described.cpus, described.memory_mib);
+        if let Some(qemu) = &mut node.facts.qemu {
+            qemu.hardware.huge_pages = described.huge_pages;
+        }
         node.facts.cpu_vendor.clone_from(&described.cpu_vendor);
         match described.status {
             NodeStatus::Up => {}
@@ -329,6 +332,12 @@ impl Template {
             ..self.vm.clone()
         };
         (vm.spec.vcpus, vm.spec.memory_mib) = (described.vcpus, described.memory_mib);
+        let mut pages = described.huge_pages.by_size().into_iter();
+        if let Some((page_mib, memory_mib)) = pages.find(|(_, memory_mib)| *memory_mib != 0)
+            && let Boot::Disk(pc) = &mut vm.spec.boot
+        {
+            (pc.compute.huge_page_mib, vm.spec.memory_mib) = (Some(page_mib), memory_mib);
+        }
         vm.spec.priority = described.priority.unwrap_or(vm.spec.priority);
         if vm.spec.priority > 1_000 {
             return Err(DescriptionError::Invalid {

@@ -2,7 +2,7 @@
 
 use super::Fleet;
 use crate::ids::{MigrationId, VmId};
-use crate::replicated::state::{Disk, StorageMove, Vm};
+use crate::replicated::state::{Disk, HugePages, StorageMove, Vm};
 use crate::scheduling::requirements::{
     compatible, on_networks, requirements, snapshots_can_follow,
 };
@@ -15,6 +15,7 @@ pub(crate) struct VmDemand<'s> {
     pub(crate) vm: Option<&'s Vm>,
     pub(crate) memory_mib: u64,
     pub(crate) vcpus: u64,
+    pub(crate) huge_pages: HugePages,
     pub(crate) cpu_milli: u32,
     /// Identifies the list of its rules; 0: it has none.
     pub(crate) rules: usize,
@@ -48,6 +49,7 @@ impl<'s> Fleet<'s> {
             vm: Some(vm),
             memory_mib: self.state.footprint_mib(vm),
             vcpus: vm.spec.vcpus.into(),
+            huge_pages: vm.spec.huge_pages(),
             rules: self.rules.list_of(vm.id),
             ..VmDemand::default()
         }
@@ -99,7 +101,11 @@ impl<'s> Fleet<'s> {
 
     /// Whether a host has the capacity for an item, and the VMs around it do not exclude it.
     pub(crate) fn has_place(&self, item: &VmDemand<'_>, at: usize) -> bool {
-        self.hosts[at].has_room(item.memory_mib, item.vcpus) && !self.is_excluded(item, at)
+        let host = &self.hosts[at];
+        host.has_room(item.memory_mib, item.vcpus)
+            && item.memory_mib <= self.state.memory_physical_mib(host.node)
+            && (item.huge_pages.total_mib() == 0 || item.huge_pages.fit_in(host.huge_pages_free()))
+            && !self.is_excluded(item, at)
     }
 
     /// Whether a host can take an item now.

@@ -1,0 +1,103 @@
+//! Adds vCPUs and memory to the running QEMU, until it has those of the VM's record.
+
+use std::sync::{Arc, Mutex};
+
+use cluster_model::replicated::state::Additions;
+use host_util::lock::MutexExt;
+use migration_core::{HostError, PAGE_SIZE, Region};
+use proto::machine_file::MachineFile;
+
+use super::guest::QemuGuest;
+use super::hotplug::{has_child, typed};
+use crate::qemu_process::{AddedDevice, ComputeLayout};
+
+/// The vCPUs and memory of one QEMU.
+#[derive(Debug)]
+pub(super) struct HotAdd {
+    layout: ComputeLayout,
+    /// The devices that QEMU has, in the order of [`ComputeLayout::devices`].
+    plugged: Mutex<Vec<AddedDevice>>,
+    /// The reason that QEMU lacks some of the record's.
+    failure: Mutex<Option<String>>,
+}
+
+impl HotAdd {
+    /// Starts with the devices of the command line.
+    pub fn new(file: &MachineFile) -> HotAdd {
+        let layout = ComputeLayout::of(file);
+        HotAdd {
+            plugged: Mutex::new(layout.devices(&file.wishes.added)),
+            failure: Mutex::default(),
+            layout,
+        }
+    }
+
+    pub fn memory_mib(&self) -> u64 {
+        let added_mib: u64 = self.plugged.locked().iter().map(|it| it.memory_mib).sum();
+        self.layout.boot_memory_mib + added_mib
+    }
+
+    /// The guest's memory, in the migration engine's terms.
+    pub fn regions(&self) -> Vec<Region> {
+        vec![Region {
+            guest_address: 0,
+            pages: (self.memory_mib() << 20) / PAGE_SIZE as u64,
+        }]
+    }
+
+    /// The added devices, in the form of [`crate::qemu_process::PreparedQemu::hardware`].
+    pub fn hardware(&self) -> Vec<String> {
+        let describe = |it: &AddedDevice| format!("-device {} ({} MiB)", it.device, it.memory_mib);
+        self.plugged.locked().iter().map(describe).collect()
+    }
+
+    pub fn warning(&self) -> Option<String> {
+        let failure = self.failure.locked().clone()?;
+        Some(format!(
+            "{failure}; the VM cannot migrate until a further change of its size or CPU weight succeeds, or it restarts"
+        ))
+    }
+
+    /// Plugs in the devices that QEMU lacks. Stops at the first failure, because their order determines their addresses.
+    pub async fn grow_to(
+        &self,
+        guest: &Arc<QemuGuest>,
+        added: &Additions,
+    ) -> Result<(), HostError> {
+        let mut present = self.plugged.locked().clone();
+        let (wanted, mut failure) = (self.layout.devices(added), None);
+        for device in &wanted {
+            if present.contains(device) {
+                continue;
+            }
+            if let Err(error) = plug(guest, device).await {
+                let what = device.backend.as_ref().map_or("a vCPU", |_| "memory");
+                failure = Some(format!("cannot add {what}: {error}"));
+                break;
+            }
+            tracing::info!(device = device.id, "plugged in a device");
+            present.push(device.clone());
+        }
+        *self.plugged.locked() = wanted
+            .into_iter()
+            .filter(|it| present.contains(it))
+            .collect();
+        self.failure.locked().clone_from(&failure);
+        failure.map_or(Ok(()), |why| Err(why.into()))
+    }
+}
+
+/// An earlier attempt may have done either step, even after its timeout.
+async fn plug(guest: &Arc<QemuGuest>, added: &AddedDevice) -> Result<(), HostError> {
+    if let Some((id, backend)) = &added.backend
+        && !has_child(guest, "/objects", id).await?
+    {
+        guest
+            .call("object-add", typed(&format!("qom-type={backend}")))
+            .await?;
+    }
+    if !has_child(guest, "/machine/peripheral", &added.id).await? {
+        guest.call("device_add", typed(&added.device)).await?;
+    }
+    Ok(())
+}
