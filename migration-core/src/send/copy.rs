@@ -89,6 +89,9 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
         self.mark_round(end).await?;
         self.wait_until(|driver| driver.acknowledged.iter().all(|acked| *acked == end))
             .await
+            .map_err(stalled_at(
+                "waiting for the destination to acknowledge a round",
+            ))
     }
 
     /// Returns how many of the round's `portions` are acknowledged on every channel.
@@ -244,7 +247,15 @@ impl<S: MachineSource + ?Sized> Driver<S> {
         what: &'static str,
         work: impl FnOnce() -> Result<T, HostError> + Send + 'static,
     ) -> Result<T, SendError> {
-        let done = self.supervise(tokio::task::spawn_blocking(work)).await?;
-        flatten(what, done)
+        let done = self.supervise(tokio::task::spawn_blocking(work)).await;
+        flatten(what, done.map_err(stalled_at(what))?)
+    }
+}
+
+/// Names the step in the error of a stall, which tells a stuck source from a stuck destination.
+fn stalled_at(what: &'static str) -> impl FnOnce(SendError) -> SendError {
+    move |error| match error {
+        SendError::TimedOut { limit_ms, .. } => SendError::TimedOut { what, limit_ms },
+        other => other,
     }
 }
