@@ -1,0 +1,185 @@
+//! The backups that users have opened on this node. Each session has its own appliance.
+
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use cluster_model::NodeId;
+use cluster_model::operations::Repository;
+use futures::future::BoxFuture;
+use host_util::lock::MutexExt;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::Instant;
+use vm_backup::{DiskReader, Manifest};
+
+use super::appliance::Appliance;
+use super::{Error, FileSystem, Host};
+
+/// Admission control does not count the appliances' memory.
+const SESSIONS_MAX: usize = 3;
+const IDLE_MAX: Duration = Duration::from_secs(600);
+/// A session that has been idle for this long makes room for another.
+const IDLE_MIN: Duration = Duration::from_secs(60);
+/// Further requests wait until there is room.
+const QUEUED_MAX: usize = 16;
+
+type Job = Box<dyn for<'a> FnOnce(&'a mut Appliance) -> BoxFuture<'a, bool> + Send>;
+/// `None` while the appliance starts.
+type Started = Option<Result<Vec<FileSystem>, Error>>;
+
+/// A backup, and the user who opened it.
+#[derive(PartialEq)]
+pub(crate) struct Source {
+    pub(crate) user: String,
+    pub(crate) from: Repository,
+    pub(crate) manifest: Manifest,
+}
+
+pub(crate) struct Session {
+    /// `NODE-RANDOM`, so that any node can forward a request.
+    pub(crate) id: String,
+    pub(crate) source: Source,
+    jobs: mpsc::Sender<Job>,
+    started: watch::Receiver<Started>,
+    used_at: Mutex<Instant>,
+    task: tokio::task::AbortHandle,
+}
+
+#[derive(Clone, Default)]
+pub(crate) struct Sessions(Arc<Mutex<Vec<Arc<Session>>>>);
+
+impl Sessions {
+    /// Returns the node that has a session.
+    pub(crate) fn node_of(id: &str) -> Result<NodeId, Error> {
+        let node = id.split_once('-').and_then(|(node, _)| node.parse().ok());
+        node.map(NodeId).ok_or(Error::NoSession)
+    }
+
+    pub(crate) fn find(&self, is_wanted: impl Fn(&Session) -> bool) -> Option<Arc<Session>> {
+        let sessions = self.0.locked();
+        let session = sessions.iter().find(|it| is_wanted(it))?;
+        *session.used_at.locked() = Instant::now();
+        Some(session.clone())
+    }
+
+    /// Starts a session, unless there is one for this source.
+    pub(crate) fn open(
+        &self,
+        (node, host): (NodeId, Host),
+        source: Source,
+        disks: Vec<DiskReader>,
+    ) -> Result<Arc<Session>, Error> {
+        let mut sessions = self.0.locked();
+        if let Some(session) = sessions.iter().find(|it| it.source == source) {
+            return Ok(session.clone());
+        }
+        if sessions.len() >= SESSIONS_MAX {
+            // A user who browses one backup after another replaces their own sessions.
+            let is_spare = |it: &Arc<Session>| {
+                let is_own = it.source.user == source.user && it.started.borrow().is_some();
+                Arc::strong_count(it) == 1 && (is_own || it.idle() >= IDLE_MIN)
+            };
+            let spare = sessions.iter().enumerate().filter(|(_, it)| is_spare(it));
+            let oldest = spare.max_by_key(|(_, it)| it.idle()).map(|(at, _)| at);
+            sessions.remove(oldest.ok_or(Error::Busy(SESSIONS_MAX))?);
+        }
+        let (jobs, queue) = mpsc::channel(QUEUED_MAX);
+        let (report, started) = watch::channel(None);
+        let session = Arc::new(Session {
+            id: format!("{}-{:032x}", node.0, rand::random::<u128>()),
+            source,
+            jobs,
+            started,
+            used_at: Mutex::new(Instant::now()),
+            task: tokio::spawn(serve(host, disks, report, queue)).abort_handle(),
+        });
+        tokio::spawn(expire(self.clone(), Arc::downgrade(&session)));
+        sessions.push(session.clone());
+        Ok(session)
+    }
+
+    /// Removes a session whose appliance has ended, so that opening the backup again starts another.
+    pub(crate) fn remove_if_ended(&self, session: &Session) {
+        if session.jobs.is_closed() {
+            self.0.locked().retain(|it| it.id != session.id);
+        }
+    }
+}
+
+impl Session {
+    fn idle(&self) -> Duration {
+        self.used_at.locked().elapsed()
+    }
+
+    /// Returns the file systems, or `None` if the appliance is still starting after `limit`.
+    pub(crate) async fn started(&self, limit: Duration) -> Started {
+        let mut started = self.started.clone();
+        let _ = tokio::time::timeout(limit, started.wait_for(Option::is_some)).await;
+        match started.borrow().clone() {
+            Some(Ok(_)) if self.jobs.is_closed() => Some(Err(Error::NoSession)),
+            outcome => outcome,
+        }
+    }
+
+    /// Runs `work` in the session's task, so that a caller that disconnects interrupts no command.
+    pub(crate) async fn run<T: Send + 'static>(
+        &self,
+        work: impl for<'a> FnOnce(&'a mut Appliance) -> BoxFuture<'a, Result<T, Error>> + Send + 'static,
+    ) -> Result<T, Error> {
+        let (reply, result) = oneshot::channel();
+        let job: Job = Box::new(move |appliance| {
+            Box::pin(async move {
+                let result = work(appliance).await;
+                let is_usable = !matches!(result, Err(Error::Appliance(_) | Error::NoSession));
+                let _ = reply.send(result);
+                is_usable
+            })
+        });
+        self.jobs.send(job).await.map_err(|_| Error::NoSession)?;
+        let result = result.await.unwrap_or(Err(Error::NoSession));
+        if matches!(result, Err(Error::Appliance(_))) {
+            self.jobs.closed().await;
+        }
+        *self.used_at.locked() = Instant::now();
+        result
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+async fn serve(
+    host: Host,
+    disks: Vec<DiskReader>,
+    report: watch::Sender<Started>,
+    mut queue: mpsc::Receiver<Job>,
+) {
+    let mut appliance = match Appliance::start(host, disks).await {
+        Ok(appliance) => appliance,
+        Err(error) => {
+            queue.close();
+            report.send_replace(Some(Err(error)));
+            return;
+        }
+    };
+    report.send_replace(Some(Ok(appliance.file_systems.clone())));
+    while let Some(job) = queue.recv().await {
+        if !job(&mut appliance).await {
+            return;
+        }
+    }
+}
+
+/// Removes a session when it has been idle for too long. A stalled download fails then.
+async fn expire(sessions: Sessions, session: Weak<Session>) {
+    while let Some(current) = session.upgrade() {
+        let Some(left) = IDLE_MAX.checked_sub(current.idle()) else {
+            current.task.abort();
+            return sessions.0.locked().retain(|it| it.id != current.id);
+        };
+        drop(current);
+        tokio::time::sleep(left).await;
+    }
+}
