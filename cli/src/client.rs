@@ -13,7 +13,12 @@ use std::time::Duration;
 use futures::stream::{FuturesUnordered, StreamExt};
 use proto::admin::accounts_client::AccountsClient;
 use proto::admin::admin_client::AdminClient;
+use proto::admin::history_client::HistoryClient;
+use proto::admin::mail_client::MailClient;
+use proto::admin::fills_client::FillsClient;
 use proto::admin::operations_client::OperationsClient;
+use proto::admin::backup_files_client::BackupFilesClient;
+use proto::admin::backup_keys_client::BackupKeysClient;
 use proto::admin::quotas_client::QuotasClient;
 use proto::admin::remotes_client::RemotesClient;
 use proto::admin::sessions_client::SessionsClient;
@@ -98,7 +103,12 @@ pub struct Client {
     pub operations: OperationsClient<InterceptedService<QuorumChannel, Bearer>>,
     /// Pairing, and moves between clusters.
     pub remotes: RemotesClient<InterceptedService<QuorumChannel, Bearer>>,
+    pub(crate) history: HistoryClient<InterceptedService<QuorumChannel, Bearer>>,
+    pub(crate) mail: MailClient<InterceptedService<QuorumChannel, Bearer>>,
     pub(crate) quotas: QuotasClient<InterceptedService<QuorumChannel, Bearer>>,
+    pub(crate) fills: FillsClient<InterceptedService<QuorumChannel, Bearer>>,
+    pub(crate) backup_files: BackupFilesClient<InterceptedService<QuorumChannel, Bearer>>,
+    pub(crate) backup_keys: BackupKeysClient<InterceptedService<QuorumChannel, Bearer>>,
     /// Local users and sign-in settings.
     pub(crate) accounts: AccountsClient<InterceptedService<QuorumChannel, Bearer>>,
     /// Sign-in links for the web console.
@@ -123,7 +133,21 @@ impl Client {
                 bearer.clone(),
             )
             .max_decoding_message_size(MESSAGE_BYTES_MAX),
+            history: HistoryClient::with_interceptor(
+                QuorumChannel(channel.clone()),
+                bearer.clone(),
+            ),
+            mail: MailClient::with_interceptor(QuorumChannel(channel.clone()), bearer.clone()),
+            fills: FillsClient::with_interceptor(QuorumChannel(channel.clone()), bearer.clone()),
             quotas: QuotasClient::with_interceptor(QuorumChannel(channel.clone()), bearer.clone()),
+            backup_files: BackupFilesClient::with_interceptor(
+                QuorumChannel(channel.clone()),
+                bearer.clone(),
+            ),
+            backup_keys: BackupKeysClient::with_interceptor(
+                QuorumChannel(channel.clone()),
+                bearer.clone(),
+            ),
             accounts: AccountsClient::with_interceptor(
                 QuorumChannel(channel.clone()),
                 bearer.clone(),

@@ -264,6 +264,15 @@ enum Command {
   clusterctl audit --person ann@example.com --details
   clusterctl audit --kind refusal --since 1h")]
     Audit(audit::Args),
+    /// Show the resource usage of a VM, node or volume over up to a month.
+    #[command(after_help = "Examples:
+  clusterctl history vm/web
+  clusterctl history node/n1 --range 1d
+  clusterctl history volume/vol-a --range 31d -o json")]
+    History(commands::history::Args),
+    /// Configure alerts by mail.
+    #[command(subcommand)]
+    Mail(commands::mail::Command),
     /// Show cluster events.
     #[command(after_help = "Examples:
   clusterctl events -f
@@ -479,6 +488,8 @@ async fn run(args: Args, output: Format, version: &str) -> Result<ExitCode, CliE
         Command::User(command) => commands::user::run(c, command).await,
         Command::SignIn(command) => commands::sign_in::run(c, command).await,
         Command::Token(command) => command.run(c).await,
+        Command::History(args) => commands::history::run(c, args).await,
+        Command::Mail(command) => commands::mail::run(c, command).await,
         Command::Quota(command) => commands::quota::run(c, command).await,
         Command::Context(command) => context::run(c, command).await,
         Command::Audit(args) => audit::run(c, args).await,

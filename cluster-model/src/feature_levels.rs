@@ -12,6 +12,15 @@ pub struct Levels {
 /// The first numbered format level.
 pub const FIRST: u32 = 1;
 
+/// A deletion or creation can have a precondition.
+pub(crate) const PRECONDITIONS: u32 = 4;
+
+/// A disk records the image that it was created from.
+pub(crate) const DISK_ORIGINS: u32 = 4;
+
+/// A disk from an image reads its missing blocks from that image, and is filled while its VM runs.
+pub(crate) const BACKED_DISKS: u32 = 4;
+
 /// An operation can own a test VM.
 pub(crate) const VALIDATION: u32 = 4;
 
@@ -32,6 +41,15 @@ pub(crate) const STORED_FACTS: u32 = 4;
 
 /// A record that may be older than its files is compared with the storage before it is used.
 pub(crate) const COMPARED_RECORDS: u32 = 4;
+
+/// A restore can replace the disks of an existing VM, and read an encrypted backup.
+pub(crate) const RESTORE_OPTIONS: u32 = 4;
+
+/// The cluster stores keys that encrypt VM backups.
+pub(crate) const BACKUP_KEYS: u32 = 4;
+
+/// Schedules verify backups.
+pub(crate) const SCHEDULED_VERIFICATION: u32 = 4;
 
 /// A snapshot revert that has begun cannot be cancelled.
 pub(crate) const BEGUN_REVERTS: u32 = 4;
@@ -151,6 +169,12 @@ pub(crate) const FAILBACK_IN_FLIGHT: u32 = 4;
 /// A VM can be protected from deletion.
 pub(crate) const DELETION_PROTECTION: u32 = 4;
 
+/// A VM can have notes.
+pub(crate) const NOTES: u32 = 4;
+
+/// cloud-init can be made to run again in an existing VM.
+pub(crate) const CLOUD_INIT_GENERATIONS: u32 = 4;
+
 /// A stopped VM's storage move names snapshot files after their disks.
 pub(crate) const MOVED_SNAPSHOT_NAMES: u32 = 4;
 
@@ -204,6 +228,24 @@ pub(crate) const PREPARED_DISKS: u32 = 4;
 
 /// VMs can have pass-through LUNs and virtual Fibre Channel adapters.
 pub(crate) const PASSED_LUNS: u32 = 4;
+
+/// Disks and NICs have limits, NICs have VLAN trunks, and both change while a VM runs.
+pub(crate) const LIVE_DEVICE_OPTIONS: u32 = 4;
+
+/// VMs can boot from the network.
+pub(crate) const NETWORK_BOOT: u32 = 4;
+
+/// Images are made from VMs and URLs, and snapshots have descriptions and schedules.
+pub const TEMPLATES: u32 = 4;
+
+/// Disks can be grown and added while a VM has snapshots.
+pub(crate) const SNAPSHOT_LAYOUTS: u32 = 4;
+
+/// VMs have CPU and memory options and can grow while they run. Nodes report huge pages and can overcommit memory.
+pub(crate) const COMPUTE: u32 = 4;
+
+/// Alerts can be sent by mail.
+pub(crate) const MAIL: u32 = 4;
 
 /// A silent guest agent can count as a crash.
 pub(crate) const AGENT_TIMEOUT: u32 = 4;

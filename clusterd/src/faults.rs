@@ -23,6 +23,8 @@ pub(crate) enum OptionalPart {
     Oidc,
     Directory,
     Webhook,
+    Mail,
+    History,
     WebCertificate,
     Tracing,
     FenceAgent,
@@ -35,6 +37,8 @@ impl OptionalPart {
             OptionalPart::Oidc => "OIDC sign-in",
             OptionalPart::Directory => "directory sign-in",
             OptionalPart::Webhook => "alert webhook",
+            OptionalPart::Mail => "alert mail",
+            OptionalPart::History => "usage history",
             OptionalPart::WebCertificate => "web-certificate",
             OptionalPart::Tracing => "trace export",
             OptionalPart::FenceAgent => "fence agent",
@@ -48,6 +52,8 @@ impl OptionalPart {
             }
             OptionalPart::Directory => "run: clusterctl sign-in directory check",
             OptionalPart::Webhook => "check the receiver, and [alert-webhook] in clusterd.toml",
+            OptionalPart::Mail => "check the SMTP server and the mail settings",
+            OptionalPart::History => "free space in the data directory, or spread the VMs over more nodes",
             OptionalPart::WebCertificate => {
                 "correct the files of web-certificate and web-key, which needs no restart"
             }

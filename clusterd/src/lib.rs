@@ -21,11 +21,13 @@
 //! | [`backup`] | Backups of the cluster state | Resources |
 //! | `activity` | Audits refusals, consoles and downloads | Resources |
 //! | [`member`] | Handles that the tasks and APIs of a running node share | Member |
-//! | `load` | The recent load of each VM | Tasks |
+//! | `load` | Shares the balancer's load statistics with the leader | Tasks |
+//! | `history` | A month of the resource usage of VMs, hosts and volumes | Tasks |
 //! | `remote` | Sends requests to paired clusters | Tasks |
 //! | [`agent`] | Reconciles this host with the state; only `permit` lets a guest run | Tasks |
 //! | [`controllers`] | The leader's background decisions | Tasks |
 //! | `operations` | Copies the data of clones, VM backups and restores | Tasks |
+//! | `file_restore` | Reads files from VM backups through a disposable VM | Tasks |
 //! | `fault_monitor` | Checks the optional parts and certificates of this node | Tasks |
 //! | [`event_logger`] | Writes events and audit records to the daemon log | Tasks |
 //! | [`service`] | Communicates with systemd | Tasks |
@@ -35,6 +37,7 @@
 //! | [`https`] | Connects the REST API and console of the `web` crate | APIs |
 //! | [`metrics`] | Prometheus metrics | APIs |
 //! | [`webhook`] | Notifications about alerts | APIs |
+//! | `mail` | Alerts by mail | APIs |
 //! | [`node`] | Startup, cluster creation, joining and shutdown | Startup |
 //! | [`local_client`] | Calls the daemon from another process on its host | Subcommands |
 //! | [`join`] | `clusterd join` | Subcommands |
@@ -60,6 +63,8 @@ pub mod event_logger;
 mod fault_monitor;
 mod faults;
 pub mod fencing;
+mod file_restore;
+mod history;
 pub mod host;
 pub mod host_stop;
 pub mod https;
@@ -69,6 +74,7 @@ pub mod lease;
 mod load;
 pub mod local_client;
 pub mod log;
+mod mail;
 pub mod member;
 pub mod metrics;
 pub mod net;

@@ -5,7 +5,7 @@
 //! delivered.
 
 mod outbox;
-mod tracker;
+pub(crate) mod tracker;
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -17,7 +17,7 @@ use self::outbox::{Outbox, Outcome};
 use self::tracker::{Notification, Role, Tracker};
 use crate::admin::{NodeBackend, alerts};
 use crate::faults::OptionalPart;
-use crate::member::NodeHandle;
+use crate::member::{Member, NodeHandle};
 use crate::option_types;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -90,30 +90,44 @@ async fn watch(node: &NodeHandle, queue: &Queue) {
             tokio::time::sleep(CHECK_INTERVAL).await;
             continue;
         };
-        let soft = backend.confirmed_soft_state().await;
-        let leadership = member.log.raft.leadership().borrow().clone();
-        let role = match soft {
-            None => Role::NoQuorum,
-            Some(_) if leadership.is_me => Role::Leader(leadership.term),
-            Some(_) => Role::Follower,
-        };
-        // Without the nodes' reports, some alerts would wrongly appear to have ended.
-        let complete = soft.filter(|soft| soft.unknown.is_none());
-        let active = complete.map(|soft| alerts::by_kind(&member.state(), &soft));
+        let (role, due) = observe(&backend, &member, &mut tracker).await;
         let now = Instant::now();
-        let due = tracker.observe(role, active, now, node.clock().wall_ms());
         queue.update(|outbox| outbox.add(role, due, now));
         queue.filled.notify_one();
         // A follower sends nothing more, so no delivery would ever end its fault.
         if matches!(role, Role::Follower) && queue.update(|outbox| outbox.oldest(now).is_none()) {
             *queue.failure.locked() = None;
         }
-        let interval = match role {
-            Role::Follower => FOLLOWER_CHECK_INTERVAL,
-            Role::Leader(_) | Role::NoQuorum => CHECK_INTERVAL,
-        };
         drop(member);
-        tokio::time::sleep(interval).await;
+        tokio::time::sleep(check_interval(role)).await;
+    }
+}
+
+/// Looks at the cluster's alerts once. Returns this node's role, and the notifications that it should send.
+pub(crate) async fn observe(
+    backend: &NodeBackend,
+    member: &Member,
+    tracker: &mut Tracker,
+) -> (Role, Vec<Notification>) {
+    let soft = backend.confirmed_soft_state().await;
+    let leadership = member.log.raft.leadership().borrow().clone();
+    let role = match soft {
+        None => Role::NoQuorum,
+        Some(_) if leadership.is_me => Role::Leader(leadership.term),
+        Some(_) => Role::Follower,
+    };
+    // Without the nodes' reports, some alerts would wrongly appear to have ended.
+    let complete = soft.filter(|soft| soft.unknown.is_none());
+    let active = complete.map(|soft| alerts::by_kind(&member.state(), &soft));
+    let due = tracker.observe(role, active, Instant::now(), member.host.clock.wall_ms());
+    (role, due)
+}
+
+/// The pause between two calls of [`observe`].
+pub(crate) fn check_interval(role: Role) -> Duration {
+    match role {
+        Role::Follower => FOLLOWER_CHECK_INTERVAL,
+        Role::Leader(_) | Role::NoQuorum => CHECK_INTERVAL,
     }
 }
 

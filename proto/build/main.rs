@@ -30,7 +30,8 @@ const WORDS: [(&str, &str); 24] = [
     ("JoinTokenView.state", "join_token_state"),
 ];
 /// Messages that people write as JSON: what they leave out has its usual value, and what is not known is refused.
-const WRITTEN: [&str; 15] = [
+const WRITTEN: [&str; 17] = [
+    "Compute",
     "San",
     "SanLun",
     "FcAdapter",
@@ -43,6 +44,7 @@ const WRITTEN: [&str; 15] = [
     "SelfCheckBoot",
     "LinuxBoot",
     "DiskSpec",
+    "DiskLimits",
     "NicSpec",
     "Settings",
     "Rule",
@@ -52,8 +54,13 @@ const WRITTEN: [&str; 15] = [
 const OMITTED_IF_UNSET: &[&str] = &[
     "VmSpec.scheduling",
     "VmSpec.protected",
+    "VmSpec.notes",
+    "CloudInit.generation",
+    "CloudInitOptions.password",
     "VmSpec.san",
     "VmView.wwpn_set",
+    "VmView.cloud_init",
+    "LeaseView.image",
     "SchedulingPolicy.drain",
     "SchedulingPolicy.auto_migrate",
     "SchedulingPolicy.preemptible",
@@ -74,11 +81,32 @@ const OMITTED_IF_UNSET: &[&str] = &[
     "DiskBoot.shutdown_timeout_s",
     "DiskBoot.freeze_timeout_s",
     "DiskBoot.agent_timeout_s",
+    "DiskBoot.compute",
+    "Compute.max_vcpus",
+    "Compute.max_memory_mib",
+    "Compute.sockets",
+    "Compute.cores",
+    "Compute.threads",
+    "Compute.numa_nodes",
+    "Compute.huge_page_mib",
+    "Compute.cpu_weight",
     "NicSpec.mtu",
     "NicSpec.link_down",
     "DiskBoot.smbios_serial",
     "DiskSpec.serial",
     "DiskSpec.read_only",
+    "DiskSpec.linked",
+    "VmView.image_disks",
+    "DiskSpec.limits",
+    "DiskLimits.iops",
+    "DiskLimits.read_iops",
+    "DiskLimits.write_iops",
+    "DiskLimits.bytes_s",
+    "DiskLimits.read_bytes_s",
+    "DiskLimits.write_bytes_s",
+    "NicSpec.trunks",
+    "NicSpec.rate_bytes_s",
+    "DiskBoot.network_boot",
 ];
 
 /// The API's fields that hold an instant, each with its name in JSON: there the text says what it is, not the name.
@@ -114,6 +142,14 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "web.proto",
         "accounts.proto",
         "quotas.proto",
+        "templates.proto",
+        "fills.proto",
+        "history.proto",
+        "history_copies.proto",
+        "mail.proto",
+        "backup_keys.proto",
+        "backup_files.proto",
+        "disks.proto",
     ];
     let files: Vec<String> = files.iter().map(|file| format!("proto/{file}")).collect();
     for file in &files {
@@ -130,14 +166,19 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         // See `src/secrets.rs`.
         .skip_debug([
             ".baton.admin.v1.StorageCredentials",
+            ".baton.admin.v1.CloudInitOptions",
+            ".baton.admin.v1.BackupKeyAddRequest",
+            ".baton.admin.v1.VmRestoreRequest",
             ".baton.admin.v1.SignInRequest",
             ".baton.admin.v1.PasswordProof",
             ".baton.admin.v1.OidcProof",
             ".baton.admin.v1.SignInReply",
+            ".baton.admin.v1.BackupFilesOpenRequest",
             ".baton.admin.v1.UserAddRequest",
             ".baton.admin.v1.UserSetRequest",
             ".baton.admin.v1.DirectorySetRequest",
             ".baton.admin.v1.OidcSetRequest",
+            ".baton.admin.v1.MailSetRequest",
             ".baton.broker.v1.Account",
             ".baton.peer.v1.AccountKeyReply",
         ])

@@ -16,15 +16,19 @@ macro_rules! hide {
 
 hide!(
     admin::StorageCredentials,
+    admin::BackupKeyAddRequest,
+    admin::VmRestoreRequest,
     admin::CloudInitOptions,
     admin::SignInRequest,
     admin::PasswordProof,
     admin::OidcProof,
     admin::SignInReply,
+    admin::BackupFilesOpenRequest,
     admin::UserAddRequest,
     admin::UserSetRequest,
     admin::DirectorySetRequest,
     admin::OidcSetRequest,
+    admin::MailSetRequest,
     broker::Account,
     broker::account::Secret,
     peer::AccountKeyReply

@@ -7,6 +7,7 @@ use cluster_model::ids::Token;
 use host_util::lock::MutexExt;
 use migration_core::HostError;
 use monitor_core::hypervisor::DiskFiles;
+use storage_disk::backed::{BackedDisk, BackingFiles};
 use storage_disk::dialer::Dialer;
 use storage_disk::disk::{
     Disk, DiskSpec, LocalDisk, LocalFile, OpenError, StorageRoutes, open_disk,
@@ -239,21 +240,30 @@ pub async fn open_copies(
     Ok(copies)
 }
 
+/// Returns the names under which a backed disk's local image and block map are handed over. No file name has a colon.
+pub(crate) fn backing_names(disk: usize) -> [String; 2] {
+    [format!("image:{disk}"), format!("map:{disk}")]
+}
+
 /// Opens the VM's disks in order, with their snapshots.
 pub async fn open_disks(
     spec: &ValidatedSpec,
     local_disks: Vec<Option<LocalFile>>,
     local_snapshots: Vec<Vec<Option<LocalFile>>>,
 ) -> Result<Vec<Arc<WatchedDisk>>, BuildError> {
-    open_disks_on(&[], spec, local_disks, local_snapshots).await
+    let local = (local_disks, local_snapshots, &PassedFiles::default());
+    open_disks_on(&[], spec, local).await
 }
 
-/// Like [`open_disks`], and opens the files of each disk on its thread.
+/// Like [`open_disks`], and opens the files of each disk on its thread. `handed` has the local images and block maps.
 pub(crate) async fn open_disks_on(
     threads: &[DiskThread],
     spec: &ValidatedSpec,
-    local_disks: Vec<Option<LocalFile>>,
-    local_snapshots: Vec<Vec<Option<LocalFile>>>,
+    (local_disks, local_snapshots, handed): (
+        Vec<Option<LocalFile>>,
+        Vec<Vec<Option<LocalFile>>>,
+        &PassedFiles,
+    ),
 ) -> Result<Vec<Arc<WatchedDisk>>, BuildError> {
     let dialer = dialer(spec);
     let mut disks = Vec::new();
@@ -281,16 +291,18 @@ pub(crate) async fn open_disks_on(
         let snapshots = spec.snapshots().get(index).into_iter().flatten();
         let files = local_snapshots.next().unwrap_or_default();
         let mut kept = Vec::new();
-        for (snapshot, file) in snapshots.zip(files) {
+        for ((snapshot, file), listed) in snapshots.zip(files).zip(&recorded.snapshots) {
             let file = open_file(thread, &snapshot.disk, file, &dialer).await?;
             kept.push(SnapshotWriter::new(
                 snapshot.id,
                 snapshot.keeps,
                 file,
-                found,
+                listed.disk_bytes.unwrap_or(found),
             ));
         }
-        disks.push(Arc::new(WatchedDisk::new(disk, kept)));
+        let (volume, path) = (recorded.volume.clone(), recorded.path.clone());
+        let disk = WatchedDisk::new(disk, kept).with_location(volume, path);
+        disks.push(Arc::new(disk));
     }
     Ok(disks)
 }

@@ -42,6 +42,10 @@ const EDGES: &[&str] = &[
     "clusterd/src/check/join.rs", // asks members about a host that wants to join
     "clusterd/src/check/links.rs", // probes the other nodes
     "clusterd/src/check/node.rs", // asks the other nodes and the broker
+    "clusterd/src/history/query.rs", // asks the other nodes for their copies
+    "clusterd/src/history/replication.rs",
+    "clusterd/src/history/sampling.rs", // reads the monitors' counters
+    "clusterd/src/mail.rs",          // pings the other voters
     "clusterd/src/host/accounts.rs", // describes accounts for the broker, and asks for their keys
     "clusterd/src/host/broker.rs",
     "clusterd/src/host/broker/",
@@ -174,6 +178,7 @@ const CONFINED: [Confined; 5] = [
             "storage-broker/disk/src/dialer.rs",   // to storage
             "storage-broker/smb/src/socket.rs",    // to SMB and Kerberos servers
             "vmm/src/passed_files.rs",             // passes a monitor its taps
+            "vmm/src/tap/relay.rs",                // to the NAT network of a local cluster
         ],
     },
     Confined {
@@ -182,6 +187,7 @@ const CONFINED: [Confined; 5] = [
         places: &[
             "clusterd/src/host/networks.rs", // only tests whether an address can be bound
             "clusterd/src/agent/handover.rs", // probes for a free port
+            "clusterd/src/file_restore/appliance.rs", // a backup's disks, for the disposable VM
             "clusterd/src/metrics.rs",       // the metrics port
             "clusterd/src/node/networks.rs", // binds it on further cluster networks
             "clusterd/src/node/start.rs",    // binds the node's port

@@ -115,12 +115,12 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                         "VCPUS",
                         "MEMORY",
                         "MIGR IN/OUT",
-                        "CPU LOAD",
+                        "CPU DEMAND",
                         "LEASE SLACK",
                         "VERSION",
                         "ADDRESS",
                     ],
-                    &["VERSION", "LEASE SLACK", "MIGR IN/OUT", "CPU LOAD"],
+                    &["VERSION", "LEASE SLACK", "MIGR IN/OUT", "CPU DEMAND"],
                     nodes.iter().map(row).collect(),
                 )?,
             }
@@ -261,7 +261,7 @@ async fn show(c: &Context, name: &str) -> Result<ExitCode, CliError> {
         return Ok(ExitCode::SUCCESS);
     }
     output::text(format!(
-        "{}  {}{}\naddress      {}\nCPU          {} × {} ({}), load {:.0} %\nmemory       {} of {} MiB committed\nVMs          {}\nmigrations   {} in, {} out\nversion      {}\nincarnation  {:x}",
+        "{}  {}{}\naddress      {}\nCPU          {} × {} ({}), demand of VMs {:.0} %\nmemory       {} of {} MiB committed\nVMs          {}\nmigrations   {} in, {} out\nversion      {}\nincarnation  {:x}",
         node.name,
         node.state(),
         if node.leader { ", leader" } else { "" },
@@ -284,6 +284,15 @@ async fn show(c: &Context, name: &str) -> Result<ExitCode, CliError> {
         &node.qemu
     };
     output::text(format!("QEMU         {qemu}"))?;
+    if node.memory_limit_mib > node.memory_mib {
+        output::text(format!("overcommit   up to {} MiB", node.memory_limit_mib))?;
+    }
+    for pool in &node.huge_pages {
+        output::text(format!(
+            "huge pages   {} of {} MiB committed, in pages of {} MiB",
+            pool.committed_mib, pool.total_mib, pool.page_mib
+        ))?;
+    }
     for link in node.links.iter().filter(|_| node.links.len() > 1) {
         let active = if link.active { ", in use" } else { "" };
         let (address, network, state) = (&link.address, &link.network, &link.state);

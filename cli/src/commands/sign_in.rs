@@ -26,9 +26,9 @@ pub(crate) enum Command {
     Oidc(oidc::Command),
 }
 
-/// The certificate authorities that verify an identity provider.
+/// The certificate authorities that verify an identity provider or a mail server.
 #[derive(Debug, clap::Args)]
-struct AuthorityArgs {
+pub(super) struct AuthorityArgs {
     /// Verify the servers with the CA certificates in this file, in PEM or DER. Can be repeated.
     #[arg(long, value_name = "FILE")]
     ca_file: Vec<PathBuf>,
@@ -38,7 +38,7 @@ struct AuthorityArgs {
 }
 
 impl AuthorityArgs {
-    fn apply(&self, ca_pem: &mut String) -> Result<(), CliError> {
+    pub(super) fn apply(&self, ca_pem: &mut String) -> Result<(), CliError> {
         if self.system_ca || !self.ca_file.is_empty() {
             let files = self.ca_file.iter().map(|path| ca_file::read_as_pem(path));
             *ca_pem = files.collect::<Result<String, CliError>>()?;
@@ -66,14 +66,14 @@ async fn current(connection: &mut Connection) -> Result<SignInSettings, CliError
 }
 
 /// Changes a setting if its flag was given.
-fn update(setting: &mut String, flag: Option<&str>) {
+pub(super) fn update(setting: &mut String, flag: Option<&str>) {
     if let Some(value) = flag {
         value.trim().clone_into(setting);
     }
 }
 
 /// Lists settings as name, value, and the meaning of an empty value.
-fn lines(settings: &[(&str, &str, &str)]) -> String {
+pub(super) fn lines(settings: &[(&str, &str, &str)]) -> String {
     let line = |&(name, value, default): &(&str, &str, &str)| {
         let value = if value.is_empty() { default } else { value };
         format!("  {name:<16}{value}\n")
@@ -81,7 +81,7 @@ fn lines(settings: &[(&str, &str, &str)]) -> String {
     settings.iter().map(line).collect()
 }
 
-fn authorities(ca_pem: &str) -> String {
+pub(super) fn authorities(ca_pem: &str) -> String {
     match ca_pem.matches("-----BEGIN CERTIFICATE-----").count() {
         0 => "those of the nodes' operating system".to_owned(),
         count => output::counted(count as u64, "certificate"),

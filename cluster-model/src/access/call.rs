@@ -102,8 +102,11 @@ calls! {
 
     VmClone:         Operator, Machine, Changes;
     VmApply:         Operator, Machine, Changes;
+    VmDiskList:      Viewer,   Look,    Reads;
+    VmDiskSet:       Operator, Machine, Changes;
     VmShutdown:      Operator, Machine, Changes;
     VmMoveDisks:     Operator, Machine, Changes;
+    VmUnlink:        Operator, Machine, Changes;
     VmRestore:       Operator, Machine, Changes;
     VmImport:        Operator, Machine, Changes;
     VmBackupCreate:  Operator, Machine, Changes;
@@ -111,6 +114,9 @@ calls! {
     VmBackupVerify:  Operator, Cluster, Changes;
     VmBackupPrune:   Operator, Cluster, Changes;
     VmBackupDelete:  Operator, Cluster, Changes;
+    BackupFilesOpen: Operator, Machine, Reads;
+    BackupFilesList: Operator, Machine, Reads;
+    BackupFilesRead: Operator, Machine, Reads;
     ImageImport:     Operator, Cluster, Changes;
     ValidationStart: Operator, Cluster, Changes;
     ScheduleSet:     Operator, Cluster, Changes;
@@ -178,6 +184,13 @@ calls! {
     SessionGet:       Viewer,  Look,    Reads;
     SignInLinkCreate: Viewer,  Look,    Reads;
     VmLoad:           Viewer,  Look,    Reads;
+    VmHistory:        Viewer,  Look,    Reads;
+    NodeHistory:      Viewer,  Cluster, Reads;
+    VolumeHistory:    Viewer,  Cluster, Reads;
+
+    MailGet:         Admin,    Cluster, Reads;
+    MailSet:         Admin,    Cluster, Changes;
+    MailTest:        Admin,    Cluster, Reads;
 
     SignOut:           Viewer, Look,    Changes;
     UserAdd:           Admin,  Cluster, Changes;
@@ -188,6 +201,17 @@ calls! {
     DirectorySet:      Admin,  Cluster, Changes;
     DirectoryCheck:    Admin,  Cluster, Reads;
     OidcSet:           Admin,  Cluster, Changes;
+
+    BackupKeyAdd:    Admin,    Cluster, Changes;
+    BackupKeyUse:    Admin,    Cluster, Changes;
+    BackupKeyRemove: Admin,    Cluster, Changes;
+    BackupKeyList:   Viewer,   Look,    Reads;
+
+    ImageCreate:          Operator, Cluster, Changes;
+    ImageDownload:        Admin,    Cluster, Changes;
+    SnapshotDescribe:     Operator, Machine, Changes;
+    SnapshotScheduleSet:  Operator, Cluster, Changes;
+    SnapshotScheduleList: Viewer,   Look,    Reads;
 
     QuotaSet:        Admin,    Cluster, Changes;
     QuotaList:       Viewer,   Look,    Reads;
@@ -231,6 +255,8 @@ impl Call {
                 | Call::VmScreen
                 | Call::VmDisks
                 | Call::VmBackup
+                | Call::BackupFilesOpen
+                | Call::BackupFilesRead
                 | Call::BackupCreate
                 | Call::BackupRead
         )

@@ -157,7 +157,11 @@ impl ClusterState {
             id_of(node, envelope, format!("{}/", node.id))?;
             return small_enough(node, envelope);
         }
-        let command = &envelope.command;
+        let unconditional = match &envelope.command {
+            Command::Conditional(command) => Some(command.unconditional()),
+            _ => None,
+        };
+        let command = unconditional.as_ref().unwrap_or(&envelope.command);
         let (Some(who @ CallerIdentity::Bearer(bearer)), Some(call)) =
             (credential, call_of(command))
         else {
@@ -350,7 +354,9 @@ impl ClusterState {
             | Command::SetSettings { .. }
             | Command::LongerLeasesEnded { .. }
             | Command::SetRule { .. }
+            | Command::SetMail { .. }
             | Command::SetQuota { .. }
+            | Command::Conditional(_)
             | Command::SetNetwork { .. }
             | Command::FoundTrust { .. }
             | Command::CreateJoinToken { .. }
@@ -439,7 +445,9 @@ impl ClusterState {
             | Command::SetSettings { .. }
             | Command::LongerLeasesEnded { .. }
             | Command::SetRule { .. }
+            | Command::SetMail { .. }
             | Command::SetQuota { .. }
+            | Command::Conditional(_)
             | Command::SetNetwork { .. }
             | Command::FoundTrust { .. }
             | Command::CreateJoinToken { .. }
@@ -563,6 +571,8 @@ fn call_of(command: &Command) -> Option<Call> {
         Command::LimitMigration { .. } => Some(Call::MigrationLimit),
         Command::SetSettings { .. } => Some(Call::SettingsSet),
         Command::SetRule { .. } => Some(Call::RuleSet),
+        Command::Conditional(command) => call_of(&command.unconditional()),
+        Command::SetMail { .. } => Some(Call::MailSet),
         Command::SetQuota { .. } => Some(Call::QuotaSet),
         Command::CreateJoinToken { .. } => Some(Call::NodeAdd),
         Command::RevokeJoinToken { .. } => Some(Call::JoinTokenRevoke),

@@ -4,6 +4,7 @@
 //! Commands carry the values that their proposer saw, often as `expects`, so that `apply` can reject a stale command. A
 //! *monitor* is the process that runs a VM.
 
+mod conditional;
 mod luns;
 mod object;
 pub(crate) mod operations;
@@ -17,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+pub use self::conditional::ConditionalCommand;
 pub use self::luns::{FoundFile, LunStep};
 pub use self::preparation::PreparationStep;
 use self::remote::RemoteCommand;
@@ -562,11 +564,17 @@ pub enum Command {
         /// The rule; `None` removes it.
         rule: Option<Rule>,
     },
+    /// Makes a change if its precondition holds.
+    Conditional(Box<ConditionalCommand>),
     /// Adds, replaces or removes a tag's quota.
     SetQuota {
         tag: Name,
         /// `None` removes the quota.
         quota: Option<Quota>,
+    },
+    /// Replaces or removes the settings for alerts by mail.
+    SetMail {
+        mail: Option<Box<crate::replicated::state::Mail>>,
     },
     /// Sets the certificate authority, once, right after the cluster is created.
     FoundTrust {

@@ -6,7 +6,10 @@
 mod accounts;
 mod addresses;
 mod advice;
+mod backing;
+mod compute;
 mod cpu_catalog;
+mod device_options;
 mod disks;
 pub mod fencing;
 mod hardware;
@@ -16,6 +19,7 @@ mod images;
 mod isolation;
 mod lookup;
 mod luns;
+mod mail;
 pub mod migration_summary;
 mod migrations;
 mod networks;
@@ -50,8 +54,11 @@ use serde::{Deserialize, Serialize};
 pub use self::accounts::{Account, AccountRecord, SignInMethod};
 pub(crate) use self::addresses::DEFAULT_NETWORK;
 pub use self::addresses::NodeAddress;
+pub use self::compute::{Additions, Compute, HugePages, Topology};
+pub use self::backing::{Backing, split_map_path};
 pub use self::cpu_catalog::CpuCatalog;
 pub(crate) use self::cpu_catalog::{CatalogModel, FeatureMask};
+pub use self::device_options::{DiskLimits, NetworkBoot, VlanSet};
 pub(crate) use self::disks::is_device;
 pub(crate) use self::disks::own_ending;
 pub use self::disks::{
@@ -64,6 +71,7 @@ pub use self::identity::{InvalidUuid, VmUuid};
 pub use self::images::{Image, ImageChange, ImageKind};
 pub use self::isolation::{FormerOwner, Isolation};
 pub use self::luns::{FileStage, HostKey, LunFile, LunFileId, LunHost, LunRecord, Standing};
+pub use self::mail::{Mail, MailSecurity};
 pub use self::migrations::{
     Drain, DrainDeadline, Failback, Migration, MigrationCause, MigrationOptions, MigrationState,
     StorageMove,
@@ -157,6 +165,9 @@ pub struct ClusterState {
     /// Quotas, by tag.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub quotas: BTreeMap<Name, Quota>,
+    /// The settings for alerts by mail.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mail: Option<Arc<Mail>>,
     pub settings: Settings,
     /// The longest `lost_ms` under which a lease may still be valid. A new leader does not know which setting its
     /// predecessor used, so it initially waits this long for every node. [`crate::Command::LongerLeasesEnded`] lowers
@@ -239,6 +250,9 @@ pub struct Leftover {
     /// The tags whose quotas the file counts against while it is kept.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub tags: BTreeSet<Name>,
+    /// Set if the file is a disk that lacks the blocks of an image.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backing: Option<Box<Backing>>,
 }
 
 impl Leftover {
@@ -335,17 +349,21 @@ impl ClusterState {
         stopped.filter(move |vm| vm.disks.iter().any(is_local))
     }
 
-    /// Returns the memory (MiB) and vCPUs committed on a node: its VMs, incoming VMs, and memory served for post-copy.
-    pub fn committed(&self, node: NodeId) -> (u64, u64) {
+    /// Returns the VMs that a node owns or is receiving.
+    pub(crate) fn hosted_by(&self, node: NodeId) -> impl Iterator<Item = &Vm> {
         let coming = self
             .migrations
             .values()
-            .filter(|migration| migration.is_active() && migration.to == node)
+            .filter(move |migration| migration.is_active() && migration.to == node)
             .filter(|migration| migration.is_live() && !migration.options.is_in_place())
             .filter_map(|migration| self.vms.get(&migration.vm));
+        self.owned_by(node).chain(coming)
+    }
+
+    /// Returns the memory (MiB) and vCPUs committed on a node: its VMs, incoming VMs, and memory served for post-copy.
+    pub fn committed(&self, node: NodeId) -> (u64, u64) {
         let (memory_mib, vcpus) =
-            self.owned_by(node)
-                .chain(coming)
+            self.hosted_by(node)
                 .fold((0, 0), |(memory_mib, vcpus), vm| {
                     let spec = &vm.spec;
                     (
@@ -368,9 +386,7 @@ impl ClusterState {
 
     /// Returns a node's uncommitted memory, less the reserve.
     pub fn memory_free_mib(&self, node: &Node) -> u64 {
-        node.facts
-            .memory_mib
-            .saturating_sub(self.settings.memory_reserve_mib)
+        self.memory_limit_mib(node)
             .saturating_sub(self.memory_committed_mib(node.id))
     }
 

@@ -11,9 +11,16 @@ fn every_admin_method_has_a_role() {
     let read = |file| fs::read_to_string(directory.join(file)).expect("the admin API's contract");
     let files = [
         "admin.proto",
+        "fills.proto",
+        "history.proto",
+        "mail.proto",
+        "backup_keys.proto",
+        "disks.proto",
         "operations.proto",
         "quotas.proto",
+        "backup_files.proto",
         "remotes.proto",
+        "templates.proto",
         "web.proto",
     ];
     let services = files.map(read).concat();

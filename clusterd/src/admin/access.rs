@@ -5,7 +5,7 @@ mod audit;
 pub(super) mod authority;
 pub(super) mod directory;
 pub(super) mod oidc;
-mod providers;
+pub(super) mod providers;
 pub(super) mod quotas;
 pub(super) mod sessions;
 pub(super) mod sign_in;

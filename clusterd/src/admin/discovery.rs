@@ -18,7 +18,8 @@ use super::{Backend, BackendError, NodeBackend};
 use crate::member::NodeHandle;
 
 /// The services for clients. The others are for nodes.
-const SERVICES: [&str; 9] = [
+const SERVICES: [&str; 15] = [
+    proto::admin::backup_files_server::SERVICE_NAME,
     admin_server::SERVICE_NAME,
     operations_server::SERVICE_NAME,
     remotes_server::SERVICE_NAME,
@@ -27,6 +28,11 @@ const SERVICES: [&str; 9] = [
     accounts_server::SERVICE_NAME,
     authentication_server::SERVICE_NAME,
     quotas_server::SERVICE_NAME,
+    proto::admin::templates_server::SERVICE_NAME,
+    proto::admin::history_server::SERVICE_NAME,
+    proto::admin::mail_server::SERVICE_NAME,
+    proto::admin::backup_keys_server::SERVICE_NAME,
+    proto::admin::disks_server::SERVICE_NAME,
     health_server::SERVICE_NAME,
 ];
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);

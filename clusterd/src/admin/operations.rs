@@ -1,11 +1,19 @@
 //! The `Operations` gRPC service, and the functions with which its handlers start operations.
 
 mod apply;
+mod backup_files;
+mod backup_access;
+mod backup_keys;
 mod backups;
 mod copies;
+mod disks;
+mod restores;
 mod schedules;
+mod snapshot_schedules;
 pub(super) mod status;
+mod templates;
 mod transfers;
+mod unlink;
 mod validation;
 
 use std::sync::Arc;
@@ -38,11 +46,17 @@ pub fn serve(node: &NodeHandle, routes: Routes) -> Routes {
     let routes = super::monitoring::serve(node, routes);
     super::remotes::serve(node, routes)
         .add_service(AdminService::of(node.clone()))
+        .add_service(disks::service(&operations))
+        .add_service(backup_files::service(&operations))
+        .add_service(backup_keys::service(&operations))
+        .add_service(unlink::service(operations.clone()))
+        .add_service(templates::service(&operations))
         .add_service(OperationsServer::new(operations))
         .add_service(super::access::sessions::service(node))
         .add_service(super::access::accounts::service(node))
         .add_service(super::access::sign_in::service(node))
         .add_service(super::access::quotas::service(node))
+        .add_service(super::mail::service(node))
         .add_service(super::discovery::health(node))
         .add_service(super::discovery::reflection(|builder| builder.build_v1()))
         .add_service(super::discovery::reflection(|builder| {

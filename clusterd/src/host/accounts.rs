@@ -38,13 +38,27 @@ pub(crate) fn open(keeper: &CertificateStore, account: &Account) -> wire::Accoun
 /// Whether the state has an account under this key.
 pub(crate) fn is_used(state: &ClusterState, key: &str) -> bool {
     let of_volumes = state.accounts.values().map(|it| &it.account);
-    (of_volumes.chain(state.sign_in.secrets())).any(|it| it.key == key)
+    let of_volumes = of_volumes.chain(state.operations.secrets());
+    (of_volumes.chain(cluster_secrets(state))).any(|it| it.key == key)
 }
 
-/// Returns the sign-in secrets that a node needs. Any voter may become the leader, which verifies sign-ins.
+/// Lists the secrets of the identity providers and of the SMTP server.
+fn cluster_secrets(state: &ClusterState) -> impl Iterator<Item = &Account> {
+    let of_mail = state.mail.iter().flat_map(|it| &it.password);
+    state.sign_in.secrets().chain(of_mail)
+}
+
+/// Returns the cluster's secrets that a node needs. Any voter may become the leader, which verifies sign-ins and sends mail.
 pub(crate) fn for_sign_in(state: &ClusterState, node: NodeId) -> impl Iterator<Item = &Account> {
     let may_lead = state.nodes.get(&node).is_some_and(|it| it.role.may_lead());
-    state.sign_in.secrets().filter(move |_| may_lead)
+    cluster_secrets(state).filter(move |_| may_lead)
+}
+
+/// Returns the backup keys that a node needs. Any node but a witness may run a backup or a restore.
+pub(crate) fn for_backups(state: &ClusterState, node: NodeId) -> impl Iterator<Item = &Account> {
+    let role = state.nodes.get(&node).map(|it| it.role);
+    let is_user = role.is_some_and(|role| role != NodeRole::Witness);
+    state.operations.secrets().filter(move |_| is_user)
 }
 
 /// Returns a volume's account if the node needs it.
@@ -91,6 +105,7 @@ pub(crate) async fn fetch_keys(me: NodeId, log: Log, keeper: CertificateStore, d
         let needed = state.accounts.keys();
         let needed = needed.filter_map(|id| Some((Some(*id), for_node(&state, me, *id)?)));
         let needed = needed.chain(for_sign_in(&state, me).map(|it| (None, it)));
+        let needed = needed.chain(for_backups(&state, me).map(|it| (None, it)));
         let missing: Vec<_> = needed
             .filter(|(_, it)| keeper.account_key(it).is_none())
             .collect();

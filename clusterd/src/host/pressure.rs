@@ -27,7 +27,8 @@ pub struct Pressure {
     pub memory_permille: u16,
 }
 
-struct Counters {
+/// The scheduler's counters at one moment.
+pub(crate) struct Counters {
     at: Instant,
     /// By monitor nonce and thread.
     wait_ns: BTreeMap<(u64, u32), u64>,
@@ -73,7 +74,8 @@ fn text(path: &str) -> String {
     fs::read_to_string(path).unwrap_or_default()
 }
 
-fn read(monitors: &[(u64, u32)]) -> Counters {
+/// Reads the counters of the host, and of monitors that are given by nonce and process ID.
+pub(crate) fn read(monitors: &[(u64, u32)]) -> Counters {
     let mut wait_ns = BTreeMap::new();
     for &(nonce, pid) in monitors {
         let mut pending = vec![(pid, 0)];
@@ -109,7 +111,7 @@ fn read(monitors: &[(u64, u32)]) -> Counters {
     }
 }
 
-fn between(before: &Counters, now: &Counters) -> Pressure {
+pub(crate) fn between(before: &Counters, now: &Counters) -> Pressure {
     let passed_ns = (now.at - before.at).as_nanos().max(1);
     let mut waited: BTreeMap<u64, u128> = BTreeMap::new();
     for (thread, ns) in &now.wait_ns {

@@ -58,6 +58,19 @@ pub(crate) async fn watch(
     }
 }
 
+/// Lists the host's physical interfaces. A container has veth devices instead.
+pub(crate) fn physical() -> Vec<String> {
+    let links = netlink::links().unwrap_or_default();
+    let of_kind = |kind: &str| {
+        let links = links.iter().filter(|it| it.kind == kind && it.name != "lo");
+        Vec::from_iter(links.map(|it| it.name.clone()))
+    };
+    match of_kind("") {
+        names if names.is_empty() => of_kind("veth"),
+        names => names,
+    }
+}
+
 /// Whether a bridge has a working uplink; `None` if it is missing or has no uplink.
 fn is_up(links: &[Link], name: &str) -> Option<bool> {
     let bridge = (links.iter()).find(|link| link.name == name && link.kind == "bridge")?;

@@ -228,6 +228,8 @@ impl Reporter {
         let monitors = seen.monitors.iter().map(|status| MonitorStatus {
             // Confinement measures are half of a status and never change; `node check` fetches them directly.
             measures: Vec::new(),
+            // Only this node's history uses these counters.
+            disk_io: Vec::new(),
             ..(**status).clone()
         });
         let monitors: Vec<MonitorStatus> = monitors.collect();

@@ -160,6 +160,8 @@ recorded! {
     "clusterd_connections_refused_total" [reason] Counter, "Connections refused for a TLS error or for too many handshakes";
     "clusterd_webhook_notifications_total" [result] Counter, "Alert notifications that were delivered or dropped";
     "clusterd_webhook_failures_total" [] Counter, "Failed attempts to deliver an alert notification";
+    "clusterd_mail_sent_total" [] Counter, "Alert mails that the SMTP server accepted";
+    "clusterd_mail_failures_total" [] Counter, "Failed attempts to send an alert mail";
 }
 
 /// The values of a recorded family's label whose series start at zero. Without them, `increase` would miss the first event.

@@ -121,6 +121,7 @@ impl Node {
             node.handle.spawn(served);
         }
         node.handle.spawn(fault_monitor::run(node.handle.clone()));
+        node.handle.spawn(crate::mail::run(node.handle.clone()));
         if let Some(webhook) = node.handle.shared.config.alert_webhook.clone() {
             let notifier = crate::webhook::run(node.handle.clone(), webhook);
             node.handle.spawn(notifier);

@@ -9,6 +9,7 @@ use crate::net::{Caller, Credential, removed_status};
 /// The path prefixes of the services.
 const RAFT: &str = "/baton.peer.v1.Raft/";
 const PEER: &str = "/baton.peer.v1.Peer/";
+const HISTORY: &str = "/baton.peer.v1.HistoryCopies/";
 const REMOTE: &str = "/baton.peer.v1.Remote/";
 /// Calls that need no valid certificate, because they carry their own proof.
 const OPEN: [&str; 4] = [
@@ -24,7 +25,8 @@ pub fn authorize_peer(state: &ClusterState, caller: &Caller, path: &str) -> Resu
     if path.starts_with(REMOTE) && !OPEN.contains(&path) {
         return authorize_remote(state, caller);
     }
-    let (raft, peer) = (path.starts_with(RAFT), path.starts_with(PEER));
+    let raft = path.starts_with(RAFT);
+    let peer = path.starts_with(PEER) || path.starts_with(HISTORY);
     if (!raft && !peer) || OPEN.contains(&path) {
         return Ok(());
     }

@@ -130,7 +130,9 @@ impl Monitor {
         };
         let files = self.machine.disk_files().ok_or("cannot open disks")?;
         let file = files.open(config, token).await?;
-        Ok(Some(Arc::new(WatchedDisk::new(file, Vec::new()))))
+        let (volume, path) = (config.volume.clone(), config.path.clone());
+        let disk = WatchedDisk::new(file, Vec::new()).with_location(volume, path);
+        Ok(Some(Arc::new(disk)))
     }
 
     fn insert_device(

@@ -37,10 +37,12 @@ impl Monitor {
     pub fn status(&self) -> wire::MonitorStatus {
         let machine = &self.machine;
         let usage = self.usage();
+        let disk_io = self.disk_io();
         let guest = machine.guest_report().map_or_else(Default::default, guest);
         let measures = machine.measures();
         let tidings = machine.tidings();
         let warnings = machine.warnings();
+        let taps = machine.taps().map(|names| wire::Taps { names });
         let state = self.lock();
         wire::MonitorStatus {
             vm_id: self.config.vm.0,
@@ -54,6 +56,7 @@ impl Monitor {
             migration: state.migration.as_ref().map(progress),
             guest: Some(guest),
             usage: Some(usage),
+            disk_io,
             version: env!("CARGO_PKG_VERSION").into(),
             incoming_addresses: state.incoming_addresses.clone(),
             said_quiet: state.said_quiet,
@@ -77,7 +80,9 @@ impl Monitor {
             }),
             snapshots: self.snapshots(),
             resumes_snapshots: true,
+            follows_snapshot_layouts: true,
             watches_agent: true,
+            taps,
             warnings,
             reboots: state.reboots,
             wishes: Some(state.actions_applied.0),
@@ -118,6 +123,24 @@ impl Monitor {
                 DiskState::Stalled { reason, .. } => Some(reason),
                 _ => None,
             })
+    }
+
+    fn disk_io(&self) -> Vec<wire::DiskIo> {
+        let disks = self.machine.current_disks().into_iter();
+        let io = disks.map(|disk| {
+            let ((volume, path), (reads, writes)) = (disk.location(), disk.request_totals());
+            wire::DiskIo {
+                volume: volume.to_owned(),
+                path: path.to_owned(),
+                reads: reads.requests,
+                read_bytes: reads.bytes,
+                read_us: reads.duration_us,
+                writes: writes.requests,
+                written_bytes: writes.bytes,
+                write_us: writes.duration_us,
+            }
+        });
+        io.collect()
     }
 
     fn usage(&self) -> wire::Usage {

@@ -8,9 +8,11 @@
 //! A block is marked after its write completes and unmarked before it is read, so any write that the copier misses marks it again.
 //! The copy is complete when no block is marked or in flight.
 
+mod requests;
+
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
@@ -19,6 +21,9 @@ use cluster_model::ids::Token;
 use host_util::lock::MutexExt;
 use tokio::sync::{Notify, watch};
 
+use self::requests::RequestCounter;
+pub use self::requests::RequestTotals;
+use crate::backed::BackedDisk;
 use crate::disk::{
     Disk, DiskError, DiskStatistics, DiskStatus, DrainError, Drained, Extent, ProbeError,
     RekeyError, StorageRoutes,
@@ -215,8 +220,14 @@ impl Drop for MarkOnDrop<'_> {
 /// A disk whose writes can be tracked in a [`DirtyBitmap`].
 pub struct WatchedDisk {
     disk: CowDisk,
+    /// The layer below the snapshots, with the name of its map, until a storage move replaces it.
+    backed: Option<(String, Weak<BackedDisk>)>,
     is_watched: AtomicBool,
     written: Mutex<Option<Arc<DirtyBitmap>>>,
+    /// The volume's address and the file's name.
+    location: (String, String),
+    reads: RequestCounter,
+    writes: RequestCounter,
 }
 
 impl fmt::Debug for WatchedDisk {
@@ -230,9 +241,45 @@ impl WatchedDisk {
     pub fn new(disk: Arc<dyn Disk>, kept: Vec<SnapshotWriter>) -> WatchedDisk {
         WatchedDisk {
             disk: CowDisk::new(disk, kept).with_write_ahead(),
+            backed: None,
             is_watched: AtomicBool::new(false),
             written: Mutex::default(),
+            location: Default::default(),
+            reads: RequestCounter::default(),
+            writes: RequestCounter::default(),
         }
+    }
+
+    /// Labels the disk with its volume's address and its file's name.
+    #[must_use]
+    pub fn with_location(mut self, volume: String, path: String) -> WatchedDisk {
+        self.location = (volume, path);
+        self
+    }
+
+    /// Returns the labels of [`WatchedDisk::with_location`].
+    pub fn location(&self) -> (&str, &str) {
+        (&self.location.0, &self.location.1)
+    }
+
+    /// Returns the totals of the completed reads, and of the completed writes.
+    pub fn request_totals(&self) -> (RequestTotals, RequestTotals) {
+        (self.reads.totals(), self.writes.totals())
+    }
+
+    /// Like [`WatchedDisk::new`], for a backed disk whose block map is the file `map`.
+    pub fn over_backed(disk: BackedDisk, map: String, kept: Vec<SnapshotWriter>) -> WatchedDisk {
+        let disk = Arc::new(disk);
+        WatchedDisk {
+            backed: Some((map, Arc::downgrade(&disk))),
+            ..WatchedDisk::new(disk, kept)
+        }
+    }
+
+    /// Returns the backed disk below the snapshots, if its block map is the file `map`.
+    pub fn backed(&self, map: &str) -> Option<Arc<BackedDisk>> {
+        let (_, disk) = self.backed.as_ref().filter(|(name, _)| name == map)?;
+        disk.upgrade()
     }
 
     /// Starts tracking in a new bitmap, with every block dirty. Any earlier bitmap gets no further updates.
@@ -302,25 +349,32 @@ impl Disk for WatchedDisk {
     }
 
     async fn read(&self, offset: u64, length: u32) -> Result<Bytes, DiskError> {
-        self.disk.read(offset, length).await
+        let began = Instant::now();
+        let data = self.disk.read(offset, length).await?;
+        self.reads.add(length.into(), began);
+        Ok(data)
     }
 
     async fn write(&self, offset: u64, data: Bytes) -> Result<(), DiskError> {
         if let Some(written) = self.written() {
             written.throttle().await;
         }
-        let length = data.len() as u64;
+        let (length, began) = (data.len() as u64, Instant::now());
         let change = self.disk.write(offset, data);
-        self.tracked(offset, length, change).await
+        self.tracked(offset, length, change).await?;
+        self.writes.add(length, began);
+        Ok(())
     }
 
     async fn write_through(&self, offset: u64, data: Bytes) -> Result<(), DiskError> {
         if let Some(written) = self.written() {
             written.throttle().await;
         }
-        let length = data.len() as u64;
+        let (length, began) = (data.len() as u64, Instant::now());
         let change = self.disk.write_through(offset, data);
-        self.tracked(offset, length, change).await
+        self.tracked(offset, length, change).await?;
+        self.writes.add(length, began);
+        Ok(())
     }
 
     async fn write_zeroes(

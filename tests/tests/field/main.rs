@@ -4,6 +4,8 @@
 //! The tests use `clusterctl` as an administrator does, and check its exit codes and messages.
 
 mod audit;
+mod backup_files;
+mod backup_encryption;
 mod backups;
 mod bridges;
 mod clocks;
@@ -26,6 +28,7 @@ mod imports;
 mod knfsd;
 mod local_users;
 mod luns;
+mod mail;
 mod members;
 mod migrations;
 mod network_faults;
@@ -40,6 +43,7 @@ mod redirection;
 mod remotes;
 mod requests;
 mod scheduling;
+mod restores_in_place;
 mod sessions;
 mod site_changes;
 mod snapshot_merges;
@@ -53,6 +57,8 @@ mod thin_images;
 mod trash;
 mod typed_input;
 mod uplinks;
+mod usage_history;
+mod vm_edits;
 mod watchdogs;
 
 use std::net::IpAddr;

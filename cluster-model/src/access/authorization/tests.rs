@@ -26,10 +26,14 @@ fn tagged(tags: &[&str]) -> (World, VmId) {
 
 /// The calls that a viewer may make. Each following list has the calls that its role adds.
 const VIEWER: &[&str] = &[
+    "SnapshotScheduleList",
     "SessionGet",
     "SignOut",
     "SignInLinkCreate",
     "VmLoad",
+    "VmHistory",
+    "NodeHistory",
+    "VolumeHistory",
     "RemoteList",
     "VmBackupList",
     "ScheduleList",
@@ -45,6 +49,7 @@ const VIEWER: &[&str] = &[
     "VmList",
     "VolumeList",
     "LeaseList",
+    "VmDiskList",
     "MigrationList",
     "MigrationWatch",
     "Events",
@@ -57,6 +62,7 @@ const VIEWER: &[&str] = &[
     "PlanExport",
     "RuleList",
     "QuotaList",
+    "BackupKeyList",
     "CaShow",
     "UpgradeStatus",
     "TrustList",
@@ -64,19 +70,27 @@ const VIEWER: &[&str] = &[
     "NetworkList",
 ];
 const OPERATOR: &[&str] = &[
+    "ImageCreate",
+    "SnapshotDescribe",
+    "SnapshotScheduleSet",
     "VmMigrateRemote",
     "NodeDrainRemote",
     "BalanceRemote",
     "VmClone",
     "VmApply",
+    "VmDiskSet",
     "VmShutdown",
     "VmMoveDisks",
+    "VmUnlink",
     "VmRestore",
     "VmImport",
     "VmBackupCreate",
     "VmBackupVerify",
     "VmBackupPrune",
     "VmBackupDelete",
+    "BackupFilesOpen",
+    "BackupFilesList",
+    "BackupFilesRead",
     "ImageImport",
     "ValidationStart",
     "ScheduleSet",
@@ -115,6 +129,7 @@ const OPERATOR: &[&str] = &[
     "TrashList",
 ];
 const ADMIN: &[&str] = &[
+    "ImageDownload",
     "RemoteAdd",
     "RemoteSet",
     "RemoteRemove",
@@ -153,6 +168,12 @@ const ADMIN: &[&str] = &[
     "TrustRemove",
     "NetworkSet",
     "QuotaSet",
+    "MailGet",
+    "MailSet",
+    "MailTest",
+    "BackupKeyAdd",
+    "BackupKeyUse",
+    "BackupKeyRemove",
     "UserAdd",
     "UserList",
     "UserSet",
@@ -164,6 +185,8 @@ const ADMIN: &[&str] = &[
 ];
 /// Read-only calls that need more than the viewer role.
 const READS: &[&str] = &[
+    "MailGet",
+    "MailTest",
     "UserList",
     "SignInSettingsGet",
     "DirectoryCheck",
@@ -171,6 +194,9 @@ const READS: &[&str] = &[
     "VmConsole",
     "VmDisks",
     "VmBackup",
+    "BackupFilesOpen",
+    "BackupFilesList",
+    "BackupFilesRead",
     "VolumeFiles",
     "TrashList",
     "ImageVerify",
@@ -260,6 +286,8 @@ fn scoped_token_reaches_only_tagged_vms() {
                 .contains(&call);
             // These name the VMs of the whole cluster.
             let names_all = [
+                Call::NodeHistory,
+                Call::VolumeHistory,
                 Call::CpuReport,
                 Call::HaStatus,
                 Call::HaSimulate,

@@ -160,12 +160,14 @@ fn rule(command: &Command) -> Rule {
             | SnapshotChange::TakeWithMemory { .. }
             | SnapshotChange::Resume { .. }
             | SnapshotChange::Revert { .. }
+            | SnapshotChange::Describe { .. }
             | SnapshotChange::Stay => Rule::Machine(Role::Operator),
         },
         Command::Image { change, .. } => match change {
             ImageChange::Whole { .. } | ImageChange::Leave { .. } => Rule::Own,
             ImageChange::Begin { .. } | ImageChange::Delete => Rule::Cluster(Role::Operator),
         },
+        Command::Conditional(command) => rule(&command.unconditional()),
         Command::CreateVm { .. }
         | Command::ChangeVm { .. }
         | Command::DefineVm { .. }
@@ -200,6 +202,7 @@ fn rule(command: &Command) -> Rule {
         | Command::LeaveFile { .. }
         | Command::SetSettings { .. }
         | Command::SetNetwork { .. }
+        | Command::SetMail { .. }
         | Command::SetQuota { .. }
         | Command::CreateJoinToken { .. }
         | Command::RevokeJoinToken { .. }

@@ -259,6 +259,11 @@ impl ClusterState {
             Command::SetSettings { settings } => self.set_settings(entry, settings),
             Command::LongerLeasesEnded { since } => self.longer_leases_ended(*since),
             Command::SetRule { name, rule } => self.set_rule(entry, name, rule.as_ref()),
+            Command::Conditional(command) => {
+                self.check_precondition(command)?;
+                self.dispatch(entry, &command.unconditional())
+            }
+            Command::SetMail { mail } => self.set_mail(entry, mail.as_deref()),
             Command::SetQuota { tag, quota } => self.set_quota(entry, tag, quota.as_ref()),
             Command::FoundTrust {
                 authority,

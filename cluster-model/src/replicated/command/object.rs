@@ -100,6 +100,8 @@ impl Command {
             | Command::LimitMigration { migration, .. }
             | Command::ReportMigration { migration, .. } => named_migration(*migration),
             Command::SetNetwork { name, .. } => format!("network/{name}"),
+            Command::Conditional(command) => command.unconditional().object(state),
+            Command::SetMail { .. } => "cluster/mail".to_owned(),
             Command::SetQuota { tag, .. } => format!("quota/{tag}"),
             Command::SetRule { name, .. } => format!("rule/{name}"),
             Command::SetAlert { kind, .. } => named(state, kind.objects().first()),

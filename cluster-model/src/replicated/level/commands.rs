@@ -4,10 +4,10 @@ use super::table::levels;
 use crate::feature_levels::*;
 use crate::replicated::audit::{Activity, ActivityReport};
 use crate::replicated::command::{
-    Command, FoundFile, LunStep, PreparationStep, ReleaseReason, TrashCommand,
+    Command, ConditionalCommand, FoundFile, LunStep, PreparationStep, ReleaseReason, TrashCommand,
 };
 use crate::replicated::state::{
-    Account, Comparison, DiskChanges, LunFileId, SignInMethod, is_device,
+    Account, Comparison, DiskChanges, LunFileId, Mail, MailSecurity, SignInMethod, is_device,
 };
 
 levels! {
@@ -83,7 +83,9 @@ levels! {
         SetSettings { settings } = FIRST,
         LongerLeasesEnded { since } = FIRST,
         SetRule { name, rule } = FIRST,
+        SetMail { mail } = MAIL,
         SetQuota { tag, quota } = TEAMS,
+        Conditional(command) = PRECONDITIONS,
         FoundTrust { authority, first_node_key } = FIRST,
         CreateJoinToken { id, node, role, secret_hash, expires_at_ms } = FIRST,
         RevokeJoinToken { id } = FIRST,
@@ -129,10 +131,18 @@ levels! {
         Remove { file, token } = LUNS,
         Deleted { file, segments, is_last } = LUNS,
     }
+    struct Mail = MAIL { host, port, security, ca_pem, user, password, sender, recipients }
+    enum MailSecurity { StartTls = MAIL, Tls = MAIL, None = MAIL }
     struct Account = STORAGE_ACCOUNTS { user, method, key, sealed }
     enum SignInMethod { Password = STORAGE_ACCOUNTS, Keytab = STORAGE_ACCOUNTS, CephKey = STORAGE_ACCOUNTS }
     struct FoundFile = LUNS { id, name, token }
     struct LunFileId = LUNS { head, serial, nonce }
+    enum ConditionalCommand {
+        DeleteVm { vm, expects, keep_disks, purge } = PRECONDITIONS,
+        AddNetwork { name, network } = PRECONDITIONS,
+        AddRule { name, rule } = PRECONDITIONS,
+        AddSchedule { name, spec } = PRECONDITIONS,
+    }
     enum TrashCommand {
         PurgeVm { vm } = TRASH,
         RestoreVm { deletion, name } = TRASH,

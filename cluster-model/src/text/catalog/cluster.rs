@@ -44,6 +44,9 @@ messages! {
     AfterReboot ", after a host reboot"
     AfterRebootWithVms(vms) ", after a host reboot that stopped {vms}"
     NounVm "VM"
+    NounNetwork "network"
+    NounRule "rule"
+    NounSchedule "schedule"
     RebootPolicy "a host reboot stops all of its VMs, so each is placed again with a new fencing token"
     FormerIncarnation "former life"
     CurrentIncarnation "present life"
@@ -159,6 +162,10 @@ messages! {
     NumberOf(what) "the number of {what}"
     InvalidRoots "it must have one root or two different roots"
     LimitSealedKey "sealed key (bytes)"
+
+    // apply/mail.rs
+    AlertMailSet(host) "alerts are sent by mail through {host}"
+    AlertMailRemoved "alerts are no longer sent by mail"
 
     // apply/quotas.rs
     TagQuotaSet(tag) "set the quota of tag {tag}"

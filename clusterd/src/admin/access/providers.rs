@@ -21,7 +21,7 @@ const GROUPS_MAX: usize = 128;
 const TEXT_BYTES_MAX: usize = 1_024;
 
 /// Trims a setting, and refuses one that is too long or has control characters.
-pub(super) fn text(field: &str, value: &str) -> Result<String, Status> {
+pub(in crate::admin) fn text(field: &str, value: &str) -> Result<String, Status> {
     let value = value.trim();
     if value.len() > TEXT_BYTES_MAX || value.contains(user_text::escape::is_control) {
         return Err(invalid(format!(
@@ -32,7 +32,7 @@ pub(super) fn text(field: &str, value: &str) -> Result<String, Status> {
 }
 
 /// Keeps only the certificates of a PEM file, so that a private key beside them never reaches the log.
-pub(super) fn certificates(pem: &str) -> Result<String, Status> {
+pub(in crate::admin) fn certificates(pem: &str) -> Result<String, Status> {
     const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
     const END: &str = "-----END CERTIFICATE-----";
     let bodies = pem.split(BEGIN).skip(1).filter_map(|it| it.split_once(END));
@@ -77,7 +77,7 @@ pub(super) fn groups(groups: &[GroupAccess]) -> Result<Vec<GroupGrant>, Status> 
 }
 
 /// Encrypts a secret for the log. An empty one is not stored.
-pub(super) fn seal(
+pub(in crate::admin) fn seal(
     node: &NodeHandle,
     field: &str,
     secret: &str,
@@ -95,7 +95,7 @@ pub(super) fn seal(
 }
 
 /// Decrypts a stored secret, and gets its key from another node if necessary.
-pub(super) async fn open(node: &NodeHandle, secret: Option<&Account>) -> Result<String, Status> {
+pub(in crate::admin) async fn open(node: &NodeHandle, secret: Option<&Account>) -> Result<String, Status> {
     let Some(secret) = secret else {
         return Ok(String::new());
     };

@@ -89,10 +89,11 @@ targets! {
     VmCloneRequest, VmBackupCreateRequest => |it| Target::ChangedVm(&it.vm, it.change.as_ref());
     VmSnapshotRequest, VmResizeRequest, VmPrepareRequest, VmExportRequest, VmWishRequest,
     VmBackupRequest, VmLoadRequest, VmConsoleInput, VmDisksInput => |it| Target::Vm(&it.name);
-    VmShutdownRequest, VmMoveDisksRequest, VmBackupPruneRequest, TrashRestoreRequest
+    VmShutdownRequest, VmMoveDisksRequest, VmUnlinkRequest, VmBackupPruneRequest, TrashRestoreRequest
         => |it| Target::Vm(&it.vm);
     VmMigrateRemoteRequest
         => |it| it.migration.as_ref().map_or(Target::None, |migration| migration.target());
+    VmDiskListRequest, VmDiskSetRequest => |it| Target::Vm(&it.vm);
     VmListRequest => |it| Target::VmFilter(&it.name);
     LeaseListRequest, MigrationListRequest => |it| Target::VmFilter(&it.vm);
 
@@ -101,6 +102,8 @@ targets! {
     OperationWatchRequest, OperationCancelRequest => |it| Target::Operation(&it.id);
     OperationUploadRequest, OperationReportRequest => |it| Target::Transfer(&it.id);
     VmRestoreRequest, VmBackupListRequest, VmBackupVerifyRequest, VmBackupDeleteRequest
+        => |it| Target::Backup(&it.backup);
+    BackupFilesOpenRequest, BackupFilesListRequest, BackupFilesReadRequest
         => |it| Target::Backup(&it.backup);
     EventsRequest, WhyRequest => |it| Target::Object(&it.object);
 
@@ -121,11 +124,22 @@ targets! {
     ScheduleSetRequest => |it| Target::Shared("schedule", &it.name);
     RemoteAddRequest, RemoteSetRequest, RemoteRemoveRequest => |it| Target::Shared("remote", &it.name);
     UserAddRequest, UserSetRequest, UserRemoveRequest => |it| Target::Shared("user", &it.name);
+    BackupKeyUseRequest => |it| Target::Shared("volume", &it.volume);
+    VmHistoryRequest => |it| Target::Vm(&it.name);
+    NodeHistoryRequest => |it| Target::Shared("node", &it.name);
+    VolumeHistoryRequest => |it| Target::Shared("volume", &it.name);
+    MailGetRequest, MailSetRequest, MailTestRequest => |_| Target::None;
+    ImageCreateRequest, ImageDownloadRequest => |it| Target::Shared("image", &it.name);
+    SnapshotDescribeRequest => |it| Target::Vm(&it.vm);
+    SnapshotScheduleSetRequest => |it| Target::Shared("snapshot-schedule", &it.name);
+    SnapshotScheduleListRequest => |_| Target::None;
     QuotaSetRequest => |it| Target::Shared("quota", &it.tag);
     BackupReadRequest, BackupVerifyRequest => |it| Target::Shared("backup", &it.name);
 
     // The handler admits only the node that runs the operation.
     OperationReadRequest => |_| Target::None;
+    // A user may paste a key in place of its ID.
+    BackupKeyAddRequest, BackupKeyRemoveRequest, BackupKeyListRequest => |_| Target::None;
     // A user may paste a whole token in place of its ID, which must not reach the audit log.
     TokenRevokeRequest, JoinTokenRevokeRequest => |_| Target::None;
     VersionRequest, ClusterInitRequest, ClusterStatusRequest, SettingsGetRequest, SettingsSetRequest,

@@ -4,6 +4,7 @@
 //! query parameters if it has no body, and members of the JSON body otherwise.
 
 use super::route::Reply::{
+    Download,
     Collected, EventStream, FirstOf, Found, Last, Upload, Waited, WebSocket,
 };
 use super::route::{Route, delete, get, patch, post, put};
@@ -83,10 +84,10 @@ pub fn routes() -> Vec<Route> {
         get("/v1/vms", "VmList").fixes("name", ""),
         post("/v1/vms", "VmCreate").returns("vm").creates(),
         get("/v1/vms/{vm:name}", "VmList").replies(FirstOf("vms"))
-            .omits("page").named("VmGet", "Returns a VM."),
+            .omits("page").omits("tags").omits("uuid").named("VmGet", "Returns a VM by its name or UUID."),
         put("/v1/vms/{vm:name}", "VmApply"),
         patch("/v1/vms/{vm:name}", "VmSet").omits("if_defined").returns("vm"),
-        delete("/v1/vms/{vm:name}", "VmDelete"),
+        delete("/v1/vms/{vm:name}", "VmDelete").omits("if_defined"),
         post("/v1/vms/{vm:name}/forget", "VmForget"),
         post("/v1/vms/{vm:name}/start", "VmStart").returns("vm"),
         post("/v1/vms/{vm:name}/stop", "VmStop").returns("vm"),
@@ -98,10 +99,19 @@ pub fn routes() -> Vec<Route> {
         post("/v1/vms/{vm:name}/migrate", "VmMigrate"),
         post("/v1/vms/{vm:migration.name}/migrate-remote", "VmMigrateRemote"),
         post("/v1/vms/{vm}/move-disks", "VmMoveDisks"),
+        post("/v1/vms/{vm}/unlink", "VmUnlink"),
         post("/v1/vms/{vm}/clone", "VmClone"),
+        get("/v1/vms/{vm}/disks", "VmDiskList"),
+        get("/v1/vms/{vm}/disks/{disk}", "VmDiskList").replies(Found("disks"))
+            .named("VmDiskGet", "Returns a disk by its serial number, such as `disk-0`."),
+        put("/v1/vms/{vm}/disks/{disk:name}", "VmDiskSet").body("spec")
+            .named("VmDiskSet", "Adds, changes or grows a disk."),
+        delete("/v1/vms/{vm}/disks/{disk:name}", "VmDiskSet").omits("spec").omits("if_defined")
+            .named("VmDiskDelete", "Detaches a disk, and keeps its file."),
         post("/v1/vms/{vm:name}/disks/{disk}/resize", "VmResize").returns("vm"),
         post("/v1/vms/{vm:name}/prepare", "VmPrepare").returns("vm"),
         get("/v1/vms/{vm:name}/load", "VmLoad").fixes("local_only", "false"),
+        get("/v1/vms/{vm:name}/history", "VmHistory"),
         get("/v1/vms/{vm:name}/console", "VmConsole").replies(WebSocket).omits("data"),
         get("/v1/vms/{vm:name}/screen", "VmScreen").replies(WebSocket).omits("data"),
 
@@ -117,14 +127,29 @@ pub fn routes() -> Vec<Route> {
             .named("SnapshotResume", "Reverts a stopped VM to a snapshot with memory, from which its next start resumes."),
         snapshot(post("/v1/vms/{vm:name}/cancel-revert", "VmSnapshot"), "stay").omits("snapshot")
             .named("SnapshotCancelRevert", "Cancels a revert that has not happened yet."),
+        put("/v1/vms/{vm}/snapshots/{snapshot}/description", "SnapshotDescribe").returns("vm"),
+        get("/v1/snapshot-schedules", "SnapshotScheduleList"),
+        put("/v1/snapshot-schedules/{schedule:name}", "SnapshotScheduleSet").body("spec")
+            .named("SnapshotScheduleSet", "Adds or replaces a snapshot schedule."),
+        delete("/v1/snapshot-schedules/{schedule:name}", "SnapshotScheduleSet").omits("spec")
+            .named("SnapshotScheduleDelete", "Removes a snapshot schedule, and keeps its snapshots."),
 
         post("/v1/vms/{vm}/backups", "VmBackupCreate").fixes("client_key", "").fixes("resume", "false"),
         post("/v1/vms/{vm}/backups/prune", "VmBackupPrune"),
         get("/v1/backups", "VmBackupList"),
         delete("/v1/backups/{backup}", "VmBackupDelete"),
         post("/v1/backups/{backup}/verify", "VmBackupVerify"),
+        post("/v1/backups/{backup}/files/open", "BackupFilesOpen"),
+        get("/v1/backups/{backup}/files", "BackupFilesList"),
+        get("/v1/backups/{backup}/files/content", "BackupFilesRead").replies(Download),
         post("/v1/backups/{backup}/restore", "VmRestore").fixes("manifest_json", "").fixes("client_key", ""),
+        get("/v1/backup-keys", "BackupKeyList"),
+        post("/v1/backup-keys", "BackupKeyAdd"),
+        delete("/v1/backup-keys/{id}", "BackupKeyRemove"),
+        put("/v1/volumes/{volume}/backup-key", "BackupKeyUse"),
         get("/v1/schedules", "ScheduleList"),
+        get("/v1/schedules/{schedule}", "ScheduleList").replies(Found("schedules"))
+            .named("ScheduleGet", "Returns a backup schedule."),
         put("/v1/schedules/{schedule:name}", "ScheduleSet").body("spec")
             .named("ScheduleSet", "Adds or replaces a backup schedule."),
         delete("/v1/schedules/{schedule:name}", "ScheduleSet").omits("spec")
@@ -160,19 +185,25 @@ pub fn routes() -> Vec<Route> {
         get("/v1/leases", "LeaseList"),
 
         get("/v1/images", "ImageList"),
+        get("/v1/images/{image}", "ImageList").replies(Found("images")).named("ImageGet", "Returns an image."),
         put("/v1/images/{image:begins.name}", "ImagePut").replies(Upload)
             .omits("begins.size_bytes").omits("begins.as_disk").omits("begins.from")
             .named("ImageUpload", "Creates an image from an ISO, raw or qcow2 file in the request body."),
         delete("/v1/images/{image:name}", "ImageDelete"),
+        post("/v1/images/{image:name}/from-vm", "ImageCreate"),
+        post("/v1/images/{image:name}/download", "ImageDownload"),
         post("/v1/images/{image:name}/verify", "ImageVerify").replies(Last),
 
         get("/v1/networks", "NetworkList"),
+        get("/v1/networks/{network}", "NetworkList").replies(Found("networks")).omits("check")
+            .named("NetworkGet", "Returns a VM network."),
         put("/v1/networks/{network:network.name}", "NetworkSet").body("network").fixes("remove", "false")
             .named("NetworkSet", "Adds or replaces a VM network."),
         delete("/v1/networks/{network:network.name}", "NetworkSet").omits("network").fixes("remove", "true")
             .named("NetworkDelete", "Removes a VM network."),
 
         get("/v1/rules", "RuleList"),
+        get("/v1/rules/{rule}", "RuleList").replies(Found("rules")).named("RuleGet", "Returns a placement rule."),
         put("/v1/rules/{rule:rule.name}", "RuleSet").body("rule").fixes("remove", "false")
             .named("RuleSet", "Adds or replaces a placement rule."),
         delete("/v1/rules/{rule:rule.name}", "RuleSet").omits("rule").fixes("remove", "true")
@@ -198,6 +229,16 @@ pub fn routes() -> Vec<Route> {
             .named("EventWatch", "Streams past and new events. Resume with `Last-Event-ID`."),
         get("/v1/why", "Why"),
         get("/v1/audit", "AuditList"),
+
+        get("/v1/nodes/{node:name}/history", "NodeHistory"),
+        get("/v1/volumes/{volume:name}/history", "VolumeHistory"),
+
+        get("/v1/mail", "MailGet"),
+        put("/v1/mail", "MailSet").requires("mail")
+            .named("MailSet", "Sets the SMTP server and the recipients of alerts."),
+        delete("/v1/mail", "MailSet").omits("mail").omits("password")
+            .named("MailDelete", "Stops sending alerts by mail."),
+        post("/v1/mail/test", "MailTest"),
 
         get("/v1/quotas", "QuotaList"),
         put("/v1/quotas/{tag}", "QuotaSet").body("quota")
@@ -248,6 +289,10 @@ fn power(
 }
 
 fn snapshot(route: Route, action: &'static str) -> Route {
+    let route = match action.starts_with("take") {
+        true => route,
+        false => route.omits("description"),
+    };
     route
         .fixes("action", action)
         .omits("changes_only")

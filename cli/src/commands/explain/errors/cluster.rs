@@ -75,6 +75,18 @@ pub(super) const CODES: &[ErrorCode] = &[
         manual: Some("install.md"),
     },
     ErrorCode {
+        name: "E-MAIL",
+        meaning: "The SMTP server did not accept a test mail.",
+        causes: &[
+            "The server does not answer on that port with that encryption, or its certificate is not trusted.",
+            "The server refuses the password, the sender or a recipient.",
+        ],
+        next_steps: &[
+            "Compare the message with `clusterctl mail show`, and correct the settings with `clusterctl mail set`.",
+        ],
+        manual: Some("how-to/monitoring.md#send-alerts-by-mail"),
+    },
+    ErrorCode {
         name: "E-NOCLUSTER",
         meaning: "The node does not belong to a cluster yet.",
         causes: &[

@@ -166,6 +166,13 @@ pub(crate) fn every_command(node: NodeId, vm: VmId, migration: MigrationId) -> V
             vm,
             wish: crate::replicated::state::PowerAction::Reset,
         },
+        Command::from(crate::replicated::command::ConditionalCommand::DeleteVm {
+            vm,
+            expects: crate::ids::LogIndex(1),
+            keep_disks: false,
+            purge: false,
+        }),
+        Command::SetMail { mail: None },
         Command::SetQuota {
             tag: name("shop"),
             quota: Some(crate::replicated::state::Quota {

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use super::description::Description;
 use crate::ids::{LogIndex, Name, NodeId, SnapshotId, VmId, VolumeId};
-use crate::replicated::command::operations::OperationCommand;
+use crate::replicated::command::operations::{KeyCommand, OperationCommand};
 use crate::replicated::command::remote::RemoteCommand;
 use crate::replicated::command::{Command, SchedulingCommand, SignInCommand, TrashCommand};
 use crate::replicated::settings::SETTINGS;
@@ -28,6 +28,8 @@ pub(super) enum Subject {
     Network(Name),
     Rule(Name),
     Schedule(Name),
+    SnapshotSchedule(Name),
+    BackupKey(String),
     Remote(Name),
     Quota(Name),
     JoinToken(String),
@@ -37,6 +39,7 @@ pub(super) enum Subject {
     Session(String, Option<String>),
     Directory,
     Oidc,
+    Mail,
 }
 
 impl Subject {
@@ -79,6 +82,8 @@ impl Subject {
             | Command::RemoveVolume { volume } => Subject::Volume(*volume),
             Command::SetNetwork { name, .. } => Subject::Network(name.clone()),
             Command::SetRule { name, .. } => Subject::Rule(name.clone()),
+            Command::Conditional(command) => Subject::of(index, &command.unconditional()),
+            Command::SetMail { .. } => Subject::Mail,
             Command::SetQuota { tag, .. } => Subject::Quota(tag.clone()),
             Command::CreateJoinToken { id, .. } | Command::RevokeJoinToken { id } => {
                 Subject::JoinToken(id.clone())
@@ -111,6 +116,13 @@ impl Subject {
     fn of_operation(index: LogIndex, command: &OperationCommand) -> Subject {
         match command {
             OperationCommand::SetSchedule { name, .. } => Subject::Schedule(name.clone()),
+            OperationCommand::SetSnapshotSchedule { name, .. } => {
+                Subject::SnapshotSchedule(name.clone())
+            }
+            OperationCommand::BackupKey(KeyCommand::Use { volume, .. }) => Subject::Volume(*volume),
+            OperationCommand::BackupKey(KeyCommand::Add { id, .. } | KeyCommand::Remove { id }) => {
+                Subject::BackupKey(id.clone())
+            }
             OperationCommand::Start { task, .. } => match &**task {
                 Task::Apply { existing, .. } => {
                     Subject::Vm(existing.map_or(VmId(index.0), |(vm, _)| vm))
@@ -152,6 +164,15 @@ impl ClusterState {
             Subject::Network(name) => self.describe_network(name, it),
             Subject::Rule(name) => self.describe_rule(name, it),
             Subject::Schedule(name) => self.describe_schedule(name, it),
+            Subject::SnapshotSchedule(name) => {
+                let schedule = self.operations.snapshot_schedules.get(name);
+                it.show("", schedule.map(|schedule| &schedule.spec));
+            }
+            Subject::BackupKey(id) => {
+                if let Some(key) = self.operations.keys.get(id) {
+                    it.hide("backup_key", &key.secret);
+                }
+            }
             Subject::Remote(name) => self.describe_remote(name, it),
             Subject::Quota(tag) => it.show("", self.quotas.get(tag)),
             Subject::JoinToken(id) => self.describe_join_token(id, it),
@@ -165,6 +186,7 @@ impl ClusterState {
                 }
             }
             Subject::Directory => self.describe_directory(it),
+            Subject::Mail => self.describe_mail(it),
             Subject::Oidc => self.describe_oidc(it),
         }
         description
@@ -210,8 +232,15 @@ impl ClusterState {
         match task {
             Task::Shutdown { .. } => it.show("power_action", PowerAction::Shutdown),
             Task::Clone { target, .. } => it.show("clone", &target.name),
+            Task::CreateImage { source, .. } => {
+                it.show("url", source.shown_url());
+                it.show("vm", task.vm().map(|vm| self.vm_label(vm)));
+            }
             Task::Restore { backup, .. } | Task::DeleteBackup { backup, .. } => {
                 it.show("backup", backup);
+                if task.vm().is_some() {
+                    it.show("in_place", true);
+                }
             }
             Task::MoveDisks { to, .. } | Task::Backup { to: Some(to), .. } => {
                 it.show("destination", self.volume_label(*to));
@@ -240,8 +269,13 @@ impl ClusterState {
             && let Some(CloudInit {
                 user_data,
                 network_config,
+                generation,
             }) = pc.cloud_init.take()
         {
+            it.show(
+                "cloud_init_generation",
+                Some(generation).filter(|generation| *generation != 0),
+            );
             it.hide("user_data", user_data);
             // A network configuration can contain keys and passwords.
             it.hide("network_config", network_config);
@@ -251,6 +285,8 @@ impl ClusterState {
             Boot::Linux { cmdline, .. } => it.hide("cmdline", std::mem::take(cmdline)),
             _ => {}
         }
+        // Notes have several lines, and people keep credentials in them.
+        it.hide("notes", std::mem::take(&mut wanted.spec.notes));
         it.show("", &wanted.spec);
         // The stored form omits a default policy, whose other fields would then seem to change too.
         it.show("scheduling", wanted.spec.scheduling);
@@ -268,10 +304,15 @@ impl ClusterState {
             it.show(&path("bus"), disk.bus);
             it.show(&path("serial"), &disk.serial);
             it.show(&path("read_only"), disk.read_only);
+            it.show(&path("limits"), disk.limits);
         }
         let snapshots = vm.snapshots.iter().filter(|snapshot| !snapshot.deleted);
         let names: Vec<&Name> = snapshots.map(|snapshot| &snapshot.name).collect();
         it.show("snapshots", names);
+        for snapshot in vm.snapshots.iter().filter(|snapshot| !snapshot.deleted) {
+            let path = format!("snapshots.{}.description", snapshot.name);
+            it.show(&path, &snapshot.description);
+        }
         let name_of = |id: SnapshotId| {
             let snapshot = vm.snapshots.iter().find(|snapshot| snapshot.id == id);
             snapshot.map(|snapshot| &snapshot.name)
@@ -299,6 +340,9 @@ impl ClusterState {
         it.show("settle_ms", volume.settle_ms);
         it.show("nodes", self.names_of_nodes(&volume.nodes));
         it.hide("tls_ca", &volume.tls_ca);
+        if let Some((key_id, _)) = self.operations.key_of_volume(id) {
+            it.show("backup_key_id", key_id);
+        }
         if let Some(record) = self.accounts.get(&id) {
             it.show("user", &record.account.user);
             it.hide("credentials", &record.account);
@@ -346,6 +390,9 @@ impl ClusterState {
         it.show("every_s", spec.every_s);
         it.show("offset_s", spec.offset_s);
         it.show("retention", spec.retention);
+        if spec.verify_every_s > 0 {
+            it.show("verify_every_s", spec.verify_every_s);
+        }
     }
 
     fn describe_remote(&self, name: &Name, it: &mut Description) {
@@ -392,6 +439,20 @@ impl ClusterState {
         it.show("disabled", disabled);
         it.show("require_totp", require_totp);
         describe_credentials(&record.user, it);
+    }
+
+    fn describe_mail(&self, it: &mut Description) {
+        let Some(mail) = self.mail.as_deref() else {
+            return;
+        };
+        it.show("host", &mail.host);
+        it.show("port", mail.port);
+        it.show("security", mail.security);
+        it.hide("ca_pem", &mail.ca_pem);
+        it.show("user", &mail.user);
+        it.hide("password", &mail.password);
+        it.show("sender", &mail.sender);
+        it.show("recipients", &mail.recipients);
     }
 
     fn describe_directory(&self, it: &mut Description) {

@@ -1,0 +1,129 @@
+//! Alerts by mail, through a local SMTP server.
+
+mod server;
+
+use std::sync::atomic::Ordering;
+
+use anyhow::ensure;
+use tests::cluster::{Setup, TestCluster};
+
+use self::server::{PASSWORD, Server, USER};
+
+/// Writes a file into the cluster's directory, and returns its path.
+fn file(cluster: &TestCluster, name: &str, text: &str) -> anyhow::Result<String> {
+    let path = cluster.local.plan.folder.join(name);
+    std::fs::write(&path, text)?;
+    Ok(path.display().to_string())
+}
+
+/// Configures STARTTLS with the right password and CA.
+async fn configure(cluster: &TestCluster, server: &Server) -> anyhow::Result<()> {
+    let ca = file(cluster, "smtp.pem", &server.certificate_pem)?;
+    let (password, port) = (file(cluster, "password", PASSWORD)?, server.starttls_port);
+    let line = format!(
+        "mail set --host 127.0.0.1 --port {port} --ca-file {ca} --user {USER} --password-file {password} \
+         --from baton@example.com --to ops@example.com"
+    );
+    cluster.does(&line).await.map(drop)
+}
+
+async fn wait_mail(cluster: &TestCluster, server: &Server, text: &str) -> anyhow::Result<String> {
+    cluster
+        .wait(text, async || Ok(server.mails_with(text).pop()))
+        .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_test_mail_and_an_alert_arrive_over_tls() -> anyhow::Result<()> {
+    let setup = Setup {
+        nodes: 1,
+        ..super::setup()
+    };
+    let (cluster, server) = (TestCluster::start(setup).await?, Server::start()?);
+    cluster.refuses("mail test", "E-NOTFOUND").await?;
+    configure(&cluster, &server).await?;
+    cluster.does("-y ha disarm").await?;
+    cluster.does("mail test").await?;
+    ensure!(server.mails_with("Test mail").len() == 1);
+
+    cluster
+        .does("mail set --to ops@example.com,nobody@example.com")
+        .await?;
+    cluster.refuses("mail test", "no such user").await?;
+    let alert = wait_mail(&cluster, &server, "ALERT ha-disarmed").await?;
+    ensure!(alert.contains("Auto-Submitted: auto-generated"), "{alert}");
+
+    let (right, wrong) = (
+        file(&cluster, "right", PASSWORD)?,
+        file(&cluster, "wrong", "guess")?,
+    );
+    let tls = format!(
+        "mail set --to ops@example.com --security tls --port {}",
+        server.tls_port
+    );
+    cluster
+        .does(&format!("{tls} --password-file {wrong}"))
+        .await?;
+    cluster.refuses("mail test", "wrong password").await?;
+    cluster
+        .does(&format!("{tls} --password-file {right}"))
+        .await?;
+    cluster.does("mail test").await?;
+    cluster
+        .does(&format!("{tls} --password-file {right} --system-ca"))
+        .await?;
+    cluster.refuses("mail test", "certificate").await?;
+    ensure!(server.mails_with("Test mail").len() == 2);
+
+    for line in ["mail show -o json", "audit --details", "events"] {
+        let shown = cluster.does(line).await?;
+        ensure!(
+            shown.contains("127.0.0.1") && !shown.contains(PASSWORD),
+            "{shown}"
+        );
+    }
+    cluster.does("-y mail remove").await?;
+    cluster.refuses("mail test", "E-NOTFOUND").await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: waits for several alerts and retries"]
+async fn one_node_reports_each_alert_and_the_loss_of_the_quorum() -> anyhow::Result<()> {
+    let setup = Setup {
+        nodes: 5,
+        ..super::setup()
+    };
+    let (mut cluster, server) = (TestCluster::start(setup).await?, Server::start()?);
+    configure(&cluster, &server).await?;
+    server.inbox.is_closed.store(true, Ordering::SeqCst);
+    cluster.does("-y ha disarm").await?;
+    let is_failing = async || {
+        let alerts = super::alerts(&cluster, "part-failing").await?;
+        Ok(alerts.into_iter().find(|it| it.contains("alert mail")))
+    };
+    let alert = cluster.wait("an alert about mail", is_failing).await?;
+    ensure!(alert.contains("closed"), "{alert}");
+    server.inbox.is_closed.store(false, Ordering::SeqCst);
+    wait_mail(&cluster, &server, "ALERT ha-disarmed").await?;
+    cluster.does("ha arm").await?;
+    wait_mail(&cluster, &server, "RESOLVED ha-disarmed").await?;
+    for text in ["ALERT ha-disarmed", "RESOLVED ha-disarmed"] {
+        ensure!(server.mails_with(text).len() == 1, "{text}");
+    }
+
+    // The next leader needs the key to the password.
+    let leader = cluster.local.index_of(&cluster.leader().await?)?;
+    cluster.local.kill_node(leader);
+    wait_mail(&cluster, &server, "ALERT node-lost").await?;
+    let others: Vec<usize> = (0..5).filter(|at| *at != leader).take(2).collect();
+    for at in &others {
+        cluster.local.kill_node(*at);
+    }
+    wait_mail(&cluster, &server, "ALERT no-quorum").await?;
+    for at in others {
+        cluster.local.start_node(at)?;
+    }
+    wait_mail(&cluster, &server, "RESOLVED no-quorum").await?;
+    ensure!(server.mails_with("ALERT no-quorum").len() == 1);
+    Ok(())
+}
