@@ -1,15 +1,28 @@
 //! A local directory of VM backups, and the lock that keeps two commands from changing one VM's backups at once.
 
 use std::fs::{DirBuilder, File, TryLockError};
+use std::io::Read;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use vm_backup::{LocalDirectory, Repository};
+use vm_backup::{BackupKey, LocalDirectory, Repository};
 
 use crate::client::CliError;
 
 pub(crate) fn open(directory: &Path) -> Repository {
     Repository::new(LocalDirectory(directory.to_owned()))
+}
+
+/// Reads a key file.
+pub(crate) fn read_key(file: &Path) -> Result<BackupKey, CliError> {
+    /// A key in UTF-16, with plenty of white space.
+    const BYTES_MAX: u64 = 4 << 10;
+    let mut bytes = Vec::new();
+    let read = File::open(file).and_then(|it| it.take(BYTES_MAX).read_to_end(&mut bytes));
+    // The name is not shown, because a user may have given the key itself.
+    read.map_err(|error| CliError::Local(format!("cannot read the key file: {error}")))?;
+    let text = user_text::file::decode(&bytes).unwrap_or_default();
+    Ok(text.parse::<BackupKey>()?)
 }
 
 /// Opens a directory that must exist, so that a typing error does not look like a directory without backups.

@@ -22,6 +22,7 @@ use proto::admin::backup_keys_client::BackupKeysClient;
 use proto::admin::quotas_client::QuotasClient;
 use proto::admin::remotes_client::RemotesClient;
 use proto::admin::sessions_client::SessionsClient;
+use proto::admin::templates_client::TemplatesClient;
 use proto::admin::{Change, VersionRequest};
 use proto::token::AccessToken;
 use tonic::service::interceptor::InterceptedService;
@@ -109,6 +110,8 @@ pub struct Client {
     pub(crate) fills: FillsClient<InterceptedService<QuorumChannel, Bearer>>,
     pub(crate) backup_files: BackupFilesClient<InterceptedService<QuorumChannel, Bearer>>,
     pub(crate) backup_keys: BackupKeysClient<InterceptedService<QuorumChannel, Bearer>>,
+    /// Images from VMs and URLs, and the descriptions and schedules of snapshots.
+    pub(crate) templates: TemplatesClient<InterceptedService<QuorumChannel, Bearer>>,
     /// Local users and sign-in settings.
     pub(crate) accounts: AccountsClient<InterceptedService<QuorumChannel, Bearer>>,
     /// Sign-in links for the web console.
@@ -145,6 +148,10 @@ impl Client {
                 bearer.clone(),
             ),
             backup_keys: BackupKeysClient::with_interceptor(
+                QuorumChannel(channel.clone()),
+                bearer.clone(),
+            ),
+            templates: TemplatesClient::with_interceptor(
                 QuorumChannel(channel.clone()),
                 bearer.clone(),
             ),

@@ -12,9 +12,12 @@
 
 pub mod control;
 pub mod health;
+mod scheduled_snapshots;
+mod verification;
 
-pub use crate::replicated::command::operations::{OperationCommand, Report};
+pub use crate::replicated::command::operations::{KeyCommand, OperationCommand, Report};
 pub use crate::replicated::state::operations::{
-    BackedUpDisk, ENDED_MAX, Ending, Failure, NewVm, OPEN_MAX, Operation, Repository, Retention,
+    BackedUpDisk, ENDED_MAX, Ending, Failure, NewVm, OPEN_MAX, Operation, Repository, RestoreOptions, Retention, StoredKey, Verification,
     Schedule, ScheduleRun, ScheduleSpec, SourceFiles, TRACKERS_MAX, TargetFile, Task,
 };
+pub use crate::replicated::state::operations::{ImageSource, SnapshotSchedule, SnapshotScheduleSpec};

@@ -3,11 +3,14 @@
 //! Nothing is kept between attempts except what the log records, so the daemon may die at any step.
 
 mod attempt;
+mod backed_disks;
 mod backup;
 mod broker_copy;
 mod fault;
 mod fill;
+mod image;
 pub(crate) mod inspection;
+pub(crate) mod keys;
 pub(crate) mod repository;
 pub(crate) mod snapshot_reader;
 pub(crate) mod source;
@@ -39,6 +42,7 @@ pub(crate) type Describe = fn(&ClusterState, &Vm) -> serde_json::Value;
 
 /// Starts a task for each assignment, and aborts it when the assignment ends.
 pub(crate) async fn run(node: NodeHandle, describe: Describe) {
+    image::remove_downloads(&node).await;
     let member = loop {
         match node.member() {
             Some(member) => break member,
@@ -111,6 +115,10 @@ fn finished(summary: String) -> Report {
 async fn perform(attempt: &Attempt, describe: Describe) -> Result<Report, Fault> {
     let operation = &attempt.operation;
     match &operation.task {
+        Task::Restore { backup, options, .. } if options.replaces.is_some() => {
+            fill_all(attempt).await?;
+            Ok(finished(format!("restored {} from {backup}", operation.subject)))
+        }
         Task::Clone { target, .. } | Task::Restore { target, .. } | Task::ImportVm { target } => {
             fill_all(attempt).await?;
             Ok(finished(format!("created {}", target.name)))
@@ -119,6 +127,16 @@ async fn perform(attempt: &Attempt, describe: Describe) -> Result<Report, Fault>
             fill_all(attempt).await?;
             let files = cluster_model::counted(operation.files.len(), "file");
             Ok(finished(format!("copied {files}")))
+        }
+        Task::CreateImage {
+            name, kind, source, ..
+        } => {
+            image::write(attempt, *kind, source).await?;
+            Ok(Report::Finish {
+                summary: format!("created {name}"),
+                replaces: None,
+                content: Some(checksum_image(attempt, &*attempt.current()?).await?),
+            })
         }
         Task::ImportImage { name, .. } => {
             let operation = fill_all(attempt).await?;
@@ -144,6 +162,7 @@ async fn perform(attempt: &Attempt, describe: Describe) -> Result<Report, Fault>
         Task::DeleteBackup { volume, backup, .. } => {
             backup::delete(attempt, *volume, backup).await.map(finished)
         }
+        Task::Fill { vm } => backed_disks::fill(attempt, *vm).await,
         // The client or the leader ends these.
         Task::Backup { to: None, .. }
         | Task::Shutdown { .. }

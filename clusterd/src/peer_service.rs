@@ -280,6 +280,7 @@ impl Peer for PeerService {
         let account = match caller(&request)?.shown {
             Credential::Node(identity) if volume.0 == 0 => {
                 accounts::for_sign_in(&state, identity.node)
+                    .chain(accounts::for_backups(&state, identity.node))
                     .find(|it| it.key == request.get_ref().key)
             }
             Credential::Node(identity) => accounts::for_node(&state, identity.node, volume),

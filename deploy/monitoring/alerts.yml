@@ -61,6 +61,14 @@ groups:
           summary: "The uplink of a guest bridge is down on a node"
           runbook_url: file:///usr/share/doc/baton/docs/runbooks.md#batonuplinkdown
 
+      - alert: BatonMemoryPressure
+        expr: max by (job, kind) (clusterd_alerts{kind=~"memory-pressure"}) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "An overcommitted node is running out of memory"
+          runbook_url: file:///usr/share/doc/baton/docs/runbooks.md#batonmemorypressure
+
       - alert: BatonNodeLossNotTolerated
         expr: max by (job) (clusterd_tolerates_node_loss and clusterd_quorum == 1 and clusterd_voters > 1) == 0
         for: 30m
@@ -129,7 +137,7 @@ groups:
 
       - alert: BatonNeedsAttention
         expr: |
-          max by (job, kind) (clusterd_alerts{kind=~"ha-disarmed|kvm-missing|vhost-net-missing|cpu-baseline|votes-needed|failover-capacity|rule-violated|off-migration-networks|move-unfinished|scheduled-vm-absent|backup-prune-failed|operation-failing|token-ends"}) > 0
+          max by (job, kind) (clusterd_alerts{kind=~"ha-disarmed|kvm-missing|vhost-net-missing|cpu-baseline|votes-needed|failover-capacity|rule-violated|off-migration-networks|move-unfinished|scheduled-vm-absent|backup-prune-failed|backup-verify-failed|operation-failing|token-ends"}) > 0
         for: 30m
         labels: { severity: warning }
         annotations:

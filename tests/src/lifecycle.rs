@@ -173,6 +173,10 @@ fn attempt(options: &Options, deck: &Deck, fast_leases: bool) -> anyhow::Result<
             "this build has no `backup` command",
         );
     }
+    if !world.features.restore_options {
+        let actions = ["restore-in-place", "encrypted-backup"];
+        skip(&mut world, &actions, "this build has only plain restores");
+    }
     if !world.features.trash {
         skip(&mut world, &["undelete"], "this build has no trash");
     }

@@ -175,6 +175,15 @@ impl From<vm_backup::BackupError> for CliError {
     }
 }
 
+impl From<vm_backup::KeyError> for CliError {
+    fn from(error: vm_backup::KeyError) -> CliError {
+        CliError::Refused {
+            code: error.code().into(),
+            message: error.to_string(),
+        }
+    }
+}
+
 impl From<Status> for CliError {
     fn from(status: Status) -> CliError {
         let code = status

@@ -1,7 +1,9 @@
 //! `clusterctl backup`: lists, verifies, prunes and deletes VM backups on a volume or in a local directory.
 
 mod delete;
-mod schedule;
+mod files;
+mod key;
+pub(crate) mod schedule;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -25,6 +27,13 @@ pub(crate) enum AllCommands {
     /// Delete one backup, even a damaged one. All other backups stay restorable.
     #[command(alias = "rm")]
     Delete(delete::Args),
+    /// Manage the keys that encrypt backups.
+    #[command(subcommand)]
+    Key(key::Command),
+    /// List the file systems in a backup, or a directory in one.
+    Files(files::ListArgs),
+    /// Save one file from a backup.
+    Extract(files::ExtractArgs),
 }
 
 impl AllCommands {
@@ -32,6 +41,9 @@ impl AllCommands {
         match self {
             AllCommands::Released(command) => run(c, command).await,
             AllCommands::Delete(args) => delete::run(c, args).await,
+            AllCommands::Key(command) => key::run(c, command).await,
+            AllCommands::Files(args) => files::list(c, args).await,
+            AllCommands::Extract(args) => files::extract(c, args).await,
         }
     }
 }
@@ -218,6 +230,7 @@ fn views(listing: &Listing, verdicts: &[Verdict]) -> Vec<VmBackupView> {
             problem: listing.problem(backup).unwrap_or_default(),
             verdict: verdicts.get(index).map_or("", |it| it.as_str()).to_owned(),
             manifest_json: String::new(),
+            key_id: backup.key_id().unwrap_or_default().to_owned(),
             warning: backup
                 .warning(span::now_ms())
                 .unwrap_or_default()
@@ -241,7 +254,7 @@ fn row(backup: &VmBackupView) -> Vec<String> {
     };
     if backup.vm.is_empty() {
         // The manifest is unreadable.
-        let unknown = std::iter::repeat_n(String::new(), 5);
+        let unknown = std::iter::repeat_n(String::new(), 6);
         return [backup.name.clone()]
             .into_iter()
             .chain(unknown)
@@ -258,6 +271,7 @@ fn row(backup: &VmBackupView) -> Vec<String> {
         output::bytes(backup.file_bytes),
         quiesced.to_owned(),
         backup.schedule.clone(),
+        backup.key_id.clone(),
         note,
     ]
 }
@@ -273,9 +287,9 @@ fn print(c: &Context, backups: &[VmBackupView]) -> Result<ExitCode, CliError> {
         Format::Table if backups.is_empty() => output::text("no backups")?,
         Format::Table => output::table_with(
             &[
-                "NAME", "TAKEN", "TYPE", "SIZE", "QUIESCED", "SCHEDULE", "NOTE",
+                "NAME", "TAKEN", "TYPE", "SIZE", "QUIESCED", "SCHEDULE", "KEY", "NOTE",
             ],
-            &["SCHEDULE", "QUIESCED", "TAKEN"],
+            &["SCHEDULE", "QUIESCED", "KEY", "TAKEN"],
             backups.iter().map(row).collect(),
         )?,
     }

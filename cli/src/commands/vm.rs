@@ -5,17 +5,20 @@ pub(crate) mod backup;
 mod changes;
 pub(crate) mod clone;
 mod cloud_init;
+mod compute;
 mod console;
 pub mod create;
 mod delete;
 pub(crate) mod devices;
 pub(crate) mod disk_files;
 mod disks;
+mod each;
 mod export;
 mod forget;
 mod hotplug;
 pub(crate) mod import;
 mod migrate;
+mod notes;
 pub(crate) mod power;
 mod query;
 pub(crate) mod restore;
@@ -50,6 +53,11 @@ pub(crate) use user_text::mac;
 pub(crate) enum AllCommands {
     #[command(flatten)]
     Released(delete::WithPurge),
+    /// Run a `vm` command for several VMs, selected by name, tag or node.
+    ///
+    /// A VM must match every kind of selector that is given. A failure does not stop the others, and the exit code is
+    /// then 5. With `-o json`, each VM's result is a document of its own.
+    Each(each::EachArgs),
     /// Remove a VM that another cluster has too, without deleting any file.
     Forget {
         /// The VM's name.
@@ -69,6 +77,7 @@ impl AllCommands {
     pub(crate) async fn run(self, c: &Context) -> Result<ExitCode, CliError> {
         match self {
             AllCommands::Released(command) => command.run(c).await,
+            AllCommands::Each(args) => each::run(c, args).await,
             AllCommands::Forget { name } => forget::run(c, name).await,
             AllCommands::Prepare { name } => disks::prepare(c, name).await,
         }
@@ -105,7 +114,7 @@ Examples:
         /// The VM's name.
         name: String,
     },
-    /// Change a VM's vCPUs, memory, devices, CDs, tags or policies.
+    /// Change a VM's vCPUs, memory, devices, CDs, cloud-init data, notes, tags or policies.
     ///
     /// Changes apply immediately where possible, otherwise at the next start.
     #[command(after_help = "\
@@ -252,7 +261,7 @@ Examples:
     /// Import a VM and its disks from libvirt, Proxmox VE, VMware, Hyper-V, VirtualBox or oVirt.
     #[command(after_help = import::examples())]
     Import(import::ImportArgs),
-    /// Create a VM from a backup.
+    /// Create a VM from a backup, or restore a VM in place.
     Restore(restore::RestoreArgs),
     /// Live-migrate a VM to another node.
     Migrate(MigrateArgs),

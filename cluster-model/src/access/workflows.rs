@@ -3,7 +3,7 @@
 use crate::access::authorization::authorise_tagged;
 use crate::access::{Call, CallerIdentity, Denied};
 use crate::ids::NodeId;
-use crate::replicated::command::operations::OperationCommand;
+use crate::replicated::command::operations::{KeyCommand, OperationCommand};
 use crate::replicated::command::remote::RemoteCommand;
 use crate::replicated::state::ClusterState;
 use crate::replicated::state::operations::{Repository, Task};
@@ -19,7 +19,10 @@ impl Task {
             Task::Prune { .. } => Call::VmBackupPrune,
             Task::DeleteBackup { .. } => Call::VmBackupDelete,
             Task::ImportImage { .. } => Call::ImageImport,
+            Task::CreateImage { .. } if self.is_download() => Call::ImageDownload,
+            Task::CreateImage { .. } => Call::ImageCreate,
             Task::MoveDisks { .. } => Call::VmMoveDisks,
+            Task::Fill { .. } => Call::VmUnlink,
             Task::Shutdown { .. } => Call::VmShutdown,
             Task::Apply { .. } => Call::VmApply,
             Task::Validate { .. } => Call::ValidationStart,
@@ -71,6 +74,16 @@ impl Repository {
     }
 }
 
+impl KeyCommand {
+    fn call(&self) -> Call {
+        match self {
+            KeyCommand::Add { .. } => Call::BackupKeyAdd,
+            KeyCommand::Use { .. } => Call::BackupKeyUse,
+            KeyCommand::Remove { .. } => Call::BackupKeyRemove,
+        }
+    }
+}
+
 impl OperationCommand {
     /// Whether this is a report about an operation that is assigned to `node`, or a schedule that it inspects.
     pub(crate) fn is_report_from(&self, state: &ClusterState, node: NodeId) -> bool {
@@ -93,11 +106,17 @@ impl OperationCommand {
             OperationCommand::Start { task, .. } => Some(task.call()),
             OperationCommand::Cancel { .. } => Some(Call::OperationCancel),
             OperationCommand::SetSchedule { .. } => Some(Call::ScheduleSet),
+            OperationCommand::SetSnapshotSchedule { .. } => Some(Call::SnapshotScheduleSet),
+            OperationCommand::RunSnapshotSchedule { .. }
+            | OperationCommand::ExpireSnapshot { .. } => None,
+            OperationCommand::BackupKey(command) => Some(command.call()),
             OperationCommand::RunSchedule { .. }
+            | OperationCommand::RunVerification { .. }
             | OperationCommand::Prepare { .. }
             | OperationCommand::Assign { .. }
             | OperationCommand::PowerOff { .. }
             | OperationCommand::RemoveTestVm { .. }
+            | OperationCommand::BeginFill { .. }
             | OperationCommand::BackupLost { .. }
             | OperationCommand::End { .. }
             | OperationCommand::Report { .. } => None,
@@ -108,10 +127,14 @@ impl OperationCommand {
     pub fn authorize(&self, state: &ClusterState, who: &CallerIdentity) -> Result<(), Denied> {
         match self {
             OperationCommand::Start { task, .. } => task.authorize(state, who),
+            OperationCommand::SetSnapshotSchedule { .. } => {
+                authorise_tagged(who, Call::SnapshotScheduleSet, None)
+            }
             OperationCommand::Cancel { id } => {
                 let tags = state.operations.records.get(id).map(|it| &it.tags);
                 authorise_tagged(who, Call::OperationCancel, tags)
             }
+            OperationCommand::BackupKey(command) => authorise_tagged(who, command.call(), None),
             _ => authorise_tagged(who, Call::ScheduleSet, None),
         }
     }

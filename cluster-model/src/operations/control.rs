@@ -1,5 +1,7 @@
 //! Decides, on the leader, which operations start, which nodes run them, and when they time out.
 
+mod fills;
+
 use std::collections::BTreeMap;
 
 use super::{
@@ -66,13 +68,21 @@ impl Controller {
             state,
             observed,
             copies: BTreeMap::new(),
+            fills: BTreeMap::new(),
         };
         for operation in state.open_operations().filter(|it| !it.task.needs_client()) {
             if let Some(runner) = operation.runner {
-                *look.copies.entry(runner).or_default() += 1;
+                let counts = match fills::is_fill(operation) {
+                    true => &mut look.fills,
+                    false => &mut look.copies,
+                };
+                *counts.entry(runner).or_default() += 1;
             }
         }
         let mut commands = scheduled(state, wall_ms);
+        commands.extend(fills::due(state));
+        commands.extend(super::scheduled_snapshots::commands(state, wall_ms));
+        commands.extend(super::verification::due(state, wall_ms));
         let (mut seen, mut heard) = (BTreeMap::new(), BTreeMap::new());
         for operation in state.operations.records.values() {
             let id = operation.id;
@@ -200,6 +210,8 @@ struct ControlPass<'s> {
     observed: &'s Observed,
     /// The number of copies per runner, including those assigned in this pass.
     copies: BTreeMap<NodeId, usize>,
+    /// The same for fills, which would otherwise delay backups.
+    fills: BTreeMap<NodeId, usize>,
 }
 
 impl ControlPass<'_> {
@@ -228,6 +240,7 @@ impl ControlPass<'_> {
             Task::Shutdown {
                 timeout_s, force, ..
             } => shutdown(operation, vm, (*timeout_s, *force), waited_ms),
+            Task::Fill { .. } => self.fill(operation, vm, waited_ms),
             Task::Apply { .. } => {
                 let grows = vm.disks.iter().any(|disk| disk.grows_to.is_some());
                 match grows && vm.ownership.owner.is_some() {
@@ -235,6 +248,19 @@ impl ControlPass<'_> {
                     false => Next::End(Ending::Succeeded("updated".into())),
                 }
             }
+            Task::Restore { .. } if vm.desired == Desired::Running => {
+                failed("E-FAILED", "the VM was started; it keeps its disks")
+            }
+            Task::Restore { .. } if vm.ownership.owner.is_some() => {
+                Next::Progress("the VM has not stopped")
+            }
+            Task::Restore { .. }
+                if operation.files.iter().all(|file| file.complete)
+                    && !self.state.can_replace_disks(vm, Some(operation.id)) =>
+            {
+                Next::Turn
+            }
+            Task::Restore { .. } => self.run(operation),
             Task::MoveDisks { .. } if vm.desired == Desired::Running => failed(
                 "E-FAILED",
                 "the VM was started; its disks stay where they were",
@@ -260,7 +286,8 @@ impl ControlPass<'_> {
     }
 
     fn copy_snapshot(&mut self, operation: &Operation, vm: &Vm) -> Next {
-        for id in operation.tracker.into_iter().chain(operation.snapshot) {
+        let read = operation.snapshot_read(0).map(|(snapshot, _)| snapshot);
+        for id in operation.tracker.into_iter().chain(read) {
             match vm.snapshot(id).filter(|snapshot| !snapshot.deleted) {
                 None => return failed("E-SNAPSHOT", "its snapshot was deleted, or a disk changed"),
                 Some(snapshot) if !snapshot.taken => {
@@ -269,7 +296,7 @@ impl ControlPass<'_> {
                 Some(_) => {}
             }
         }
-        match operation.snapshot {
+        match read {
             Some(_) => self.run(operation),
             None if vm.saving().is_some() => Next::Progress("the VM's memory is being saved"),
             // The tracker is active by now, so the next backup misses no write after this moment.
@@ -363,8 +390,11 @@ impl ControlPass<'_> {
             | Task::Prune { volume, .. }
             | Task::DeleteBackup { volume, .. }
             | Task::ImportImage { volume, .. }
+            | Task::CreateImage { volume, .. }
             | Task::MoveDisks { to: volume, .. } => vec![*volume],
-            Task::Verify { .. } | Task::Shutdown { .. } | Task::Apply { .. } => Vec::new(),
+            Task::Verify { .. } | Task::Shutdown { .. } | Task::Apply { .. } | Task::Fill { .. } => {
+                Vec::new()
+            }
         };
         let exist = volumes.iter().all(|id| self.state.volumes.contains_key(id));
         exist.then_some(volumes)

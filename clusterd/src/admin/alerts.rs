@@ -11,9 +11,10 @@ use super::soft_state::SoftState;
 pub const NO_QUORUM: &str = "no-quorum";
 
 /// Every kind of alert.
-pub const KINDS: [&str; 33] = [
+pub const KINDS: [&str; 36] = [
     NO_QUORUM,
     "backup-prune-failed",
+    "backup-verify-failed",
     "backups-fail",
     "certificate-ends",
     "cpu-baseline",
@@ -24,6 +25,7 @@ pub const KINDS: [&str; 33] = [
     "links-down",
     "machine-held",
     "machine-waits",
+    "memory-pressure",
     "move-unfinished",
     "node-isolated",
     "node-lost",
@@ -36,6 +38,7 @@ pub const KINDS: [&str; 33] = [
     "reports-unknown",
     "root-ends",
     "rule-violated",
+    "scheduled-snapshot-failed",
     "scheduled-vm-absent",
     "storage-refuses",
     "token-ends",

@@ -7,7 +7,7 @@ use tokio::sync::mpsc;
 use vm_backup::{DiskBackup, DiskPlan, Layer, Manifest};
 
 use super::attempt::files_of;
-use super::{Attempt, Describe, Fault, repository, source, stream};
+use super::{Attempt, Describe, Fault, keys, repository, source, stream};
 
 /// Extents that wait for slow storage.
 const QUEUED_MAX: usize = 4;
@@ -28,6 +28,7 @@ pub(super) async fn create(
     let snapshot = state.snapshot_of_operation(&operation);
     let (vm, snapshot) = vm.zip(snapshot).ok_or_else(Fault::superseded)?;
     let (repository, name) = (repository_on(attempt, volume)?, operation.backup_name());
+    let repository = repository.with_key(keys::of_volume(&attempt.member, volume).await?);
     let trackers = state.earlier_trackers(&operation);
     let tracker_names: Vec<String> = trackers.iter().map(|it| it.name.to_string()).collect();
     let place = |disk: &cluster_model::Disk| {
@@ -46,8 +47,9 @@ pub(super) async fn create(
         let earlier = operation.backed_up.get(&(number as u32));
         let before_bytes = disks.iter().map(|disk| disk.size_bytes).sum();
         disks.push(match earlier.and_then(|earlier| reuse(disk, earlier)) {
-            Some(written) => written,
-            None => copy(attempt, &repository, (number, disk), since, before_bytes).await?,
+            // The volume's key may have changed since that attempt.
+            Some(written) if repository.open(&written).await.is_ok() => written,
+            _ => copy(attempt, &repository, (number, disk), since, before_bytes).await?,
         });
     }
     let manifest = Manifest {
@@ -64,6 +66,7 @@ pub(super) async fn create(
         spec: describe(&state, vm),
         disks,
         sequence: None,
+        encryption: None,
         checksum: None,
     };
     let mut summary = repository.append(manifest).await?.summary();
@@ -148,6 +151,14 @@ pub(super) async fn verify(
 ) -> Result<String, Fault> {
     let files = repository::files(&attempt.member, from).await?;
     let repository = repository::of_vm(files, vm.as_str());
+    if attempt.operation.task.is_scheduled_verification() {
+        let progress = |done_bytes, total_bytes| {
+            attempt.set_total(total_bytes);
+            attempt.set_progress(done_bytes);
+        };
+        let count = repository.verify_all(vm.as_str(), progress).await?;
+        return Ok(format!("found no damage in {}", counted(count, "backup")));
+    }
     let manifest = repository.manifest(backup).await?;
     let sizes = manifest.disks.iter().map(|disk| disk.size_bytes);
     attempt.set_total(sizes.fold(0, u64::saturating_add));

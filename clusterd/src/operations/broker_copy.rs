@@ -50,7 +50,7 @@ pub(super) async fn fill_image(
     }
 }
 
-/// Has the broker restore a disk, if this node reaches the backup.
+/// Has the broker restore a disk, if this node reaches the backup and that is not encrypted: the broker gets no keys.
 pub(super) async fn restore(target: &Target<'_>) -> Result<Option<()>, Fault> {
     let (member, operation) = (&target.attempt.member, &target.attempt.operation);
     let me = member.me.node;
@@ -65,7 +65,11 @@ pub(super) async fn restore(target: &Target<'_>) -> Result<Option<()>, Fault> {
         source::vm_of(backup),
     );
     let backups = repository::of_vm(files.clone(), vm);
-    let disk = source::disk_of(&backups, backup, target.index).await?;
+    let manifest = backups.manifest(backup).await?;
+    if manifest.key_id().is_some() {
+        return Ok(None);
+    }
+    let disk = source::disk_of(&manifest, target.index)?;
 
     // The broker needs no data from this daemon, so only the lease stops it if the daemon hangs.
     let mut lease = member.lease.watch();
@@ -77,7 +81,7 @@ pub(super) async fn restore(target: &Target<'_>) -> Result<Option<()>, Fault> {
     };
     let directory = repository::directory_of(vm);
     let (volume, location) = (&target.volume, (&files, directory.as_str()));
-    let started = volume.restore_disk(&target.file, writer, location, &disk);
+    let started = volume.restore_disk(&target.file, writer, location, disk);
     let Some(copy) = started.await? else {
         return Ok(None);
     };

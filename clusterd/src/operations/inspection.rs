@@ -55,6 +55,7 @@ fn vm_touched(operation: &Operation) -> Option<&str> {
         Task::Backup { to: Some(_), .. } | Task::Prune { .. } | Task::DeleteBackup { .. } => {
             Some(operation.subject.as_str())
         }
+        Task::Verify { vm, .. } => Some(vm.as_str()),
         task => task.backup_read().map(|(backup, _)| vm_of(backup)),
     }
 }

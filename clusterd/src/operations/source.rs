@@ -5,14 +5,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster_model::operations::{Operation, Repository, Task};
+use cluster_model::replicated::state::Account;
 use cluster_model::{ClusterState, Disk, NodeId, SnapshotId};
 use proto::admin::operations_client::OperationsClient;
 use proto::admin::{DiskChunk, OperationReadRequest};
-use vm_backup::{DiskBackup, Extent};
+use vm_backup::{DiskBackup, Extent, Manifest};
 
 use super::attempt::{files_of, uid_of};
 use super::stream::{Extents, Source, send};
-use super::{Attempt, Fault, repository, snapshot_reader};
+use super::{Attempt, Fault, keys, repository, snapshot_reader};
 use crate::host::broker::DiskPart;
 use crate::member::Member;
 
@@ -21,7 +22,7 @@ const TRIES_MAX: u32 = 20;
 const TRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// An empty extent, which only shows how far the source has come.
-fn progress(offset: u64) -> Extent {
+pub(super) fn progress(offset: u64) -> Extent {
     Extent {
         offset,
         length: 0,
@@ -34,7 +35,7 @@ impl Fault {
     fn of_peer(status: &tonic::Status) -> Fault {
         let code = status.metadata().get("baton-code");
         match code.and_then(|code| code.to_str().ok()) {
-            Some(code @ ("E-NOTFOUND" | "E-DAMAGED" | "E-SNAPSHOT" | "E-STORAGE"))
+            Some(code @ ("E-NOTFOUND" | "E-DAMAGED" | "E-SNAPSHOT" | "E-STORAGE" | "E-BACKUP-KEY"))
                 if status.code() != tonic::Code::Unavailable =>
             {
                 Fault::permanent(code, status.message())
@@ -167,15 +168,19 @@ fn read_from(attempt: &Attempt, node: NodeId, part: Part) -> Result<Source, Faul
 pub(crate) fn read_here(member: Arc<Member>, operation: Arc<Operation>, part: Part) -> Source {
     Source::spawn(move |extents| async move {
         if let Some((backup, from)) = operation.task.backup_read() {
-            return read_backup(&member, (backup, from), part, &extents).await;
+            let key = match &operation.task {
+                Task::Restore { options, .. } => options.key.as_deref(),
+                _ => None,
+            };
+            return read_backup(&member, (backup, from), key, part, &extents).await;
         }
-        if let Some(file) = moved_file(&operation, part.index) {
+        if let Some(file) = operation.task.vm().zip(moved_file(&operation, part.index)) {
             return read_file(&member, file, part.offset, &extents).await;
         }
-        let (vm, snapshot) =
-            (operation.task.vm().zip(operation.snapshot)).ok_or_else(Fault::superseded)?;
+        let read = operation.task.vm().zip(operation.snapshot_read(part.index));
+        let (vm, (snapshot, disk)) = read.ok_or_else(Fault::superseded)?;
         let part = DiskPart {
-            disk: part.index,
+            disk,
             snapshot,
             since: part.since,
             offset: part.offset,
@@ -189,30 +194,23 @@ pub(super) fn vm_of(backup: &str) -> &str {
     vm_backup::split_name(backup).map_or(backup, |(vm, _)| vm)
 }
 
-/// Reads a disk's entry in a backup's manifest.
-pub(super) async fn disk_of(
-    repository: &vm_backup::Repository,
-    backup: &str,
-    index: usize,
-) -> Result<DiskBackup, Fault> {
-    let disk = repository
-        .manifest(backup)
-        .await?
-        .disks
-        .into_iter()
-        .nth(index);
+/// A disk's entry in a backup's manifest.
+pub(super) fn disk_of(manifest: &Manifest, index: usize) -> Result<&DiskBackup, Fault> {
+    let disk = manifest.disks.get(index);
     disk.ok_or_else(|| Fault::permanent("E-DAMAGED", "the backup lacks a disk"))
 }
 
 async fn read_backup(
     member: &Member,
     (backup, from): (&str, &Repository),
+    key: Option<&Account>,
     part: Part,
     extents: &Extents,
 ) -> Result<(), Fault> {
     let repository = repository::of_vm(repository::files(member, from).await?, vm_of(backup));
-    let disk = disk_of(&repository, backup, part.index).await?;
-    let mut chain = repository.open(&disk).await?;
+    let manifest = repository.manifest(backup).await?;
+    let repository = repository.with_key(keys::of_backup(member, &manifest, key).await?);
+    let mut chain = repository.open(disk_of(&manifest, part.index)?).await?;
     while let Some(found) = repository.read_next(&mut chain).await? {
         let mut wanted = found
             .into_iter()
@@ -230,16 +228,20 @@ async fn read_backup(
 
 async fn read_file(
     member: &Member,
-    file: &Disk,
+    (vm, file): (cluster_model::VmId, &Disk),
     offset: u64,
     extents: &Extents,
 ) -> Result<(), Fault> {
     let files = files_of(member, file.volume)?;
     let mut next = Some(offset);
     while let Some(offset) = next {
-        let reply = files
-            .read_disk((&file.path, file.size_bytes), uid_of(member), offset)
-            .await?;
+        let (state, uid) = (member.state(), uid_of(member));
+        let reply = if file.backing.is_some() {
+            let broker = &member.host.broker;
+            (broker.read_backed_disk(&state, (vm, file), uid, offset)).await?
+        } else {
+            (files.read_disk((&file.path, file.size_bytes), uid, offset)).await?
+        };
         next = reply.next;
         snapshot_reader::send_reply(reply, extents).await?;
     }

@@ -8,7 +8,7 @@ use futures::StreamExt;
 
 use crate::manifest::is_plain;
 use crate::qcow2::{Checksum, Cluster, L2_ENTRIES, LayerReader};
-use crate::{BLOCK_BYTES, BackupError, Directory, DiskBackup, Extent};
+use crate::{BLOCK_BYTES, BackupError, BackupKey, Directory, DiskBackup, Extent};
 
 /// The blocks of the longest read and extent: 2 MiB. Checkpoints of restores rely on no extent crossing a multiple of it.
 const SPAN_BLOCKS: u64 = 32;
@@ -71,8 +71,8 @@ impl<'d> Chain<'d> {
             next = reader.backing.clone();
             let checksum = record.and_then(|record| record.checksum.clone());
             layers.push(OpenLayer {
+                checksum: checksum.map(|expected| (expected, Checksum::new(&reader.luks_header))),
                 reader,
-                checksum: checksum.map(|expected| (expected, Checksum::default())),
                 table: Vec::new(),
             });
         }
@@ -82,6 +82,17 @@ impl<'d> Chain<'d> {
             layers,
             next_block: 0,
         })
+    }
+
+    /// Makes the chain return plaintext. Until then, it returns the data as it is stored.
+    pub(crate) fn unlock(&mut self, key: Option<&BackupKey>) -> Result<(), BackupError> {
+        let mut layers = self.layers.iter_mut();
+        layers.try_for_each(|layer| layer.reader.unlock(key))
+    }
+
+    /// Returns the files, newest first.
+    pub(crate) fn into_layers(self) -> Vec<LayerReader> {
+        self.layers.into_iter().map(|layer| layer.reader).collect()
     }
 
     /// Reads all tables, but no data.
@@ -163,11 +174,11 @@ impl<'d> Chain<'d> {
                     checksum.add(block, contents.next().unwrap_or_default());
                 }
             }
-            if !run.is_hidden && !data.is_empty() {
+            if let Some(place) = run.place.filter(|_| !run.is_hidden) {
                 extents.push(Extent {
                     offset: run.blocks.start * BLOCK_BYTES,
                     length: data.len() as u64,
-                    data,
+                    data: readers[run.layer].decrypt(place, data),
                 });
             }
         }

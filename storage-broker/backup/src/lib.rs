@@ -14,6 +14,8 @@
 //! | Module | Purpose |
 //! |---|---|
 //! | `directory` | The storage that holds backups |
+//! | `key` | The secret that encrypts backups |
+//! | `luks` | Encrypts the data of one file |
 //! | `manifest` | The JSON description of a backup |
 //! | `qcow2` | Reads and writes one qcow2 file |
 //! | `chain` | Reads and verifies a chain of files |
@@ -24,6 +26,8 @@
 
 mod chain;
 mod directory;
+mod key;
+mod luks;
 mod manifest;
 mod qcow2;
 mod repository;
@@ -37,8 +41,9 @@ use bytes::Bytes;
 
 pub use chain::Chain;
 pub use directory::{Directory, LocalDirectory};
-pub use manifest::{DiskBackup, Layer, Manifest, split_name};
-pub use repository::{DeleteError, DiskPlan, Listing, Plan, Repository};
+pub use key::{BackupKey, KeyError};
+pub use manifest::{DiskBackup, Encryption, Layer, Manifest, split_name};
+pub use repository::{DeleteError, DiskPlan, DiskReader, Listing, Plan, Repository};
 pub use retention::{Retention, Verdict};
 
 /// The most files that a restore of one disk needs. The next backup after that is a full one.

@@ -1,12 +1,16 @@
 //! The JSON file that describes a backup.
 
+use std::io;
 use std::time::UNIX_EPOCH;
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::BackupError;
+use crate::{BackupError, BackupKey, KeyError};
+
+/// The version of an encrypted backup. Older releases refuse it, and remove no backup of its VM while it exists.
+const ENCRYPTED_VERSION: u32 = 2;
 
 /// The clocks of two hosts may differ by this much before a backup counts as dated in the future.
 const CLOCK_SKEW_MS: u64 = 5 * 60_000;
@@ -14,7 +18,7 @@ const CLOCK_SKEW_MS: u64 = 5 * 60_000;
 /// Describes one backup of one VM. Manifests of release 3007003 lack names, lengths and checksums.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Manifest {
-    /// Always [`Manifest::VERSION`].
+    /// [`Manifest::VERSION`], or 2 if the backup is encrypted.
     pub version: u32,
     /// The manifest's file name without `.json`: `VM-STAMP`.
     #[serde(default)]
@@ -31,7 +35,7 @@ pub struct Manifest {
     pub schedule: Option<String>,
     /// The change tracker that records writes since this backup.
     pub changes: String,
-    /// The VM's specification, as the API returns it.
+    /// The VM's specification, as the API returns it. In an encrypted backup, only the UUID and the tags.
     pub spec: serde_json::Value,
     /// The disks, in the order of the specification.
     pub disks: Vec<DiskBackup>,
@@ -39,9 +43,20 @@ pub struct Manifest {
     /// it compares with the time of a backup from a release that recorded none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sequence: Option<u64>,
+    /// Set if the disks and the specification are encrypted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub encryption: Option<Encryption>,
     /// XXH3-128, in hex, of the other fields except the name. Absent before release 0.2.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checksum: Option<String>,
+}
+
+/// The encrypted part of a manifest.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Encryption {
+    key_id: String,
+    /// The whole specification, encrypted with AES-256-GCM.
+    spec: String,
 }
 
 /// The backup of one disk.
@@ -89,7 +104,7 @@ pub(crate) fn is_plain(name: &str) -> bool {
 }
 
 impl Manifest {
-    /// New fields are optional, so the version has never changed.
+    /// The version of every backup that is not encrypted. New fields are optional.
     pub const VERSION: u32 = 1;
 
     /// Parses the contents of the file with that name.
@@ -104,7 +119,11 @@ impl Manifest {
         let text = user_text::file::decode(text).map_err(|error| invalid(error.to_string()))?;
         let mut manifest: Manifest =
             serde_json::from_str(&text).map_err(|error| invalid(error.to_string()))?;
-        if manifest.version != Manifest::VERSION {
+        let supported = match manifest.encryption {
+            Some(_) => ENCRYPTED_VERSION,
+            None => Manifest::VERSION,
+        };
+        if manifest.version != supported {
             let version = manifest.version;
             return Err(invalid(format!("its version, {version}, is not supported")));
         }
@@ -131,8 +150,58 @@ impl Manifest {
         let origin = json!([self.vm, self.taken_at, self.sequence, self.schedule]);
         let disks: Vec<_> = disks.collect();
         let mut covered = json!([origin, self.quiesced, self.changes, self.spec, disks]);
+        if let Some(encryption) = &self.encryption {
+            covered = json!([covered, encryption.key_id, encryption.spec]);
+        }
         covered.sort_all_objects();
         format!("{:032x}", xxh3_128(covered.to_string().as_bytes()))
+    }
+
+    /// The ID of the key that the backup is encrypted with, if any.
+    pub fn key_id(&self) -> Option<&str> {
+        Some(self.encryption.as_ref()?.key_id.as_str())
+    }
+
+    /// Encrypts the specification. Retention and access checks need the UUID and the tags, so those stay readable.
+    pub(crate) fn encrypt(&mut self, key: &BackupKey) -> io::Result<()> {
+        self.encryption = Some(Encryption {
+            key_id: key.id(),
+            spec: key.seal(self.spec.to_string().into_bytes())?,
+        });
+        self.spec = json!({"uuid": self.spec["uuid"], "tags": self.spec["tags"]});
+        self.version = ENCRYPTED_VERSION;
+        Ok(())
+    }
+
+    /// Returns the manifest with its whole specification. A backup that is not encrypted ignores the key.
+    ///
+    /// # Errors
+    /// If the key is missing or wrong.
+    pub fn decrypted(&self, key: Option<&BackupKey>) -> Result<Manifest, KeyError> {
+        let Some(encryption) = &self.encryption else {
+            return Ok(self.clone());
+        };
+        let (backup, needed) = (self.name.clone(), encryption.key_id.clone());
+        let Some(key) = key else {
+            return Err(KeyError::Missing { backup, needed });
+        };
+        let given = key.id();
+        if given != needed {
+            return Err(KeyError::Wrong {
+                backup,
+                needed,
+                given,
+            });
+        }
+        let spec = key.open(&encryption.spec);
+        let spec = spec.and_then(|text| serde_json::from_slice(&text).ok());
+        Ok(Manifest {
+            version: Manifest::VERSION,
+            spec: spec.ok_or(KeyError::Damaged { backup })?,
+            encryption: None,
+            checksum: None,
+            ..self.clone()
+        })
     }
 
     /// The backup's place among those of its VM: a later backup has a higher one, whatever the clock said.
@@ -173,7 +242,8 @@ impl Manifest {
         };
         let copied_bytes: u64 = self.disks.iter().map(|disk| disk.copied_bytes).sum();
         let mib = copied_bytes as f64 / f64::from(1 << 20);
-        format!("{}: {kind}, {mib:.1} MiB of data", self.name)
+        let encrypted = self.encryption.as_ref().map_or("", |_| ", encrypted");
+        format!("{}: {kind}{encrypted}, {mib:.1} MiB of data", self.name)
     }
 
     /// The space that this backup's own files occupy.

@@ -1,4 +1,5 @@
-//! The subset of qcow2 that backups use: version 3, 64 KiB clusters, no compression (`docs/interop/qcow2.rst` in QEMU).
+//! The subset of qcow2 that backups use: version 3, 64 KiB clusters, no compression, optionally LUKS
+//! (`docs/interop/qcow2.rst` in QEMU).
 //!
 //! General qcow2 libraries need a random-access file. Backups are streamed to and from the storage broker instead, and are
 //! checksummed in the same pass.
@@ -16,6 +17,13 @@ use crate::BLOCK_BYTES;
 const MAGIC: &[u8; 4] = b"QFI\xfb";
 const CLUSTER_BITS: u32 = BLOCK_BYTES.trailing_zeros();
 
+/// The header's encryption method, and the extension that locates the LUKS header.
+const LUKS_METHOD: u32 = 2;
+const LUKS_EXTENSION: u32 = 0x0537_be77;
+
+/// The LUKS header follows the file's first cluster.
+const LUKS_AT: u64 = BLOCK_BYTES;
+
 /// Entries in one L2 table, which therefore maps 512 MiB.
 pub(crate) const L2_ENTRIES: u64 = BLOCK_BYTES / 8;
 
@@ -27,10 +35,20 @@ const ZERO: u64 = 1;
 const OFFSET_MASK: u64 = 0x00ff_ffff_ffff_fe00;
 
 /// The checksum of the blocks that one file defines, added in ascending order.
+///
+/// For an encrypted file, it covers the LUKS header and the ciphertext. It then reveals nothing about the data, and can be
+/// verified without the key.
 #[derive(Default)]
 pub(crate) struct Checksum(Xxh3);
 
 impl Checksum {
+    /// Starts a checksum. `luks_header` is empty for a file that is not encrypted.
+    pub(crate) fn new(luks_header: &[u8]) -> Checksum {
+        let mut checksum = Checksum::default();
+        checksum.0.update(luks_header);
+        checksum
+    }
+
     /// Adds a block. `data` is empty for one that is marked as zeroes.
     pub(crate) fn add(&mut self, block: u64, data: &[u8]) {
         self.0.update(&block.to_be_bytes());

@@ -1,6 +1,8 @@
 //! Writes, lists, checks and removes the backups in a directory.
 
+mod disk_reader;
 mod removal;
+mod verification;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -8,10 +10,11 @@ use std::io;
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
+pub use self::disk_reader::DiskReader;
 pub use self::removal::DeleteError;
 use crate::qcow2::LayerWriter;
 use crate::{
-    BackupError, CHAIN_MAX, Chain, Directory, DiskBackup, Extent, Layer, Manifest, Retention,
+    BackupError, BackupKey, CHAIN_MAX, Chain, Directory, DiskBackup, Extent, Layer, Manifest, Retention,
     Verdict, split_name,
 };
 
@@ -26,6 +29,7 @@ type Result<T> = std::result::Result<T, BackupError>;
 /// The backups in one directory. At most one backup, prune or deletion for a VM may run in it at a time.
 pub struct Repository {
     directory: Box<dyn Directory>,
+    key: Option<BackupKey>,
 }
 
 /// The contents of a repository.
@@ -158,7 +162,14 @@ impl Repository {
     pub fn new(directory: impl Directory + 'static) -> Repository {
         Repository {
             directory: Box::new(directory),
+            key: None,
         }
+    }
+
+    /// Sets the key of the backups that are written and opened. Listing, verifying and removing backups need none.
+    #[must_use]
+    pub fn with_key(self, key: Option<BackupKey>) -> Repository {
+        Repository { key, ..self }
     }
 
     /// Lists the files without reading any manifest.
@@ -225,7 +236,9 @@ impl Repository {
 
     /// Opens one disk of a backup for reading.
     pub async fn open(&self, disk: &DiskBackup) -> Result<Chain<'_>> {
-        Chain::open(&*self.directory, disk).await
+        let mut chain = Chain::open(&*self.directory, disk).await?;
+        chain.unlock(self.key.as_ref())?;
+        Ok(chain)
     }
 
     /// Starts or resumes a backup of these disks (location and size), and decides whether it is incremental.
@@ -287,6 +300,7 @@ impl Repository {
             |disk: &DiskBackup| disk.layer.checksum.is_some() && disk.layers().count() < CHAIN_MAX;
         let files = self.files().await?;
         Ok(is_same
+            && previous.key_id() == self.key.as_ref().map(BackupKey::id).as_deref()
             && previous.disks.iter().all(has_room)
             && files.check_files(previous).is_ok()
             && !files.failed_verification(previous))
@@ -302,6 +316,10 @@ impl Repository {
         let backing = plan.base.as_ref().map(|base| base.layer.file.clone());
         let encode = async move {
             let mut writer = LayerWriter::new(plan.size_bytes, backing);
+            if let Some(key) = &self.key {
+                let encrypted = writer.encrypt(key);
+                encrypted.map_err(BackupError::io("write", &plan.file))?;
+            }
             // A failed send means that the storage has failed, and reports its own error.
             while let Some(extent) = extents.recv().await {
                 for write in writer.add(&extent)? {
@@ -333,6 +351,10 @@ impl Repository {
         let earlier = listing.backups.iter().filter(|it| it.name != manifest.name);
         let after = earlier.map(|it| it.position().saturating_add(1));
         manifest.sequence = Some(after.fold(manifest.taken_at_ms(), u64::max));
+        if let Some(key) = &self.key {
+            let encrypted = manifest.encrypt(key);
+            encrypted.map_err(BackupError::io("write", &manifest.name))?;
+        }
         manifest.checksum = Some(manifest.computed_checksum());
         self.publish(&manifest).await?;
         Ok(manifest)
@@ -349,47 +371,6 @@ impl Repository {
         let renamed = self.directory.rename(&temporary, &file).await;
         renamed.map_err(BackupError::io("write", &file))?;
         self.clean_up(&manifest.name).await
-    }
-
-    /// Reads all files of a backup and checks their lengths and checksums. Damage is recorded, so that no later backup is
-    /// based on the file. `progress` receives the disk bytes covered so far. Returns what was checked, in words.
-    pub async fn verify(
-        &self,
-        manifest: &Manifest,
-        progress: impl Fn(u64),
-    ) -> Result<&'static str> {
-        let files = self.files().await?;
-        files.check_files(manifest)?;
-        let verified = async {
-            let mut done_bytes = 0;
-            for disk in &manifest.disks {
-                let mut chain = self.open(disk).await?;
-                while chain.next().await?.is_some() {
-                    progress(done_bytes + chain.position());
-                }
-                done_bytes += disk.size_bytes;
-            }
-            Ok(())
-        };
-        let verified = verified.await;
-        match &verified {
-            Err(error) => self.record_damage(error).await,
-            Ok(()) if files.failed_verification(manifest) => {
-                for file in manifest.files() {
-                    let _ = self.remove(&damage_marker(file)).await;
-                }
-            }
-            Ok(()) => {}
-        }
-        let has_checksums = manifest
-            .disks
-            .iter()
-            .all(|disk| disk.layer.checksum.is_some());
-        verified.map(|()| match (has_checksums, &manifest.checksum) {
-            (true, Some(_)) => "all lengths and checksums match",
-            (true, None) => "all lengths and checksums match; the VM's definition has no checksum",
-            (false, _) => "all files are readable and complete; this older backup has no checksums",
-        })
     }
 
     /// Marks the file that an error calls damaged, so that no backup is based on it and a prune keeps older ones.

@@ -1,6 +1,9 @@
+mod encryption;
+mod random_access;
 mod order;
 mod reads;
 mod removal;
+mod verification;
 
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::Path;
@@ -38,6 +41,7 @@ fn manifest(day: u64, disks: Vec<DiskBackup>) -> Manifest {
         spec: serde_json::json!({}),
         disks,
         sequence: None,
+        encryption: None,
         checksum: None,
     }
 }

@@ -10,6 +10,7 @@ mod disasters;
 mod disks;
 mod moves;
 mod servers;
+mod restores;
 mod snapshots;
 mod vms;
 
@@ -80,6 +81,8 @@ const BASIC: &[Action] = &[
 const EXTENDED: &[Action] = &[
     action("trim", 2, World::trim),
     action("undelete", 1, World::undelete),
+    action("restore-in-place", 2, World::restore_in_place),
+    action("encrypted-backup", 1, World::back_up_encrypted),
     action("change-nic", 2, World::change_nic),
     action("step-clock", 1, World::step_clock),
     action("schedule", 1, World::schedule),

@@ -101,6 +101,8 @@ pub struct Features {
     /// The disks of a stopped VM are created and grown by the command that asks for it.
     pub prepared_disks: bool,
     pub trash: bool,
+    /// Restores in place, and encrypted backups.
+    pub restore_options: bool,
 }
 
 /// The target of a kill.
@@ -150,6 +152,7 @@ impl World {
             take_over: client.supports("cluster recover", "--from")?,
             prepared_disks: client.supports("vm", "prepare")?,
             trash: client.supports("volume", "trash")?,
+            restore_options: client.supports("vm restore", "--in-place")?,
         };
         let mut world = World {
             setup,

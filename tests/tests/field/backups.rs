@@ -8,7 +8,7 @@ use tests::ensure_data;
 use super::operations::{contents, json, stopped_vm};
 use super::{alert, alert_ends, setup};
 
-async fn one_node() -> anyhow::Result<TestCluster> {
+pub async fn one_node() -> anyhow::Result<TestCluster> {
     TestCluster::start(Setup {
         nodes: 1,
         ..setup()
@@ -16,7 +16,7 @@ async fn one_node() -> anyhow::Result<TestCluster> {
     .await
 }
 
-async fn back_up(cluster: &TestCluster) -> anyhow::Result<(String, bool)> {
+pub async fn back_up(cluster: &TestCluster) -> anyhow::Result<(String, bool)> {
     let manifest = json(cluster, "vm backup db --to-volume vol-a").await?;
     let name = manifest["name"].as_str().context("a name")?;
     Ok((name.to_owned(), manifest["disks"][1]["based_on"].is_null()))
@@ -225,4 +225,46 @@ async fn deleting_backups_breaks_no_chain() -> anyhow::Result<()> {
         .await?;
     ensure!(local.path().read_dir()?.next().is_none());
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_schedule_finds_damage_and_starts_a_new_chain() -> anyhow::Result<()> {
+    let (cluster, shift_hours) = with_clock().await?;
+    stopped_vm(&cluster, "db").await?;
+    let schedule = "nightly --vm db --to-volume vol-a --keep-last 5 --verify-every 1h";
+    cluster
+        .does(&format!("backup schedule set {schedule}"))
+        .await?;
+    shift_hours(24)?;
+    let first = scheduled_backup(&cluster).await?;
+    let verified = cluster.wait("a verification", async || {
+        let listed = cluster.does("backup schedule list").await?;
+        Ok(listed.contains("1 of 1, every 1h").then_some(()))
+    });
+    verified.await?;
+
+    let file = manifest_path(&cluster, &first).with_file_name(format!("{first}-disk1.qcow2"));
+    let mut bytes = std::fs::read(&file)?;
+    bytes[1 << 20] ^= 1;
+    std::fs::write(&file, &bytes)?;
+    shift_hours(26)?;
+    let text = alert(&cluster, "backup-verify-failed").await?;
+    ensure!(text.contains(&first), "{text}");
+    let replaced = cluster.wait("a new backup", async || {
+        let listed = json(&cluster, "backup list db --volume vol-a").await?;
+        Ok((!listed[1].is_null()).then_some(listed))
+    });
+    let listed = replaced.await?;
+    ensure!(
+        listed[0]["problem"] != "" && listed[1]["full"] == true,
+        "{listed}"
+    );
+
+    let delete = format!("-y backup delete {first} --volume vol-a");
+    // The new backup's operation may still be pruning.
+    let deleted = cluster.wait("the deletion", async || {
+        Ok(cluster.does(&delete).await.ok())
+    });
+    deleted.await?;
+    alert_ends(&cluster, "backup-verify-failed").await
 }

@@ -61,6 +61,18 @@ pub struct SetArgs {
     /// The volume that receives the backups.
     #[arg(long, visible_alias = "volume", value_name = "VOLUME")]
     to_volume: String,
+    #[command(flatten)]
+    times: TimeArgs,
+    /// Also read and verify all backups of each VM on the volume at this interval, such as 7d.
+    #[arg(long, value_name = "INTERVAL", value_parser = interval_s)]
+    verify_every: Option<u32>,
+    #[command(flatten)]
+    keep: RetentionArgs,
+}
+
+/// The times at which a schedule runs.
+#[derive(Debug, clap::Args)]
+pub(crate) struct TimeArgs {
     /// The interval, such as 6h. Default: 1d, or 7d with --on.
     #[arg(long, value_name = "INTERVAL", value_parser = interval_s)]
     every: Option<u32>,
@@ -70,8 +82,18 @@ pub struct SetArgs {
     /// The day of the week, such as sun.
     #[arg(long, value_name = "DAY", value_parser = weekday)]
     on: Option<u32>,
-    #[command(flatten)]
-    keep: RetentionArgs,
+}
+
+impl TimeArgs {
+    pub(crate) fn interval_and_offset_s(&self) -> Result<(u32, u32), CliError> {
+        let every_s = self.every.unwrap_or(self.on.map_or(DAY_S, |_| WEEK_S));
+        if self.on.is_some() && !every_s.is_multiple_of(WEEK_S) {
+            return Err(CliError::local(
+                "--on needs an interval of whole weeks, such as 7d",
+            ));
+        }
+        Ok((every_s, self.on.unwrap_or(0) * DAY_S + self.at))
+    }
 }
 
 fn interval_s(text: &str) -> Result<u32, ValueError> {
@@ -103,19 +125,15 @@ pub(super) async fn run(c: &Context, command: Command) -> Result<ExitCode, CliEr
         Command::List => return print(c, &list(&mut connection).await?),
         Command::Remove { name } => (name, None),
         Command::Set(args) => {
-            let every_s = args.every.unwrap_or(args.on.map_or(DAY_S, |_| WEEK_S));
-            if args.on.is_some() && !every_s.is_multiple_of(WEEK_S) {
-                return Err(CliError::local(
-                    "--on needs an interval of whole weeks, such as 7d",
-                ));
-            }
+            let (every_s, offset_s) = args.times.interval_and_offset_s()?;
             let spec = ScheduleSpec {
                 vms: args.vm,
                 tags: args.tag,
                 volume: args.to_volume,
                 every_s,
-                offset_s: args.on.unwrap_or(0) * DAY_S + args.at,
+                offset_s,
                 retention: Some(args.keep.retention()?),
+                verify_every_s: args.verify_every.unwrap_or(0),
             };
             (args.name, Some(spec))
         }
@@ -124,6 +142,7 @@ pub(super) async fn run(c: &Context, command: Command) -> Result<ExitCode, CliEr
         change: c.change(),
         name: name.clone(),
         spec,
+        create_only: false,
     };
     let done = connection
         .operations
@@ -158,7 +177,7 @@ async fn list(connection: &mut Connection) -> Result<Vec<ScheduleView>, CliError
     Ok(reply.into_inner().schedules)
 }
 
-fn interval(seconds: u32) -> String {
+pub(crate) fn interval(seconds: u32) -> String {
     let mut units = [(DAY_S, 'd'), (3_600, 'h'), (60, 'm')].into_iter();
     let (unit_s, unit) = units
         .find(|(unit_s, _)| seconds.is_multiple_of(*unit_s))
@@ -166,13 +185,9 @@ fn interval(seconds: u32) -> String {
     format!("{}{unit}", seconds / unit_s)
 }
 
-fn row(schedule: &ScheduleView) -> Vec<String> {
-    let spec = schedule.spec.clone().unwrap_or_default();
-    let tags = spec.tags.iter().map(|tag| format!("tag {tag}"));
-    let vms = spec.vms.iter().chain(&schedule.absent_vms);
-    let covers: Vec<String> = vms.cloned().chain(tags).collect();
-    let expected = schedule.results.len() + schedule.absent_vms.len();
-    let keep = spec.retention.unwrap_or_default();
+/// Formats a retention, such as `3 last, 7 daily`.
+pub(crate) fn retention_rules(retention: Option<proto::admin::Retention>) -> String {
+    let keep = retention.unwrap_or_default();
     let rules = [
         (keep.last, "last"),
         (keep.daily, "daily"),
@@ -183,18 +198,35 @@ fn row(schedule: &ScheduleView) -> Vec<String> {
     let rules: Vec<String> = rules
         .map(|(count, rule)| format!("{count} {rule}"))
         .collect();
+    rules.join(", ")
+}
+
+fn row(schedule: &ScheduleView) -> Vec<String> {
+    let spec = schedule.spec.clone().unwrap_or_default();
+    let tags = spec.tags.iter().map(|tag| format!("tag {tag}"));
+    let vms = spec.vms.iter().chain(&schedule.absent_vms);
+    let covers: Vec<String> = vms.cloned().chain(tags).collect();
+    let expected = schedule.results.len() + schedule.absent_vms.len();
     let good = schedule
         .results
         .iter()
         .filter(|it| it.succeeded_at_ms > 0 && it.error.is_empty() && !it.overdue);
+    let results = schedule.results.iter();
+    let verified = results
+        .filter(|it| it.verified_at_ms > 0 && it.verify_error.is_empty())
+        .count();
     vec![
         schedule.name.clone(),
         covers.join(", "),
         spec.volume,
         interval(spec.every_s),
-        rules.join(", "),
+        retention_rules(spec.retention),
         output::utc(schedule.next_at_ms),
         format!("{} of {expected}", good.count()),
+        match spec.verify_every_s {
+            0 => String::new(),
+            every_s => format!("{verified} of {expected}, every {}", interval(every_s)),
+        },
     ]
 }
 
@@ -210,6 +242,7 @@ fn print(c: &Context, schedules: &[ScheduleView]) -> Result<ExitCode, CliError> 
         "KEEP",
         "NEXT",
         "BACKED UP",
+        "VERIFIED",
     ];
     output::table_with(
         &header,
@@ -231,6 +264,12 @@ fn print(c: &Context, schedules: &[ScheduleView]) -> Result<ExitCode, CliError> 
             }
             if result.overdue {
                 output::text(format!("! {name}: the backup of {vm} is overdue"))?;
+            }
+            if !result.verify_error.is_empty() {
+                output::text(format!(
+                    "! {name}: the backups of {vm} failed verification: {}",
+                    result.verify_error
+                ))?;
             }
             if !result.prune_error.is_empty() {
                 output::text(format!(

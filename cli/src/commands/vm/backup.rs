@@ -36,6 +36,9 @@ pub struct BackupArgs {
     /// Continue an interrupted backup to this directory, with the VM as it was when that began.
     #[arg(long, conflicts_with = "to_volume")]
     resume: bool,
+    /// Encrypt the backup in the directory with this key. A volume gets its key from `backup key add`.
+    #[arg(long, value_name = "FILE", conflicts_with = "to_volume")]
+    key_file: Option<PathBuf>,
 }
 
 /// Backs the VM up, and prints the manifest.
@@ -84,13 +87,14 @@ pub async fn run(c: &Context, args: BackupArgs) -> Result<ExitCode, CliError> {
     };
     let copied_bytes = manifest.disks.iter().map(|disk| disk.copied_bytes).sum();
     let words = format!(
-        "✔ {} backed up: {}, {} in {}{}; {place}",
+        "✔ {} backed up: {}{}, {} in {}{}; {place}",
         manifest.vm,
         if manifest.is_full() {
             "full"
         } else {
             "incremental"
         },
+        manifest.key_id().map_or("", |_| ", encrypted"),
         output::bytes(copied_bytes),
         output::millis(began.elapsed().as_millis() as u64),
         snapshot::consistency(manifest.quiesced),

@@ -1,23 +1,25 @@
-//! `clusterctl vm restore`: creates a VM from a backup on a volume or in a local directory.
+//! `clusterctl vm restore`: restores a backup from a volume or a local directory, as a new VM or in place.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use proto::admin::{OperationView, VmRestoreRequest};
-use vm_backup::{BackupError, DiskBackup, Manifest, Repository};
+use proto::admin::{OperationView, TrashedFile, VmRestoreRequest};
+use vm_backup::{BackupError, BackupKey, DiskBackup, Manifest, Repository};
 
 use super::clone;
 use crate::client::{CliError, Connection};
+use crate::commands::volume::trash;
 use crate::compat::restore::restore_in_steps;
 use crate::upload::{DiskSource, LocalImage};
-use crate::{Context, backup_directory, operations};
+use crate::{Context, backup_directory, operations, output};
 
 /// `vm restore`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   clusterctl vm restore db-20261224020000123 --from-volume backups
+  clusterctl vm restore db-20261224020000123 --from-volume backups --in-place
   clusterctl vm restore /srv/backups/db-20261224020000123.json --name db-copy --no-start")]
 pub struct RestoreArgs {
     /// The backup's .json file, or its name with --from-volume.
@@ -25,15 +27,21 @@ pub struct RestoreArgs {
     /// The volume that holds the backup, or the URL of another cluster's volume.
     #[arg(long, value_name = "VOLUME")]
     from_volume: Option<String>,
-    /// The VM's name. Under a new name, it gets a new UUID and MAC addresses. Default: the name in the backup.
+    /// The VM's name. A new VM with another name than in the backup gets a new UUID and MAC addresses. Default: the name in the backup.
     #[arg(long, value_name = "NAME")]
     pub(crate) name: Option<String>,
-    /// The volume for all disks. Default: the volumes named in the backup.
+    /// The volume for all disks. Default: the volumes named in the backup, or with --in-place the VM's own.
     #[arg(long, value_name = "VOLUME")]
     pub(crate) volume: Option<String>,
     /// Do not start the VM.
     #[arg(long)]
     pub(crate) no_start: bool,
+    /// Replace the disks and hardware of the existing, stopped VM. It keeps its identity, and its disks go to the trash.
+    #[arg(long)]
+    in_place: bool,
+    /// The key of an encrypted backup. A backup on a volume needs none if the cluster stores its key.
+    #[arg(long, value_name = "FILE")]
+    key_file: Option<PathBuf>,
 }
 
 /// Restores the backup, and waits until the VM is running.
@@ -41,6 +49,11 @@ pub async fn run(c: &Context, args: RestoreArgs) -> Result<ExitCode, CliError> {
     if let Some(name) = &args.name {
         super::require_name(name, "give one with --name")?;
     }
+    let key = args
+        .key_file
+        .as_deref()
+        .map(backup_directory::read_key)
+        .transpose()?;
     let mut request = VmRestoreRequest {
         change: c.change(),
         backup: args.backup.to_string_lossy().into_owned(),
@@ -48,16 +61,29 @@ pub async fn run(c: &Context, args: RestoreArgs) -> Result<ExitCode, CliError> {
         name: args.name.clone().unwrap_or_default(),
         volume: args.volume.clone().unwrap_or_default(),
         start: !args.no_start,
+        in_place: args.in_place,
         ..VmRestoreRequest::default()
     };
     if !request.from.is_empty() {
         let mut connection = c.connect().await?;
+        let vm = vm_backup::split_name(request.backup.trim_end_matches(".json"));
+        if !confirm(c, &args, vm.map_or("the VM", |(vm, _)| vm))? {
+            return Ok(ExitCode::FAILURE);
+        }
+        request.backup_key = key.map(|key| key.passphrase()).unwrap_or_default();
         let started = start(&mut connection, request).await?;
-        return clone::await_creation(c, &mut connection, started, !args.no_start).await;
+        if c.no_wait && operations::is_open(&started) {
+            return c.print(&started, operations::started(&started));
+        }
+        let ended = operations::wait(&mut connection, started, operations::timeout(c)).await?;
+        return show_restored(c, &mut connection, &args, &ended.vm).await;
     }
-    let (manifest, disks) = open(&args.backup).await?;
+    let (manifest, disks) = open(&args.backup, key).await?;
     let mut connection = c.connect().await?;
-    if !operations::are_available(&mut connection).await? {
+    if !confirm(c, &args, &manifest.vm)? {
+        return Ok(ExitCode::FAILURE);
+    }
+    if !args.in_place && !operations::are_available(&mut connection).await? {
         return restore_in_steps(c, &mut connection, args, manifest, disks).await;
     }
     request.manifest_json = serde_json::to_string(&manifest)?;
@@ -71,7 +97,37 @@ pub async fn run(c: &Context, args: RestoreArgs) -> Result<ExitCode, CliError> {
     request.client_key = operations::client_key(&identity);
     let started = start(&mut connection, request).await?;
     let ended = operations::upload(c, &mut connection, started, &disks).await?;
-    clone::show_created(c, &mut connection, &ended.vm, !args.no_start).await
+    show_restored(c, &mut connection, &args, &ended.vm).await
+}
+
+/// Asks before a restore in place. `saved_name` is the VM's name in the backup.
+fn confirm(c: &Context, args: &RestoreArgs, saved_name: &str) -> Result<bool, CliError> {
+    let name = args.name.as_deref().unwrap_or(saved_name);
+    let question =
+        format!("Replace the disks of {name} with the backup's, and delete its snapshots?");
+    Ok(!args.in_place || output::confirm(c.yes, &question)?)
+}
+
+async fn show_restored(
+    c: &Context,
+    connection: &mut Connection,
+    args: &RestoreArgs,
+    name: &str,
+) -> Result<ExitCode, CliError> {
+    if !args.in_place {
+        return clone::show_created(c, connection, name, !args.no_start).await;
+    }
+    let is_replaced = |file: &TrashedFile| file.vm == name && file.reason == "disk-replaced";
+    if trash::time_left(connection, is_replaced).await.is_some() {
+        eprintln!(
+            "note: the previous disks are in the trash; to undo the restore, stop {name} and run: clusterctl volume trash restore --vm {name}"
+        );
+    }
+    if !args.no_start {
+        return clone::show_created(c, connection, name, true).await;
+    }
+    let words = format!("✔ restored {name}; to start it: clusterctl vm start {name}");
+    c.print(&super::find(connection, name).await?, words)
 }
 
 async fn start(
@@ -88,7 +144,10 @@ async fn start(
 }
 
 /// Opens a local backup, and checks everything that can be checked without reading its data.
-async fn open(file: &Path) -> Result<(Manifest, Vec<DiskSource>), CliError> {
+async fn open(
+    file: &Path,
+    key: Option<BackupKey>,
+) -> Result<(Manifest, Vec<DiskSource>), CliError> {
     if file.is_dir() {
         return Err(CliError::Local(format!(
             "{0} is a directory; choose a backup in it: clusterctl backup list --dir {0}",
@@ -106,9 +165,11 @@ async fn open(file: &Path) -> Result<(Manifest, Vec<DiskSource>), CliError> {
         ))
     })?;
     let directory = path.parent().unwrap_or(Path::new("/"));
-    let repository = Arc::new(backup_directory::open(directory));
+    let repository = backup_directory::open(directory);
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let manifest = repository.manifest_in(&name).await?;
+    let stored = repository.manifest_in(&name).await?;
+    let manifest = stored.decrypted(key.as_ref())?;
+    let repository = Arc::new(repository.with_key(key.filter(|_| stored.key_id().is_some())));
     repository.files().await?.check_files(&manifest)?;
     let mut disks = Vec::new();
     for disk in &manifest.disks {

@@ -16,7 +16,7 @@ pub(crate) enum Command {
         /// The volume's name. Default: all volumes.
         volume: Option<String>,
     },
-    /// Recreate a deleted VM with its disks, or retain one file for another VM.
+    /// Recreate a deleted VM with its disks, undo a restore in place, or retain one file for another VM.
     #[command(after_help = "\
 Examples:
   clusterctl volume trash restore --vm web
@@ -43,7 +43,8 @@ pub(crate) struct RestoreArgs {
     volume: Option<String>,
     /// The file's name, from `volume trash list`.
     file: Option<String>,
-    /// Recreate this deleted VM, stopped, with its hardware, identity and disks.
+    /// Recreate this deleted VM, stopped, with its hardware, identity and disks. A VM that was restored in place gets
+    /// its previous disks and hardware back, and loses its snapshots.
     #[arg(long, value_name = "NAME")]
     vm: Option<String>,
     /// Select one of several deleted VMs of that name, by its number in `volume trash list`. Default: the latest.
@@ -117,6 +118,25 @@ async fn restore(
     connection: &mut Connection,
     args: RestoreArgs,
 ) -> Result<ExitCode, CliError> {
+    if let Some(vm) = &args.vm {
+        let reply = connection.api.trash_list(TrashListRequest::default()).await;
+        let files = reply.map(|it| it.into_inner().files).unwrap_or_default();
+        let is_it = |file: &&TrashedFile| {
+            file.vm == *vm
+                && matches!(file.reason.as_str(), "vm-deleted" | "disk-replaced")
+                && args
+                    .deletion
+                    .is_none_or(|deletion| deletion == file.deletion)
+        };
+        let replaces = files
+            .iter()
+            .rfind(is_it)
+            .is_some_and(|it| it.reason == "disk-replaced");
+        let question = format!("Give {vm} its previous disks back, and delete its snapshots?");
+        if replaces && !output::confirm(c.yes, &question)? {
+            return Ok(ExitCode::FAILURE);
+        }
+    }
     let volume = args.volume.unwrap_or_default();
     let path = args.file.unwrap_or_default();
     let text = match args.new_name.as_ref().or(args.vm.as_ref()) {

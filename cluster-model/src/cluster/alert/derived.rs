@@ -191,19 +191,39 @@ fn of_hardware(state: &ClusterState) -> Vec<(&'static str, String)> {
     alerts
 }
 
-/// The alerts for schedules that lack a VM or cannot remove expired backups.
+/// The alerts for schedules that lack a VM, or cannot take a snapshot or remove expired backups.
 fn of_schedules(state: &ClusterState) -> Vec<(&'static str, String)> {
     let first_of = |first: &str, others: usize| match others {
         0 => first.to_owned(),
         _ => format!("{first} and {others} more"),
     };
     let mut alerts = Vec::new();
+    for (name, schedule) in &state.operations.snapshot_schedules {
+        let mut failed = schedule.failed(state);
+        if let Some((vm, error)) = failed.next() {
+            let (vms, error) = (first_of(vm.name.as_str(), failed.count()), worded(error));
+            let says = format!("schedule {name} cannot take a snapshot of {vms}: {error}");
+            alerts.push(("scheduled-snapshot-failed", says));
+        }
+    }
     for (name, schedule) in &state.operations.schedules {
         if let [first, others @ ..] = &schedule.absent(state)[..] {
             let vms = first_of(first, others.len());
             alerts.push(("scheduled-vm-absent", format!(
                 "schedule {name} cannot back up {vms}: deleted or moved away; restore the VM, define the schedule again (clusterctl backup schedule set {name}), or remove it (clusterctl backup schedule remove {name})"
             )));
+        }
+        let mut unverified = schedule.unverified(state);
+        if let Some((vm, error)) = unverified.next() {
+            let vms = first_of(vm.name.as_str(), unverified.count());
+            let volume = state.volume_label(schedule.spec.volume);
+            alerts.push((
+                "backup-verify-failed",
+                format!(
+                    "the backups of {vms} on {volume} failed the verification of schedule {name}: {}",
+                    worded(error)
+                ),
+            ));
         }
         let mut unpruned = schedule.unpruned(state);
         if let Some((vm, error)) = unpruned.next() {

@@ -120,6 +120,7 @@ fn overridden_vm(command: &Command) -> Option<VmId> {
         Command::Operation(command) => match &**command {
             OperationCommand::Start { task, .. } => match **task {
                 Task::MoveDisks { .. } | Task::Shutdown { .. } | Task::Apply { .. } => task.vm(),
+                Task::Restore { .. } => task.vm(),
                 _ => None,
             },
             _ => None,

@@ -1,11 +1,16 @@
 //! Applies the commands of [operations](crate::operations).
 
+mod fill;
 mod finish;
+mod images;
+mod keys;
 mod schedules;
+mod snapshot_schedules;
 mod start;
 mod test_vm;
 #[cfg(test)]
 mod tests;
+mod verification;
 
 use std::sync::Arc;
 
@@ -67,6 +72,10 @@ impl ClusterState {
                 if matches!(operation.task, Task::Apply { .. }) || operation.forced {
                     return refuse(text!(OperationTookEffect, id));
                 }
+                // The leader would otherwise open the next fill at once.
+                if let Task::Fill { vm } = operation.task {
+                    self.set_linked(vm, true);
+                }
                 let reason = text!(CancelledBy, actor = entry.recorded_actor());
                 self.end_operation(entry, *id, Ending::Cancelled(reason));
             }
@@ -74,6 +83,19 @@ impl ClusterState {
                 self.set_schedule(entry, name, spec.as_ref())?;
             }
             OperationCommand::RunSchedule { name, vm } => self.run_schedule(entry, name, *vm)?,
+            OperationCommand::RunVerification { name, vm } => {
+                self.run_verification(entry, name, *vm)?;
+            }
+            OperationCommand::BackupKey(command) => self.change_keys(entry, command)?,
+            OperationCommand::SetSnapshotSchedule { name, spec } => {
+                self.set_snapshot_schedule(entry, name, spec.as_ref())?;
+            }
+            OperationCommand::RunSnapshotSchedule { name, vm } => {
+                self.run_snapshot_schedule(entry, name, *vm)?;
+            }
+            OperationCommand::ExpireSnapshot { name, vm, snapshot } => {
+                self.expire_snapshot(entry, name, *vm, *snapshot)?;
+            }
             OperationCommand::Prepare { id } => {
                 let operation = self.open_operation(*id)?;
                 if let Err(rejection) = self.prepare(entry, &operation) {
@@ -106,6 +128,7 @@ impl ClusterState {
                 attempt,
                 report,
             } => self.report_operation(entry, *id, *attempt, report)?,
+            OperationCommand::BeginFill { vm } => self.begin_fill(entry, *vm)?,
             OperationCommand::RemoveTestVm { id } => self.remove_test_vm(entry, *id)?,
             OperationCommand::BackupLost {
                 name,
@@ -180,7 +203,11 @@ impl ClusterState {
         node: NodeId,
     ) -> Result<(), Rejection> {
         let mut files = operation.files.clone();
-        if operation.is_open() {
+        if operation.task.is_download() {
+            // The server may send other contents next time, so a partial file is never resumed.
+            let partial: Vec<_> = files.extract_if(.., |file| !file.complete).collect();
+            self.leave_targets(entry, operation, &partial, false);
+        } else if operation.is_open() {
             let is_safe = |file: &TargetFile| {
                 let volume = self.volumes.get(&file.volume);
                 let is_fenced = volume.is_some_and(|it| it.fence.is_enforced());
@@ -248,6 +275,10 @@ impl ClusterState {
                 super::images::file_of(name, token),
                 *size_bytes,
             )),
+            Task::CreateImage { name, volume, .. } => {
+                let path = super::images::file_of(name, token);
+                files.push(file(*volume, path, operation.total_bytes));
+            }
             Task::MoveDisks { vm, to } => {
                 let vm = self.vm(*vm)?;
                 for source in operation.source.iter().flat_map(|it| it.to_copy(*to)) {
@@ -260,6 +291,7 @@ impl ClusterState {
             | Task::Prune { .. }
             | Task::DeleteBackup { .. }
             | Task::Shutdown { .. }
+            | Task::Fill { .. }
             | Task::Apply { .. } => {}
         }
         if !files.is_empty() {
@@ -289,6 +321,7 @@ impl ClusterState {
                     keep,
                     trash: None,
                     tags: self.with_quota(&operation.tags),
+                    backing: None,
                 };
                 let key = Leftover::key(file.volume, &file.path);
                 self.leftovers.insert(key, leftover);
@@ -341,6 +374,11 @@ impl ClusterState {
                     file.complete |= *complete;
                 }
             }),
+            Report::Allocate { size_bytes } => {
+                if let Err(rejection) = self.allocate_image(entry, &operation, *size_bytes) {
+                    self.end_operation(entry, id, rejection.into());
+                }
+            }
             Report::BackedUp { disk, file } => {
                 let disks = self
                     .vm_of_operation(&operation)
@@ -366,6 +404,9 @@ impl ClusterState {
                 Ok(false) => self.update_operation(id, |it| it.runner = None),
                 Err(rejection) => self.end_operation(entry, id, rejection.into()),
             },
+            Report::Filled { disk, token } => {
+                self.finish_fill(entry, &operation, (*disk, *token))?;
+            }
             Report::Pruned { error } => self.record_pruned(&operation, error.as_deref()),
             Report::CleanedUp => self.update_operation(id, |it| {
                 (it.runner, it.needs_cleanup) = (None, false);
@@ -420,6 +461,7 @@ impl ClusterState {
         }
         self.leave_targets(entry, &operation, &operation.files, false);
         self.record_scheduled(&operation, (!succeeded).then_some(text.as_str()));
+        self.record_verification(&operation, &ending, entry.at_ms);
         let wrote_backup = matches!(operation.task, Task::Backup { to: Some(_), .. });
         let at_ms = entry.at_ms;
         self.update_operation(id, |it| {
@@ -430,6 +472,9 @@ impl ClusterState {
             }
             (it.ending, it.ended_at_ms, it.last_error) = (Some(ending), at_ms, None);
             (it.files, it.source) = (Vec::new(), None);
+            if let Task::Restore { options, .. } = &mut it.task {
+                options.key = None;
+            }
         });
         let vm = self.vm_of_operation(&operation);
         let vm = vm.or_else(|| {

@@ -140,7 +140,12 @@ impl ClusterState {
             Command::Snapshot { vm, change } => !change.is_owners() && of_vm(vm),
             Command::Operation(command) => match &**command {
                 OperationCommand::Start { task, .. } => match task.target() {
-                    Some(target) => has_quota(&target.spec),
+                    Some(target) => {
+                        let replaced = task.vm().filter(|_| matches!(**task, Task::Restore { .. }));
+                        has_quota(&target.spec) || replaced.is_some_and(|vm| {
+                            self.vms.get(&vm).is_some_and(|it| has_quota(&it.spec))
+                        })
+                    }
                     None => !matches!(
                         **task,
                         Task::Backup { .. } | Task::Prune { .. } | Task::Verify { .. }

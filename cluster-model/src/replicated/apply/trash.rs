@@ -134,7 +134,8 @@ impl ClusterState {
         self.delete_vm(entry, vm, Disposal::Delete)?;
         let reason = (Severity::Info, text!(TrashEmptiedByUser));
         self.delete_trash(entry, reason, |_, trashed| {
-            trashed.origin == TrashOrigin::MovedDisk { vm }
+            matches!(trashed.origin,
+                TrashOrigin::MovedDisk { vm: of } | TrashOrigin::DeletedVm { vm: of, .. } if of == vm)
         });
         Ok(Outcome::Nothing)
     }

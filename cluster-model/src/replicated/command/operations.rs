@@ -2,9 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{Name, NodeId, OperationId, VmId};
-use crate::replicated::state::ClusterState;
+use crate::ids::SnapshotId;
+use crate::ids::{DiskId, Name, NodeId, OperationId, Token, VmId, VolumeId};
+use crate::replicated::state::{Account, ClusterState};
 use crate::replicated::state::operations::{BackedUpDisk, Ending, Failure, ScheduleSpec, Task};
+use crate::replicated::state::operations::SnapshotScheduleSpec;
 use crate::replicated::trust::Sha256;
 
 /// A change to an operation or a schedule.
@@ -29,6 +31,24 @@ pub enum OperationCommand {
     },
     /// The leader starts a scheduled backup. A refusal is recorded in the schedule.
     RunSchedule { name: Name, vm: VmId },
+    /// The leader starts a scheduled verification of a VM's backups.
+    RunVerification { name: Name, vm: VmId },
+    /// A user changes the backup keys.
+    BackupKey(KeyCommand),
+    /// A user adds, replaces or removes a snapshot schedule.
+    SetSnapshotSchedule {
+        name: Name,
+        /// `None` removes it.
+        spec: Option<SnapshotScheduleSpec>,
+    },
+    /// The leader takes a scheduled snapshot. A refusal is recorded in the schedule.
+    RunSnapshotSchedule { name: Name, vm: VmId },
+    /// The leader deletes a snapshot that the schedule `name` has taken and no longer keeps.
+    ExpireSnapshot {
+        name: Name,
+        vm: VmId,
+        snapshot: SnapshotId,
+    },
     /// The leader fixes the moment that an operation copies.
     Prepare { id: OperationId },
     /// The leader chooses a runner.
@@ -52,6 +72,8 @@ pub enum OperationCommand {
     },
     /// The leader stops the test VM of a validation that has ended, or deletes it if it has stopped.
     RemoveTestVm { id: OperationId },
+    /// The leader opens the fill of a running VM whose disks lack blocks of their images.
+    BeginFill { vm: VmId },
     /// A node has found that a VM's last scheduled backup can no longer be restored.
     BackupLost {
         /// The schedule.
@@ -63,6 +85,22 @@ pub enum OperationCommand {
         /// The time of the VM's newest intact backup; 0 if there is none.
         intact_at_ms: u64,
     },
+}
+
+/// A change to the keys that encrypt VM backups.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum KeyCommand {
+    /// Stores a key, or replaces the stored copy.
+    Add { id: String, secret: Account },
+    /// Selects the key that encrypts new backups on a volume.
+    Use {
+        volume: VolumeId,
+        /// `None` turns encryption off.
+        id: Option<String>,
+    },
+    /// Forgets a key that no volume uses.
+    Remove { id: String },
 }
 
 /// A runner's report.
@@ -84,6 +122,8 @@ pub enum Report {
         /// Whether the file is complete.
         complete: bool,
     },
+    /// A download has found the size of its image, and needs a target file.
+    Allocate { size_bytes: u64 },
     /// One disk of a backup is on stable storage.
     BackedUp { disk: u32, file: BackedUpDisk },
     /// A transient error: the leader assigns the operation again.
@@ -103,6 +143,8 @@ pub enum Report {
     CleanedUp,
     /// Whether the VM's expired backups can be removed.
     Pruned { error: Option<String> },
+    /// The monitor that runs under `token` has completed a disk, and closed its image and block map.
+    Filled { disk: DiskId, token: Token },
 }
 
 impl OperationCommand {
@@ -110,7 +152,9 @@ impl OperationCommand {
     pub(crate) fn object(&self, state: &ClusterState) -> String {
         match self {
             OperationCommand::Start { task, .. } => match &**task {
-                Task::ImportImage { name, .. } => format!("image/{name}"),
+                Task::ImportImage { name, .. } | Task::CreateImage { name, .. } => {
+                    format!("image/{name}")
+                }
                 Task::Restore { target, .. }
                 | Task::ImportVm { target }
                 | Task::Validate { target, .. }
@@ -123,11 +167,23 @@ impl OperationCommand {
                 Task::Clone { source: vm, .. }
                 | Task::Backup { vm, .. }
                 | Task::MoveDisks { vm, .. }
+                | Task::Fill { vm }
                 | Task::Shutdown { vm, .. } => format!("vm/{}", state.vm_label(*vm)),
             },
             OperationCommand::SetSchedule { name, .. }
             | OperationCommand::BackupLost { name, .. }
+            | OperationCommand::RunVerification { name, .. }
             | OperationCommand::RunSchedule { name, .. } => format!("schedule/{name}"),
+            OperationCommand::BackupKey(KeyCommand::Add { id, .. } | KeyCommand::Remove { id }) => {
+                format!("backup-key/{id}")
+            }
+            OperationCommand::BackupKey(KeyCommand::Use { volume, .. }) => {
+                format!("volume/{}", state.volume_label(*volume))
+            }
+            OperationCommand::SetSnapshotSchedule { name, .. }
+            | OperationCommand::RunSnapshotSchedule { name, .. }
+            | OperationCommand::ExpireSnapshot { name, .. } => format!("snapshot-schedule/{name}"),
+            OperationCommand::BeginFill { vm } => format!("vm/{}", state.vm_label(*vm)),
             OperationCommand::Cancel { id }
             | OperationCommand::Prepare { id }
             | OperationCommand::Assign { id, .. }

@@ -2,15 +2,16 @@
 
 use super::table::levels;
 use crate::feature_levels::*;
-use crate::replicated::command::operations::{OperationCommand, Report};
+use crate::replicated::command::operations::{KeyCommand, OperationCommand, Report};
 use crate::replicated::command::remote::{
     Decision, Offer, OfferedVolume, Prepared, Received, RemoteCommand,
 };
 use crate::replicated::command::{HostStep, SchedulingCommand};
 use crate::replicated::state::migration_summary::{MigrationSummary, Part, Round};
 use crate::replicated::state::operations::{
-    BackedUpDisk, Ending, Failure, NewVm, Repository, Retention, ScheduleSpec, Task,
+    BackedUpDisk, Ending, Failure, NewVm, Repository, RestoreOptions, Retention, ScheduleSpec, Task,
 };
+use crate::replicated::state::operations::{ImageSource, SnapshotScheduleSpec};
 use crate::replicated::state::remotes::{
     Allowance, Birth, ClusterIdentity, MoveKey, PeerNode, Target, VolumeOwner,
 };
@@ -22,14 +23,26 @@ levels! {
         Cancel { id } = OPERATIONS,
         SetSchedule { name, spec } = OPERATIONS,
         RunSchedule { name, vm } = OPERATIONS,
+        SetSnapshotSchedule { name, spec } = TEMPLATES,
+        RunSnapshotSchedule { name, vm } = TEMPLATES,
+        ExpireSnapshot { name, vm, snapshot } = TEMPLATES,
         Prepare { id } = OPERATIONS,
         Assign { id, after, node } = OPERATIONS,
         PowerOff { id } = OPERATIONS,
         End { id, ending } = OPERATIONS,
         Report { id, attempt, report } = OPERATIONS,
         RemoveTestVm { id } = VALIDATION,
+        BeginFill { vm } = BACKED_DISKS,
+        RunVerification { name, vm } = SCHEDULED_VERIFICATION,
+        BackupKey(command) = BACKUP_KEYS,
         BackupLost { name, vm, backup, problem, intact_at_ms } = BACKUP_HEALTH,
     }
+    enum KeyCommand {
+        Add { id, secret } = BACKUP_KEYS,
+        Use { volume, id } = BACKUP_KEYS,
+        Remove { id } = BACKUP_KEYS,
+    }
+    struct RestoreOptions = RESTORE_OPTIONS { replaces, key }
     enum SchedulingCommand {
         StartDrains { nodes, reason, with_storage, deadline } = SCHEDULER,
         SetLabels { node, set, remove } = SCHEDULER,
@@ -104,18 +117,25 @@ levels! {
     enum Task {
         Clone { source, target } = OPERATIONS,
         Backup { vm, to, full } = OPERATIONS,
-        Restore { backup, from, target } = OPERATIONS,
+        Restore { backup, from, target, options = RESTORE_OPTIONS } = OPERATIONS,
         Verify { vm, backup, from } = OPERATIONS,
         Prune { vm, volume, retention } = OPERATIONS,
         ImportImage { name, kind, volume, size_bytes } = OPERATIONS,
+        CreateImage { name, kind, volume, source } = TEMPLATES,
         MoveDisks { vm, to } = OPERATIONS,
         Shutdown { vm, timeout_s, force } = OPERATIONS,
         Apply { existing, target, sizes } = OPERATIONS,
         Validate { target, client_timeout_s } = VALIDATION,
         DeleteBackup { vm, volume, backup } = BACKUP_HEALTH,
         ImportVm { target } = VM_IMPORTS,
+        Fill { vm } = BACKED_DISKS,
     }
-    struct ScheduleSpec = OPERATIONS { vms, tags, volume, every_s, offset_s, retention }
+    struct ScheduleSpec = OPERATIONS {
+        vms, tags, volume, every_s, offset_s, retention,
+        verify_every_s = SCHEDULED_VERIFICATION,
+    }
+    struct SnapshotScheduleSpec = TEMPLATES { vms, tags, every_s, offset_s, retention }
+    enum ImageSource { Disk { vm, snapshot, disk } = TEMPLATES, Url { url, checksum } = TEMPLATES }
     enum Ending {
         Succeeded(text) = OPERATIONS,
         Failed(failure) = OPERATIONS,
@@ -124,12 +144,14 @@ levels! {
     enum Report {
         Progress { done_bytes, total_bytes } = OPERATIONS,
         Checkpoint { file, offset, complete } = OPERATIONS,
+        Allocate { size_bytes } = TEMPLATES,
         BackedUp { disk, file } = OPERATIONS,
         Retry(text) = OPERATIONS,
         Fail(failure) = OPERATIONS,
         Finish { summary, replaces, content } = OPERATIONS,
         CleanedUp = OPERATIONS,
         Pruned { error } = BACKUP_HEALTH,
+        Filled { disk, token } = BACKED_DISKS,
     }
     struct DrainDeadline = SCHEDULER { after_s, shutdown }
     struct Allowance = REMOTES { volumes, networks, directories, memory_mib, vcpus, storage_bytes }
@@ -145,6 +167,7 @@ levels! {
         key, level, last_token, token, target, transport, node, is_live, name, birth, spec, pending,
         disks, snapshots, volumes, images, cpu, qemu_cpu, qemu_cpu_extras, generation, reverts_to,
         resumes_from, paused, balloon_mib,
+        added = COMPUTE,
     }
     enum Decision { Committed(token) = REMOTES, Aborted(text) = REMOTES, Unknown = REMOTES }
     struct StorageMove = STORAGE_MOVES { volume, in_place = IN_PLACE_MOVES }

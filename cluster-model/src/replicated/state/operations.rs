@@ -1,20 +1,29 @@
 //! The table of [operations](crate::operations), and queries on it.
 
+mod keys;
+mod calendar;
+mod image_source;
 mod record;
 mod schedule;
+mod snapshot_schedule;
 mod task;
+mod verification;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::keys::StoredKey;
+pub use self::image_source::ImageSource;
 pub use self::record::{
     BackedUpDisk, ENDED_MAX, Ending, Failure, OPEN_MAX, Operation, SourceFiles, TRACKERS_MAX,
     TargetFile,
 };
 pub use self::schedule::{Retention, Schedule, ScheduleRun, ScheduleSpec};
-pub use self::task::{NewVm, Repository, Task};
+pub use self::snapshot_schedule::{SnapshotSchedule, SnapshotScheduleSpec};
+pub use self::task::{NewVm, Repository, RestoreOptions, Task};
+pub use self::verification::Verification;
 use super::{ClusterState, Snapshot, SnapshotKind, Vm};
 use crate::ids::{Name, OperationId, VmId, VolumeId};
 
@@ -25,6 +34,12 @@ pub struct Operations {
     pub records: BTreeMap<OperationId, Arc<Operation>>,
     /// Backup schedules, by name.
     pub schedules: BTreeMap<Name, Arc<Schedule>>,
+    /// Snapshot schedules, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub snapshot_schedules: BTreeMap<Name, Arc<SnapshotSchedule>>,
+    /// The keys of encrypted backups, by ID.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub keys: BTreeMap<String, StoredKey>,
 }
 
 impl ClusterState {
@@ -57,6 +72,25 @@ impl ClusterState {
         writers.find(|it| it.subject == *vm).map(|it| it.id)
     }
 
+    /// Whether a VM is idle enough for other disks to take the place of its own. `restore` is the operation that asks.
+    pub(crate) fn can_replace_disks(&self, vm: &Vm, restore: Option<OperationId>) -> bool {
+        // A fill has nothing left to do once its disks are gone.
+        let uses_disks = |it: &Operation| {
+            Some(it.id) != restore && it.task.vm() == Some(vm.id) && it.task.kind() != "fill"
+        };
+        vm.desired == super::Desired::Stopped
+            && vm.ownership.owner.is_none()
+            && vm.merge().is_none()
+            && self.former_node(vm).is_none()
+            && self.preparation_runner(vm).is_none()
+            && !self.open_operations().any(uses_disks)
+    }
+
+    /// The open operation that fills a VM's disks. There is at most one.
+    pub fn fill_of(&self, vm: VmId) -> Option<&Operation> {
+        self.open_operations().find(|it| it.task == Task::Fill { vm })
+    }
+
     /// The VM that an operation works on, if it exists.
     pub fn vm_of_operation(&self, operation: &Operation) -> Option<&Vm> {
         self.vms.get(&operation.task.vm()?)
@@ -68,6 +102,12 @@ impl ClusterState {
             .vm_of_operation(operation)?
             .snapshot(operation.snapshot?)?;
         (snapshot.taken && !snapshot.deleted).then_some(snapshot)
+    }
+
+    /// Whether an open operation reads this snapshot of a VM.
+    pub(crate) fn is_snapshot_read(&self, vm: VmId, snapshot: crate::ids::SnapshotId) -> bool {
+        let mut own = self.open_operations().filter(|it| it.task.vm() == Some(vm));
+        own.any(|it| it.snapshot_read(0).is_some_and(|(read, _)| read == snapshot))
     }
 
     /// The change trackers that an operation's backup could be based on, oldest first.

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::operations::NewVm;
+use super::operations::{NewVm, Task};
 use super::{ClusterState, Key, Snapshot, SnapshotKind, Vm};
 use crate::ids::{LogIndex, Name};
 use crate::replicated::trust::Role;
@@ -60,6 +60,18 @@ impl QuotaUsage {
         self.priorities.insert(operation, target.spec.priority);
     }
 
+    /// Adds what a restore in place needs beyond its VM. The replaced disks stay, in the trash.
+    fn add_replacement(&mut self, vm: &Vm, target: &NewVm) {
+        let (vcpus, memory_mib) = (target.spec.vcpus, target.spec.memory_mib);
+        let more_vcpus = vm.specs().map(|it| vcpus.saturating_sub(it.vcpus));
+        let more_mib = vm.specs().map(|it| memory_mib.saturating_sub(it.memory_mib));
+        self.vcpus += u64::from(more_vcpus.min().unwrap_or(0));
+        self.memory_mib += more_mib.min().unwrap_or(0);
+        for disk in &target.disks {
+            self.add_storage(disk.size_bytes);
+        }
+    }
+
     fn add_storage(&mut self, bytes: u64) {
         self.storage_bytes = self.storage_bytes.saturating_add(bytes);
     }
@@ -94,9 +106,15 @@ impl ClusterState {
             let Some(target) = operation.task.target() else {
                 continue;
             };
-            for tag in &target.spec.tags {
-                if let Some(usage) = all.get_mut(tag) {
-                    usage.add_target(LogIndex(operation.id.0), target);
+            let replaced = match operation.task {
+                Task::Restore { .. } => self.vm_of_operation(operation),
+                _ => None,
+            };
+            for tag in &replaced.map_or(&target.spec, |vm| &vm.spec).tags {
+                match (all.get_mut(tag), replaced) {
+                    (Some(usage), Some(vm)) => usage.add_replacement(vm, target),
+                    (Some(usage), None) => usage.add_target(LogIndex(operation.id.0), target),
+                    (None, _) => {}
                 }
             }
         }

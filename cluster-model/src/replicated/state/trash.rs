@@ -44,7 +44,7 @@ pub struct Trashed {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum TrashOrigin {
-    /// Its VM was deleted.
+    /// Its VM was deleted or, if that VM still exists, restored in place.
     DeletedVm {
         vm: VmId,
         definition: Arc<Definition>,

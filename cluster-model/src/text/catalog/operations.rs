@@ -17,7 +17,26 @@ messages! {
     ImageLacksChecksum "the image has no checksum"
     NoRunner "it has no runner"
 
+    // apply/operations/keys.rs
+    BackupKeyAdded(id) "added the backup key {id}"
+    BackupKeySelected(volume, id) "new backups on {volume} are encrypted with the key {id}"
+    BackupEncryptionOff(volume) "new backups on {volume} are not encrypted"
+    BackupKeyRemoved(id) "removed the backup key {id}"
+    BackupKeyInUse(id, volume) "{id} encrypts the backups on {volume}; first select another key for that volume"
+    LimitBackupKeys "backup keys"
+
+    // apply/operations/verification.rs
+    VerificationNotDue "the verification is not due"
+
+    // apply/replacement.rs
+    ReplacementProtected(name) "{name} is protected; turn the protection off to replace its disks"
+    ReplacementNeedsStop(name) "{name} is not stopped; stop it to replace its disks"
+    ReplacementBusy(name) "the disks of {name} are still in use; wait until it has stopped and its operations have ended"
+    DisksReplaced(name) "replaced the disks of {name}; the previous ones are in the trash"
+    DisksReplacedAndKept(name) "replaced the disks of {name}; the previous ones are kept as unused files"
+
     // apply/operations/schedules.rs
+    InvalidVerificationInterval "the verification interval must be between 10 seconds and 366 days"
     ScheduleLabel(name) "backup schedule {name}"
     LimitSchedules "backup schedules"
     ScheduleNeedsVms "a schedule needs VMs; use --vm or --tag"
@@ -28,6 +47,19 @@ messages! {
     ScheduledBackupFailed(vm, name, error) "backup {vm} (schedule {name}): {error}"
     BackupsChanged "the VM's backups have changed meanwhile"
     BackupLost(backup, problem) "{backup} can no longer be restored: {problem}"
+
+    // apply/operations/images.rs
+    ImageFromTracker(name) "{name} only tracks changes, and has no contents"
+    ImageFromNvram "the NVRAM cannot become an image; choose another disk"
+
+    // apply/operations/snapshot_schedules.rs
+    SnapshotScheduleLabel(name) "snapshot schedule {name}"
+    LimitSnapshotSchedules "snapshot schedules"
+    SnapshotScheduleNeedsVms "a schedule needs VMs or tags"
+    InvalidSnapshotRetention(kept_max) "a schedule must keep between 1 and {kept_max} snapshots, counting all of its rules"
+    SnapshotNotDue "the snapshot is not due"
+    SnapshotNotExpired "the snapshot has not expired"
+    ScheduledSnapshotFailed(vm, name, error) "snapshot of {vm} (schedule {name}): {error}"
 
     // apply/operations/start.rs
     ClientKeyTooLong "the client key is too long"

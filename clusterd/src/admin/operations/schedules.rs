@@ -30,6 +30,7 @@ fn parse(
         every_s: spec.every_s,
         offset_s: spec.offset_s,
         retention: retention(spec.retention),
+        verify_every_s: spec.verify_every_s,
     })
 }
 
@@ -46,12 +47,15 @@ fn view(
         .filter(|vm| principal.sees(vm))
         .map(|vm| {
             let run = schedule.runs.get(&vm.id).cloned().unwrap_or_default();
+            let verification = run.verification.unwrap_or_default();
             ScheduleResult {
                 vm: vm.name.to_string(),
                 succeeded_at_ms: run.succeeded_at_ms,
                 error: worded(&run.error.unwrap_or_default()),
                 overdue: overdue.contains(&vm.id),
                 prune_error: worded(&run.prune_error.unwrap_or_default()),
+                verified_at_ms: verification.succeeded_at_ms,
+                verify_error: worded(&verification.error.unwrap_or_default()),
             }
         });
     let vms = state.vms.values().filter(|vm| schedule.names(vm));
@@ -66,6 +70,7 @@ fn view(
             volume: state.volume_label(spec.volume),
             every_s: spec.every_s,
             offset_s: spec.offset_s,
+            verify_every_s: spec.verify_every_s,
             retention: Some(wire::Retention {
                 last: spec.retention.last,
                 daily: spec.retention.daily,
@@ -107,7 +112,16 @@ impl OperationsService {
                 .map(|spec| parse(principal, &state, spec))
                 .transpose()?,
         };
-        let (index, _) = self.propose(&change, command).await?;
+        let (index, _) = match command {
+            OperationCommand::SetSchedule {
+                name,
+                spec: Some(spec),
+            } if request.create_only => {
+                let command = cluster_model::ConditionalCommand::AddSchedule { name, spec };
+                self.admin.propose(&change, command.into()).await?
+            }
+            command => self.propose(&change, command).await?,
+        };
         Ok(Done { log_index: index.0 })
     }
 

@@ -43,6 +43,12 @@ fn description(state: &ClusterState, operation: &Operation) -> String {
             let to = place(to.map(Repository::Volume).as_ref());
             format!("back up {subject} to {to}")
         }
+        Task::Restore { backup, from, options, .. } if options.replaces.is_some() => {
+            format!("restore {subject} in place from {backup} on {}", place(from.as_ref()))
+        }
+        Task::Verify { from, .. } if operation.task.is_scheduled_verification() => {
+            format!("verify the backups of {subject} on {}", place(Some(from)))
+        }
         Task::Restore { backup, from, .. } => {
             format!(
                 "restore {backup} from {} as {subject}",
@@ -62,6 +68,11 @@ fn description(state: &ClusterState, operation: &Operation) -> String {
         Task::ImportImage { volume, .. } => {
             format!("import image {subject} to {}", state.volume_label(*volume))
         }
+        Task::Fill { .. } => format!("fill the disks of {subject} from their images"),
+        Task::CreateImage { source, .. } => match (operation.task.vm(), source.shown_url()) {
+            (Some(vm), _) => format!("make image {subject} from {}", state.vm_label(vm)),
+            (None, url) => format!("download image {subject} from {}", url.unwrap_or_default()),
+        },
         Task::ImportVm { .. } => format!("import {subject}"),
         Task::MoveDisks { to, .. } => {
             format!("move the disks of {subject} to {}", state.volume_label(*to))
@@ -113,7 +124,7 @@ pub(super) fn view(state: &ClusterState, operation: &Operation) -> OperationView
         id: operation.id.to_string(),
         kind: task.kind().to_owned(),
         vm: match task {
-            Task::ImportImage { .. } => String::new(),
+            Task::ImportImage { .. } | Task::CreateImage { .. } => String::new(),
             _ => operation.subject.to_string(),
         },
         description: description(state, operation),

@@ -15,13 +15,14 @@ use super::schema;
 const CALL_IN_DIGEST_LEVEL: u32 = 3;
 
 /// A field holds a secret if its name ends with one of these.
-const SECRETS: [&str; 6] = [
+const SECRETS: [&str; 7] = [
     "password",
     "secret",
     "token",
     "keytab",
     "keyring",
     "recovery_key",
+    "backup_key",
 ];
 
 /// Returns the digest of an encoded request in a cluster of this format level.

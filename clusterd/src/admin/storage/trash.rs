@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cluster_model::replicated::state::TrashOrigin;
-use cluster_model::{ClusterState, Command, Leftover, LogIndex, TrashCommand, Volume};
+use cluster_model::{ClusterState, Command, Leftover, LogIndex, TrashCommand, Vm, Volume};
 use proto::admin::{
     Done, Page, TrashEmptyRequest, TrashListReply, TrashListRequest, TrashRestoreRequest,
     TrashedFile, VolumeFilesRequest,
@@ -38,8 +38,9 @@ impl AdminService {
             volume: state.volume_label(file.volume),
             path: file.path.clone(),
             size_bytes: file.size_bytes,
-            vm: file.of.clone(),
+            vm: vm_name(&state, file).to_owned(),
             reason: match trashed.origin {
+                _ if restored_in_place(&state, file).is_some() => "disk-replaced",
                 TrashOrigin::DeletedVm { .. } => "vm-deleted",
                 TrashOrigin::MovedDisk { .. } => "disk-moved",
                 TrashOrigin::DeletedFile => "file-deleted",
@@ -153,6 +154,18 @@ impl AdminService {
     }
 }
 
+/// The VM whose disk a file was, until a restore in place replaced it.
+fn restored_in_place<'s>(state: &'s ClusterState, file: &Leftover) -> Option<&'s Vm> {
+    match &file.trash.as_ref()?.origin {
+        TrashOrigin::DeletedVm { vm, .. } => state.vms.get(vm),
+        _ => None,
+    }
+}
+
+fn vm_name<'s>(state: &'s ClusterState, file: &'s Leftover) -> &'s str {
+    restored_in_place(state, file).map_or(file.of.as_str(), |vm| vm.name.as_str())
+}
+
 fn restoration(
     state: &ClusterState,
     request: &TrashRestoreRequest,
@@ -171,10 +184,10 @@ fn restoration(
     let vm = name(&request.vm)?;
     let disks = state.trash().filter(|(file, trashed)| {
         matches!(trashed.origin, TrashOrigin::DeletedVm { .. })
-            && file.of == vm.as_str()
+            && vm_name(state, file) == vm.as_str()
             && [0, trashed.deletion.0].contains(&request.deletion)
     });
-    let Some(deletion) = disks.map(|(_, trashed)| trashed.deletion).max() else {
+    let Some((file, trashed)) = disks.max_by_key(|(_, trashed)| trashed.deletion) else {
         let which = match request.deletion {
             0 => String::new(),
             deletion => format!(" from deletion {deletion}"),
@@ -185,8 +198,14 @@ fn restoration(
     };
     let name = match request.new_name.as_str() {
         "" => vm,
+        _ if restored_in_place(state, file).is_some() => {
+            return Err(invalid(format!(
+                "these disks can return only to {vm}; for another VM, restore them one by one"
+            )));
+        }
         text => name(text)?,
     };
+    let deletion = trashed.deletion;
     Ok(TrashCommand::RestoreVm { deletion, name })
 }
 

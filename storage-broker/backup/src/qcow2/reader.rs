@@ -4,8 +4,8 @@ use std::io;
 
 use bytes::{Buf, Bytes};
 
-use super::{CLUSTER_BITS, COMPRESSED, L2_ENTRIES, MAGIC, OFFSET_MASK, ZERO};
-use crate::{BLOCK_BYTES, BackupError, Directory};
+use super::{CLUSTER_BITS, COMPRESSED, L2_ENTRIES, LUKS_AT, LUKS_METHOD, MAGIC, OFFSET_MASK, ZERO};
+use crate::{BLOCK_BYTES, BackupError, BackupKey, Directory, luks};
 
 /// The header, its extensions and the backing file's name fit in this many bytes.
 const HEAD_BYTES: u32 = 4096;
@@ -30,6 +30,9 @@ pub(crate) struct LayerReader {
     pub(crate) file: String,
     pub(crate) size_bytes: u64,
     pub(crate) backing: Option<String>,
+    /// Empty unless the file is encrypted.
+    pub(crate) luks_header: Bytes,
+    cipher: Option<luks::Cipher>,
     l1: Bytes,
 }
 
@@ -62,7 +65,7 @@ impl LayerReader {
         let u32_at = |at: usize| head.slice(at..).get_u32();
         let u64_at = |at: usize| head.slice(at..).get_u64();
         let (version, cluster_bits, encryption) = (u32_at(4), u32_at(20), u32_at(32));
-        if version != 3 || cluster_bits != CLUSTER_BITS || encryption != 0 {
+        if version != 3 || cluster_bits != CLUSTER_BITS || ![0, LUKS_METHOD].contains(&encryption) {
             return Err(converted("its version, cluster size or encryption differs"));
         }
         if u64_at(72) & !DIRTY != 0 {
@@ -86,10 +89,42 @@ impl LayerReader {
             file: file.to_owned(),
             size_bytes,
             backing,
+            luks_header: Bytes::new(),
+            cipher: None,
             l1: Bytes::new(),
         };
         reader.l1 = reader.read(directory, u64_at(40), tables * 8).await?;
+        if encryption == LUKS_METHOD {
+            let length = luks::HEADER_BYTES as u64;
+            reader.luks_header = reader.read(directory, LUKS_AT, length).await?;
+        }
         Ok(reader)
+    }
+
+    /// Enables [`LayerReader::decrypt`]. A key is required for an encrypted file, and refused for any other.
+    pub(crate) fn unlock(&mut self, key: Option<&BackupKey>) -> Result<(), BackupError> {
+        match key {
+            None if self.luks_header.is_empty() => Ok(()),
+            None => Err(BackupError::Converted {
+                file: self.file.clone(),
+                feature: "it is encrypted",
+            }),
+            Some(key) => {
+                let damaged = || BackupError::damaged(&self.file, "the key does not open it");
+                self.cipher = Some(luks::open(&self.luks_header, key).ok_or_else(damaged)?);
+                Ok(())
+            }
+        }
+    }
+
+    /// Decrypts the sectors that were read from an offset of the file, if it has been unlocked with a key.
+    pub(crate) fn decrypt(&self, offset: u64, data: Bytes) -> Bytes {
+        let Some(cipher) = &self.cipher else {
+            return data;
+        };
+        let mut data = Vec::from(data);
+        cipher.decrypt(offset, &mut data);
+        data.into()
     }
 
     /// Reads exactly `length` bytes of the file.

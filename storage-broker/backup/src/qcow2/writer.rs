@@ -1,9 +1,13 @@
 //! Lays out a qcow2 file in one pass: data and L2 tables as they arrive, then the other tables, and the header last.
 
+use std::io;
+
 use bytes::{BufMut, Bytes};
 
-use super::{CLUSTER_BITS, COPIED, Checksum, L2_ENTRIES, MAGIC, ZERO};
-use crate::{BLOCK_BYTES, BackupError, Extent};
+use super::{
+    CLUSTER_BITS, COPIED, Checksum, L2_ENTRIES, LUKS_AT, LUKS_EXTENSION, LUKS_METHOD, MAGIC, ZERO,
+};
+use crate::{BLOCK_BYTES, BackupError, BackupKey, Extent, luks};
 
 const BLOCK: usize = BLOCK_BYTES as usize;
 /// Reference counts are 16 bits wide.
@@ -27,6 +31,7 @@ pub(crate) struct LayerWriter {
     file_bytes: u64,
     copied_bytes: u64,
     checksum: Checksum,
+    cipher: Option<luks::Cipher>,
     writes: Vec<(u64, Bytes)>,
 }
 
@@ -54,8 +59,17 @@ impl LayerWriter {
             file_bytes: BLOCK_BYTES,
             copied_bytes: 0,
             checksum: Checksum::default(),
+            cipher: None,
             writes: Vec::new(),
         }
+    }
+
+    /// Makes a new file an encrypted one.
+    pub(crate) fn encrypt(&mut self, key: &BackupKey) -> io::Result<()> {
+        let (header, cipher) = luks::create(key)?;
+        (self.checksum, self.cipher) = (Checksum::new(&header), Some(cipher));
+        self.append(header.into());
+        Ok(())
     }
 
     /// Adds the next extent and returns the writes for it. Ranges that are never added come from the backing file.
@@ -65,6 +79,8 @@ impl LayerWriter {
         let is_aligned = offset.is_multiple_of(BLOCK_BYTES)
             && (end.is_multiple_of(BLOCK_BYTES) || end == self.size_bytes);
         let is_next = offset >= self.position && end <= self.size_bytes;
+        // A cipher would leave the end of a partial sector unencrypted.
+        let is_aligned = is_aligned && (self.cipher.is_none() || length.is_multiple_of(512));
         if !is_aligned || !is_next || !(data.is_empty() || data.len() as u64 == length) {
             return Err(BackupError::Range { offset, length });
         }
@@ -79,7 +95,7 @@ impl LayerWriter {
             let (block, at) = (first + index as u64, index * BLOCK);
             let is_zero = contents == &ZEROES[..contents.len()];
             if is_zero || block.is_multiple_of(L2_ENTRIES) {
-                self.append(data.slice(run_start..at));
+                self.append_data(offset + run_start as u64, data.slice(run_start..at));
                 run_start = at;
             }
             if is_zero {
@@ -90,11 +106,23 @@ impl LayerWriter {
             self.select_table(block);
             let place = self.file_bytes + (at - run_start) as u64;
             self.set(block, place | COPIED);
-            self.checksum.add(block, contents);
             self.copied_bytes += contents.len() as u64;
         }
-        self.append(data.slice(run_start..));
+        self.append_data(offset + run_start as u64, data.slice(run_start..));
         Ok(std::mem::take(&mut self.writes))
+    }
+
+    /// Appends the blocks that begin at a disk offset. qcow2 numbers the encrypted sectors by their place in the file.
+    fn append_data(&mut self, disk_offset: u64, mut data: Bytes) {
+        if let Some(cipher) = &self.cipher {
+            let mut encrypted = Vec::from(data);
+            cipher.encrypt(self.file_bytes, &mut encrypted);
+            data = encrypted.into();
+        }
+        for (contents, block) in data.chunks(BLOCK).zip(disk_offset / BLOCK_BYTES..) {
+            self.checksum.add(block, contents);
+        }
+        self.append(data);
     }
 
     fn add_zeroes(&mut self, block: u64) {
@@ -180,7 +208,7 @@ impl LayerWriter {
         header.put_u32(backing.len() as u32);
         header.put_u32(CLUSTER_BITS);
         header.put_u64(self.size_bytes);
-        header.put_u32(0); // no encryption
+        header.put_u32(self.cipher.as_ref().map_or(0, |_| LUKS_METHOD));
         header.put_u32(self.l1.len() as u32);
         header.put_u64(l1_offset);
         header.put_u64(refcount_offset);
@@ -188,6 +216,12 @@ impl LayerWriter {
         header.put_bytes(0, 4 + 8 + 3 * 8); // no internal snapshots, no feature bits
         header.put_u32(4); // log2 of the reference count's width
         header.put_u32(HEADER_BYTES);
+        if self.cipher.is_some() {
+            header.put_u32(LUKS_EXTENSION);
+            header.put_u32(16);
+            header.put_u64(LUKS_AT);
+            header.put_u64(luks::HEADER_BYTES as u64);
+        }
         if self.backing.is_some() {
             header.put_u32(BACKING_FORMAT_EXTENSION);
             header.put_u32(5);

@@ -25,7 +25,7 @@ fn location(target: Target) -> String {
 }
 
 /// The start of the command that restores a backup, and what a fault does to it.
-fn restore_command(backup: &Backup) -> (String, Recovery) {
+pub(super) fn restore_command(backup: &Backup) -> (String, Recovery) {
     let name = &backup.name;
     match backup.target {
         Target::Directory(folder) => (
@@ -165,7 +165,7 @@ impl World {
     }
 
     /// The index of a backup, which is created if there is none.
-    fn any_backup(&mut self) -> anyhow::Result<usize> {
+    pub(super) fn any_backup(&mut self) -> anyhow::Result<usize> {
         if self.model.backups.is_empty() {
             let (vm, target, armed) = (self.any_vm()?, self.choose_target(), self.armed.take());
             self.write_to(&vm)?;

@@ -30,8 +30,13 @@ pub(super) async fn back_up(
             vm.name
         )));
     }
+    let key = args
+        .key_file
+        .as_deref()
+        .map(backup_directory::read_key)
+        .transpose()?;
     let _lock = Lock::take(directory, &vm.name)?;
-    let repository = backup_directory::open(directory);
+    let repository = backup_directory::open(directory).with_key(key);
     if !operations::are_available(connection).await? {
         return back_up_in_steps(c, connection, (&repository, args.full), &vm).await;
     }
@@ -134,8 +139,9 @@ impl Job<'_> {
                 before_bytes: disks.iter().map(|disk| disk.size_bytes).sum(),
             };
             disks.push(match self.earlier_file(disk, number) {
-                Some(written) => written,
-                None => self.copy(connection, disk, download).await?,
+                // The interrupted run may have had another key.
+                Some(written) if self.repository.open(&written).await.is_ok() => written,
+                _ => self.copy(connection, disk, download).await?,
             });
         }
         let manifest = Manifest {
@@ -149,6 +155,7 @@ impl Job<'_> {
             spec: serde_json::to_value(vm.spec.unwrap_or_default())?,
             disks,
             sequence: None,
+            encryption: None,
             checksum: None,
         };
         Ok((self.repository.append(manifest).await?, plan.replaces))

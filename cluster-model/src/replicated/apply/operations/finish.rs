@@ -4,16 +4,16 @@ use super::refuse;
 use crate::ids::{Name, SnapshotId, VmId, VolumeId};
 use crate::replicated::apply::Entry;
 use crate::replicated::rejection::Rejection;
-use crate::replicated::state::operations::{NewVm, Operation, SourceFiles, TRACKERS_MAX, Task};
+use crate::replicated::state::operations::{NewVm, Operation, RestoreOptions, SourceFiles, TRACKERS_MAX, Task};
 use crate::replicated::state::{
-    ClusterState, Desired, Disk, DiskSource, Image, Leftover, OwnershipCause, SnapshotKind,
+    ClusterState, Desired, Disk, DiskSource, DiskSpec, Image, Leftover, OwnershipCause, SnapshotKind,
     TrashOrigin,
 };
 use crate::replicated::trust::Sha256;
 use crate::text::text;
 
 impl ClusterState {
-    /// Returns `false` if the source has changed and the copy must be repeated.
+    /// Returns `false` if the copy must be repeated because its source has changed, or must wait for its VM.
     pub(super) fn finish(
         &mut self,
         entry: &mut Entry<'_>,
@@ -25,6 +25,21 @@ impl ClusterState {
             return refuse(text!(DiskIncomplete));
         }
         match &operation.task {
+            Task::Restore {
+                target,
+                options: RestoreOptions { replaces: Some(vm), .. },
+                ..
+            } => {
+                if !self.can_replace_disks(self.vm(*vm)?, Some(operation.id)) {
+                    return Ok(false);
+                }
+                let disks = self.keep_as_disks(entry, operation, target);
+                self.replace_disks(entry, (*vm, Some(operation.id)), (&target.spec, &disks))?;
+                if target.desired == Desired::Running {
+                    // The files are the VM's disks by now, so the operation must not fail.
+                    let _ = self.set_desired(entry, *vm, Desired::Running, false, None);
+                }
+            }
             Task::Clone { target, .. }
             | Task::Restore { target, .. }
             | Task::ImportVm { target } => {
@@ -32,22 +47,22 @@ impl ClusterState {
             }
             Task::Backup { .. } => self.expire_trackers(entry, operation, replaces),
             Task::ImportImage {
-                name,
-                kind,
-                volume,
-                size_bytes,
+                name, kind, volume, ..
+            }
+            | Task::CreateImage {
+                name, kind, volume, ..
             } => {
-                self.check_new_image((name, *kind), *volume, *size_bytes, None)?;
                 let (Some(file), Some(through), Some(content)) =
                     (operation.files.first(), operation.runner, content)
                 else {
                     return refuse(text!(ImageLacksChecksum));
                 };
+                self.check_new_image((name, *kind), *volume, file.size_bytes, None)?;
                 let image = Image {
                     kind: *kind,
                     volume: *volume,
                     path: file.path.clone(),
-                    size_bytes: *size_bytes,
+                    size_bytes: file.size_bytes,
                     token: file.token,
                     through,
                     at_ms: entry.at_ms,
@@ -70,7 +85,9 @@ impl ClusterState {
             | Task::Prune { .. }
             | Task::DeleteBackup { .. }
             | Task::Validate { .. } => {}
-            Task::Shutdown { .. } | Task::Apply { .. } => return refuse(text!(NoRunner)),
+            Task::Shutdown { .. } | Task::Apply { .. } | Task::Fill { .. } => {
+                return refuse(text!(NoRunner));
+            }
         }
         self.update_operation(operation.id, |it| it.files.clear());
         Ok(true)
@@ -83,13 +100,19 @@ impl ClusterState {
         operation: &Operation,
         target: &NewVm,
     ) -> Result<(), Rejection> {
+        let disks = self.keep_as_disks(entry, operation, target);
+        let created = self.create_vm(entry, &target.name, (&target.spec, &disks), target.desired);
+        created.map(drop)
+    }
+
+    /// Turns the operation's files into kept files, and returns the requests for disks that take them.
+    fn keep_as_disks(&mut self, entry: &Entry<'_>, operation: &Operation, target: &NewVm) -> Vec<DiskSpec> {
         self.leave_targets(entry, operation, &operation.files, true);
         let mut disks = target.disks.clone();
         for (disk, file) in disks.iter_mut().zip(&operation.files) {
             (disk.path, disk.source) = (file.path.clone(), DiskSource::Existing);
         }
-        let created = self.create_vm(entry, &target.name, (&target.spec, &disks), target.desired);
-        created.map(drop)
+        disks
     }
 
     /// Deletes the tracker that a backup has replaced, and the oldest ones beyond the limit.
@@ -144,11 +167,13 @@ impl ClusterState {
                 keep: false,
                 trash: None,
                 tags: Default::default(),
+                backing: file.backing.clone(),
             };
+            // The original of a disk that only became independent would keep its image from being deleted.
             original.move_to_trash(
                 trashed
                     .clone()
-                    .filter(|_| file.made && disks.contains(file)),
+                    .filter(|_| file.made && disks.contains(file) && file.volume != to),
             );
             left.push(original);
         };
@@ -159,13 +184,14 @@ impl ClusterState {
         trackers.flat_map(|it| it.files).for_each(|it| leave(&it));
         let snapshot_files = known.snapshots.iter_mut().flat_map(|it| &mut it.files);
         for file in known.disks.iter_mut().chain(snapshot_files) {
-            if file.volume == to {
+            let copy = copies.iter().find(|(id, _)| *id == file.id);
+            if file.volume == to && (copy.is_none() || file.backing.is_none()) {
                 continue;
             }
             leave(file);
             file.volume = to;
-            if let Some((_, copy)) = copies.iter().find(|(id, _)| *id == file.id) {
-                (file.path, file.since) = (copy.path.clone(), copy.token);
+            if let Some((_, copy)) = copy {
+                (file.path, file.since, file.backing) = (copy.path.clone(), copy.token, None);
             }
         }
         for left in left {

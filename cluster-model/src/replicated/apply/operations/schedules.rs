@@ -16,10 +16,10 @@ use crate::replicated::trust::TAGS_MAX;
 use crate::text::text;
 
 /// Tags keep the number small even in a large cluster.
-const SCHEDULES_MAX: usize = 100;
+pub(super) const SCHEDULES_MAX: usize = 100;
 
 /// From ten seconds to one year.
-const INTERVAL_S: std::ops::RangeInclusive<u32> = 10..=366 * 86_400;
+pub(super) const INTERVAL_S: std::ops::RangeInclusive<u32> = 10..=366 * 86_400;
 
 impl ClusterState {
     pub(super) fn set_schedule(
@@ -43,12 +43,16 @@ impl ClusterState {
                     (it.every_s, it.offset_s, it.volume)
                         == (spec.every_s, spec.offset_s, spec.volume)
                 });
-                let schedule = Schedule {
+                let mut schedule = Schedule {
                     spec: spec.clone(),
                     since_ms: same.map_or(entry.at_ms, |it| it.since_ms),
                     runs: same.map(|it| it.runs.clone()).unwrap_or_default(),
                     followed: Default::default(),
                 };
+                if spec.verify_every_s == 0 {
+                    let runs = schedule.runs.values_mut();
+                    runs.for_each(|run| run.verification = None);
+                }
                 self.operations
                     .schedules
                     .insert(name.clone(), Arc::new(schedule));
@@ -87,6 +91,9 @@ impl ClusterState {
         }
         if !INTERVAL_S.contains(&spec.every_s) {
             return refuse(text!(InvalidInterval));
+        }
+        if spec.verify_every_s != 0 && !INTERVAL_S.contains(&spec.verify_every_s) {
+            return refuse(text!(InvalidVerificationInterval));
         }
         match spec.retention == Retention::default() {
             true => refuse(text!(ScheduleKeepsNothing)),
@@ -218,7 +225,7 @@ impl ClusterState {
         }
     }
 
-    fn update_run(&mut self, name: &Name, vm: VmId, update: impl FnOnce(&mut ScheduleRun)) {
+    pub(super) fn update_run(&mut self, name: &Name, vm: VmId, update: impl FnOnce(&mut ScheduleRun)) {
         if let Some(schedule) = self.operations.schedules.get_mut(name) {
             let runs = &mut Arc::make_mut(schedule).runs;
             update(runs.entry(vm).or_default());

@@ -113,9 +113,13 @@ impl ClusterState {
                 backup,
                 from,
                 target,
+                options,
             } => {
                 self.check_backup(backup, from.as_ref())?;
-                self.check_target(entry.index, target)?;
+                match options.replaces {
+                    Some(vm) => self.check_replacement(entry.index, vm, target)?,
+                    None => self.check_target(entry.index, target)?,
+                }
             }
             Task::Validate {
                 target,
@@ -151,11 +155,26 @@ impl ClusterState {
                 size_bytes,
             } => {
                 self.check_new_image((name, *kind), *volume, *size_bytes, None)?;
-                self.check_unique(&operation, |it| matches!(it, Task::ImportImage { .. }))?;
+                self.check_unique(&operation, makes_image)?;
+            }
+            Task::CreateImage {
+                name,
+                kind,
+                volume,
+                source,
+            } => {
+                self.check_unique(&operation, makes_image)?;
+                self.start_image(entry, &mut operation, (name, *kind, *volume), source)?;
             }
             Task::MoveDisks { vm, to } => {
                 self.check_move(self.vm(*vm)?, *to)?;
                 self.check_unique(&operation, |it| matches!(it, Task::MoveDisks { .. }))?;
+            }
+            Task::Fill { vm } => {
+                self.unlink_disks(*vm)?;
+                if let Some(open) = self.fill_of(*vm) {
+                    return Ok(open.id);
+                }
             }
             Task::Shutdown { vm, timeout_s, .. } => {
                 if !(1..=SHUTDOWN_TIMEOUT_S_MAX).contains(timeout_s) {
@@ -186,7 +205,7 @@ impl ClusterState {
         Ok(id)
     }
 
-    fn new_operation(
+    pub(super) fn new_operation(
         &self,
         entry: &Entry<'_>,
         task: &Task,
@@ -207,12 +226,19 @@ impl ClusterState {
                 let total_bytes = vm.disks.iter().map(|disk| disk.size_bytes).sum();
                 (&vm.name, Some(&vm.spec.tags), total_bytes)
             }
+            Task::Fill { vm } => {
+                let vm = self.vm(*vm)?;
+                let backings = vm.disks.iter().filter_map(|disk| disk.backing.as_deref());
+                let total_bytes = backings.map(|backing| backing.image_bytes).sum();
+                (&vm.name, Some(&vm.spec.tags), total_bytes)
+            }
             Task::MoveDisks { vm, .. } | Task::Shutdown { vm, .. } => {
                 (&self.vm(*vm)?.name, self.tags_of(*vm), 0)
             }
             Task::Verify { vm, .. } | Task::Prune { vm, .. } | Task::DeleteBackup { vm, .. } => {
                 (vm, None, 0)
             }
+            Task::CreateImage { name, .. } => (name, None, 0),
             Task::ImportImage {
                 name, size_bytes, ..
             } => (name, None, *size_bytes),
@@ -270,6 +296,13 @@ impl ClusterState {
         if let Some(other) = self.open_operations().find(creates_it) {
             return busy(name, other.id);
         }
+        let volumes = self.volumes_of_copy(target)?;
+        let definition =
+            self.definition(index, (VmId(index.0), name), (&target.spec, &target.disks))?;
+        Ok((definition, volumes))
+    }
+
+    fn volumes_of_copy(&self, target: &NewVm) -> Result<Vec<&Volume>, Rejection> {
         let mut volumes = Vec::new();
         for disk in &target.disks {
             let volume = self.volume_named(&disk.volume);
@@ -279,19 +312,38 @@ impl ClusterState {
                 return refuse(text!(CopyNamesFiles));
             }
         }
-        let definition =
-            self.definition(index, (VmId(index.0), name), (&target.spec, &target.disks))?;
-        Ok((definition, volumes))
+        Ok(volumes)
     }
 
     /// Also checks that one node can copy all disks of the VM.
     fn check_target(&self, index: LogIndex, target: &NewVm) -> Result<(), Rejection> {
         let (definition, volumes) = self.check_new_vm(index, target)?;
+        self.check_copy(&definition, target, &volumes)
+    }
+
+    /// Checks, before any data is copied, that a VM could receive the target's disks.
+    fn check_replacement(&self, index: LogIndex, vm: VmId, target: &NewVm) -> Result<(), Rejection> {
+        let restores_it =
+            |it: &&Operation| matches!(it.task, Task::Restore { .. }) && it.task.vm() == Some(vm);
+        if let Some(other) = self.open_operations().find(restores_it) {
+            return busy(&target.name, other.id);
+        }
+        let volumes = self.volumes_of_copy(target)?;
+        let definition = self.replacement(index, vm, (&target.spec, &target.disks))?;
+        self.check_copy(&definition, target, &volumes)
+    }
+
+    fn check_copy(
+        &self,
+        definition: &Definition,
+        target: &NewVm,
+        volumes: &[&Volume],
+    ) -> Result<(), Rejection> {
         let buses = definition.disks.iter().map(|disk| disk.bus);
         if !buses.eq(target.disks.iter().map(|disk| disk.bus)) {
             return refuse(text!(CopyNeedsAllDisks));
         }
-        self.check_one_node_reaches(&volumes)
+        self.check_one_node_reaches(volumes)
     }
 
     fn check_one_node_reaches(&self, volumes: &[&Volume]) -> Result<(), Rejection> {
@@ -344,7 +396,8 @@ impl ClusterState {
         for disk in &vm.disks {
             self.file_volume(disk.volume)?;
         }
-        match vm.disks.iter().all(|disk| disk.volume == to) {
+        let is_there = |disk: &crate::Disk| disk.volume == to && (!disk.made || disk.backing.is_none());
+        match vm.disks.iter().all(is_there) {
             true => refuse(text!(NoDiskToMove, name, destination = destination.name)),
             false => Ok(()),
         }
@@ -371,6 +424,10 @@ impl ClusterState {
         }
         Ok(())
     }
+}
+
+fn makes_image(task: &Task) -> bool {
+    matches!(task, Task::ImportImage { .. } | Task::CreateImage { .. })
 }
 
 fn busy<T>(subject: &Name, other: OperationId) -> Result<T, Rejection> {

@@ -1,4 +1,6 @@
 mod backup_health;
+mod backup_keys;
+mod in_place;
 mod validation;
 mod vm_import;
 
@@ -423,6 +425,7 @@ fn schedule_alerts_until_backup_succeeds() {
         volume: scene.world.volume(),
         every_s: 86_400,
         offset_s: 7_200,
+        verify_every_s: 0,
         retention: Retention {
             last: 1,
             ..Retention::default()

@@ -188,6 +188,7 @@ fn every_request_for_more_is_rejected_without_effect() {
                 backup: "web-1".into(),
                 from: None,
                 target: target("new"),
+                options: Default::default(),
             }),
             "1 vCPUs",
         ),

@@ -37,7 +37,8 @@ impl ClusterState {
         Ok(Outcome::Nothing)
     }
 
-    /// Creates a VM from the kept files, so its first start claims them under a new token and settles.
+    /// Creates a VM from the kept files, so its first start claims them under a new token and settles. Disks that
+    /// a restore in place has replaced return to their VM instead.
     pub(super) fn restore_vm(
         &mut self,
         entry: &mut Entry<'_>,
@@ -66,12 +67,19 @@ impl ClusterState {
             let record = self.leftovers.get_mut(&key).and_then(|it| it.trash.take());
             records.push((key, record));
         }
-        let created = self.create_vm(entry, name, (&spec, &disks), Desired::Stopped);
+        let created = match self.vms.contains_key(&deleted) {
+            true => (self.replace_disks(entry, (deleted, None), (&spec, &disks)))
+                .map(|()| Outcome::Vm(deleted)),
+            false => self.create_vm(entry, name, (&spec, &disks), Desired::Stopped),
+        };
         if let Ok(Outcome::Vm(vm)) = &created {
-            // A purge finds the originals of moved disks by the VM's ID, which is new.
+            // A purge finds the originals of moved and replaced disks by the VM's ID, which is new.
             for trashed in self.leftovers.values_mut().flat_map(|it| &mut it.trash) {
-                if trashed.origin == (TrashOrigin::MovedDisk { vm: deleted }) {
-                    trashed.origin = TrashOrigin::MovedDisk { vm: *vm };
+                if let TrashOrigin::MovedDisk { vm: of } | TrashOrigin::DeletedVm { vm: of, .. } =
+                    &mut trashed.origin
+                    && *of == deleted
+                {
+                    *of = *vm;
                 }
             }
             let (objects, detail) = (vec![Object::Vm(*vm)], text!(VmRestoredFromTrash, name));
@@ -106,7 +114,11 @@ impl ClusterState {
             slot: disk.slot,
             serial: disk.serial.clone(),
             read_only: disk.read_only,
-            source: (disk.image.clone()).map_or(DiskSource::Blank, DiskSource::Image),
+            limits: disk.limits,
+            source: match (disk.image.clone(), &disk.backing) {
+                (Some(image), Some(backing)) if backing.linked => DiskSource::Linked(image),
+                (image, _) => image.map_or(DiskSource::Blank, DiskSource::Image),
+            },
             ..DiskSpec::new(volume.name.clone(), String::new(), disk.size_bytes)
         };
         if disk.made && !volume.is_device() {

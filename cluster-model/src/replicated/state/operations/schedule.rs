@@ -4,11 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::calendar::Calendar;
 use crate::ids::{Name, NodeId, NodeRole, VmId, VolumeId};
+use crate::replicated::state::qemu_config::is_default;
 use crate::replicated::state::{ClusterState, Key, Liveness, Node, Vm, VmUuid};
-
-/// A failed backup is tried again after this long, or at the next scheduled time if that is sooner.
-const RETRY_MS: u64 = 15 * 60_000;
 
 /// A backup is overdue this long after its scheduled time, or at the next one if that is sooner.
 const OVERDUE_MS: u64 = 12 * 3_600_000;
@@ -36,6 +35,9 @@ pub struct ScheduleSpec {
     /// Backups are due at this offset from the Unix epoch, plus any number of intervals.
     pub offset_s: u32,
     pub retention: Retention,
+    /// The interval at which all backups of each VM on the volume are verified; 0 for never.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub verify_every_s: u32,
 }
 
 /// A schedule and its results.
@@ -69,18 +71,23 @@ pub struct ScheduleRun {
     /// The reason why expired backups cannot be removed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prune_error: Option<String>,
+    /// Set once the schedule has begun to verify the VM's backups.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub verification: Option<super::Verification>,
 }
 
 impl Schedule {
-    fn every_ms(&self) -> u64 {
-        u64::from(self.spec.every_s.max(1)) * 1_000
+    fn calendar(&self) -> Calendar {
+        Calendar {
+            every_s: self.spec.every_s,
+            offset_s: self.spec.offset_s,
+            since_ms: self.since_ms,
+        }
     }
 
     /// The first scheduled time after `at_ms`.
     pub fn next_after(&self, at_ms: u64) -> u64 {
-        let (every_ms, offset_ms) = (self.every_ms(), u64::from(self.spec.offset_s) * 1_000);
-        let since_last = (at_ms % every_ms + every_ms - offset_ms % every_ms) % every_ms;
-        at_ms.saturating_add(every_ms - since_last)
+        self.calendar().next_after(at_ms)
     }
 
     /// The VMs that it covers. One that has never had data has nothing to back up.
@@ -130,19 +137,10 @@ impl Schedule {
         errors.filter(|(vm, _)| self.selects(vm))
     }
 
-    /// The time of the first backup that a VM still lacks. A result from the future, left by a wrong clock, does not count.
-    fn due_at_ms(&self, run: &ScheduleRun, now_ms: u64) -> u64 {
-        let plausible = |at_ms: &u64| *at_ms <= now_ms.saturating_add(self.every_ms());
-        let times = [self.since_ms, run.succeeded_at_ms].into_iter();
-        self.next_after(times.filter(plausible).max().unwrap_or(0))
-    }
-
     pub(crate) fn is_due(&self, vm: VmId, now_ms: u64) -> bool {
         let run = self.runs.get(&vm).cloned().unwrap_or_default();
-        let retry_at_ms = self.next_after(run.started_at_ms);
-        let retry_at_ms = retry_at_ms.min(run.started_at_ms.saturating_add(RETRY_MS));
-        let is_resting = now_ms < retry_at_ms && now_ms.abs_diff(run.started_at_ms) < RETRY_MS;
-        self.due_at_ms(&run, now_ms) <= now_ms && !is_resting
+        let last = (run.started_at_ms, run.succeeded_at_ms);
+        self.calendar().is_due(last, now_ms)
     }
 
     /// The VMs whose last attempt failed, with the error.
@@ -168,8 +166,9 @@ impl Schedule {
                 } else {
                     0
                 };
-                let due_at_ms = self.due_at_ms(run, now_ms).max(first_ms);
-                now_ms.saturating_sub(due_at_ms) >= self.every_ms().min(OVERDUE_MS)
+                let calendar = self.calendar();
+                let due_at_ms = calendar.due_at_ms(run.succeeded_at_ms, now_ms).max(first_ms);
+                now_ms.saturating_sub(due_at_ms) >= calendar.every_ms().min(OVERDUE_MS)
             })
         })
     }

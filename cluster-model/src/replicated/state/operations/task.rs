@@ -2,9 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::ImageSource;
 use super::Retention;
 use crate::ids::{LogIndex, Name, NodeId, VmId, VolumeId};
-use crate::replicated::state::{Desired, DiskSpec, ImageKind, VmSpec};
+use crate::replicated::state::qemu_config::is_default;
+use crate::replicated::state::{Account, Desired, DiskSpec, ImageKind, VmSpec};
 
 /// The work of an operation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -25,7 +27,7 @@ pub enum Task {
         /// Whether to start a new chain.
         full: bool,
     },
-    /// Creates a VM from a backup.
+    /// Creates a VM from a backup, or replaces the disks of one.
     Restore {
         /// The backup's name.
         backup: String,
@@ -33,11 +35,13 @@ pub enum Task {
         from: Option<Repository>,
         /// The new VM.
         target: NewVm,
+        #[serde(default, skip_serializing_if = "is_default")]
+        options: RestoreOptions,
     },
     /// Reads a backup and checks its checksums.
     Verify {
         vm: Name,
-        /// The backup's name.
+        /// The backup's name. A schedule leaves it empty, to verify all backups of the VM.
         backup: String,
         from: Repository,
     },
@@ -53,6 +57,13 @@ pub enum Task {
         kind: ImageKind,
         volume: VolumeId,
         size_bytes: u64,
+    },
+    /// Creates an image from a VM's disk or from a URL.
+    CreateImage {
+        name: Name,
+        kind: ImageKind,
+        volume: VolumeId,
+        source: ImageSource,
     },
     /// Moves the disks and snapshots of a stopped VM.
     MoveDisks {
@@ -89,6 +100,8 @@ pub enum Task {
         /// The backup's name.
         backup: String,
     },
+    /// Copies the rest of their images into the disks of a running VM. A user who starts it also unlinks them.
+    Fill { vm: VmId },
     /// Creates a VM from disks that the client uploads.
     ImportVm {
         /// The new VM.
@@ -105,6 +118,15 @@ pub struct NewVm {
     pub disks: Vec<DiskSpec>,
     /// Whether it starts at once.
     pub desired: Desired,
+}
+
+/// The optional parts of a restore.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoreOptions {
+    /// The VM that receives the target's disks and hardware. No VM is then created.
+    pub replaces: Option<VmId>,
+    /// The key of an encrypted backup, until the operation ends.
+    pub key: Option<Box<Account>>,
 }
 
 /// A location that backups are read from.
@@ -131,12 +153,17 @@ impl Task {
             Task::Verify { .. } => "verify",
             Task::Prune { .. } => "prune",
             Task::ImportImage { .. } => "image-import",
+            Task::CreateImage { source, .. } => match source {
+                ImageSource::Disk { .. } => "image-create",
+                ImageSource::Url { .. } => "image-download",
+            },
             Task::MoveDisks { .. } => "move-storage",
             Task::Shutdown { .. } => "shutdown",
             Task::Apply { .. } => "apply",
             Task::Validate { .. } => "validate",
             Task::DeleteBackup { .. } => "backup-delete",
             Task::ImportVm { .. } => "vm-import",
+            Task::Fill { .. } => "fill",
         }
     }
 
@@ -146,10 +173,12 @@ impl Task {
             Task::Clone { source: vm, .. }
             | Task::Backup { vm, .. }
             | Task::MoveDisks { vm, .. }
+            | Task::Fill { vm }
             | Task::Shutdown { vm, .. } => Some(*vm),
+            Task::CreateImage { source, .. } => source.vm(),
             Task::Apply { existing, .. } => existing.map(|(vm, _)| vm),
-            Task::Restore { .. }
-            | Task::Verify { .. }
+            Task::Restore { options, .. } => options.replaces,
+            Task::Verify { .. }
             | Task::Prune { .. }
             | Task::DeleteBackup { .. }
             | Task::Validate { .. }
@@ -181,9 +210,19 @@ impl Task {
         )
     }
 
+    /// Whether it fetches an image from a URL.
+    pub(crate) fn is_download(&self) -> bool {
+        matches!(self, Task::CreateImage { source, .. } if source.vm().is_none())
+    }
+
     /// Whether it ends soon after its client does. The client's reports are heartbeats.
     pub fn has_heartbeat(&self) -> bool {
         matches!(self, Task::Validate { .. } | Task::ImportVm { .. })
+    }
+
+    /// Whether it verifies all backups of a VM for a schedule.
+    pub fn is_scheduled_verification(&self) -> bool {
+        matches!(self, Task::Verify { backup, .. } if backup.is_empty())
     }
 
     /// The backup that it reads, and where that is.

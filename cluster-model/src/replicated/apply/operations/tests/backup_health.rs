@@ -20,6 +20,7 @@ fn set_schedule(scene: &mut Scene) {
         volume: scene.world.volume(),
         every_s: 86_400,
         offset_s: 0,
+        verify_every_s: 0,
         retention: Retention {
             last: 1,
             ..Retention::default()
@@ -64,6 +65,7 @@ fn restore(scene: &mut Scene, label: &str, uuid: Option<VmUuid>) {
         backup: "db-1".into(),
         from: None,
         target,
+        options: Default::default(),
     });
     scene.complete(id);
     scene.vm = scene.world.state.vm_named(&name(label)).unwrap().id;
@@ -210,4 +212,55 @@ fn operations_from_the_future_do_not_displace_a_new_one() {
         scene.complete(id);
         assert!(!scene.get(id).is_open());
     }
+}
+
+/// Turns daily verification on, and returns the first one.
+fn verify_daily(scene: &mut Scene) -> OperationId {
+    let mut spec = schedule(scene).spec.clone();
+    spec.verify_every_s = 86_400;
+    scene.world.done(command(OperationCommand::SetSchedule {
+        name: name("nightly"),
+        spec: Some(spec),
+    }));
+    let id = after(scene, 0).unwrap();
+    assert!(scene.get(id).task.is_scheduled_verification());
+    id
+}
+
+fn failure(code: &str) -> Report {
+    Report::Fail(crate::operations::Failure::new(code, "bad block"))
+}
+
+#[test]
+fn damage_raises_an_alert_until_the_backup_is_deleted() {
+    let mut scene = scheduled();
+    let id = verify_daily(&mut scene);
+    scene.report(id, failure("E-DAMAGED"));
+    let text = alert_text(&scene, "backup-verify-failed").unwrap();
+    assert!(
+        text.contains("of db") && text.ends_with("bad block"),
+        "{text}"
+    );
+    assert_eq!(after(&mut scene, DAY_MS / 2), None);
+
+    let deletion = scene.start(delete_task(&scene, "db-1"));
+    scene.complete(deletion);
+    let again = after(&mut scene, 0).unwrap();
+    scene.complete(again);
+    assert_eq!(alert_text(&scene, "backup-verify-failed"), None);
+    let run = &schedule(&scene).runs[&scene.vm];
+    let verified_at_ms = run.verification.as_ref().unwrap().succeeded_at_ms;
+    assert_eq!(verified_at_ms, scene.get(again).started_at_ms);
+    assert_eq!(after(&mut scene, DAY_MS / 4), None);
+}
+
+#[test]
+fn an_unreadable_volume_is_verified_again_soon() {
+    let mut scene = scheduled();
+    let id = verify_daily(&mut scene);
+    scene.report(id, failure("E-STORAGE"));
+    assert_eq!(after(&mut scene, 60_000), None);
+    assert!(after(&mut scene, 3_600_000).is_some());
+    set_schedule(&mut scene);
+    assert_eq!(alert_text(&scene, "backup-verify-failed"), None);
 }
