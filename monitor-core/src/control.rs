@@ -5,6 +5,7 @@
 //! process.
 
 mod errors;
+mod fill;
 mod send_request;
 
 use std::pin::Pin;
@@ -219,6 +220,9 @@ impl monitor_server::Monitor for Control {
         if let Some(timeout_s) = request.freeze_timeout_s {
             monitor.set_freeze_timeout(Duration::from_secs(timeout_s.into()));
         }
+        let sizes = request.snapshots.iter();
+        let sizes = sizes.map(|it| (SnapshotId(it.id), it.disk_bytes.clone()));
+        monitor.set_snapshot_sizes(sizes.collect());
         let parse = |snapshot: wire::KeptSnapshot| ActiveSnapshot {
             id: SnapshotId(snapshot.id),
             keeps: match snapshot.changes_only {

@@ -18,6 +18,7 @@
 mod actions;
 mod devices;
 mod events;
+mod fill;
 mod lease;
 mod migration;
 mod run;
@@ -110,6 +111,8 @@ struct State {
     saved: Option<SnapshotId>,
     /// The last snapshot for which a memory save was attempted. There is only one attempt.
     save_attempted: Option<SnapshotId>,
+    /// For the snapshots of the latest request, the size that each disk had at the time.
+    snapshot_sizes: snapshots::SnapshotSizes,
     /// The log index of the last power actions that were applied.
     actions_applied: LogIndex,
     /// The error of the last requested action, or an empty string.
@@ -173,6 +176,7 @@ impl Monitor {
             saving: None,
             saved: None,
             save_attempted: None,
+            snapshot_sizes: Default::default(),
             actions_applied: config.wishes.since,
             could_not: String::new(),
             stop_asked: false,

@@ -14,8 +14,10 @@ use std::path::PathBuf;
 
 use cluster_model::ids::{LogIndex, MigrationId, NodeId, SnapshotId, Token, VmId};
 use cluster_model::replicated::state::{
+    Additions,
     Boot, Bus, CpuExtras, Device, NicModel, OnEnd, OnIsolation, SnapshotKind, VmUuid, Wishes,
 };
+use cluster_model::replicated::state::{DiskLimits, VlanSet};
 use cluster_model::scheduling::cpu::CpuFeatures;
 use serde::{Deserialize, Serialize};
 
@@ -41,6 +43,12 @@ pub const VERSION_WITH_DEVICE_OPTIONS: u32 = 6;
 
 /// The version for a VM with pass-through LUNs or Fibre Channel adapters, which an older monitor cannot provide.
 pub const VERSION_WITH_SAN: u32 = 7;
+
+/// The version for a VM with I/O limits or a VLAN trunk: an older monitor would ignore them.
+pub const VERSION_WITH_LIMITS: u32 = 8;
+
+/// The version for a VM with a backed disk: an older monitor would take its file for complete.
+pub const VERSION_WITH_BACKING: u32 = 9;
 
 /// The file's contents.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -115,6 +123,13 @@ pub struct MachineWishes {
     /// The longest tolerated silence of the guest agent; `None`: unlimited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub agent_timeout_s: Option<u32>,
+    /// The vCPUs and memory that were added since the guest booted, which the machine file's sizes include. Only a VM
+    /// with options that an older monitor refuses can have any.
+    #[serde(default, skip_serializing_if = "Additions::is_empty")]
+    pub added: Additions,
+    /// The disks and NICs, whose limits, networks and link states apply at once. Unset in a machine file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub devices: Option<MachineDevices>,
 }
 
 /// A VM's QEMU configuration on this node.
@@ -237,6 +252,9 @@ pub struct MachineDisk {
     /// The snapshots that the monitor must maintain.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub snapshots: Vec<MachineSnapshot>,
+    /// Set while the file lacks blocks that are in an image.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backing: Option<Box<MachineBacking>>,
     #[serde(default)]
     pub bus: Bus,
     /// The position on the bus; `None`: the disk's index.
@@ -248,6 +266,16 @@ pub struct MachineDisk {
     /// Whether the guest can only read it.
     #[serde(default, skip_serializing_if = "is_false")]
     pub read_only: bool,
+    #[serde(default, skip_serializing_if = "DiskLimits::is_unlimited")]
+    pub limits: DiskLimits,
+}
+
+/// The image that holds the missing blocks of a disk.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MachineBacking {
+    pub image: MachineImage,
+    /// The block map: a file on the disk's volume, under the VM's token.
+    pub map: String,
 }
 
 /// A snapshot of a disk: its file is on the disk's volume.
@@ -256,6 +284,9 @@ pub struct MachineSnapshot {
     pub id: SnapshotId,
     pub keeps: SnapshotKind,
     pub path: String,
+    /// The disk's size at the time of the snapshot, if it has grown since.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk_bytes: Option<u64>,
 }
 
 /// Another node that relays connections to a storage server.
@@ -298,6 +329,12 @@ pub struct MachineNic {
     /// Whether it is disconnected: the guest sees no link, and no traffic passes.
     #[serde(default, skip_serializing_if = "is_false")]
     pub link_down: bool,
+    /// The VLANs whose frames keep their tags.
+    #[serde(default, skip_serializing_if = "VlanSet::is_empty")]
+    pub trunks: VlanSet,
+    /// The highest rate in each direction.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rate_bytes_s: Option<u64>,
     /// The position on the bus; `None`: the NIC's index.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slot: Option<u8>,
@@ -314,7 +351,7 @@ pub struct MachineDevices {
     pub removed: Vec<Device>,
     /// The one that is being added, and the log entry that added it.
     pub attaching: Option<(Device, LogIndex)>,
-    /// The error from passing that device's file or tap to the monitor.
+    /// The error from passing that device's file or tap to the monitor, or from changing a tap.
     pub problem: Option<String>,
 }
 
@@ -390,7 +427,7 @@ pub enum ReadMachineFileError {
     #[error("malformed: {0}")]
     Malformed(#[from] serde_json::Error),
     #[error(
-        "of version {found}, but this monitor supports versions up to {VERSION_WITH_SAN}; install `clusterd` and `vmm` from the same release"
+        "of version {found}, but this monitor supports versions up to {VERSION_WITH_BACKING}; install `clusterd` and `vmm` from the same release"
     )]
     Version { found: u32 },
 }
@@ -409,7 +446,7 @@ impl MachineFile {
             version: u32,
         }
         let Versioned { version } = serde_json::from_slice(text)?;
-        if !(VERSION..=VERSION_WITH_SAN).contains(&version) {
+        if !(VERSION..=VERSION_WITH_BACKING).contains(&version) {
             return Err(ReadMachineFileError::Version { found: version });
         }
         Ok(serde_json::from_slice(text)?)
@@ -476,7 +513,7 @@ mod tests {
 
     #[test]
     fn unknown_version_is_refused_first() {
-        for found in [0, VERSION_WITH_SAN + 1, 77] {
+        for found in [0, VERSION_WITH_BACKING + 1, 77] {
             let refused = read(&json!({"version": found, "machine": "of another kind"}));
             let error = refused.unwrap_err();
             assert!(matches!(error, ReadMachineFileError::Version { found: it } if it == found));

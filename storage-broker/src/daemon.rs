@@ -306,6 +306,15 @@ impl Broker for BrokerService {
             },
             source,
         };
+        if let Some(image) = request.map_of {
+            let file = image.file.unwrap_or_default();
+            let source = (crate::parse::volume(file.volume)?, path(&file.path)?);
+            let data = self.store.data_map(&source.0, &source.1).await;
+            let data = data.unwrap_or_default();
+            let created = (self.store).create_block_map(&volume, &disk, (&data, image.size_bytes));
+            created.await.map_err(to_status)?;
+            return Ok(Response::new(wire::CreateDiskReply {}));
+        }
         let gone = async {
             match &opener {
                 Some(opener) => opener.refused().await,

@@ -3,19 +3,23 @@
 //! Each call opens its files and finishes within seconds, so a disk may change owners between calls. The caller supplies the
 //! snapshot's files, and must check that they are still current when it has the reply.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cluster_model::SnapshotKind;
-use cluster_model::ids::SnapshotId;
+use cluster_model::ids::{SnapshotId, Token};
 use futures::{StreamExt, TryStreamExt};
 use proto::broker as wire;
+use storage_disk::backed::{BackedDisk, BackingFiles};
 use storage_disk::dialer::Dialer;
+use storage_disk::disk::Disk;
 use storage_disk::snapshot::{
     BLOCK_BYTES, CowDisk, Merge, SnapshotLayer, SnapshotView, SnapshotWriter,
 };
 use storage_disk::store::Store;
 use tonic::{Code, Status};
 
+use crate::images;
 use crate::lease::Writers;
 use crate::opener::Opener;
 use crate::parse::{path, to_status, token, volume};
@@ -59,6 +63,27 @@ async fn open(opener: &Opener<'_>, file: &wire::SnapshotFile) -> Result<Snapshot
     })
 }
 
+/// Opens a VM's disk, together with its image and block map if it is backed.
+async fn open_disk(
+    broker: (&Store, &Dialer),
+    opener: &Opener<'_>,
+    (path, backed): (&str, Option<wire::BackedFile>),
+    under: Option<Token>,
+) -> Result<Arc<dyn Disk>, Status> {
+    let Some(backed) = backed else {
+        return opener.open(path, under).await;
+    };
+    let image = images::disk_ref(backed.image.unwrap_or_default())?;
+    let image_opener = images::opener(broker, &image);
+    let (file, map, image) = tokio::try_join!(
+        opener.open(&backed.path, under),
+        opener.open(&backed.map, under),
+        images::open(&image_opener, &image),
+    )?;
+    let disk = BackedDisk::for_snapshots(file, BackingFiles { image, map });
+    Ok(Arc::new(disk.map_err(failed)?))
+}
+
 async fn with_timeout<T>(work: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
     let late = |_| Status::unavailable("the storage is not responding");
     tokio::time::timeout(WORK_BUDGET + STORAGE_TIMEOUT, work)
@@ -75,7 +100,8 @@ pub(crate) async fn read(
     let opener = Opener::new(store, dialer, volume(request.volume)?, request.uid);
     let budget = u64::from(request.bytes_max.clamp(PIECE_BYTES, 64 * PIECE_BYTES));
     with_timeout(async {
-        let disk = opener.open(&request.path, None).await?;
+        let file = (request.path.as_str(), request.backed.clone());
+        let disk = open_disk((store, dialer), &opener, file, None).await?;
         let disk_bytes = request.disk_bytes;
         if disk_bytes > disk.size_bytes() {
             return Err(Status::invalid_argument("the range exceeds the disk size"));
@@ -183,13 +209,16 @@ pub(crate) async fn revert(
     writers: &Writers,
     request: wire::RevertDiskRequest,
 ) -> Result<wire::RevertDiskReply, Status> {
+    if request.disk_bytes == 0 {
+        return Err(Status::invalid_argument("the snapshot does not include the disk"));
+    }
     let lease = writers.admit(request.lease_id, request.deadline_ns.unwrap_or(u64::MAX));
     let opener = Opener::new(store, dialer, volume(request.volume)?, request.uid);
     let opener = opener.under(lease.clone());
     let under = token(request.token)?;
     with_timeout(lease.bound(async {
-        let disk = opener.open(&request.path, Some(under)).await?;
-        let now_bytes = disk.size_bytes();
+        let file = (request.path.as_str(), request.backed.clone());
+        let disk = open_disk((store, dialer), &opener, file, Some(under)).await?;
         let mut kept = Vec::new();
         for file in &request.kept {
             let keeps = match file.changes_only {
@@ -201,7 +230,7 @@ pub(crate) async fn revert(
                 SnapshotId(file.id),
                 keeps,
                 opened,
-                now_bytes,
+                file.disk_bytes,
             ));
         }
         let through = self::through(&opener, &request.through).await?;
@@ -212,8 +241,15 @@ pub(crate) async fn revert(
         while let Some(offset) = next
             && Instant::now() < until
         {
+            let step = async {
+                if offset >= request.disk_bytes {
+                    return view.clear_growth(&keeping, offset).await;
+                }
+                let next = view.restore_onto(&keeping, offset).await;
+                next.map(|next| next.or(Some(request.disk_bytes)))
+            };
             next = tokio::select! {
-                next = view.restore_onto(&keeping, offset) => next.map_err(failed)?,
+                next = step => next.map_err(failed)?,
                 refused = opener.refused() => return Err(refused),
             };
         }
@@ -234,7 +270,7 @@ pub(crate) async fn merge(
     };
     let (disk_bytes, before) = (source.disk_bytes, request.remaining_bytes);
     let is_aligned = before == disk_bytes || before.is_multiple_of(BLOCK_BYTES);
-    if target.disk_bytes != disk_bytes
+    if target.disk_bytes > disk_bytes
         || target.id >= source.id
         || before > disk_bytes
         || !is_aligned

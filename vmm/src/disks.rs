@@ -251,8 +251,8 @@ pub async fn open_disks(
     local_disks: Vec<Option<LocalFile>>,
     local_snapshots: Vec<Vec<Option<LocalFile>>>,
 ) -> Result<Vec<Arc<WatchedDisk>>, BuildError> {
-    let local = (local_disks, local_snapshots, &PassedFiles::default());
-    open_disks_on(&[], spec, local).await
+    let handed = PassedFiles::default();
+    open_disks_on(&[], spec, (local_disks, local_snapshots, &handed)).await
 }
 
 /// Like [`open_disks`], and opens the files of each disk on its thread. `handed` has the local images and block maps.
@@ -301,8 +301,20 @@ pub(crate) async fn open_disks_on(
             ));
         }
         let (volume, path) = (recorded.volume.clone(), recorded.path.clone());
-        let disk = WatchedDisk::new(disk, kept).with_location(volume, path);
-        disks.push(Arc::new(disk));
+        let disk = match spec.backing(index)? {
+            None => WatchedDisk::new(disk, kept),
+            Some([image, map]) => {
+                let [local_image, local_map] = backing_names(index).map(|name| handed.take(&name));
+                let backing = BackingFiles {
+                    image: open_file(thread, &image, local_image, &dialer).await?,
+                    map: open_file(thread, &map, local_map, &dialer).await?,
+                };
+                let disk = BackedDisk::new(disk, backing);
+                let disk = disk.map_err(|source| BuildError::Pc(source.into()))?;
+                WatchedDisk::over_backed(disk, map.path.to_string(), kept)
+            }
+        };
+        disks.push(Arc::new(disk.with_location(volume, path)));
     }
     Ok(disks)
 }

@@ -14,12 +14,12 @@ use crate::builtin::boot::BootError;
 use crate::builtin::boot::linux::ImageFile;
 use crate::builtin::devices::selfcheck::witness::Witness;
 use crate::builtin::userfault::UserFaults;
-use crate::disks::arriving_snapshots;
+use crate::disks::{arriving_snapshots, backing_names};
 use crate::passed_files::PassedFiles;
 use crate::qemu_process::{PreparedQemu, prepare, tap_mode};
 use crate::run_log::{self, RunLog};
 use crate::spec::ValidatedSpec;
-use crate::tap::PluggedTap;
+use crate::tap::{PluggedTap, PortError};
 
 /// The host resources that a confined monitor cannot open.
 #[derive(Debug)]
@@ -94,14 +94,28 @@ impl Handles {
         });
         let local_snapshots = local_snapshots.collect::<Result<_, _>>()?;
         let taps = file.nics.iter();
-        let taps = taps
-            .map(|nic| PluggedTap::open_with(&nic.tap, &nic.bridge, nic.vlan, tap_mode(file, nic)));
-        let mut taps: Vec<PluggedTap> = taps.collect::<Result<_, _>>()?;
+        let taps = taps.map(|nic| match proto::nat::socket(&nic.bridge) {
+            Some(_) if file.boot.pc().is_none() => Err(PortError::UnsupportedOnNat),
+            _ => PluggedTap::open_nic(nic, tap_mode(file, nic)),
+        });
+        let taps: Result<Vec<PluggedTap>, PortError> = taps.collect();
+        let mut taps = taps.map_err(|error| match error {
+            PortError::Tap(error) => BuildError::from(error),
+            other => BuildError::Pc(other.into()),
+        })?;
         let qemu = prepare(spec, folder_of(control), &mut taps)?;
         let handed = PassedFiles::default();
         for image in spec.images() {
             if let Some(opened) = LocalDisk::open_file(&spec.image(image)?)? {
                 handed.add((image.file.path.clone(), opened));
+            }
+        }
+        for disk in 0..file.disks.len() {
+            let files = spec.backing(disk)?.into_iter().flatten();
+            for (name, open) in backing_names(disk).into_iter().zip(files) {
+                if let Some(opened) = LocalDisk::open_file(&open)? {
+                    handed.add((name, opened));
+                }
             }
         }
         let images = match &file.boot {

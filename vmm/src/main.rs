@@ -51,6 +51,12 @@ struct Cli {
     /// Create the tap of a NIC, given as JSON, pass it to a running monitor, and exit.
     #[arg(long, exclusive = true, num_args = 3, value_names = ["CONFIG", "CONTROL", "NIC"])]
     pass_tap: Vec<String>,
+    /// Set the bridge, VLANs and rate of a running monitor's tap, given as JSON, and exit.
+    #[arg(long, exclusive = true, value_name = "NIC")]
+    configure_tap: Option<String>,
+    /// Serve the NAT network of a local cluster on this Unix socket.
+    #[arg(long, exclusive = true, value_name = "SOCKET")]
+    serve_nat: Option<PathBuf>,
     #[command(flatten)]
     machine: Option<Arguments>,
 }
@@ -94,6 +100,12 @@ fn main() -> ExitCode {
     }
     if let [config, control, nic] = &cli.pass_tap[..] {
         return print(pass_tap(config, control, nic).map(|()| "passed"));
+    }
+    if let Some(nic) = &cli.configure_tap {
+        return print(configure_tap(nic).map(|()| "configured"));
+    }
+    if let Some(socket) = &cli.serve_nat {
+        return print(vmm::nat::serve(socket).map(|()| "closed"));
     }
     let arguments = match (cli.machine, &cli.qemu_facts[..]) {
         (Some(arguments), _) => arguments,
@@ -154,6 +166,10 @@ fn pass_tap(config: &str, control: &str, nic: &str) -> anyhow::Result<()> {
         serde_json::from_str(nic)?,
     );
     Ok(vmm::passed_taps::pass(&spec, control.as_ref(), &nic)?)
+}
+
+fn configure_tap(nic: &str) -> Result<(), migration_core::HostError> {
+    vmm::passed_taps::configure(&serde_json::from_str(nic)?)
 }
 
 fn print(answer: Result<impl Display, impl Display>) -> ExitCode {
@@ -254,6 +270,7 @@ async fn run(begun: Prepared) -> anyhow::Result<()> {
     monitor.receive().await?;
     let server = tonic::transport::Server::builder()
         .add_service(Control::new(monitor.clone()))
+        .add_service(Control::disk_fill(monitor.clone()))
         .serve_with_incoming_shutdown(callers, monitor.ended().clone().cancelled_owned());
     let mut server = tokio::spawn(server);
     tracing::info!("ready");

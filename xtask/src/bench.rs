@@ -51,6 +51,8 @@ enum Bench {
     Backup,
     /// Image imports compared with `qemu-img convert`, and their memory use; needs root, nfs-ganesha and qemu-block-extra.
     Import,
+    /// The start of a VM from a large image, the space of linked clones, and the accuracy of rate limits; needs root.
+    Clone,
     /// Moves between clusters compared with moves inside one, and the recovery from a partition.
     Remote,
     /// The scheduler's plans compared with those of other planners, and its speed at 1,000 nodes.
@@ -67,6 +69,7 @@ pub fn run(args: &BenchArgs) -> anyhow::Result<()> {
         Bench::Guest => "bench-guest",
         Bench::Backup => "bench-backup",
         Bench::Import => "bench-import",
+        Bench::Clone => "bench-clone",
         Bench::Remote => "bench-remote",
         // `--only sign-in` needs no browser.
         Bench::Api if args.args.iter().any(|it| it.ends_with("sign-in")) => "bench-api",

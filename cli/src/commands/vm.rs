@@ -9,6 +9,7 @@ mod compute;
 mod console;
 pub mod create;
 mod delete;
+mod device_options;
 pub(crate) mod devices;
 pub(crate) mod disk_files;
 mod disks;
@@ -16,6 +17,7 @@ mod each;
 mod export;
 mod forget;
 mod hotplug;
+mod image_disks;
 pub(crate) mod import;
 mod migrate;
 mod notes;
@@ -29,6 +31,7 @@ mod set;
 mod show;
 mod sizes;
 pub(crate) mod snapshot;
+mod ssh;
 pub(crate) mod stop;
 
 use std::process::ExitCode;
@@ -58,6 +61,11 @@ pub(crate) enum AllCommands {
     /// A VM must match every kind of selector that is given. A failure does not stop the others, and the exit code is
     /// then 5. With `-o json`, each VM's result is a document of its own.
     Each(each::EachArgs),
+    /// Wait for a guest's SSH server, and log in with `ssh`.
+    ///
+    /// The address is the forwarded port of the network `nat` in a cluster from `dev up`, or else the first one that the
+    /// guest agent reports.
+    Ssh(ssh::SshArgs),
     /// Remove a VM that another cluster has too, without deleting any file.
     Forget {
         /// The VM's name.
@@ -71,6 +79,14 @@ pub(crate) enum AllCommands {
         /// The VM's name.
         name: String,
     },
+    /// Make a VM's disks independent of the images that they were created from.
+    ///
+    /// This copies the blocks that the disks still share, and works while the VM runs. Afterwards the images can be
+    /// deleted.
+    Unlink {
+        /// The VM's name.
+        name: String,
+    },
 }
 
 impl AllCommands {
@@ -78,8 +94,10 @@ impl AllCommands {
         match self {
             AllCommands::Released(command) => command.run(c).await,
             AllCommands::Each(args) => each::run(c, args).await,
+            AllCommands::Ssh(args) => ssh::run(c, args).await,
             AllCommands::Forget { name } => forget::run(c, name).await,
             AllCommands::Prepare { name } => disks::prepare(c, name).await,
+            AllCommands::Unlink { name } => image_disks::unlink(c, name).await,
         }
     }
 }

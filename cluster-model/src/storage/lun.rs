@@ -136,7 +136,9 @@ impl ClusterState {
                 .into_iter()
                 .flat_map(|it| &it.disks);
             let cdroms = vm.pc().into_iter().flat_map(|pc| &pc.cdroms);
-            let mut images = cdroms.filter_map(|name| self.images.get(name));
+            let backings = vm.disks.iter().filter_map(|disk| disk.backing.as_deref());
+            let names = cdroms.chain(backings.map(|backing| &backing.image));
+            let mut images = names.filter_map(|name| self.images.get(name));
             vm.reserved_disks()
                 .chain(moving)
                 .any(|disk| disk.volume == volume)

@@ -68,6 +68,7 @@ impl ClusterState {
     pub fn is_unknown_file(&self, volume: VolumeId, path: &str) -> bool {
         self.disk_user(volume, path).is_none()
             && self.operation_at(volume, path).is_none()
+            && self.leftover_with_map(volume, path).is_none()
             && !self.leftovers.contains_key(&Leftover::key(volume, path))
     }
 

@@ -20,7 +20,7 @@ impl Executor {
         };
         let (broker, vm) = (&self.context.host.broker, self.vm(*vm)?);
         match broker.missing_file(&self.state, vm).await {
-            Ok(Some(file)) => Err(StepError::MissingFile(advice(&self.state, vm, file))),
+            Ok(Some(file)) => Err(StepError::MissingFile(advice(&self.state, vm, &file))),
             // The claim reports unreachable storage.
             Ok(None) | Err(_) => Ok(()),
         }
@@ -43,7 +43,7 @@ impl Executor {
             return failure;
         };
         match self.context.host.broker.missing_file(&self.state, vm).await {
-            Ok(Some(file)) => Failure::new(failure.kind, advice(&self.state, vm, file)),
+            Ok(Some(file)) => Failure::new(failure.kind, advice(&self.state, vm, &file)),
             Ok(None) | Err(_) => failure,
         }
     }

@@ -1,5 +1,6 @@
 //! The client of this node's storage broker. It keeps the broker running, and gives every call a timeout.
 
+mod backing;
 mod claims;
 mod disks;
 mod error;

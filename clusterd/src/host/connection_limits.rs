@@ -32,7 +32,12 @@ pub fn report(state: &ClusterState, url: &str) -> String {
     for vm in state.vms.values() {
         let cdroms = vm.pc().into_iter().flat_map(|pc| &pc.cdroms);
         let cdroms = cdroms.filter_map(|name| Some(state.images.get(name)?.volume));
+        let backed = vm.disks.iter().filter_map(|disk| {
+            let image = state.images.get(&disk.backing.as_ref()?.image)?;
+            Some([disk.volume, image.volume])
+        });
         let files = vm.written().map(|file| file.volume).chain(cdroms);
+        let files = files.chain(backed.flatten());
         *by_node.entry(vm.ownership.owner).or_default() +=
             files.filter(|volume| volumes.contains(volume)).count();
     }

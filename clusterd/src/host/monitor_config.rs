@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cluster_model::replicated::level::{DISCARDS, FREE_PAGES, GUEST_ANNOUNCES};
+use cluster_model::replicated::state::Compute;
 use cluster_model::{Bus, ClusterState, Name, NodeId, Snapshot, Token, Vm, VmId, VmUuid, VolumeId};
 pub use proto::machine_file::Incoming;
 use proto::machine_file::{
@@ -106,10 +107,12 @@ impl Files<'_> {
                 ticket: relay.ticket,
             }),
             snapshots: Vec::new(),
+            backing: None,
             bus: Bus::default(),
             slot: None,
             serial: None,
             read_only: false,
+            limits: Default::default(),
         })
     }
 
@@ -123,21 +126,37 @@ impl Files<'_> {
                 slot: disk.slot,
                 serial: disk.serial.clone(),
                 read_only: disk.read_only,
+                limits: disk.limits,
                 exact_size: may_be_larger && self.state.may_be_larger(vm, disk),
+                backing: self.backing(disk)?,
                 ..file
             })
         });
         let mut disks: Vec<MachineDisk> = disks.collect::<Result<_, BrokerError>>()?;
-        for snapshot in vm.written_snapshots() {
-            for (disk, file) in disks.iter_mut().zip(&snapshot.files) {
+        for (number, disk) in disks.iter_mut().enumerate() {
+            for (snapshot, file, disk_bytes) in vm.written_snapshots_of(number) {
                 disk.snapshots.push(MachineSnapshot {
                     id: snapshot.id,
                     keeps: snapshot.keeps,
                     path: file.path.clone(),
+                    disk_bytes: Some(disk_bytes).filter(|bytes| *bytes != disk.size_bytes),
                 });
             }
         }
         Ok(disks)
+    }
+
+    fn backing(
+        self,
+        disk: &cluster_model::Disk,
+    ) -> Result<Option<Box<machine_file::MachineBacking>>, BrokerError> {
+        let (Some(backing), Some(map)) = (&disk.backing, disk.map_file()) else {
+            return Ok(None);
+        };
+        Ok(Some(Box::new(machine_file::MachineBacking {
+            image: self.image(&backing.image)?,
+            map: map.path,
+        })))
     }
 
     fn image(self, name: &Name) -> Result<MachineImage, BrokerError> {
@@ -201,6 +220,8 @@ pub fn wishes(
     let cdroms = vm.pc().into_iter().flat_map(|pc| &pc.cdroms);
     Ok(MachineWishes {
         wishes: vm.wishes,
+        added: vm.hotplug.added.clone(),
+        devices: None,
         agent_timeout_s: vm.pc().and_then(|pc| pc.agent_timeout_s),
         cdroms: cdroms
             .map(|name| files.image(name))
@@ -231,6 +252,8 @@ fn nics(
             model: nic.model,
             mtu: nic.mtu,
             link_down: nic.link_down,
+            trunks: nic.trunks.clone(),
+            rate_bytes_s: nic.rate_bytes_s,
             slot: nic.slot,
             mac: nic.mac.clone(),
             guest_announces: state.level >= GUEST_ANNOUNCES,
@@ -278,7 +301,11 @@ pub fn write(
             .iter()
             .any(|disk| disk.serial.is_some() || disk.read_only)
         || nics.iter().any(|nic| nic.link_down);
+    let has_limits = disks.iter().any(|disk| !disk.limits.is_unlimited())
+        || (nics.iter()).any(|nic| nic.rate_bytes_s.is_some() || !nic.trunks.is_empty());
     let version = match vm.written_snapshots().next() {
+        _ if disks.iter().any(|it| it.backing.is_some()) => machine_file::VERSION_WITH_BACKING,
+        _ if has_limits => machine_file::VERSION_WITH_LIMITS,
         _ if vm.exported => machine_file::VERSION_OF_EXPORTS,
         _ if vm.pc().is_some_and(|pc| !pc.san.is_empty()) => machine_file::VERSION_WITH_SAN,
         _ if has_device_options => machine_file::VERSION_WITH_DEVICE_OPTIONS,
@@ -319,6 +346,15 @@ pub fn write(
         // `confined` fills this in.
         confinement: Confinement::default(),
     };
+    Ok(MachineFile {
+        vm: vm.id,
+        limits: limits(vm),
+        contents,
+    })
+}
+
+/// Returns the limits for the control groups of a VM's monitor.
+pub(crate) fn limits(vm: &Vm) -> Limits {
     // While storage stalls, the monitor buffers QEMU's requests for each disk.
     let disks = vm.disks.len() as u64
         + if vm.supports_hotplug() {
@@ -327,11 +363,12 @@ pub fn write(
             0
         };
     let held_mib = vm.pc().map_or(0, |_| NBD_HELD_MIB * disks);
-    Ok(MachineFile {
-        vm: vm.id,
-        limits: cgroups::limits(vm.spec.memory_mib + held_mib, vm.spec.vcpus),
-        contents,
-    })
+    let limits = cgroups::limits(vm.spec.memory_mib + held_mib, vm.spec.vcpus);
+    let weight = vm.spec.compute().cpu_weight.unwrap_or(Compute::CPU_WEIGHT);
+    Limits {
+        cpu_us: limits.cpu_us * u64::from(weight) / u64::from(Compute::CPU_WEIGHT),
+        ..limits
+    }
 }
 
 /// The most data that one NBD connection buffers.
@@ -467,6 +504,8 @@ mod tests {
                 vlan: None,
                 mtu: None,
                 link_down: false,
+                trunks: Default::default(),
+                rate_bytes_s: None,
             }]
         );
         assert_eq!(read.incoming, Some(incoming));

@@ -33,16 +33,18 @@ fn files_read(
     state: &ClusterState,
     vm: VmId,
     part: &DiskPart,
-) -> Result<(Vec<SnapshotId>, String), Fault> {
+) -> Result<(Vec<SnapshotId>, String, usize), Fault> {
     let found = || {
         let vm = state.vms.get(&vm)?;
-        vm.snapshot(part.snapshot).filter(|it| !it.deleted)?;
+        let snapshot = vm.snapshot(part.snapshot).filter(|it| !it.deleted)?;
+        let disk = vm.disks.get(snapshot.disk_number(part.disk)?)?;
         let through = vm.read_through(part.snapshot)?;
         if let Some(since) = part.since {
             vm.snapshot(since)?;
         }
         let ids = through.iter().map(|snapshot| snapshot.id).collect();
-        Some((ids, vm.disks.get(part.disk)?.path.clone()))
+        // The end of a fill deletes a block map.
+        Some((ids, disk.path.clone(), vm.map_files().len()))
     };
     found().ok_or_else(|| {
         Fault::permanent(

@@ -402,7 +402,7 @@ pub async fn open_disk_beside_owner(
     }
 }
 
-fn check_range(offset: u64, length: u64, size_bytes: u64) -> Result<(), DiskError> {
+pub(crate) fn check_range(offset: u64, length: u64, size_bytes: u64) -> Result<(), DiskError> {
     match offset.checked_add(length) {
         Some(end) if end <= size_bytes => Ok(()),
         _ => Err(DiskError::OutOfRange {

@@ -16,6 +16,7 @@
 //! | `fence` | Claims files for a fencing token and verifies them |
 //! | `disk` | A monitor's I/O: hold, drain, re-key, replay |
 //! | `snapshot` | Copy-on-write snapshots |
+//! | `backed` | Disks whose missing blocks are in an image |
 //! | `watched` | Dirty-block tracking for storage migration |
 //! | `store` | Metadata operations on a volume: probe, adopt, create, delete |
 //! | `fuzzing` | Entry points for the fuzzers |
@@ -25,6 +26,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod backed;
 mod compat;
 pub mod device;
 pub mod dialer;

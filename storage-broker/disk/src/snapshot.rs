@@ -18,7 +18,7 @@
 mod committer;
 mod cow_disk;
 mod merge;
-mod status;
+pub(crate) mod status;
 mod table;
 mod view;
 mod write_ahead;

@@ -300,6 +300,25 @@ impl Store {
         files.create_disk(disk, image.as_ref()).await
     }
 
+    /// Creates the block map of a disk that is backed by an image. The holes in `data` need no copy, so their bits are set.
+    pub async fn create_block_map(
+        &self,
+        volume: &VolumeRef,
+        map: &NewDisk,
+        (data, image_bytes): (&DataMap, u64),
+    ) -> Result<(), VolumeError> {
+        if map.size_bytes == 0 || map.size_bytes.max(image_bytes) > DISK_BYTES_MAX {
+            return Err(VolumeError::Size {
+                path: map.path.clone(),
+                size_bytes: map.size_bytes,
+            });
+        }
+        let bits = crate::backed::initial_map(image_bytes, &data.ranges_before(image_bytes));
+        let contents = image::Image::in_memory(map.path.as_str(), bits, map.size_bytes)?;
+        let open = self.open(volume);
+        open.files()?.create_disk(map, Some(&contents)).await
+    }
+
     /// Durably extends a disk's file to at least `size_bytes`, keeping it sparse. `token` is the file's current token.
     pub async fn grow_disk(
         &self,

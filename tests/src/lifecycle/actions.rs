@@ -8,6 +8,7 @@ mod clocks;
 mod crashes;
 mod disasters;
 mod disks;
+mod links;
 mod moves;
 mod servers;
 mod restores;
@@ -56,6 +57,7 @@ const BASIC: &[Action] = &[
     action("prune", 1, World::prune),
     action("create", 1, World::create),
     action("clone", 1, World::clone_vm),
+    action("unlink", 1, World::unlink),
     action("delete", 1, World::delete),
     action("rename", 1, World::rename),
     action("resize", 1, World::resize),
@@ -63,6 +65,7 @@ const BASIC: &[Action] = &[
     action("remove-disk", 1, World::remove_disk),
     action("change-cd", 1, World::change_cd),
     action("import-image", 1, World::import_image),
+    action("make-image", 1, World::make_image),
     action("delete-image", 1, World::delete_image),
     action("start", 4, World::start_any),
     action("stop", 1, World::stop_any),
@@ -84,6 +87,7 @@ const EXTENDED: &[Action] = &[
     action("restore-in-place", 2, World::restore_in_place),
     action("encrypted-backup", 1, World::back_up_encrypted),
     action("change-nic", 2, World::change_nic),
+    action("limit-disk", 1, World::limit_disk),
     action("step-clock", 1, World::step_clock),
     action("schedule", 1, World::schedule),
     action("use-peer", 3, World::use_peer),

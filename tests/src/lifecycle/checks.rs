@@ -281,7 +281,7 @@ impl World {
                 let name = text(view, "name");
                 let files = files_by_vm.remove(name).unwrap_or_default();
                 ensure!(
-                    files.len() <= disks * (1 + snapshots),
+                    files.len() <= disks * (1 + snapshots) + items(&view["image_disks"], "disks").len(),
                     "leaked snapshots: {name} has {disks} disks and {snapshots} snapshots or trackers, but the files {files:?}"
                 );
             }

@@ -395,7 +395,14 @@ impl World {
         let client = &self.cluster.client;
         for volume in self.cluster.stores().into_keys() {
             for file in client.list(&format!("volume files {volume}"))? {
-                if !matches!(text(&file, "state"), "disk" | "image" | "deleting") {
+                if matches!(text(&file, "state"), "disk" | "image" | "deleting") {
+                    continue;
+                }
+                if text(&file, "path").ends_with(".fill") {
+                    // A block map may have gone with its disk.
+                    let path = text(&file, "path");
+                    client.attempt(&format!("volume delete-file {volume} {path}"))?;
+                } else {
                     client.run(&format!(
                         "volume delete-file {volume} {}",
                         text(&file, "path")

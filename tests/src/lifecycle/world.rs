@@ -100,6 +100,10 @@ pub struct Features {
     pub take_over: bool,
     /// The disks of a stopped VM are created and grown by the command that asks for it.
     pub prepared_disks: bool,
+    /// Disks read from their images until they are filled, or for as long as they are linked.
+    pub backed_disks: bool,
+    /// Images are made from VMs, and disks grow and are added despite snapshots.
+    pub templates: bool,
     pub trash: bool,
     /// Restores in place, and encrypted backups.
     pub restore_options: bool,
@@ -151,6 +155,8 @@ impl World {
             backup_commands: client.supports("backup", "prune")?,
             take_over: client.supports("cluster recover", "--from")?,
             prepared_disks: client.supports("vm", "prepare")?,
+            backed_disks: client.supports("vm", "unlink")?,
+            templates: client.supports("image", "download")?,
             trash: client.supports("volume", "trash")?,
             restore_options: client.supports("vm restore", "--in-place")?,
         };

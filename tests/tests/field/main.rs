@@ -4,6 +4,7 @@
 //! The tests use `clusterctl` as an administrator does, and check its exit codes and messages.
 
 mod audit;
+mod backed_disks;
 mod backup_files;
 mod backup_encryption;
 mod backups;
@@ -38,6 +39,7 @@ mod owners;
 mod post_copy;
 mod prepared_disks;
 mod qemu;
+mod readme;
 mod recovery;
 mod redirection;
 mod remotes;
@@ -53,6 +55,7 @@ mod storage;
 mod storage_moves;
 mod system_disk;
 mod teams;
+mod templates;
 mod thin_images;
 mod trash;
 mod typed_input;

@@ -31,7 +31,7 @@ use crate::builtin::layout::{
 use crate::builtin::machine::{AssembleError, Config, DeviceSet, Machine, ResetError};
 use crate::builtin::userfault::UserFaults;
 use crate::console::Console;
-use crate::disks::{VolumeFiles, open_copies, open_disks};
+use crate::disks::{VolumeFiles, open_copies, open_disks_on};
 use crate::gate::{Lapsed, OnLapse};
 use crate::handles::{Handles, Images};
 use crate::spec::ValidatedSpec;
@@ -91,7 +91,7 @@ pub async fn build(
         rdma: _,
     } = handles;
     let copies = open_copies(spec, &local_disks).await?;
-    let disks = open_disks(spec, local_disks, local_snapshots).await?;
+    let disks = open_disks_on(&[], spec, (local_disks, local_snapshots, &handed)).await?;
     let file = spec.file();
     if images.is_none() && matches!(file.boot, Boot::Linux { .. }) {
         tracing::warn!(

@@ -14,7 +14,7 @@ use std::time::Duration;
 use cluster_model::replicated::limits::FIRMWARE_BYTES_MAX;
 use cluster_model::replicated::state::{Bus, OnIsolation};
 use futures::future::try_join_all;
-use migration_core::{HostError, PAGE_SIZE, Region};
+use migration_core::HostError;
 use monitor_core::hypervisor::{Disk, Hypervisor};
 use monitor_core::monitor::{EventChannels, Monitor};
 
@@ -26,7 +26,9 @@ use super::disks::Disks;
 use super::exports::serve;
 use super::guest::{OutcomeReporter, QemuGuest, blocking};
 use super::guest_services::GuestServices;
+use super::hot_add::HotAdd;
 use super::hotplug::Devices;
+use super::links::{Link, Links};
 use super::tpm::Tpm;
 use super::{QemuDriver, VIEWERS_MAX, saved_memory};
 use crate::build_error::BuildError;
@@ -69,7 +71,8 @@ async fn build(
     let copies = open_copies(spec, &handles.local_disks).await?;
     let threads = try_join_all(file.disks.iter().map(|_| DiskThread::start())).await;
     let threads = threads.map_err(AssembleError::Host)?;
-    let disks = open_disks_on(&threads, spec, handles.local_disks, handles.local_snapshots).await?;
+    let local = (handles.local_disks, handles.local_snapshots, &handles.handed);
+    let disks = open_disks_on(&threads, spec, local).await?;
     let held: Vec<Arc<dyn Disk>> = disks.iter().map(|disk| disk.clone() as _).collect();
     let nvram = held
         .iter()
@@ -108,11 +111,10 @@ async fn build(
     for (number, socket) in qemu.disks {
         served.serve_inherited(number, socket)?;
     }
-    // The tap of a disconnected NIC never gets a carrier, whatever QEMU and the guest do.
-    let taps = (file.nics.iter().zip(qemu.taps))
-        .filter(|(nic, _)| !nic.link_down)
-        .map(|(nic, tap)| (nic.device(), tap))
-        .collect();
+    let mut links = Links::default();
+    for (number, (nic, tap)) in file.nics.iter().zip(qemu.taps).enumerate() {
+        links.add(Link::new(nic, format!("net{number}"), tap)?);
+    }
     let console = Arc::<Console>::default();
     tokio::spawn(consoles::console(
         on_runtime(qemu.serial)?,
@@ -126,18 +128,15 @@ async fn build(
         let heard = stderr.clone();
         let greeted = QemuGuest::greet(
             (qemu.process, qemu.qmp),
-            (requests, taps),
+            (requests, links),
             reporter,
             move || heard.last_lines(),
         );
         greeted.map_err(|error| stderr.last_lines().unwrap_or(error.to_string()).into())
     });
     let guest = guest.await?;
-    for (number, nic) in file.nics.iter().enumerate() {
-        if nic.link_down {
-            guest.disconnect(&format!("net{number}")).await?;
-        }
-    }
+    guest.show_links(|nic| nic.link_down).await?;
+    served.throttle(&guest).await?;
     let on_lapse = match file.on_isolation {
         OnIsolation::Freeze => OnLapse::Freeze,
         OnIsolation::RunUntilFenced => OnLapse::RunUntilFenced,
@@ -157,11 +156,7 @@ async fn build(
         dialer: Mutex::new(qemu.dialer),
         post_copy: qemu.has_user_faults,
         copies: Mutex::new(copies),
-        regions: vec![Region {
-            guest_address: 0,
-            pages: (file.memory_mib << 20) / PAGE_SIZE as u64,
-        }],
-        memory_mib: file.memory_mib,
+        hot_add: HotAdd::new(file),
         viewers: Arc::new(tokio::sync::Semaphore::new(VIEWERS_MAX)),
         guest,
         disks: served,
@@ -180,6 +175,8 @@ async fn build(
         resume(&driver, memory).await.map_err(|error| {
             format!("cannot load the snapshot's memory: {error}; revert with --disks-only")
         })?;
+        // The memory includes the link states, which may have changed since.
+        driver.guest.show_links(|_| true).await?;
         if file.wishes.wishes.paused {
             let (guest, qemu) = (driver.guest.clone(), driver.compatibility.qemu);
             blocking(move || guest.preserve_clock(qemu)).await?;

@@ -22,6 +22,7 @@ use crate::value_error::ValueError;
 
 /// `vm create`.
 #[derive(Debug, clap::Args)]
+#[command(mut_arg("address", |address| address.requires("nic")))]
 pub struct CreateArgs {
     /// The VM's name, using a-z, 0-9 and '-'.
     name: String,
@@ -33,9 +34,13 @@ pub struct CreateArgs {
     #[arg(long, value_parser = parse_mib)]
     memory: Option<u64>,
     /// Boot from a cloud image or an installed system, given as a cluster image, a local file or an HTTP(S) URL.
-    /// The image is copied to the first disk. Without --disk, that disk has the image's size.
+    /// The VM starts at once, and its first disk is filled in the background. Without --disk, that disk has the image's size.
     #[arg(long, value_name = "IMAGE|FILE|URL")]
     image: Option<String>,
+    /// Keep sharing the image, so that the disk stores only its own changes. The image then cannot be deleted until
+    /// `vm unlink` or the VM's deletion. Applies to every disk that is created from an image.
+    #[arg(long)]
+    linked: bool,
     /// The format of the file or URL in --image, as for `image import`. Default: identified from the contents.
     #[arg(long, requires = "image", value_parser = image::parse_format)]
     format: Option<ImageFormat>,
@@ -54,12 +59,17 @@ pub struct CreateArgs {
     ///
     /// Append `,bus=virtio`, `,bus=scsi` or `,bus=sata` to any form to select the bus,
     /// `,serial=TEXT` to set the serial number, and `,read-only` to prevent writes (not on SATA).
+    /// `,iops=500` and `,rate=50MB/s` set limits; see `vm set --disk-limit`.
     #[arg(long, value_parser = devices::disk)]
     disk: Vec<Disk>,
     /// Add a network interface on a network (see `network list`) or a bridge:
-    /// `NAME[,MAC][,vlan=NUMBER][,mtu=BYTES][,model=virtio|e1000e][,link=down]`. Can be repeated.
+    /// `NAME[,MAC][,vlan=NUMBER][,mtu=BYTES][,model=virtio|e1000e][,link=down][,trunks=10,20-29][,rate=100Mbit/s]`.
+    /// Can be repeated. In a cluster from `dev up`, a VM with firmware gets one on the network `nat` by default.
     #[arg(long, value_parser = devices::nic)]
     nic: Vec<Nic>,
+    /// Create the VM without a network interface.
+    #[arg(long, conflicts_with = "nic")]
+    no_nic: bool,
     #[command(flatten)]
     pc: QemuArgs,
     #[command(flatten)]
@@ -99,6 +109,8 @@ pub struct CreateArgs {
     /// Protect the VM from deletion.
     #[arg(long)]
     protected: bool,
+    #[command(flatten)]
+    notes: super::notes::NotesArgs,
     /// Keep the VM running without a lease until the storage server rejects its I/O.
     #[arg(long)]
     run_until_fenced: bool,
@@ -236,6 +248,7 @@ fn spec(args: &CreateArgs, on_device: bool) -> Result<VmSpec, CliError> {
     };
     devices::set_cpu_model(&mut spec, &args.cpu_model)?;
     args.scheduling.apply(&mut spec);
+    args.notes.apply(&mut spec)?;
     Ok(spec)
 }
 
@@ -370,6 +383,13 @@ pub(super) async fn run(c: &Context, args: &CreateArgs) -> Result<ExitCode, CliE
     args.san.apply(&mut spec);
     choose_firmware(c, &mut connection, args, on_device, &mut spec).await?;
     apply_qemu_options(c, &mut connection, args, &mut spec).await?;
+    if args.linked {
+        super::image_disks::link(&mut spec)?;
+    }
+    if !args.no_nic {
+        super::ssh::add_default_nic(&mut connection, &mut spec).await;
+    }
+    let access_warning = super::ssh::access_warning(&args.name, &spec, args.no_nic);
     if spec.nics.iter().any(|nic| nic.vlan.is_some()) {
         super::require_network_api(&mut connection).await?;
     }
@@ -386,6 +406,9 @@ pub(super) async fn run(c: &Context, args: &CreateArgs) -> Result<ExitCode, CliE
     let reply = connection.api.vm_create(request).await?.into_inner();
     for warning in reply.vm.iter().flat_map(|vm| &vm.warnings) {
         eprintln!("warning: {}", user_text::escape::line(warning));
+    }
+    if let Some(warning) = access_warning {
+        eprintln!("warning: {warning}");
     }
     if args.no_start {
         let vm = reply.vm.unwrap_or_default();

@@ -105,6 +105,7 @@ pub(super) async fn await_files(
     let name = vm.name.clone();
     if !vm.preparing.is_empty() {
         eprintln!("{name}: {}", user_text::escape::line(&vm.preparing));
+        super::image_disks::note_copies(&vm);
         vm = watch(connection, &name, c.timeout, |vm| vm.preparing.is_empty()).await?;
     }
     if !vm.preparing.is_empty() {

@@ -14,7 +14,11 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub(crate) async fn list(connection: &mut Connection, name: &str) -> Result<Vec<VmView>, CliError> {
     proto::pages::all(async |page| {
         let name = name.to_owned();
-        let request = VmListRequest { name, page };
+        let request = VmListRequest {
+            name,
+            page,
+            ..Default::default()
+        };
         let reply = connection.api.vm_list(request).await?.into_inner();
         Ok((reply.vms, reply.next_page))
     })
@@ -49,6 +53,9 @@ pub(super) async fn await_and_print(
     let vm = if c.no_wait {
         find(connection, name).await?
     } else {
+        if state == VmState::Running && c.output == Format::Table {
+            super::image_disks::announce_copies(connection, name).await;
+        }
         wait_for(connection, name, state, c.timeout).await?
     };
     match c.output {
@@ -62,6 +69,10 @@ pub(super) async fn await_and_print(
                 "✔ {name} runs on {} with fencing token t{}",
                 vm.node, vm.token
             ))?;
+            super::image_disks::note_fills(&vm);
+            if let Some(hint) = super::ssh::hint(connection, &vm).await {
+                output::text(hint)?;
+            }
         }
         Format::Table => output::text(format!("✔ {name} is {state}"))?,
     }

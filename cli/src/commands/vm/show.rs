@@ -65,6 +65,11 @@ pub(super) fn describe(vm: &VmView) -> String {
     if vm.spec.as_ref().is_some_and(|spec| spec.protected()) {
         lines.push("protected    from deletion".to_owned());
     }
+    let notes = vm.spec.as_ref().map_or("", |spec| spec.notes());
+    for (number, line) in notes.trim_end().lines().enumerate() {
+        let label = if number == 0 { "notes" } else { "" };
+        lines.push(format!("{label:13}{line}"));
+    }
     if !vm.held.is_empty() {
         lines.push(format!("held         {}", vm.held));
     }
@@ -82,6 +87,8 @@ pub(super) fn describe(vm: &VmView) -> String {
             lines.push(format!("disk files   {state}"));
         }
     }
+    let from_images = super::image_disks::describe(vm).into_iter();
+    lines.extend(from_images.map(|line| format!("image        {line}")));
     if !vm.retrying.is_empty() {
         lines.push(format!("retrying     {}", vm.retrying));
     }
@@ -184,6 +191,7 @@ fn hardware(vm: &VmView) -> Vec<String> {
         details.extend((vm.phys_bits != 0).then(|| format!("{} address bits", vm.phys_bits)));
         let is_host = spec.cpu_model() == proto::admin::CpuModel::Host;
         details.extend(is_host.then(|| "host CPU".to_owned()));
+        details.extend((pc.network_boot.iter()).map(|place| format!("network boot {place}")));
         details.extend(pc.nested().then(|| "nested virtualization".to_owned()));
         details.extend(
             pc.cpu_flags
@@ -198,6 +206,7 @@ fn hardware(vm: &VmView) -> Vec<String> {
             let cpu = format!("{}{features}", vm.qemu_cpu);
             lines.push(format!("guest cpu    {}", output::hanging(&cpu, 13)));
         }
+        lines.extend((pc.compute.iter()).flat_map(|it| super::compute::lines(it, spec.vcpus)));
         let agent = pc
             .agent_timeout_s
             .map(|seconds| format!(", agent {seconds} s"));
@@ -229,7 +238,7 @@ fn hardware(vm: &VmView) -> Vec<String> {
                 .map(|serial| format!(", serial {serial}"))
                 .unwrap_or_default(),
             if known.read_only() { ", read-only" } else { "" }
-        ));
+        ) + &super::device_options::describe_limits(known.limits));
     }
     lines.extend((spec.san.iter()).flat_map(|san| super::san::lines(san, vm.wwpn_set())));
     let nics = spec.nics.iter().enumerate();

@@ -17,7 +17,7 @@ use crate::replicated::reply::Outcome;
 use crate::replicated::state::remotes::ExportState;
 use crate::replicated::state::{
     ClusterState, Disk, DiskSpec, Key, LEFTOVERS_MAX, Leftover, Liveness, NodeRole, TrashOrigin,
-    Vm, Volume,
+    Vm, Volume, split_map_path,
 };
 use crate::text::text;
 
@@ -32,6 +32,9 @@ impl ClusterState {
         for disk in disks.iter().filter(|disk| disk.made) {
             self.leftovers
                 .remove(&Leftover::key(disk.volume, &disk.path));
+            if let Some(map) = disk.map_file() {
+                self.leftovers.remove(&Leftover::key(map.volume, &map.path));
+            }
         }
     }
 
@@ -62,6 +65,7 @@ impl ClusterState {
                 keep: anothers || (keep && disk.made),
                 trash: None,
                 tags: self.with_quota(&vm.spec.tags),
+                backing: disk.backing.clone(),
             };
             self.leftovers
                 .insert(Leftover::key(disk.volume, &disk.path), leftover);
@@ -120,6 +124,7 @@ impl ClusterState {
                 problem: text!(FileIsDisk, path, name, vm = vm.name),
             });
         }
+        self.check_not_a_map(volume, path)?;
         if let Some(image) = self.image_at(volume, path) {
             return Err(Rejection::BadSpec {
                 field: "file".into(),
@@ -161,6 +166,7 @@ impl ClusterState {
             Some(known) => (known.of.clone(), known.tags.clone()),
             None => (entry.recorded_actor(), Default::default()),
         };
+        let backing = (self.leftovers.get(&key)).and_then(|known| known.backing.clone());
         // The next owner must claim the file with a higher token than it ever had.
         self.token_last = self.token_last.max(token);
         let mut left = Leftover {
@@ -174,9 +180,10 @@ impl ClusterState {
             keep,
             trash: None,
             tags,
+            backing,
         };
         // A snapshot's file is useless without its record, and a file that awaits deletion may be gone.
-        if !goes && !path.ends_with(".snap") {
+        if !goes && !path.ends_with(".snap") && split_map_path(path).is_none() {
             left.move_to_trash(self.trash_record(entry, TrashOrigin::DeletedFile));
         }
         let is_trashed = left.trash.is_some();
@@ -210,6 +217,7 @@ impl ClusterState {
             return Ok(Outcome::Nothing);
         }
         if let Some(gone) = self.leftovers.remove(&key) {
+            self.leave_map_of(&gone, entry.at_ms);
             self.note(
                 entry,
                 Severity::Info,
@@ -272,7 +280,9 @@ impl ClusterState {
         let mut vms = self.vms.with(Key::file(volume, path));
         let user = vms.find(|vm| {
             let mut snapshots = vm.snapshots.iter().flat_map(|known| &known.files);
+            let mut maps = vm.reserved_disks().filter_map(Disk::map_file);
             vm.reserved_disks().any(is_it)
+                || maps.any(|map| is_it(&map))
                 || vm.left_behind.iter().any(was_it)
                 || snapshots.any(is_it)
         });

@@ -179,6 +179,7 @@ impl ClusterState {
             keep,
             trash: None,
             tags: Default::default(),
+            backing: None,
         };
         self.leftovers
             .insert(Leftover::key(left.volume, &left.path), left);
@@ -186,6 +187,9 @@ impl ClusterState {
     }
 
     fn delete_image(&mut self, entry: &mut Entry<'_>, name: &Name) -> Applied {
+        if let Some(why) = self.image_backs_disks(name) {
+            return bad(why);
+        }
         if let Some(vm) = self.to_be_filled_from(name) {
             return bad(text!(ImageNeededByDisk, vm = vm.name, name));
         }
@@ -275,6 +279,8 @@ impl ClusterState {
     pub fn filled_from<'s>(&'s self, vm: &'s Vm) -> impl Iterator<Item = &'s Volume> {
         let unmade = vm.disks.iter().filter(|disk| !disk.made);
         let images = unmade.filter_map(|disk| Name::new(disk.image.as_deref()?).ok());
+        let backings = vm.disks.iter().filter_map(|disk| disk.backing.as_deref());
+        let images = images.chain(backings.map(|backing| backing.image.clone()));
         let images = images.chain(vm.pc().into_iter().flat_map(QemuConfig::images).cloned());
         let images = images.filter_map(|name| self.images.get(&name));
         images.filter_map(|image| self.volumes.get(&image.volume))

@@ -11,7 +11,8 @@ use crate::replicated::event::{Object, Severity};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::rules::snapshots::{
-    SNAPSHOTS_MAX, TEMPORARY_SNAPSHOTS_MAX, TRACKERS_MAX, USER_SNAPSHOTS_MAX, snapshot_file,
+    SNAPSHOTS_MAX, TEMPORARY_SNAPSHOTS_MAX, TRACKERS_MAX, USER_SNAPSHOTS_MAX, check_description,
+    snapshot_file,
 };
 use crate::replicated::state::{
     ClusterState, Disk, LEFTOVERS_MAX, Leftover, Snapshot, SnapshotChange, SnapshotKind, Vm, Volume,
@@ -57,6 +58,10 @@ impl ClusterState {
                 self.under(vm, *token)?.resumes_from = None;
                 Ok(Outcome::Nothing)
             }
+            SnapshotChange::Describe {
+                snapshot,
+                description,
+            } => self.describe_snapshot(vm, *snapshot, description),
             SnapshotChange::Stay => self.cancel_revert(entry, vm),
             SnapshotChange::Made { token, until } => self.snapshots_made(vm, *token, *until),
             SnapshotChange::Kept {
@@ -164,13 +169,16 @@ impl ClusterState {
             size_bytes: keeps.file_bytes(disk.size_bytes),
             made: false,
             image: None,
+            origin: None,
             grows_to: None,
             grown_under: None,
+            backing: None,
             since,
             bus: Default::default(),
             slot: None,
             serial: None,
             read_only: false,
+            limits: Default::default(),
         };
         let snapshot = Snapshot {
             id,
@@ -187,6 +195,9 @@ impl ClusterState {
             quiesced: None,
             merge: None,
             claimed_under: None,
+            disk_numbers: Vec::new(),
+            description: String::new(),
+            schedule: None,
         };
         let taken = snapshot.taken;
         self.vm_mut(vm)?.snapshots.push(snapshot);
@@ -202,13 +213,23 @@ impl ClusterState {
         self.note(entry, Severity::Info, objects, "vm.snapshot", detail, None);
     }
 
-    fn wanted_snapshot(&self, vm: VmId, id: SnapshotId) -> Result<&Snapshot, Rejection> {
+    pub(super) fn wanted_snapshot(&self, vm: VmId, id: SnapshotId) -> Result<&Snapshot, Rejection> {
         let known = self.vm(vm)?;
         let wanted = known.snapshot(id).filter(|known| !known.deleted);
         wanted.ok_or_else(|| Rejection::Unknown {
             kind: "snapshot".into(),
             what: id.to_string(),
         })
+    }
+
+    fn describe_snapshot(&mut self, vm: VmId, id: SnapshotId, description: &str) -> Applied {
+        self.wanted_snapshot(vm, id)?;
+        check_description(description)?;
+        let snapshots = self.vm_mut(vm)?.snapshots.iter_mut();
+        for snapshot in snapshots.filter(|known| known.id == id) {
+            description.clone_into(&mut snapshot.description);
+        }
+        Ok(Outcome::Nothing)
     }
 
     fn delete_snapshot(&mut self, entry: &mut Entry<'_>, vm: VmId, id: SnapshotId) -> Applied {
@@ -438,6 +459,7 @@ pub(super) fn left_files(
     at_ms: u64,
 ) -> impl Iterator<Item = Leftover> {
     snapshot.files.iter().map(move |file| Leftover {
+        backing: None,
         volume: file.volume,
         path: file.path.clone(),
         size_bytes: file.size_bytes,

@@ -162,6 +162,10 @@ impl ClusterState {
         if vm.uses_san() {
             return bad("san", text!(SanCannotLeave, vm = vm.name));
         }
+        if let Some(backing) = vm.reserved_disks().find_map(|disk| disk.backing.as_deref()) {
+            let problem = text!(BackedDiskCannotLeave, name = vm.name, image = backing.image);
+            return bad("disks", problem);
+        }
         let mut disks = Vec::new();
         for disk in &vm.disks {
             let volume = self.volumes.get(&disk.volume);
@@ -184,6 +188,7 @@ impl ClusterState {
                 slot: disk.slot,
                 serial: disk.serial.clone(),
                 read_only: disk.read_only,
+                limits: disk.limits,
             });
         }
         vm.specs()
@@ -197,6 +202,7 @@ impl ClusterState {
         for (number, disk) in disks.iter().enumerate() {
             let options = (disk.serial.as_deref(), disk.read_only);
             limits::check_disk_options(&spec.boot, number, disk.bus, options)?;
+            limits::check_disk_limits(&spec.boot, number, disk)?;
         }
         check_policy(spec)?;
         if let Some(problem) = self.san_problem(vm, spec) {
@@ -263,6 +269,9 @@ impl ClusterState {
             None => check_bridge(&field, &nic.bridge)?,
             Some(network) if network.vlan.is_some() && nic.vlan.is_some() => {
                 return bad(&field, text!(NetworkHasVlan, network = nic.bridge));
+            }
+            Some(network) if network.vlan.is_some() && !nic.trunks.is_empty() => {
+                return bad(&field, text!(TrunksOnVlanNetwork, network = nic.bridge));
             }
             Some(_) => {}
         }
@@ -367,6 +376,7 @@ impl ClusterState {
                 bus: disk.bus,
                 serial: disk.serial.clone(),
                 read_only: disk.read_only,
+                limits: disk.limits,
                 ..own.clone()
             });
         }
@@ -403,13 +413,15 @@ impl ClusterState {
                     text!(PathIsLeftover, path = disk.path, volume = disk.volume, of),
                 );
             }
-            DiskSource::Image(path) if !path_fits(path) => {
+            DiskSource::Image(path) | DiskSource::Linked(path) if !path_fits(path) => {
                 if let Err(problem) = self.image_for(path, disk.size_bytes) {
                     return bad(&field, problem);
                 }
                 (false, Some(path.clone()), Token::NONE)
             }
-            DiskSource::Image(path) => (false, Some(path.clone()), Token::NONE),
+            DiskSource::Image(path) | DiskSource::Linked(path) => {
+                (false, Some(path.clone()), Token::NONE)
+            }
             DiskSource::Blank => (false, None, Token::NONE),
         };
         Ok(Disk {
@@ -418,14 +430,20 @@ impl ClusterState {
             path: disk.path.clone(),
             size_bytes: disk.size_bytes,
             made,
+            origin: (self.level >= crate::feature_levels::DISK_ORIGINS
+                && !volume.is_device()
+                && disk.source != DiskSource::Existing)
+                .then(|| disk.image().unwrap_or_default().to_owned()),
             image,
             grows_to: None,
             grown_under: None,
+            backing: self.backing_for(spec, (disk, volume), &field)?,
             since,
             bus: disk.bus,
             slot: None,
             serial: disk.serial.clone(),
             read_only: disk.read_only,
+            limits: disk.limits,
         })
     }
 }
@@ -480,6 +498,10 @@ pub(super) fn check_policy(spec: &VmSpec) -> Result<(), Rejection> {
             "tags",
             text!(TooManyTags, count = spec.tags.len(), tags_max = TAGS_MAX),
         );
+    }
+    if spec.notes.len() > limits::NOTES_BYTES_MAX {
+        let bytes_max = limits::NOTES_BYTES_MAX;
+        return bad("notes", text!(NotesTooLong, bytes_max));
     }
     if spec.witness.as_ref().is_some_and(|path| !path_fits(path)) {
         return bad("witness", text!(PathNotAbsolute));

@@ -109,6 +109,7 @@ impl ClusterState {
                 keep: true,
                 trash: None,
                 tags: self.with_quota(&vm.spec.tags),
+                backing: file.backing.clone(),
             };
             self.leftovers
                 .insert(Leftover::key(file.volume, &file.path), kept);
@@ -150,6 +151,10 @@ impl ClusterState {
             for disk in &mut vm.disks {
                 if disk.volume == volume && comparison.created.contains(&disk.path) {
                     (disk.made, disk.image) = (true, None);
+                    // A map is created before its disk, so it is missing only if the lost log completed the fill.
+                    if (disk.map_file()).is_some_and(|map| !comparison.created.contains(&map.path)) {
+                        disk.backing = None;
+                    }
                 }
             }
             if vm.preparation.may_have_moved {

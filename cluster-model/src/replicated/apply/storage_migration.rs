@@ -82,6 +82,7 @@ impl ClusterState {
                 let mut original = Leftover {
                     volume: old.volume,
                     path: old.path.clone(),
+                    backing: old.backing.clone(),
                     size_bytes: old.size_bytes,
                     of: known.name.to_string(),
                     since: old.since,
@@ -180,6 +181,7 @@ impl ClusterState {
                 keep: false,
                 trash: None,
                 tags: Default::default(),
+                backing: None,
                 path: disk.path,
             };
             let key = Leftover::key(left.volume, &left.path);

@@ -3,14 +3,22 @@
 use super::table::levels;
 use crate::feature_levels::*;
 use crate::replicated::cpu::CpuModel;
+use crate::replicated::state::{Additions, Compute, HugePages};
+use crate::replicated::state::{DiskLimits, NetworkBoot, VlanSet};
 use crate::replicated::state::{
-    Boot, Bus, CatalogModel, CloudInit, CpuCatalog, CpuExtras, Desired, Device, Disk, DiskSource,
+    Backing, Boot, Bus, CatalogModel, CloudInit, CpuCatalog, CpuExtras, Desired, Device, Disk, DiskSource,
     DiskSpec, DrainStrategy, FcAdapter, FenceClass, Firmware, HardwareFacts, HardwareRevision,
     HotplugStep, ImageChange, ImageKind, MergeChange, MergeStage, NicModel, NicSpec, OnEnd,
     OnIsolation, Os, PassedLun, PowerAction, Qemu, QemuConfig, QemuFacts, Quiesce, Readiness,
     Redirect, San, SavedMemory, SchedulingPolicy, Snapshot, SnapshotChange, SnapshotKind, VmChange,
     VmSpec, Volume,
 };
+
+impl super::table::Leveled for VlanSet {
+    fn min_level(&self) -> u32 {
+        LIVE_DEVICE_OPTIONS
+    }
+}
 
 levels! {
     enum FenceClass {
@@ -26,6 +34,7 @@ levels! {
         uuid = IDENTITY,
         scheduling = SCHEDULER,
         protected = DELETION_PROTECTION,
+        notes = NOTES,
     }
     struct DiskSpec = FIRST {
         volume, path, size_bytes, source,
@@ -33,6 +42,7 @@ levels! {
         slot = IDENTITY,
         serial = DEVICE_OPTIONS,
         read_only = DEVICE_OPTIONS,
+        limits = LIVE_DEVICE_OPTIONS,
     }
     enum Desired { Running = FIRST, Stopped = FIRST }
     struct VmChange = FIRST {
@@ -62,6 +72,7 @@ levels! {
         Kept { token, snapshots, saved, quiesce = GUEST_TIMEOUTS } = SNAPSHOTS,
         Reverted { token } = SNAPSHOTS,
         Merge(change) = SNAPSHOT_MERGES,
+        Describe { snapshot, description } = TEMPLATES,
     }
     enum HotplugStep {
         Prepare = HOTPLUG,
@@ -92,7 +103,13 @@ levels! {
         slot = DAILY_VERBS,
         mtu = HARDWARE_REVISIONS,
         link_down = DEVICE_OPTIONS,
+        trunks = LIVE_DEVICE_OPTIONS,
+        rate_bytes_s = LIVE_DEVICE_OPTIONS,
     }
+    struct DiskLimits = LIVE_DEVICE_OPTIONS {
+        iops, read_iops, write_iops, bytes_s, read_bytes_s, write_bytes_s,
+    }
+    enum NetworkBoot { Off = NETWORK_BOOT, First = NETWORK_BOOT, Last = NETWORK_BOOT }
     enum OnIsolation { Freeze = FIRST, RunUntilFenced = FIRST }
     enum OnEnd { Restart = FIRST, Stop = FIRST }
     enum CpuModel { Common = CPU_FEATURES, Host = CPU_FEATURES }
@@ -101,7 +118,8 @@ levels! {
         isolation_response = STORAGE_LEASES,
         isolation_delay_s = STORAGE_LEASES,
     }
-    enum DiskSource { Blank = FIRST, Image(text) = FIRST, Existing = FIRST }
+    enum DiskSource { Blank = FIRST, Image(text) = FIRST, Existing = FIRST, Linked(text) = BACKED_DISKS }
+    struct Backing = BACKED_DISKS { image, image_bytes, digest, linked }
     enum Bus { Virtio = DISK_BOOTS, Scsi = DISK_BOOTS, Sata = DISK_BOOTS, Nvram = DISK_BOOTS }
     enum SnapshotKind { Contents = SNAPSHOTS, Changes = SNAPSHOTS }
     struct Quiesce = GUEST_TIMEOUTS { first, last, frozen }
@@ -122,6 +140,7 @@ levels! {
         cpu_catalog = CPU_BASELINES,
         lacks_vhost_net = CPU_BASELINES,
         fabrics = PASSED_LUNS,
+        huge_pages = COMPUTE,
     }
     struct CpuCatalog = CPU_BASELINES {
         amd, names, supported, optional, controls, immunities, nested, models,
@@ -138,8 +157,15 @@ levels! {
         freeze_timeout_s = GUEST_TIMEOUTS,
         agent_timeout_s = AGENT_TIMEOUT,
         smbios_serial = DEVICE_OPTIONS,
+        network_boot = NETWORK_BOOT,
         san = PASSED_LUNS,
+        compute = COMPUTE,
     }
+    struct Compute = COMPUTE {
+        max_vcpus, max_memory_mib, sockets, cores, threads, numa_nodes, huge_page_mib, cpu_weight,
+    }
+    struct Additions = COMPUTE { vcpus, dimms_mib }
+    struct HugePages = COMPUTE { small_mib, large_mib }
     struct San = PASSED_LUNS { luns, adapters }
     struct PassedLun = PASSED_LUNS { wwid, shared, reservations }
     struct FcAdapter = PASSED_LUNS { fabric, wwnn, wwpn_a, wwpn_b }
@@ -153,15 +179,20 @@ levels! {
     enum Readiness { Running = SCHEDULER, Agent = SCHEDULER }
     struct Redirect = REMOTES { through, ticket, since_ms }
     struct Disk = REMOTES {
+        // An older cluster may drop the origin, which only describes the disk.
+        origin = DISK_ORIGINS if false,
         id, volume, path, size_bytes, made, image, grows_to, grown_under, since, bus, slot, serial,
         read_only,
+        limits = LIVE_DEVICE_OPTIONS,
+        backing = BACKED_DISKS,
     }
     struct Snapshot = REMOTES {
         id, name, keeps, temporary, at_ms, files, disk_bytes, taken, deleted, memory, quiesced,
         merge, claimed_under,
+        disk_numbers = SNAPSHOT_LAYOUTS, description = TEMPLATES, schedule = TEMPLATES,
     }
     struct CpuExtras = HARDWARE_REVISIONS { flags, phys_bits, disabled = CPU_BASELINES }
-    struct CloudInit = DISK_BOOTS { user_data, network_config }
+    struct CloudInit = DISK_BOOTS { user_data, network_config, generation = CLOUD_INIT_GENERATIONS }
     enum Os {
         Linux = DISK_BOOTS,
         Windows11 = DISK_BOOTS,
@@ -175,7 +206,7 @@ levels! {
         V4 = HARDWARE_REVISIONS,
         V5 = HARDWARE_REVISION_5,
     }
-    struct SavedMemory = REMOTES { hardware, qemu, cpu, qemu_cpu, qemu_cpu_extras }
+    struct SavedMemory = REMOTES { hardware, qemu, cpu, qemu_cpu, qemu_cpu_extras, added = COMPUTE }
     enum MergeStage {
         Retired = REMOTES,
         Sealed = REMOTES,

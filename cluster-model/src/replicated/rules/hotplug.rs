@@ -132,7 +132,7 @@ impl ClusterState {
             (disk.bus == Bus::Virtio || (disk.bus == Bus::Scsi && keeps_scsi))
                 && volume.is_some_and(|volume| !volume.is_device())
                 && disk.grows_to.is_none()
-                && !vm.has_contents_kept()
+                && self.snapshots_allow(vm, &wanted.disks)
         };
         // The guest cannot run without its boot disk.
         let disks = vm.disks.iter().skip(1).filter(is_pluggable);
@@ -165,6 +165,7 @@ impl ClusterState {
         };
         // Copying an image would occupy the VM's only flow, which a thaw may need.
         disk.image.is_none()
+            && disk.backing.is_none()
             && volume.reaches(owner)
             && (vm.spec.on_isolation == OnIsolation::Freeze || volume.fence.stores_tokens())
     }

@@ -83,6 +83,7 @@ impl ClusterState {
                 path: self.file_name(to.id, moved_file(&self.base_name(disk), migration)),
                 made: false,
                 image: None,
+                backing: None,
                 since: Token::NONE,
                 ..disk.clone()
             })
@@ -135,7 +136,8 @@ impl ClusterState {
     pub(crate) fn destination_snapshot_files(&self, along: &Vm) -> Vec<Disk> {
         let mut files = Vec::new();
         for snapshot in along.snapshots.iter().filter(|_| along.has_contents_kept()) {
-            let moved = along.disks.iter().zip(&snapshot.files);
+            let disks = along.disks.iter().enumerate();
+            let moved = disks.filter_map(|(at, disk)| Some((disk, snapshot.file_of(at)?.0)));
             files.extend(
                 moved
                     .filter(|(disk, _)| !disk.made)
@@ -174,7 +176,8 @@ impl Vm {
             disks: disks.to_vec(),
             ..self.clone()
         };
-        if moved.is_empty() {
+        // A disk that was added after all snapshots moves without any of their files.
+        if moved.is_empty() && vm.snapshots.iter().all(|it| it.disk_numbers.is_empty()) {
             vm.snapshots.clear();
         }
         for file in vm.snapshots.iter_mut().flat_map(|known| &mut known.files) {

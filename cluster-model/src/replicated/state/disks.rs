@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::device_options::DiskLimits;
 use super::qemu_config::{Bus, is_default};
 use crate::ids::{DiskId, MigrationId, Name, NodeId, Token, VolumeId};
 
@@ -158,6 +159,8 @@ pub enum DiskSource {
     Image(String),
     /// An existing file that belongs to no VM.
     Existing,
+    /// The name of an image that the disk keeps sharing.
+    Linked(String),
 }
 
 /// A requested disk.
@@ -182,6 +185,8 @@ pub struct DiskSpec {
     /// Whether the guest can only read it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub read_only: bool,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub limits: DiskLimits,
 }
 
 impl DiskSpec {
@@ -196,13 +201,14 @@ impl DiskSpec {
             slot: None,
             serial: None,
             read_only: false,
+            limits: DiskLimits::default(),
         }
     }
 
     /// The image that it is filled from at first: a name, or a path.
     pub fn image(&self) -> Option<&str> {
         match &self.source {
-            DiskSource::Image(path) => Some(path),
+            DiskSource::Image(path) | DiskSource::Linked(path) => Some(path),
             DiskSource::Blank | DiskSource::Existing => None,
         }
     }
@@ -250,12 +256,18 @@ pub struct Disk {
     pub made: bool,
     /// The image to fill it from, until it is made: a name, or a path.
     pub image: Option<String>,
+    /// The image that it was created from; empty if it was created blank, and `None` if that is not known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<String>,
     /// The requested size, until the file has grown and the guest is notified.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub grows_to: Option<u64>,
     /// The token under which it has grown last.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub grown_under: Option<Token>,
+    /// Set while the file lacks blocks that are still in an image. Never read such a file on its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backing: Option<Box<super::Backing>>,
     /// The oldest token that the file can have. A file with an older token belongs to another disk.
     pub since: Token,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -269,4 +281,6 @@ pub struct Disk {
     /// Whether the guest can only read it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub read_only: bool,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub limits: DiskLimits,
 }

@@ -64,6 +64,27 @@ messages! {
     FileSizeDiffers(path, volume, actual, requested) "{path} on {volume} has {actual} bytes, not {requested}"
     FileNotKept(path, volume) "{path} is not a kept file on {volume}; see: clusterctl volume files {volume}"
 
+    // apply/backing.rs
+    PathIsBlockMap(path) "the name {path} is reserved for block maps"
+    CannotLink(image, problem) "cannot link the disk to {image}: {problem}"
+    LinkNeedsImage "only an image of the cluster can be shared"
+    LinkNeedsQemu "only the disks of a QEMU guest can be linked"
+    LinkNeedsReach(source, volume) "the image is on {source}, which not every node of {volume} reaches"
+    LinkNeedsMapName(map) "the name of its block map, {map}, is too long or in use"
+    AdoptedDiskNeedsImage(path, digest)
+        "{path} is incomplete without the image whose checksum begins with {digest}; import that image first"
+    FileIsBlockMap(path, disk) "{path} is the block map of {disk}, and is deleted with that disk"
+    ImageBacksDisks(name, users)
+        "image {name} holds data of linked or unfilled disks: {users}; unlink or delete them first"
+    BackedVm(vm) "VM {vm}"
+    BackedKeptFile(path, volume) "{path} (kept on {volume})"
+    BackedTrashedFile(path, volume) "{path} (in the trash of {volume})"
+    BackedOthers(count) "and {count} more"
+    NoBackedDisk(vm) "no disk of {vm} depends on an image"
+    FillNeedsRunningVm(vm) "{vm} is stopped; start it, or move its disks to one volume"
+    BackedDiskCannotLeave(name, image)
+        "a disk of {name} still depends on image {image}; unlink it, or wait until it is filled"
+
     // apply/images.rs
     LimitImages "images in the cluster"
     ImageOnDevice(volume) "{volume} is a block device and cannot hold files"
@@ -115,6 +136,12 @@ messages! {
         "{vm} uses the block device {device}, which does not support snapshots; take one on the storage system instead"
     SnapshotWhileMoving(vm) "the disks of {vm} are being migrated; try again when the migration has finished"
     SnapshotWhileReverting(vm) "{vm} has a pending revert to an earlier snapshot; start it first, which finishes the revert: clusterctl vm start {vm}"
+    InvalidDescription(bytes_max) "a description has at most {bytes_max} bytes, and no control characters"
+    DisksBeingCopied(vm) "a backup, clone or new image is reading the disks of {vm}; try again when it has finished"
+    ResizeWithSavedMemory(name) "{name} is saving its memory, or will resume from saved memory; resize the disk when it runs again"
+    SnapshotsIncludeDisk "cannot remove a disk that a snapshot includes, or change the first disk; delete those snapshots first, and wait until they are merged"
+    SnapshotDisksChanged(vm, snapshot)
+        "disks of {vm} were grown or added after {snapshot} saved its memory; revert only the disks"
     SnapshotWhileResizing(vm) "{vm} has a pending disk resize; try again when the disk has grown"
     SnapshotTaken(name, vm) "snapshot {name} of {vm}"
     SnapshotNeededByRevert(vm, name) "{vm} has a pending revert to {name}; start it first, which finishes the revert: clusterctl vm start {vm}"

@@ -316,6 +316,8 @@ fn vm_summary(state: &ClusterState, vm: &cluster_model::Vm) -> String {
             views::ownership_cause(ownership.cause),
             if ownership.activated {
                 ""
+            } else if (vm.disks.iter()).any(|it| it.image.is_some() && it.backing.is_none()) {
+                "; it starts when its image has been copied to its disk"
             } else {
                 "; it is starting"
             }

@@ -9,6 +9,7 @@ mod probe;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use cluster_model::replicated::state::split_map_path;
 use cluster_model::remote::RemoteCommand;
 use cluster_model::{ClusterState, Command, FenceClass, Outcome, Token, Vm, Volume};
 use proto::admin::admin_client::AdminClient;
@@ -455,6 +456,22 @@ impl AdminService {
             true => self.foreign_disk(&state, volume, &request.path).await,
             false => None,
         };
+        if let Some((disk, _)) = split_map_path(&request.path).filter(|_| !request.keep)
+            && state.is_unknown_file(volume.id, disk)
+            && disks.iter().any(|file| file.path == disk)
+        {
+            let message = format!(
+                "{} is the block map of {disk}, and is deleted with that disk",
+                request.path
+            );
+            return Err(status(Code::FailedPrecondition, "E-VOLUME", message));
+        }
+        let is_its_map = |file: &&ListedDisk| {
+            split_map_path(&file.path).is_some_and(|(disk, _)| disk == request.path)
+                && state.is_unknown_file(volume.id, &request.path)
+                && state.is_unknown_file(volume.id, &file.path)
+        };
+        let map = disks.iter().find(is_its_map).cloned();
         let Some(disk) = disks
             .into_iter()
             .chain(recorded)
@@ -477,6 +494,29 @@ impl AdminService {
         if let Some(why) = deleted.and_then(|record| state.deletion_dispute(record)) {
             let message = format!("cannot delete {path}: {why}");
             return Err(status(Code::FailedPrecondition, "E-REMOTE", message));
+        }
+        // A disk without its block map would count as complete, so the map is adopted first.
+        if let Some(map) = map.filter(|_| !record.as_ref().is_some_and(|it| state.is_foreign(it))) {
+            let (volume, path, size_bytes) = (volume.id, map.path, map.size_bytes);
+            let token = Token(map.token);
+            let adopt: Command = match record.as_ref().filter(|_| state.is_shared(volume)) {
+                Some(record) => RemoteCommand::AdoptFile {
+                    volume,
+                    path,
+                    size_bytes,
+                    token,
+                    since: record.since,
+                }
+                .into(),
+                None => Command::LeaveFile {
+                    volume,
+                    path,
+                    size_bytes,
+                    token,
+                    keep: true,
+                },
+            };
+            self.propose_part(&change, "map", adopt).await?;
         }
         match record {
             Some(record) if state.is_foreign(&record) => {

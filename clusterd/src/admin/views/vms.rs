@@ -38,6 +38,8 @@ pub fn vm(state: &ClusterState, soft: &SoftState, vm: &Vm) -> VmView {
         preparing,
         unprepared,
         wwpn_set: san::active_set(vm),
+        image_disks: image_disks(state, vm),
+        cloud_init: None,
         id: vm.id.0,
         name: vm.name.to_string(),
         state: vm_state(state, vm, monitor).into(),
@@ -127,6 +129,33 @@ pub fn vm(state: &ClusterState, soft: &SoftState, vm: &Vm) -> VmView {
     }
 }
 
+/// Lists the disks that still depend on an image.
+fn image_disks(state: &ClusterState, vm: &Vm) -> Option<proto::admin::ImageDisks> {
+    let disks = vm.disks.iter().zip(0..).filter_map(|(disk, number)| {
+        let (image, word) = match &disk.backing {
+            Some(backing) if backing.linked => (backing.image.to_string(), "linked"),
+            Some(backing) => (backing.image.to_string(), "filling"),
+            None => (disk.image.clone()?, "copying"),
+        };
+        Some(proto::admin::ImageDisk {
+            disk: number,
+            image,
+            state: word.to_owned(),
+        })
+    });
+    let disks: Vec<_> = disks.collect();
+    if disks.is_empty() {
+        return None;
+    }
+    let fill = vm.unfilled_disks().next().and_then(|_| state.fill_of(vm.id));
+    Some(proto::admin::ImageDisks {
+        disks,
+        operation: fill.map(|it| it.id.to_string()).unwrap_or_default(),
+        done_bytes: fill.map_or(0, |it| it.done_bytes),
+        total_bytes: fill.map_or(0, |it| it.total_bytes),
+    })
+}
+
 /// Describes the cause of the last ownership change.
 pub fn ownership_cause(cause: OwnershipCause) -> &'static str {
     match cause {
@@ -175,6 +204,7 @@ pub fn leases(state: &ClusterState, soft: &SoftState, vm: &Vm) -> Vec<LeaseView>
                 .to_owned(),
             size_bytes: disk.size_bytes,
             grows_to: disk.grows_to.unwrap_or(0),
+            image: crate::admin::vm::disk_origins::of(disk),
         })
         .collect()
 }
@@ -193,13 +223,32 @@ pub fn snapshots(vm: &Vm) -> Vec<SnapshotView> {
         changes_only: known.keeps == SnapshotKind::Changes,
         used_bytes: None,
         deleting: false,
+        description: known.description.clone(),
+        schedule: (known.schedule.iter()).map(ToString::to_string).collect(),
+        later_disks: disks_where(vm, |number, _| known.file_of(number).is_none()),
+        grown_disks: disks_where(vm, |number, now_bytes| {
+            known.file_of(number).is_some_and(|(_, bytes)| bytes < now_bytes)
+        }),
     });
     views.collect()
+}
+
+/// The numbers of the disks whose number and size satisfy a condition.
+fn disks_where(vm: &Vm, condition: impl Fn(usize, u64) -> bool) -> Vec<u32> {
+    let disks = vm.disks.iter().enumerate();
+    let disks = disks.filter(|(number, disk)| condition(*number, disk.size_bytes));
+    disks.map(|(number, _)| number as u32).collect()
 }
 
 /// Like [`vm`], with the warnings that take a pass over all nodes.
 pub(in crate::admin) fn single_vm(state: &ClusterState, soft: &SoftState, known: &Vm) -> VmView {
     let mut view = vm(state, soft, known);
+    if let Some(wanted) = view.next.as_ref().or(view.spec.as_ref())
+        && let Some(proto::admin::vm_spec::Boot::Disk(boot)) = &wanted.boot
+    {
+        let read = |stored| proto::cloud_init::options_of(stored, &wanted.nics);
+        view.cloud_init = boot.cloud_init.as_ref().map(read);
+    }
     view.warnings.extend(machine_type_warning(state, known));
     view.warnings.extend(state.stranded_advice(known));
     view.warnings.extend(known.revert_advice());
@@ -234,6 +283,19 @@ pub(in crate::admin) fn isolation_warning(state: &ClusterState, vm: &Vm) -> Opti
 
 fn monitor_warnings(vm: &Vm, monitor: &MonitorStatus) -> Vec<String> {
     let mut warnings = monitor.warnings.clone();
+    let has_limits = vm.disks.iter().any(|disk| !disk.limits.is_unlimited());
+    if has_limits && vm.pc().is_some() && monitor.taps.is_none() {
+        warnings
+            .push("the VM's monitor is too old for disk limits; migrate or restart the VM".into());
+    }
+    let grows = vm.disks.iter().any(|disk| disk.grows_to.is_some());
+    let changes_disks = grows || vm.reserved_disks().count() > vm.disks.len();
+    if changes_disks && vm.has_contents_kept() && !monitor.follows_snapshot_layouts {
+        warnings.push(
+            "the VM's monitor is too old to change disks that have snapshots; migrate or restart the VM"
+                .into(),
+        );
+    }
     if !monitor.watches_agent && vm.pc().is_some_and(|pc| pc.agent_timeout_s.is_some()) {
         warnings.push(
             "the VM's monitor is too old for the agent timeout; migrate or restart the VM".into(),

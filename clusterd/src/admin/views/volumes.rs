@@ -62,6 +62,7 @@ pub fn volume(state: &ClusterState, volume: &Volume) -> VolumeView {
 /// Describes a disk file and its user according to the log.
 pub fn volume_file(state: &ClusterState, volume: &Volume, disk: &ListedDisk) -> VolumeFile {
     let left = state.leftovers.get(&Leftover::key(volume.id, &disk.path));
+    let left = left.or_else(|| state.leftover_with_map(volume.id, &disk.path));
     let user = state.disk_user(volume.id, &disk.path);
     let image = state.image_at(volume.id, &disk.path);
     let operation = state.operation_at(volume.id, &disk.path);

@@ -13,6 +13,7 @@ use proto::admin as wire;
 use proto::cloud_init::ssh_keys;
 use tonic::{Code, Status};
 
+use super::device_options;
 use crate::admin::error::{invalid, name, status};
 
 /// The default priority.
@@ -61,11 +62,14 @@ pub fn parse(spec: wire::VmSpec) -> Result<(VmSpec, Vec<DiskSpec>), Status> {
         .transpose()
         .map_err(|error| invalid(format!("uuid: {error}")))?;
     let mut nic_slots = spec.nic_slots.into_iter().map(slot);
+    let mut trunks = device_options::parse_trunks(&spec.nics)?.into_iter();
     let nic = |nic: wire::NicSpec| NicSpec {
         model: nic.model().into(),
         vlan: nic.vlan.map(narrow),
         mtu: nic.mtu.map(narrow),
         link_down: nic.link_down(),
+        trunks: trunks.next().unwrap_or_default(),
+        rate_bytes_s: nic.rate_bytes_s.filter(|rate| *rate != 0),
         slot: nic_slots.next(),
         bridge: nic.bridge,
         mac: nic.mac,
@@ -94,6 +98,7 @@ pub fn parse(spec: wire::VmSpec) -> Result<(VmSpec, Vec<DiskSpec>), Status> {
         uuid,
         scheduling: super::scheduling_policy::parse(spec.scheduling)?,
         protected: spec.protected.unwrap_or_default(),
+        notes: super::printable::notes(spec.notes.unwrap_or_default())?,
     };
     Ok((spec, disks?))
 }
@@ -189,7 +194,9 @@ fn pc(boot: wire::DiskBoot, san: San) -> Result<QemuConfig, Status> {
     Ok(QemuConfig {
         san,
         cpu_flags: cpu_flags.map_err(|error| invalid(error.to_string()))?,
+        compute: super::compute::parse(boot.compute),
         nested: boot.nested(),
+        network_boot: device_options::parse_network_boot(boot.network_boot())?,
         hardware_revision: revision.unwrap_or_default(),
         flash_kib: boot.flash_kib,
         smbios_serial: boot
@@ -203,6 +210,7 @@ fn pc(boot: wire::DiskBoot, san: San) -> Result<QemuConfig, Status> {
         os: boot.os().into(),
         firmware_image: boot.firmware_image.as_deref().map(name).transpose()?,
         cloud_init: boot.cloud_init.map(|told| CloudInit {
+            generation: told.generation.unwrap_or_default(),
             user_data: told.user_data,
             network_config: told.network_config,
         }),
@@ -239,6 +247,7 @@ fn pc_of(pc: QemuConfig) -> wire::DiskBoot {
         os: wire::Os::from(pc.os).into(),
         firmware_image: pc.firmware_image.as_ref().map(Name::to_string),
         cloud_init: pc.cloud_init.map(|told| wire::CloudInit {
+            generation: Some(told.generation).filter(|generation| *generation != 0),
             user_data: told.user_data,
             network_config: told.network_config,
             options: None,
@@ -248,10 +257,12 @@ fn pc_of(pc: QemuConfig) -> wire::DiskBoot {
         vsock: pc.vsock,
         cdroms: pc.cdroms.iter().map(Name::to_string).collect(),
         cdrom_first: pc.cdrom_first,
+        network_boot: device_options::describe_network_boot(pc.network_boot),
         machine_type: pc.machine_type,
         cpu: pc.cpu,
         cpu_flags: Some(pc.cpu_flags.to_string()).filter(|flags| !flags.is_empty()),
         nested: pc.nested.then_some(true),
+        compute: super::compute::describe(pc.compute),
     }
 }
 
@@ -339,6 +350,7 @@ fn disk(disk: wire::DiskSpec) -> Result<DiskSpec, Status> {
     let source = match (disk.image.as_str(), disk.existing) {
         ("", false) => DiskSource::Blank,
         ("", true) => DiskSource::Existing,
+        (_, false) if disk.linked == Some(true) => DiskSource::Linked(disk.image),
         (_, false) => DiskSource::Image(disk.image),
         (_, true) => {
             return Err(invalid(format!(
@@ -356,6 +368,7 @@ fn disk(disk: wire::DiskSpec) -> Result<DiskSpec, Status> {
         slot: disk.slot.map(slot),
         serial: disk.serial.filter(|serial| !serial.is_empty()),
         read_only: disk.read_only.unwrap_or_default(),
+        limits: device_options::parse_limits(disk.limits.unwrap_or_default()),
     })
 }
 
@@ -442,8 +455,10 @@ pub(in crate::admin) fn describe(
         size_bytes: disk.size_bytes,
         image: disk.image.clone().unwrap_or_default(),
         existing: disk.made,
+        linked: (disk.backing.as_ref()).and_then(|it| (it.linked && !disk.made).then_some(true)),
         serial: disk.serial.clone(),
         read_only: disk.read_only.then_some(true),
+        limits: device_options::describe_limits(disk.limits),
     });
     let nics = spec.nics.iter().map(|nic| wire::NicSpec {
         bridge: nic.bridge.clone(),
@@ -452,6 +467,8 @@ pub(in crate::admin) fn describe(
         vlan: nic.vlan.map(u32::from),
         mtu: nic.mtu.map(u32::from),
         link_down: nic.link_down.then_some(true),
+        trunks: (!nic.trunks.is_empty()).then(|| nic.trunks.to_string()),
+        rate_bytes_s: nic.rate_bytes_s,
         model: wire::NicModel::from(nic.model).into(),
     });
     wire::VmSpec {
@@ -489,6 +506,7 @@ pub(in crate::admin) fn describe(
         uuid: spec.uuid.map(String::from),
         scheduling: super::scheduling_policy::of(&spec.scheduling),
         protected: spec.protected.then_some(true),
+        notes: Some(spec.notes.clone()).filter(|notes| !notes.is_empty()),
         san: super::san::describe(spec),
         nic_slots,
         os_defaults: None,
@@ -517,6 +535,8 @@ pub(in crate::admin) fn keep_device_options(spec: &mut wire::VmSpec, current: &w
     if let (Some(Disk(boot)), Some(Disk(current))) = (&mut spec.boot, &current.boot) {
         boot.cpu_flags = boot.cpu_flags.take().or(current.cpu_flags.clone());
         boot.nested = boot.nested.or(current.nested);
+        boot.compute = boot.compute.or(current.compute);
+        boot.network_boot = boot.network_boot.take().or(current.network_boot.clone());
         boot.smbios_serial = boot.smbios_serial.take().or(current.smbios_serial.clone());
         boot.agent_timeout_s = boot.agent_timeout_s.or(current.agent_timeout_s);
     }
@@ -525,11 +545,28 @@ pub(in crate::admin) fn keep_device_options(spec: &mut wire::VmSpec, current: &w
         if let Some(known) = known.find(|it| it.volume == disk.volume && it.path == disk.path) {
             disk.serial = disk.serial.take().or(known.serial.clone());
             disk.read_only = disk.read_only.or(known.read_only);
+            disk.limits = disk.limits.or(known.limits);
         }
     }
     for nic in &mut spec.nics {
         let known = current.nics.iter().find(|it| it.mac == nic.mac);
         nic.link_down = nic.link_down.or(known.and_then(|it| it.link_down));
+        nic.trunks = nic.trunks.take().or(known.and_then(|it| it.trunks.clone()));
+        nic.rate_bytes_s = nic.rate_bytes_s.or(known.and_then(|it| it.rate_bytes_s));
+    }
+}
+
+/// Keeps the notes and the cloud-init generation that a request leaves unset, and the hash of an unchanged password.
+pub(super) fn keep_notes_and_cloud_init(spec: &mut wire::VmSpec, current: &VmSpec) {
+    spec.notes.get_or_insert_with(|| current.notes.clone());
+    if let Some(wire::vm_spec::Boot::Disk(boot)) = &mut spec.boot
+        && let Some(cloud_init) = &mut boot.cloud_init
+        && let Some(current) = current.boot.pc().and_then(|pc| pc.cloud_init.as_ref())
+    {
+        cloud_init.generation.get_or_insert(current.generation);
+        if let Some(options) = &mut cloud_init.options {
+            proto::cloud_init::password::reuse(options, &current.user_data);
+        }
     }
 }
 

@@ -26,7 +26,9 @@ pub(in crate::admin) fn require_blank(
                 format!("the device {}", disk.volume)
             }
             DiskSource::Existing => format!("{}:{}", disk.volume, disk.path),
-            DiskSource::Image(image) => format!("the disk created from {image}"),
+            DiskSource::Image(image) | DiskSource::Linked(image) => {
+                format!("the disk created from {image}")
+            }
             DiskSource::Blank => continue,
         };
         return Err(status(

@@ -32,7 +32,8 @@ impl Broker {
         vm: &Vm,
         token: Token,
     ) -> Result<(), BrokerError> {
-        self.claim_files(state, vm.id, vm.written().collect(), token)
+        let maps = vm.map_files();
+        self.claim_files(state, vm.id, vm.written().chain(&maps).collect(), token)
             .await
     }
 
@@ -106,20 +107,23 @@ impl Broker {
     }
 
     /// Returns the first file that the VM writes or reverts from, and that is recorded as created, but does not exist.
-    pub(crate) async fn missing_file<'v>(
+    pub(crate) async fn missing_file(
         &self,
         state: &ClusterState,
-        vm: &'v Vm,
-    ) -> Result<Option<&'v Disk>, BrokerError> {
+        vm: &Vm,
+    ) -> Result<Option<Disk>, BrokerError> {
+        let maps = vm.map_files();
         let layers = vm.reverts_to.and_then(|snapshot| vm.read_through(snapshot));
         let read = layers.into_iter().flatten().flat_map(|it| &it.files);
-        let made: Vec<&Disk> = vm.written().chain(read).filter(|file| file.made).collect();
+        let made: Vec<&Disk> = (vm.written().chain(read).chain(&maps))
+            .filter(|file| file.made)
+            .collect();
         // All snapshots together can exceed the broker's limit for one request.
         for batch in made.chunks(vm.disks.len().max(1)) {
             let files = wire_files(state, vm.id, batch.to_vec(), &self.relays)?;
             let mut stats = batch.iter().zip(self.stat(files).await?);
             if let Some((file, _)) = stats.find(|(_, stat)| !stat.found) {
-                return Ok(Some(*file));
+                return Ok(Some((*file).clone()));
             }
         }
         Ok(None)
@@ -182,7 +186,8 @@ impl Broker {
         vm: &Vm,
         token: Token,
     ) -> Result<(), BrokerError> {
-        self.commit_files(state, vm.id, vm.written().collect(), token)
+        let maps = vm.map_files();
+        self.commit_files(state, vm.id, vm.written().chain(&maps).collect(), token)
             .await
     }
 

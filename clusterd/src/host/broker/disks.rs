@@ -23,7 +23,9 @@ impl Broker {
         let snapshots = vm.snapshots.iter().flat_map(|known| &known.files);
         for disk in vm.disks.iter().chain(snapshots).filter(|disk| !disk.made) {
             let file = file(state, vm.id, disk, &self.relays)?;
-            let image = disk.image.as_deref().and_then(|name| Name::new(name).ok());
+            self.create_block_map(state, vm, disk, token).await?;
+            let source = disk.image.as_deref().filter(|_| disk.backing.is_none());
+            let image = source.and_then(|name| Name::new(name).ok());
             let image = image.and_then(|name| state.images.get(&name));
             let within = CREATE_TIMEOUT + Duration::from_secs(disk.size_bytes / COPY_BYTES_S);
             let request = wire::CreateDiskRequest {
@@ -31,12 +33,13 @@ impl Broker {
                 path: file.path,
                 size_bytes: disk.size_bytes,
                 token: token.0,
-                image: disk.image.clone().unwrap_or_default(),
+                image: source.unwrap_or_default().to_owned(),
                 since: disk.since.0,
                 from: image.and_then(|image| {
                     let reader = vm.ownership.owner.or_else(|| state.preparing_node(vm));
                     self.opened(state, image, reader)
                 }),
+                ..Default::default()
             };
             self.call("create a disk", within, |mut client| async move {
                 client.create_disk(request).await

@@ -40,13 +40,14 @@ pub(super) fn file(
     })
 }
 
-/// The files that a VM writes: its disks in their order, then its snapshots'.
+/// The files that a VM writes: its disks in their order, then its snapshot files and block maps.
 pub fn files(
     state: &ClusterState,
     vm: &Vm,
     relays: &Relays,
 ) -> Result<Vec<wire::File>, BrokerError> {
-    wire_files(state, vm.id, vm.written(), relays)
+    let maps = vm.map_files();
+    wire_files(state, vm.id, vm.written().chain(&maps), relays)
 }
 
 pub(super) fn wire_files<'d>(

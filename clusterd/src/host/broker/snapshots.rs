@@ -26,7 +26,7 @@ pub struct Writer {
 /// A part of a disk as it was at a snapshot.
 #[derive(Clone, Copy, Debug)]
 pub struct DiskPart {
-    /// The disk's index in the VM.
+    /// The disk's index in the snapshot, which later changes of the VM's disks do not affect.
     pub disk: usize,
     pub snapshot: SnapshotId,
     /// Limits the read to blocks written since this snapshot.
@@ -50,14 +50,25 @@ impl Broker {
         let (Some(snapshot), Some(disk)) = (snapshot, vm.disks.get(from.disk)) else {
             return Ok(None);
         };
+        let next_disk = DiskPosition {
+            disk: from.disk + 1,
+            offset: 0,
+        };
+        let next_disk = (next_disk.disk < vm.disks.len()).then_some(next_disk);
+        // A disk that was added later stays as it is.
+        let Some((_, disk_bytes)) = snapshot.file_of(from.disk) else {
+            return Ok(next_disk);
+        };
         let file = file(state, vm.id, disk, &self.relays)?;
-        let kept = vm.written_snapshots();
+        let kept = vm.written_snapshots_of(from.disk).into_iter().map(|it| it.0);
+        let (path, backed) = self.disk_files(state, disk, writer.uid)?;
         let request = wire::RevertDiskRequest {
             volume: file.volume,
-            path: file.path,
+            path,
+            backed,
             uid: writer.uid,
             token: token.0,
-            disk_bytes: snapshot.disk_bytes.get(from.disk).copied().unwrap_or(0),
+            disk_bytes,
             through: read_through(vm, snapshot.id, from.disk),
             kept: kept.filter_map(|it| snapshot_file(it, from.disk)).collect(),
             offset: from.offset,
@@ -67,11 +78,8 @@ impl Broker {
         let reverted = self.call("revert a disk", SNAPSHOT_TIMEOUT, |mut client| async move {
             client.revert_disk(request).await
         });
-        let (disk, offset) = match reverted.await?.next {
-            Some(offset) => (from.disk, offset),
-            None => (from.disk + 1, 0),
-        };
-        Ok((disk < vm.disks.len()).then_some(DiskPosition { disk, offset }))
+        let next = reverted.await?.next;
+        Ok(next.map(|offset| DiskPosition { offset, ..from }).or(next_disk))
     }
 
     /// Reverts all disks without a deadline, while `stands` holds. A node must use [`Broker::revert_part`] instead.
@@ -117,9 +125,9 @@ impl Broker {
             return Ok(Vec::new());
         };
         let mut calls = Vec::new();
-        for (number, (disk, remaining)) in
-            merge.source.files.iter().zip(merge.remaining).enumerate()
+        for (index, (disk, remaining)) in merge.source.files.iter().zip(merge.remaining).enumerate()
         {
+            let number = merge.source.disk_number(index).unwrap_or(index);
             let request = wire::MergeSnapshotRequest {
                 volume: file(state, vm.id, disk, &self.relays)?.volume,
                 uid: writer.uid,
@@ -130,9 +138,17 @@ impl Broker {
                 lease_id: writer.lease_id,
             };
             let what = "merge a deleted snapshot";
-            calls.push(self.call(what, SNAPSHOT_TIMEOUT, |mut client| async move {
+            // The predecessor needs nothing of a disk that was added after it.
+            let is_needed = request.target.is_some();
+            let call = self.call(what, SNAPSHOT_TIMEOUT, |mut client| async move {
                 client.merge_snapshot(request).await
-            }));
+            });
+            calls.push(async move {
+                match is_needed {
+                    true => call.await,
+                    false => Ok(wire::MergeSnapshotReply::default()),
+                }
+            });
         }
         let (mut remaining, mut failure) = (merge.remaining.to_vec(), None);
         for (remaining, reply) in remaining
@@ -222,7 +238,6 @@ impl Broker {
             vm: vm.id,
             volume: format!("disk {}", part.disk),
         };
-        let disk = vm.disks.get(part.disk).ok_or_else(unknown)?;
         // Nothing keeps a deleted snapshot's files up to date, so reading them would give wrong data.
         let readable = |id| {
             let found = vm.snapshot(id).filter(|it| it.taken && !it.deleted);
@@ -230,19 +245,23 @@ impl Broker {
             found.ok_or_else(|| refused("read a disk")(gone()))
         };
         let snapshot = readable(part.snapshot)?;
+        let number = snapshot.disk_number(part.disk).ok_or_else(unknown)?;
+        let disk = vm.disks.get(number).ok_or_else(unknown)?;
         let since = part.since.map(readable).transpose()?;
         // The VM has not run since that snapshot.
         if since.is_some_and(|since| !since.is_made()) {
             return Ok(wire::ReadDiskReply::default());
         }
         let file = file(state, vm.id, disk, &self.relays)?;
+        let (path, backed) = self.disk_files(state, disk, uid)?;
         let request = wire::ReadDiskRequest {
             volume: file.volume,
-            path: file.path,
+            path,
+            backed,
             uid,
             disk_bytes: snapshot.disk_bytes.get(part.disk).copied().unwrap_or(0),
-            through: read_through(vm, snapshot.id, part.disk),
-            since: since.and_then(|since| snapshot_file(since, part.disk)),
+            through: read_through(vm, snapshot.id, number),
+            since: since.and_then(|since| snapshot_file(since, number)),
             offset: part.offset,
             bytes_max: READ_BYTES,
         };
@@ -254,14 +273,14 @@ impl Broker {
     }
 }
 
-/// Describes a snapshot's file for the disk with index `number`.
+/// Describes a snapshot's file for the VM's disk with that number.
 fn snapshot_file(snapshot: &Snapshot, number: usize) -> Option<wire::SnapshotFile> {
-    let file = snapshot.files.get(number)?;
+    let (file, disk_bytes) = snapshot.file_of(number)?;
     Some(wire::SnapshotFile {
         path: file.path.clone(),
         id: snapshot.id.0,
         changes_only: snapshot.keeps == SnapshotKind::Changes,
-        disk_bytes: snapshot.disk_bytes.get(number).copied()?,
+        disk_bytes,
     })
 }
 

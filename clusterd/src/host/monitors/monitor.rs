@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use cluster_model::{MigrationId, Token, VmId};
 use proto::monitor as wire;
+use proto::monitor::disk_fill_client::DiskFillClient;
 use proto::monitor::monitor_client::MonitorClient;
 use tonic::transport::Channel;
 
@@ -16,6 +17,8 @@ pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// A re-key resends all unanswered writes, and the monitor gives up by itself if they stall. 50 disks with 64 MiB each
 /// take half a minute at 1 Gbit/s.
 const REKEY_TIMEOUT: Duration = Duration::from_secs(600);
+/// A step of a fill takes a second, and then flushes the disk.
+const FILL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A connection to a monitor, with a snapshot of its status.
 #[derive(Clone, Debug)]
@@ -125,6 +128,23 @@ impl Monitor {
     ) -> Result<wire::RunReply, MonitorError> {
         self.call("run", CALL_TIMEOUT, |mut client| async move {
             client.run(permit).await
+        })
+        .await
+    }
+
+    /// Copies more of an image into the disk whose block map is the file `map`.
+    pub(crate) async fn fill_disk(
+        &self,
+        token: Token,
+        map: String,
+    ) -> Result<wire::FillDiskReply, MonitorError> {
+        let request = wire::FillDiskRequest {
+            token: token.0,
+            map,
+        };
+        let channel = proto::unix::channel(super::directory::socket(&self.folder));
+        self.call("fill a disk", FILL_TIMEOUT, |_| async move {
+            DiskFillClient::new(channel).fill_disk(request).await
         })
         .await
     }

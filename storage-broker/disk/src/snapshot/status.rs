@@ -3,7 +3,7 @@
 use crate::disk::{DiskState, DiskStatus};
 
 /// Returns the worst state and the oldest token. The first state wins a tie.
-pub(super) fn combine(all: Vec<DiskStatus>) -> Option<DiskStatus> {
+pub(crate) fn combine(all: Vec<DiskStatus>) -> Option<DiskStatus> {
     let token = all.iter().map(|status| status.token).min()?;
     let states = all.into_iter().rev().map(|status| status.state);
     let state = states.max_by_key(severity)?;

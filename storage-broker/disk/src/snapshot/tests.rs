@@ -1,5 +1,6 @@
 //! Tests snapshots of local disks with concurrent writers.
 
+mod backed;
 mod commits;
 mod storage;
 
@@ -426,4 +427,48 @@ async fn search_skips_holes_but_not_preserved_data() {
     let view = scene.view(&[1]).await;
     assert_eq!(view.search(0, true).await.unwrap(), (vec![2], 512));
     assert_eq!(view.search(3, true).await.unwrap(), (vec![550], 601));
+}
+
+/// The disk grows within its last block, between snapshots 1 and 2.
+#[tokio::test]
+async fn snapshot_survives_growth_a_merge_and_a_revert() {
+    const GROWN_BYTES: u64 = DISK_BYTES + 9_000 * BLOCK_BYTES;
+    let (scene, keeps) = (Fixture::new(), SnapshotKind::Contents);
+    let boundary = DISK_BYTES - 512;
+    let disk = scene.disk().await;
+    disk.write(boundary, vec![1; 512].into()).await.unwrap();
+    let first = whole(&*disk).await;
+
+    let grown = scene.open("disk.raw", GROWN_BYTES).await;
+    let disk = CowDisk::new(grown.clone(), vec![scene.kept(1, keeps).await]);
+    disk.write(DISK_BYTES, vec![2; 512].into()).await.unwrap();
+    let layer = |file, disk_bytes| SnapshotLayer { file, disk_bytes };
+    let older = layer(scene.file(1, keeps).await, DISK_BYTES);
+    let newer = scene.open("2.snap", keeps.file_bytes(GROWN_BYTES)).await;
+    let writer = SnapshotWriter::new(SnapshotId(2), keeps, newer.clone(), GROWN_BYTES);
+    let disk = CowDisk::new(grown.clone(), vec![writer]);
+    for offset in [0, boundary, GROWN_BYTES - 1_024] {
+        disk.write(offset, vec![3; 1_024].into()).await.unwrap();
+    }
+
+    let mut merge = Merge::new(layer(newer, GROWN_BYTES), older.clone(), GROWN_BYTES);
+    while merge.remaining_bytes() > 0 {
+        merge.advance().await.unwrap();
+    }
+    let view = SnapshotView::new(vec![older], grown.clone(), DISK_BYTES);
+    assert!(all(&view).await == first);
+
+    let disk = CowDisk::new(grown, vec![scene.kept(1, keeps).await]);
+    let mut next = Some(0);
+    while let Some(offset) = next {
+        next = view.restore_onto(&disk, offset).await.unwrap();
+    }
+    next = Some(0);
+    while let Some(offset) = next {
+        next = view.clear_growth(&disk, offset).await.unwrap();
+    }
+    assert!(whole(&disk).await == first);
+    for offset in [DISK_BYTES, GROWN_BYTES - 1_024] {
+        assert!(is_zeroes(&disk.read(offset, 1_024).await.unwrap()));
+    }
 }

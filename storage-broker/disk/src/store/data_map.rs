@@ -85,7 +85,7 @@ impl DataMap {
         reads.try_buffered(READS_IN_FLIGHT).boxed()
     }
 
-    fn ranges_before(&self, end: u64) -> Vec<Range<u64>> {
+    pub(super) fn ranges_before(&self, end: u64) -> Vec<Range<u64>> {
         let last_end = self.ranges.last().map_or(0, |last| last.1);
         let unknown = (last_end.max(block_start(self.known_bytes)), end);
         let unknown = (self.known_bytes < end).then_some(unknown);

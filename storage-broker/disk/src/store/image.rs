@@ -32,6 +32,7 @@ pub(crate) struct Image {
 enum Contents {
     File(Arc<DiskImage>),
     Disk(Arc<dyn Disk>, DataMap),
+    Memory(Bytes),
 }
 
 impl Image {
@@ -53,6 +54,12 @@ impl Image {
                 )
             }
         }
+    }
+
+    /// Wraps the contents of the file `name`, and checks that they fit.
+    pub(crate) fn in_memory(name: &str, data: Bytes, disk_bytes: u64) -> Result<Image, ImageError> {
+        let size_bytes = data.len() as u64;
+        Image::fits(name.into(), Contents::Memory(data), size_bytes, disk_bytes)
     }
 
     /// Opens a local image, and checks that it fits.
@@ -118,6 +125,7 @@ impl Image {
                 let pieces = map.read(disk.clone(), self.size_bytes);
                 pieces.map_err(io::Error::other).boxed()
             }
+            Contents::Memory(data) => stream::iter([io::Result::Ok((0_u64, data.clone()))]).boxed(),
             Contents::File(image) => {
                 let ranges = stream::try_unfold((image.clone(), 0), next_range);
                 let image = image.clone();

@@ -168,9 +168,19 @@ impl World {
         }
     }
 
-    /// A VM whose disks are about to change. It usually loses its snapshots, which would prevent that.
+    /// A VM whose disks are about to change. If snapshots prevent that, it usually loses them; otherwise it usually has one.
     fn vm_to_reconfigure(&mut self) -> anyhow::Result<String> {
         let vm = self.any_vm()?;
+        if self.features.templates && !self.one_in(3) {
+            if self.model.vms[&vm].snapshots.is_empty() {
+                let armed = self.armed.take();
+                self.apply_pending(&vm)?;
+                self.take_snapshot(&vm)?;
+                self.armed = armed;
+            }
+            self.wait_for_merges(&vm)?;
+            return Ok(vm);
+        }
         if self.model.vms[&vm].snapshots.is_empty() || !self.one_in(4) {
             self.delete_all_snapshots(&vm)?;
             self.wait_for_merges(&vm)?;
@@ -265,6 +275,8 @@ impl World {
 
     /// Removes a disk, compares the file that is kept, and deletes it.
     fn remove_disk_of(&mut self, name: &str) -> anyhow::Result<()> {
+        // The removed file is read past the cluster.
+        self.make_independent(name)?;
         self.compare(name)?;
         let disk = self
             .random
@@ -316,6 +328,41 @@ impl World {
         Ok(())
     }
 
+    /// Makes an image from a disk of a VM or of one of its snapshots, and compares it.
+    pub fn make_image(&mut self) -> anyhow::Result<()> {
+        if !self.features.templates {
+            return Ok(());
+        }
+        if self.model.images.len() >= IMAGES_MAX {
+            self.delete_image()?;
+        }
+        let vm = self.any_vm()?;
+        self.compare(&vm)?;
+        let present = (String::new(), self.vm(&vm).contents.clone());
+        let snapshots = self.vm(&vm).snapshots.clone().into_iter();
+        let snapshots = snapshots.map(|(name, contents)| (format!(" --snapshot {name}"), contents));
+        let sources: Vec<_> = snapshots.chain([present]).collect();
+        let (option, mut contents) = self.pick(&sources);
+        let disk = self.random.random_range(0..contents.disks.len());
+        let volume = self.pick_volume(&[NFS_VOLUME, SHARED_VOLUME]);
+        let name = self.unique_name("image");
+        let line =
+            format!("image create {name} --from-vm {vm} --disk {disk} --volume {volume}{option}");
+        self.cluster.client.run(&line)?;
+        let images = self.cluster.client.list("image list")?;
+        let image = images.into_iter().find(|image| image["name"] == name);
+        let image = image.context("the new image is not listed")?;
+        let data = self.disk_file(&image)?.read()?;
+        if disk == 0 {
+            contents.disks.truncate(1);
+            contents.compare(std::slice::from_ref(&data))?;
+        } else {
+            compare_bytes("the image", &data, &contents.disks[disk])?;
+        }
+        self.model.images.insert(name, data);
+        Ok(())
+    }
+
     pub fn delete_image(&mut self) -> anyhow::Result<()> {
         if self.model.images.is_empty() {
             self.import_image()?;
@@ -327,6 +374,7 @@ impl World {
             }
         }
         let image = self.pick(&self.model.images.keys().cloned().collect::<Vec<_>>());
+        self.release_image(&image)?;
         self.cluster.client.run(&format!("image verify {image}"))?;
         self.cluster.client.run(&format!("image delete {image}"))?;
         self.model.images.remove(&image);

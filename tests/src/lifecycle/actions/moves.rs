@@ -243,6 +243,7 @@ impl World {
         self.pair()?;
         let vm = self.any_vm()?;
         self.apply_pending(&vm)?;
+        self.make_independent(&vm)?;
         let (here, there) = self.common_volume();
         if self.one_in(2) {
             self.move_storage_to(&vm, here)?;

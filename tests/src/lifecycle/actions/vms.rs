@@ -64,10 +64,24 @@ impl World {
         let disk = format!("{volume}:{}KiB:{GUEST_IMAGE}", size_bytes >> 10);
         let line =
             format!("vm create {name} --firmware bios --memory 32MiB --disk {disk} --no-start");
-        self.cluster.client.run(&line)?;
+        let is_linked = self.features.backed_disks && self.one_in(2);
+        let option = if is_linked { " --linked" } else { "" };
+        self.cluster.client.run(&format!("{line}{option}"))?;
         let vm = Vm::new(Contents::new(size_bytes), vec![volume]);
         self.model.vms.insert(name.into(), vm);
         self.defer(name, Pending::NewDisk);
+        Ok(())
+    }
+
+    /// Limits a boot disk, so that later actions meet a guest whose requests wait in QEMU.
+    pub fn limit_disk(&mut self) -> anyhow::Result<()> {
+        let name = self.any_vm()?;
+        let iops: u64 = if self.one_in(2) { 200 } else { 2_000 };
+        let client = &self.cluster.client;
+        client.run(&format!("vm set {name} --disk-limit 0,iops={iops}"))?;
+        let shown = client.query(&format!("vm show {name}"))?;
+        let limits = &shown["spec"]["disks"][0]["limits"];
+        anyhow::ensure!(limits["iops"] == iops, "{name} has the limits {limits}");
         Ok(())
     }
 

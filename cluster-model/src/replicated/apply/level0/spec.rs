@@ -91,13 +91,16 @@ impl ClusterState {
             size_bytes,
             made: false,
             image: image.map(str::to_owned),
+            origin: None,
             grows_to: None,
             grown_under: None,
+            backing: None,
             since: Token::NONE,
             bus: disk.bus,
             slot: None,
             serial: None,
             read_only: false,
+            limits: Default::default(),
         })
     }
 }

@@ -76,6 +76,9 @@ impl ClusterState {
             self.check_disks_prepared(vm)?;
             return refuse(text!(DiskNotFilled, name));
         }
+        if let Some(backing) = vm.disks.iter().find_map(|disk| disk.backing.as_deref()) {
+            return refuse(text!(BackedDiskCannotLeave, name, image = backing.image));
+        }
         let wanted = vm.wanted();
         if wanted.disks != vm.disks || wanted.spec.nics != vm.spec.nics {
             return refuse(text!(DeviceChangesPending, name));
@@ -366,6 +369,7 @@ impl ClusterState {
                     token: vm.ownership.token,
                     at_ms: entry.at_ms,
                     keep: keep_files && is_disk,
+                    backing: None,
                     trash: None,
                     tags: Default::default(),
                 };

@@ -9,6 +9,7 @@
 //! Saved memory contains the guest's view of its disks, so it can be resumed only once per revert. The log marks it
 //! as used before the guest can write. If the start fails after that, the VM boots instead.
 
+use crate::feature_levels::SNAPSHOT_LAYOUTS;
 use crate::ids::{DiskId, Name, SnapshotId, VmId};
 use crate::replicated::apply::specs::bad;
 use crate::replicated::apply::{Applied, Entry};
@@ -33,6 +34,10 @@ impl Vm {
             shutdown_timeout_s: None,
             freeze_timeout_s: None,
             agent_timeout_s: None,
+            compute: crate::replicated::state::Compute {
+                cpu_weight: None,
+                ..pc.compute
+            },
             ..pc.clone()
         });
         let nics: Vec<_> = spec
@@ -88,6 +93,7 @@ impl ClusterState {
             cpu: known.cpu.clone(),
             qemu_cpu: known.qemu_cpu.clone(),
             qemu_cpu_extras: known.qemu_cpu_extras.clone(),
+            added: known.hotplug.added.clone(),
         };
         let bytes = known.spec.memory_mib << 20;
         self.take_snapshot(entry, vm, name, SnapshotKind::Contents, false)?;
@@ -98,6 +104,7 @@ impl ClusterState {
                 id: DiskId::of(entry.index, snapshot.disk_bytes.len()),
                 path: format!("{}.mem.snap", first.path.trim_end_matches(".snap")),
                 size_bytes: bytes + bytes / HEADS_SHARE + BESIDE_BYTES,
+                backing: None,
                 ..first.clone()
             });
             snapshot.memory = Some(Box::new(saved));
@@ -142,6 +149,10 @@ impl ClusterState {
         };
         if known.exported {
             return Err(Rejection::Exported { vm });
+        }
+        if self.level >= SNAPSHOT_LAYOUTS && !known.matches_snapshot(snapshot) {
+            let problem = text!(SnapshotDisksChanged, vm = known.name, snapshot = snapshot.name);
+            return bad("snapshot", problem);
         }
         if saved.hardware != known.hardware() {
             let problem = text!(

@@ -28,12 +28,18 @@ impl ClusterState {
         let arrived = (vms.clone()).filter(|vm| self.remotes.import_of(vm.id).is_none());
         let created = arrived
             .flat_map(|vm| &vm.disks)
-            .filter(|disk| !disk.made && is_listed(disk, volume, listing));
+            .filter(|disk| !disk.made || disk.backing.is_some())
+            .filter(|disk| is_listed(disk, volume, listing));
+        let created = created.flat_map(|disk| {
+            let map = disk.map_file().map(|map| map.path);
+            let map = map.filter(|path| listing.files.contains_key(path));
+            std::iter::once(disk.path.clone()).chain(map)
+        });
         let unclaimed = vms.clone().filter(|vm| is_unclaimed(vm, volume, listing));
         let changed = vms.map(|vm| (vm.id, self.disk_changes(vm, volume, listing)));
         Comparison {
             as_of: self.applied,
-            created: created.map(|disk| disk.path.clone()).collect(),
+            created: created.collect(),
             changed: changed.filter(|(_, it)| !it.is_empty()).collect(),
             unclaimed: unclaimed.map(|vm| vm.id).collect(),
         }

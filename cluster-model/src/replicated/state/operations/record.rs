@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::ImageSource;
 use super::{Retention, Task};
 use crate::ids::{LogIndex, Name, NodeId, OperationId, SnapshotId, Token, VmId, VolumeId};
 use crate::replicated::state::{Disk, Snapshot, SnapshotKind, Vm};
@@ -145,13 +146,13 @@ impl SourceFiles {
         }
     }
 
-    /// The files that must be copied to reach a volume. Disks come first: a late write of the last owner saves the old
+    /// The files that must be copied to be complete on a volume. Disks come first: a late write of the last owner saves the old
     /// block in a snapshot before it changes the disk.
     pub fn to_copy(&self, to: VolumeId) -> impl Iterator<Item = &Disk> {
         let snapshots = self.snapshots.iter();
         let snapshots = snapshots.filter(|snapshot| snapshot.keeps == SnapshotKind::Contents);
         let files = self.disks.iter().chain(snapshots.flat_map(|it| &it.files));
-        files.filter(move |file| file.made && file.volume != to)
+        files.filter(move |file| file.made && (file.volume != to || file.backing.is_some()))
     }
 }
 
@@ -159,6 +160,17 @@ impl Operation {
     /// Whether it is queued or running.
     pub fn is_open(&self) -> bool {
         self.ending.is_none()
+    }
+
+    /// The snapshot that it reads for its file with that index, and the index of the disk in that snapshot.
+    pub fn snapshot_read(&self, index: usize) -> Option<(SnapshotId, usize)> {
+        match self.task {
+            Task::CreateImage {
+                source: ImageSource::Disk { snapshot, disk, .. },
+                ..
+            } => Some((snapshot.or(self.snapshot)?, disk as usize)),
+            _ => Some((self.snapshot?, index)),
+        }
     }
 
     /// The name of the backup that it creates: the VM's, then the start in UTC, to the millisecond.
@@ -173,7 +185,7 @@ impl Operation {
 }
 
 /// `YYYYMMDDhhmmssmmm`.
-fn stamp(at_ms: u64) -> String {
+pub(super) fn stamp(at_ms: u64) -> String {
     /// The end of the year 9999.
     const LAST_MS: u64 = 253_402_300_799_999;
     let at_ms = at_ms.min(LAST_MS);

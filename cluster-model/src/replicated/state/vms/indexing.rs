@@ -1,7 +1,7 @@
 //! Derives the keys under which a VM is indexed.
 
 use super::keys::{Key, digest};
-use crate::replicated::state::{Desired, Vm, parse_mac};
+use crate::replicated::state::{Desired, Disk, Vm, parse_mac};
 
 pub(super) fn keys_of(vm: &Vm) -> impl Iterator<Item = Key> + '_ {
     let is_unowned = vm.desired == Desired::Running && vm.ownership.owner.is_none();
@@ -14,6 +14,7 @@ pub(super) fn keys_of(vm: &Vm) -> impl Iterator<Item = Key> + '_ {
         vm.is_held().then_some(Key::Held),
         vm.unfenced.map(|_| Key::Unfenced),
         is_merging.then_some(Key::Merging),
+        vm.unfilled_disks().next().map(|_| Key::Unfilled),
         vm.remainder.as_ref().map(|left| Key::ServedBy(left.with)),
         vm.home.map(Key::Home),
         Some(Key::uuid(vm.uuid())),
@@ -29,10 +30,12 @@ pub(super) fn keys_of(vm: &Vm) -> impl Iterator<Item = Key> + '_ {
         luns.chain(wwpns.map(|wwpn| Key::Wwpn(wwpn.0)))
     });
     let snapshots = vm.snapshots.iter().flat_map(|known| &known.files);
+    let maps = vm.reserved_disks().filter_map(Disk::map_file);
     let files = vm.reserved_disks().chain(snapshots);
     (single.into_iter().chain(nics).flatten())
         .chain(files.map(|disk| Key::file(disk.volume, &disk.path)))
         .chain((vm.left_behind.iter()).map(|left| Key::file(left.volume, &left.path)))
+        .chain(maps.map(|map| Key::file(map.volume, &map.path)))
         .chain(vm.spec.tags.iter().map(Key::tag))
         .chain(san)
 }

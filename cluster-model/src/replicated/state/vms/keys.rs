@@ -15,6 +15,8 @@ pub(crate) enum Key {
     Unfenced,
     /// One of its snapshots is being merged.
     Merging,
+    /// One of its disks has to be filled from an image.
+    Unfilled,
     /// This node still serves its memory after a post-copy migration.
     ServedBy(NodeId),
     /// The VM should return to this node.

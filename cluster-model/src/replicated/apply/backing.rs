@@ -1,0 +1,193 @@
+//! Decides which disks are [backed](crate::replicated::state::Backing) by an image, and tracks their block maps.
+
+#[cfg(test)]
+mod tests;
+
+use super::specs::{bad, file_name_is_plain};
+use crate::feature_levels::BACKED_DISKS;
+use crate::ids::{Name, Token, VolumeId};
+use crate::replicated::rejection::Rejection;
+use crate::replicated::state::{
+    Backing, Bus, ClusterState, DiskSource, DiskSpec, ImageKind, Leftover, VmSpec, Volume,
+    split_map_path,
+};
+use crate::text::text;
+
+/// The users of an image that a refusal names. It counts the others.
+const NAMED_MAX: usize = 8;
+
+impl ClusterState {
+    /// Returns the backing of a disk that joins a VM. Without one, a disk from an image is copied before the VM runs.
+    pub(super) fn backing_for(
+        &self,
+        spec: &VmSpec,
+        (disk, volume): (&DiskSpec, &Volume),
+        field: &str,
+    ) -> Result<Option<Box<Backing>>, Rejection> {
+        if self.level < BACKED_DISKS || volume.is_device() {
+            return Ok(None);
+        }
+        if split_map_path(&disk.path).is_some() {
+            return bad(field, text!(PathIsBlockMap, path = disk.path));
+        }
+        let backing = match &disk.source {
+            DiskSource::Blank => None,
+            DiskSource::Existing => match self.kept_backing(disk, volume) {
+                Ok(backing) => backing,
+                Err(problem) => return bad(field, problem),
+            },
+            DiskSource::Image(image) => self.new_backing(spec, disk, volume, image).ok(),
+            DiskSource::Linked(image) => match self.new_backing(spec, disk, volume, image) {
+                Ok(backing) => Some(Backing {
+                    linked: true,
+                    ..backing
+                }),
+                Err(problem) => return bad(field, text!(CannotLink, image, problem)),
+            },
+        };
+        Ok(backing.map(Box::new))
+    }
+
+    /// Returns the backing of a new disk, or the reason that the image must be copied.
+    fn new_backing(
+        &self,
+        spec: &VmSpec,
+        disk: &DiskSpec,
+        volume: &Volume,
+        image: &str,
+    ) -> Result<Backing, String> {
+        let known = Name::new(image).ok();
+        let known = known.and_then(|name| self.images.get_key_value(&name));
+        let found = known.and_then(|(name, image)| {
+            let backing = Backing::of(name, image, false)?;
+            Some((backing, self.volumes.get(&image.volume)?))
+        });
+        let Some((backing, source)) = found else {
+            return Err(text!(LinkNeedsImage).into());
+        };
+        // The image must not keep the VM from any node that could otherwise run it.
+        let is_as_reachable = source.nodes.is_empty()
+            || (!volume.nodes.is_empty() && volume.nodes.is_subset(&source.nodes));
+        let map = backing.map_path(&disk.path);
+        if spec.boot.pc().is_none() || disk.bus == Bus::Nvram {
+            Err(text!(LinkNeedsQemu).into())
+        } else if !is_as_reachable {
+            Err(text!(
+                LinkNeedsReach,
+                source = source.name,
+                volume = volume.name
+            ))
+        } else if !file_name_is_plain(&map)
+            || self.leftovers.contains_key(&Leftover::key(volume.id, &map))
+        {
+            Err(text!(LinkNeedsMapName, map))
+        } else {
+            Ok(backing)
+        }
+    }
+
+    /// Returns the backing of a kept file. An adopted file has none on record, but its map's name identifies the image.
+    fn kept_backing(&self, disk: &DiskSpec, volume: &Volume) -> Result<Option<Backing>, String> {
+        let kept = self.leftovers.get(&Leftover::key(volume.id, &disk.path));
+        if let Some(backing) = kept.and_then(|file| file.backing.as_deref()) {
+            return Ok(Some(backing.clone()));
+        }
+        let Some((map, digest)) = self.adopted_map(volume.id, &disk.path) else {
+            return Ok(None);
+        };
+        let images = (self.images.iter()).filter(|(_, image)| image.kind == ImageKind::Disk);
+        let mut images = images.filter_map(|(name, image)| Backing::of(name, image, true));
+        let found = images.find(|it| {
+            it.digest == digest
+                && it.image_bytes <= disk.size_bytes
+                && it.map_bytes() == map.size_bytes
+        });
+        match found {
+            Some(backing) => Ok(Some(backing)),
+            None => Err(text!(AdoptedDiskNeedsImage, path = disk.path, digest)),
+        }
+    }
+
+    /// Schedules the map of the disk file `path` for deletion.
+    pub(super) fn leave_map(
+        &mut self,
+        (volume, path, since): (VolumeId, &str, Token),
+        backing: &Backing,
+        (of, at_ms): (String, u64),
+    ) {
+        let map = Leftover {
+            volume,
+            path: backing.map_path(path),
+            size_bytes: backing.map_bytes(),
+            of,
+            since,
+            token: self.token_last,
+            at_ms,
+            keep: false,
+            trash: None,
+            tags: Default::default(),
+            backing: None,
+        };
+        self.leftovers.insert(Leftover::key(volume, &map.path), map);
+    }
+
+    /// Schedules the map of a deleted file for deletion. Until now, a restore or an adoption could have needed it.
+    pub(super) fn leave_map_of(&mut self, gone: &Leftover, at_ms: u64) {
+        if let Some(backing) = &gone.backing {
+            let file = (gone.volume, gone.path.as_str(), gone.since);
+            self.leave_map(file, backing, (gone.of.clone(), at_ms));
+        } else if self.level >= BACKED_DISKS
+            && let Some((map, _)) = self.adopted_map(gone.volume, &gone.path)
+        {
+            let key = Leftover::key(map.volume, &map.path);
+            (self.leftovers.entry(key)).and_modify(|it| (it.keep, it.trash) = (false, None));
+        }
+    }
+
+    /// Refuses to keep or delete a map apart from its disk, which would then count as complete.
+    pub(super) fn check_not_a_map(&self, volume: VolumeId, path: &str) -> Result<(), Rejection> {
+        let Some((disk, _)) = split_map_path(path).filter(|_| self.level >= BACKED_DISKS) else {
+            return Ok(());
+        };
+        let owner = self.leftovers.get(&Leftover::key(volume, disk));
+        let needs_it = self.adopted_map(volume, disk).is_some()
+            || self.leftover_with_map(volume, path).is_some();
+        match needs_it && owner.is_some_and(|it| it.keep) {
+            true => bad("file", text!(FileIsBlockMap, path, disk)),
+            false => Ok(()),
+        }
+    }
+
+    /// Explains why an image cannot be deleted, if disks still need its blocks.
+    pub(super) fn image_backs_disks(&self, name: &Name) -> Option<String> {
+        let own = Backing::of(name, self.images.get(name)?, false)?;
+        let is_it = |backing: Option<&Backing>| backing.is_some_and(|it| it.image == *name);
+        let mut users = Vec::new();
+        for vm in self.vms.values() {
+            let mut moved = vm.left_behind.iter().filter(|file| file.keep);
+            if (vm.reserved_disks()).any(|disk| is_it(disk.backing.as_deref()))
+                || moved.any(|file| is_it(file.backing.as_deref()))
+            {
+                users.push(text!(BackedVm, vm = vm.name));
+            }
+        }
+        for file in self.leftovers.values().filter(|file| file.keep) {
+            let adopted = split_map_path(&file.path).filter(|(_, digest)| *digest == own.digest);
+            let path = match adopted.filter(|_| self.level >= BACKED_DISKS) {
+                Some((disk, _)) => disk,
+                None if is_it(file.backing.as_deref()) => file.path.as_str(),
+                None => continue,
+            };
+            let volume = self.volume_label(file.volume);
+            users.push(match file.trash {
+                Some(_) => text!(BackedTrashedFile, path, volume),
+                None => text!(BackedKeptFile, path, volume),
+            });
+        }
+        if users.len() > NAMED_MAX {
+            let count = users.split_off(NAMED_MAX).len();
+            users.push(text!(BackedOthers, count));
+        }
+        (!users.is_empty()).then(|| text!(ImageBacksDisks, name, users = users.join(", ")))
+    }
+}

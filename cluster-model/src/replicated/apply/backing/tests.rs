@@ -1,0 +1,247 @@
+use crate::ReleaseReason;
+use crate::ids::{NodeId, Token, VmId, VolumeId};
+use crate::operations::control::Controller;
+use crate::operations::{Ending, OperationCommand, Report, Task};
+use crate::replicated::command::Command;
+use crate::replicated::reply::Outcome;
+use crate::replicated::state::{
+    Desired, DiskSource, DiskSpec, ImageChange, Leftover, MigrationCause, VmSpec, VolumeListing,
+};
+use crate::scheduling::fleet::Observed;
+use crate::testing::{World, disk, hash, name, pc, qemu, spec};
+
+const NODE: NodeId = NodeId(1);
+
+fn image(change: ImageChange) -> Command {
+    let name = name("base");
+    Command::Image { name, change }
+}
+
+fn import(world: &mut World, volume: VolumeId) {
+    let begun = world.done(image(ImageChange::Begin {
+        kind: Default::default(),
+        volume,
+        size_bytes: 1 << 20,
+        through: NODE,
+    }));
+    let Outcome::Token(token) = begun else {
+        panic!("{begun:?}");
+    };
+    let content = hash("base");
+    world.done(image(ImageChange::Whole { token, content }));
+}
+
+fn world() -> World {
+    World::with_qemus(&[Some(qemu(9)), Some(qemu(9))])
+}
+
+fn world_with_image() -> World {
+    let mut world = world();
+    let volume = world.volume();
+    import(&mut world, volume);
+    world
+}
+
+fn create_with(spec: VmSpec, source: DiskSource) -> Command {
+    Command::CreateVm {
+        name: name("web"),
+        spec,
+        disks: vec![DiskSpec {
+            source,
+            ..disk("web")
+        }],
+        desired: Desired::Running,
+    }
+}
+
+fn create(world: &mut World, source: DiskSource) -> VmId {
+    world.done(create_with(pc(|_| {}), source));
+    VmId(world.state.applied.0)
+}
+
+fn filled() -> DiskSource {
+    DiskSource::Image("base".into())
+}
+
+fn linked() -> DiskSource {
+    DiskSource::Linked("base".into())
+}
+
+fn run(world: &mut World, vm: VmId) {
+    let token = world.start(vm, NODE);
+    world.done(Command::DisksMade { vm, token });
+    world.activate(vm);
+    settle(world);
+}
+
+fn stop(world: &mut World, vm: VmId) {
+    world.desire(vm, Desired::Stopped);
+    world.done(Command::Release {
+        vm,
+        node: NODE,
+        expects: world.token(vm),
+        reason: ReleaseReason::Stopped,
+    });
+    settle(world);
+}
+
+fn settle(world: &mut World) {
+    for _ in 0..5 {
+        for command in Controller::default().look(&world.state, &Observed::default(), 0, 0) {
+            world.done(command);
+        }
+    }
+}
+
+fn operation(command: OperationCommand) -> Command {
+    Command::Operation(Box::new(command))
+}
+
+fn report_filled(world: &World, vm: VmId, token: Token) -> Command {
+    let fill = world.state.fill_of(vm).expect("an open fill");
+    let disk = world.vm(vm).disks[0].id;
+    operation(OperationCommand::Report {
+        id: fill.id,
+        attempt: fill.attempt,
+        report: Report::Filled { disk, token },
+    })
+}
+
+fn is_backed(world: &World, vm: VmId) -> bool {
+    world.vm(vm).disks[0].backing.is_some()
+}
+
+#[test]
+fn fill_ends_only_for_the_monitor_that_closed_the_map() {
+    let mut world = world_with_image();
+    let vm = create(&mut world, filled());
+    run(&mut world, vm);
+    let map = world.vm(vm).map_files().remove(0);
+    let refused = world.refused(image(ImageChange::Delete));
+    assert!(refused.to_string().contains("VM web"), "{refused}");
+
+    let old = world.token(vm);
+    let migration = world.queue(vm, NodeId(2), MigrationCause::Asked);
+    world.refused(report_filled(&world, vm, old));
+    world.done(world.start_command(migration));
+    world.cutover(migration);
+    world.activate(vm);
+    settle(&mut world);
+    let fill = world.state.fill_of(vm).unwrap().clone();
+    assert_eq!(fill.runner, Some(NodeId(2)));
+    world.refused(report_filled(&world, vm, old));
+
+    world.done(report_filled(&world, vm, world.token(vm)));
+    settle(&mut world);
+    let ending = &world.state.operations.records[&fill.id].ending;
+    assert!(matches!(ending, Some(Ending::Succeeded(_))), "{ending:?}");
+    assert!(!is_backed(&world, vm));
+    assert!(!world.state.leftovers[&Leftover::key(map.volume, &map.path)].keep);
+    world.done(image(ImageChange::Delete));
+}
+
+#[test]
+fn stopping_ends_the_operation_and_cancelling_links_the_disk() {
+    let mut world = world_with_image();
+    let vm = create(&mut world, filled());
+    run(&mut world, vm);
+    stop(&mut world, vm);
+    assert!(world.state.fill_of(vm).is_none() && is_backed(&world, vm));
+    world.desire(vm, Desired::Running);
+    run(&mut world, vm);
+    let id = world.state.fill_of(vm).expect("the fill continues").id;
+    world.done(operation(OperationCommand::Cancel { id }));
+    settle(&mut world);
+    assert!(world.state.fill_of(vm).is_none());
+    world.done(operation(OperationCommand::Start {
+        task: Box::new(Task::Fill { vm }),
+        client_key: None,
+        resume: false,
+    }));
+    assert_eq!(world.vm(vm).unfilled_disks().count(), 1);
+}
+
+#[test]
+fn image_is_copied_where_it_cannot_be_shared() {
+    let mut world = world_with_image();
+    let refused = world.refused(create_with(spec(64), linked()));
+    assert!(refused.to_string().contains("QEMU guest"), "{refused}");
+    world.done(create_with(spec(64), filled()));
+    assert!(!is_backed(&world, VmId(world.state.applied.0)));
+
+    let mut world = self::world();
+    let local = world.add_local_volume("local", NODE);
+    import(&mut world, local);
+    let refused = world.refused(create_with(pc(|_| {}), linked()));
+    assert!(refused.to_string().contains("is on local"), "{refused}");
+    let vm = create(&mut world, filled());
+    assert!(!is_backed(&world, vm));
+}
+
+#[test]
+fn kept_disk_keeps_its_map_and_its_image() {
+    let mut world = world_with_image();
+    let vm = create(&mut world, linked());
+    run(&mut world, vm);
+    assert!(world.state.fill_of(vm).is_none());
+    stop(&mut world, vm);
+    let map = world.vm(vm).map_files().remove(0);
+    let keep_disks = true;
+    world.done(Command::DeleteVm { vm, keep_disks });
+    let refused = world.refused(image(ImageChange::Delete));
+    assert!(refused.to_string().contains("(kept on"), "{refused}");
+    world.refused(Command::LeaveFile {
+        volume: map.volume,
+        path: map.path.clone(),
+        size_bytes: map.size_bytes,
+        token: map.since,
+        keep: false,
+    });
+    let vm = create(&mut world, DiskSource::Existing);
+    assert_eq!(world.vm(vm).map_files()[0].path, map.path);
+}
+
+#[test]
+fn adopted_disk_finds_its_image_by_its_map() {
+    let mut lost = world_with_image();
+    let vm = create(&mut lost, linked());
+    let (file, map) = (&lost.vm(vm).disks[0], lost.vm(vm).map_files().remove(0));
+
+    let mut world = world();
+    let volume = world.volume();
+    for file in [&map, file] {
+        world.done(Command::LeaveFile {
+            volume,
+            path: file.path.clone(),
+            size_bytes: file.size_bytes,
+            token: file.since,
+            keep: true,
+        });
+    }
+    let refused = world.refused(create_with(pc(|_| {}), DiskSource::Existing));
+    assert!(refused.to_string().contains("is incomplete"), "{refused}");
+    import(&mut world, volume);
+    world.refused(image(ImageChange::Delete));
+    let vm = create(&mut world, DiskSource::Existing);
+    assert_eq!(world.vm(vm).map_files()[0].path, map.path);
+    assert!(world.state.leftovers.is_empty());
+}
+
+#[test]
+fn recovered_record_follows_the_map_on_the_volume() {
+    for has_map in [true, false] {
+        let mut world = world_with_image();
+        let vm = create(&mut world, filled());
+        world.recover();
+        let known = world.vm(vm);
+        let maps = known.map_files().into_iter().filter(|_| has_map);
+        let files = known.disks.iter().cloned().chain(maps);
+        let listing = VolumeListing {
+            files: (files.map(|it| (it.path, (it.size_bytes, it.since)))).collect(),
+            definitions: Default::default(),
+        };
+        world.done(world.state.compare_volume(world.volume(), &listing));
+        assert!(world.vm(vm).disks[0].made);
+        assert_eq!(is_backed(&world, vm), has_map);
+    }
+}
