@@ -205,7 +205,7 @@ enum Command {
     Network(network::Command),
     /// Manage disk, ISO and firmware images.
     #[command(subcommand)]
-    Image(image::Command),
+    Image(image::AllCommands),
     /// Manage VM backups and backup schedules.
     #[command(subcommand)]
     Backup(backup::AllCommands),
@@ -471,7 +471,7 @@ async fn run(args: Args, output: Format, version: &str) -> Result<ExitCode, CliE
         Command::Migrate(args) => vm::migrate(c, args).await,
         Command::Volume(command) => command.run(c).await,
         Command::Network(command) => network::run(c, command).await,
-        Command::Image(command) => image::run(c, command).await,
+        Command::Image(command) => command.run(c).await,
         Command::Backup(command) => command.run(c).await,
         Command::Operation(command) => operation::run(c, command).await,
         Command::Lease(command) => lease::run(c, command).await,

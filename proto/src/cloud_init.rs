@@ -36,6 +36,26 @@ pub fn is_public_key(line: &str) -> bool {
     words.any(|word| kinds.iter().any(|kind| word.starts_with(kind))) && words.next().is_some()
 }
 
+/// Gives a clone new cloud-init data, and returns the original's user data. The clone keeps that unless the new data says
+/// how to log in.
+pub fn replace_in_copy(
+    spec: &mut crate::admin::VmSpec,
+    mut new: CloudInit,
+) -> Result<String, OptionsError> {
+    let Some(crate::admin::vm_spec::Boot::Disk(boot)) = &mut spec.boot else {
+        return Err(OptionsError::Combination("only a QEMU guest can use it"));
+    };
+    let original = boot.cloud_init.take().unwrap_or_default().user_data;
+    let sets_login = |it: &CloudInitOptions| {
+        !it.ssh_keys.is_empty() || !it.user.is_empty() || it.password.is_some()
+    };
+    if new.user_data.is_empty() && !new.options.as_ref().is_some_and(sets_login) {
+        new.user_data.clone_from(&original);
+    }
+    boot.cloud_init = Some(new);
+    Ok(original)
+}
+
 /// Replaces the options with the text that they describe. The NICs must have their MAC addresses.
 pub fn generate(cloud_init: &mut CloudInit, nics: &[NicSpec]) -> Result<(), OptionsError> {
     let Some(options) = cloud_init.options.take() else {

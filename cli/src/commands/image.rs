@@ -1,5 +1,6 @@
 //! `clusterctl image`: manages disk, ISO and firmware images.
 
+mod create;
 mod import;
 
 use std::path::PathBuf;
@@ -14,6 +15,29 @@ use crate::Context;
 use crate::client::CliError;
 use crate::output::{self, Format};
 use crate::upload::{self, Checksum, ImageFormat};
+
+// `Command` is public, so a new variant there would break programs that match on it.
+#[derive(Debug, Subcommand)]
+pub(crate) enum AllCommands {
+    #[command(flatten)]
+    Released(Command),
+    /// Make an image from a disk of a running or stopped VM, or from one of its snapshots.
+    Create(create::FromVmArgs),
+    /// Have the cluster download a raw, qcow2 or ISO image from a URL. Administrators only.
+    ///
+    /// For other formats and compressed files, use `image import`, which downloads and converts on this host.
+    Download(create::DownloadArgs),
+}
+
+impl AllCommands {
+    pub(crate) async fn run(self, c: &Context) -> Result<ExitCode, CliError> {
+        match self {
+            AllCommands::Released(command) => run(c, command).await,
+            AllCommands::Create(args) => create::from_vm(c, args).await,
+            AllCommands::Download(args) => create::download(c, args).await,
+        }
+    }
+}
 
 /// Subcommands of `image`.
 #[derive(Debug, Subcommand)]
@@ -85,18 +109,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 checksum,
             };
             let image = import::import(c, &source, name, &expected, volume.as_deref()).await?;
-            let ImageView { name, volume, .. } = &image;
-            let flag = match kind {
-                ImageKind::Disk => {
-                    format!("--image {name} --disk {volume}:{}", size(image.size_bytes))
-                }
-                ImageKind::Iso => format!("--cdrom {name}"),
-                ImageKind::Firmware => format!("--firmware-image {name}"),
-            };
-            c.print(
-                &image,
-                format!("✔ image {name} on {volume}; to use it: clusterctl vm create NAME {flag}"),
-            )?;
+            print_new(c, &image)?;
         }
         Command::List => {
             let images = list(&mut c.connect().await?).await?;
@@ -140,6 +153,18 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Prints a new image, and how to use it.
+fn print_new(c: &Context, image: &ImageView) -> Result<ExitCode, CliError> {
+    let ImageView { name, volume, .. } = image;
+    let flag = match image.kind() {
+        ImageKind::Disk => format!("--image {name} --disk {volume}:{}", size(image.size_bytes)),
+        ImageKind::Iso => format!("--cdrom {name}"),
+        ImageKind::Firmware => format!("--firmware-image {name}"),
+    };
+    let words = format!("✔ image {name} on {volume}; to use it: clusterctl vm create NAME {flag}");
+    c.print(image, words)
 }
 
 /// Formats a size for `--disk`, rounded up to a whole unit.

@@ -30,21 +30,8 @@ impl FromStr for Checksum {
 
     /// Accepts `HEX`, `sha256:HEX`, `SHA-256=HEX`, and a line of `sha256sum` with or without `--tag`.
     fn from_str(text: &str) -> Result<Checksum, ChecksumError> {
-        let text = text.trim().to_ascii_lowercase().replace("sha-", "sha");
-        let is_digest = |word: &&str| {
-            matches!(word.len(), 64 | 128) && word.bytes().all(|it| it.is_ascii_hexdigit())
-        };
-        let mut words = text.split([':', '=', '-', ' ', '\t', '(']);
-        let (first, last) = (words.next().unwrap_or_default(), words.next_back());
-        let digest = match first {
-            "sha256" => last.filter(|it| it.len() == 64),
-            "sha512" => last.filter(|it| it.len() == 128),
-            _ => Some(first),
-        };
-        let digest = digest.filter(is_digest).filter(|_| !text.contains('\n'));
-        digest
-            .map(|it| Checksum(it.into()))
-            .ok_or(ChecksumError::Syntax)
+        let digest = user_text::checksum::parse(text);
+        digest.map(Checksum).ok_or(ChecksumError::Syntax)
     }
 }
 

@@ -20,6 +20,7 @@ mod workflows;
 
 use self::table::Leveled;
 use crate::feature_levels::HARDWARE_REVISION_5;
+pub use crate::feature_levels::TEMPLATES;
 pub use crate::feature_levels::{
     ASKS_FOR_DISKS, AUDIT_DETAILS, CPU_FEATURES, DAILY_VERBS, DEVICE_OPTIONS, DEVICES, DISCARDS,
     DISK_BOOTS, EXCLUSIVE_EXPORTS, EXPORTS, FENCING, FIRST, FREE_PAGES, GROWTH, GUEST_ANNOUNCES,

@@ -9,7 +9,7 @@ use proto::machine_file::MachineDevices;
 use super::executor::{Executor, copied_disks};
 use super::step_error::StepError;
 use crate::host::monitor_config;
-use crate::host::monitors::CopyTargets;
+use crate::host::monitors::{CopyTargets, Monitor};
 
 impl Executor {
     /// Converts the devices in a VM's record to the monitor's format.
@@ -23,6 +23,20 @@ impl Executor {
         )?)
     }
 
+    /// Configures a monitor's taps, and returns the devices whose other options it must apply itself.
+    pub(super) async fn configure_devices(
+        &self,
+        monitor: &Monitor,
+    ) -> Result<Option<MachineDevices>, StepError> {
+        if monitor.status.taps.is_none() {
+            return Ok(None);
+        }
+        let mut wanted = self.devices(self.vm(monitor.vm())?)?;
+        let monitors = &self.context.host.monitors;
+        monitors.configure_taps(monitor, &mut wanted).await;
+        Ok(Some(wanted))
+    }
+
     pub(super) async fn make_new_disk(
         &self,
         vm: VmId,
@@ -32,6 +46,7 @@ impl Executor {
         let mut vm = self.vm(vm)?.clone();
         let changes = self.state.device_changes(&vm);
         vm.disks = changes.new_disk(device).cloned().into_iter().collect();
+        vm.snapshots.clear();
         let broker = &self.context.host.broker;
         broker.create_disks(&self.state, &vm, token).await?;
         Ok(failpoint::reach("agent.after_new_disk").await?)

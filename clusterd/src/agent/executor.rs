@@ -171,12 +171,12 @@ impl Executor {
                 tokio::time::sleep(Duration::from_nanos(ns)).await;
             }
             Step::VerifyAndCommit { vm, token } => {
-                let (vm, broker) = (self.vm(vm)?, &context.host.broker);
-                broker.verify_and_commit(&self.state, vm, token).await?;
+                let (vm, broker) = (self.received(vm, None)?, &context.host.broker);
+                broker.verify_and_commit(&self.state, &vm, token).await?;
             }
             Step::LookAtDisks { vm } => {
-                let (vm, broker) = (self.vm(vm)?, &context.host.broker);
-                if let Some(token) = broker.look_at_disks(&self.state, vm).await? {
+                let (vm, broker) = (self.received(vm, None)?, &context.host.broker);
+                if let Some(token) = broker.look_at_disks(&self.state, &vm).await? {
                     let apart = rand::random_range(1..TOKEN_GAP_MAX);
                     return Ok(Answer::Newest { token, apart });
                 }
@@ -213,11 +213,15 @@ impl Executor {
             }
             Step::TellWishes { nonce } => {
                 let monitor = context.host.monitors.get(nonce)?;
-                let wanted = monitor_config::wishes(
+                let mut wanted = monitor_config::wishes(
                     &self.state,
                     self.vm(monitor.vm())?,
                     context.host.broker.relays(),
                 )?;
+                wanted.devices = self.configure_devices(&monitor).await?;
+                // The memory limit must rise before the guest can use more.
+                let limits = monitor_config::limits(self.vm(monitor.vm())?);
+                context.host.monitors.set_limits(&monitor, &limits);
                 let told = monitor.tell_wishes(&wanted).await;
                 context.host.monitors.refresh(nonce).await;
                 told?;
@@ -353,13 +357,19 @@ impl Executor {
     }
 
     /// Returns the VM's record with the disks that it will have after the incoming migration.
+    ///
+    /// A preparation gets no snapshots. It writes none of their files, which may not even exist before the next start.
     pub(super) fn received(
         &self,
         vm: VmId,
         incoming: Option<MigrationId>,
     ) -> Result<Cow<'_, Vm>, StepError> {
         let received = self.state.as_received(vm, incoming);
-        received.ok_or(StepError::NoVm { vm })
+        let mut received = received.ok_or(StepError::NoVm { vm })?;
+        if incoming.is_none() && self.state.preparing_node(&received).is_some() {
+            received.to_mut().snapshots.clear();
+        }
+        Ok(received)
     }
 
     fn view(&self, monitor: &Monitor) -> cluster_model::MonitorView {

@@ -205,7 +205,7 @@ impl Executor {
                 .iter()
                 .filter(|it| received.snapshot(it.id).is_some())
             {
-                let Some(file) = snapshot.files.get(disk) else {
+                let Some((file, disk_bytes)) = snapshot.file_of(disk) else {
                     continue;
                 };
                 let token = host.broker.token_of(&self.state, vm.id, file).await?;
@@ -217,6 +217,7 @@ impl Executor {
                     snapshot: snapshot.id.0,
                     path: file.path.clone(),
                     token: token.unwrap_or(vm.ownership.token).0,
+                    disk_bytes: Some(disk_bytes),
                 });
             }
         }

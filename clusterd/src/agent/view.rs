@@ -65,6 +65,7 @@ pub(super) fn monitor_view(
             shutdown_timeout_s: status.shutdown_timeout_s,
             shutdown_timed_out: status.shutdown_timed_out,
             resumes_snapshots: status.resumes_snapshots,
+            follows_snapshot_layouts: status.follows_snapshot_layouts,
             storage_waits: status.storage_waits,
             devices: monitor.devices().map(|devices| {
                 let select = |holds: fn(&wire::Device) -> bool| {

@@ -18,7 +18,10 @@ const QUEUED_MAX: usize = 4;
 /// Writes a client's upload into the file with that index, and marks the file complete.
 pub(crate) async fn fill(attempt: &Attempt, index: usize, mut upload: Source) -> Result<(), Fault> {
     let target = Target::open(attempt, index).await?;
-    let is_image = matches!(attempt.operation.task, Task::ImportImage { .. });
+    let is_image = matches!(
+        attempt.operation.task,
+        Task::ImportImage { .. } | Task::CreateImage { .. }
+    );
     if is_image
         && broker_copy::fill_image(&target, &mut upload)
             .await?

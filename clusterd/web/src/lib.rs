@@ -24,6 +24,7 @@
 //! | `caller` | Identifies the caller of a request |
 //! | `assets` | The console's files |
 //! | `rest` | The REST API and its OpenAPI document |
+//! | [`download`] | Fetches an image from a URL, under the rules for uploads |
 //! | `sign_in` | The routes for signing in and out |
 //! | `server` | Connections and routing |
 
@@ -33,6 +34,7 @@ mod assets;
 mod backend;
 mod body;
 mod caller;
+pub mod download;
 mod error;
 mod forwarded;
 mod grpc;

@@ -1,6 +1,7 @@
 //! The REST API under `/v1`, which translates each request into a gRPC call.
 
 mod contract;
+mod download;
 mod endpoint;
 mod event_stream;
 mod json;
@@ -14,13 +15,13 @@ mod sockets;
 mod table;
 #[cfg(test)]
 mod tests;
-mod upload;
+pub(crate) mod upload;
 
 use std::sync::{Arc, LazyLock};
 
 use axum::Router;
 use axum::extract::{FromRequestParts, RawPathParams, Request, State};
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::HeaderMap;
 use axum::response::Response;
 use axum::routing::{MethodFilter, get, on};
 use prost::Message;
@@ -62,7 +63,8 @@ async fn handle(
     let path: Vec<String> = path.iter().map(|(_, value)| value.to_owned()).collect();
     if endpoint.route.reply == Reply::Upload {
         let parsed = request::parse(endpoint, &parts, &path, None)?;
-        return upload::image(&shared.spool, caller, endpoint, &parsed, &parts, body).await;
+        let uploaded = upload::image(&shared.spool, caller, endpoint, &parsed, &parts, body).await;
+        return uploaded.map_err(|error| parsed.refusal(error));
     }
     let json = match endpoint.route.has_json_body() {
         true => Some(body::json(&parts.headers, body).await?),
@@ -76,13 +78,9 @@ async fn handle(
     let sent = caller
         .client
         .send(&endpoint.grpc_path, parsed.message.encode_to_vec());
-    let replies = sent.await.map_err(|mut error| {
-        if parsed.is_conditional && error.code == "E-STALE" {
-            error.status = StatusCode::PRECONDITION_FAILED;
-        }
-        error
-    })?;
+    let replies = sent.await.map_err(|error| parsed.refusal(error))?;
     match endpoint.route.reply {
+        Reply::Download => download::respond(&caller, replies.into_inner()).await,
         Reply::EventStream => Ok(event_stream::respond(
             caller,
             endpoint,

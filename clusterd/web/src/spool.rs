@@ -8,7 +8,7 @@ use tokio::sync::Semaphore;
 use crate::error::ApiError;
 
 /// The space that a stored upload leaves for the Raft log on the same file system.
-const RESERVE_BYTES: u64 = 2 << 30;
+pub(crate) const RESERVE_BYTES: u64 = 2 << 30;
 
 /// Temporary storage for uploads.
 pub struct Spool {

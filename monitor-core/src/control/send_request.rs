@@ -110,5 +110,6 @@ pub(super) fn moved_file(file: &wire::MovedSnapshotFile) -> MovedSnapshotFile {
         snapshot: SnapshotId(file.snapshot),
         path: file.path.clone(),
         token: Token(file.token),
+        disk_bytes: file.disk_bytes,
     }
 }

@@ -3,6 +3,7 @@
 //! `clusterd` sends the wanted set of snapshots with the Raft log index at which it was decided, so that a delayed
 //! request cannot undo a newer one. A *retired* snapshot has been deleted and is being merged into an older one.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,11 +33,21 @@ pub(super) const FREEZE_TIMEOUT_UNSET: Duration = Duration::from_secs(10);
 pub struct ActiveSnapshot {
     pub id: SnapshotId,
     pub keeps: SnapshotKind,
-    /// A file for each disk, on the disk's volume.
+    /// A file for each disk, on the disk's volume. The name is empty for a disk that was added later.
     pub files: Vec<String>,
     /// Whether to save the VM's memory first, into an additional last entry of `files`.
     pub memory: bool,
 }
+
+impl ActiveSnapshot {
+    fn file_of(&self, disk: usize) -> Option<&str> {
+        let path = self.files.get(disk)?;
+        (!path.is_empty()).then_some(path.as_str())
+    }
+}
+
+/// The sizes of the VM's disks at the time of each snapshot, which determine the layout of its files.
+pub(crate) type SnapshotSizes = BTreeMap<SnapshotId, Vec<u64>>;
 
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
@@ -66,6 +77,11 @@ impl Monitor {
     /// Sets how long later snapshots wait for the guest to freeze its file systems.
     pub fn set_freeze_timeout(&self, timeout: Duration) {
         self.lock().freeze_timeout = timeout;
+    }
+
+    /// Sets the disk sizes for the snapshots that are opened next. Wrong ones fail the check of the file's size.
+    pub(crate) fn set_snapshot_sizes(&self, sizes: SnapshotSizes) {
+        self.lock().snapshot_sizes = sizes;
     }
 
     async fn quiesce(&self, wanted: &[ActiveSnapshot]) -> Option<Quiesce> {
@@ -152,10 +168,13 @@ impl Monitor {
         let (opened_for, mut resumed) = (current(), Vec::new());
         if let Some(older) = older.filter(|older| Some(older.id) < opened_for) {
             for index in 0..disks.len() {
-                let path = older.files.get(index).map_or("", String::as_str);
+                // A disk that is newer than `older` needs no snapshot any more, and `keep` closes its file.
+                let Some(path) = older.file_of(index) else {
+                    continue;
+                };
                 let file = self.open_snapshot(index, older, path, token).await?;
                 let retired = retired.iter().map(|it| self.open_retired(index, it, token));
-                resumed.push((file, try_join_all(retired).await?));
+                resumed.push((index, file, try_join_all(retired).await?));
             }
         }
         let operation = self.operation.lock().await;
@@ -172,12 +191,12 @@ impl Monitor {
             state.disk_config_entry = entry;
             state.ways.clone()
         };
-        for (disk, (older, retired)) in disks.iter().zip(resumed) {
+        for (index, older, retired) in resumed {
             if let Some(ways) = &ways {
                 let files = retired.iter().chain([&older]);
                 files.for_each(|file| file.take_ways(ways));
             }
-            disk.cow_disk().resume(older, retired);
+            disks[index].cow_disk().resume(older, retired);
         }
         // Until a newer snapshot has taken over, `retired` does not describe the current one.
         if older.map(|older| older.id) == current() {
@@ -267,7 +286,7 @@ impl Monitor {
             let known = disk.cow_disk().ids();
             let mut files = Vec::new();
             for snapshot in wanted.iter().filter(|wanted| !known.contains(&wanted.id)) {
-                if let Some(path) = snapshot.files.get(index) {
+                if let Some(path) = snapshot.file_of(index) {
                     files.push(self.open_snapshot(index, snapshot, path, token).await?);
                 }
             }
@@ -389,7 +408,10 @@ impl Monitor {
         token: Token,
     ) -> Result<SnapshotWriter, SnapshotError> {
         let file = self.open_file(disk, path, token).await?;
-        let disk_bytes = self.machine.current_disks()[disk].size_bytes();
+        let sizes = self.lock().snapshot_sizes.get(&snapshot.id).cloned();
+        let disk_bytes = sizes.and_then(|sizes| sizes.get(disk).copied());
+        let disk_bytes =
+            disk_bytes.unwrap_or_else(|| self.machine.current_disks()[disk].size_bytes());
         let (found, expected) = (file.size_bytes(), snapshot.keeps.file_bytes(disk_bytes));
         if found != expected {
             return Err(SnapshotError::Size {

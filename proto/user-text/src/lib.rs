@@ -3,6 +3,7 @@
 //!
 //! | Module | Purpose |
 //! |---|---|
+//! | [`checksum`] | Parses SHA-256 and SHA-512 checksums |
 //! | [`escape`] | Makes control characters visible |
 //! | `file` | Reads text files in UTF-8 or UTF-16 |
 //! | [`mac`] | Parses MAC addresses |
@@ -12,6 +13,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod checksum;
 pub mod escape;
 pub mod file;
 pub mod mac;

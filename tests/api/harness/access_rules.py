@@ -35,6 +35,7 @@ CALL_OF_OPERATION = {
         "ScheduleSet": "ScheduleDelete",
         "VmDiskList": "VmDiskGet",
         "VmDiskSet": "VmDiskDelete",
+        "SnapshotScheduleList": "SnapshotScheduleGet",
         "SnapshotScheduleSet": "SnapshotScheduleDelete",
         "VmList": "VmGet",
         "VmSnapshot": "SnapshotCreate SnapshotCreateWithMemory SnapshotDelete"

@@ -291,6 +291,7 @@ impl Monitor {
             attends: MonitorActivity {
                 wishes: Some(self.wishes),
                 resumes_snapshots: true,
+                follows_snapshot_layouts: true,
                 ..MonitorActivity::default()
             },
             migration: self.part.as_ref().map(|part| MonitorMigration {

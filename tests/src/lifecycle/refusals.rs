@@ -44,6 +44,13 @@ const REFUSALS: &[Refusal] = &[
     },
     Refusal {
         page: "how-to/snapshots.md",
+        commands: &["vm set"],
+        applies: |vm| !vm.snapshots.is_empty(),
+        message: "a disk that a snapshot includes",
+        remedy: Remedy::DeleteSnapshots,
+    },
+    Refusal {
+        page: "how-to/snapshots.md",
         commands: &["vm move-storage", "migrate"],
         applies: |vm| vm.running,
         message: "is still being deleted",

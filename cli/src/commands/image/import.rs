@@ -165,7 +165,7 @@ pub(super) async fn import(
     store(c, fetched, name, expected, volume).await
 }
 
-async fn volume_or_default(
+pub(super) async fn volume_or_default(
     connection: &mut Connection,
     volume: Option<&str>,
 ) -> Result<String, CliError> {

@@ -14,7 +14,8 @@ use crate::{Context, operations, upload};
 #[command(after_help = "\
 Examples:
   clusterctl vm clone web-1 web-2
-  clusterctl vm clone web-1 web-2 --volume vol-b --no-start")]
+  clusterctl vm clone web-1 web-2 --volume vol-b --no-start
+  clusterctl vm clone web-1 web-2 --address 10.0.0.7/24 --gateway 10.0.0.1 --tag staging")]
 pub struct CloneArgs {
     /// The VM to copy. It may be running.
     vm: String,
@@ -26,6 +27,14 @@ pub struct CloneArgs {
     /// Do not start the copy.
     #[arg(long)]
     no_start: bool,
+    /// Give the copy this tag, instead of the original's tags. Can be repeated.
+    #[arg(long, value_delimiter = ',')]
+    tag: Vec<String>,
+    /// Give the copy no tags.
+    #[arg(long, conflicts_with = "tag")]
+    no_tags: bool,
+    #[command(flatten)]
+    cloud_init: super::cloud_init::CloudInitArgs,
 }
 
 /// Clones the VM, and waits until the copy is running.
@@ -33,8 +42,13 @@ pub async fn run(c: &Context, args: CloneArgs) -> Result<ExitCode, CliError> {
     super::require_name(&args.name, "give one for the clone")?;
     let mut connection = c.connect().await?;
     let has_disks = !find(&mut connection, &args.vm).await?.disks.is_empty();
+    let cloud_init = args.cloud_init.for_clone()?;
+    if has_disks && (cloud_init.is_some() || args.no_tags || !args.tag.is_empty()) {
+        let option = "a clone with other tags or cloud-init data";
+        super::snapshot::require_templates(&mut connection, option).await?;
+    }
     if !has_disks || !operations::are_available(&mut connection).await? {
-        return clone_in_steps(c, connection, args).await;
+        return clone_in_steps(c, connection, args, cloud_init).await;
     }
     let request = VmCloneRequest {
         change: c.change(),
@@ -42,6 +56,9 @@ pub async fn run(c: &Context, args: CloneArgs) -> Result<ExitCode, CliError> {
         name: args.name,
         volume: args.volume.unwrap_or_default(),
         start: !args.no_start,
+        cloud_init,
+        tags: args.tag,
+        no_tags: args.no_tags,
     };
     let started = connection.operations.vm_clone(request).await?.into_inner();
     operations::print_warnings(&started);
@@ -81,10 +98,17 @@ async fn clone_in_steps(
     c: &Context,
     mut connection: Connection,
     args: CloneArgs,
+    cloud_init: Option<proto::admin::CloudInit>,
 ) -> Result<ExitCode, CliError> {
     let vm = find(&mut connection, &args.vm).await?;
     let mut spec = vm.spec.clone().unwrap_or_default();
     create::reset_identity(&mut spec);
+    if args.no_tags || !args.tag.is_empty() {
+        spec.tags.clone_from(&args.tag);
+    }
+    if let Some(cloud_init) = cloud_init {
+        proto::cloud_init::replace_in_copy(&mut spec, cloud_init).map_err(CliError::local)?;
+    }
     if find(&mut connection, &args.name).await.is_ok() {
         return Err(CliError::Local(format!(
             "a VM named {} already exists",

@@ -86,6 +86,18 @@ impl CloudInitArgs {
 
     /// Replaces the parts of `current` that the options name.
     fn edit(&self, current: &CloudInit, nics: &[NicSpec]) -> Result<CloudInit, CliError> {
+        let mut edited = self.edit_options(current, nics)?;
+        generate(&mut edited, nics).map_err(CliError::local)?;
+        Ok(edited)
+    }
+
+    /// Like [`CloudInitArgs::build`] for a clone, whose MAC addresses only the server knows. The server expands the options.
+    pub(crate) fn for_clone(&self) -> Result<Option<CloudInit>, CliError> {
+        let built = || self.edit_options(&CloudInit::default(), &[]);
+        self.are_given().then(built).transpose()
+    }
+
+    fn edit_options(&self, current: &CloudInit, nics: &[NicSpec]) -> Result<CloudInit, CliError> {
         let mut edited = options_of(current, nics);
         let options = edited.options.get_or_insert_with(CloudInitOptions::default);
         if self.changes_login() && !edited.user_data.is_empty() {
@@ -119,7 +131,6 @@ impl CloudInitArgs {
             (options.gateways, options.dns) = (texts(&self.gateway), texts(&self.dns));
             edited.network_config.clear();
         }
-        generate(&mut edited, nics).map_err(CliError::local)?;
         Ok(edited)
     }
 }

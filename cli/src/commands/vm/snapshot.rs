@@ -1,14 +1,18 @@
-//! `clusterctl vm snapshot`: creates, lists, deletes and reverts to snapshots.
+//! `clusterctl vm snapshot`: creates, lists, describes, deletes and reverts to snapshots.
+
+mod schedule;
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Subcommand;
-use proto::admin::{Change, SnapshotAction, SnapshotView, VmSnapshotRequest, VmView};
+use proto::admin::{
+    Change, SnapshotAction, SnapshotDescribeRequest, SnapshotView, VmSnapshotRequest, VmView,
+};
 
 use super::{POLL_INTERVAL, find};
 use crate::Context;
-use crate::client::{CliError, Connection};
+use crate::client::{self, CliError, Connection};
 use crate::output::{self, Format};
 
 /// Subcommands of `vm snapshot`.
@@ -27,7 +31,22 @@ pub enum Command {
         /// Also save memory, so that the VM can resume from this point. The VM pauses meanwhile. QEMU guests only.
         #[arg(long)]
         memory: bool,
+        /// Describe the snapshot, in up to 512 bytes.
+        #[arg(long, value_name = "TEXT")]
+        description: Option<String>,
     },
+    /// Replace a snapshot's description.
+    Describe {
+        /// The VM's name.
+        vm: String,
+        /// The snapshot's name.
+        name: String,
+        /// The description, in up to 512 bytes. An empty one removes it.
+        description: String,
+    },
+    /// Take snapshots on a schedule, and delete the expired ones.
+    #[command(subcommand)]
+    Schedule(schedule::Command),
     /// List a VM's snapshots and the space that they use.
     #[command(alias = "ls")]
     List {
@@ -68,10 +87,38 @@ pub enum Command {
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     match command {
-        Command::Create { vm, name, memory } => {
+        Command::Schedule(command) => return schedule::run(c, &mut connection, command).await,
+        Command::Describe {
+            vm,
+            name,
+            description,
+        } => {
+            let request = SnapshotDescribeRequest {
+                change: c.change(),
+                vm,
+                snapshot: name.clone(),
+                description,
+            };
+            let reply = connection.templates.snapshot_describe(request).await?;
+            let changed = reply.into_inner().vm.unwrap_or_default();
+            c.print(&changed, format!("✔ changed the description of {name}"))?;
+        }
+        Command::Create {
+            vm,
+            name,
+            memory,
+            description,
+        } => {
+            if description.is_some() {
+                require_templates(&mut connection, "--description").await?;
+            }
+            let kind = VmSnapshotRequest {
+                description: description.unwrap_or_default(),
+                ..VmSnapshotRequest::default()
+            };
             let taken = match memory {
-                true => take_with_memory(c, &mut connection, &vm, &name).await?,
-                false => take(c, &mut connection, &vm, &name, false).await?,
+                true => take_with_memory(c, &mut connection, &vm, &name, kind).await?,
+                false => take_as(c, &mut connection, &vm, &name, kind).await?,
             };
             match c.output {
                 Format::Json => output::json(&taken)?,
@@ -99,7 +146,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 }
                 Format::Table => {
                     output::table(
-                        &["NAME", "TAKEN", "USED", "KEEPS"],
+                        &["NAME", "TAKEN", "USED", "KEEPS", "DESCRIPTION"],
                         snapshots.iter().map(row).collect(),
                     )?;
                 }
@@ -135,13 +182,30 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 return Ok(ExitCode::FAILURE);
             }
             let known = find(&mut connection, &vm).await?.snapshots;
-            let resumes = !disks_only && known.iter().any(|it| it.name == name && it.memory);
+            let known = known.into_iter().find(|it| it.name == name);
+            let known = known.unwrap_or_default();
+            let resumes = !disks_only && known.memory;
             let action = if resumes {
                 SnapshotAction::Resume
             } else {
                 SnapshotAction::Revert
             };
+            if resumes && !(known.later_disks.is_empty() && known.grown_disks.is_empty()) {
+                return Err(CliError::Local(format!(
+                    "disks of {vm} were grown or added after {name} saved its memory; revert with --disks-only"
+                )));
+            }
             let changed = send_action(c, &mut connection, &vm, action, &name).await?;
+            for disk in &known.later_disks {
+                client::warn(format!(
+                    "disk {disk} was added after {name}, and keeps its data"
+                ));
+            }
+            for disk in &known.grown_disks {
+                client::warn(format!(
+                    "disk {disk} has grown since {name}; it keeps its size, and the added part is zeroed"
+                ));
+            }
             let words = match changed.reverts_to.is_empty() {
                 _ if resumes => format!(
                     "✔ {vm} will resume from {name}, with its memory, at the next start: clusterctl vm start {vm}"
@@ -157,6 +221,20 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Refuses an option that a node of an older release would ignore.
+pub(super) async fn require_templates(
+    connection: &mut Connection,
+    option: &str,
+) -> Result<(), CliError> {
+    let level = cluster_model::replicated::level::TEMPLATES;
+    match crate::operations::has_level(connection, level).await? {
+        true => Ok(()),
+        false => Err(CliError::Local(format!(
+            "{option} needs format level {level}; see: clusterctl cluster upgrade status"
+        ))),
+    }
 }
 
 /// Returns a suffix that states whether the guest's file systems were frozen.
@@ -189,6 +267,11 @@ fn row(snapshot: &SnapshotView) -> Vec<String> {
             "{keeps}{}",
             consistency(snapshot.quiesced.filter(|_| !snapshot.deleting))
         ),
+        match (snapshot.description.as_str(), snapshot.schedule.as_str()) {
+            ("", "") => String::new(),
+            ("", schedule) => format!("(schedule {schedule})"),
+            (text, _) => text.split_whitespace().collect::<Vec<_>>().join(" "),
+        },
     ]
 }
 
@@ -209,8 +292,7 @@ pub(crate) async fn send_action(
         name: vm.to_owned(),
         action: action.into(),
         snapshot: name.to_owned(),
-        changes_only: false,
-        temporary: false,
+        ..VmSnapshotRequest::default()
     };
     let reply = connection.api.vm_snapshot(request).await?.into_inner();
     Ok(reply.vm.unwrap_or_default())
@@ -268,8 +350,17 @@ async fn take_with_memory(
     connection: &mut Connection,
     vm: &str,
     name: &str,
+    kind: VmSnapshotRequest,
 ) -> Result<SnapshotView, CliError> {
-    let asked = send_action(c, connection, vm, SnapshotAction::TakeWithMemory, name).await?;
+    let request = VmSnapshotRequest {
+        change: change(c, SnapshotAction::TakeWithMemory, name),
+        name: vm.to_owned(),
+        action: SnapshotAction::TakeWithMemory.into(),
+        snapshot: name.to_owned(),
+        ..kind
+    };
+    let reply = connection.api.vm_snapshot(request).await?.into_inner();
+    let asked = reply.vm.unwrap_or_default();
     eprintln!(
         "{vm} is paused while up to {} MiB of memory are saved",
         asked.memory_mib

@@ -152,6 +152,9 @@ pub struct MonitorActivity {
     /// Whether the monitor can resume writing an older snapshot when the newest one is deleted.
     #[serde(default)]
     pub resumes_snapshots: bool,
+    /// Whether the monitor supports snapshots that have fewer or smaller disks than the VM.
+    #[serde(default)]
+    pub follows_snapshot_layouts: bool,
     /// Whether its disks wait for their storage, as on a full volume.
     #[serde(default)]
     pub storage_waits: bool,

@@ -200,7 +200,10 @@ impl Flow {
                     });
                     return match is_made {
                         false => vec![Op::EnsureBroker, Op::MakeDisks(token, None), grown],
-                        true => vec![Op::FindMonitor(nonce), Op::KeepSnapshots(Vec::new()), grown],
+                        true => {
+                            let notify = Op::KeepSnapshots(machine.kept_up());
+                            vec![Op::FindMonitor(nonce), notify, grown]
+                        }
                     };
                 }
                 if self.creates_files_first(machine) {

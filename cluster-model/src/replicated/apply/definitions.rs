@@ -1,7 +1,7 @@
 //! Applies changes to a VM's definition, immediately or at its next start.
 //!
 //! ```text
-//!  redefinition ─► name, policies, tags, CDs, balloon: applied immediately
+//!  redefinition ─► name, policies, tags, CDs, balloon, hot-added vCPUs and memory: applied immediately
 //!              └─► other changes: Vm::pending ─► VM released or device hot-plugged ─► Vm::spec, Vm::disks
 //! ```
 //!
@@ -15,6 +15,7 @@ mod tests;
 use super::specs::bad;
 use super::{Applied, Entry, name_taken};
 use crate::SnapshotKind;
+use crate::feature_levels::SNAPSHOT_LAYOUTS;
 use crate::feature_levels::{PENDING_DISKS_FOLLOW, SNAPSHOT_MERGES, STORED_FACTS};
 use crate::ids::{LogIndex, Name, VmId};
 use crate::replicated::event::{Object, Severity};
@@ -67,8 +68,12 @@ impl ClusterState {
             vm.disk_mismatch().is_some() && self.unconfirmed_host(vm).is_none();
         if vm.has_contents_kept() && is_deleting && self.level >= SNAPSHOT_MERGES {
             Some(text!(SnapshotsBeingRemoved).into())
-        } else if vm.has_contents_kept() {
-            Some(text!(SnapshotsFixDisks).into())
+        } else if !self.snapshots_allow(vm, others) {
+            Some(match self.level >= SNAPSHOT_LAYOUTS {
+                true if vm.is_being_copied() => text!(DisksBeingCopied, vm = vm.name),
+                true => text!(SnapshotsIncludeDisk).into(),
+                false => text!(SnapshotsFixDisks).into(),
+            })
         } else if self.preparation_runner(vm).is_some()
             && not_among(&vm.disks, others).iter().any(|disk| !disk.made)
         {
@@ -158,11 +163,18 @@ impl ClusterState {
             ..known.clone()
         };
         changed.hotplug.failure = None;
+        self.apply_live_device_changes(index, &mut changed, &wanted)?;
         if known.ownership.owner.is_some() && known.pc().is_some() {
-            let less = wanted.spec.memory_mib < known.spec.memory_mib;
+            self.hot_add(known, &wanted.spec, &mut changed)?;
+            // A balloon cannot return parts of huge pages.
+            let less = wanted.spec.memory_mib < known.spec.memory_mib
+                && known.spec.compute().huge_page_mib.is_none();
             changed.wishes.balloon_mib = less.then_some(wanted.spec.memory_mib);
             let live = |vm: &Vm| vm.pc().map(|pc| (pc.cdroms.clone(), pc.agent_timeout_s));
-            if changed.wishes != known.wishes || live(&changed) != live(known) {
+            let share = |vm: &Vm| (vm.hotplug.added.clone(), vm.spec.compute().cpu_weight);
+            if changed.wishes != known.wishes
+                || share(&changed) != share(known)
+                || live(&changed) != live(known) {
                 self.check_accepts_power_action(known)?;
                 self.reaches_images(&changed)?;
                 changed.wishes.since = index;
@@ -288,12 +300,11 @@ impl ClusterState {
         if other_disks {
             known.request_preparation();
         }
+        let former_disks = known.disks.clone();
         (known.spec, known.disks, known.pending) = (spec, disks, None);
         if other_disks {
-            // Change trackers cover only the previous set of disks.
-            for snapshot in &mut known.snapshots {
-                snapshot.deleted = true;
-            }
+            known.delete_trackers();
+            known.renumber_snapshots(&former_disks);
             let before = known.clone();
             known.review_staleness();
             self.keep_disks(entry, &before, &gone);
@@ -322,7 +333,7 @@ fn describe_changes(before: &Vm, after: &Vm) -> String {
         .filter(|(field, value)| old.get(*field) != Some(value));
     let mut words: Vec<String> = changed
         .map(
-            |(field, value)| match value.is_object() || value.is_array() {
+            |(field, value)| match value.is_object() || value.is_array() || field == "notes" {
                 true => field.clone(),
                 false => text!(FieldSet, field, value = value.to_string().trim_matches('"')),
             },

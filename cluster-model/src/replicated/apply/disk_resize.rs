@@ -11,7 +11,7 @@
 //! therefore separates two resizes, so that the storage rejects the earlier call.
 
 use super::{Applied, Entry};
-use crate::feature_levels::PREPARED_DISKS;
+use crate::feature_levels::{PREPARED_DISKS, SNAPSHOT_LAYOUTS};
 use crate::ids::{Token, VmId};
 use crate::replicated::event::{Object, Severity};
 use crate::replicated::limits;
@@ -37,10 +37,10 @@ pub struct Growth {
 }
 
 impl Vm {
-    /// Returns the pending resize. Snapshots delay it, because their files fit only one disk size.
+    /// Returns the pending resize, unless it must wait for a snapshot to be taken or removed.
     pub fn growth(&self) -> Option<Growth> {
         let grows = self.disks.iter().any(|disk| disk.grows_to.is_some());
-        if !grows || !self.snapshots.is_empty() || !self.disks_made() {
+        if !grows || !self.snapshots_are_settled() || !self.disks_made() {
             return None;
         }
         let sizes = self.disks.iter();
@@ -97,7 +97,15 @@ impl ClusterState {
         let keeps =
             |known: &&crate::Snapshot| known.keeps == SnapshotKind::Contents && !known.deleted;
         if let Some(snapshot) = known.snapshots.iter().find(keeps) {
-            return bad(text!(ResizeWithSnapshots, name, snapshot = snapshot.name));
+            if self.level < SNAPSHOT_LAYOUTS {
+                return bad(text!(ResizeWithSnapshots, name, snapshot = snapshot.name));
+            }
+            if known.is_being_copied() {
+                return bad(text!(DisksBeingCopied, vm = name));
+            }
+            if known.resumes_from.is_some() || known.saving().is_some() {
+                return bad(text!(ResizeWithSavedMemory, name));
+            }
         }
         if self.open_migration(vm).is_some() {
             return bad(text!(ResizeWhileMigrating, name));
@@ -126,10 +134,7 @@ impl ClusterState {
         }
         let known = self.vm_mut(vm)?;
         known.request_preparation();
-        // Change trackers cover only the old size.
-        for snapshot in &mut known.snapshots {
-            snapshot.deleted = true;
-        }
+        known.delete_trackers();
         if let Some(disk) = known.disks.get_mut(number as usize) {
             disk.grows_to = (size_bytes > has).then_some(size_bytes);
         }
@@ -268,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn snapshots_are_of_disks_of_one_size() {
+    fn trackers_and_older_levels_need_disks_of_one_size() {
         let mut world = World::new(1, 1_024);
         let vm = running(&mut world, "db");
         let before = world.vm(vm).disks[0].size_bytes;
@@ -280,6 +285,7 @@ mod tests {
         world.refused(take(vm, SnapshotKind::Contents));
         let other = running(&mut world, "web");
         world.done(take(other, SnapshotKind::Contents));
+        world.state.level = SNAPSHOT_LAYOUTS - 1;
         let refused = world.refused(grow(other, 2 * before));
         assert!(
             refused.to_string().contains("delete them first"),

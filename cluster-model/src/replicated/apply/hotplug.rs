@@ -39,7 +39,9 @@ impl Vm {
         let wanted = self.wanted();
         self.spec.nics.retain(|nic| nic.device() != Some(device));
         let is_removed = |disk: &mut Disk| disk.device() == Some(device);
+        let former_disks = self.disks.clone();
         let removed = self.disks.extract_if(.., is_removed).collect();
+        self.renumber_snapshots(&former_disks);
         self.keep_pending(wanted);
         removed
     }
@@ -120,16 +122,14 @@ impl ClusterState {
 
     fn prepare_hotplug(&mut self, entry: &mut Entry<'_>, vm: VmId) -> Result<(), Rejection> {
         let known = self.vm(vm)?;
-        if known.has_contents_kept() {
+        if !self.snapshots_allow(known, &known.wanted().disks) {
             return bad("vm", text!(VmHasSnapshots));
         }
         if self.device_changes(known).needs_newer_token(known) {
             let (owner, settle) = (known.ownership.owner, known.ownership.settle);
             self.change_owner(entry, vm, owner, OwnershipCause::Rekey, settle)?;
         }
-        for tracker in &mut self.vm_mut(vm)?.snapshots {
-            tracker.deleted = true;
-        }
+        self.vm_mut(vm)?.delete_trackers();
         Ok(())
     }
 
@@ -146,7 +146,7 @@ impl ClusterState {
         let disk = changes.new_disk(device).cloned();
         if known.defined != defined
             || changes.next_addition(known) != Some(device)
-            || (disk.is_some() && !known.snapshots.is_empty())
+            || (disk.is_some() && !known.snapshots_are_settled())
         {
             return bad("vm", text!(CannotAttach, device));
         }
@@ -164,7 +164,9 @@ impl ClusterState {
             }
             let after_boot_disk = known.disks.iter().filter_map(Disk::device).take(1).count();
             let new = (disk, after_boot_disk);
+            let former_disks = known.disks.clone();
             insert_in_order(&mut known.disks, new, &wanted.disks, |a, b| a.id == b.id);
+            known.renumber_snapshots(&former_disks);
         }
         let mut nics = changes.new_nics.into_iter();
         if let Some(nic) = nics.find(|nic| nic.device() == Some(device)) {
@@ -182,7 +184,7 @@ impl ClusterState {
         known.check_not_attaching()?;
         let is_disk = matches!(device, Device::Disk(_));
         if !self.device_changes(known).removed.contains(&device)
-            || (is_disk && (!known.snapshots.is_empty() || self.leftovers.len() >= LEFTOVERS_MAX))
+            || (is_disk && (!known.snapshots_are_settled() || self.leftovers.len() >= LEFTOVERS_MAX))
         {
             return bad("vm", text!(CannotDetach, device));
         }

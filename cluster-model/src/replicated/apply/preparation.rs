@@ -52,7 +52,8 @@ impl Vm {
 
     /// Voids the attempt in progress. Returns whether one of its resize calls may still be in flight.
     pub(super) fn interrupt_preparation(&mut self) -> bool {
-        self.preparation.runner.take().is_some() && self.growth().is_some()
+        let grows = self.disks_made() && self.disks.iter().any(|disk| disk.grows_to.is_some());
+        self.preparation.runner.take().is_some() && grows
     }
 }
 

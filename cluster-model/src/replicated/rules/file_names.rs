@@ -100,10 +100,10 @@ impl ClusterState {
         if vm.disks.iter().any(|disk| disk.id == file.id) {
             return moved(file);
         }
-        let mut pairs = vm
-            .snapshots
-            .iter()
-            .flat_map(|it| it.files.iter().zip(&vm.disks));
+        let mut pairs = vm.snapshots.iter().flat_map(|snapshot| {
+            let disks = vm.disks.iter().enumerate();
+            disks.filter_map(move |(number, disk)| Some((snapshot.file_of(number)?.0, disk)))
+        });
         let stem = match pairs.find(|(known, _)| known.id == file.id) {
             Some((_, disk)) if self.level >= MOVED_SNAPSHOT_NAMES => self.base_name(&Disk {
                 path: moved(disk),

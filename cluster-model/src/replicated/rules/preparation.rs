@@ -72,7 +72,7 @@ impl ClusterState {
             Waiting(text!(RecordUnchecked, vm = name, volume))
         } else if is_moving {
             Waiting(text!(PreparationAwaitsMove, name))
-        } else if vm.disks_made() && !vm.snapshots.is_empty() {
+        } else if vm.disks_made() && !vm.snapshots_are_settled() {
             Waiting(text!(PreparationAwaitsSnapshots, name))
         } else {
             Running(node.id)

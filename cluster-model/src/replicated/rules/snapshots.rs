@@ -18,11 +18,14 @@
 //! The writer of a VM's disks also writes its snapshot files, so both are claimed and fenced together
 //! ([`Vm::written`]).
 
+mod layout;
 pub mod merge;
 
 use crate::feature_levels::SNAPSHOT_MERGES;
 use crate::ids::{LogIndex, SnapshotId, Token, VmId};
+use crate::replicated::rejection::Rejection;
 use crate::replicated::state::{ClusterState, Disk, MergeStage, Snapshot, SnapshotKind, Vm};
+use crate::text::text;
 
 /// The copy-on-write unit. A small write copies little, and a 1 TiB disk needs a sparse table of 128 MiB.
 pub const BLOCK_BYTES: u64 = 64 << 10;
@@ -41,6 +44,9 @@ pub const TEMPORARY_SNAPSHOTS_MAX: usize = 16;
 
 /// The change trackers of a VM. A monitor of level 2 writes at most 32 files per disk, one of which holds contents.
 pub const TRACKERS_MAX: usize = 31;
+
+/// A paragraph. Every node keeps the descriptions of all snapshots in memory.
+const DESCRIPTION_BYTES_MAX: usize = 512;
 
 /// A temporary snapshot of this age has lost its client: no backup or clone takes two days.
 const ABANDONED_AFTER_MS: u64 = 2 * 86_400_000;
@@ -69,6 +75,21 @@ pub fn snapshot_file(disk: &str, snapshot: SnapshotId, token: Token) -> String {
     let stem = disk.strip_suffix(".raw").unwrap_or(disk);
     let kept: String = stem.chars().take(KEPT_BYTES_MAX).collect();
     format!("{kept}.s{}-{token}.snap", snapshot.0)
+}
+
+/// Checks a snapshot's description.
+///
+/// # Errors
+/// If it is too long, or has a control character other than a line break or tab.
+pub fn check_description(description: &str) -> Result<(), Rejection> {
+    let is_control = |it: char| it.is_control() && !matches!(it, '\n' | '\t');
+    if description.len() > DESCRIPTION_BYTES_MAX || description.contains(is_control) {
+        return Err(Rejection::BadSpec {
+            field: "description".into(),
+            problem: text!(InvalidDescription, bytes_max = DESCRIPTION_BYTES_MAX),
+        });
+    }
+    Ok(())
 }
 
 impl Snapshot {
@@ -100,7 +121,7 @@ impl Vm {
             .collect()
     }
 
-    /// Whether the VM has a snapshot with contents, which depends on its current disks.
+    /// Whether the VM has a snapshot with contents, even a deleted one.
     pub fn has_contents_kept(&self) -> bool {
         let mut snapshots = self.snapshots.iter();
         snapshots.any(|known| known.keeps == SnapshotKind::Contents)

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::Disk;
+use super::compute::Additions;
 use super::hardware::CpuExtras;
 use super::qemu_config::{Qemu, is_default};
 use crate::ids::{LogIndex, Name, SnapshotId, Token};
@@ -31,7 +32,7 @@ pub struct Snapshot {
     pub temporary: bool,
     /// The time taken, or until then the time requested, in ms since the Unix epoch.
     pub at_ms: u64,
-    /// One file per disk, in order, followed by the memory file if requested.
+    /// One file for each disk that the VM had at the time, followed by the memory file if requested.
     pub files: Vec<Disk>,
     /// The size of each disk at the time.
     pub disk_bytes: Vec<u64>,
@@ -52,6 +53,15 @@ pub struct Snapshot {
     /// The latest token under which its files are known to have been claimed.
     #[serde(default, skip_serializing_if = "is_default")]
     pub claimed_under: Option<Token>,
+    /// The present number of each of its disks. Empty until the VM's list of disks changes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub disk_numbers: Vec<u32>,
+    /// A user's text.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub description: String,
+    /// The schedule that took it, and that deletes it when it expires.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schedule: Option<Name>,
 }
 
 /// The stages of a merge, in order; see [`crate::storage::snapshots::merge`].
@@ -137,12 +147,34 @@ pub struct SavedMemory {
     /// See [`crate::Vm::qemu_cpu_extras`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub qemu_cpu_extras: CpuExtras,
+    /// The vCPUs and memory that had been added to the running guest.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub added: Additions,
 }
 
 impl Snapshot {
     /// The file of its memory, where that was asked for.
     pub fn memory_file(&self) -> Option<&Disk> {
         self.files.get(self.disk_bytes.len())
+    }
+
+    /// The VM's present number for the snapshot's disk with that index.
+    pub fn disk_number(&self, index: usize) -> Option<usize> {
+        match self.disk_numbers.is_empty() {
+            true => (index < self.disk_bytes.len()).then_some(index),
+            false => self.disk_numbers.get(index).map(|number| *number as usize),
+        }
+    }
+
+    /// The snapshot's index for the VM's disk with that number; `None` if the disk was added later.
+    pub fn disk_index(&self, number: usize) -> Option<usize> {
+        (0..self.disk_bytes.len()).find(|index| self.disk_number(*index) == Some(number))
+    }
+
+    /// The file for the VM's disk with that number, and the disk's size at the time; `None` if the disk was added later.
+    pub fn file_of(&self, number: usize) -> Option<(&Disk, u64)> {
+        let index = self.disk_index(number)?;
+        Some((self.files.get(index)?, *self.disk_bytes.get(index)?))
     }
 
     /// Whether all of the snapshot's files exist.
@@ -209,6 +241,11 @@ pub enum SnapshotChange {
     },
     /// Advances the merges of deleted snapshots.
     Merge(MergeChange),
+    /// Replaces a snapshot's description.
+    Describe {
+        snapshot: SnapshotId,
+        description: String,
+    },
 }
 
 impl SnapshotChange {
@@ -226,6 +263,7 @@ impl SnapshotChange {
             | SnapshotChange::TakeWithMemory { .. }
             | SnapshotChange::Resume { .. }
             | SnapshotChange::Revert { .. }
+            | SnapshotChange::Describe { .. }
             | SnapshotChange::Stay => false,
         }
     }

@@ -66,7 +66,19 @@ impl OperationsService {
         let source = vm_named(principal, &state, &request.vm)?;
         let mut spec = spec_of(&state, source);
         spec::forget_identity(&mut spec);
+        if let Some(cloud_init) = request.cloud_init {
+            let original = proto::cloud_init::replace_in_copy(&mut spec, cloud_init);
+            let original = original.map_err(|error| invalid(error.to_string()))?;
+            validation::check_cloud_init(&spec, &original)?;
+        }
+        if request.no_tags && !request.tags.is_empty() {
+            return Err(invalid("set either `tags` or `no_tags`"));
+        }
+        let tags = (request.no_tags || !request.tags.is_empty()).then_some(request.tags);
+        spec.tags = tags.clone().unwrap_or(spec.tags);
         let warnings = teams::confine_copy(&state, principal.who(), &mut spec);
+        // Tags that the caller has asked for are refused rather than adapted.
+        spec.tags = tags.unwrap_or(spec.tags);
         let copy = (name(&request.name)?, spec);
         let task = Task::Clone {
             source: source.id,

@@ -4,7 +4,7 @@
 
 use cluster_model::access::TAGS_MAX;
 use cluster_model::replicated::limits::{
-    CDROMS, CLOUD_INIT_BYTES_MAX, NICS_MAX, PATH_BYTES_MAX, QEMU_DISKS_MAX,
+    CDROMS, CLOUD_INIT_BYTES_MAX, NICS_MAX, NOTES_BYTES_MAX, PATH_BYTES_MAX, QEMU_DISKS_MAX,
 };
 use cluster_model::replicated::state::San;
 use prost_reflect::{Kind, MessageDescriptor};
@@ -30,6 +30,7 @@ fn bytes_max(message: &str, field: &str) -> usize {
     match (message, field) {
         ("CloudInit", "user_data" | "network_config") => CLOUD_INIT_BYTES_MAX,
         ("LinuxBoot", "kernel" | "initrd") | ("VmSpec", "witness") => PATH_BYTES_MAX,
+        ("VmSpec", "notes") => NOTES_BYTES_MAX,
         ("VmRestoreRequest", "manifest_json") => MANIFEST_BYTES_MAX,
         ("StorageCredentials" | "OperationFailed" | "BackupFinished", _)
         | (_, "tls_ca" | "ca_pem" | "root_pem" | "ssh_keys" | "token" | "trusted_proxies") => {
@@ -45,6 +46,7 @@ fn elements_max(message: &str, field: &str) -> usize {
         ("VmSpec", "disks") => QEMU_DISKS_MAX + 1,
         ("VmSpec", "nics") => NICS_MAX,
         ("VmSpec" | "TokenCreateRequest", "tags") => TAGS_MAX,
+        ("VmCloneRequest", "tags") => TAGS_MAX,
         ("DiskBoot", "cdroms") => CDROMS,
         ("San", "luns") => San::LUNS_MAX,
         ("San", "adapters") => San::ADAPTERS_MAX,

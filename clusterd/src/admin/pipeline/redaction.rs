@@ -27,7 +27,11 @@ const VM_FIELDS: [&str; 8] = [
 ];
 
 /// Messages that hold the caller's own data, which must arrive unchanged because clients write it back.
-const VERBATIM_MESSAGES: [&str; 2] = ["VmSpec", "VmBackupView"];
+const VERBATIM_MESSAGES: [&str; 8] = [
+    "SnapshotView",
+    "BackupFilesSession",
+    "BackupFilesListReply",
+    "BackupFileChunk","CloudInit", "VmDiskView", "VmSpec", "VmBackupView"];
 /// Fields that can contain spaces without being sentences.
 const VERBATIM_FIELDS: [&str; 4] = ["path", "url", "cpu_model", "certificate_pem"];
 

@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use cluster_model::replicated::level::TEMPORARY_SNAPSHOTS;
-use cluster_model::{ClusterState, Command, NodeId, Snapshot, SnapshotChange, SnapshotKind, Vm};
+use cluster_model::storage::snapshots::check_description;
+use cluster_model::{
+    ClusterState, Command, NodeId, Snapshot, SnapshotChange, SnapshotId, SnapshotKind, Vm,
+};
 use proto::admin::admin_client::AdminClient;
 use proto::admin::{
     SnapshotAction, VmBackupPart, VmBackupRequest, VmReply, VmResizeRequest, VmSnapshotRequest,
@@ -12,7 +15,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
 use crate::admin::backend::Wanted;
-use crate::admin::error::{invalid, name, status};
+use crate::admin::error::{invalid, name, rejected, status};
 use crate::admin::principal::Principal;
 use crate::admin::service::{AdminService, Answers, parse_change, vm_named};
 use crate::admin::views;
@@ -21,7 +24,7 @@ use crate::host::broker::DiskPart;
 /// After this time, snapshots are listed without their sizes.
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(5);
 
-fn snapshot_named<'s>(vm: &'s Vm, text: &str) -> Result<&'s Snapshot, Status> {
+pub(in crate::admin) fn snapshot_named<'s>(vm: &'s Vm, text: &str) -> Result<&'s Snapshot, Status> {
     let mut wanted = vm.snapshots.iter().filter(|known| !known.deleted);
     let found = wanted.find(|known| known.name.as_str() == text);
     found.ok_or_else(|| {
@@ -48,6 +51,24 @@ impl AdminService {
         let change = parse_change(principal, request.change.clone())?;
         let state = self.cluster_state()?;
         let vm = vm_named(principal, &state, &request.name)?;
+        let describe = |snapshot| Command::Snapshot {
+            vm: vm.id,
+            change: SnapshotChange::Describe {
+                snapshot,
+                description: request.description.clone(),
+            },
+        };
+        let takes = matches!(
+            request.action(),
+            SnapshotAction::Take | SnapshotAction::TakeWithMemory
+        );
+        let describes = takes && !request.description.is_empty();
+        if describes {
+            // A description that would be refused must not leave a snapshot behind.
+            check_description(&request.description)
+                .and_then(|()| state.may_write(&describe(SnapshotId(0))))
+                .map_err(|why| rejected(&state, &why))?;
+        }
         if self.answered(&change)?.is_none() {
             let snapshot = || snapshot_named(vm, &request.snapshot).map(|known| known.id);
             // A backup's first snapshot tracks changes. Cleaning up before it frees room for both.
@@ -96,6 +117,10 @@ impl AdminService {
                 change: wanted,
             };
             self.propose(&change, command).await?;
+        }
+        if let Some((index, _)) = self.answered(&change)?.filter(|_| describes) {
+            let command = describe(SnapshotId::of(index));
+            self.propose_part(&change, "description", command).await?;
         }
         self.vm_reply(vm.id).await
     }
@@ -168,8 +193,10 @@ impl AdminService {
     ) -> Result<VmReply, Status> {
         let change = parse_change(principal, request.change)?;
         let state = self.cluster_state()?;
-        let vm = vm_named(principal, &state, &request.name)?.id;
+        let known = vm_named(principal, &state, &request.name)?;
+        let vm = known.id;
         if self.answered(&change)?.is_none() {
+            self.check_monitor_resizes(known).await?;
             let command = Command::GrowDisk {
                 vm,
                 disk: request.disk,
@@ -178,6 +205,24 @@ impl AdminService {
             self.propose(&change, command).await?;
         }
         self.prepared_reply(vm).await
+    }
+
+    /// Refuses a resize that would wait for another monitor, and block snapshots and backups meanwhile.
+    async fn check_monitor_resizes(&self, vm: &Vm) -> Result<(), Status> {
+        let mut snapshots = vm.snapshots.iter();
+        let has_snapshots = snapshots.any(|it| it.keeps == SnapshotKind::Contents && !it.deleted);
+        let Some(owner) = vm.ownership.owner.filter(|_| has_snapshots) else {
+            return Ok(());
+        };
+        let soft = self.backend.soft_of(&[vm.id]).await;
+        match soft.monitor(owner, vm.id) {
+            Some(monitor) if !monitor.follows_snapshot_layouts => Err(status(
+                Code::FailedPrecondition,
+                "E-REFUSED",
+                "the VM's monitor is too old to resize a disk that has snapshots; migrate or restart the VM",
+            )),
+            _ => Ok(()),
+        }
     }
 
     pub(in crate::admin) async fn vm_backup(
@@ -220,7 +265,7 @@ impl AdminService {
             }
         };
         let disk = request.disk as usize;
-        if disk >= vm.disks.len() {
+        if disk >= snapshot.disk_bytes.len() {
             return Err(invalid(format!("{} has no disk {disk}", vm.name)));
         }
         let wanted = Wanted {

@@ -59,25 +59,28 @@ impl Monitor {
         for snapshot in new.chain(retired.iter().filter(|_| resumes)) {
             // An unused descriptor would keep a deleted file's space occupied.
             let is_saving = vm.saving().is_some_and(|saving| saving.id == snapshot.id);
-            for file in snapshot
-                .files
-                .iter()
-                .take(vm.disks.len() + usize::from(is_saving))
-            {
+            let count = snapshot.disk_bytes.len() + usize::from(is_saving);
+            for file in snapshot.files.iter().take(count) {
                 let volume = state.volumes.get(&file.volume);
                 self.hand_over(volume.map_or("", |volume| &volume.url), &file.path)
                     .await?;
             }
         }
-        let to_wire = |snapshot: &&Snapshot| wire::KeptSnapshot {
-            id: snapshot.id.0,
-            changes_only: snapshot.keeps == SnapshotKind::Changes,
-            memory: vm.saving().is_some_and(|saving| saving.id == snapshot.id),
-            files: snapshot
-                .files
-                .iter()
-                .map(|file| file.path.clone())
-                .collect(),
+        let to_wire = |snapshot: &&Snapshot| {
+            let of_disk = |number| match snapshot.file_of(number) {
+                Some((file, disk_bytes)) => (file.path.clone(), disk_bytes),
+                None => (String::new(), 0),
+            };
+            let (mut files, disk_bytes): (Vec<_>, Vec<_>) =
+                (0..vm.disks.len()).map(of_disk).unzip();
+            files.extend(snapshot.memory_file().map(|file| file.path.clone()));
+            wire::KeptSnapshot {
+                id: snapshot.id.0,
+                changes_only: snapshot.keeps == SnapshotKind::Changes,
+                memory: vm.saving().is_some_and(|saving| saving.id == snapshot.id),
+                files,
+                disk_bytes,
+            }
         };
         let grown = vm.disks.iter().zip(0..);
         let grown = grown.filter(|(disk, _)| disk.grows_to == Some(disk.size_bytes));

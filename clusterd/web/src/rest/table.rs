@@ -129,6 +129,8 @@ pub fn routes() -> Vec<Route> {
             .named("SnapshotCancelRevert", "Cancels a revert that has not happened yet."),
         put("/v1/vms/{vm}/snapshots/{snapshot}/description", "SnapshotDescribe").returns("vm"),
         get("/v1/snapshot-schedules", "SnapshotScheduleList"),
+        get("/v1/snapshot-schedules/{schedule}", "SnapshotScheduleList").replies(Found("schedules"))
+            .named("SnapshotScheduleGet", "Returns a snapshot schedule."),
         put("/v1/snapshot-schedules/{schedule:name}", "SnapshotScheduleSet").body("spec")
             .named("SnapshotScheduleSet", "Adds or replaces a snapshot schedule."),
         delete("/v1/snapshot-schedules/{schedule:name}", "SnapshotScheduleSet").omits("spec")

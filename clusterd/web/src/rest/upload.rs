@@ -144,7 +144,7 @@ pub async fn image(
 }
 
 /// Returns the size of the image, and whether the file must be stored to be read.
-fn examine(head: &[u8], length: u64, kind: ImageKind) -> Result<(u64, bool), ApiError> {
+pub(crate) fn examine(head: &[u8], length: u64, kind: ImageKind) -> Result<(u64, bool), ApiError> {
     let start = &head[..head.len().min(signature::HEAD_BYTES)];
     signature::check_upload(start, length).map_err(unusable)?;
     if let Some(format) = signature::foreign_format(start) {
@@ -243,35 +243,40 @@ async fn blocking<T: Send + 'static>(
         .map_err(|_| refused("is damaged"))
 }
 
-/// Sends the blocks of a chunk that are not all zeroes.
+/// Sends the blocks of a chunk that are not all zeroes, or else an empty part that keeps the call alive.
 async fn send_chunk(parts: &mpsc::Sender<ImagePart>, offset: u64, chunk: &[u8]) {
+    let mut runs = data_runs(offset, chunk);
+    if runs.is_empty() {
+        runs.push((offset, Vec::new()));
+    }
+    for (offset, data) in runs {
+        let part = ImagePart {
+            offset,
+            data,
+            ..ImagePart::default()
+        };
+        send(parts, part).await;
+    }
+}
+
+/// Splits the chunk at `offset` into runs of blocks that are not all zeroes, each with its offset.
+pub(crate) fn data_runs(offset: u64, chunk: &[u8]) -> Vec<(u64, Vec<u8>)> {
     static ZEROES: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
-    let mut part = ImagePart {
-        offset,
-        ..ImagePart::default()
-    };
-    for (block, at) in chunk
-        .chunks(BLOCK_BYTES)
-        .zip((offset..).step_by(BLOCK_BYTES))
-    {
-        if *block == ZEROES[..block.len()] {
-            continue;
+    let mut runs: Vec<(u64, Vec<u8>)> = Vec::new();
+    let blocks = chunk.chunks(BLOCK_BYTES);
+    for (block, at) in blocks.zip((offset..).step_by(BLOCK_BYTES)) {
+        match runs.last_mut() {
+            _ if *block == ZEROES[..block.len()] => {}
+            Some((start, data)) if *start + data.len() as u64 == at => data.extend_from_slice(block),
+            _ => runs.push((at, block.to_vec())),
         }
-        if !part.data.is_empty() && part.offset + part.data.len() as u64 != at {
-            send(parts, std::mem::take(&mut part)).await;
-        }
-        if part.data.is_empty() {
-            part.offset = at;
-        }
-        part.data.extend_from_slice(block);
     }
     // The image ends with a whole sector, and is at least one block long.
-    if !part.data.is_empty() {
-        let end = (part.offset + part.data.len() as u64).max(BLOCK_BYTES as u64);
-        part.data
-            .resize((end.next_multiple_of(512) - part.offset) as usize, 0);
+    if let Some((start, data)) = runs.last_mut() {
+        let end = (*start + data.len() as u64).max(BLOCK_BYTES as u64);
+        data.resize((end.next_multiple_of(512) - *start) as usize, 0);
     }
-    send(parts, part).await;
+    runs
 }
 
 /// Queues a part. If the call has ended, this waits to be dropped, because the call's own result has the reason.

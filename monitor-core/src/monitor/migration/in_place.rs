@@ -62,9 +62,10 @@ impl Monitor {
         for (number, config) in &request.targets {
             let (number, mut snapshots) = (*number as usize, Vec::new());
             for snapshot in &config.snapshots {
+                let disk_bytes = snapshot.disk_bytes.unwrap_or(config.size_bytes);
                 let file = MachineDisk {
                     path: snapshot.path.clone(),
-                    size_bytes: snapshot.keeps.file_bytes(config.size_bytes),
+                    size_bytes: snapshot.keeps.file_bytes(disk_bytes),
                     ..config.clone()
                 };
                 let file = files.open_copy(number, &file, request.token).await?;
@@ -156,7 +157,9 @@ impl Monitor {
         let disks = self.machine.current_disks();
         // Change trackers do not move on their own, and are then dropped from every disk.
         let snapshots = copies.iter().flat_map(|copy| &copy.snapshots);
-        let moved: Vec<SnapshotId> = snapshots.map(|(snapshot, _)| snapshot.id).collect();
+        let mut moved: Vec<SnapshotId> = snapshots.map(|(snapshot, _)| snapshot.id).collect();
+        // A snapshot stays in use even if only a disk that was added later has moved.
+        moved.extend(disks.iter().filter_map(|it| it.cow_disk().written_snapshot()));
         for disk in &disks {
             disk.cow_disk().let_go(&moved);
         }
@@ -169,7 +172,8 @@ impl Monitor {
             let snapshots = snapshots.filter(|(snapshot, _)| written.contains(&snapshot.id));
             let size_bytes = disk.size_bytes();
             let writers = snapshots.map(|(snapshot, file)| {
-                SnapshotWriter::new(snapshot.id, snapshot.keeps, file, size_bytes)
+                let disk_bytes = snapshot.disk_bytes.unwrap_or(size_bytes);
+                SnapshotWriter::new(snapshot.id, snapshot.keeps, file, disk_bytes)
             });
             disk.cow_disk().replace_files(copy.file, writers.collect());
             if let Some(ways) = &ways {

@@ -179,11 +179,7 @@ impl Monitor {
         }
         for moved in snapshot_files {
             let file = self.open_file(moved.disk, &moved.path, moved.token).await?;
-            outgoing.push(OutgoingDisk::snapshot(
-                own(moved.disk)?,
-                moved.snapshot,
-                file,
-            ));
+            outgoing.push(OutgoingDisk::snapshot(own(moved.disk)?, moved, file));
         }
         Ok(outgoing)
     }

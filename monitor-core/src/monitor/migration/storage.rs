@@ -35,6 +35,8 @@ pub(crate) struct MovedSnapshotFile {
     pub(crate) path: String,
     /// The token that the file is under: older snapshots are not claimed with the disks.
     pub(crate) token: Token,
+    /// The disk's size at the time of the snapshot; `None` for its present size.
+    pub(crate) disk_bytes: Option<u64>,
 }
 
 /// A disk or snapshot file that is copied to the destination.
@@ -56,7 +58,7 @@ impl OutgoingDisk {
     /// Wraps a snapshot file of `disk`, which is read through a second handle.
     pub(super) fn snapshot(
         disk: &WatchedDisk,
-        id: SnapshotId,
+        moved: &MovedSnapshotFile,
         file: Arc<dyn Disk>,
     ) -> OutgoingDisk {
         let mut outgoing = OutgoingDisk::disk(Arc::new(WatchedDisk::new(file.clone(), Vec::new())));
@@ -66,8 +68,8 @@ impl OutgoingDisk {
                 written.note(offset, length);
             }
         };
-        disk.cow_disk().observe(id, Box::new(observer));
-        let disk_bytes = disk.size_bytes();
+        disk.cow_disk().observe(moved.snapshot, Box::new(observer));
+        let disk_bytes = moved.disk_bytes.unwrap_or(disk.size_bytes());
         outgoing.snapshot = Some(SnapshotLayer { file, disk_bytes });
         outgoing
     }

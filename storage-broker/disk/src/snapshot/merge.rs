@@ -29,8 +29,10 @@ pub struct Merge {
 }
 
 impl Merge {
-    /// Continues a merge whose target has all blocks from `remaining_bytes` on.
+    /// Continues a merge whose target has all blocks from `remaining_bytes` on. If the disk has grown between the two
+    /// snapshots, the target needs none of the added part.
     pub fn new(source: SnapshotLayer, target: SnapshotLayer, remaining_bytes: u64) -> Merge {
+        let remaining_bytes = remaining_bytes.min(target.disk_bytes);
         Merge {
             remaining: remaining_bytes.min(source.disk_bytes).div_ceil(BLOCK_BYTES),
             source,
@@ -87,19 +89,27 @@ impl Merge {
 
     async fn copy(&mut self, batch: &[(u64, Entry)]) -> Result<(), ViewError> {
         let (source, target) = (&self.source, &self.target);
-        let stored = batch
-            .iter()
-            .filter(|(_, it)| matches!(it, Entry::Preserved(_)));
-        let copied = try_join_all(stored.map(|&(block, entry)| async move {
-            let content = source.block(block, entry).await?;
-            Ok::<_, ViewError>(
+        let stored = batch.iter();
+        let copied = stored
+            .filter(|(_, it)| matches!(it, Entry::Preserved(_)))
+            .count() as u64;
+        let batch = try_join_all(batch.iter().map(|&(block, mut entry)| async move {
+            if let Entry::Preserved(_) = entry {
+                let mut content = source.block(block, entry).await?;
+                // The target's last block is shorter if the disk has grown since.
+                let length = target.disk_bytes - block * BLOCK_BYTES;
+                if length < content.len() as u64 {
+                    content.truncate(length as usize);
+                    entry = Entry::of(&content);
+                }
                 target
                     .file
                     .write(target.block_offset(block), content)
-                    .await?,
-            )
+                    .await?;
+            }
+            Ok::<_, ViewError>((block, entry))
         }));
-        let copied = copied.await?.len() as u64;
+        let batch = batch.await?;
         target.file.flush().await?;
         // Only these entries are written: a monitor may be writing their neighbours.
         let runs = batch.chunk_by(|(one, _), (next, _)| one + 1 == *next);

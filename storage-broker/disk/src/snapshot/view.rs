@@ -274,6 +274,44 @@ impl SnapshotView {
         Ok((grown > 0).then_some((offset, grown as u32)))
     }
 
+    /// Zeroes the next data from `offset` on in the part of the disk that was added after the snapshot. Returns the offset at
+    /// which to continue, or `None` at the end. `disk` is as for [`SnapshotView::restore_onto`].
+    pub async fn clear_growth(
+        &self,
+        disk: &CowDisk,
+        offset: u64,
+    ) -> Result<Option<u64>, ViewError> {
+        let (start, now_bytes) = (offset.max(self.disk_bytes), disk.size_bytes());
+        if start >= now_bytes {
+            return Ok(None);
+        }
+        let searched = (now_bytes - start).min(SEARCH_ENTRIES_MAX * BLOCK_BYTES);
+        let extents = disk.extents(start, searched).await?;
+        if let Some(hole) = extents.first().filter(|it| it.zeroes && it.length > 0) {
+            return Ok(Some(start + hole.length));
+        }
+        // Some storage reports no holes, and writing zeroes over them would allocate the space.
+        let blocks = (start / BLOCK_BYTES..).take(RESTORE_BLOCKS_PER_CALL);
+        let end =
+            now_bytes.min((start / BLOCK_BYTES + RESTORE_BLOCKS_PER_CALL as u64) * BLOCK_BYTES);
+        let ranges = blocks.map(|it| start.max(it * BLOCK_BYTES)..end.min((it + 1) * BLOCK_BYTES));
+        let clear = ranges.filter(|it| !it.is_empty()).map(|range| async move {
+            let length = range.end - range.start;
+            let has_data = !is_zeroes(&disk.read(range.start, length as u32).await?);
+            if has_data {
+                disk.write_zeroes(range.start, length, true).await?;
+            }
+            Ok::<_, ViewError>(has_data)
+        });
+        if try_join_all(clear.collect::<Vec<_>>())
+            .await?
+            .contains(&true)
+        {
+            disk.flush().await?;
+        }
+        Ok(Some(end))
+    }
+
     /// Reverts the next few changed blocks from `offset` on. Returns the offset at which to continue, or `None` at the
     /// end. `disk` must be the viewed disk, and preserves its current contents for the existing snapshots.
     pub async fn restore_onto(

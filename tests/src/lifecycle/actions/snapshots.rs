@@ -102,9 +102,21 @@ impl World {
     }
 
     fn request_revert(&mut self, name: &str, index: usize) -> anyhow::Result<()> {
-        let (snapshot, contents) = self.vm(name).snapshots[index].clone();
+        let (snapshot, mut contents) = self.vm(name).snapshots[index].clone();
+        let vm = self.vm(name);
+        // This revert replaces a pending one, which the model has already applied to the later disks.
+        if vm.pending.contains(&Pending::Revert) && contents.disks.len() < vm.contents.disks.len() {
+            self.compare(name)?;
+        }
         if self.request(name, &format!("vm snapshot revert {name} {snapshot}"))? {
             let vm = self.vm(name);
+            // Disks keep their sizes, and later disks keep their data.
+            for (number, disk) in vm.contents.disks.iter().enumerate() {
+                match number < contents.disks.len() {
+                    true => contents.disk_mut(number).resize(disk.len(), 0),
+                    false => contents.disks.push(disk.clone()),
+                }
+            }
             vm.contents = contents;
             vm.pending.insert(Pending::Revert);
         }
@@ -116,7 +128,7 @@ impl World {
         self.request_revert(name, index)?;
         self.compare(name)?;
         let vm = self.vm(name);
-        vm.snapshots[index].1 = vm.contents.clone();
+        vm.snapshots[index].1.guest_writes = vm.contents.guest_writes.clone();
         Ok(())
     }
 

@@ -136,6 +136,47 @@ fn hotplugged_vm_migrates_and_fails_over() -> anyhow::Result<()> {
     })
 }
 
+/// With UEFI, a new disk is inserted before the NVRAM, which the older snapshot includes.
+#[test]
+#[ignore = "long tier: .ci/long qemu"]
+fn disks_grow_and_are_added_despite_snapshots() -> anyhow::Result<()> {
+    use crate::templates::{read, wait_for_merges};
+    in_lab("qemu_snapshot_layouts", async |mut cluster| {
+        boot(&cluster, "--firmware uefi --memory 256 --disk vol-a:4MiB").await?;
+        write(&cluster, "/dev/vdb", "old").await?;
+        cluster.does("vm snapshot create pc small").await?;
+        let small = read(&cluster, "pc --disk 1 --snapshot small").await?;
+        cluster.does("vm backup pc --to-volume vol-a").await?;
+        // The size of the snapshot file's table changes too.
+        cluster.does("vm resize pc 600MiB --disk 1").await?;
+        guest_finds(&cluster, "grep -x 1228800 /sys/block/vdb/size").await?;
+        wait_for_merges(&cluster, VM).await?;
+        set(&cluster, "--add-disk vol-a:1MiB").await?;
+        write(&cluster, "/dev/vdc", "later").await?;
+        cluster.does("vm snapshot create pc large").await?;
+        write(&cluster, "/dev/vdb", "new").await?;
+        migrate(&cluster).await?;
+        cluster.does("-y vm snapshot delete pc large").await?;
+        wait_for_merges(&cluster, VM).await?;
+
+        let folder = tempfile::tempdir()?;
+        let node = cluster.vm(VM).await?.node;
+        let add = format!("volume add own dir:{} --nodes {node}", folder.path().display());
+        cluster.does(&add).await?;
+        for volume in ["own", "vol-a"] {
+            cluster.does(&format!("vm move-storage pc --to-volume {volume}")).await?;
+            write(&cluster, "/dev/vdb", volume).await?;
+        }
+        fail_over(&mut cluster).await?;
+        tests::ensure_data!(read(&cluster, "pc --disk 1 --snapshot small").await? == small);
+        cluster.does("vm stop pc --force").await?;
+        cluster.does("-y vm snapshot revert pc small").await?;
+        cluster.does("vm start pc").await?;
+        holds(&cluster, "/dev/vdb", "old").await?;
+        holds(&cluster, "/dev/vdc", "later").await
+    })
+}
+
 #[test]
 #[ignore = "long tier: .ci/long qemu"]
 fn guest_sees_device_options() -> anyhow::Result<()> {

@@ -3,7 +3,7 @@
 use super::Owned;
 use crate::node::agent::{Act, MonitorView};
 use crate::replicated::rules::hotplug::DeviceSet;
-use crate::replicated::state::{Device, HotplugStep};
+use crate::replicated::state::{Device, HotplugStep, SnapshotKind};
 
 impl Owned<'_> {
     fn record_step(&self, step: HotplugStep) -> Act {
@@ -52,7 +52,7 @@ impl Owned<'_> {
         {
             return Some(self.set_devices(monitor));
         }
-        if matches!(released, Device::Disk(_)) && !self.vm.snapshots.is_empty() {
+        if matches!(released, Device::Disk(_)) && !self.vm.snapshots_are_settled() {
             return self.delete_trackers();
         }
         Some(self.record_step(HotplugStep::Detach { device: released }))
@@ -74,7 +74,10 @@ impl Owned<'_> {
         }
         let device = changes.next_addition(self.vm)?;
         if let Device::Disk(_) = device {
-            if !self.vm.snapshots.is_empty() {
+            if self.vm.has_contents_kept() && !monitor.attends.follows_snapshot_layouts {
+                return None;
+            }
+            if !self.vm.snapshots_are_settled() {
                 return self.delete_trackers();
             }
             if changes.needs_newer_token(self.vm) {
@@ -87,7 +90,8 @@ impl Owned<'_> {
 
     /// Deletes the change trackers, because each has a file per disk. Returns `None` if all are already being deleted.
     fn delete_trackers(&self) -> Option<Act> {
-        let has_trackers = self.vm.snapshots.iter().any(|tracker| !tracker.deleted);
+        let mut snapshots = self.vm.snapshots.iter();
+        let has_trackers = snapshots.any(|it| it.keeps == SnapshotKind::Changes && !it.deleted);
         has_trackers.then(|| self.record_step(HotplugStep::Prepare))
     }
 }

@@ -62,6 +62,10 @@ impl Owned<'_> {
             return Some(act);
         }
         let grown = self.state.growth_due(self.vm);
+        // An older monitor would misread the snapshot files of a disk that has grown.
+        if grown && self.vm.has_contents_kept() && !monitor.attends.follows_snapshot_layouts {
+            return None;
+        }
         let due = grown || self.state.snapshots_due(self.vm, &monitor.snapshots);
         (due && !monitor.attends.saving).then(|| Act::KeepSnapshots {
             vm: self.vm.id,

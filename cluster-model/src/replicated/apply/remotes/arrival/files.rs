@@ -13,7 +13,7 @@ use crate::ids::{DiskId, LogIndex, SnapshotId, VolumeId};
 use crate::replicated::command::remote::OfferedVolume;
 use crate::replicated::limits;
 use crate::replicated::rejection::Rejection;
-use crate::replicated::rules::snapshots::{SNAPSHOTS_MAX, snapshot_file};
+use crate::replicated::rules::snapshots::{SNAPSHOTS_MAX, check_description, snapshot_file};
 use crate::replicated::state::{
     Disk, Leftover, Node, Snapshot, SnapshotKind, Vm, Volume, own_file,
 };
@@ -89,15 +89,23 @@ impl Importer<'_> {
     fn has_valid_snapshots(&self) -> bool {
         let (disks, snapshots) = (&self.offer.disks, &self.offer.snapshots);
         let is_valid = |snapshot: &Snapshot| {
-            let mut files = snapshot.files.iter().zip(&snapshot.disk_bytes).zip(disks);
+            let numbered = disks.iter().enumerate();
+            let mut files = numbered.filter_map(|(at, disk)| Some((snapshot.file_of(at)?, disk)));
+            let count = snapshot.disk_bytes.len();
+            let has_its_disks = match snapshot.disk_numbers.first() {
+                None => count == disks.len(),
+                Some(first) => *first == 0 && snapshot.disk_numbers.len() == count,
+            };
             snapshot.keeps == SnapshotKind::Contents
-                && snapshot.disk_bytes.len() == disks.len()
-                && (disks.len()..=disks.len() + 1).contains(&snapshot.files.len())
+                && has_its_disks
+                && files.clone().count() == count
+                && (count..=count + 1).contains(&snapshot.files.len())
+                && check_description(&snapshot.description).is_ok()
                 && (snapshot.memory.is_none() || snapshot.memory_file().is_some())
                 && files.all(|((file, bytes), disk)| {
-                    *bytes <= disk.size_bytes.min(*limits::DISK_BYTES.end())
+                    bytes <= disk.size_bytes.min(*limits::DISK_BYTES.end())
                         && file.volume == disk.volume
-                        && file.size_bytes >= SnapshotKind::Contents.file_bytes(*bytes)
+                        && file.size_bytes >= SnapshotKind::Contents.file_bytes(bytes)
                 })
         };
         let is_at_rest = self.offer.reverts_to.or(self.offer.resumes_from).is_none();
@@ -190,6 +198,8 @@ impl Importer<'_> {
             deleted: false,
             merge: None,
             claimed_under: None,
+            // Its schedule stays behind, and one of the same name here must not delete it.
+            schedule: None,
             ..offered.clone()
         };
         if self.offer.is_live && snapshot.memory_file().is_some_and(|file| !file.made) {
@@ -214,6 +224,8 @@ impl Importer<'_> {
             id,
             volume,
             image: None,
+            origin: (offered.origin.clone())
+                .filter(|_| state.level >= crate::feature_levels::DISK_ORIGINS),
             grows_to: offered.grows_to.filter(|bytes| *bytes > offered.size_bytes),
             ..offered.clone()
         };

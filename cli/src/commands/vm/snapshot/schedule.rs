@@ -1,0 +1,154 @@
+//! `clusterctl vm snapshot schedule`: defines and lists snapshot schedules.
+
+use std::process::ExitCode;
+
+use proto::admin::{
+    Retention, SnapshotScheduleListRequest, SnapshotScheduleSetRequest, SnapshotScheduleSpec,
+    SnapshotScheduleView,
+};
+
+use crate::Context;
+use crate::client::{CliError, Connection};
+use crate::commands::backup::schedule::{TimeArgs, interval, retention_rules};
+use crate::output::{self, Format};
+
+/// `vm snapshot schedule`.
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    /// Create or replace a schedule. It deletes only the snapshots that it has taken itself.
+    #[command(
+        visible_alias = "add",
+        after_help = "\
+Examples:
+  clusterctl vm snapshot schedule set hourly --tag prod --every 1h --keep-last 12 --keep-daily 7"
+    )]
+    Set(SetArgs),
+    /// List the schedules, and the VMs whose snapshots were refused.
+    #[command(alias = "ls")]
+    List,
+    /// Remove a schedule. Its snapshots are kept.
+    #[command(alias = "rm")]
+    Remove {
+        /// The schedule.
+        name: String,
+    },
+}
+
+/// `vm snapshot schedule set`.
+#[derive(Debug, clap::Args)]
+pub struct SetArgs {
+    /// The schedule's name.
+    name: String,
+    /// Take snapshots of this VM. May be repeated.
+    #[arg(long, value_delimiter = ',', required_unless_present = "tag")]
+    vm: Vec<String>,
+    /// Take snapshots of every VM with this tag, including future ones. May be repeated.
+    #[arg(long, value_delimiter = ',')]
+    tag: Vec<String>,
+    #[command(flatten)]
+    times: TimeArgs,
+    #[command(flatten)]
+    keep: KeepArgs,
+}
+
+#[derive(Debug, clap::Args)]
+#[group(required = true, multiple = true)]
+struct KeepArgs {
+    /// Keep the newest N snapshots.
+    #[arg(long, value_name = "N")]
+    keep_last: Option<u32>,
+    /// Keep the newest snapshot of each of the last N days that have one (UTC).
+    #[arg(long, value_name = "N")]
+    keep_daily: Option<u32>,
+    /// Keep the newest snapshot of each of the last N weeks that have one.
+    #[arg(long, value_name = "N")]
+    keep_weekly: Option<u32>,
+    /// Keep the newest snapshot of each of the last N months that have one.
+    #[arg(long, value_name = "N")]
+    keep_monthly: Option<u32>,
+}
+
+pub(super) async fn run(
+    c: &Context,
+    connection: &mut Connection,
+    command: Command,
+) -> Result<ExitCode, CliError> {
+    let (name, spec) = match command {
+        Command::List => return print(c, &list(connection).await?),
+        Command::Remove { name } => (name, None),
+        Command::Set(args) => {
+            let (every_s, offset_s) = args.times.interval_and_offset_s()?;
+            let spec = SnapshotScheduleSpec {
+                vms: args.vm,
+                tags: args.tag,
+                every_s,
+                offset_s,
+                retention: Some(Retention {
+                    last: args.keep.keep_last.unwrap_or(0),
+                    daily: args.keep.keep_daily.unwrap_or(0),
+                    weekly: args.keep.keep_weekly.unwrap_or(0),
+                    monthly: args.keep.keep_monthly.unwrap_or(0),
+                }),
+            };
+            (args.name, Some(spec))
+        }
+    };
+    let request = SnapshotScheduleSetRequest {
+        create_only: false,
+        change: c.change(),
+        name: name.clone(),
+        spec,
+    };
+    let done = connection.templates.snapshot_schedule_set(request).await?;
+    match list(connection).await?.iter().find(|it| it.name == name) {
+        None => {
+            let words = format!("✔ removed schedule {name}; its snapshots are kept");
+            c.print(&done.into_inner(), words)
+        }
+        Some(schedule) => {
+            let vms = output::counted(schedule.results.len() as u64, "VM");
+            let next = output::utc(schedule.next_at_ms);
+            let words = format!("✔ schedule {name} covers {vms} with data; next run: {next}");
+            c.print(schedule, words)
+        }
+    }
+}
+
+async fn list(connection: &mut Connection) -> Result<Vec<SnapshotScheduleView>, CliError> {
+    let request = SnapshotScheduleListRequest {};
+    let reply = connection.templates.snapshot_schedule_list(request).await?;
+    Ok(reply.into_inner().schedules)
+}
+
+fn row(schedule: &SnapshotScheduleView) -> Vec<String> {
+    let spec = schedule.spec.clone().unwrap_or_default();
+    let tags = spec.tags.iter().map(|tag| format!("tag {tag}"));
+    let vms = spec.vms.iter().chain(&schedule.absent_vms);
+    let covers: Vec<String> = vms.cloned().chain(tags).collect();
+    vec![
+        schedule.name.clone(),
+        covers.join(", "),
+        interval(spec.every_s),
+        retention_rules(spec.retention),
+        output::utc(schedule.next_at_ms),
+    ]
+}
+
+fn print(c: &Context, schedules: &[SnapshotScheduleView]) -> Result<ExitCode, CliError> {
+    if c.output == Format::Json || schedules.is_empty() {
+        return c.print(&schedules, "no snapshot schedules");
+    }
+    let rows = schedules.iter().map(row).collect();
+    output::table(&["NAME", "VMS", "EVERY", "KEEP", "NEXT"], rows)?;
+    for schedule in schedules {
+        let name = &schedule.name;
+        for vm in &schedule.absent_vms {
+            output::text(format!("! {name}: {vm} was deleted or moved away"))?;
+        }
+        for result in schedule.results.iter().filter(|it| !it.error.is_empty()) {
+            let (vm, error) = (&result.vm, &result.error);
+            output::text(format!("! {name}: the snapshot of {vm} failed: {error}"))?;
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,43 @@
+//! Defines the sources from which the cluster creates an image by itself.
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{SnapshotId, VmId};
+
+/// The origin of a new image's data.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ImageSource {
+    /// One disk of a VM.
+    Disk {
+        vm: VmId,
+        /// A user's snapshot. Without one, the operation takes a temporary snapshot.
+        snapshot: Option<SnapshotId>,
+        /// The disk's index in the snapshot.
+        disk: u32,
+    },
+    /// A file on an HTTP server.
+    Url {
+        /// The query may hold a secret, so show only [`ImageSource::shown_url`].
+        url: String,
+        /// The file's SHA-256 or SHA-512, in lowercase hexadecimal.
+        checksum: Option<String>,
+    },
+}
+
+impl ImageSource {
+    /// The URL without its query and fragment.
+    pub fn shown_url(&self) -> Option<&str> {
+        match self {
+            ImageSource::Disk { .. } => None,
+            ImageSource::Url { url, .. } => url.split(['?', '#']).next(),
+        }
+    }
+
+    pub(super) fn vm(&self) -> Option<VmId> {
+        match self {
+            ImageSource::Disk { vm, .. } => Some(*vm),
+            ImageSource::Url { .. } => None,
+        }
+    }
+}
