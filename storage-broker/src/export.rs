@@ -15,6 +15,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use cluster_model::ids::Token;
+use cluster_model::replicated::state::split_map_path;
 use cluster_model::storage::file_names::is_snapshot_file_of;
 use nbd::Export;
 use nfs_server::ServerTlsError;
@@ -160,6 +161,7 @@ pub async fn export(
     let volume = offline.volume.clone();
     let owner = TokenCheck::new(&offline, &args)?;
     owner.check_token().await?;
+    owner.check_complete().await?;
     if !args.read_only {
         owner.check_no_snapshots().await?;
     }
@@ -272,6 +274,26 @@ impl TokenCheck {
                 path: self.path.clone(),
                 file,
             }),
+            None => Ok(()),
+        }
+    }
+
+    /// Fails if the disk has a block map, because its file then lacks the blocks that are in an image.
+    async fn check_complete(&self) -> Result<(), ExportError> {
+        let Some(volume) = &self.volume else {
+            return Ok(());
+        };
+        let is_its_map =
+            |file: &str| split_map_path(file).is_some_and(|(disk, _)| disk == self.path.as_str());
+        let mut files = self.store.list(volume).await?.into_iter();
+        match files.find(|(file, _)| is_its_map(file)) {
+            Some((map, _)) => {
+                let why = format!(
+                    "{} is incomplete without its image (see `{map}`); use `clusterctl vm export`, after `clusterctl cluster recover --scan` if the cluster is lost",
+                    self.path
+                );
+                Err(offline::failed(&volume.url, "export a disk", &why).into())
+            }
             None => Ok(()),
         }
     }

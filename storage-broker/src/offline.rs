@@ -44,7 +44,11 @@ pub struct LunReport {
     pub is_intact: bool,
 }
 
-fn failed(url: &dyn std::fmt::Display, what: &str, error: &dyn std::fmt::Display) -> VolumeError {
+pub(crate) fn failed(
+    url: &dyn std::fmt::Display,
+    what: &str,
+    error: &dyn std::fmt::Display,
+) -> VolumeError {
     VolumeError::Io {
         volume: url.to_string(),
         what: what.into(),

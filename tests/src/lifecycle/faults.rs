@@ -401,7 +401,7 @@ impl World {
                 if text(&file, "path").ends_with(".fill") {
                     // A block map may have gone with its disk.
                     let path = text(&file, "path");
-                    client.attempt(&format!("volume delete-file {volume} {path}"))?;
+                    let _ = client.run(&format!("volume delete-file {volume} {path}"));
                 } else {
                     client.run(&format!(
                         "volume delete-file {volume} {}",

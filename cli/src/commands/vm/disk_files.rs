@@ -65,6 +65,7 @@ pub fn group(mut files: Vec<VolumeFile>) -> BTreeMap<String, FormerVm> {
     files.retain(|file| {
         matches!(file.state(), FileState::Unknown | FileState::Kept)
             && !file.path.ends_with(".snap")
+            && !file.path.ends_with(".fill")
     });
     files.sort_by_cached_key(|file| origin(&file.path));
     let mut vms: BTreeMap<String, FormerVm> = BTreeMap::new();
