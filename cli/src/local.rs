@@ -4,6 +4,7 @@
 //! up beside this one, then in `PATH`.
 
 mod bootstrap;
+mod nat;
 mod process;
 pub mod relay;
 
@@ -312,6 +313,7 @@ impl LocalCluster {
             }
             false => command.args(["--migration-listen", &plan.migration_addresses(ip)]),
         };
+        command.args(["--bridge", &plan.nat_mapping()]);
         if let Some(bridge) = &plan.bridge {
             command.args(["--bridge", &format!("{bridge}={bridge}-{}", node.name)]);
         }
@@ -393,6 +395,10 @@ impl LocalCluster {
     fn kill_everything(&mut self) {
         for at in 0..self.nodes.len() {
             self.kill_node(at);
+        }
+        let nat = self.plan.nat_folder();
+        for pid in programs_of(&nat) {
+            reap(pid, reap_timeout(process::kill(pid, &nat)));
         }
         let mut killed = false;
         for pid in programs_of(&self.nfs.folder) {

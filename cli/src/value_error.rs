@@ -16,7 +16,7 @@ pub(crate) enum ValueError {
     /// A property of a device, and its allowed values.
     #[error("the {0} must be {1}")]
     Property(&'static str, &'static str),
-    #[error("unknown option `{0}`; expected mac, vlan, mtu, link or model")]
+    #[error("unknown option `{0}`; expected mac, vlan, mtu, link, model, trunks, rate or network")]
     UnknownNicOption(String),
     #[error("`{0}` is too large")]
     TooLarge(String),

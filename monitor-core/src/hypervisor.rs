@@ -125,6 +125,11 @@ pub trait Hypervisor: fmt::Debug + Send + Sync + 'static {
         Vec::new()
     }
 
+    /// The name of each NIC's tap by MAC address, if the driver changes limits and links while the VM runs.
+    fn taps(&self) -> Option<std::collections::BTreeMap<String, String>> {
+        None
+    }
+
     /// Returns the NBD exports, if this monitor exports disks instead of running a guest.
     fn exports(&self) -> Option<Arc<[Export]>> {
         None

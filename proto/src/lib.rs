@@ -5,6 +5,7 @@
 //! | `field_count` | Bounds a request before it is decoded |
 //! | `unary` | Shared code for the generated unary RPCs |
 //! | [`address`] | Parses `host:port` |
+//! | [`nat`] | The NAT network of a local cluster |
 //! | [`instant`] | Timestamps in JSON |
 //! | [`words`] | Names of enum values in JSON and tables |
 //! | `hardware` | Converts hardware enums to and from the model |
@@ -65,6 +66,7 @@ mod field_count;
 mod hardware;
 pub mod instant;
 pub mod machine_file;
+pub mod nat;
 pub mod os_profile;
 pub mod pages;
 pub mod pipe;

@@ -14,6 +14,7 @@ mod guest_files;
 pub mod knfsd;
 pub mod lab;
 pub mod lifecycle;
+pub mod limit_bench;
 pub mod linux;
 pub mod loopback;
 pub mod measure;

@@ -40,6 +40,11 @@ pub fn cloud_image() -> anyhow::Result<PathBuf> {
     guest_files::file("cloud", "BATON_CLOUD_GUEST", "cloud.qcow2")
 }
 
+/// Finds the small image with an SSH server in the directory `BATON_SSH_GUEST`, or builds it with `cargo xtask guest ssh`.
+pub fn ssh_image() -> anyhow::Result<PathBuf> {
+    guest_files::file("ssh", "BATON_SSH_GUEST", "ssh.qcow2")
+}
+
 /// Finds QEMU 7.2 below the directory `BATON_OLD_QEMU`, or unpacks it with `cargo xtask guest qemu-7.2`. The program
 /// locates its modules and BIOS relative to itself.
 pub fn old_qemu() -> anyhow::Result<PathBuf> {

@@ -15,7 +15,8 @@
 //! | [`disk_server`] | Serves disks over NBD, behind the gate |
 //! | [`builtin`] | The built-in VMM's virtual hardware |
 //! | [`qemu_process`] | Finds, configures and starts QEMU; the QMP client |
-//! | [`passed_taps`] | Passes a hot-added NIC's tap to its monitor |
+//! | [`passed_taps`] | Creates and configures taps for a running monitor |
+//! | [`nat`] | The NAT network of a local cluster |
 //! | [`build_error`] | The error for a VM that cannot be built |
 //! | [`disks`] | Opens disks and snapshot files |
 //! | [`handles`] | Opens host resources before confinement |
@@ -37,6 +38,7 @@ pub mod disk_server;
 pub mod disks;
 pub mod exports;
 pub mod handles;
+pub mod nat;
 pub mod nvram;
 pub mod passed_files;
 pub mod passed_taps;

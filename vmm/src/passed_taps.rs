@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io;
+use std::os::fd::OwnedFd;
 use std::path::Path;
 
 use migration_core::HostError;
@@ -9,7 +10,7 @@ use migration_core::HostError;
 use crate::passed_files::{self, PassedFiles};
 use crate::qemu_process::{StartError, open_vhost, tap_mode};
 use crate::spec::{MachineNic, ValidatedSpec};
-use crate::tap::{PluggedTap, TapError};
+use crate::tap::{PluggedTap, PortError, TapError};
 
 #[derive(Debug, thiserror::Error)]
 pub enum PassError {
@@ -28,8 +29,19 @@ fn name(kind: &str, nic: &MachineNic, queue: usize) -> String {
 /// Creates the tap of `nic` for the VM of `spec`, and passes it to the monitor that listens on `control`.
 pub fn pass(spec: &ValidatedSpec, control: &Path, nic: &MachineNic) -> Result<(), PassError> {
     let mode = tap_mode(spec.file(), nic);
-    let tap = PluggedTap::open_with(&nic.tap, &nic.bridge, nic.vlan, mode)?;
+    let tap = PluggedTap::open_nic(nic, mode).map_err(|error| match error {
+        PortError::Tap(error) => PassError::Tap(error),
+        other => PassError::Send(io::Error::other(other)),
+    })?;
     StartError::check_mtu(nic, &tap)?;
+    if let Some(switch) = tap.switch() {
+        let switch = File::from(OwnedFd::from(switch.try_clone()?));
+        return Ok(passed_files::send(
+            control,
+            &name("switch", nic, 0),
+            &switch,
+        )?);
+    }
     for (queue, file) in tap.queues().enumerate() {
         passed_files::send(control, &name("tap", nic, queue), file)?;
     }
@@ -39,6 +51,11 @@ pub fn pass(spec: &ValidatedSpec, control: &Path, nic: &MachineNic) -> Result<()
         passed_files::send(control, &name("vhost", nic, queue), file)?;
     }
     Ok(())
+}
+
+/// Gives the tap that `nic` names, which a monitor has open, the NIC's bridge, VLANs and rate.
+pub fn configure(nic: &MachineNic) -> Result<(), HostError> {
+    Ok(crate::tap::configure(nic)?)
 }
 
 /// A tap that has arrived, with its link down.
@@ -56,7 +73,10 @@ impl PassedTap {
             let files = (0..).map_while(|queue| all.remove(&name(kind, nic, queue)));
             files.collect()
         };
-        let tap = PluggedTap::from_queues(&nic.tap, take("tap"));
+        let tap = match take("switch").pop() {
+            Some(switch) => Some(PluggedTap::relayed(OwnedFd::from(switch).into())?),
+            None => PluggedTap::from_queues(&nic.tap, take("tap")),
+        };
         Ok(PassedTap {
             tap: tap.ok_or("clusterd has not passed the tap to the monitor")?,
             vhost: take("vhost"),

@@ -21,13 +21,17 @@ mod exports;
 mod guest;
 mod guest_services;
 mod health;
+mod hot_add;
 mod hotplug;
 mod incoming;
 mod kvmclock;
+mod links;
 mod outgoing;
 mod saved_memory;
+mod throttle;
 mod tpm;
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -35,12 +39,12 @@ use std::time::Duration;
 use async_trait::async_trait;
 use cluster_model::ids::Token;
 use host_util::lock::MutexExt;
-use migration_core::{HostError, Region, TransferTimes};
+use migration_core::{HostError, TransferTimes};
 use monitor_core::hypervisor::{
     Disk, DiskFiles, DrainError, GuestReport, HostUsage, Hotplug, Hypervisor, HypervisorReport,
     IncomingMemory, MachineEvent, OutgoingMemory, WatchedDisk,
 };
-use proto::machine_file::MachineWishes;
+use proto::machine_file::{MachineDevices, MachineWishes};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use storage_disk::disk::{DiskError, StorageRoutes};
@@ -54,6 +58,7 @@ use self::disks::Disks;
 use self::guest::QemuGuest;
 use self::guest_services::GuestServices;
 use self::health::GuestHealth;
+use self::hot_add::HotAdd;
 use self::hotplug::Devices;
 use self::incoming::IncomingStream;
 use self::outgoing::OutgoingStream;
@@ -94,9 +99,7 @@ struct QemuDriver {
     viewers: Arc<Semaphore>,
     /// Second handles of the disks that an incoming storage migration fills.
     copies: Mutex<Vec<Arc<dyn Disk>>>,
-    /// The guest's memory, in the engine's terms.
-    regions: Vec<Region>,
-    memory_mib: u64,
+    hot_add: HotAdd,
     measures: Vec<Measure>,
     listener: Option<Arc<MigrationListener>>,
     dialer: Mutex<Option<MigrationDialer>>,
@@ -107,24 +110,35 @@ struct QemuDriver {
 impl QemuDriver {
     fn compatibility(&self) -> Arc<Compatibility> {
         let devices = self.devices.iter().flat_map(|devices| devices.hardware());
-        Arc::new(self.compatibility.with_devices(devices))
+        Arc::new(self.compatibility.with_devices(devices.chain(self.hot_add.hardware())))
     }
 
     fn outgoing_stream(&self) -> OutgoingStream {
         OutgoingStream {
             guest: self.guest.clone(),
             compatibility: self.compatibility(),
-            regions: self.regions.clone(),
+            regions: self.hot_add.regions(),
             disks: self.disks.each(|drive| drive.served.clone()).into(),
             listener: self.listener.clone(),
             attempt: Arc::default(),
         }
     }
 
+    /// Applies the limits and link states of `wanted`, and reports a tap that `clusterd` could not configure.
+    async fn change_devices(&self, wanted: &MachineDevices) -> Result<(), HostError> {
+        if self.guest.change_links(&wanted.nics).await {
+            self.announce().await;
+        }
+        self.disks.set_limits(&wanted.disks);
+        self.disks.throttle(&self.guest).await?;
+        let problem = wanted.problem.clone();
+        problem.map_or(Ok(()), |problem| Err(problem.into()))
+    }
+
     fn incoming_stream(&self) -> IncomingStream {
         let dialer = self.dialer.locked().take();
         let qemu = (self.guest.clone(), self.compatibility());
-        IncomingStream::new(qemu, self.regions.clone(), dialer, self.post_copy)
+        IncomingStream::new(qemu, self.hot_add.regions(), dialer, self.post_copy)
     }
 }
 
@@ -180,16 +194,23 @@ impl Hypervisor for QemuDriver {
 
     async fn attend(&self, wanted: &MachineWishes) -> Result<(), HostError> {
         self.services.set_agent_timeout(wanted.agent_timeout_s);
+        let devices = match &wanted.devices {
+            Some(devices) => self.change_devices(devices).await,
+            None => Ok(()),
+        };
+        let grown = self.hot_add.grow_to(&self.guest, &wanted.added).await;
         let left_mib = wanted
             .wishes
             .balloon_mib
             .unwrap_or(u64::MAX)
-            .min(self.memory_mib);
+            .min(self.hot_add.memory_mib());
         self.guest
             .call("balloon", json!({ "value": left_mib << 20 }))
             .await?;
         let loaded = self.cdroms.load(&wanted.cdroms, &self.files).await;
-        loaded.map_err(|error| format!("cannot change the CD: {error}").into())
+        grown?;
+        loaded.map_err(|error| format!("cannot change the CD: {error}"))?;
+        devices
     }
 
     async fn press_power_button(&self) -> Result<(), HostError> {
@@ -235,7 +256,8 @@ impl Hypervisor for QemuDriver {
     }
 
     fn warnings(&self) -> Vec<String> {
-        let mut warnings = Vec::from_iter(self.guest.vhost_warning());
+        let mut warnings = Vec::from_iter(self.guest.links().vhost_warning());
+        warnings.extend(self.hot_add.warning());
         if let Some(needed) = self.certificate
             && self
                 .nvram
@@ -250,6 +272,10 @@ impl Hypervisor for QemuDriver {
             warnings.push("the agent timeout is inactive until qemu-guest-agent answers".into());
         }
         warnings
+    }
+
+    fn taps(&self) -> Option<BTreeMap<String, String>> {
+        Some(self.guest.links().names())
     }
 
     fn console(&self) -> &Arc<Console> {
@@ -355,7 +381,7 @@ impl Hypervisor for QemuDriver {
     fn slow_down(&self, _: u8) {}
 
     async fn announce(&self) {
-        if !self.guest.has_taps() {
+        if !self.guest.links().any_connected() {
             return;
         }
         let once = json!({ "initial": 1, "max": 1, "rounds": 1, "step": 1 });

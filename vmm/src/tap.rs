@@ -5,17 +5,25 @@
 //! a lost carrier, and during that time the other side's announcement decides.
 #![allow(unsafe_code)]
 
+mod netlink;
+mod port;
+mod rate;
+mod relay;
 mod vlan;
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::net::UnixStream;
 use std::path::Path;
 
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
+pub(crate) use self::port::{PortError, configure};
+use self::relay::Relay;
+pub(crate) use self::relay::read_frame;
 pub use self::vlan::VlanError;
 use crate::async_fd::watch_file;
 use crate::confine::TUNSETCARRIER;
@@ -41,6 +49,8 @@ pub struct PluggedTap {
     mtu: u16,
     /// The reason that vhost-net is unavailable, if the NIC could use it.
     pub(crate) vhost_error: Option<String>,
+    /// Set on the NAT network, where `file` is QEMU's socket instead of a tap.
+    relay: Option<Relay>,
 }
 
 /// The optional features of a tap.
@@ -172,6 +182,7 @@ impl PluggedTap {
             more_queues,
             mtu,
             vhost_error: None,
+            relay: None,
         })
     }
 
@@ -184,7 +195,43 @@ impl PluggedTap {
             more_queues: queues.collect(),
             mtu: 0,
             vhost_error: None,
+            relay: None,
         })
+    }
+
+    /// A stand-in for a tap, which relays frames to this connection to the NAT network.
+    pub(crate) fn relayed(switch: UnixStream) -> io::Result<PluggedTap> {
+        let (near, far) = UnixStream::pair()?;
+        Ok(PluggedTap {
+            name: String::new(),
+            file: File::from(OwnedFd::from(far)),
+            more_queues: Vec::new(),
+            mtu: libc::ETH_DATA_LEN as u16,
+            vhost_error: None,
+            relay: Some(Relay::new(near, switch)),
+        })
+    }
+
+    /// The connection to the NAT network, if this is not a real tap.
+    pub(crate) fn switch(&self) -> Option<&UnixStream> {
+        self.relay.as_ref().map(|relay| &relay.sockets[1])
+    }
+
+    /// Starts the relay to the NAT network, if there is one. Needs a tokio runtime.
+    pub(crate) fn start_relay(&mut self) -> io::Result<()> {
+        self.relay.as_mut().map_or(Ok(()), Relay::start)
+    }
+
+    /// Limits that relay. The kernel limits a real tap.
+    pub(crate) fn set_relay_rate(&self, rate_bytes_s: Option<u64>) {
+        if let Some(relay) = &self.relay {
+            relay.set_rate(rate_bytes_s);
+        }
+    }
+
+    /// The name of the interface; empty on the NAT network.
+    pub(crate) fn name(&self) -> &str {
+        &self.name
     }
 
     /// The MTU of the tap, which it took from its bridge.
@@ -204,7 +251,11 @@ impl PluggedTap {
 
     /// Sets the link up or down.
     pub fn set_link(&self, up: bool) -> io::Result<()> {
-        set_carrier(&self.file, up)
+        let Some(relay) = &self.relay else {
+            return set_carrier(&self.file, up);
+        };
+        relay.set_link(up);
+        Ok(())
     }
 }
 

@@ -42,6 +42,8 @@ enum Guest {
     Pc,
     /// For QEMU: a cloud image of Debian, with systemd and cloud-init (needs root and mmdebstrap).
     Cloud,
+    /// For QEMU: a small stand-in for a cloud image, with DHCP and an SSH server.
+    Ssh,
     /// The root file system of the acceptance test's hosts (needs root and mmdebstrap).
     Host,
     /// Debian 12's QEMU, unpacked next to the installed version.
@@ -75,6 +77,7 @@ pub fn run(args: &GuestArgs) -> anyhow::Result<()> {
         Guest::LinuxSmp => linux(&cache, "linux-smp", &FOR_SMP),
         Guest::Pc => pc::WORKER.folder(&cache),
         Guest::Cloud => pc::CLOUD.folder(&cache),
+        Guest::Ssh => pc::SSH.folder(&cache),
         Guest::Host => pc::HOST.folder(&cache),
         Guest::OldQemu => pc::OLD_QEMU.folder(&cache),
         Guest::Knfsd => pc::KNFSD.folder(&cache),
@@ -98,6 +101,11 @@ pub fn cloud_folder() -> anyhow::Result<PathBuf> {
 /// The directory of the QEMU guest, which is built on first use.
 pub fn pc_folder() -> anyhow::Result<PathBuf> {
     pc::WORKER.folder(&cache())
+}
+
+/// The directory of the guest with an SSH server, which is built on first use.
+pub fn ssh_folder() -> anyhow::Result<PathBuf> {
+    pc::SSH.folder(&cache())
 }
 
 /// Returns `BATON_CACHE`, or `baton` in the user's cache directory.

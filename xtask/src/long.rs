@@ -182,6 +182,12 @@ const SUITES: &[Suite] = &[
         figures: " steps passed in ",
     },
     Suite {
+        name: "terraform",
+        description: "the Terraform provider with OpenTofu, and a generated Go client",
+        tasks: &["terraform", "web go-client"],
+        figures: " passed in ",
+    },
+    Suite {
         name: "soak",
         description: "repeated migrations and failovers",
         tasks: &["soak --migrations 200 --failovers 20"],
@@ -268,8 +274,14 @@ const SUITES: &[Suite] = &[
     },
     Suite {
         name: "qemu",
-        description: "QEMU VMs: each transport, post-copy, link failures, 50 migrations under load, hot-plugging, validation, Secure Boot and a TPM through a failover, a boot from CD, 32 disks, 256 vCPUs, a slow shutdown and freeze, throttling, a scale model of a large guest, from QEMU 7.2 to the installed one under KVM",
+        description: "QEMU VMs: each transport, post-copy, link failures, 50 migrations under load, hot-plugging, hot-adding, huge pages, validation, Secure Boot and a TPM through a failover, a boot from CD, 32 disks, 256 vCPUs, a slow shutdown and freeze, throttling, a scale model of a large guest, from QEMU 7.2 to the installed one under KVM",
         tasks: &["test --all --run-ignored all -E binary_id(tests::field)&test(/^qemu::/)"],
+        figures: " run: ",
+    },
+    Suite {
+        name: "file-restore",
+        description: "single files from backups of ext4, NTFS and XFS on LVM",
+        tasks: &["test --all --run-ignored all -E test(/^backup_files::/)"],
         figures: " run: ",
     },
     Suite {
@@ -324,7 +336,7 @@ const SUITES: &[Suite] = &[
         description: "a cloud image made from Debian's packages is imported, boots with cloud-init by BIOS and by UEFI, and moves",
         tasks: &[
             "guest cloud",
-            "test --all --run-ignored only -E test(cloud_image::)",
+            "test --all --run-ignored only -E test(cloud_image::)|test(readme::)",
         ],
         figures: " run: ",
     },

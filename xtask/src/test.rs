@@ -67,7 +67,7 @@ pub fn fence(kind: Option<&str>) -> anyhow::Result<()> {
 pub fn field() -> anyhow::Result<()> {
     // These have suites of their own.
     let tests =
-        "binary(field) & !test(/^(cloud_image|knfsd|compat|network_faults|qemu|sessions)::/)";
+        "binary(field) & !test(/^(cloud_image|knfsd|compat|network_faults|qemu|readme|sessions)::/)";
     run_some(&["--run-ignored", "all", "-E", tests])
 }
 
@@ -130,6 +130,7 @@ fn run_with(args: &TestArgs, variables: &[(&str, &Path)]) -> anyhow::Result<()> 
         if args.all {
             command.env("BATON_TEST_ALL", "1");
             command.env("BATON_PC_GUEST", guest::pc_folder()?);
+            command.env("BATON_SSH_GUEST", guest::ssh_folder()?);
         }
         command.envs(variables.iter().copied());
         anyhow::Ok(command)

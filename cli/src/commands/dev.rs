@@ -22,7 +22,7 @@ use crate::output::{self, Format};
 /// Subcommands of `dev`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Start a local cluster with nodes n1, n2 and so on, an NFS server and the volume vol-a.
+    /// Start a local cluster with nodes n1, n2 and so on, an NFS server, the volume vol-a and the network nat.
     #[command(after_help = "Examples:
   clusterctl dev up
   clusterctl dev up --nodes 5 --fast")]
@@ -286,6 +286,8 @@ async fn run_with(
             let _reservation = reserve_subnet(&mut plan)?;
             let cluster = LocalCluster::up(plan, nodes, |step| eprintln!("  {step}")).await?;
             let ask = save_context(&cluster);
+            cluster.add_nat(c.change_of("nat")).await?;
+            eprintln!("  network nat: DHCP and NAT for guests, with SSH forwarded from loopback");
             if let Some(size_mib) = lun_mib {
                 lun::add(c, &cluster, size_mib).await?;
             }

@@ -5,14 +5,18 @@
 //! VM could fail on every node in turn and end up held. `vmm/src/spec.rs` asserts at compile time that the monitor
 //! supports these limits.
 
+mod device_options;
+mod compute;
 #[cfg(test)]
 mod tests;
 
 use std::fmt;
 use std::ops::RangeInclusive;
 
+pub(crate) use self::device_options::check_disk_limits;
 use crate::replicated::rejection::Rejection;
 pub use crate::replicated::state::parse_mac;
+use crate::replicated::state::NetworkBoot;
 use crate::replicated::state::{Boot, Bus, HardwareRevision, Labels, NicModel, QemuConfig, VmSpec};
 use crate::text::text;
 
@@ -65,6 +69,9 @@ pub const DISK_BYTES: RangeInclusive<u64> = 64 * 1024..=64 << 40;
 pub const SECTOR_BYTES: u64 = 512;
 /// The limit on cloud-init data, which must fit into a log entry.
 pub const CLOUD_INIT_BYTES_MAX: usize = 32 << 10;
+
+/// The limit on a VM's notes, which must fit into a log entry together with its cloud-init data.
+pub const NOTES_BYTES_MAX: usize = 8 << 10;
 
 /// CD drives of a PC: one for an installer, and one for the drivers that it asks for.
 pub const CDROMS: usize = 2;
@@ -204,6 +211,7 @@ pub fn check_spec(
     disk_bytes: impl ExactSizeIterator<Item = u64> + Clone,
 ) -> Result<(), OutOfLimits> {
     for (number, nic) in spec.nics.iter().enumerate() {
+        device_options::check_nic(&spec.boot, number, nic)?;
         if nic.link_down && spec.boot.pc().is_none() {
             return out(format!("nics[{number}].link_down"), text!(NeedsFirmware));
         }
@@ -280,7 +288,10 @@ where
             let first_disk = machine.disk_bytes.clone().next();
             check_self_check(machine.memory_mib, (*working_set_mib).into(), first_disk)
         }
-        Boot::Disk(pc) => check_pc(pc, disks),
+        Boot::Disk(pc) => {
+            check_pc(pc, disks)?;
+            compute::check(pc, machine.vcpus, machine.memory_mib)
+        }
         Boot::Linux {
             kernel,
             initrd,
@@ -290,7 +301,8 @@ where
 }
 
 fn check_pc(pc: &QemuConfig, disks: usize) -> Result<(), OutOfLimits> {
-    if disks == 0 && pc.cdroms.is_empty() && pc.san.luns.is_empty() {
+    let is_diskless = disks == 0 && pc.cdroms.is_empty() && pc.san.luns.is_empty();
+    if is_diskless && pc.network_boot == NetworkBoot::Off {
         return out("disks", text!(NoBootDevice));
     }
     if pc.cdroms.len() > CDROMS {

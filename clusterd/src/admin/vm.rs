@@ -1,13 +1,17 @@
 //! API calls that create, list, start, stop and delete VMs. The submodules have the other calls for VMs.
 
+pub(super) mod compute;
 mod console;
 pub(super) mod definitions;
+mod device_options;
+pub(super) mod disk_origins;
 pub(super) mod exports;
 pub(super) mod mac_addresses;
 mod migrate;
 pub(super) mod migrations;
 mod preparation;
 pub(super) mod printable;
+pub(super) mod revision;
 pub(super) mod san;
 pub(super) mod scheduling_policy;
 pub(super) mod snapshots;
@@ -147,16 +151,27 @@ impl AdminService {
         request: VmListRequest,
     ) -> Result<VmListReply, Status> {
         let state = self.cluster_state()?;
+        let tags = super::principal::tags(&request.tags)?;
+        let uuid = (!request.uuid.is_empty()).then(|| request.uuid.parse::<VmUuid>());
+        let uuid = uuid
+            .transpose()
+            .map_err(|error| invalid(format!("uuid: {error}")))?;
+        let is_selected =
+            |vm: &&Vm| tags.is_subset(&vm.spec.tags) && uuid.is_none_or(|it| it == vm.uuid());
         let (vms, next_page) = match request.name.as_str() {
             "" => {
                 let seen = state.vms.values().filter(|vm| principal.sees(vm));
+                let seen = seen.filter(is_selected);
                 page::cut(
                     request.page,
                     page::OBJECTS_MAX,
                     seen.map(|vm| (vm.id.0, vm)),
                 )?
             }
-            text => (vec![vm_named(principal, &state, text)?], String::new()),
+            text => {
+                let named = Some(vm_named(principal, &state, text)?).filter(is_selected);
+                (Vec::from_iter(named), String::new())
+            }
         };
         let soft = self
             .backend
@@ -291,6 +306,7 @@ impl AdminService {
         }
         let state = self.cluster_state()?;
         let vm = vm_named(principal, &state, &request.name)?.clone();
+        revision::check(&vm, request.if_defined)?;
         // This comes first, so that nobody is advised to stop a VM that cannot be deleted.
         vm.check_unprotected()
             .map_err(|rejection| rejected(&state, &rejection))?;
@@ -298,6 +314,14 @@ impl AdminService {
         self.check_sole_owner(&state, &vm).await?;
         // A node deletes the files later, once it reaches their volumes.
         let command = match request.purge && state.level >= TRASH {
+            _ if request.if_defined.is_some() => {
+                Command::from(cluster_model::ConditionalCommand::DeleteVm {
+                    vm: vm.id,
+                    expects: vm.defined,
+                    keep_disks: request.keep_disks,
+                    purge: request.purge,
+                })
+            }
             true => Command::Trash(TrashCommand::PurgeVm { vm: vm.id }),
             false => Command::DeleteVm {
                 vm: vm.id,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
-use cluster_model::{ClusterState, NodeId, NodeRole};
+use cluster_model::{ClusterState, NicSpec, NodeId, NodeRole};
 use proto::peer::BridgeFacts;
 use serde_json::Value;
 
@@ -26,6 +26,16 @@ pub fn required<'s>(ports: impl IntoIterator<Item = (&'s str, Option<u16>)>) -> 
     required
 }
 
+/// Returns a NIC's bridge on a node, and one of its VLANs if it has any.
+pub(crate) fn port<'s>(
+    state: &'s ClusterState,
+    nic: &'s NicSpec,
+    node: NodeId,
+) -> (&'s str, Option<u16>) {
+    let (bridge, vlan) = state.port_of(nic, node);
+    (bridge, vlan.or(nic.trunks.ids().next()))
+}
+
 /// Checks this host's bridges for all networks and VMs of the cluster.
 pub(super) async fn check(config: &Config, state: &ClusterState, me: NodeId) -> Vec<Finding> {
     if state
@@ -40,7 +50,7 @@ pub(super) async fn check(config: &Config, state: &ClusterState, me: NodeId) -> 
         .values()
         .map(|network| (network.bridge_on(me), network.vlan));
     let nics = state.vms.values().flat_map(|vm| &vm.spec.nics);
-    let required = required(networks.chain(nics.map(|nic| state.port_of(nic, me))));
+    let required = required(networks.chain(nics.map(|nic| port(state, nic, me))));
     let names: Vec<String> = required.keys().cloned().collect();
     match describe(config, &names).await {
         Ok(bridges) => findings(&required, &bridges),
@@ -69,6 +79,14 @@ pub async fn describe(config: &Config, names: &[String]) -> io::Result<Vec<Bridg
     let links: Vec<Value> = serde_json::from_slice(&output.stdout)?;
     let describe = |name: &String| {
         let name = config.bridges.get(name).unwrap_or(name);
+        if let Some(socket) = proto::nat::socket(name) {
+            return BridgeFacts {
+                name: name.clone(),
+                exists: socket.exists(),
+                up: true,
+                ..BridgeFacts::default()
+            };
+        }
         let link = links
             .iter()
             .find(|link| link["ifname"] == *name)

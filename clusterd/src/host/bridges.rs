@@ -26,6 +26,9 @@ pub fn missing<'n>(
     });
     names.into_iter().filter(move |name| {
         let here = config.bridges.get(*name).map_or(*name, String::as_str);
+        if let Some(socket) = proto::nat::socket(here) {
+            return !socket.exists();
+        }
         !table
             .lines()
             .filter_map(|line| line.trim().split_once(':'))

@@ -32,18 +32,24 @@ pub fn of_vm(vm: &Vm, pid: u32, all: &Interfaces) -> Interfaces {
     if vm.spec.nics.is_empty() {
         return Interfaces::new();
     }
+    let counted = |name: String| all.get(&name).map(|traffic| (name, *traffic));
+    held_by(pid).filter_map(counted).collect()
+}
+
+/// Lists the taps that a process has open, once for each descriptor.
+pub(crate) fn held_by(pid: u32) -> impl Iterator<Item = String> {
     let process = Path::new("/proc").join(pid.to_string());
-    let tap = |descriptor: fs::DirEntry| {
+    let descriptors = fs::read_dir(process.join("fd")).into_iter().flatten();
+    let tap = move |descriptor: fs::DirEntry| {
         let target = fs::read_link(descriptor.path()).ok()?;
         if !target.ends_with("net/tun") {
             return None;
         }
         let info = fs::read_to_string(process.join("fdinfo").join(descriptor.file_name())).ok()?;
         let name = info.lines().find_map(|line| line.strip_prefix("iff:"))?;
-        Some((name.trim().to_owned(), *all.get(name.trim())?))
+        Some(name.trim().to_owned())
     };
-    let descriptors = fs::read_dir(process.join("fd")).into_iter().flatten();
-    descriptors.flatten().filter_map(tap).collect()
+    descriptors.flatten().filter_map(tap)
 }
 
 fn parse(table: &str) -> Interfaces {

@@ -82,6 +82,11 @@ impl Cluster {
         client.variables.extend(environment.iter().cloned());
         let fast = if fast { " --fast" } else { "" };
         client.query(&format!("dev up --folder cluster --nodes {nodes}{fast}"))?;
+        // The VMs get only the NICs that actions add.
+        for pid in clusterctl::local::processes_of(&folder.join("cluster/nat")) {
+            client.query("network remove nat")?;
+            kill(pid);
+        }
         let mut local = LocalCluster::load(&folder.join("cluster"))?;
         for member in local.nodes.iter().chain([&local.nfs]) {
             let name = member.name.clone();

@@ -1,5 +1,6 @@
 //! Tests that need a real QEMU guest, with firmware and its own drivers.
 
+mod compute;
 mod cpus;
 mod daily;
 mod disruptions;
@@ -9,6 +10,7 @@ mod health;
 mod hosts;
 mod hotplug;
 mod kvmclock;
+mod limits;
 mod migration;
 mod probe;
 mod remotes;

@@ -3,7 +3,7 @@
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use cluster_model::replicated::state::Device;
+use cluster_model::replicated::state::{Bus, Device};
 use host_util::lock::MutexExt;
 use migration_core::HostError;
 use monitor_core::hypervisor::{Disk, WatchedDisk};
@@ -11,8 +11,8 @@ use serde_json::json;
 use storage_disk::disk::DiskState;
 use tokio_util::sync::CancellationToken;
 
-use super::exports;
 use super::guest::QemuGuest;
+use super::{exports, throttle};
 use crate::disk_server::{self, DiskThread, RequestGate};
 use crate::nvram::Nvram;
 use crate::spec::MachineDisk;
@@ -25,6 +25,8 @@ pub(super) struct Drive {
     /// The disk behind the gate, as QEMU uses it.
     pub served: Arc<dyn Disk>,
     nodes: Option<Nodes>,
+    /// Whether it has ever had a limit.
+    is_throttled: bool,
     /// Ends its connections.
     closed: CancellationToken,
     thread: DiskThread,
@@ -97,6 +99,7 @@ impl Disks {
             served: disk_server::for_qemu(&disk, &self.gate, Some(&self.nvram)),
             disk,
             nodes: None,
+            is_throttled: false,
             closed: CancellationToken::new(),
             thread,
         };
@@ -150,6 +153,32 @@ impl Disks {
         self.set_nodes(drive, nodes);
         guest.call("blockdev-add", options).await?;
         Ok(raw)
+    }
+
+    /// Records the limits of `wanted`, for [`Disks::throttle`].
+    pub fn set_limits(&self, wanted: &[MachineDisk]) {
+        let key = |number: usize, disk: &MachineDisk| {
+            (disk.bus == Bus::Nvram, disk.slot.map_or(number, usize::from))
+        };
+        for (number, drive) in self.lock().iter_mut().enumerate() {
+            let own = key(number, &drive.config);
+            let mut disks = wanted.iter().enumerate();
+            if let Some((_, new)) = disks.find(|&(number, new)| key(number, new) == own) {
+                drive.config.limits = new.limits;
+            }
+        }
+    }
+
+    /// Gives QEMU the limits of the disks that the guest has.
+    pub async fn throttle(&self, guest: &Arc<QemuGuest>) -> Result<(), HostError> {
+        let limited = |drive: &mut Drive| {
+            drive.is_throttled |= !drive.config.limits.is_unlimited();
+            let nodes = drive.nodes.as_ref().filter(|_| drive.is_throttled)?;
+            Some((nodes.raw.clone(), drive.config.limits))
+        };
+        let nodes: Vec<_> = self.lock().iter_mut().filter_map(limited).collect();
+        let applied = throttle::apply(guest, &nodes).await;
+        applied.map_err(|error| format!("cannot limit a disk: {error}").into())
     }
 
     /// Removes a disk that no device uses, and returns its number. Its connection ends first, so that QEMU cannot block on it.

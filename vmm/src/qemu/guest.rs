@@ -14,7 +14,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
-use cluster_model::replicated::state::Device;
 use host_util::lock::MutexExt;
 use migration_core::HostError;
 use migration_core::stream::StreamLayout;
@@ -24,13 +23,13 @@ use tokio::sync::{Notify, mpsc, watch};
 
 use super::health::GuestHealth;
 use super::kvmclock::ClockLatch;
+use super::links::Links;
 use crate::clock;
 use crate::confine::{ThreadKind, narrow};
 use crate::disk_server::RequestGate;
 use crate::permit::RunPermit;
 use crate::qemu_process::Process;
 use crate::qemu_process::qmp::{PendingCommand, Qmp, QmpError, QmpMessage};
-use crate::tap::PluggedTap;
 
 /// The limit for QEMU's startup, which is slow on a busy host.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(15);
@@ -71,21 +70,6 @@ pub(super) struct QemuGuest {
     pub migration: watch::Sender<MigrationProgress>,
     /// Whether an outgoing migration is in progress or still being cleaned up.
     pub sending: watch::Sender<bool>,
-}
-
-/// Each NIC's tap.
-pub(super) type Taps = Vec<(Option<Device>, PluggedTap)>;
-
-#[derive(Debug)]
-struct Links {
-    taps: Taps,
-    are_up: bool,
-}
-
-fn set_link(tap: &PluggedTap, up: bool) {
-    if let Err(error) = tap.set_link(up) {
-        tracing::error!(%error, up, "cannot change a network link's state");
-    }
 }
 
 /// The right to send `cont`. Only a run permit creates it, and it is dropped when the gate pauses the guest.
@@ -181,7 +165,7 @@ impl QemuGuest {
     /// it has exited.
     pub fn greet(
         (process, socket): (Process, UnixStream),
-        (requests, taps): (Arc<RequestGate>, Taps),
+        (requests, links): (Arc<RequestGate>, Links),
         reporter: Arc<OutcomeReporter>,
         last_lines: impl Fn() -> Option<String> + Send + 'static,
     ) -> Result<Arc<QemuGuest>, QmpError> {
@@ -209,10 +193,7 @@ impl QemuGuest {
             qmp,
             process,
             requests,
-            links: Mutex::new(Links {
-                taps,
-                are_up: false,
-            }),
+            links: Mutex::new(links),
             deleted: watch::Sender::default(),
             names: AtomicU64::new(0),
             reporter,
@@ -234,53 +215,8 @@ impl QemuGuest {
         self.health.locked()
     }
 
-    fn links(&self) -> MutexGuard<'_, Links> {
+    pub fn links(&self) -> MutexGuard<'_, Links> {
         self.links.locked()
-    }
-
-    fn set_links(&self, up: bool) {
-        let mut links = self.links();
-        links.are_up = up;
-        for (_, tap) in &links.taps {
-            set_link(tap, up);
-        }
-    }
-
-    pub fn has_taps(&self) -> bool {
-        !self.links().taps.is_empty()
-    }
-
-    /// Warns if a connected NIC runs without vhost-net.
-    pub(super) fn vhost_warning(&self) -> Option<String> {
-        let links = self.links();
-        let error = links
-            .taps
-            .iter()
-            .find_map(|(_, tap)| tap.vhost_error.as_ref())?;
-        Some(format!(
-            "networking is slower without /dev/vhost-net: {error}; run `modprobe vhost_net` on the node, then migrate or restart the VM"
-        ))
-    }
-
-    /// Makes one more tap's link follow the gate.
-    pub fn add_tap(&self, device: Device, tap: PluggedTap) {
-        let mut links = self.links();
-        set_link(&tap, links.are_up);
-        links.taps.push((Some(device), tap));
-    }
-
-    /// Shows the guest that the NIC of this backend has no link.
-    pub async fn disconnect(self: &Arc<Self>, netdev: &str) -> Result<(), HostError> {
-        let down = serde_json::json!({ "name": netdev, "up": false });
-        self.call("set_link", down).await.map(drop)
-    }
-
-    /// Leaves a tap's link down for good.
-    pub fn remove_tap(&self, device: Device) {
-        let mut links = self.links();
-        for (_, tap) in links.taps.extract_if(.., |(nic, _)| *nic == Some(device)) {
-            set_link(&tap, false);
-        }
     }
 
     /// A name for a new block node, backend or descriptor.
@@ -395,7 +331,7 @@ impl QemuGuest {
 
     /// Takes the links down and revokes the permission to run. No `cont` can be sent while the guard is held.
     fn revoke(&self) -> MutexGuard<'_, Option<ResumePermission>> {
-        self.set_links(false);
+        self.links().set_running(false);
         let mut permitted = self.permitted();
         *permitted = None;
         permitted
@@ -533,7 +469,7 @@ impl Guest for QemuGuest {
     fn let_go(&self, permit: &RunPermit) -> u64 {
         self.requests.allow();
         self.clock_latch.close(&self.qmp);
-        self.set_links(true);
+        self.links().set_running(true);
         self.resumed_ns.store(0, Ordering::SeqCst);
         let told = {
             let mut permitted = self.permitted();

@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 
 use super::disks::Disks;
 use super::guest::{QemuGuest, blocking};
+use super::links::Link;
 use crate::disks::VolumeFiles;
 use crate::passed_taps::PassedTap;
 use crate::qemu_process::qmp::QmpError;
@@ -33,8 +34,6 @@ struct OpenDevice {
     model: String,
     /// A NIC's backend.
     netdev: Option<String>,
-    /// Whether a NIC is disconnected.
-    link_down: bool,
     /// The descriptors of a tap that QEMU does not have yet.
     tap: Option<Arc<TapFiles>>,
 }
@@ -43,6 +42,8 @@ struct OpenDevice {
 struct TapFiles {
     queues: Vec<File>,
     vhost: Vec<File>,
+    /// Whether the one queue is a socket that leads to the NAT network.
+    is_socket: bool,
 }
 
 /// The pluggable devices of one VM.
@@ -67,8 +68,7 @@ impl Devices {
             return None;
         }
         let models = DeviceModels::of(file, pc);
-        let plugged = |model, netdev, link_down| OpenDevice {
-            link_down,
+        let plugged = |model, netdev| OpenDevice {
             state: PlugState::Plugged,
             model,
             netdev,
@@ -78,14 +78,14 @@ impl Devices {
         let drives = drives.filter_map(|(number, disk)| {
             Some((
                 disk.device()?,
-                plugged(models.disk(number, disk), None, false),
+                plugged(models.disk(number, disk), None),
             ))
         });
         let nics = file.nics.iter().enumerate().filter_map(|(number, nic)| {
             let netdev = Some(format!("net{number}"));
             Some((
                 nic.device()?,
-                plugged(models.nic(number, nic), netdev, nic.link_down),
+                plugged(models.nic(number, nic), netdev),
             ))
         });
         let open = Mutex::new(drives.chain(nics).collect());
@@ -176,11 +176,15 @@ impl Devices {
     }
 
     async fn exists(&self, device: Device) -> Result<bool, HostError> {
-        let path = json!({ "path": "/machine/peripheral" });
-        let children = self.guest.call("qom-list", path).await?;
-        let mut children = children.as_array().into_iter().flatten();
-        Ok(children.any(|child| child["name"] == device_id(device)))
+        has_child(&self.guest, "/machine/peripheral", &device_id(device)).await
     }
+}
+
+/// Whether QEMU's object at `path` has a child with this name.
+pub(super) async fn has_child(guest: &Arc<QemuGuest>, path: &str, name: &str) -> Result<bool, HostError> {
+    let children = guest.call("qom-list", json!({ "path": path })).await?;
+    let mut children = children.as_array().into_iter().flatten();
+    Ok(children.any(|child| child["name"] == name))
 }
 
 /// Passes a tap's descriptors to QEMU, and returns the arguments of `netdev_add`.
@@ -194,7 +198,8 @@ fn lend_tap(guest: &QemuGuest, id: &str, tap: &TapFiles) -> Result<Value, HostEr
         names.map(|names| Value::from(names.join(":")))
     };
     let plural = if tap.queues.len() > 1 { "s" } else { "" };
-    let mut options = json!({ "type": "tap", "id": id });
+    let kind = if tap.is_socket { "socket" } else { "tap" };
+    let mut options = json!({ "type": kind, "id": id });
     options[format!("fd{plural}")] = lend(&tap.queues)?;
     if !tap.vhost.is_empty() {
         options["vhost"] = true.into();
@@ -204,7 +209,7 @@ fn lend_tap(guest: &QemuGuest, id: &str, tap: &TapFiles) -> Result<Value, HostEr
 }
 
 /// Converts the value of `-device` to the arguments of `device_add`, which QEMU 9.2 and later require to be typed.
-fn typed(options: &str) -> Value {
+pub(super) fn typed(options: &str) -> Value {
     let typed = options.split(',').map(|option| {
         let (name, value) = option.split_once('=').unwrap_or(("driver", option));
         let value = match value {
@@ -237,7 +242,6 @@ impl Hotplug for Devices {
             state: PlugState::Unplugged,
             model: self.models.disk(number, config),
             netdev: None,
-            link_down: false,
             tap: None,
         };
         self.lock().insert(device, open);
@@ -253,15 +257,18 @@ impl Hotplug for Devices {
         }
         let queues = tap.queues().map(File::try_clone);
         let queues = queues.collect::<Result<_, _>>()?;
-        if !config.link_down {
-            self.guest.add_tap(device, tap);
-        }
+        let (netdev, is_socket) = (self.guest.unique_name(), tap.switch().is_some());
+        let link = Link::new(config, netdev.clone(), tap)?;
+        self.guest.links().add(link);
         let open = OpenDevice {
             state: PlugState::Unplugged,
             model: self.models.nic(0, config),
-            netdev: Some(self.guest.unique_name()),
-            link_down: config.link_down,
-            tap: Some(Arc::new(TapFiles { queues, vhost })),
+            netdev: Some(netdev),
+            tap: Some(Arc::new(TapFiles {
+                queues,
+                vhost,
+                is_socket,
+            })),
         };
         self.lock().insert(device, open);
         Ok(())
@@ -285,12 +292,12 @@ impl Hotplug for Devices {
                 _ => PlugError::Unknown(error),
             })?;
         }
-        if let Some(netdev) = open.netdev.filter(|_| open.link_down) {
-            self.guest
-                .disconnect(&netdev)
-                .await
-                .map_err(PlugError::Unknown)?;
-        }
+        let is_down = move |nic: &MachineNic| nic.link_down && nic.device() == Some(device);
+        let configured = match device {
+            Device::Disk(_) => self.disks.throttle(&self.guest).await,
+            Device::Nic(_) => self.guest.show_links(is_down).await,
+        };
+        configured.map_err(PlugError::Unknown)?;
         self.update(device, |open| open.state = PlugState::Plugged);
         Ok(())
     }
@@ -308,7 +315,7 @@ impl Hotplug for Devices {
 
     fn close(&self, device: Device) -> Option<Arc<WatchedDisk>> {
         if let Some(netdev) = self.lock().remove(&device)?.netdev {
-            self.guest.remove_tap(device);
+            self.guest.links().remove(device);
             self.guest.post("netdev_del", json!({ "id": netdev }));
         }
         let (number, disk) = self.disks.remove(&self.guest, device)?;

@@ -19,6 +19,7 @@ use cluster_model::replicated::limits::{CDROMS, XAPIC_VCPUS_MAX};
 use cluster_model::replicated::state::{Bus, Firmware, HardwareRevision, Os, QemuConfig, VmUuid};
 use proto::machine_file::{MachineFile, MachineQemu};
 
+use super::compute::ComputeLayout;
 use super::cpu_argument::cpu;
 use super::devices::DeviceModels;
 use super::{slots, sockets};
@@ -138,7 +139,8 @@ impl CommandLine {
         // Keep the translation cache within the VM's memory allowance.
         self.host("-accel", if qemu.kvm { "kvm" } else { "tcg,tb-size=128" });
         self.guest("-cpu", cpu(file, pc, qemu));
-        if file.vcpus > XAPIC_VCPUS_MAX {
+        let layout = ComputeLayout::of(file);
+        if layout.topology.apic_ids() > XAPIC_VCPUS_MAX {
             // SMBIOS 2 counts cores in one byte. Interrupts reach high APIC IDs by remapping, which needs the I/O APIC in QEMU.
             self.guest(
                 "-machine",
@@ -146,12 +148,16 @@ impl CommandLine {
             );
             self.device("intel-iommu,intremap=on,eim=on", "");
         }
-        // Windows is licensed by the socket.
-        self.guest(
-            "-smp",
-            format!("{0},sockets=1,cores={0},threads=1", file.vcpus),
-        );
-        self.guest("-m", format!("{}M", file.memory_mib));
+        for (option, value) in layout.boot_options() {
+            self.guest(option, value);
+        }
+        // The driver tracks these itself, because more can follow.
+        for added in layout.devices(&file.wishes.added) {
+            if let Some((_, backend)) = added.backend {
+                self.host("-object", backend);
+            }
+            self.host("-device", added.device);
+        }
         self.guest("-uuid", identity(file));
         if let Some(serial) = &pc.smbios_serial {
             // A single comma would begin another option.
@@ -210,12 +216,18 @@ impl CommandLine {
             "-chardev",
             format!("socket,id=agent,fd={}", inherited.agent),
         );
+        // Huge pages that the guest reports as free would lose their reservation.
+        let has_huge_pages = (file.boot.pc()).is_some_and(|pc| pc.compute.huge_page_mib.is_some());
+        let balloon = match has_huge_pages {
+            true => "virtio-balloon-pci,addr=0x4,deflate-on-oom=on",
+            false => "virtio-balloon-pci,addr=0x4,deflate-on-oom=on,free-page-reporting=on",
+        };
         for device in [
             "VGA,addr=0x1",
             "virtio-rng-pci,addr=0x2",
             "qemu-xhci,addr=0x3,p2=1,p3=1",
             "usb-tablet",
-            "virtio-balloon-pci,addr=0x4,deflate-on-oom=on,free-page-reporting=on",
+            balloon,
             "virtio-serial-pci,addr=0x5,max_ports=2",
             "virtserialport,chardev=agent,name=org.qemu.guest_agent.0",
         ] {
@@ -296,7 +308,7 @@ impl CommandLine {
             );
             let mut backend = models.disk_backend(&format!("disk{number}"), disk);
             if models.is_pluggable() {
-                backend += &format!(",bootindex={}", CDROMS + number);
+                backend += &format!(",bootindex={}", models.boot_index(CDROMS + number));
             }
             self.guest_device(models, &models.disk(number, disk), &backend);
         }
@@ -308,6 +320,7 @@ impl CommandLine {
                 } else {
                     CDROMS + pc.hardware_revision.disks_max()
                 };
+            let order = models.boot_index(order);
             let medium = inherited.cdroms.get(number).map(|socket| {
                 self.export(&format!("cd{number}"), *socket, ",read-only=on");
                 format!(",drive=cd{number}")
@@ -356,7 +369,8 @@ impl CommandLine {
 
     fn cards(&mut self, file: &MachineFile, models: &DeviceModels, inherited: &Inherited) {
         for (number, (tap, nic)) in inherited.taps.iter().zip(&file.nics).enumerate() {
-            self.host("-netdev", format!("tap,id=net{number},{}", tap.options()));
+            let kind = proto::nat::socket(&nic.bridge).map_or("tap", |_| "socket");
+            self.host("-netdev", format!("{kind},id=net{number},{}", tap.options()));
             let backend = models
                 .is_pluggable()
                 .then(|| format!(",netdev=net{number}"));
@@ -574,6 +588,31 @@ mod tests {
             &format!(",serial={0},device_id={0},", "s".repeat(36)),
         ] {
             assert!(found.contains(option), "{option}: {found}");
+        }
+    }
+
+    #[test]
+    fn network_boot_has_its_place_in_the_boot_order() {
+        use cluster_model::replicated::state::NetworkBoot;
+        for (place, expected) in [
+            (NetworkBoot::Off, None),
+            (NetworkBoot::First, Some(0)),
+            (NetworkBoot::Last, Some(6)),
+        ] {
+            let mut file = linux(HardwareRevision::V3);
+            if let cluster_model::Boot::Disk(pc) = &mut file.boot {
+                (pc.network_boot, pc.cdrom_first) = (place, true);
+            }
+            let index = |option: &String| -> Option<u32> {
+                let (_, rest) = option.split_once("bootindex=")?;
+                rest.split(',').next()?.parse().ok()
+            };
+            let mut order = hardware(&file, 3, 1);
+            order.retain(|option| index(option).is_some());
+            order.sort_by_key(index);
+            assert!(order.is_sorted_by(|a, b| index(a) < index(b)), "{order:?}");
+            let nic = order.iter().position(|it| it.contains("romsize=524288"));
+            assert_eq!(nic, expected, "{order:?}");
         }
     }
 

@@ -1,9 +1,11 @@
 //! Builds the `-device` options of disks and NICs, for the command line and for hot-plugging.
 
-use cluster_model::replicated::limits::CDROMS;
+use cluster_model::replicated::limits::{CDROMS, NICS_MAX};
 use cluster_model::replicated::state::{Bus, Device, HardwareRevision, NicModel, QemuConfig};
+use cluster_model::replicated::state::{Firmware, NetworkBoot};
 use proto::machine_file::{MachineDisk, MachineFile, MachineNic};
 
+use super::compute::ComputeLayout;
 use super::slots;
 use crate::tap::TapMode;
 
@@ -13,6 +15,11 @@ const QUEUES_MAX: u32 = 4;
 /// The size of a cylinder with 16 heads and 63 sectors per track.
 const CYLINDER_BYTES: u64 = 16 * 63 * 512;
 const CYLINDERS_MAX: u64 = 16_383;
+
+/// The size of a NIC's boot ROM. The ROM migrates with the VM, so its size must not depend on the host's build of iPXE.
+const ROM_BYTES: u32 = 512 << 10;
+/// Above the boot indexes of all disks, CD drives and LUNs.
+const LAST_BOOT_INDEX: usize = 1_000;
 
 /// A pluggable device's ID in QEMU.
 pub(crate) fn device_id(device: Device) -> String {
@@ -29,18 +36,22 @@ pub(crate) struct DeviceModels {
     machine_type: String,
     queues: u32,
     kvm: bool,
+    network_boot: NetworkBoot,
+    is_uefi: bool,
     /// The number of I/O threads.
     pub io_threads: usize,
 }
 
 impl DeviceModels {
     pub fn of(file: &MachineFile, pc: &QemuConfig) -> DeviceModels {
-        let queues = file.vcpus.min(QUEUES_MAX);
+        let queues = ComputeLayout::of(file).boot_vcpus.min(QUEUES_MAX);
         DeviceModels {
             revision: pc.hardware_revision,
             machine_type: pc.machine_type.clone().unwrap_or_default(),
             queues,
             kvm: file.qemu.as_ref().is_some_and(|qemu| qemu.kvm),
+            network_boot: pc.network_boot,
+            is_uefi: pc.firmware != Firmware::Bios,
             io_threads: match pc.hardware_revision >= HardwareRevision::V3 {
                 true => (queues as usize).min(file.disks.len().max(1)),
                 false => 0,
@@ -49,7 +60,33 @@ impl DeviceModels {
     }
 
     pub(crate) fn can_use_vhost(&self, nic: &MachineNic) -> bool {
-        self.kvm && self.revision >= HardwareRevision::V3 && nic.model == NicModel::Virtio
+        let has_tap = proto::nat::socket(&nic.bridge).is_none();
+        self.kvm
+            && has_tap
+            && self.revision >= HardwareRevision::V3
+            && nic.model == NicModel::Virtio
+    }
+
+    /// The boot index of the disk or CD drive that has this place among them.
+    pub fn boot_index(&self, place: usize) -> usize {
+        match self.network_boot {
+            NetworkBoot::First => NICS_MAX + place,
+            NetworkBoot::Off | NetworkBoot::Last => place,
+        }
+    }
+
+    /// The options for a NIC's boot ROM and its place in the boot order.
+    fn nic_boot(&self, slot: usize, model: NicModel) -> String {
+        let index = match self.network_boot {
+            NetworkBoot::Off => return "romfile=".into(),
+            NetworkBoot::First => slot,
+            NetworkBoot::Last => LAST_BOOT_INDEX + slot,
+        };
+        // OVMF has its own virtio driver, which Secure Boot accepts.
+        match self.is_uefi && model == NicModel::Virtio {
+            true => format!("romfile=,bootindex={index}"),
+            false => format!("romsize={ROM_BYTES},bootindex={index}"),
+        }
     }
 
     pub fn is_pluggable(&self) -> bool {
@@ -78,7 +115,10 @@ impl DeviceModels {
         }
         let names = match self.is_pluggable() {
             true => format!("id={}", device_id(Device::Disk(slot as u8))),
-            false => format!("drive=disk{number},bootindex={}", CDROMS + number),
+            false => {
+                let index = self.boot_index(CDROMS + number);
+                format!("drive=disk{number},bootindex={index}")
+            }
         };
         let serial = match (&disk.serial, disk.bus) {
             (None, _) => format!("disk-{slot}"),
@@ -117,9 +157,10 @@ impl DeviceModels {
         };
         let mtu = nic.mtu.map(|mtu| format!(",host_mtu={mtu}"));
         format!(
-            "{kind},{name},mac={},{},romfile={}{}",
+            "{kind},{name},mac={},{},{}{}{}",
             nic.mac,
             slots::nic(self.revision, slot),
+            self.nic_boot(slot, nic.model),
             mtu.unwrap_or_default(),
             self.nic_features(nic)
         )
@@ -202,6 +243,8 @@ mod tests {
                 machine_type: machine_type.into(),
                 queues: 1,
                 kvm: true,
+                network_boot: NetworkBoot::Off,
+                is_uefi: false,
                 io_threads: 1,
             };
             let features = models.nic_features(&nic);

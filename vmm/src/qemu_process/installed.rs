@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use cluster_model::node::cpu_inventory::CpuInventory;
 use cluster_model::replicated::state::{
-    CpuExtras, Firmware, HardwareFacts, Qemu, QemuFacts, QemuVersion,
+    CpuExtras, Firmware, HardwareFacts, HugePages, Qemu, QemuFacts, QemuVersion,
 };
 use migration_core::HostError;
 use serde_json::{Value, json};
@@ -43,6 +43,11 @@ pub(super) fn qemu(program: &Path) -> Result<PathBuf, NotInstalled> {
     find(program)
         .or_else(fallback)
         .ok_or_else(|| NotInstalled::Qemu(program.to_owned()))
+}
+
+/// Finds the distribution's QEMU.
+pub(crate) fn default_qemu() -> Result<PathBuf, NotInstalled> {
+    qemu(QEMU.as_ref())
 }
 
 pub(super) fn swtpm() -> Result<PathBuf, NotInstalled> {
@@ -119,8 +124,25 @@ fn ask(qmp: &Qmp, kvm: bool) -> Result<QemuFacts, QmpError> {
             lacks_hpet: hpet == json!([]),
             cpu_catalog: Some(inventory.to_catalog().into()),
             lacks_vhost_net: kvm && vhost_net().is_err(),
+            huge_pages: huge_pages(),
         },
     })
+}
+
+/// Reads the sizes of the host's pools. Surplus pages do not count, because the kernel may be unable to allocate them again.
+fn huge_pages() -> HugePages {
+    let [small_mib, large_mib] = HugePages::SIZES_MIB.map(|page_mib| {
+        let count = |file: &str| {
+            let path = format!("/sys/kernel/mm/hugepages/hugepages-{}kB/{file}", page_mib << 10);
+            let text = std::fs::read_to_string(path).unwrap_or_default();
+            text.trim().parse::<u64>().unwrap_or(0)
+        };
+        count("nr_hugepages").saturating_sub(count("surplus_hugepages")) * u64::from(page_mib)
+    });
+    HugePages {
+        small_mib,
+        large_mib,
+    }
 }
 
 /// Parses the reply to `query-version`.

@@ -42,6 +42,13 @@ pub const CLOUD: Recipe = Recipe {
     ingredients: &["common.sh"],
 };
 
+/// A small stand-in for a cloud image, with DHCP and an SSH server.
+pub const SSH: Recipe = Recipe {
+    name: "ssh",
+    script: "ssh.sh",
+    ingredients: &["common.sh", "ssh-init"],
+};
+
 /// Debian's kernel NFS server.
 pub const KNFSD: Recipe = Recipe {
     name: "knfsd",

@@ -8,6 +8,7 @@ use proto::admin::{
 
 pub use proto::os_profile::Profile;
 
+use super::device_options::{self, describe_limits, describe_trunks_and_rate};
 use super::sizes::parse_disk_bytes;
 use crate::Context;
 use crate::client::{CliError, Connection};
@@ -39,8 +40,11 @@ pub struct QemuArgs {
     #[arg(long, help_heading = HEADING, value_name = "IMAGE|FILE")]
     cdrom: Vec<String>,
     /// The first boot device. Blank disks are skipped.
-    #[arg(long, help_heading = HEADING, value_parser = ["disk", "cdrom"])]
+    #[arg(long, help_heading = HEADING, value_parser = ["disk", "cdrom", "network"])]
     boot: Option<String>,
+    /// Boot from the network (PXE) before the disks and CDs, after them, or never. Default: off.
+    #[arg(long, help_heading = HEADING, value_name = "PLACE", value_parser = ["first", "last", "off"])]
+    network_boot: Option<String>,
     /// Add a TPM 2.0 device. Use --tpm=false for none.
     #[arg(long, help_heading = HEADING, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     tpm: Option<bool>,
@@ -79,6 +83,8 @@ pub struct QemuArgs {
     /// Default: off.
     #[arg(long, help_heading = HEADING, value_name = "DURATION", value_parser = seconds_or_off)]
     agent_timeout: Option<u32>,
+    #[command(flatten)]
+    compute: super::compute::ComputeArgs,
 }
 
 fn seconds_or_off(text: &str) -> Result<u32, ValueError> {
@@ -125,12 +131,19 @@ impl QemuArgs {
             .boot
             .as_ref()
             .map_or(pc.cdrom_first, |first| first == "cdrom");
+        let place = match self.boot.as_deref() {
+            Some("network") => Some("first".to_owned()),
+            Some(_) if pc.network_boot() == "first" => Some("last".to_owned()),
+            _ => pc.network_boot.take(),
+        };
+        pc.network_boot = self.network_boot.clone().or(place);
         pc.machine_type = self.machine_type.clone().or(pc.machine_type.take());
         pc.smbios_serial = self.smbios_serial.clone().or(pc.smbios_serial.take());
         pc.hardware_revision = self.hardware_revision.or(pc.hardware_revision);
         pc.shutdown_timeout_s = self.shutdown_timeout.or(pc.shutdown_timeout_s);
         pc.freeze_timeout_s = self.freeze_timeout.or(pc.freeze_timeout_s);
         pc.agent_timeout_s = self.agent_timeout.or(pc.agent_timeout_s);
+        self.compute.apply(pc);
         if !self.cdrom.is_empty() {
             pc.cdroms.clear();
         }
@@ -246,12 +259,30 @@ pub(super) async fn require_level_4_options(
     const LEVEL: u32 = 4;
     let option = match &spec.boot {
         Some(Boot::Disk(pc)) if pc.agent_timeout_s() != 0 => "the agent timeout",
+        Some(Boot::Disk(pc)) if pc.compute.is_some_and(|it| it != Default::default()) => {
+            "a CPU or memory option"
+        }
         _ if spec
             .san
             .as_ref()
             .is_some_and(|san| *san != Default::default()) =>
         {
             "LUN pass-through"
+        }
+        _ if !spec.notes().is_empty() => "a VM's `notes` field",
+        Some(Boot::Disk(pc)) if pc.cloud_init.iter().any(|it| it.generation() != 0) => {
+            "running cloud-init again"
+        }
+        Some(Boot::Disk(pc))
+            if (pc.cloud_init.iter().flat_map(|it| &it.options))
+                .any(|options| options.password.is_some()) =>
+        {
+            "the cloud-init option `password`"
+        }
+        Some(Boot::Disk(pc)) if !matches!(pc.network_boot(), "" | "off") => "network boot",
+        _ if (spec.disks.iter()).any(|it| !describe_limits(it.limits).is_empty()) => "a disk limit",
+        _ if (spec.nics.iter()).any(|it| it.rate_bytes_s() != 0 || !it.trunks().is_empty()) => {
+            "a NIC's rate or trunk"
         }
         _ if spec.protected() => "deletion protection",
         _ => return Ok(()),
@@ -268,12 +299,14 @@ pub(super) async fn require_level_4_options(
 
 pub(super) fn disk(text: &str) -> Result<Disk, ValueError> {
     let (mut text, mut chosen_bus, mut serial, mut read_only) = (text, None, None, None);
+    let mut limits = proto::admin::DiskLimits::default();
     // Options are taken from the end, because an image's path may contain commas.
     while let Some((rest, option)) = text.rsplit_once(',') {
         match option.split_once('=').unwrap_or((option, "true")) {
             ("bus", word) => chosen_bus = Some(bus(word)?),
             ("serial", value) if option.contains('=') => serial = Some(value.to_owned()),
             ("read-only", word) => read_only = Some(boolean(word)?),
+            (name, value) if option.contains('=') && device_options::set_limit(&mut limits, name, value)? => {}
             _ => break,
         }
         text = rest;
@@ -288,6 +321,7 @@ pub(super) fn disk(text: &str) -> Result<Disk, ValueError> {
         volume,
         serial,
         read_only,
+        limits: (limits != Default::default()).then_some(limits),
         ..DiskSpec::default()
     };
     match (parts.next(), parts.next()) {
@@ -330,44 +364,18 @@ impl Nic {
 }
 
 pub(super) fn nic(text: &str) -> Result<Nic, ValueError> {
-    let mut parts = text.split(',');
-    let bridge = parts.next().unwrap_or_default().to_owned();
-    let (mut spec, mut model) = (
-        NicSpec {
-            bridge,
-            mac: random_mac(),
-            mac_generated: true,
-            ..NicSpec::default()
-        },
-        None,
-    );
-    for part in parts {
-        match part.split_once('=').unwrap_or(("mac", part)) {
-            ("mac", mac) => (spec.mac, spec.mac_generated) = (super::mac::with_colons(mac), false),
-            ("vlan", number) => {
-                spec.vlan = Some(
-                    number
-                        .parse()
-                        .map_err(|_| ValueError::Property("VLAN", "a number from 1 to 4094"))?,
-                )
-            }
-            ("mtu", bytes) => {
-                spec.mtu = Some(
-                    bytes
-                        .parse()
-                        .map_err(|_| ValueError::Property("MTU", "a number of bytes"))?,
-                )
-            }
-            ("link", word) => spec.link_down = Some(is_link_down(word)?),
-            ("model", word) => {
-                model = Some(
-                    NicModel::of_word(word)
-                        .ok_or(ValueError::Property("model", "virtio or e1000e"))?,
-                )
-            }
-            (other, _) => {
-                return Err(ValueError::UnknownNicOption(other.into()));
-            }
+    let mut options = device_options::split_options(text).into_iter();
+    let mut spec = NicSpec {
+        bridge: options.next().unwrap_or_default(),
+        mac: random_mac(),
+        mac_generated: true,
+        ..NicSpec::default()
+    };
+    let mut model = None;
+    for option in options {
+        device_options::set_nic_option(&mut spec, &option)?;
+        if option.starts_with("model=") {
+            model = Some(spec.model());
         }
     }
     Ok(Nic { spec, model })
@@ -387,7 +395,7 @@ pub(super) fn describe_disk(disk: &DiskSpec) -> String {
         disk.bus(),
         serial.unwrap_or_default(),
         if disk.read_only() { ", read-only" } else { "" }
-    )
+    ) + &describe_limits(disk.limits)
 }
 
 pub(super) fn describe_nic(nic: &NicSpec) -> String {
@@ -400,7 +408,7 @@ pub(super) fn describe_nic(nic: &NicSpec) -> String {
         mtu.unwrap_or_default(),
         nic.model(),
         if nic.link_down() { ", link down" } else { "" }
-    )
+    ) + &describe_trunks_and_rate(nic)
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use proto::admin::{Bus, HotGuest, OnEnd, OnIsolation, Transport, VmChange, VmSetRequest, VmSpec};
 
 use super::create::{hot_guest, on_end, transport};
+use super::device_options::DeviceEdit;
 use super::devices::{self, Disk, Nic, Profile, QemuArgs, qemu_config};
 use super::scheduling::SchedulingArgs;
 use super::sizes::parse_mib;
@@ -16,11 +17,12 @@ use crate::value_error::ValueError;
 /// `vm set`.
 #[derive(Debug, clap::Args)]
 pub struct SetArgs {
-    /// Number of vCPUs.
+    /// Number of vCPUs. An increase applies immediately if the VM started with --max-cpu.
     #[arg(long)]
     cpu: Option<u32>,
     /// Memory size, such as 512MiB or 4GiB. On QEMU, a size below the VM's size at start applies
-    /// immediately if the guest has a balloon driver.
+    /// immediately if the guest has a balloon driver. An increase applies immediately if the VM
+    /// started with --max-memory.
     #[arg(long, value_parser = parse_mib)]
     memory: Option<u64>,
     /// Priority from 0 to 1000. VMs with a higher priority are started, migrated and kept running
@@ -79,8 +81,19 @@ pub struct SetArgs {
     /// Make a disk read-only or writable, such as 1=true. SATA disks cannot be read-only.
     #[arg(long, value_name = "NUMBER=BOOL", value_parser = |text: &str| device_value(text, "1=true", devices::boolean))]
     disk_read_only: Vec<(String, bool)>,
-    /// Connect or disconnect a network interface, such as 0=up or 0=down. In a running VM, the
-    /// interface is unplugged and plugged in again.
+    /// Limit a disk's I/O, such as 0,iops=500,rate=50MB/s. Applies immediately.
+    ///
+    /// The limits are iops and rate, or read-iops, write-iops, read-rate and write-rate. The value `off` removes one, and
+    /// `0,off` removes all.
+    #[arg(long, value_name = "NUMBER,LIMITS", value_parser = DeviceEdit::of_disk)]
+    disk_limit: Vec<DeviceEdit>,
+    /// Change a network interface, such as 0,network=dmz,rate=100Mbit/s.
+    ///
+    /// The options are network and those of `vm create --nic`. The value `off` removes a VLAN, trunk, rate or MTU. A running
+    /// guest keeps its interface, except when mac, mtu or model changes.
+    #[arg(long, value_name = "NUMBER,OPTIONS", value_parser = DeviceEdit::of_nic)]
+    edit_nic: Vec<DeviceEdit>,
+    /// Connect or disconnect a network interface, such as 0=up or 0=down.
     #[arg(long, value_name = "NUMBER=STATE", value_parser = |text: &str| device_value(text, "0=up", devices::is_link_down))]
     nic_link: Vec<(String, bool)>,
     /// Add a network interface, in the format of `vm create --nic`.
@@ -106,6 +119,10 @@ pub struct SetArgs {
     pc: QemuArgs,
     #[command(flatten)]
     san: super::san::SanChanges,
+    #[command(flatten)]
+    notes: super::notes::NotesArgs,
+    #[command(flatten)]
+    cloud_init: super::cloud_init::CloudInitChanges,
     /// Only show the changes and when each would apply.
     #[arg(long)]
     dry_run: bool,
@@ -193,7 +210,9 @@ impl SetArgs {
             connection.require_scheduler().await?;
             self.scheduling.apply(spec);
         }
-        self.edit_devices(now, spec)
+        self.notes.apply(spec)?;
+        self.edit_devices(now, spec)?;
+        self.cloud_init.apply(spec)
     }
 
     fn edit_devices(&self, now: &VmSpec, spec: &mut VmSpec) -> Result<(), CliError> {
@@ -215,6 +234,18 @@ impl SetArgs {
         for (text, is_down) in &self.nic_link {
             let at = device_index(text, (&now.nics, nics), |nic| (&nic.bridge, &nic.mac))?;
             nics[at].link_down = Some(*is_down);
+        }
+        for edit in &self.disk_limit {
+            let at = device_index(&edit.device, (&now.disks, disks), |disk| {
+                (&disk.volume, &disk.path)
+            })?;
+            let limits = disks[at].limits.get_or_insert_default();
+            edit.apply_to_limits(limits).map_err(CliError::local)?;
+        }
+        for edit in &self.edit_nic {
+            let text = &stored_mac(&edit.device, nics);
+            let at = device_index(text, (&now.nics, nics), |nic| (&nic.bridge, &nic.mac))?;
+            edit.apply_to_nic(&mut nics[at]).map_err(CliError::local)?;
         }
         for text in &self.remove_disk {
             if disks

@@ -4,6 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::device_options::NetworkBoot;
+use super::compute::Compute;
 use super::hardware::{HardwareFacts, HardwareRevision};
 use super::san::San;
 use crate::ids::Name;
@@ -42,6 +44,8 @@ pub struct QemuConfig {
     /// Whether its firmware tries the CD drives before the disks.
     #[serde(skip_serializing_if = "is_default")]
     pub cdrom_first: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    pub network_boot: NetworkBoot,
     /// QEMU's versioned machine type, as `pc-q35-10.0`; `None` until there is a QEMU to pin it to.
     #[serde(skip_serializing_if = "is_default")]
     pub machine_type: Option<String>,
@@ -76,6 +80,9 @@ pub struct QemuConfig {
     /// Its pass-through LUNs and virtual Fibre Channel adapters.
     #[serde(skip_serializing_if = "is_default")]
     pub san: San,
+    /// Its CPU topology, memory layout, limits for hot-adding and CPU weight.
+    #[serde(skip_serializing_if = "is_default")]
+    pub compute: Compute,
 }
 
 impl QemuConfig {
@@ -118,6 +125,9 @@ pub struct CloudInit {
     /// If empty, the image's default applies, usually DHCP.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub network_config: String,
+    /// Part of the instance ID unless it is 0, so that a change makes cloud-init run again.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub generation: u32,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::device_options::VlanSet;
 use super::disks::{Disk, first_path, own_ending};
 use super::hardware::CpuExtras;
 use super::hotplug::{Device, Hotplug};
@@ -42,6 +43,12 @@ pub struct NicSpec {
     /// Whether it is disconnected: the guest sees no link, and no traffic passes.
     #[serde(default, skip_serializing_if = "is_default")]
     pub link_down: bool,
+    /// The VLANs whose frames the guest sends and receives with their tags.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub trunks: VlanSet,
+    /// The highest rate in each direction.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub rate_bytes_s: Option<u64>,
 }
 
 impl NicSpec {
@@ -155,6 +162,9 @@ pub struct VmSpec {
     /// Whether the VM is protected from deletion.
     #[serde(default, skip_serializing_if = "is_default")]
     pub protected: bool,
+    /// Free text for people, of any number of lines.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub notes: String,
 }
 
 impl VmSpec {
@@ -179,6 +189,7 @@ impl VmSpec {
             uuid: None,
             scheduling: SchedulingPolicy::default(),
             protected: false,
+            notes: String::new(),
         }
     }
 
@@ -191,6 +202,7 @@ impl VmSpec {
             pc.shutdown_timeout_s = wanted.shutdown_timeout_s;
             pc.freeze_timeout_s = wanted.freeze_timeout_s;
             pc.agent_timeout_s = wanted.agent_timeout_s;
+            pc.compute.cpu_weight = wanted.compute.cpu_weight;
         }
         VmSpec {
             boot,
@@ -203,6 +215,7 @@ impl VmSpec {
             tags: wanted.tags.clone(),
             scheduling: wanted.scheduling,
             protected: wanted.protected,
+            notes: wanted.notes.clone(),
             ..self.clone()
         }
     }
@@ -483,6 +496,7 @@ impl Vm {
                 slot: wanted.slot,
                 serial: wanted.serial.clone(),
                 read_only: wanted.read_only,
+                limits: wanted.limits,
                 ..known.unwrap_or(wanted).clone()
             }
         };

@@ -26,12 +26,31 @@ messages! {
     NoNodeReachesDisks "no node can reach all of the requested disks; see: clusterctl volume list"
     TooManyLeftovers "too many files await deletion or reuse; see: clusterctl volume files"
     FieldVm "vm"
+    ExpectedRevision(revision) "revision {revision}"
     ConcurrentChange(vm) "{vm} was changed by another request; review it and try again"
     ChangesPending(vm, why) "the changes to {vm} remain pending: {why}"
     FieldSet(field, value) "{field} {value}"
     Renamed(name) "renamed to {name}"
     Unchanged "unchanged"
     VmRedefined(vm, changes) "{vm}: {changes}"
+
+    // limits/compute.rs
+    AboveMaxVcpus(vcpus, max) "{vcpus} exceeds the VM's maximum of {max}; raise max_vcpus too, which applies at the next start"
+    AboveMaxMemory(memory_mib, max) "{memory_mib} MiB exceeds the VM's maximum of {max} MiB; raise max_memory_mib too, which applies at the next start"
+    TopologyMismatch(sockets, cores, threads, total)
+        "sockets × cores × threads is {sockets} × {cores} × {threads}, but must equal {total}: the number of vCPUs, or their maximum if one is set"
+    NumaNeedsSockets(sockets, nodes) "{nodes} NUMA nodes need a multiple of {nodes} sockets, not {sockets}"
+    InvalidHugePage(page_mib) "{page_mib} MiB; use 2 MiB or 1 GiB"
+    PartialHugePage(memory_mib, page_mib) "{memory_mib} MiB; use whole huge pages of {page_mib} MiB, at least one for each NUMA node"
+
+    // apply/hot_add.rs
+    MemoryStep(added_mib, step_mib) "cannot add {added_mib} MiB to a running VM; add a multiple of {step_mib} MiB"
+    MemorySlotsUsed(vm, slots) "{vm} has used all {slots} memory slots since its start; stop and start it to free them"
+
+    // rules/placement.rs, rules/qemu.rs
+    SmallHugePagesMib "2 MiB huge pages (MiB)"
+    LargeHugePagesMib "1 GiB huge pages (MiB)"
+    NoHugePages(page_mib) "its host has no huge pages of {page_mib} MiB"
 
     // apply/hotplug.rs
     DiskLabel(path) "disk {path}"
@@ -159,6 +178,10 @@ messages! {
     InvalidSerial(bytes_max) "on this bus, use 1 to {bytes_max} letters, digits, spaces, `-`, `_`, `.` or `+`"
     InvalidField(field, problem) "{field}: {problem}"
     NeedsFirmware "needs a VM with firmware"
+    TrunksOnVlanNetwork(network) "network {network} is a single VLAN; use a network without a VLAN for a trunk"
+    InvalidTrunks(min, max, ranges_max) "use up to {ranges_max} VLANs or ranges of VLANs from {min} to {max}"
+    DiskLimitsUnsupported "limits need a virtio, SCSI or SATA disk of a VM with firmware"
+    DiskLimitsCombined "set either a total limit or separate limits for reading and writing"
     MtuUnsupported "needs a virtio NIC on a QEMU guest with hardware revision 2"
     VirtualProcessors "virtual processors"
     TooManyQemuDevices(qemu_disks_max, nics_max) "use at most {qemu_disks_max} disks and {nics_max} network interfaces"
@@ -170,6 +193,7 @@ messages! {
     InvalidSmbiosSerial(smbios_serial_bytes_max) "use 1 to {smbios_serial_bytes_max} printable ASCII characters"
     CpuOptionsNeedRevision "CPU flags and nested virtualization need hardware revision 2 or later"
     InvalidQemuName "use a name that QEMU supports; see: clusterctl node check"
+    NotesTooLong(bytes_max) "more than {bytes_max} bytes; shorten them"
     CloudInitTooLarge(cloud_init_bytes_max) "more than {cloud_init_bytes_max} bytes; use `#include` to fetch the rest"
     InvalidWorkingSet(working_set_mib, most, memory_mib)
         "{working_set_mib} MiB; use 1 to {most} with {memory_mib} MiB of memory"

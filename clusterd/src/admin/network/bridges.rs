@@ -42,7 +42,8 @@ impl AdminService {
         vm: &Vm,
         node: NodeId,
     ) -> Vec<String> {
-        let required = bridges::required(vm.spec.nics.iter().map(|nic| state.port_of(nic, node)));
+        let nics = vm.spec.nics.iter();
+        let required = bridges::required(nics.map(|nic| bridges::port(state, nic, node)));
         self.bridge_warnings(state, node, required).await
     }
 
@@ -60,10 +61,9 @@ impl AdminService {
             {
                 let ignored = ignored_options(state, vm, node.id, &Default::default());
                 warnings.extend(ignored.iter().map(|text| format!("{}: {text}", vm.name)));
-                ports
-                    .entry(node.id)
-                    .or_default()
-                    .extend(vm.spec.nics.iter().map(|nic| state.port_of(nic, node.id)));
+                let nics = vm.spec.nics.iter();
+                let used = nics.map(|nic| bridges::port(state, nic, node.id));
+                ports.entry(node.id).or_default().extend(used);
             }
         }
         let mut checks = Vec::new();

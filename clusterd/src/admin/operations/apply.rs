@@ -198,8 +198,8 @@ impl OperationsService {
             parse_change(principal, request.change.clone())?,
             self.admin.cluster_state()?,
         );
-        let name = name(&request.name)?;
-        let existing = state.vm_named(&name);
+        let existing = views::vm_with_name_or_uuid(&state, &request.name);
+        let name = existing.map_or_else(|| name(&request.name), |vm| Ok(vm.name.clone()))?;
         if existing.is_some() {
             principal.may_touch(existing)?;
         }
@@ -222,7 +222,12 @@ impl OperationsService {
                 self.admin.new_vm(principal, &name, spec, request.start)?,
                 Vec::new(),
             ),
-            Some(vm) if request.defined.is_some_and(|it| it != vm.defined.0) => {
+            // If the VM is created meanwhile, the log refuses the second creation.
+            Some(_) if request.create_only => {
+                let message = format!("the VM {name} already exists");
+                return Err(status(Code::AlreadyExists, "E-EXISTS", message));
+            }
+            Some(vm) if crate::admin::vm::revision::check(vm, request.defined).is_err() => {
                 let message = format!("{name} has just been changed; apply the file again");
                 return Err(status(Code::Aborted, "E-STALE", message));
             }
@@ -248,10 +253,22 @@ impl OperationsService {
         };
         let mut changes_definition = true;
         if let Some(vm) = existing {
+            let asked = (&target.spec, &target.disks[..]);
+            self.admin.check_live_devices((&state, vm), asked).await?;
             let next = LogIndex(state.applied.0 + 1);
             let after = state.redefinition(next, vm.id, &name, (&target.spec, &target.disks));
             let after = after.map_err(|why| rejected(&state, &why))?;
             changes_definition = after.wanted() != vm.wanted();
+            if after.hotplug.added != vm.hotplug.added {
+                let command = Command::DefineVm {
+                    vm: vm.id,
+                    expects: vm.defined,
+                    name: name.clone(),
+                    spec: target.spec.clone(),
+                    disks: target.disks.clone(),
+                };
+                self.admin.admit_definition(&change, &command).await?;
+            }
             reply.after = Some(views::vm(&state, &Default::default(), &after));
         } else {
             self.check_creation(&change, &state, &target).await?;

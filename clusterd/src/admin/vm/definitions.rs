@@ -27,9 +27,7 @@ impl AdminService {
             return self.vm_reply(vm.id).await;
         }
         let vm = vm_named(principal, &state, &request.name)?;
-        if request.if_defined.is_some_and(|it| it != vm.defined.0) {
-            return Err(crate::admin::error::changed_meanwhile(&vm.name));
-        }
+        super::revision::check(vm, request.if_defined)?;
         let mut change = spec::change(&request.vm.unwrap_or_default());
         let is_plain = request.spec.is_none() && rename.is_none() && !request.dry_run;
         if is_plain && (change.accept_disks || state.level < DAILY_VERBS) {
@@ -50,9 +48,10 @@ impl AdminService {
                 "--accept-disks cannot be combined with other changes",
             ));
         }
-        let expects = request.spec.as_ref().map_or(vm.defined, |_| {
-            LogIndex(request.if_defined.unwrap_or(request.defined))
-        });
+        let expects = match request.spec.is_some() && request.if_defined.is_none() {
+            true => LogIndex(request.defined),
+            false => vm.defined,
+        };
         let name = rename.map_or(Ok(vm.name.clone()), name)?;
         request.spec.iter().try_for_each(spec::check_bounds)?;
         let mut written = request.spec;
@@ -65,6 +64,8 @@ impl AdminService {
             spec::keep_device_options(written, &spec::of(&state, &current.spec, &current.disks));
         }
         let (spec, disks) = self.wanted(principal, (&state, vm), written, &change)?;
+        self.check_live_devices((&state, vm), (&spec, &disks))
+            .await?;
         if request.dry_run {
             let would =
                 state.redefinition(LogIndex(state.applied.0 + 1), vm.id, &name, (&spec, &disks));
@@ -80,7 +81,7 @@ impl AdminService {
             spec,
             disks,
         };
-        self.admit(&asked, std::slice::from_ref(&command)).await?;
+        self.admit_definition(&asked, &command).await?;
         self.propose(&asked, command).await?;
         self.prepared_reply(vm.id).await
     }
@@ -102,6 +103,7 @@ impl AdminService {
             )));
         }
         user_data::refuse_hidden(&mut written)?;
+        spec::keep_notes_and_cloud_init(&mut written, &before.spec);
         let stored = before.spec.boot.pc().and_then(|pc| pc.cloud_init.as_ref());
         validation::check_cloud_init(&written, stored.map_or("", |it| &it.user_data))?;
         // A NIC keeps its slot by its MAC address, while the list may be stale after NICs were added or removed.
@@ -117,6 +119,7 @@ impl AdminService {
         for disk in &mut disks {
             self.measure(disk)?;
         }
+        super::disk_origins::check(state, vm, &disks)?;
         let new = state.new_disks(vm.id, &disks);
         printable::check(&spec, &new, Some(&before.spec))?;
         self.check_spec(principal, (&spec, &new), Some(&before.spec))?;

@@ -1,5 +1,6 @@
 //! Changes a running monitor's disks and NICs, and passes it the files and taps that it cannot open itself.
 
+use std::ffi::OsStr;
 use std::time::Duration;
 
 use cluster_model::replicated::state::Device;
@@ -10,6 +11,7 @@ use proto::monitor as wire;
 use super::directory::socket;
 use super::monitor::CALL_TIMEOUT;
 use super::{HelperError, Monitor, MonitorError, Monitors};
+use crate::host::taps;
 
 /// Opening a disk may have to connect to its server first.
 const SET_TIMEOUT: Duration = Duration::from_secs(15);
@@ -114,6 +116,35 @@ impl Monitors {
             let problem = error.map(|it| it.to_string().trim_start_matches("vmm: ").to_owned());
             wanted.problem = wanted.problem.take().or(problem);
         }
+    }
+
+    /// Gives a monitor's taps the bridges, VLANs and rates in `wanted`. `wanted.problem` keeps the first error.
+    pub(crate) async fn configure_taps(&self, monitor: &Monitor, wanted: &mut MachineDevices) {
+        let Some(taps) = &monitor.status.taps else {
+            return;
+        };
+        for nic in &mut wanted.nics {
+            let Some(name) = taps.names.get(&nic.mac) else {
+                continue;
+            };
+            // A compromised monitor could name another VM's tap, or the host's uplink.
+            if !name.is_empty() && !taps::held_by(monitor.pid).any(|held| held == *name) {
+                let problem = format!("cannot find the tap of the NIC {}", nic.mac);
+                wanted.problem.get_or_insert(problem);
+                continue;
+            }
+            nic.tap.clone_from(name);
+            let error = self.configure_tap(nic).await.err();
+            let problem = error.map(|it| it.to_string().trim_start_matches("vmm: ").to_owned());
+            wanted.problem = wanted.problem.take().or(problem);
+        }
+    }
+
+    async fn configure_tap(&self, nic: &MachineNic) -> Result<(), HelperError> {
+        let nic = serde_json::to_string(nic)?;
+        let arguments: [&OsStr; 2] = ["--configure-tap".as_ref(), nic.as_ref()];
+        let configured = super::spawn::ask(&self.inner.program, &arguments).await;
+        configured.map(drop)
     }
 
     async fn pass_tap(&self, monitor: &Monitor, nic: &MachineNic) -> Result<(), HelperError> {

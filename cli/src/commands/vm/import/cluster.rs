@@ -73,6 +73,7 @@ pub(super) async fn validate(
         start,
         dry_run: true,
         defined: None,
+        create_only: false,
     };
     match connection.operations.vm_apply(request).await {
         Ok(_) => Ok(()),
@@ -118,6 +119,7 @@ pub(super) fn spec(vm: &SourceVm, volume: &str) -> VmSpec {
         model: nic.model.into(),
         mtu: nic.mtu.map(u32::from),
         link_down: nic.link_down.then_some(true),
+        ..NicSpec::default()
     };
     VmSpec {
         vcpus: vm.vcpus,

@@ -250,11 +250,11 @@ fn nic_is_replaced_but_boot_disk_is_not() {
     let mut scene = Scene::new(HardwareRevision::V4);
     scene.define(vec![disk("a")], &[("br0", 1), ("br0", 2)]);
     scene.settle();
-    scene.define(vec![disk("a")], &[("br1", 1), ("br0", 2)]);
+    scene.define(vec![disk("a")], &[("br1", 3), ("br0", 2)]);
     scene.settle();
     scene.guest_releases(Device::Nic(0));
     scene.settle();
     assert!(!scene.is_pending());
-    scene.define(vec![disk("b")], &[("br1", 1), ("br0", 2)]);
+    scene.define(vec![disk("b")], &[("br1", 3), ("br0", 2)]);
     assert_eq!(scene.next(), None);
 }

@@ -66,11 +66,14 @@ impl Importer<'_> {
         if network.is_some_and(|network| network.vlan.is_some()) {
             nic.vlan = None;
         }
+        let mut tagged = nic.trunks.ids().map(|id| format!("{}:{id}", nic.bridge));
+        let forbidden = tagged.find(|vlan| !self.allowance.networks.contains(vlan));
         let to = printable(&match nic.vlan {
             Some(vlan) => format!("{}:{vlan}", nic.bridge),
             None => nic.bridge.clone(),
         });
-        if !self.allowance.networks.contains(&to) {
+        if forbidden.is_some() || !self.allowance.networks.contains(&to) {
+            let to = forbidden.map_or(to, |vlan| printable(&vlan));
             let allowed: Vec<&str> = self.allowance.networks.iter().map(String::as_str).collect();
             return refuse(match allowed.is_empty() {
                 true => text!(NoNetworkAllowed, to),

@@ -1,0 +1,217 @@
+//! Parses and formats the limits of disks, and the options of NICs.
+
+use proto::admin::{DiskLimits, NicModel, NicSpec};
+
+use super::devices::is_link_down;
+use crate::output;
+use crate::value_error::ValueError;
+
+/// The endings of a rate in bits. Others are bytes.
+const BIT_ENDINGS: [&str; 4] = ["bit/s", "bits/s", "bit", "bps"];
+
+fn is_off(text: &str) -> bool {
+    matches!(text, "" | "0" | "off" | "none")
+}
+
+/// Parses a rate such as `50MB/s`, `10MiB` or `100Mbit/s` as bytes per second. `off` is 0.
+fn bytes_s(text: &str) -> Result<u64, ValueError> {
+    if is_off(text) {
+        return Ok(0);
+    }
+    let bits = BIT_ENDINGS.iter().find_map(|it| text.strip_suffix(it));
+    // `Mb/s` is bits, but `mb/s` is how people type `MB/s`.
+    let short = (text.strip_suffix("b/s")).filter(|rest| rest.ends_with(['K', 'M', 'G']));
+    let rate = match bits.or(short) {
+        Some(bits) => user_text::quantity::bytes(&format!("{bits}B")).map(|bits| bits.div_ceil(8)),
+        None => {
+            let bytes = text.strip_suffix("/s").or(text.strip_suffix("ps"));
+            user_text::quantity::bytes(bytes.unwrap_or(text))
+        }
+    };
+    rate.map_err(|_| ValueError::Property("rate", "a value such as 50MB/s or 100Mbit/s, or off"))
+}
+
+/// Sets the limit `name`, and returns `false` if there is no such limit.
+pub(super) fn set_limit(
+    limits: &mut DiskLimits,
+    name: &str,
+    value: &str,
+) -> Result<bool, ValueError> {
+    let limit = match name {
+        "iops" => &mut limits.iops,
+        "read-iops" => &mut limits.read_iops,
+        "write-iops" => &mut limits.write_iops,
+        "rate" => &mut limits.bytes_s,
+        "read-rate" => &mut limits.read_bytes_s,
+        "write-rate" => &mut limits.write_bytes_s,
+        _ => return Ok(false),
+    };
+    let value = match name.ends_with("rate") || is_off(value) {
+        true => bytes_s(value)?,
+        false => (value.parse()).map_err(|_| ValueError::Property("IOPS", "a number, or off"))?,
+    };
+    *limit = (value != 0).then_some(value);
+    Ok(true)
+}
+
+/// Sets one option of a NIC. An option without a name is the MAC address.
+pub(super) fn set_nic_option(nic: &mut NicSpec, option: &str) -> Result<(), ValueError> {
+    let number = |text: &str, error: ValueError| match text {
+        "" | "off" | "none" => Ok(None),
+        _ => text.parse::<u32>().map(Some).map_err(|_| error),
+    };
+    match option.split_once('=').unwrap_or(("mac", option)) {
+        ("network", name) => nic.bridge = name.to_owned(),
+        ("mac", mac) => (nic.mac, nic.mac_generated) = (super::mac::with_colons(mac), false),
+        ("vlan", id) => {
+            nic.vlan = number(id, ValueError::Property("VLAN", "a number from 1 to 4094"))?;
+        }
+        ("mtu", bytes) => {
+            nic.mtu = number(bytes, ValueError::Property("MTU", "a number of bytes"))?;
+        }
+        ("trunks", "off" | "none") => nic.trunks = Some(String::new()),
+        ("trunks", list) => nic.trunks = Some(list.to_owned()),
+        ("rate", rate) => nic.rate_bytes_s = Some(bytes_s(rate)?),
+        ("link", word) => nic.link_down = Some(is_link_down(word)?),
+        ("model", word) => {
+            let model = NicModel::of_word(word);
+            nic.set_model(model.ok_or(ValueError::Property("model", "virtio or e1000e"))?);
+        }
+        (other, _) => return Err(ValueError::UnknownNicOption(other.into())),
+    }
+    Ok(())
+}
+
+/// Splits a device's options at commas, except for those inside a list of VLANs.
+pub(super) fn split_options(text: &str) -> Vec<String> {
+    let mut options: Vec<String> = Vec::new();
+    for part in text.split(',') {
+        // `4094-4094` is the longest range, and shorter than any MAC address.
+        let is_range = part.len() <= 9 && part.bytes().all(|it| it.is_ascii_digit() || it == b'-');
+        match options.last_mut() {
+            Some(last) if is_range && last.starts_with("trunks=") => *last += &format!(",{part}"),
+            _ => options.push(part.to_owned()),
+        }
+    }
+    options
+}
+
+/// The value of `--disk-limit` or `--edit-nic`: a device, and the options to change.
+#[derive(Clone, Debug)]
+pub(super) struct DeviceEdit {
+    pub device: String,
+    options: Vec<String>,
+}
+
+impl DeviceEdit {
+    pub fn of_disk(text: &str) -> Result<DeviceEdit, ValueError> {
+        let edit = DeviceEdit::parse(text, "0,iops=500")?;
+        edit.apply_to_limits(&mut DiskLimits::default())?;
+        Ok(edit)
+    }
+
+    pub fn of_nic(text: &str) -> Result<DeviceEdit, ValueError> {
+        let edit = DeviceEdit::parse(text, "0,network=prod")?;
+        edit.apply_to_nic(&mut NicSpec::default())?;
+        Ok(edit)
+    }
+
+    /// Also accepts `0=iops=500`, like the other options of `vm set`.
+    fn parse(text: &str, example: &'static str) -> Result<DeviceEdit, ValueError> {
+        let parts = text.split_once([',', '=']);
+        let (device, options) = parts.ok_or(ValueError::DeviceValue { example })?;
+        Ok(DeviceEdit {
+            device: device.to_owned(),
+            options: split_options(options),
+        })
+    }
+
+    pub fn apply_to_limits(&self, limits: &mut DiskLimits) -> Result<(), ValueError> {
+        for option in &self.options {
+            match option.split_once('=') {
+                None if option == "off" || option == "none" => *limits = DiskLimits::default(),
+                Some((name, value)) if set_limit(limits, name, value)? => {}
+                _ => {
+                    return Err(ValueError::Expected(
+                        "a disk's number and then off, or iops, read-iops, write-iops, rate, read-rate or write-rate with a value",
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    pub fn apply_to_nic(&self, nic: &mut NicSpec) -> Result<(), ValueError> {
+        (self.options.iter()).try_for_each(|option| set_nic_option(nic, option))
+    }
+}
+
+/// Formats a disk's limits as further items of a list, such as `, at most 500 IOPS`.
+pub(super) fn describe_limits(limits: Option<DiskLimits>) -> String {
+    let it = limits.unwrap_or_default();
+    let iops = |iops: u64| format!("{iops} IOPS");
+    // Decimal rates are shown as they were typed.
+    let rate = |bytes: u64| match bytes.is_multiple_of(1_000) {
+        true => format!("{} MB/s", bytes as f64 / 1e6),
+        false => format!("{}/s", output::bytes(bytes)),
+    };
+    let all = [
+        (it.iops.map(iops), ""),
+        (it.read_iops.map(iops), " reading"),
+        (it.write_iops.map(iops), " writing"),
+        (it.bytes_s.map(rate), ""),
+        (it.read_bytes_s.map(rate), " reading"),
+        (it.write_bytes_s.map(rate), " writing"),
+    ];
+    let describe =
+        |(limit, kind): (Option<String>, &str)| Some(format!(", at most {}{kind}", limit?));
+    all.into_iter().filter_map(describe).collect()
+}
+
+/// Formats a NIC's trunk and rate in the same way.
+pub(super) fn describe_trunks_and_rate(nic: &NicSpec) -> String {
+    let mut words = String::new();
+    if !nic.trunks().is_empty() {
+        words += &format!(", trunks {}", nic.trunks());
+    }
+    if nic.rate_bytes_s() != 0 {
+        words += &format!(", at most {} Mbit/s", nic.rate_bytes_s() as f64 / 125e3);
+    }
+    words
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rates_are_read_as_people_type_them() {
+        for text in ["100Mbit/s", "100mbit", "100 Mbps", "100Mb/s", "0.1Gbit"] {
+            assert_eq!(bytes_s(text), Ok(12_500_000), "{text}");
+        }
+        for text in ["12.5MB/s", "12.5mb/s", "12.5MBps", "12500000"] {
+            assert_eq!(bytes_s(text), Ok(12_500_000), "{text}");
+        }
+        assert_eq!(bytes_s("1MiB/s"), Ok(1 << 20));
+        assert!(bytes_s("fast").is_err());
+    }
+
+    #[test]
+    fn edits_change_only_the_named_options() {
+        let mut limits = DiskLimits::default();
+        for text in ["0,iops=500,write-rate=1MB/s", "0=iops=off,read-iops=20"] {
+            let edit = DeviceEdit::of_disk(text).unwrap();
+            edit.apply_to_limits(&mut limits).unwrap();
+        }
+        let expected = ", at most 20 IOPS reading, at most 1 MB/s writing";
+        assert_eq!(describe_limits(Some(limits)), expected);
+        assert!(DeviceEdit::of_disk("0,speed=5").is_err());
+
+        let mut nic = NicSpec::default();
+        let edit = DeviceEdit::of_nic("0,trunks=10,20-29,rate=1Gbit/s,vlan=5").unwrap();
+        edit.apply_to_nic(&mut nic).unwrap();
+        let expected = ", trunks 10,20-29, at most 1000 Mbit/s";
+        assert_eq!(describe_trunks_and_rate(&nic), expected);
+        assert_eq!(nic.vlan, Some(5));
+    }
+}

@@ -1,0 +1,92 @@
+//! Converts I/O limits, VLAN trunks and network boot between the API and the replicated state, and refuses live changes
+//! that a VM's monitor would ignore.
+
+use cluster_model::replicated::state::{DiskLimits, NetworkBoot, VlanSet};
+use cluster_model::{ClusterState, DiskSpec, LogIndex, Vm, VmSpec};
+use proto::admin as wire;
+use tonic::Status;
+
+use crate::admin::error::invalid;
+use crate::admin::service::AdminService;
+
+pub(super) fn parse_limits(limits: wire::DiskLimits) -> DiskLimits {
+    DiskLimits {
+        iops: limits.iops(),
+        read_iops: limits.read_iops(),
+        write_iops: limits.write_iops(),
+        bytes_s: limits.bytes_s(),
+        read_bytes_s: limits.read_bytes_s(),
+        write_bytes_s: limits.write_bytes_s(),
+    }
+}
+
+pub(super) fn describe_limits(limits: DiskLimits) -> Option<wire::DiskLimits> {
+    let set = |limit: u64| (limit != 0).then_some(limit);
+    (!limits.is_unlimited()).then(|| wire::DiskLimits {
+        iops: set(limits.iops),
+        read_iops: set(limits.read_iops),
+        write_iops: set(limits.write_iops),
+        bytes_s: set(limits.bytes_s),
+        read_bytes_s: set(limits.read_bytes_s),
+        write_bytes_s: set(limits.write_bytes_s),
+    })
+}
+
+/// Parses the trunk of each NIC.
+pub(super) fn parse_trunks(nics: &[wire::NicSpec]) -> Result<Vec<VlanSet>, Status> {
+    let parse = |(number, nic): (usize, &wire::NicSpec)| {
+        VlanSet::parse(nic.trunks()).ok_or_else(|| {
+            invalid(format!(
+                "nics[{number}].trunks: expected VLANs and ranges, such as 10,20-29"
+            ))
+        })
+    };
+    nics.iter().enumerate().map(parse).collect()
+}
+
+pub(super) fn parse_network_boot(word: &str) -> Result<NetworkBoot, Status> {
+    match word {
+        "" | "off" => Ok(NetworkBoot::Off),
+        "first" => Ok(NetworkBoot::First),
+        "last" => Ok(NetworkBoot::Last),
+        _ => Err(invalid("network_boot: expected first, last or off")),
+    }
+}
+
+pub(super) fn describe_network_boot(place: NetworkBoot) -> Option<String> {
+    match place {
+        NetworkBoot::Off => None,
+        NetworkBoot::First => Some("first".into()),
+        NetworkBoot::Last => Some("last".into()),
+    }
+}
+
+impl AdminService {
+    /// Refuses a definition whose limits or NIC changes the VM's running monitor is too old to apply.
+    pub(in crate::admin) async fn check_live_devices(
+        &self,
+        (state, vm): (&ClusterState, &Vm),
+        asked: (&VmSpec, &[DiskSpec]),
+    ) -> Result<(), Status> {
+        let next = LogIndex(state.applied.0 + 1);
+        // The proposal reports an invalid definition.
+        let (Some(owner), Ok(after)) = (
+            vm.pc().and(vm.ownership.owner),
+            state.redefinition(next, vm.id, &vm.name, asked),
+        ) else {
+            return Ok(());
+        };
+        let has_limits = (after.reserved_disks()).any(|disk| !disk.limits.is_unlimited());
+        if !has_limits && after.spec.nics == vm.spec.nics {
+            return Ok(());
+        }
+        let soft = self.backend.soft_of(&[vm.id]).await;
+        match soft.monitor(owner, vm.id) {
+            Some(monitor) if monitor.taps.is_none() => Err(invalid(format!(
+                "the monitor of {} is too old to change limits or NICs in place; migrate or restart the VM first",
+                vm.name
+            ))),
+            _ => Ok(()),
+        }
+    }
+}
