@@ -35,7 +35,11 @@ const TABS: [path: string, title: string, view: FunctionComponent<{ vm: Vm }>][]
   ["activity", "Activity", Activity],
 ];
 
-const isBusy = (vm: Vm) => BUSY_STATES.includes(vm.state) || vm.wish_waits || vm.snapshots.some(({ taken }) => !taken);
+const isBusy = (vm: Vm) =>
+  BUSY_STATES.includes(vm.state) ||
+  vm.wish_waits ||
+  vm.snapshots.some(({ taken }) => !taken) ||
+  Boolean(vm.image_disks?.operation);
 
 export default function VmPage({ name, tab }: { name: string; tab: string }) {
   const [busy, setBusy] = useState(false);

@@ -9,7 +9,9 @@ import { Card, Properties, Stat } from "../../ui/layout";
 import { Message } from "../../ui/message";
 import { Loaded, Notice } from "../../ui/states";
 import { Checks } from "./checks";
+import { ImageDisks } from "./image-disks";
 import { cpuShare, FIRMWARE_NAMES, guestName, pcOf, type Vm } from "./model";
+import { Notes } from "./notes";
 
 /** The Activity tab has the earlier events. */
 const REASONS_SHOWN = 5;
@@ -27,13 +29,13 @@ export function Summary({ vm }: { vm: Vm }) {
     <>
       <div class="stats">
         <Stat label="Node" value={vm.node ? <ObjectLink kind="node" name={vm.node} /> : "None"}>
-          {vm.node ? `Fencing token t${vm.token}` : "Chosen at each start"}
+          {vm.node ? "Its current node" : "Chosen at each start"}
         </Stat>
-        <Stat label="CPU" value={vm.node ? load : count(vm.vcpus, "vCPU")}>
+        <Stat label={vm.node ? "CPU demand (use + wait)" : "CPU"} value={vm.node ? load : count(vm.vcpus, "vCPU")}>
           {!vm.node && "Not running"}
           {vm.node &&
             (isVmLoadKnown(vm) ? (
-              <Meter label="CPU load" value={cpuShare(vm)} max={1} text={count(vm.vcpus, "vCPU")} />
+              <Meter label="CPU demand" value={cpuShare(vm)} max={1} text={count(vm.vcpus, "vCPU")} />
             ) : (
               count(vm.vcpus, "vCPU")
             ))}
@@ -65,7 +67,11 @@ export function Summary({ vm }: { vm: Vm }) {
             }}
           />
         </Card>
-        <Why vm={vm} />
+        <div class="stack">
+          <ImageDisks vm={vm} />
+          <Notes vm={vm} />
+          <Why vm={vm} />
+        </div>
       </div>
     </>
   );

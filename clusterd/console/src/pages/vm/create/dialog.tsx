@@ -1,4 +1,4 @@
-// The dialog that creates a VM from a disk image, an ISO installer or the test guest.
+// The dialog that creates a VM from a disk image, an ISO installer, a kept disk or the test guest.
 import { useState } from "preact/hooks";
 import { call } from "../../../api/client";
 import { session } from "../../../api/state";
@@ -17,6 +17,7 @@ import {
 } from "../../../ui/form";
 import { toastError } from "../../../ui/toast";
 import { ImageField, useImages } from "../../images/field";
+import { CloudInitFields, NO_CLOUD_INIT } from "../cloud-init-fields";
 import { NameField, NodeField, useNetworks, useVolumes } from "../fields";
 import { FIRMWARE_NAMES, optionsOf, OS_NAMES } from "../model";
 import "../vm.css";
@@ -26,6 +27,7 @@ import { commandOf, type Draft, imagesOf, isWindows, type NicDraft, type Source,
 const SOURCES: [Source, string, string][] = [
   ["image", "Disk image", "A cloud image or a system disk"],
   ["iso", "ISO installer", "Install a system on a blank disk"],
+  ["kept", "Kept disk", "Boot a detached disk again"],
   ["test", "Test guest", "Try migration and failover"],
 ];
 
@@ -43,10 +45,10 @@ function initialDraft(image?: Schema<"ImageView">): Draft {
   const draft: Draft = {
     ...{ source: iso ? "iso" : "image", image: iso ? "" : (image?.name ?? ""), iso: iso ? image.name : "" },
     ...{ name: "", driverIso: "", os: "linux", firmware: "", cpu: "", memory: "", disks: [], nics: [] },
-    ...{ sshKeys: "", user: "", address: "", gateway: "", dns: "", tags, failover: true, start: true, node: "" },
+    ...{ cloudInit: NO_CLOUD_INIT, tags, linked: false, failover: true, start: true, node: "" },
   };
   const { cpu, memory, disk } = suggested(draft);
-  return { ...draft, cpu, memory, disks: [{ volume: "", size: disk, bus: "" }] };
+  return { ...draft, cpu, memory, disks: [{ volume: "", path: "", size: disk, bus: "" }] };
 }
 
 export function CreateDialog({ image }: { image?: Schema<"ImageView"> }) {
@@ -101,6 +103,7 @@ export function CreateDialog({ image }: { image?: Schema<"ImageView"> }) {
       warning={offline && "This VM will have no network access. Add a network interface to connect it."}
       onSubmit={create}
     >
+      <div class="create-columns"><div>
       <FieldRow>
         <NameField label="Name" placeholder="web-1" {...field("name")} />
         <TextField label="Tags" placeholder="Optional" {...field("tags")} />
@@ -121,6 +124,13 @@ export function CreateDialog({ image }: { image?: Schema<"ImageView"> }) {
         ))}
       </div>
       {source === "image" && <ImageField label="Image" kind="disk" {...picker} {...field("image")} />}
+      {source === "image" && (
+        <CheckField
+          label="Keep sharing the image"
+          hint="A linked disk stores only its changes. Otherwise it is filled in the background."
+          {...field("linked")}
+        />
+      )}
       {source === "iso" && <ImageField label="ISO image" kind="iso" {...picker} {...field("iso")} />}
       {source === "iso" && isWindows(draft) && (
         <ImageField label="Driver CD" kind="iso" unset="None" {...picker} {...field("driverIso")} />
@@ -136,7 +146,8 @@ export function CreateDialog({ image }: { image?: Schema<"ImageView"> }) {
             />
             <SelectField
               label="Firmware"
-              options={[["", "Default"], ...optionsOf(FIRMWARE_NAMES)]}
+              required={source === "kept"}
+              options={[["", source === "kept" ? "As installed…" : "Default"], ...optionsOf(FIRMWARE_NAMES)]}
               {...field("firmware")}
             />
           </>
@@ -144,31 +155,17 @@ export function CreateDialog({ image }: { image?: Schema<"ImageView"> }) {
         <NumberField required label="vCPUs" min={1} max={256} {...field("cpu")} />
         <MemoryField required label="Memory" {...field("memory")} />
       </FieldRow>
+      </div><div>
       <DiskList source={source} volumes={volumes} {...field("disks")} value={draft.disks} />
       <NicList networks={networks} value={draft.nics} onChange={setNics} />
       {source === "image" && (
         <div class="form-section">
-          <Advanced title="Cloud-init: SSH keys and IP address">
-            <TextField
-              label="SSH public keys"
-              rows={2}
-              placeholder="ssh-ed25519 AAAA… (one per line)"
-              {...field("sshKeys")}
-            />
-            <FieldRow>
-              <TextField label="User" placeholder="The image's user" disabled={!draft.sshKeys} {...field("user")} />
-              <TextField
-                label="IP address"
-                placeholder="DHCP, or 10.0.0.5/24"
-                disabled={draft.nics.length === 0}
-                {...field("address")}
-              />
-              <TextField label="Gateway" disabled={!draft.address} {...field("gateway")} />
-              <TextField label="DNS servers" disabled={!draft.address} {...field("dns")} />
-            </FieldRow>
+          <Advanced title="Cloud-init: SSH keys, password and IP address">
+            <CloudInitFields hasNic={draft.nics.length > 0} {...field("cloudInit")} />
           </Advanced>
         </div>
       )}
+      </div></div>
     </FormDialog>
   );
 }

@@ -3,12 +3,15 @@ import type { Schema } from "../../../api/types";
 import { clusterctl } from "../../../lib/command";
 import { MIB } from "../../../lib/format";
 import { parseList, sizeText } from "../../../lib/parse";
+import { type CloudInitDraft, cloudInitFlags, cloudInitOf } from "../cloud-init-fields";
 import { parseDiskBytes, parseMebibytes } from "../model";
 
-export type Source = "image" | "iso" | "test";
+export type Source = "image" | "iso" | "kept" | "test";
 
 export interface DiskDraft {
   volume: string;
+  /** A kept file, or empty for a new disk. */
+  path: string;
   size: string;
   /** Empty: the operating system's default. */
   bus: Schema<"Bus"> | "";
@@ -23,6 +26,7 @@ export interface Draft {
   source: Source;
   name: string;
   image: string;
+  linked: boolean;
   iso: string;
   driverIso: string;
   os: Schema<"Os">;
@@ -31,11 +35,7 @@ export interface Draft {
   memory: string;
   disks: DiskDraft[];
   nics: NicDraft[];
-  sshKeys: string;
-  user: string;
-  address: string;
-  gateway: string;
-  dns: string;
+  cloudInit: CloudInitDraft;
   tags: string;
   failover: boolean;
   start: boolean;
@@ -54,32 +54,23 @@ const cdroms = (draft: Draft) =>
 
 export const imagesOf = (draft: Draft) => (draft.source === "image" ? [draft.image] : cdroms(draft));
 
-/** Fields that depend on an empty one are dropped, as they are disabled in the form. */
-function cloudInit(draft: Draft) {
-  if (draft.source !== "image") return undefined;
-  // A key as PuTTYgen saves it has several lines.
-  const entries = draft.sshKeys.includes("---- BEGIN") ? [draft.sshKeys] : draft.sshKeys.split("\n");
-  const ssh_keys = entries.map((entry) => entry.trim()).filter((entry) => entry && !/^#.*$/.test(entry));
-  const addresses = draft.nics.length > 0 ? parseList(draft.address) : [];
-  if (ssh_keys.length + addresses.length === 0) return undefined;
-  return {
-    ssh_keys,
-    user: ssh_keys.length > 0 ? draft.user.trim() : "",
-    addresses,
-    gateways: addresses.length > 0 ? parseList(draft.gateway) : [],
-    dns: addresses.length > 0 ? parseList(draft.dns) : [],
-  };
-}
+const cloudInit = (draft: Draft) =>
+  draft.source === "image" ? cloudInitOf(draft.cloudInit, draft.nics.length > 0) : undefined;
+
+/** Whether a disk can be a kept file. The test guest would overwrite it, and an image or installer the first one. */
+export const canBeKept = (source: Source, index: number) => source === "kept" || (source !== "test" && index > 0);
 
 /** Without a size, the first disk is as large as its image. */
-function disksOf(draft: Draft, imageBytes: number) {
-  return draft.disks.map(({ volume, size, bus }, index) => {
+function disksOf(draft: Draft, imageBytes: number): Schema<"DiskSpecInput">[] {
+  return draft.disks.map(({ volume, path, size, bus }, index) => {
+    if (path && canBeKept(draft.source, index)) return { volume, path, existing: true, bus: bus || undefined };
     const fromImage = draft.source === "image" && index === 0;
     return {
       volume,
       size_bytes: fromImage && size === "" ? imageBytes : parseDiskBytes(size),
       image: fromImage ? draft.image : "",
-      bus: bus && draft.source !== "test" ? bus : undefined,
+      linked: (fromImage && draft.linked) || undefined,
+      bus: bus && bus !== "nvram" && draft.source !== "test" ? bus : undefined,
     };
   });
 }
@@ -99,7 +90,6 @@ export function specOf(draft: Draft, imageBytes: number): Schema<"VmSpecInput"> 
     const working_set_mib = Math.min(Math.floor(memory_mib / 2), TEST_WORKING_SET_MIB_MAX);
     return { ...common, boot: { "self-check": { working_set_mib, dirty_mib_s: TEST_DIRTY_RATE } } };
   }
-  const options = cloudInit(draft);
   // BIOS and VirtIO are zero values, which the server would replace with the operating system's defaults.
   const except = [
     ...(draft.firmware ? ["firmware"] : []),
@@ -109,7 +99,7 @@ export function specOf(draft: Draft, imageBytes: number): Schema<"VmSpecInput"> 
     os: draft.os,
     firmware: draft.firmware || undefined,
     cdroms: cdroms(draft),
-    cloud_init: options && { options },
+    cloud_init: cloudInit(draft),
   };
   return { ...common, os_defaults: { except }, boot: { disk } };
 }
@@ -118,13 +108,13 @@ export function specOf(draft: Draft, imageBytes: number): Schema<"VmSpecInput"> 
 export function commandOf(draft: Draft, imageBytes: number): string {
   const { source, start, node } = draft;
   const name = draft.name || "NAME";
-  const options = cloudInit(draft);
   const memory = parseMebibytes(draft.memory);
   const guest =
     source === "test"
       ? { "self-check": true, "dirty-rate": TEST_DIRTY_RATE }
       : {
           image: source === "image" && (draft.image || "IMAGE"),
+          linked: source === "image" && draft.linked,
           cdrom: source === "iso" && (draft.iso ? cdroms(draft) : "IMAGE"),
           os: draft.os !== "linux" && draft.os,
           firmware: draft.firmware,
@@ -133,16 +123,12 @@ export function commandOf(draft: Draft, imageBytes: number): string {
     ...guest,
     cpu: draft.cpu || "COUNT",
     memory: memory > 0 ? sizeText(memory * MIB) : "SIZE",
-    disk: disksOf(draft, imageBytes).map(
-      ({ volume, size_bytes, bus }) =>
-        `${volume || "VOLUME"}:${size_bytes ? sizeText(size_bytes) : "SIZE"}${bus ? `,bus=${bus}` : ""}`,
-    ),
+    disk: disksOf(draft, imageBytes).map(({ volume, path, size_bytes, bus }) => {
+      const contents = path ? `existing:${path}` : size_bytes ? sizeText(size_bytes) : "SIZE";
+      return `${volume || "VOLUME"}:${contents}${bus ? `,bus=${bus}` : ""}`;
+    }),
     nic: draft.nics.map(({ network, vlan }) => (network || "NETWORK") + (vlan ? `,vlan=${vlan}` : "")),
-    "ssh-key": options?.ssh_keys,
-    user: options?.user,
-    address: options?.addresses,
-    gateway: options?.gateways,
-    dns: options?.dns,
+    ...cloudInitFlags(cloudInit(draft)),
     tag: parseList(draft.tags),
     "no-failover": !draft.failover,
     "no-start": !start || node !== "",
