@@ -37,6 +37,8 @@ export class Cluster {
     cluster.addresses = new Map(nodes.map((node) => [node.name, node.address]));
     // Tests assert where VMs run, and kill the same node several times.
     await cluster.ctl("cluster", "set", "balance_auto=false", "losses_max=20");
+    // Like a real cluster, it begins without networks.
+    await cluster.ctl("network", "remove", "nat");
     return cluster;
   }
 

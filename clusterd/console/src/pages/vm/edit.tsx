@@ -1,7 +1,7 @@
 // The dialog that changes a VM's size, tags, policies and firmware.
 import type { Schema } from "../../api/types";
 import { clusterctl } from "../../lib/command";
-import { MIB } from "../../lib/format";
+import { MIB, mebibytes } from "../../lib/format";
 import { durationText, parseDuration, parseList, sizeText } from "../../lib/parse";
 import { FormDialog } from "../../ui/dialog";
 import {
@@ -20,6 +20,7 @@ import { changeSpec, FIRMWARE_NAMES, optionsOf, parseMebibytes, pcOf, type Spec,
 
 const END_ACTIONS = optionsOf({ restart: "Restart", stop: "Stop" });
 const BOOT_DEVICES = optionsOf({ disk: "Disk", cdrom: "CD" });
+const NETWORK_BOOT = optionsOf<string>({ off: "Off", first: "Before disks and CDs", last: "After disks and CDs" });
 const DRAIN_STRATEGIES = optionsOf<string>({
   live: "Migrate",
   "with-storage": "Migrate with its disks",
@@ -56,6 +57,7 @@ function valuesOf(spec: Spec) {
     "hot-guest": spec.hot_guest,
     firmware: pc?.firmware ?? "bios",
     boot: pc?.cdrom_first ? ("cdrom" as const) : ("disk" as const),
+    "network-boot": pc?.network_boot ?? "off",
     tpm: pc?.tpm ?? false,
   };
 }
@@ -88,7 +90,15 @@ function specOf(spec: Spec, values: Values, changed: (key: keyof Values) => bool
     // Older format levels refuse any scheduling policy.
     ...(Object.keys(scheduling).length > 0 && { scheduling: { ...spec.scheduling, ...scheduling } }),
     ...(pc && {
-      boot: { disk: { ...pc, firmware: values.firmware, tpm: values.tpm, cdrom_first: values.boot === "cdrom" } },
+      boot: {
+        disk: {
+          ...pc,
+          firmware: values.firmware,
+          tpm: values.tpm,
+          cdrom_first: values.boot === "cdrom",
+          network_boot: values["network-boot"],
+        },
+      },
     }),
   };
 }
@@ -100,6 +110,8 @@ function commandOf(name: string, spec: Spec, values: Values, changed: (key: keyo
   const tags = parseList(values.tags);
   return clusterctl("vm set", [name], {
     ...Object.fromEntries(keys.map((key) => [key, String(values[key])])),
+    // Alone, `--boot` would also move the network behind the drives.
+    ...(changed("boot") && values["network-boot"] === "first" && { "network-boot": "first" }),
     [`tpm=${String(values.tpm)}`]: changed("tpm"),
     [`protected=${String(values.protected)}`]: changed("protected"),
     "add-tag": tags.filter((tag) => !spec.tags.includes(tag)),
@@ -109,6 +121,7 @@ function commandOf(name: string, spec: Spec, values: Values, changed: (key: keyo
 
 export function EditDialog({ vm }: { vm: Vm }) {
   const spec = wantedSpec(vm);
+  const { max_vcpus: maxVcpus, max_memory_mib: maxMemory } = pcOf(vm.spec)?.compute ?? {};
   const before = valuesOf(spec);
   const { values: entered, field } = useForm(before);
   // The delay's field is hidden for other responses, so a value that remains in it must not be saved.
@@ -132,13 +145,18 @@ export function EditDialog({ vm }: { vm: Vm }) {
           label="vCPUs"
           min={1}
           max={256}
-          hint={vm.node && "Applies at the next start."}
+          hint={vm.node && (maxVcpus ? `An increase up to ${maxVcpus} applies immediately.` : "Applies at the next start.")}
           {...field("cpu")}
         />
         <MemoryField
           required
           label="Memory"
-          hint={vm.node && "An increase applies at the next start."}
+          hint={
+            vm.node &&
+            (maxMemory
+              ? `An increase up to ${mebibytes(maxMemory)} applies immediately, in steps of 128 MiB.`
+              : "An increase applies at the next start.")
+          }
           {...field("memory")}
         />
       </FieldRow>
@@ -201,6 +219,7 @@ export function EditDialog({ vm }: { vm: Vm }) {
           <FieldRow>
             <SelectField label="Firmware" options={optionsOf(FIRMWARE_NAMES)} {...field("firmware")} />
             <SelectField label="First boot device" options={BOOT_DEVICES} {...field("boot")} />
+            <SelectField label="Network boot (PXE)" options={NETWORK_BOOT} {...field("network-boot")} />
           </FieldRow>
           <CheckField label="TPM 2.0" {...field("tpm")} />
         </Advanced>

@@ -8,7 +8,12 @@ import { openDialog } from "../../ui/dialog";
 import { Card, Properties } from "../../ui/layout";
 import { Empty } from "../../ui/states";
 import { type Column, Table } from "../../ui/table";
+import { ComputeCard } from "./compute";
+import { CloudInitCard } from "./cloud-init";
 import { AddDiskDialog, AddNicDialog, CdDialog, DetachDiskDialog, GrowDiskDialog, RemoveNicDialog } from "./devices";
+import { EditDiskDialog } from "./edit-disk";
+import { EditNicDialog } from "./edit-nic";
+import { DiskLimitsDialog, limitsText, rateText } from "./limits";
 import { BUS_NAMES, FIRMWARE_NAMES, NIC_NAMES, pcOf, type Vm, wantedSpec } from "./model";
 
 interface Row<Device> {
@@ -72,21 +77,27 @@ export function Hardware({ vm }: { vm: Vm }) {
         </Card>
         {pc && (
           <div class="stack">
+            <ComputeCard vm={vm} />
             <Card title="CD drives" actions={changeCds}>
               <Properties
                 items={{
                   "First drive": pc.cdroms[0] ?? "Empty",
                   "Second drive": pc.cdroms[1] ?? "Empty",
-                  "First boot device": pc.cdrom_first ? "CD" : "Disk",
+                  "Boot order": bootOrder(pc),
                 }}
               />
             </Card>
-            {pc.cloud_init && <CloudInit parts={[pc.cloud_init.user_data, pc.cloud_init.network_config]} />}
+            <CloudInitCard vm={vm} />
           </div>
         )}
       </div>
     </>
   );
+}
+
+function bootOrder({ cdrom_first, network_boot }: Schema<"DiskBoot">): string {
+  const drives = cdrom_first ? ["CD", "Disk"] : ["Disk", "CD"];
+  return [network_boot === "first" && "Network", ...drives, network_boot === "last" && "Network"].filter(Boolean).join(", ");
 }
 
 /** With the setting `hide_user_data`, viewers get this text in place of values that can hold secrets. */
@@ -96,16 +107,8 @@ function Hidden() {
   return <span class="muted">Hidden from viewers by a cluster setting.</span>;
 }
 
-function CloudInit({ parts }: { parts: string[] }) {
-  return (
-    <Card title="Cloud-init">
-      {parts.includes(HIDDEN) ? <Hidden /> : <pre>{parts.filter(Boolean).join("\n")}</pre>}
-    </Card>
-  );
-}
-
 function Disks({ vm }: { vm: Vm }) {
-  const hasSnapshots = vm.snapshots.some(({ changes_only }) => !changes_only);
+  const isCopied = vm.snapshots.some(({ temporary }) => temporary);
   const key = ({ volume, path }: Schema<"DiskSpec">) => `${volume}:${path}`;
   const columns: Column<Row<Schema<"DiskSpec">>>[] = [
     {
@@ -114,7 +117,13 @@ function Disks({ vm }: { vm: Vm }) {
     },
     { title: "Volume", cell: ({ device }) => <ObjectLink kind="volume" name={device.volume} /> },
     { title: "File", cell: ({ device }) => <code>{device.path}</code> },
-    { title: "Bus", cell: ({ device }) => BUS_NAMES[device.bus] },
+    {
+      title: "Bus",
+      cell: ({ device }) => {
+        const next = wantedSpec(vm).disks.find((disk) => key(disk) === key(device))?.bus ?? device.bus;
+        return BUS_NAMES[device.bus] + (next === device.bus ? "" : ` → ${BUS_NAMES[next]}`);
+      },
+    },
     {
       title: "Size",
       kind: "number",
@@ -123,6 +132,7 @@ function Disks({ vm }: { vm: Vm }) {
         return lease?.grows_to ? `${bytes(lease.size_bytes)} → ${bytes(lease.grows_to)}` : bytes(device.size_bytes);
       },
     },
+    { title: "Limits", cell: ({ device }) => limitsText(device) },
     {
       title: "Actions",
       kind: "actions",
@@ -134,10 +144,20 @@ function Disks({ vm }: { vm: Vm }) {
               <Button
                 small
                 operation="VmResize"
-                disabled={hasSnapshots && "A disk cannot grow while the VM has snapshots. Delete them first"}
+                disabled={isCopied && "A backup, clone or new image is reading the disks"}
                 onClick={() => openDialog(<GrowDiskDialog vm={vm} disk={device} number={number} />)}
               >
                 Grow
+              </Button>
+            )}
+            {pcOf(vm.spec) && (
+              <Button small operation="VmSet" onClick={() => openDialog(<EditDiskDialog vm={vm} disk={device} number={number} />)}>
+                Edit disk
+              </Button>
+            )}
+            {pcOf(vm.spec) && (
+              <Button small operation="VmSet" onClick={() => openDialog(<DiskLimitsDialog vm={vm} disk={device} number={number} />)}>
+                Limits
               </Button>
             )}
             <Button small operation="VmSet" onClick={() => openDialog(<DetachDiskDialog vm={vm} disk={device} />)}>
@@ -168,18 +188,38 @@ function Disks({ vm }: { vm: Vm }) {
 function Nics({ vm }: { vm: Vm }) {
   const columns: Column<Row<Schema<"NicSpec">>>[] = [
     { title: "Interface", cell: (row) => <Name kind="NIC" row={row} /> },
-    { title: "Network", cell: ({ device }) => device.bridge },
-    { title: "VLAN", cell: ({ device }) => device.vlan ?? NONE },
+    {
+      title: "Network",
+      cell: ({ device }) => (
+        <span class="row">
+          {device.bridge}
+          {device.link_down && <Badge tone="warn">Disconnected</Badge>}
+        </span>
+      ),
+    },
+    {
+      title: "VLAN",
+      cell: ({ device: { vlan, trunks } }) => [vlan, trunks && `tagged ${trunks}`].filter(Boolean).join("; ") || NONE,
+    },
     { title: "MAC address", cell: ({ device }) => <code>{device.mac}</code> },
     { title: "Model", cell: ({ device }) => NIC_NAMES[device.model] },
+    {
+      title: "Limit",
+      cell: ({ device }) => (device.rate_bytes_s ? `${rateText(device.rate_bytes_s, "Mbit/s")} Mbit/s` : NONE),
+    },
     {
       title: "Actions",
       kind: "actions",
       cell: ({ device, removed }) =>
         !removed && (
-          <Button small operation="VmSet" onClick={() => openDialog(<RemoveNicDialog vm={vm} nic={device} />)}>
-            Remove
-          </Button>
+          <>
+            <Button small operation="VmSet" onClick={() => openDialog(<EditNicDialog vm={vm} mac={device.mac} />)}>
+              Edit interface
+            </Button>
+            <Button small operation="VmSet" onClick={() => openDialog(<RemoveNicDialog vm={vm} nic={device} />)}>
+              Remove
+            </Button>
+          </>
         ),
     },
   ];

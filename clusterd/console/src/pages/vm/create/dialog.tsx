@@ -27,6 +27,7 @@ import { commandOf, type Draft, imagesOf, isWindows, type NicDraft, type Source,
 const SOURCES: [Source, string, string][] = [
   ["image", "Disk image", "A cloud image or a system disk"],
   ["iso", "ISO installer", "Install a system on a blank disk"],
+  ["network", "Network", "Install from a PXE server"],
   ["kept", "Kept disk", "Boot a detached disk again"],
   ["test", "Test guest", "Try migration and failover"],
 ];
@@ -81,7 +82,7 @@ export function CreateDialog({ image }: { image?: Schema<"ImageView"> }) {
     await call("VmCreate", { body: { name, spec: specOf(draft, imageBytes), start: start && !node } });
     // The VM exists now, so a refused start must not invite another attempt to create it.
     if (start && node) await call("VmStart", { path: { vm: name }, body: { node } }).catch(toastError);
-    navigate(source === "iso" && start ? href("vms", name, "screen") : href("vms", name));
+    navigate((source === "iso" || source === "network") && start ? href("vms", name, "screen") : href("vms", name));
   };
 
   const offline = loadedNetworks !== undefined && source !== "test" && draft.nics.length === 0;

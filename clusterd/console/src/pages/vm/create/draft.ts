@@ -6,7 +6,7 @@ import { parseList, sizeText } from "../../../lib/parse";
 import { type CloudInitDraft, cloudInitFlags, cloudInitOf } from "../cloud-init-fields";
 import { parseDiskBytes, parseMebibytes } from "../model";
 
-export type Source = "image" | "iso" | "kept" | "test";
+export type Source = "image" | "iso" | "kept" | "network" | "test";
 
 export interface DiskDraft {
   volume: string;
@@ -99,6 +99,8 @@ export function specOf(draft: Draft, imageBytes: number): Schema<"VmSpecInput"> 
     os: draft.os,
     firmware: draft.firmware || undefined,
     cdroms: cdroms(draft),
+    // A blank disk is skipped, and the installed system boots afterwards.
+    network_boot: draft.source === "network" ? "last" : undefined,
     cloud_init: cloudInit(draft),
   };
   return { ...common, os_defaults: { except }, boot: { disk } };
@@ -117,6 +119,7 @@ export function commandOf(draft: Draft, imageBytes: number): string {
           linked: source === "image" && draft.linked,
           cdrom: source === "iso" && (draft.iso ? cdroms(draft) : "IMAGE"),
           os: draft.os !== "linux" && draft.os,
+          "network-boot": source === "network" && "last",
           firmware: draft.firmware,
         };
   const create = clusterctl("vm create", [name], {
