@@ -62,7 +62,8 @@ pub use ownership::lease::{Grant, Heartbeat, HeldLease, LeaseRefusal, Loss, Loss
 pub use ownership::settle::Settle;
 pub use replicated::audit::{AuditContext, AuditRecord};
 pub use replicated::command::{
-    Command, ConditionalCommand, Envelope, HostStep, PreparationStep, ReleaseReason, SchedulingCommand, TrashCommand,
+    Command, ConditionalCommand, Envelope, HostStep, PreparationStep, ReleaseReason,
+    SchedulingCommand, TrashCommand,
 };
 pub use replicated::cpu::{CpuFeatures, CpuModel};
 pub use replicated::event::{Alert, AlertKind, Event, Object, Severity, Why, counted};

@@ -17,7 +17,10 @@ mod verification;
 
 pub use crate::replicated::command::operations::{KeyCommand, OperationCommand, Report};
 pub use crate::replicated::state::operations::{
-    BackedUpDisk, ENDED_MAX, Ending, Failure, NewVm, OPEN_MAX, Operation, Repository, RestoreOptions, Retention, StoredKey, Verification,
-    Schedule, ScheduleRun, ScheduleSpec, SourceFiles, TRACKERS_MAX, TargetFile, Task,
+    BackedUpDisk, ENDED_MAX, Ending, Failure, NewVm, OPEN_MAX, Operation, Repository,
+    RestoreOptions, Retention, Schedule, ScheduleRun, ScheduleSpec, SourceFiles, StoredKey,
+    TRACKERS_MAX, TargetFile, Task, Verification,
 };
-pub use crate::replicated::state::operations::{ImageSource, SnapshotSchedule, SnapshotScheduleSpec};
+pub use crate::replicated::state::operations::{
+    ImageSource, SnapshotSchedule, SnapshotScheduleSpec,
+};

@@ -163,6 +163,16 @@ impl Config {
         })
     }
 
+    /// Returns the part of [`Config::memory_offer_mib`] that is in huge pages. A configured amount excludes them already.
+    pub(crate) fn offered_huge_pages_mib(&self, facts: &cluster_model::NodeFacts) -> u64 {
+        u64::from(self.memory_is_default) * facts.huge_pages().total_mib()
+    }
+
+    /// Returns the offer from which a node registered these facts.
+    pub(crate) fn with_huge_pages_mib(&self, facts: &cluster_model::NodeFacts) -> u64 {
+        facts.memory_mib + self.offered_huge_pages_mib(facts)
+    }
+
     /// Returns the path of the local API socket.
     pub fn admin_socket(&self) -> PathBuf {
         self.data_dir.join("clusterd.sock")

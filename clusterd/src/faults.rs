@@ -53,7 +53,9 @@ impl OptionalPart {
             OptionalPart::Directory => "run: clusterctl sign-in directory check",
             OptionalPart::Webhook => "check the receiver, and [alert-webhook] in clusterd.toml",
             OptionalPart::Mail => "check the SMTP server and the mail settings",
-            OptionalPart::History => "free space in the data directory, or spread the VMs over more nodes",
+            OptionalPart::History => {
+                "free space in the data directory, or spread the VMs over more nodes"
+            }
             OptionalPart::WebCertificate => {
                 "correct the files of web-certificate and web-key, which needs no restart"
             }

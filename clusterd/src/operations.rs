@@ -115,9 +115,14 @@ fn finished(summary: String) -> Report {
 async fn perform(attempt: &Attempt, describe: Describe) -> Result<Report, Fault> {
     let operation = &attempt.operation;
     match &operation.task {
-        Task::Restore { backup, options, .. } if options.replaces.is_some() => {
+        Task::Restore {
+            backup, options, ..
+        } if options.replaces.is_some() => {
             fill_all(attempt).await?;
-            Ok(finished(format!("restored {} from {backup}", operation.subject)))
+            Ok(finished(format!(
+                "restored {} from {backup}",
+                operation.subject
+            )))
         }
         Task::Clone { target, .. } | Task::Restore { target, .. } | Task::ImportVm { target } => {
             fill_all(attempt).await?;

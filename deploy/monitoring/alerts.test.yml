@@ -119,6 +119,21 @@ tests:
               runbook_url: file:///usr/share/doc/baton/docs/runbooks.md#batonuplinkdown
       - { alertname: BatonUplinkDown, eval_time: 13m }
 
+  - name: BatonMemoryPressure
+    interval: 1m
+    input_series:
+      - { series: 'clusterd_alerts{job="baton",instance="a",kind="memory-pressure"}', values: 0x2 1x9 0x9 }
+    alert_rule_test:
+      - { alertname: BatonMemoryPressure, eval_time: 3m }
+      - alertname: BatonMemoryPressure
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: baton, kind: memory-pressure }
+            exp_annotations:
+              summary: An overcommitted node is running out of memory
+              runbook_url: file:///usr/share/doc/baton/docs/runbooks.md#batonmemorypressure
+      - { alertname: BatonMemoryPressure, eval_time: 13m }
+
   - name: BatonOptionalPartFailing
     interval: 1m
     input_series:

@@ -14,8 +14,8 @@ use std::path::PathBuf;
 
 use cluster_model::ids::{LogIndex, MigrationId, NodeId, SnapshotId, Token, VmId};
 use cluster_model::replicated::state::{
-    Additions,
-    Boot, Bus, CpuExtras, Device, NicModel, OnEnd, OnIsolation, SnapshotKind, VmUuid, Wishes,
+    Additions, Boot, Bus, CpuExtras, Device, NicModel, OnEnd, OnIsolation, SnapshotKind, VmUuid,
+    Wishes,
 };
 use cluster_model::replicated::state::{DiskLimits, VlanSet};
 use cluster_model::scheduling::cpu::CpuFeatures;

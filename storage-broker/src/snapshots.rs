@@ -210,7 +210,9 @@ pub(crate) async fn revert(
     request: wire::RevertDiskRequest,
 ) -> Result<wire::RevertDiskReply, Status> {
     if request.disk_bytes == 0 {
-        return Err(Status::invalid_argument("the snapshot does not include the disk"));
+        return Err(Status::invalid_argument(
+            "the snapshot does not include the disk",
+        ));
     }
     let lease = writers.admit(request.lease_id, request.deadline_ns.unwrap_or(u64::MAX));
     let opener = Opener::new(store, dialer, volume(request.volume)?, request.uid);

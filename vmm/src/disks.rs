@@ -255,15 +255,14 @@ pub async fn open_disks(
     open_disks_on(&[], spec, (local_disks, local_snapshots, &handed)).await
 }
 
+/// An entry is `None` unless its file is on a local volume.
+type LocalFiles = Vec<Option<LocalFile>>;
+
 /// Like [`open_disks`], and opens the files of each disk on its thread. `handed` has the local images and block maps.
 pub(crate) async fn open_disks_on(
     threads: &[DiskThread],
     spec: &ValidatedSpec,
-    (local_disks, local_snapshots, handed): (
-        Vec<Option<LocalFile>>,
-        Vec<Vec<Option<LocalFile>>>,
-        &PassedFiles,
-    ),
+    (local_disks, local_snapshots, handed): (LocalFiles, Vec<LocalFiles>, &PassedFiles),
 ) -> Result<Vec<Arc<WatchedDisk>>, BuildError> {
     let dialer = dialer(spec);
     let mut disks = Vec::new();

@@ -84,7 +84,11 @@ pub async fn start(
     let events = EventChannels::default();
     let thread = DiskThread::start().await.map_err(AssembleError::Host)?;
     let threads = vec![thread.clone(); spec.disks().len()];
-    let local = (handles.local_disks, handles.local_snapshots, &handles.handed);
+    let local = (
+        handles.local_disks,
+        handles.local_snapshots,
+        &handles.handed,
+    );
     let disks = open_disks_on(&threads, spec, local).await?;
     let requests = Arc::<RequestGate>::default();
     let exports = disk_server::exports(&disks, &requests, None);

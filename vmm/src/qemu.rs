@@ -110,7 +110,10 @@ struct QemuDriver {
 impl QemuDriver {
     fn compatibility(&self) -> Arc<Compatibility> {
         let devices = self.devices.iter().flat_map(|devices| devices.hardware());
-        Arc::new(self.compatibility.with_devices(devices.chain(self.hot_add.hardware())))
+        Arc::new(
+            self.compatibility
+                .with_devices(devices.chain(self.hot_add.hardware())),
+        )
     }
 
     fn outgoing_stream(&self) -> OutgoingStream {

@@ -6,6 +6,7 @@
 //! The children inherit sockets and in-memory files, and open none of the VM's files themselves.
 
 mod arguments;
+mod compute;
 mod cpu_argument;
 mod cpu_models;
 mod devices;
@@ -34,6 +35,7 @@ use nix::sys::memfd::{MFdFlags, memfd_create};
 use proto::machine_file::{MachineFile, MachineNic, MachineQemu};
 
 use self::arguments::{CommandLine, Inherited, InheritedTap};
+pub(crate) use self::compute::{AddedDevice, ComputeLayout};
 pub use self::cpu_argument::cpu_model;
 pub(crate) use self::devices::{DeviceModels, device_id, tap_mode};
 pub use self::installed::Flash;

@@ -174,12 +174,17 @@ impl ValidatedSpec {
 
     /// Returns the parameters for opening the image and the block map of a disk, if it is backed.
     pub(crate) fn backing(&self, index: usize) -> Result<Option<[DiskSpec; 2]>, SpecError> {
-        let backing = self.file.disks.get(index).and_then(|it| it.backing.as_deref());
+        let backing = self
+            .file
+            .disks
+            .get(index)
+            .and_then(|it| it.backing.as_deref());
         let Some((backing, disk)) = backing.zip(self.disks.get(index)) else {
             return Ok(None);
         };
         let map: Result<DiskPath, _> = backing.map.parse();
-        let map = map.map_err(|error| field(format!("disks[{index}].backing"), format!("{error}")))?;
+        let map =
+            map.map_err(|error| field(format!("disks[{index}].backing"), format!("{error}")))?;
         let map = disk.snapshot(map, disk.token);
         Ok(Some([self.image(&backing.image)?, map]))
     }

@@ -45,7 +45,7 @@ const EDGES: &[&str] = &[
     "clusterd/src/history/query.rs", // asks the other nodes for their copies
     "clusterd/src/history/replication.rs",
     "clusterd/src/history/sampling.rs", // reads the monitors' counters
-    "clusterd/src/mail.rs",          // pings the other voters
+    "clusterd/src/mail.rs",             // pings the other voters
     "clusterd/src/host/accounts.rs", // describes accounts for the broker, and asks for their keys
     "clusterd/src/host/broker.rs",
     "clusterd/src/host/broker/",

@@ -299,7 +299,7 @@ const SUITES: &[Suite] = &[
     Suite {
         name: "remote-trips",
         description: "100 round trips between two clusters with an open TCP connection, on shared and on local storage",
-        tasks: &["test --all -E test(round_trips_between_clusters)"],
+        tasks: &["test --all --run-ignored all -E test(round_trips_between_clusters)"],
         figures: " run: ",
     },
     Suite {

@@ -4,6 +4,7 @@ mod acceptance;
 mod api;
 mod bench;
 mod build;
+mod conda;
 mod edges;
 mod emulated;
 mod git;
@@ -17,6 +18,7 @@ mod retries;
 mod san;
 mod sim;
 mod slowness;
+mod terraform;
 mod test;
 mod times;
 mod upgrade;
@@ -72,6 +74,12 @@ enum Task {
         /// The task.
         #[command(subcommand)]
         task: web::Task,
+    },
+    /// Test the Terraform provider with OpenTofu; `check` only lints it and runs its unit tests.
+    Terraform {
+        /// The task.
+        #[command(subcommand)]
+        task: Option<terraform::Task>,
     },
     /// Run a benchmark.
     Bench(bench::BenchArgs),
@@ -180,6 +188,7 @@ fn main() -> anyhow::Result<ExitCode> {
         Task::Layers => layers::run().and_then(|()| edges::run()),
         Task::Api(args) => api::run(&args),
         Task::Web { task } => web::run(&task),
+        Task::Terraform { task } => terraform::run(task.as_ref()),
         Task::Bench(args) => bench::run(&args),
         Task::Sim { tests, args } => sim::run(tests, args),
         Task::Oracle => sim::oracle(),

@@ -66,8 +66,7 @@ pub fn fence(kind: Option<&str>) -> anyhow::Result<()> {
 /// Runs the operator scenarios, including the slow ones.
 pub fn field() -> anyhow::Result<()> {
     // These have suites of their own.
-    let tests =
-        "binary(field) & !test(/^(cloud_image|knfsd|compat|network_faults|qemu|readme|sessions)::/)";
+    let tests = "binary(field) & !test(/^(cloud_image|knfsd|compat|network_faults|qemu|readme|sessions)::/)";
     run_some(&["--run-ignored", "all", "-E", tests])
 }
 

@@ -138,7 +138,8 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
 
 /// Refuses settings that an older node would silently ignore.
 async fn require_known(connection: &mut Connection, names: &[String]) -> Result<(), CliError> {
-    const RECENT: [&str; 8] = [
+    const RECENT: [&str; 9] = [
+        "memory_overcommit_percent",
         "storage_leases",
         "isolation_response",
         "isolation_delay_s",

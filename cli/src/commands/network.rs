@@ -96,6 +96,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
         change: c.change(),
         network: Some(network),
         remove,
+        create_only: false,
     };
     let done = api.network_set(request).await?.into_inner();
     if !remove {

@@ -104,6 +104,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 change: c.change(),
                 rule: Some(rule),
                 remove: false,
+                create_only: false,
             };
             let done = connection.api.rule_set(request).await?.into_inner();
             match c.output {
@@ -126,6 +127,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                     ..Rule::default()
                 }),
                 remove: true,
+                create_only: false,
             };
             let done = connection.api.rule_set(request).await?.into_inner();
             match c.output {

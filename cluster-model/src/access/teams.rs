@@ -25,6 +25,8 @@ pub enum TeamRefusal {
         "it may use priorities up to {max}, not {priority}; choose a lower one, or ask an admin to allow it: clusterctl quota set TAG --max-priority {priority}"
     )]
     Priority { priority: u16, max: u16 },
+    #[error("it may use CPU weights up to {max}, not {weight}; ask an admin to raise the weight")]
+    CpuWeight { weight: u32, max: u32 },
 }
 
 impl ClusterState {
@@ -49,6 +51,16 @@ impl ClusterState {
         let (priority, max) = (spec.priority, self.priority_allowed(scope, &spec.tags));
         if priority > max && before.is_none_or(|it| priority > it.priority) {
             return Err(TeamRefusal::Priority { priority, max });
+        }
+        // A higher weight takes CPU time from other teams.
+        let default = crate::replicated::state::Compute::CPU_WEIGHT;
+        let weight_of = |it: &VmSpec| it.compute().cpu_weight.unwrap_or(default);
+        let (weight, max) = (
+            weight_of(spec),
+            before.map_or(default, weight_of).max(default),
+        );
+        if weight > max {
+            return Err(TeamRefusal::CpuWeight { weight, max });
         }
         Ok(())
     }

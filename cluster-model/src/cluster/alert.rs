@@ -141,6 +141,9 @@ impl AlertEvaluator<'_> {
                     .map(AlertKind::UplinkDown),
             );
         }
+        if state.settings.memory_overcommit_percent > 100 {
+            kinds.extend(state.nodes.keys().copied().map(AlertKind::MemoryPressure));
+        }
         if state.level >= FAULT_ALERTS {
             kinds.extend(self.new_faults());
         }
@@ -195,6 +198,7 @@ impl AlertEvaluator<'_> {
             AlertKind::VolumeSilent(volume) => lacks_volume(volume),
             AlertKind::PathLost(node, volume) => lacks_node(node) || lacks_volume(volume),
             AlertKind::UplinkDown(node)
+            | AlertKind::MemoryPressure(node)
             | AlertKind::PartFailing(node, _)
             | AlertKind::CertificateEnds(Some(node), _) => lacks_node(node),
             _ => false,
@@ -248,6 +252,10 @@ impl AlertEvaluator<'_> {
                 }
                 Some(self.observed.nodes.get(node)?.off_networks)
             }
+            AlertKind::MemoryPressure(node) => Some(state.nodes.get(node).is_some_and(|node| {
+                state.memory_committed_mib(node.id) > state.memory_physical_mib(node)
+                    && self.observed.is_short_of_memory(state, node)
+            })),
             AlertKind::LinksDown => {
                 let is_down = self.observed.link_trouble.is_some();
                 let mut up = state
@@ -379,6 +387,10 @@ impl AlertEvaluator<'_> {
             AlertKind::FailoverCapacity | AlertKind::RuleViolated(_) => String::new(),
             AlertKind::LinksDown => self.observed.link_trouble.clone().unwrap_or_default(),
             AlertKind::UplinkDown(node) => self.uplink_words(*node),
+            AlertKind::MemoryPressure(node) => format!(
+                "{} is overcommitted and short of memory, so it accepts no more VMs; migrate or stop some before its host kills one",
+                state.node_label(*node)
+            ),
             AlertKind::PartFailing(node, part) => format!(
                 "{part} is failing on {}: {}",
                 state.node_label(*node),

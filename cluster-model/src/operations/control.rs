@@ -392,9 +392,10 @@ impl ControlPass<'_> {
             | Task::ImportImage { volume, .. }
             | Task::CreateImage { volume, .. }
             | Task::MoveDisks { to: volume, .. } => vec![*volume],
-            Task::Verify { .. } | Task::Shutdown { .. } | Task::Apply { .. } | Task::Fill { .. } => {
-                Vec::new()
-            }
+            Task::Verify { .. }
+            | Task::Shutdown { .. }
+            | Task::Apply { .. }
+            | Task::Fill { .. } => Vec::new(),
         };
         let exist = volumes.iter().all(|id| self.state.volumes.contains_key(id));
         exist.then_some(volumes)

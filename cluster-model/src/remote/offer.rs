@@ -47,6 +47,8 @@ impl ClusterState {
             facts.qemu = vm.replaced_qemu.unwrap_or(facts.qemu);
             // The destination checks the VM's CPU, and the catalog would take a quarter of the log entry.
             facts.hardware.cpu_catalog = None;
+            // A destination at an older level could not read them.
+            facts.hardware.huge_pages = Default::default();
         }
         Ok(Offer {
             key,
@@ -76,6 +78,7 @@ impl ClusterState {
             resumes_from: vm.resumes_from,
             paused: vm.wishes.paused,
             balloon_mib: vm.wishes.balloon_mib,
+            added: vm.hotplug.added.clone(),
         })
     }
 

@@ -504,7 +504,7 @@ pub fn own_load(state: &ClusterState) -> Load {
         load.used_vcpus += vcpus;
         if state.accepts_vms(node) {
             load.nodes += 1;
-            load.memory_mib += (node.facts.memory_mib).saturating_sub(settings.memory_reserve_mib);
+            load.memory_mib += state.memory_limit_mib(node);
             load.vcpus += u64::from(node.facts.cpus) * u64::from(settings.cpu_overcommit);
             load.spare_memory_mib += state.memory_free_mib(node);
         }

@@ -126,6 +126,8 @@ pub enum AlertKind {
     PartFailing(NodeId, String),
     /// The certificate with this name expires soon or has expired. It belongs to a node, or else to the cluster.
     CertificateEnds(Option<NodeId>, String),
+    /// A node whose memory is overcommitted is running out of it.
+    MemoryPressure(NodeId),
 }
 
 impl AlertKind {
@@ -145,6 +147,7 @@ impl AlertKind {
             AlertKind::RuleViolated(_) => "rule-violated",
             AlertKind::LinksDown => "links-down",
             AlertKind::UplinkDown(_) => "uplink-down",
+            AlertKind::MemoryPressure(_) => "memory-pressure",
             AlertKind::PartFailing(..) => "part-failing",
             AlertKind::CertificateEnds(..) => "certificate-ends",
         }
@@ -161,6 +164,7 @@ impl AlertKind {
             | AlertKind::OffNetworks(node)
             | AlertKind::PartFailing(node, _)
             | AlertKind::CertificateEnds(Some(node), _)
+            | AlertKind::MemoryPressure(node)
             | AlertKind::UplinkDown(node) => {
                 vec![Object::Node(*node)]
             }

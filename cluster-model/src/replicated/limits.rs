@@ -5,8 +5,8 @@
 //! VM could fail on every node in turn and end up held. `vmm/src/spec.rs` asserts at compile time that the monitor
 //! supports these limits.
 
-mod device_options;
 mod compute;
+mod device_options;
 #[cfg(test)]
 mod tests;
 
@@ -15,8 +15,8 @@ use std::ops::RangeInclusive;
 
 pub(crate) use self::device_options::check_disk_limits;
 use crate::replicated::rejection::Rejection;
-pub use crate::replicated::state::parse_mac;
 use crate::replicated::state::NetworkBoot;
+pub use crate::replicated::state::parse_mac;
 use crate::replicated::state::{Boot, Bus, HardwareRevision, Labels, NicModel, QemuConfig, VmSpec};
 use crate::text::text;
 

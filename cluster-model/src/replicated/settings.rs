@@ -208,6 +208,8 @@ pub struct Settings {
     pub uplink_wait_s: u32,
     #[serde(skip_serializing_if = "is_default")]
     pub hide_user_data: bool,
+    #[serde(skip_serializing_if = "equals::<100>")]
+    pub memory_overcommit_percent: u32,
     #[serde(skip_serializing_if = "is_default")]
     pub trusted_proxies: String,
 }
@@ -275,6 +277,7 @@ impl Default for Settings {
             cluster_fallbacks: false,
             uplink_wait_s: 0,
             hide_user_data: false,
+            memory_overcommit_percent: 100,
             trusted_proxies: String::new(),
         }
     }

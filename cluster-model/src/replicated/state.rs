@@ -54,8 +54,8 @@ use serde::{Deserialize, Serialize};
 pub use self::accounts::{Account, AccountRecord, SignInMethod};
 pub(crate) use self::addresses::DEFAULT_NETWORK;
 pub use self::addresses::NodeAddress;
-pub use self::compute::{Additions, Compute, HugePages, Topology};
 pub use self::backing::{Backing, split_map_path};
+pub use self::compute::{Additions, Compute, HugePages, Topology};
 pub use self::cpu_catalog::CpuCatalog;
 pub(crate) use self::cpu_catalog::{CatalogModel, FeatureMask};
 pub use self::device_options::{DiskLimits, NetworkBoot, VlanSet};
@@ -362,15 +362,15 @@ impl ClusterState {
 
     /// Returns the memory (MiB) and vCPUs committed on a node: its VMs, incoming VMs, and memory served for post-copy.
     pub fn committed(&self, node: NodeId) -> (u64, u64) {
-        let (memory_mib, vcpus) =
-            self.hosted_by(node)
-                .fold((0, 0), |(memory_mib, vcpus), vm| {
-                    let spec = &vm.spec;
-                    (
-                        memory_mib + self.footprint_mib(vm),
-                        vcpus + u64::from(spec.vcpus),
-                    )
-                });
+        let (memory_mib, vcpus) = self
+            .hosted_by(node)
+            .fold((0, 0), |(memory_mib, vcpus), vm| {
+                let spec = &vm.spec;
+                (
+                    memory_mib + self.footprint_mib(vm),
+                    vcpus + u64::from(spec.vcpus),
+                )
+            });
         let served = self.served_by(node).map(|vm| self.footprint_mib(vm));
         (memory_mib + served.sum::<u64>(), vcpus)
     }

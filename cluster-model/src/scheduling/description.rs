@@ -10,7 +10,8 @@ pub use self::import::DescriptionError;
 use crate::ids::{Name, NodeId};
 use crate::replicated::settings::Settings;
 use crate::replicated::state::{
-    ClusterState, Desired, HugePages, Labels, Liveness, Node, NodeRole, RuleEffect, SchedulingPolicy, Vm,
+    ClusterState, Desired, HugePages, Labels, Liveness, Node, NodeRole, RuleEffect,
+    SchedulingPolicy, Vm,
 };
 use crate::scheduling::fleet::{Count, Fleet, Observed};
 

@@ -63,7 +63,7 @@ test("creating a VM from a cloud image, and changing it", async ({ admin: page, 
   await upload(page, "Cloud Image.raw");
   const dialog = await openCreate(page, "cloud-image");
   await expect(field(dialog, "Network or bridge")).toHaveValue("lan");
-  await dialog.getByText("Cloud-init: SSH keys and IP address").click();
+  await dialog.getByText("Cloud-init: SSH keys, password and IP address").click();
   await fill(dialog, { Tags: "prod, web", vCPUs: "2", Size: "8M", VLAN: "7" });
   await fill(dialog, { "SSH public keys": SSH_KEY, User: "ann", "IP address": "10.0.2.15/24", Gateway: "10.0.2.1" });
   await applyBothWays(page, cluster, "Create VM");
@@ -86,6 +86,12 @@ test("creating a VM from a cloud image, and changing it", async ({ admin: page, 
   await field(dialog, "Bus").selectOption("SCSI");
   await applyBothWays(page, cluster, "Add disk");
   await expect(rowOf(page, "Disks", "SCSI")).toBeVisible();
+  await button(rowOf(page, "Disks", "SCSI"), "Edit disk").click();
+  await field(dialog, "Bus").selectOption("SATA");
+  await field(dialog, "Serial number").fill("DATA");
+  await applyBothWays(page, cluster, "Save");
+  await fill(await openDialog(page, "Edit cloud-init"), { User: "bob", "IP address": "10.0.2.16/24" });
+  await applyBothWays(page, cluster, "Save");
   await fill(await openDialog(page, "Add interface"), { Network: "lan" });
   await applyBothWays(page, cluster, "Add interface");
 

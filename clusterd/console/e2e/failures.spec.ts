@@ -15,7 +15,7 @@ test("the list shows a VM's failover after its node is killed", async ({ admin: 
   await page.goto("/#/nodes/n3");
   await expect(stateOf(page)).toHaveText("Lost");
   await expect(page.getByRole("alert")).toContainText("n3 stopped responding");
-  await expect(page.getByRole("group", { name: "CPU load" })).toContainText("Unknown");
+  await expect(page.getByRole("group", { name: "CPU demand" })).toContainText("Unknown");
   await expect(button(page, "Drain")).toBeHidden();
 
   await cluster.restart("n3");
@@ -36,7 +36,7 @@ test("a node's links and its isolation are shown", async ({ admin: page, cluster
   await expect(stateOf(page)).toHaveText("Isolated");
   await expect(page.getByText("n3 is cut off from the cluster, but alive on shared storage")).toBeVisible();
   await expect(rowOf(page, "Links of n3", cluster.address("n3"))).toContainText("Down");
-  await expect(page.getByRole("group", { name: "CPU load" })).toContainText("Unknown");
+  await expect(page.getByRole("group", { name: "CPU demand" })).toContainText("Unknown");
   await expect(button(page, "Drain")).toBeHidden();
   await expect(await openDialog(page, "More actions for n3", "Confirm power-off")).toContainText("Power it off first");
 });

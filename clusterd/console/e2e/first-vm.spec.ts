@@ -91,6 +91,19 @@ test("a VM is created, used through a drain and a daemon restart, and restored",
     await expect(terminal(serial)).toHaveText(/^echo guest ready\s*\[x\]ONE\[y\]TWO\[z\]THREE\s*$/);
   });
 
+  await test.step("paste text and send keys to the screen", async () => {
+    const dialog = await openDialog(screen, "Paste text");
+    await field(dialog, "Text").fill("é");
+    await button(dialog, "Type it").click();
+    await expect(dialog).toContainText("This layout has no key");
+    await field(dialog, "Text").fill("aZ $|");
+    await submit(screen, "Type it");
+    await field(await openDialog(screen, "Send keys", "Other keys"), "Keys").fill("shift+q");
+    await submit(screen, "Send");
+    await expect(terminal(serial)).toContainText("[a][Z][ ][$][|][Q]");
+    await expect(screen.locator(".vm-display canvas")).toBeFocused();
+  });
+
   await test.step("leave each console with the keyboard", async () => {
     await serial.keyboard.press("Control+]");
     await expect(button(serial, "Full screen")).toBeFocused();

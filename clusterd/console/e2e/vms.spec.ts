@@ -7,7 +7,7 @@ test("the list filters, sorts and follows changes that others make", async ({ ad
   await cluster.createVm("web-9");
   await cluster.runVm("db", "n2", "--tag", "shop");
   await page.goto("/#/vms");
-  const names = page.getByRole("table", { name: "Virtual machines" }).locator("tbody td:first-child");
+  const names = page.getByRole("table", { name: "Virtual machines" }).locator("tbody td:nth-child(2)");
   await expect(names).toHaveText(["db", "web-9", "web-10"]);
   await button(page, "Name").click();
   await expect(names).toHaveText(["web-10", "web-9", "db"]);
@@ -76,7 +76,7 @@ test("a test guest is created, migrated, grown, reverted and cloned", async ({ a
   await expect(snapshot).not.toContainText("Being taken");
 
   await page.getByRole("link", { name: "Hardware" }).click();
-  await expect(button(page, "Grow")).toBeDisabled();
+  await expect(button(page, "Grow")).toBeEnabled();
   await page.getByRole("link", { name: "Snapshots" }).click();
 
   await openDialog(page, "More", "Clone");

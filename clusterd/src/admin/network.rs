@@ -27,9 +27,12 @@ impl AdminService {
             elsewhere: elsewhere.collect::<Result<_, Status>>()?,
             vlan: written.vlan.map(narrow),
         };
-        let command = Command::SetNetwork {
-            name: name(&written.name)?,
-            network: (!request.remove).then_some(network),
+        let name = name(&written.name)?;
+        let command = match (!request.remove).then_some(network) {
+            Some(network) if request.create_only => {
+                cluster_model::ConditionalCommand::AddNetwork { name, network }.into()
+            }
+            network => Command::SetNetwork { name, network },
         };
         let (index, _) = self.propose(&change, command).await?;
         Ok(Done { log_index: index.0 })

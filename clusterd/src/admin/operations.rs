@@ -1,8 +1,8 @@
 //! The `Operations` gRPC service, and the functions with which its handlers start operations.
 
 mod apply;
-mod backup_files;
 mod backup_access;
+mod backup_files;
 mod backup_keys;
 mod backups;
 mod copies;

@@ -112,14 +112,22 @@ pub fn parse_object(state: &ClusterState, text: &str) -> Result<Object, Status> 
     found.ok_or_else(|| not_found(state, kind, name))
 }
 
-/// The VM of that name, or numbered `vm-12`.
+/// The VM of that name, with that UUID, or numbered `vm-12`.
 pub fn vm_named<'s>(state: &'s ClusterState, text: &str) -> Option<&'s Vm> {
-    let by_name = Name::new(text).ok().and_then(|name| state.vm_named(&name));
-    by_name.or_else(|| {
+    vm_with_name_or_uuid(state, text).or_else(|| {
         state
             .vms
             .get(&VmId(text.strip_prefix("vm-")?.parse().ok()?))
     })
+}
+
+/// Like [`vm_named`], for a request that creates a missing VM, which may be named `vm-12`.
+pub(in crate::admin) fn vm_with_name_or_uuid<'s>(
+    state: &'s ClusterState,
+    text: &str,
+) -> Option<&'s Vm> {
+    let by_name = Name::new(text).ok().and_then(|name| state.vm_named(&name));
+    by_name.or_else(|| state.vm_known_as(text.parse().ok()?))
 }
 
 /// The migration with that id, `m-12` or `12`.

@@ -69,7 +69,7 @@ pub async fn check(
         super::links::check(me.node, dialer, &state)
     );
     let own = state.nodes.get(&me.node);
-    let registered_mib = own.map_or(0, |node| node.facts.memory_mib);
+    let registered_mib = own.map_or(0, |node| me.config.with_huge_pages_mib(&node.facts));
     let effective = Config {
         memory_mib: me.config.memory_offer_mib(registered_mib),
         ..Config::clone(&me.config)

@@ -21,10 +21,10 @@ pub(super) fn judge(now: Result<&QemuFacts, &String>, told: Option<&QemuFacts>) 
         && told.hardware.cpu_catalog.is_none()
     {
         (now.hardware.cpu_catalog, now.hardware.lacks_vhost_net) = (None, false);
+        now.hardware.huge_pages = told.hardware.huge_pages;
     }
     if comparable.as_ref() != told {
-        let what =
-            "QEMU, its firmware, swtpm, vhost-net or the CPU has changed since clusterd started";
+        let what = "QEMU, its firmware, swtpm, vhost-net, the huge page pool or the CPU has changed since clusterd started";
         return Finding::warning(NAME, what, "systemctl restart clusterd; VMs keep running");
     }
     let facts = match now {

@@ -35,6 +35,11 @@ impl Confiner {
         }
     }
 
+    /// Returns the uid for programs that parse guests' data, if the daemon can change its user. No VM has the ID 0.
+    pub(crate) fn helper_uid(&self) -> Option<u32> {
+        self.is_root.then(|| self.uids.of(VmId(0)))
+    }
+
     /// Creates the control groups of the monitor `name`, and returns the confinement for its configuration.
     pub fn prepare(&self, name: &str, vm: VmId, limits: &Limits) -> Confinement {
         Confinement {

@@ -135,6 +135,21 @@ impl Monitors {
         }
     }
 
+    /// Changes the limits of a monitor's control groups, as far as it has any.
+    pub(crate) fn set_limits(&self, monitor: &Monitor, limits: &super::cgroups::Limits) {
+        let had =
+            |name: &str| (monitor.status.measures.iter()).any(|it| it.name == name && it.applied);
+        for measure in self.inner.confiner.groups.make(monitor.name(), limits) {
+            if !measure.applied && had(&measure.name) {
+                tracing::warn!(
+                    limit = measure.name,
+                    why = measure.detail,
+                    "cannot change a monitor's limit"
+                );
+            }
+        }
+    }
+
     pub fn confiner(&self) -> &Confiner {
         &self.inner.confiner
     }

@@ -14,8 +14,8 @@ pub use self::disk_reader::DiskReader;
 pub use self::removal::DeleteError;
 use crate::qcow2::LayerWriter;
 use crate::{
-    BackupError, BackupKey, CHAIN_MAX, Chain, Directory, DiskBackup, Extent, Layer, Manifest, Retention,
-    Verdict, split_name,
+    BackupError, BackupKey, CHAIN_MAX, Chain, Directory, DiskBackup, Extent, Layer, Manifest,
+    Retention, Verdict, split_name,
 };
 
 /// Several times the manifest of a VM with 32 disks, full chains and the largest cloud-init data.

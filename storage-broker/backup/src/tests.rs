@@ -1,6 +1,6 @@
 mod encryption;
-mod random_access;
 mod order;
+mod random_access;
 mod reads;
 mod removal;
 mod verification;

@@ -10,8 +10,8 @@ mod disasters;
 mod disks;
 mod links;
 mod moves;
-mod servers;
 mod restores;
+mod servers;
 mod snapshots;
 mod vms;
 

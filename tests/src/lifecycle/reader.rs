@@ -85,7 +85,12 @@ async fn read(connection: &mut Connection, args: &[&str]) -> Result<Option<Value
         ["vm", "list"] => {
             let vms = pages::all(async |page| {
                 let name = String::new();
-                let reply = api.vm_list(VmListRequest { name, page }).await?;
+                let request = VmListRequest {
+                    name,
+                    page,
+                    ..Default::default()
+                };
+                let reply = api.vm_list(request).await?;
                 let reply = reply.into_inner();
                 Ok::<_, CliError>((reply.vms, reply.next_page))
             });

@@ -248,12 +248,13 @@ async fn a_silent_guest_is_found_by_its_announcement(cluster: &TestCluster) -> a
     Ok(())
 }
 
-/// The number of round trips in pre-merge CI and in the long tier.
+/// The number of round trips in the default tier and in the long one.
 const ROUND_TRIPS: [usize; 2] = [1, 100];
 /// The moves between two readings of the guest's own checks. It checks continuously, but takes seconds to report progress.
 const CHECK_EVERY: usize = 50;
 
 #[test]
+#[ignore = "long tier: boots Linux and needs the whole machine"]
 fn tcp_survives_round_trips_between_clusters() -> anyhow::Result<()> {
     let test = "tcp_survives_round_trips_between_clusters";
     if !tests::all_or_skip(test) || !tests::kvm_or_skip(test) {

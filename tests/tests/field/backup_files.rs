@@ -130,7 +130,7 @@ async fn files_are_restored_from_each_file_system() -> anyhow::Result<()> {
     }
 
     // The appliance ends with its host, and another node takes over.
-    cluster.kill_node(0);
+    cluster.local.kill_node(0);
     let read = extract("/etc/passwd --file-system root --to -");
     let served = cluster.wait("a quorum", async || Ok(cluster.does("vm list").await.ok()));
     served.await?;

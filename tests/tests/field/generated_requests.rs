@@ -295,6 +295,7 @@ async fn populate(cluster: &TestCluster) -> anyhow::Result<Objects> {
             change: change(),
             rule: Some(rule),
             remove: false,
+            create_only: false,
         };
         client.api.rule_set(request).await?;
     }

@@ -5,8 +5,8 @@
 
 mod audit;
 mod backed_disks;
-mod backup_files;
 mod backup_encryption;
+mod backup_files;
 mod backups;
 mod bridges;
 mod clocks;
@@ -44,8 +44,8 @@ mod recovery;
 mod redirection;
 mod remotes;
 mod requests;
-mod scheduling;
 mod restores_in_place;
+mod scheduling;
 mod sessions;
 mod site_changes;
 mod snapshot_merges;

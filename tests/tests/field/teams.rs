@@ -5,7 +5,7 @@ use serde_json::Value;
 use tests::cluster::{Setup, TestCluster};
 
 /// Creates an access token, and returns the option that uses it.
-async fn token(cluster: &TestCluster, arguments: &str) -> anyhow::Result<String> {
+pub async fn token(cluster: &TestCluster, arguments: &str) -> anyhow::Result<String> {
     let created = cluster.does(&format!("token create {arguments}")).await?;
     let token = created.split_whitespace().find(|it| it.starts_with("BT1."));
     Ok(format!("--token {}", token.context("no token")?))

@@ -71,7 +71,11 @@ async fn build(
     let copies = open_copies(spec, &handles.local_disks).await?;
     let threads = try_join_all(file.disks.iter().map(|_| DiskThread::start())).await;
     let threads = threads.map_err(AssembleError::Host)?;
-    let local = (handles.local_disks, handles.local_snapshots, &handles.handed);
+    let local = (
+        handles.local_disks,
+        handles.local_snapshots,
+        &handles.handed,
+    );
     let disks = open_disks_on(&threads, spec, local).await?;
     let held: Vec<Arc<dyn Disk>> = disks.iter().map(|disk| disk.clone() as _).collect();
     let nvram = held

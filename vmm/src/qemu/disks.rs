@@ -158,7 +158,10 @@ impl Disks {
     /// Records the limits of `wanted`, for [`Disks::throttle`].
     pub fn set_limits(&self, wanted: &[MachineDisk]) {
         let key = |number: usize, disk: &MachineDisk| {
-            (disk.bus == Bus::Nvram, disk.slot.map_or(number, usize::from))
+            (
+                disk.bus == Bus::Nvram,
+                disk.slot.map_or(number, usize::from),
+            )
         };
         for (number, drive) in self.lock().iter_mut().enumerate() {
             let own = key(number, &drive.config);

@@ -76,17 +76,11 @@ impl Devices {
         };
         let drives = file.disks.iter().enumerate();
         let drives = drives.filter_map(|(number, disk)| {
-            Some((
-                disk.device()?,
-                plugged(models.disk(number, disk), None),
-            ))
+            Some((disk.device()?, plugged(models.disk(number, disk), None)))
         });
         let nics = file.nics.iter().enumerate().filter_map(|(number, nic)| {
             let netdev = Some(format!("net{number}"));
-            Some((
-                nic.device()?,
-                plugged(models.nic(number, nic), netdev),
-            ))
+            Some((nic.device()?, plugged(models.nic(number, nic), netdev)))
         });
         let open = Mutex::new(drives.chain(nics).collect());
         let devices = Arc::new(Devices {
@@ -181,7 +175,11 @@ impl Devices {
 }
 
 /// Whether QEMU's object at `path` has a child with this name.
-pub(super) async fn has_child(guest: &Arc<QemuGuest>, path: &str, name: &str) -> Result<bool, HostError> {
+pub(super) async fn has_child(
+    guest: &Arc<QemuGuest>,
+    path: &str,
+    name: &str,
+) -> Result<bool, HostError> {
     let children = guest.call("qom-list", json!({ "path": path })).await?;
     let mut children = children.as_array().into_iter().flatten();
     Ok(children.any(|child| child["name"] == name))

@@ -370,7 +370,10 @@ impl CommandLine {
     fn cards(&mut self, file: &MachineFile, models: &DeviceModels, inherited: &Inherited) {
         for (number, (tap, nic)) in inherited.taps.iter().zip(&file.nics).enumerate() {
             let kind = proto::nat::socket(&nic.bridge).map_or("tap", |_| "socket");
-            self.host("-netdev", format!("{kind},id=net{number},{}", tap.options()));
+            self.host(
+                "-netdev",
+                format!("{kind},id=net{number},{}", tap.options()),
+            );
             let backend = models
                 .is_pluggable()
                 .then(|| format!(",netdev=net{number}"));

@@ -43,11 +43,11 @@ pub(super) fn cpu(file: &MachineFile, pc: &QemuConfig, qemu: &MachineQemu) -> St
         );
     } else if !qemu.kvm
         && pc.hardware_revision >= HardwareRevision::V2
-        && file.memory_mib > NARROW_MEMORY_MIB_MAX
+        && pc.compute.max_memory_mib.unwrap_or(file.memory_mib) > NARROW_MEMORY_MIB_MAX
     {
         cpu += ",phys-bits=42";
     }
-    if file.vcpus > XAPIC_VCPUS_MAX {
+    if pc.compute.topology(file.vcpus).apic_ids() > XAPIC_VCPUS_MAX {
         cpu += ",x2apic=on";
     }
     cpu

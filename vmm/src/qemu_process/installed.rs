@@ -133,7 +133,10 @@ fn ask(qmp: &Qmp, kvm: bool) -> Result<QemuFacts, QmpError> {
 fn huge_pages() -> HugePages {
     let [small_mib, large_mib] = HugePages::SIZES_MIB.map(|page_mib| {
         let count = |file: &str| {
-            let path = format!("/sys/kernel/mm/hugepages/hugepages-{}kB/{file}", page_mib << 10);
+            let path = format!(
+                "/sys/kernel/mm/hugepages/hugepages-{}kB/{file}",
+                page_mib << 10
+            );
             let text = std::fs::read_to_string(path).unwrap_or_default();
             text.trim().parse::<u64>().unwrap_or(0)
         };

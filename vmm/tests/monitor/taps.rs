@@ -205,3 +205,69 @@ fn tap_is_isolated_in_its_vlan() {
         }
     });
 }
+
+/// Configures a tap as `clusterd` does for a running VM.
+fn configure(tap: &str, options: serde_json::Value) -> Result<(), String> {
+    let mut nic = options;
+    (nic["tap"], nic["mac"]) = (tap.into(), "52:54:00:01:02:03".into());
+    let nic = serde_json::from_value(nic).unwrap();
+    vmm::passed_taps::configure(&nic).map_err(|error| error.to_string())
+}
+
+#[test]
+fn refused_change_leaves_the_tap_on_its_bridge() {
+    in_namespace("refused_change_leaves_the_tap_on_its_bridge", || {
+        run("ip link add br0 type bridge");
+        run("ip link add br1 type bridge");
+        let _tap = PluggedTap::open("own", "br0", None).unwrap();
+        for (options, words) in [
+            (serde_json::json!({"bridge": "br9"}), "br9"),
+            (
+                serde_json::json!({"bridge": "br1", "mtu": 9000}),
+                "MTU 1500",
+            ),
+            (
+                serde_json::json!({"bridge": "br1", "trunks": [[5, 9]]}),
+                "filtering",
+            ),
+        ] {
+            let refused = configure("own", options).unwrap_err();
+            assert!(refused.contains(words), "{refused}");
+            assert!(run("ip link show own").contains("master br0"));
+        }
+        configure("own", serde_json::json!({"bridge": "br1"})).unwrap();
+        assert!(run("ip link show own up").contains("master br1"));
+    });
+}
+
+#[test]
+#[ignore = "not every kernel has 802.1Q: `cargo xtask emulated machine` runs it on Debian's"]
+fn trunk_carries_only_its_vlans() {
+    in_namespace("trunk_carries_only_its_vlans", || {
+        run("ip link add br0 up type bridge vlan_filtering 1 vlan_default_pvid 5");
+        let ports = [("own", 40), ("five", 5), ("thirty", 30), ("forty", 40)];
+        let taps = ports.map(|(name, vlan)| PluggedTap::open(name, "br0", Some(vlan)).unwrap());
+        let trunk = serde_json::json!({"bridge": "br0", "trunks": [[2, 9], [30, 30]]});
+        configure("own", trunk).unwrap();
+        for tap in &taps {
+            tap.set_link(true).unwrap();
+        }
+        let deadline = Instant::now() + Duration::from_secs(10);
+        while run("bridge link").matches("state forwarding").count() < taps.len() {
+            assert!(Instant::now() < deadline, "the ports do not forward");
+        }
+        let [own, five, thirty, forty] = &taps;
+        let (plain, tagged) = (|| Some(broadcast(None)), || Some(broadcast(Some(30))));
+        for (from, tag, expected) in [
+            (own, None, [None, plain(), None, None]),
+            (own, Some(30), [None, None, plain(), None]),
+            (own, Some(40), [None, None, None, None]),
+            (five, None, [plain(), None, None, None]),
+            (thirty, None, [tagged(), None, None, None]),
+            (forty, None, [None, None, None, None]),
+        ] {
+            from.file().write_all(&broadcast(tag)).unwrap();
+            assert_eq!(taps.each_ref().map(heard), expected, "{from:?}, {tag:?}");
+        }
+    });
+}

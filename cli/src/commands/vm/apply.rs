@@ -131,6 +131,7 @@ async fn plan(
         start: !args.no_start && !args.diff,
         dry_run: true,
         defined: None,
+        create_only: false,
     };
     let dry_run = connection.operations.vm_apply(request.clone()).await?;
     let dry_run = dry_run.into_inner();

@@ -118,6 +118,7 @@ pub(super) async fn run(
         name: name.to_owned(),
         keep_disks,
         purge,
+        if_defined: None,
     };
     let done = connection.api.vm_delete(request).await?.into_inner();
     match c.output {

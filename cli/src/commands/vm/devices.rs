@@ -306,7 +306,9 @@ pub(super) fn disk(text: &str) -> Result<Disk, ValueError> {
             ("bus", word) => chosen_bus = Some(bus(word)?),
             ("serial", value) if option.contains('=') => serial = Some(value.to_owned()),
             ("read-only", word) => read_only = Some(boolean(word)?),
-            (name, value) if option.contains('=') && device_options::set_limit(&mut limits, name, value)? => {}
+            (name, value)
+                if option.contains('=') && device_options::set_limit(&mut limits, name, value)? => {
+            }
             _ => break,
         }
         text = rest;

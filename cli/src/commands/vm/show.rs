@@ -228,17 +228,19 @@ fn hardware(vm: &VmView) -> Vec<String> {
             size = format!("{size}, resize to {} pending", output::bytes(disk.grows_to));
         }
         let serial = (known.serial.clone()).or(known.slot.map(|slot| format!("disk-{slot}")));
-        lines.push(format!(
-            "disk {number}       {}:{} {size} ({}), {}{}{}",
-            disk.volume,
-            disk.path,
-            disk.state(),
-            known.bus(),
-            serial
-                .map(|serial| format!(", serial {serial}"))
-                .unwrap_or_default(),
-            if known.read_only() { ", read-only" } else { "" }
-        ) + &super::device_options::describe_limits(known.limits));
+        lines.push(
+            format!(
+                "disk {number}       {}:{} {size} ({}), {}{}{}",
+                disk.volume,
+                disk.path,
+                disk.state(),
+                known.bus(),
+                serial
+                    .map(|serial| format!(", serial {serial}"))
+                    .unwrap_or_default(),
+                if known.read_only() { ", read-only" } else { "" }
+            ) + &super::device_options::describe_limits(known.limits),
+        );
     }
     lines.extend((spec.san.iter()).flat_map(|san| super::san::lines(san, vm.wwpn_set())));
     let nics = spec.nics.iter().enumerate();

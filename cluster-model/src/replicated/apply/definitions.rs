@@ -174,7 +174,8 @@ impl ClusterState {
             let share = |vm: &Vm| (vm.hotplug.added.clone(), vm.spec.compute().cpu_weight);
             if changed.wishes != known.wishes
                 || share(&changed) != share(known)
-                || live(&changed) != live(known) {
+                || live(&changed) != live(known)
+            {
                 self.check_accepts_power_action(known)?;
                 self.reaches_images(&changed)?;
                 changed.wishes.since = index;

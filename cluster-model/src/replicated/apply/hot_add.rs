@@ -44,7 +44,7 @@ impl ClusterState {
         {
             let added_mib = wanted.memory_mib - spec.memory_mib;
             let step_mib = MEMORY_STEP_MIB.max(compute.huge_page_mib.unwrap_or(0).into());
-            if added_mib % step_mib != 0 {
+            if !added_mib.is_multiple_of(step_mib) {
                 return bad("memory_mib", text!(MemoryStep, added_mib, step_mib));
             }
             let slots = Additions::DIMMS_MAX;

@@ -184,7 +184,8 @@ impl ClusterState {
         known.check_not_attaching()?;
         let is_disk = matches!(device, Device::Disk(_));
         if !self.device_changes(known).removed.contains(&device)
-            || (is_disk && (!known.snapshots_are_settled() || self.leftovers.len() >= LEFTOVERS_MAX))
+            || (is_disk
+                && (!known.snapshots_are_settled() || self.leftovers.len() >= LEFTOVERS_MAX))
         {
             return bad("vm", text!(CannotDetach, device));
         }

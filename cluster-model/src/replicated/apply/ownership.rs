@@ -71,6 +71,8 @@ impl ClusterState {
         let known = self.vm_mut(vm)?;
         (known.cpu, known.qemu_cpu) = cpu;
         known.qemu_cpu_extras = cpu_extras;
+        let saved = known.resumed().and_then(|it| it.memory.as_ref());
+        known.hotplug.added = saved.map(|it| it.added.clone()).unwrap_or_default();
         known.shutdown_timed_out = false;
         if let Boot::Disk(pc) = &mut known.spec.boot {
             pc.machine_type = pc.machine_type.take().or(pinned);

@@ -32,7 +32,13 @@ impl ClusterState {
             {
                 Err(name_taken(text!(NounSchedule), name))
             }
+            ConditionalCommand::AddSnapshotSchedule { name, .. }
+                if self.operations.snapshot_schedules.contains_key(name) =>
+            {
+                Err(name_taken(text!(NounSchedule), name))
+            }
             ConditionalCommand::AddNetwork { .. }
+            | ConditionalCommand::AddSnapshotSchedule { .. }
             | ConditionalCommand::AddRule { .. }
             | ConditionalCommand::AddSchedule { .. } => Ok(()),
         }

@@ -142,9 +142,10 @@ impl ClusterState {
                 OperationCommand::Start { task, .. } => match task.target() {
                     Some(target) => {
                         let replaced = task.vm().filter(|_| matches!(**task, Task::Restore { .. }));
-                        has_quota(&target.spec) || replaced.is_some_and(|vm| {
-                            self.vms.get(&vm).is_some_and(|it| has_quota(&it.spec))
-                        })
+                        has_quota(&target.spec)
+                            || replaced.is_some_and(|vm| {
+                                self.vms.get(&vm).is_some_and(|it| has_quota(&it.spec))
+                            })
                     }
                     None => !matches!(
                         **task,

@@ -152,7 +152,8 @@ impl ClusterState {
                 if disk.volume == volume && comparison.created.contains(&disk.path) {
                     (disk.made, disk.image) = (true, None);
                     // A map is created before its disk, so it is missing only if the lost log completed the fill.
-                    if (disk.map_file()).is_some_and(|map| !comparison.created.contains(&map.path)) {
+                    if (disk.map_file()).is_some_and(|map| !comparison.created.contains(&map.path))
+                    {
                         disk.backing = None;
                     }
                 }

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::operations::OperationCommand;
 use super::{Command, TrashCommand};
 use crate::ids::{LogIndex, Name, VmId};
-use crate::replicated::state::operations::ScheduleSpec;
+use crate::replicated::state::operations::{ScheduleSpec, SnapshotScheduleSpec};
 use crate::replicated::state::{Network, Rule};
 
 /// A command with a precondition.
@@ -26,6 +26,11 @@ pub enum ConditionalCommand {
     AddRule { name: Name, rule: Rule },
     /// Adds a backup schedule, unless its name is taken.
     AddSchedule { name: Name, spec: ScheduleSpec },
+    /// Adds a snapshot schedule, unless its name is taken.
+    AddSnapshotSchedule {
+        name: Name,
+        spec: SnapshotScheduleSpec,
+    },
 }
 
 impl From<ConditionalCommand> for Command {
@@ -55,6 +60,11 @@ impl ConditionalCommand {
             ConditionalCommand::AddSchedule { name, spec } => {
                 let spec = Some(spec);
                 Command::Operation(Box::new(OperationCommand::SetSchedule { name, spec }))
+            }
+            ConditionalCommand::AddSnapshotSchedule { name, spec } => {
+                let spec = Some(spec);
+                let command = OperationCommand::SetSnapshotSchedule { name, spec };
+                Command::Operation(Box::new(command))
             }
         }
     }

@@ -4,9 +4,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::SnapshotId;
 use crate::ids::{DiskId, Name, NodeId, OperationId, Token, VmId, VolumeId};
-use crate::replicated::state::{Account, ClusterState};
-use crate::replicated::state::operations::{BackedUpDisk, Ending, Failure, ScheduleSpec, Task};
 use crate::replicated::state::operations::SnapshotScheduleSpec;
+use crate::replicated::state::operations::{BackedUpDisk, Ending, Failure, ScheduleSpec, Task};
+use crate::replicated::state::{Account, ClusterState};
 use crate::replicated::trust::Sha256;
 
 /// A change to an operation or a schedule.

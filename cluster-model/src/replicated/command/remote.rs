@@ -11,7 +11,8 @@ use crate::replicated::state::remotes::{
     Allowance, Birth, ClusterIdentity, MoveKey, Target, VolumeOwner,
 };
 use crate::replicated::state::{
-    CpuExtras, Disk, MigrationCause, MigrationOptions, Node, Snapshot, VmSpec, VmUuid, Volume,
+    Additions, CpuExtras, Disk, MigrationCause, MigrationOptions, Node, Snapshot, VmSpec, VmUuid,
+    Volume,
 };
 use crate::replicated::trust::Sha256;
 
@@ -194,6 +195,9 @@ pub struct Offer {
     pub paused: bool,
     /// The memory that its balloon leaves to the guest.
     pub balloon_mib: Option<u64>,
+    /// The vCPUs and memory that were added to the running guest.
+    #[serde(default, skip_serializing_if = "Additions::is_empty")]
+    pub added: Additions,
 }
 
 /// A volume of the source.

@@ -45,6 +45,7 @@ levels! {
         cluster_fallbacks = CLUSTER_NETWORKS,
         uplink_wait_s = PROTECTED_NETWORKS,
         hide_user_data = TEAMS,
+        memory_overcommit_percent = COMPUTE if *memory_overcommit_percent != 100,
         trusted_proxies = SIGN_IN,
         hot_guest = HOT_GUESTS,
         migration_transport = TRANSPORTS,
@@ -84,6 +85,7 @@ levels! {
         RuleViolated(name) = SCHEDULER,
         LinksDown = CLUSTER_NETWORKS,
         UplinkDown(node) = PROTECTED_NETWORKS,
+        MemoryPressure(node) = COMPUTE,
         PartFailing(node, part) = FAULT_ALERTS,
         CertificateEnds(node, certificate) = FAULT_ALERTS,
     }

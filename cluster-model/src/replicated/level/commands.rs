@@ -142,6 +142,7 @@ levels! {
         AddNetwork { name, network } = PRECONDITIONS,
         AddRule { name, rule } = PRECONDITIONS,
         AddSchedule { name, spec } = PRECONDITIONS,
+        AddSnapshotSchedule { name, spec } = PRECONDITIONS,
     }
     enum TrashCommand {
         PurgeVm { vm } = TRASH,

@@ -4,15 +4,15 @@ use super::table::levels;
 use crate::feature_levels::*;
 use crate::replicated::cpu::CpuModel;
 use crate::replicated::state::{Additions, Compute, HugePages};
-use crate::replicated::state::{DiskLimits, NetworkBoot, VlanSet};
 use crate::replicated::state::{
-    Backing, Boot, Bus, CatalogModel, CloudInit, CpuCatalog, CpuExtras, Desired, Device, Disk, DiskSource,
-    DiskSpec, DrainStrategy, FcAdapter, FenceClass, Firmware, HardwareFacts, HardwareRevision,
-    HotplugStep, ImageChange, ImageKind, MergeChange, MergeStage, NicModel, NicSpec, OnEnd,
-    OnIsolation, Os, PassedLun, PowerAction, Qemu, QemuConfig, QemuFacts, Quiesce, Readiness,
-    Redirect, San, SavedMemory, SchedulingPolicy, Snapshot, SnapshotChange, SnapshotKind, VmChange,
-    VmSpec, Volume,
+    Backing, Boot, Bus, CatalogModel, CloudInit, CpuCatalog, CpuExtras, Desired, Device, Disk,
+    DiskSource, DiskSpec, DrainStrategy, FcAdapter, FenceClass, Firmware, HardwareFacts,
+    HardwareRevision, HotplugStep, ImageChange, ImageKind, MergeChange, MergeStage, NicModel,
+    NicSpec, OnEnd, OnIsolation, Os, PassedLun, PowerAction, Qemu, QemuConfig, QemuFacts, Quiesce,
+    Readiness, Redirect, San, SavedMemory, SchedulingPolicy, Snapshot, SnapshotChange,
+    SnapshotKind, VmChange, VmSpec, Volume,
 };
+use crate::replicated::state::{DiskLimits, NetworkBoot, VlanSet};
 
 impl super::table::Leveled for VlanSet {
     fn min_level(&self) -> u32 {

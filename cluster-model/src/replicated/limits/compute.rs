@@ -53,7 +53,7 @@ pub(super) fn check(pc: &QemuConfig, vcpus: u32, memory_mib: u64) -> Result<(), 
     if !HugePages::SIZES_MIB.contains(&page_mib) {
         return out("huge_page_mib", text!(InvalidHugePage, page_mib));
     }
-    if memory_mib % u64::from(page_mib) != 0 || memory_mib < u64::from(page_mib * nodes) {
+    if !memory_mib.is_multiple_of(u64::from(page_mib)) || memory_mib < u64::from(page_mib * nodes) {
         return out("memory_mib", text!(PartialHugePage, memory_mib, page_mib));
     }
     Ok(())

@@ -152,7 +152,8 @@ pub(crate) fn starts(node: &Node, vm: &Vm) -> Result<(), String> {
     let Some(pc) = vm.pc() else { return Ok(()) };
     let facts = offers(node, pc)?;
     let mut pools = facts.hardware.huge_pages.by_size().into_iter();
-    if let Some((page_mib, _)) = pools.find(|it| Some(it.0) == pc.compute.huge_page_mib && it.1 == 0)
+    if let Some((page_mib, _)) =
+        pools.find(|it| Some(it.0) == pc.compute.huge_page_mib && it.1 == 0)
     {
         return Err(text!(NoHugePages, page_mib));
     }

@@ -205,6 +205,15 @@ pub const SETTINGS: &[Setting] = settings! {
         title: "vCPUs per CPU",
         hint: "The maximum for each logical CPU.",
     }
+    memory_overcommit_percent in Placement(9) {
+        meaning: "The memory that VMs may be assigned on a node, relative to the memory that it offers.",
+        details: "Above 100, hosts need swap. A node that is short of memory accepts no VMs beyond 100%. Huge pages \
+                  are never overcommitted.",
+        allowed: Allowed::Range(100, 400),
+        unit: Some("%"),
+        title: "Memory overcommit",
+        hint: "100: none. Higher values need swap on the hosts.",
+    }
     balance_auto in Balancing(1) {
         meaning: "Whether the load balancer runs automatically.",
         details: "If not, it runs only on `clusterctl balance run`. In a cluster created by an earlier release, it is \
@@ -263,7 +272,7 @@ pub const SETTINGS: &[Setting] = settings! {
         title: "Reserve for a fault domain",
         hint: "The node label fault-domain defines the domains.",
     }
-    starts_max in Placement(9) {
+    starts_max in Placement(10) {
         meaning: "The number of VMs that start at once on a node.",
         details: "0 is unlimited.",
         allowed: Allowed::Range(0, 1_000),

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::compute::HugePages;
 use super::cpu_catalog::CpuCatalog;
 use crate::ids::Name;
 use crate::text::text;
@@ -116,4 +117,7 @@ pub struct HardwareFacts {
     /// The Fibre Channel fabrics in which the node can create virtual ports.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub fabrics: BTreeSet<Name>,
+    /// The host's pools of static huge pages.
+    #[serde(default, skip_serializing_if = "super::qemu_config::is_default")]
+    pub huge_pages: HugePages,
 }

@@ -4,8 +4,9 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::compute::Additions;
 use super::disks::Disk;
-use super::qemu_config::Bus;
+use super::qemu_config::{Bus, is_default};
 use crate::ids::LogIndex;
 use crate::text::text;
 
@@ -43,6 +44,9 @@ pub struct Hotplug {
     /// The reason that the last device could not be added. No other is tried until the VM is changed again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
+    /// The vCPUs and memory that were added since the guest booted. [`crate::Vm::spec`] includes them.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub added: Additions,
 }
 
 /// A step that a VM's owner records.

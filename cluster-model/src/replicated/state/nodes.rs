@@ -2,10 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::compute::HugePages;
 use super::qemu_config::QemuFacts;
 use crate::feature_levels::{
-    CPU_BASELINES, CPU_FEATURES, DISK_BOOTS, HARDWARE_REVISIONS, Levels, MIGRATION_SUPPORT,
-    PASSED_LUNS, TRANSPORTS,
+    COMPUTE, CPU_BASELINES, CPU_FEATURES, DISK_BOOTS, HARDWARE_REVISIONS, Levels,
+    MIGRATION_SUPPORT, PASSED_LUNS, TRANSPORTS,
 };
 use crate::ids::{Incarnation, LogIndex, Name, NodeId, NodeRole};
 use crate::replicated::cpu::CpuFeatures;
@@ -113,6 +114,11 @@ impl NodeFacts {
         {
             qemu.hardware.fabrics.clear();
         }
+        if level < COMPUTE
+            && let Some(qemu) = &mut self.qemu
+        {
+            qemu.hardware.huge_pages = HugePages::default();
+        }
         if level < DISK_BOOTS {
             self.qemu = None;
         }
@@ -124,6 +130,12 @@ impl NodeFacts {
             self.link_mbit_s = 0;
         }
         self
+    }
+
+    /// The host's pools of static huge pages, which `memory_mib` does not include.
+    pub fn huge_pages(&self) -> HugePages {
+        let pools = self.qemu.as_ref().map(|qemu| qemu.hardware.huge_pages);
+        pools.unwrap_or_default()
     }
 
     /// Returns the number of concurrent migrations per direction that the link and CPUs support.

@@ -1,8 +1,8 @@
 //! The table of [operations](crate::operations), and queries on it.
 
-mod keys;
 mod calendar;
 mod image_source;
+mod keys;
 mod record;
 mod schedule;
 mod snapshot_schedule;
@@ -14,8 +14,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::keys::StoredKey;
 pub use self::image_source::ImageSource;
+pub use self::keys::StoredKey;
 pub use self::record::{
     BackedUpDisk, ENDED_MAX, Ending, Failure, OPEN_MAX, Operation, SourceFiles, TRACKERS_MAX,
     TargetFile,
@@ -88,7 +88,8 @@ impl ClusterState {
 
     /// The open operation that fills a VM's disks. There is at most one.
     pub fn fill_of(&self, vm: VmId) -> Option<&Operation> {
-        self.open_operations().find(|it| it.task == Task::Fill { vm })
+        self.open_operations()
+            .find(|it| it.task == Task::Fill { vm })
     }
 
     /// The VM that an operation works on, if it exists.
@@ -107,7 +108,10 @@ impl ClusterState {
     /// Whether an open operation reads this snapshot of a VM.
     pub(crate) fn is_snapshot_read(&self, vm: VmId, snapshot: crate::ids::SnapshotId) -> bool {
         let mut own = self.open_operations().filter(|it| it.task.vm() == Some(vm));
-        own.any(|it| it.snapshot_read(0).is_some_and(|(read, _)| read == snapshot))
+        own.any(|it| {
+            it.snapshot_read(0)
+                .is_some_and(|(read, _)| read == snapshot)
+        })
     }
 
     /// The change trackers that an operation's backup could be based on, oldest first.

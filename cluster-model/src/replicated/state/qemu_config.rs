@@ -4,8 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::device_options::NetworkBoot;
 use super::compute::Compute;
+use super::device_options::NetworkBoot;
 use super::hardware::{HardwareFacts, HardwareRevision};
 use super::san::San;
 use crate::ids::Name;

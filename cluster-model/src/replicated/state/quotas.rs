@@ -64,7 +64,9 @@ impl QuotaUsage {
     fn add_replacement(&mut self, vm: &Vm, target: &NewVm) {
         let (vcpus, memory_mib) = (target.spec.vcpus, target.spec.memory_mib);
         let more_vcpus = vm.specs().map(|it| vcpus.saturating_sub(it.vcpus));
-        let more_mib = vm.specs().map(|it| memory_mib.saturating_sub(it.memory_mib));
+        let more_mib = vm
+            .specs()
+            .map(|it| memory_mib.saturating_sub(it.memory_mib));
         self.vcpus += u64::from(more_vcpus.min().unwrap_or(0));
         self.memory_mib += more_mib.min().unwrap_or(0);
         for disk in &target.disks {

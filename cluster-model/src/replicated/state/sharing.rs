@@ -69,7 +69,7 @@ impl ClusterState {
     }
 
     /// Finds the VM that has this UUID here, or in a cluster that has qualified it.
-    pub(crate) fn vm_known_as(&self, uuid: VmUuid) -> Option<&Vm> {
+    pub fn vm_known_as(&self, uuid: VmUuid) -> Option<&Vm> {
         let candidates = [uuid, uuid.in_guest()].into_iter();
         let mut candidates = candidates.flat_map(|it| self.vms.with(Key::uuid(it)));
         candidates.find(|vm| vm.uuid() == uuid || self.global_uuid(vm) == uuid)

@@ -8,8 +8,8 @@
 use super::{Fill, HYSTERESIS_PERMILLE, overload};
 use crate::ids::VmId;
 use crate::replicated::settings::BalanceLevel;
-use crate::scheduling::observed::PRESSURE_PERMILLE;
 use crate::scheduling::fleet::{Fleet, Observed, VmDemand};
+use crate::scheduling::observed::PRESSURE_PERMILLE;
 
 /// Full load. The fine unit keeps a small VM on a large host visible.
 const FULL: i64 = 100_000;

@@ -1,5 +1,5 @@
 // The disk, ISO and firmware images, and the uploads in progress.
-import { Disc3, ShieldCheck, Trash2, Upload } from "lucide-preact";
+import { Disc3, Download, ShieldCheck, Trash2, Upload } from "lucide-preact";
 import { useQuery } from "../api/query";
 import type { Schema } from "../api/types";
 import { bytes } from "../lib/format";
@@ -10,6 +10,7 @@ import { Card, Page } from "../ui/layout";
 import { Menu, MenuItem } from "../ui/menu";
 import { Empty, Loaded } from "../ui/states";
 import { type Column, Table } from "../ui/table";
+import { DownloadDialog } from "./images/create";
 import { DeleteDialog, KIND_NAMES, UploadDialog, VerifyDialog } from "./images/dialogs";
 import { UploadProgress } from "./images/field";
 import { uploads } from "./images/uploads";
@@ -65,7 +66,11 @@ const COLUMNS: Column<Schema<"ImageView">>[] = [
 export default function Images() {
   const query = useQuery("ImageList", {}, { on: ["image."] });
   const taken = query.data?.images.map(({ name }) => name) ?? [];
-  const upload = (
+  const actions = (
+    <>
+    <Button icon={Download} operation="ImageDownload" onClick={() => openDialog(<DownloadDialog taken={taken} />)}>
+      Download from URL
+    </Button>
     <Button
       variant="primary"
       icon={Upload}
@@ -74,14 +79,15 @@ export default function Images() {
     >
       Upload image
     </Button>
+    </>
   );
   const empty = (
     <Empty icon={Disc3} title="No images yet">
-      Upload a cloud image or an ISO installer to create VMs from it.
+      Upload or download a cloud image or an ISO installer, or make an image from a VM.
     </Empty>
   );
   return (
-    <Page title="Images" description="Disk images and ISO installers from which VMs are created." actions={upload}>
+    <Page title="Images" description="Disk images and ISO installers from which VMs are created." actions={actions}>
       {uploads.value.length > 0 && (
         <Card title="Uploads" description="Keep this browser tab open until they are complete.">
           {uploads.value.map((upload) => (

@@ -22,13 +22,13 @@ const COLUMNS: Column<Node>[] = [
   { title: "Role", value: ({ role, leader }) => (leader ? `${role}, leader` : role) },
   { title: "VMs", kind: "number", value: ({ vms }) => vms },
   {
-    title: "CPU load",
+    title: "CPU demand",
     width: "14%",
     value: ({ cpu_load }) => cpu_load,
     cell: (node) => {
       if (node.role === "witness") return NONE;
       return isNodeLoadKnown(node) ? (
-        <Meter label={`CPU load of ${node.name}`} value={node.cpu_load} max={1} />
+        <Meter label={`CPU demand of ${node.name}`} value={node.cpu_load} max={1} />
       ) : (
         <Unknown />
       );

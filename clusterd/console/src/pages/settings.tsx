@@ -2,6 +2,7 @@
 import { href, type PageProps } from "../lib/router";
 import { Page, Tabs } from "../ui/layout";
 import { Certificates } from "./settings/certificates";
+import { Mail } from "./settings/mail";
 import { StateBackups } from "./settings/state-backups";
 import { Upgrade } from "./settings/upgrade";
 import { Values } from "./settings/values";
@@ -9,6 +10,7 @@ import { Values } from "./settings/values";
 const GENERAL = { title: "General", target: href("settings"), View: Values };
 const VIEWS = [
   GENERAL,
+  { title: "Mail", target: href("settings", "mail"), View: Mail },
   { title: "Certificates", target: href("settings", "certificates"), View: Certificates },
   { title: "Upgrade", target: href("settings", "upgrade"), View: Upgrade },
   { title: "Cluster backups", target: href("settings", "backups"), View: StateBackups },

@@ -31,8 +31,8 @@ const COLUMNS: Column<Volume>[] = [
   { title: "Actions", kind: "actions", cell: (volume) => <VolumeActions volume={volume} small /> },
 ];
 
-export default function Storage({ path: [view, name] }: PageProps) {
-  if (view === "volumes" && name) return <VolumePage key={name} name={name} />;
+export default function Storage({ path: [view, name, tab] }: PageProps) {
+  if (view === "volumes" && name) return <VolumePage key={name} name={name} tab={tab} />;
   const [volumes, leases] = [href("storage"), href("storage", "leases")];
   const add = (
     <Button variant="primary" icon={Plus} operation="VolumeAdd" onClick={() => openDialog(<AddVolumeDialog />)}>

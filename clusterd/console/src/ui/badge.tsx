@@ -30,9 +30,14 @@ export function StateBadge({ state, tone = toneOf(state) }: { state: string; ton
   return <span class={`badge state ${tone}`}>{label(state)}</span>;
 }
 
+const VM_STATE_HINTS: Record<string, string | undefined> = {
+  frozen: FROZEN,
+  refused: "Paused because the storage rejects its writes. Another node may own it now.",
+};
+
 export function VmStateBadge({ state }: { state: string }) {
   return (
-    <span title={state === "frozen" ? FROZEN : undefined}>
+    <span title={VM_STATE_HINTS[state]}>
       <StateBadge state={state} />
     </span>
   );

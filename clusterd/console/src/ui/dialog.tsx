@@ -68,8 +68,8 @@ export function Dialog({ children, ...frame }: DialogProps) {
 interface FormDialogProps extends DialogProps {
   /** Unset if every role can submit it. */
   operation?: Operation;
-  /** The equivalent command, from `clusterctl()`. */
-  command: string;
+  /** The equivalent command, from `clusterctl()`. Unset if there is none. */
+  command?: string;
   /** The text of the submit button. */
   action: string;
   danger?: boolean;
@@ -124,7 +124,7 @@ export function FormDialog({
         <div class="dialog-result">
           {warning && <Notice tone="warn">{warning}</Notice>}
           {error && <ErrorNotice error={error} />}
-          <CodeBlock label="Equivalent command" text={command} />
+          {command && <CodeBlock label="Equivalent command" text={command} />}
         </div>
         <footer>
           {options && <div class="dialog-options">{options}</div>}

@@ -1,7 +1,7 @@
 // The parts of a page: its header, tabs, cards, key figures and lists of properties.
 import { ChevronRight } from "lucide-preact";
 import type { ComponentChildren } from "preact";
-import { useEffect, useId } from "preact/hooks";
+import { useEffect, useId, useRef } from "preact/hooks";
 import { cluster } from "../api/state";
 import { NONE } from "../lib/format";
 import type { Tone } from "./badge";
@@ -47,8 +47,14 @@ export function Page({ title, parent, badge, description, actions, children }: P
 
 /** Links to the views of a page. Each tab is its text and its target. */
 export function Tabs({ tabs, current }: { tabs: readonly (readonly [string, string])[]; current: string }) {
+  const nav = useRef<HTMLElement>(null);
+  // In a narrow window, the current tab may be beyond the edge.
+  useEffect(() => {
+    const tab = nav.current?.querySelector<HTMLElement>("[aria-current]");
+    if (tab) nav.current?.scrollTo({ left: tab.offsetLeft - (nav.current.clientWidth - tab.offsetWidth) / 2 });
+  }, [current]);
   return (
-    <nav class="tabs" aria-label="Views">
+    <nav ref={nav} class="tabs" aria-label="Views">
       {tabs.map(([text, target]) => (
         <a key={target} href={target} aria-current={target === current ? "page" : undefined}>
           {text}

@@ -8,3 +8,14 @@ export function Message({ children }: { children?: ComponentChildren }) {
     text.split(QUOTED).map((part, index) => (index % 2 ? <code key={index}>{part}</code> : part));
   return <>{toChildArray(children).map((child) => (typeof child === "string" ? parts(child) : child))}</>;
 }
+
+/** A message on one line, which a click expands. */
+export function Reason({ text }: { text: string }) {
+  return (
+    <details class="reason">
+      <summary title={text}>
+        <Message>{text}</Message>
+      </summary>
+    </details>
+  );
+}

@@ -7,13 +7,25 @@ import { theme } from "../lib/theme";
 import type { ChartProps } from "./chart";
 
 const DEFAULT_HEIGHT_PX = 200;
+const DAY_S = 86_400;
 const BINARY_STEPS = Array.from({ length: 50 }, (_, power) => 2 ** power);
 
 const dataOf = ({ x, series }: ChartProps): uPlot.AlignedData => [x, ...series.map(({ values }) => values)];
 
 /** One line, because uPlot's own labels have the date on a second one. */
-const clockTime = (stepS: number) => (seconds: number) =>
-  new Date(seconds * 1000).toLocaleTimeString(undefined, { timeStyle: stepS < 60 ? "medium" : "short" });
+const clockTime = (stepS: number) => (seconds: number) => {
+  const time = new Date(seconds * 1000);
+  if (stepS >= DAY_S) return time.toLocaleDateString(undefined, { month: "short", day: "numeric" });
+  if (stepS > DAY_S / 4) return time.toLocaleString(undefined, { weekday: "short", hour: "numeric" });
+  return time.toLocaleTimeString(undefined, { timeStyle: stepS < 60 ? "medium" : "short" });
+};
+
+/** The time, with the date unless it is today. */
+function moment(seconds: number): string {
+  const time = new Date(seconds * 1000);
+  if (time.toDateString() === new Date().toDateString()) return time.toLocaleTimeString();
+  return time.toLocaleString(undefined, { dateStyle: "medium", timeStyle: "short" });
+}
 
 export default function Plot(props: ChartProps) {
   const container = useRef<HTMLDivElement>(null);
@@ -73,7 +85,7 @@ function options({ series, format, formatX, binary, max, height }: ChartProps, e
       { ...axis, size: 76, values: (_, ticks) => ticks.map(format), ...(binary && { incrs: BINARY_STEPS }) },
     ],
     series: [
-      { label: "Time", value: legend(formatX ?? ((seconds) => new Date(seconds * 1000).toLocaleTimeString())) },
+      { label: "Time", value: legend(formatX ?? moment) },
       ...series.map(({ label }, index) => {
         const stroke = color(`--series-${index + 1}`);
         return { label, stroke, fill: `${stroke}1a`, width: 2, value: legend(format), points: { size: 5 } };

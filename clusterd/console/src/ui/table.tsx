@@ -28,6 +28,13 @@ export interface Column<Row> {
   width?: string;
 }
 
+/** Adds a column of check boxes. */
+interface Selection<Row> {
+  keys: ReadonlySet<string | number>;
+  onChange: (keys: Set<string | number>) => void;
+  nameOf: (row: Row) => string;
+}
+
 interface TableProps<Row> {
   /** The accessible name. */
   label: string;
@@ -38,9 +45,12 @@ interface TableProps<Row> {
   sortBy?: string;
   descending?: boolean;
   empty?: ComponentChildren;
+  selection?: Selection<Row>;
 }
 
-export function Table<Row>({ label, rows, columns, rowKey, sortBy, descending = false, empty }: TableProps<Row>) {
+export function Table<Row>(props: TableProps<Row>) {
+  const { label, rows, columns, rowKey, sortBy, descending = false, empty, selection } = props;
+  const lastClicked = useRef<string | number | undefined>(undefined);
   const [sort, setSort] = useState({ by: sortBy, descending });
   const [topRow, setTopRow] = useState(0);
   // Callers create their columns on each render, which must not sort 10,000 rows again.
@@ -59,6 +69,20 @@ export function Table<Row>({ label, rows, columns, rowKey, sortBy, descending = 
   const shown = sorted.slice(first, first + windowRows);
   const spacer = (key: string, count: number) =>
     count > 0 && <tr key={key} aria-hidden="true" style={{ height: `${count * ROW_PX}px` }} />;
+
+  const select = (changed: readonly Row[], checked: boolean) => {
+    const keys = new Set(selection?.keys);
+    for (const row of changed) keys[checked ? "add" : "delete"](rowKey(row));
+    selection?.onChange(keys);
+  };
+  // With Shift, a click extends from the previous one.
+  const click = (index: number, row: Row, { shiftKey }: MouseEvent) => {
+    const last = shiftKey ? sorted.findIndex((other) => rowKey(other) === lastClicked.current) : -1;
+    const range = last < 0 ? [row] : sorted.slice(Math.min(last, index), Math.max(last, index) + 1);
+    lastClicked.current = rowKey(row);
+    select(range, !selection?.keys.has(rowKey(row)));
+  };
+  const selected = selection?.keys.size ? rows.filter((row) => selection.keys.has(rowKey(row))).length : 0;
 
   const header = ({ title, value, kind, width }: Column<Row>) => {
     const active = sort.by === title;
@@ -89,12 +113,35 @@ export function Table<Row>({ label, rows, columns, rowKey, sortBy, descending = 
         aria-rowcount={rows.length + 1}
       >
         <thead>
-          <tr aria-rowindex={1}>{columns.map(header)}</tr>
+          <tr aria-rowindex={1}>
+            {selection && (
+              <th scope="col" class="select">
+                <input
+                  type="checkbox"
+                  aria-label="Select all"
+                  checked={selected === rows.length}
+                  indeterminate={selected > 0 && selected < rows.length}
+                  onChange={() => select(rows, selected === 0)}
+                />
+              </th>
+            )}
+            {columns.map(header)}
+          </tr>
         </thead>
         <tbody>
           {spacer(" above", first)}
           {shown.map((row, index) => (
             <tr key={rowKey(row)} aria-rowindex={first + index + 2}>
+              {selection && (
+                <td class="select">
+                  <input
+                    type="checkbox"
+                    aria-label={`Select ${selection.nameOf(row)}`}
+                    checked={selection.keys.has(rowKey(row))}
+                    onClick={(event) => click(first + index, row, event)}
+                  />
+                </td>
+              )}
               {columns.map(({ title, kind, cell, value }) => (
                 <td key={title} class={kind}>
                   <Message>{(cell ?? value)?.(row)}</Message>

@@ -95,7 +95,10 @@ pub(in crate::admin) fn seal(
 }
 
 /// Decrypts a stored secret, and gets its key from another node if necessary.
-pub(in crate::admin) async fn open(node: &NodeHandle, secret: Option<&Account>) -> Result<String, Status> {
+pub(in crate::admin) async fn open(
+    node: &NodeHandle,
+    secret: Option<&Account>,
+) -> Result<String, Status> {
     let Some(secret) = secret else {
         return Ok(String::new());
     };

@@ -39,6 +39,7 @@ fn hide(text: &mut String) {
 }
 
 pub(in crate::admin) fn hide_in_vm(vm: &mut VmView) {
+    vm.cloud_init = None;
     let specs = vm.spec.iter_mut().chain(&mut vm.next);
     specs.flat_map(secrets).for_each(hide);
 }

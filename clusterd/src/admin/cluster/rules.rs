@@ -35,9 +35,11 @@ impl AdminService {
             true => None,
             false => Some(parse(principal, &*self.cluster_state()?, &written)?),
         };
-        let command = Command::SetRule {
-            name: name.clone(),
-            rule: rule.clone(),
+        let command = match (name.clone(), rule.clone()) {
+            (name, Some(rule)) if request.create_only => {
+                cluster_model::ConditionalCommand::AddRule { name, rule }.into()
+            }
+            (name, rule) => Command::SetRule { name, rule },
         };
         if let Some(rule) = rule {
             let checked = self

@@ -211,7 +211,7 @@ impl BackupFilesService {
                 let chunk = BackupFileChunk {
                     name,
                     size_bytes,
-                    data: data.into(),
+                    data,
                 };
                 Ok::<_, Status>(Some((chunk, next)))
             }

@@ -43,8 +43,16 @@ fn description(state: &ClusterState, operation: &Operation) -> String {
             let to = place(to.map(Repository::Volume).as_ref());
             format!("back up {subject} to {to}")
         }
-        Task::Restore { backup, from, options, .. } if options.replaces.is_some() => {
-            format!("restore {subject} in place from {backup} on {}", place(from.as_ref()))
+        Task::Restore {
+            backup,
+            from,
+            options,
+            ..
+        } if options.replaces.is_some() => {
+            format!(
+                "restore {subject} in place from {backup} on {}",
+                place(from.as_ref())
+            )
         }
         Task::Verify { from, .. } if operation.task.is_scheduled_verification() => {
             format!("verify the backups of {subject} on {}", place(Some(from)))

@@ -31,7 +31,12 @@ const VERBATIM_MESSAGES: [&str; 8] = [
     "SnapshotView",
     "BackupFilesSession",
     "BackupFilesListReply",
-    "BackupFileChunk","CloudInit", "VmDiskView", "VmSpec", "VmBackupView"];
+    "BackupFileChunk",
+    "CloudInit",
+    "VmDiskView",
+    "VmSpec",
+    "VmBackupView",
+];
 /// Fields that can contain spaces without being sentences.
 const VERBATIM_FIELDS: [&str; 4] = ["path", "url", "cpu_model", "certificate_pem"];
 

@@ -93,7 +93,7 @@ pub(super) fn check(
 
 /// Whether `vm apply` with this name creates a VM.
 pub(super) fn is_new(state: &ClusterState, name: &str) -> bool {
-    views::vm_named(state, name).is_none_or(|vm| vm.name.as_str() != name)
+    views::vm_with_name_or_uuid(state, name).is_none()
 }
 
 fn exists(state: &ClusterState, name: &str) -> bool {

@@ -9,8 +9,8 @@ mod probe;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cluster_model::replicated::state::split_map_path;
 use cluster_model::remote::RemoteCommand;
+use cluster_model::replicated::state::split_map_path;
 use cluster_model::{ClusterState, Command, FenceClass, Outcome, Token, Vm, Volume};
 use proto::admin::admin_client::AdminClient;
 use proto::admin::{

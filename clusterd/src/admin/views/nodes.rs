@@ -46,6 +46,8 @@ pub fn node(
         vcpus_committed: vcpus,
         memory_mib: node.facts.memory_mib,
         memory_committed_mib: state.memory_committed_mib(node.id),
+        memory_limit_mib: state.memory_limit_mib(node),
+        huge_pages: crate::admin::vm::compute::huge_page_pools(state, node),
         migrations_in: migrations(false),
         migrations_out: migrations(true),
         lease_slack_ms: live.and_then(|known| known.lease_slack_ms).unwrap_or(-1),

@@ -147,7 +147,10 @@ fn image_disks(state: &ClusterState, vm: &Vm) -> Option<proto::admin::ImageDisks
     if disks.is_empty() {
         return None;
     }
-    let fill = vm.unfilled_disks().next().and_then(|_| state.fill_of(vm.id));
+    let fill = vm
+        .unfilled_disks()
+        .next()
+        .and_then(|_| state.fill_of(vm.id));
     Some(proto::admin::ImageDisks {
         disks,
         operation: fill.map(|it| it.id.to_string()).unwrap_or_default(),
@@ -227,7 +230,9 @@ pub fn snapshots(vm: &Vm) -> Vec<SnapshotView> {
         schedule: (known.schedule.iter()).map(ToString::to_string).collect(),
         later_disks: disks_where(vm, |number, _| known.file_of(number).is_none()),
         grown_disks: disks_where(vm, |number, now_bytes| {
-            known.file_of(number).is_some_and(|(_, bytes)| bytes < now_bytes)
+            known
+                .file_of(number)
+                .is_some_and(|(_, bytes)| bytes < now_bytes)
         }),
     });
     views.collect()

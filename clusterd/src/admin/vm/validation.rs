@@ -50,7 +50,10 @@ fn check_new(written: &wire::VmSpec, stored_user_data: &str) -> Result<(), Statu
 }
 
 /// Refuses SSH keys and user data that a guest could not use, unless the VM's `stored` user data already has them.
-pub(in crate::admin) fn check_cloud_init(written: &wire::VmSpec, stored: &str) -> Result<(), Status> {
+pub(in crate::admin) fn check_cloud_init(
+    written: &wire::VmSpec,
+    stored: &str,
+) -> Result<(), Status> {
     let Some(cloud_init) = cloud_init(written) else {
         return Ok(());
     };

@@ -60,7 +60,10 @@ impl Broker {
             return Ok(next_disk);
         };
         let file = file(state, vm.id, disk, &self.relays)?;
-        let kept = vm.written_snapshots_of(from.disk).into_iter().map(|it| it.0);
+        let kept = vm
+            .written_snapshots_of(from.disk)
+            .into_iter()
+            .map(|it| it.0);
         let (path, backed) = self.disk_files(state, disk, writer.uid)?;
         let request = wire::RevertDiskRequest {
             volume: file.volume,
@@ -79,7 +82,9 @@ impl Broker {
             client.revert_disk(request).await
         });
         let next = reverted.await?.next;
-        Ok(next.map(|offset| DiskPosition { offset, ..from }).or(next_disk))
+        Ok(next
+            .map(|offset| DiskPosition { offset, ..from })
+            .or(next_disk))
     }
 
     /// Reverts all disks without a deadline, while `stands` holds. A node must use [`Broker::revert_part`] instead.

@@ -128,7 +128,11 @@ impl Endpoint {
 
     /// Whether the route takes `fields`.
     pub fn selects_fields(&self) -> bool {
-        self.reads_state() && !matches!(self.route.reply, Reply::EventStream | Reply::Collected(_))
+        self.reads_state()
+            && !matches!(
+                self.route.reply,
+                Reply::EventStream | Reply::Collected(_) | Reply::Download
+            )
     }
 }
 

@@ -201,6 +201,10 @@ fn responses(endpoint: &Endpoint, schemas: &mut Schemas) -> Value {
             "description": format!("Server-sent events, each with one {} as its data.", endpoint.response.name()),
             "content": { "text/event-stream": { "schema": { "type": "string" } } },
         }),
+        Reply::Download => json!({
+            "description": "The file. A response that is shorter than its `Content-Length` has failed.",
+            "content": { "application/octet-stream": { "schema": { "type": "string", "format": "binary" } } },
+        }),
         Reply::Collected(key) => {
             let array = json!({ "type": "array", "items": schema });
             response(

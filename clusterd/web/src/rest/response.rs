@@ -52,10 +52,10 @@ pub async fn json(
         }
     };
     let text = |name| message.get_field_by_name(name)?.as_str().map(str::to_owned);
-    if let Some(revision) = message
-        .get_field_by_name("defined")
-        .and_then(|it| it.as_u64())
-    {
+    let number = |name| message.get_field_by_name(name)?.as_u64();
+    // `defined` is 0 until a VM's first change, and so would also fit a later VM of the same name.
+    let revision = number("defined").and_then(|it| if it == 0 { number("id") } else { Some(it) });
+    if let Some(revision) = revision {
         add(header::ETAG, format!("\"{revision}\""));
     }
     if let Some(warning) = metadata
@@ -106,7 +106,7 @@ fn select(
     else {
         return Ok(reply);
     };
-    let wanted = path.first().map_or("", String::as_str);
+    let wanted = path.last().map_or("", String::as_str);
     let matches = |element: &DynamicMessage| {
         let name = element.get_field_by_name("name");
         !matches!(endpoint.route.reply, Reply::Found(_))

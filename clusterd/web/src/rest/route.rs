@@ -23,6 +23,8 @@ pub enum Reply {
     EventStream,
     /// A WebSocket that carries the bytes of a bidirectional stream.
     WebSocket,
+    /// The `data` of all replies, as a file to save.
+    Download,
     /// The image that the request body became.
     Upload,
 }

@@ -119,7 +119,7 @@ async fn reconnect(
 async fn look_up(client: &Client, name: &str) -> Result<VmView, ApiError> {
     let request = VmListRequest {
         name: name.to_owned(),
-        page: None,
+        ..Default::default()
     };
     // A guest can outlive the quorum, and its console is most needed then.
     let client = Client {

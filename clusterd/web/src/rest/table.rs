@@ -4,8 +4,7 @@
 //! query parameters if it has no body, and members of the JSON body otherwise.
 
 use super::route::Reply::{
-    Download,
-    Collected, EventStream, FirstOf, Found, Last, Upload, Waited, WebSocket,
+    Collected, Download, EventStream, FirstOf, Found, Last, Upload, Waited, WebSocket,
 };
 use super::route::{Route, delete, get, patch, post, put};
 

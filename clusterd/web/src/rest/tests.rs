@@ -95,6 +95,32 @@ fn the_committed_openapi_document_is_current() {
 }
 
 #[test]
+fn every_number_has_a_format_that_holds_its_range() {
+    fn check(value: &Value) {
+        if value["type"] == "integer" || value["type"] == "number" {
+            let maximum = value["maximum"].as_u64().unwrap_or(0);
+            match value["format"].as_str() {
+                Some("int32") => assert!(i32::try_from(maximum).is_ok(), "{value}"),
+                Some("int64") => assert!(i64::try_from(maximum).is_ok(), "{value}"),
+                format => assert_eq!(format, Some("double"), "{value}"),
+            }
+        }
+        match value {
+            Value::Array(elements) => elements.iter().for_each(check),
+            Value::Object(members) => members.values().for_each(check),
+            _ => {}
+        }
+    }
+    let document = openapi::document();
+    check(&document);
+    let schemas = &document["components"]["schemas"];
+    let size = &schemas["DiskSpecInput"]["properties"]["size_bytes"];
+    assert_eq!(size["format"], "int64");
+    // A reply to `fields=vms.name` must be valid too.
+    assert!(schemas["VmView"]["required"].is_null());
+}
+
+#[test]
 fn json_matches_clusterctl_and_round_trips() {
     let spec: VmSpec = serde_json::from_value(json!({
         "vcpus": 2, "memory_mib": 1024, "priority": 0, "hot_guest": "post-copy",

@@ -267,7 +267,9 @@ pub(crate) fn data_runs(offset: u64, chunk: &[u8]) -> Vec<(u64, Vec<u8>)> {
     for (block, at) in blocks.zip((offset..).step_by(BLOCK_BYTES)) {
         match runs.last_mut() {
             _ if *block == ZEROES[..block.len()] => {}
-            Some((start, data)) if *start + data.len() as u64 == at => data.extend_from_slice(block),
+            Some((start, data)) if *start + data.len() as u64 == at => {
+                data.extend_from_slice(block)
+            }
             _ => runs.push((at, block.to_vec())),
         }
     }

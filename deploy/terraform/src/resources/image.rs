@@ -57,6 +57,9 @@ impl Resource for Image {
                 return Err(Error::invalid(detail, format!("needs {source}")));
             }
         }
+        if !config["vm"].is_null() && ["iso", "firmware"].contains(&text(&config["kind"])) {
+            return Err(Error::invalid("kind", "an image of a VM is a disk"));
+        }
         // The cluster does not record a source, so an imported image has none to compare.
         if sources(prior) > 0 && sources(config) > 0 {
             let names = SOURCES.into_iter().chain(DETAILS.map(|(detail, _)| detail));

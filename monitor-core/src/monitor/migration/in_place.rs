@@ -159,7 +159,11 @@ impl Monitor {
         let snapshots = copies.iter().flat_map(|copy| &copy.snapshots);
         let mut moved: Vec<SnapshotId> = snapshots.map(|(snapshot, _)| snapshot.id).collect();
         // A snapshot stays in use even if only a disk that was added later has moved.
-        moved.extend(disks.iter().filter_map(|it| it.cow_disk().written_snapshot()));
+        moved.extend(
+            disks
+                .iter()
+                .filter_map(|it| it.cow_disk().written_snapshot()),
+        );
         for disk in &disks {
             disk.cow_disk().let_go(&moved);
         }

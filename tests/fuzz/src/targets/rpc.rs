@@ -205,6 +205,7 @@ fn seeds() -> Vec<Vec<u8>> {
     };
     let rule = admin::RuleSetRequest {
         change: change("3"),
+        create_only: false,
         rule: Some(admin::Rule {
             name: "apart".into(),
             kind: admin::RuleKind::AntiAffinity.into(),
@@ -295,6 +296,7 @@ fn seeds() -> Vec<Vec<u8>> {
         name: "web-1".into(),
         keep_disks: true,
         purge: false,
+        if_defined: None,
     };
     let run = admin::BalanceRunRequest {
         change: change("8"),

@@ -161,10 +161,15 @@ fn disks_grow_and_are_added_despite_snapshots() -> anyhow::Result<()> {
 
         let folder = tempfile::tempdir()?;
         let node = cluster.vm(VM).await?.node;
-        let add = format!("volume add own dir:{} --nodes {node}", folder.path().display());
+        let add = format!(
+            "volume add own dir:{} --nodes {node}",
+            folder.path().display()
+        );
         cluster.does(&add).await?;
         for volume in ["own", "vol-a"] {
-            cluster.does(&format!("vm move-storage pc --to-volume {volume}")).await?;
+            cluster
+                .does(&format!("vm move-storage pc --to-volume {volume}"))
+                .await?;
             write(&cluster, "/dev/vdb", volume).await?;
         }
         fail_over(&mut cluster).await?;

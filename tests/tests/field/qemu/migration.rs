@@ -130,7 +130,7 @@ async fn migration_survives_link_failure_and_reboot() -> anyhow::Result<()> {
 }
 
 /// Starts a migration that does not converge. Its second round, and any post-copy, take seconds.
-async fn begin_post_copy(cluster: &TestCluster, to: &str) -> anyhow::Result<String> {
+pub(super) async fn begin_post_copy(cluster: &TestCluster, to: &str) -> anyhow::Result<String> {
     let options = "--transport tcp --hot-guest post-copy --downtime-max-ms 50 --bandwidth 25MiB";
     let id = begin(cluster, &format!("--to {to} {options}")).await?;
     let is_nearly_copied = |view: &MigrationView| view.sent_bytes > 40 * MIB;

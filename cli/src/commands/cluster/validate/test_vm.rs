@@ -19,7 +19,7 @@ const WATCHES_MAX: usize = 10;
 async fn find(connection: &mut Connection, name: &str) -> Result<Option<VmView>, CliError> {
     let request = VmListRequest {
         name: name.to_owned(),
-        page: None,
+        ..Default::default()
     };
     match connection
         .api

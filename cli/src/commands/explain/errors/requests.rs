@@ -190,6 +190,7 @@ pub(super) const CODES: &[ErrorCode] = &[
         causes: &[
             "Another command, a migration or a failover changed the VM, a node restarted, or the CA was rotated \
              concurrently.",
+            "A session for browsing a backup has ended.",
         ],
         next_steps: &["Check the current state, and repeat the command."],
         manual: None,

@@ -70,6 +70,7 @@ pub(super) const CODES: &[ErrorCode] = &[
         causes: &[
             "QEMU is missing or too old, or lacks the VM's machine type or CPU model.",
             "The node lacks the required firmware or swtpm.",
+            "For a file-level restore, libguestfs is missing or cannot start its VM.",
         ],
         next_steps: &[
             "Run `clusterctl node check --all`, and install what is missing. Restart `clusterd` after you \

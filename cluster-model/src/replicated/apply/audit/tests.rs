@@ -160,6 +160,7 @@ fn secrets_appear_only_as_changed() {
     let mut world = World::with_qemus(&[Some(qemu(10))]);
     let spec = pc(|pc| {
         pc.cloud_init = Some(CloudInit {
+            generation: 0,
             user_data: "#cloud-config\npassword: planted".into(),
             network_config: "version: 2 # planted".into(),
         });

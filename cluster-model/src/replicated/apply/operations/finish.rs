@@ -4,10 +4,12 @@ use super::refuse;
 use crate::ids::{Name, SnapshotId, VmId, VolumeId};
 use crate::replicated::apply::Entry;
 use crate::replicated::rejection::Rejection;
-use crate::replicated::state::operations::{NewVm, Operation, RestoreOptions, SourceFiles, TRACKERS_MAX, Task};
+use crate::replicated::state::operations::{
+    NewVm, Operation, RestoreOptions, SourceFiles, TRACKERS_MAX, Task,
+};
 use crate::replicated::state::{
-    ClusterState, Desired, Disk, DiskSource, DiskSpec, Image, Leftover, OwnershipCause, SnapshotKind,
-    TrashOrigin,
+    ClusterState, Desired, Disk, DiskSource, DiskSpec, Image, Leftover, OwnershipCause,
+    SnapshotKind, TrashOrigin,
 };
 use crate::replicated::trust::Sha256;
 use crate::text::text;
@@ -27,7 +29,10 @@ impl ClusterState {
         match &operation.task {
             Task::Restore {
                 target,
-                options: RestoreOptions { replaces: Some(vm), .. },
+                options:
+                    RestoreOptions {
+                        replaces: Some(vm), ..
+                    },
                 ..
             } => {
                 if !self.can_replace_disks(self.vm(*vm)?, Some(operation.id)) {
@@ -106,7 +111,12 @@ impl ClusterState {
     }
 
     /// Turns the operation's files into kept files, and returns the requests for disks that take them.
-    fn keep_as_disks(&mut self, entry: &Entry<'_>, operation: &Operation, target: &NewVm) -> Vec<DiskSpec> {
+    fn keep_as_disks(
+        &mut self,
+        entry: &Entry<'_>,
+        operation: &Operation,
+        target: &NewVm,
+    ) -> Vec<DiskSpec> {
         self.leave_targets(entry, operation, &operation.files, true);
         let mut disks = target.disks.clone();
         for (disk, file) in disks.iter_mut().zip(&operation.files) {

@@ -225,7 +225,12 @@ impl ClusterState {
         }
     }
 
-    pub(super) fn update_run(&mut self, name: &Name, vm: VmId, update: impl FnOnce(&mut ScheduleRun)) {
+    pub(super) fn update_run(
+        &mut self,
+        name: &Name,
+        vm: VmId,
+        update: impl FnOnce(&mut ScheduleRun),
+    ) {
         if let Some(schedule) = self.operations.schedules.get_mut(name) {
             let runs = &mut Arc::make_mut(schedule).runs;
             update(runs.entry(vm).or_default());

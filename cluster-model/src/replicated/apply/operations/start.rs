@@ -322,7 +322,12 @@ impl ClusterState {
     }
 
     /// Checks, before any data is copied, that a VM could receive the target's disks.
-    fn check_replacement(&self, index: LogIndex, vm: VmId, target: &NewVm) -> Result<(), Rejection> {
+    fn check_replacement(
+        &self,
+        index: LogIndex,
+        vm: VmId,
+        target: &NewVm,
+    ) -> Result<(), Rejection> {
         let restores_it =
             |it: &&Operation| matches!(it.task, Task::Restore { .. }) && it.task.vm() == Some(vm);
         if let Some(other) = self.open_operations().find(restores_it) {
@@ -396,7 +401,8 @@ impl ClusterState {
         for disk in &vm.disks {
             self.file_volume(disk.volume)?;
         }
-        let is_there = |disk: &crate::Disk| disk.volume == to && (!disk.made || disk.backing.is_none());
+        let is_there =
+            |disk: &crate::Disk| disk.volume == to && (!disk.made || disk.backing.is_none());
         match vm.disks.iter().all(is_there) {
             true => refuse(text!(NoDiskToMove, name, destination = destination.name)),
             false => Ok(()),

@@ -138,6 +138,9 @@ impl Importer<'_> {
         let Some(uuid) = offer.spec.uuid.filter(|_| self.is_well_formed()) else {
             return refuse(text!(InvalidOffer));
         };
+        if !offer.added.are_part_of(&offer.spec) {
+            return refuse(text!(InvalidOffer));
+        }
         let uuid = self.local_uuid(uuid)?;
         if let Some(other) = state.vm_known_as(uuid) {
             let problem = text!(RemoteUuidTaken, other = other.name, uuid);
@@ -183,6 +186,10 @@ impl Importer<'_> {
             qemu_cpu: offer.qemu_cpu.clone(),
             qemu_cpu_extras: offer.qemu_cpu_extras.clone(),
             generation: offer.generation,
+            hotplug: crate::replicated::state::Hotplug {
+                added: offer.added.clone(),
+                ..Default::default()
+            },
             started: self.index,
             wishes: PowerRequests {
                 since: self.index,

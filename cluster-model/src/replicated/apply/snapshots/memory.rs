@@ -151,7 +151,11 @@ impl ClusterState {
             return Err(Rejection::Exported { vm });
         }
         if self.level >= SNAPSHOT_LAYOUTS && !known.matches_snapshot(snapshot) {
-            let problem = text!(SnapshotDisksChanged, vm = known.name, snapshot = snapshot.name);
+            let problem = text!(
+                SnapshotDisksChanged,
+                vm = known.name,
+                snapshot = snapshot.name
+            );
             return bad("snapshot", problem);
         }
         if saved.hardware != known.hardware() {

@@ -167,7 +167,9 @@ impl Schedule {
                     0
                 };
                 let calendar = self.calendar();
-                let due_at_ms = calendar.due_at_ms(run.succeeded_at_ms, now_ms).max(first_ms);
+                let due_at_ms = calendar
+                    .due_at_ms(run.succeeded_at_ms, now_ms)
+                    .max(first_ms);
                 now_ms.saturating_sub(due_at_ms) >= calendar.every_ms().min(OVERDUE_MS)
             })
         })

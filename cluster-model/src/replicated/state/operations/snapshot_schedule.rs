@@ -96,8 +96,8 @@ impl SnapshotSchedule {
         let keep = self.spec.retention;
         let last = newest_first.iter().take(keep.last.max(1) as usize);
         let mut kept: BTreeSet<SnapshotId> = last.map(|it| it.id).collect();
-        let rules: [(u32, fn(u64) -> u64); 3] = [
-            (keep.daily, day),
+        let rules = [
+            (keep.daily, day as fn(u64) -> u64),
             (keep.weekly, week),
             (keep.monthly, month),
         ];

@@ -5,12 +5,13 @@ import { ONCE, useLoad } from "../../api/query";
 import { clusterctl } from "../../lib/command";
 import { bytes, count, dateTime } from "../../lib/format";
 import { FormDialog } from "../../ui/dialog";
-import { CheckField, useForm } from "../../ui/form";
+import { CheckField, SelectField, useForm } from "../../ui/form";
 import { ErrorNotice, Notice } from "../../ui/states";
 import { NameField, useVolumes, VolumeField } from "../vm/fields";
 import { followOperation } from "../vm/follow";
 import type { Vm } from "../vm/model";
 import "../vm/vm.css";
+import { KeyField, useKeys } from "./keys";
 import type { Backup } from "./load";
 import { keepsNothing, RetentionFields, retentionFlags } from "./retention";
 
@@ -46,35 +47,73 @@ export function BackupDialog({ vm }: { vm: Vm }) {
   );
 }
 
+const TARGETS = [
+  ["new", "As a new VM"],
+  ["in-place", "In place of the existing VM"],
+] as const;
+
 /** `exists` says whether a VM has the name in the backup. */
 export function RestoreDialog({ backup, exists }: { backup: Backup; exists: boolean }) {
   const volumes = useVolumes();
-  const { values, field } = useForm({ name: exists ? `${backup.vm}-restored` : backup.vm, volume: "", start: !exists });
-  const { name, volume, start } = values;
+  const keys = useKeys().data?.keys;
+  const { values, field } = useForm({
+    target: "new",
+    name: exists ? `${backup.vm}-restored` : backup.vm,
+    volume: "",
+    start: !exists,
+    key: "",
+  });
+  const { volume, start, key } = values;
+  const in_place = values.target === "in-place";
+  const name = in_place ? backup.vm : values.name;
+  const needsKey = backup.key_id !== "" && keys?.every(({ id }) => id !== backup.key_id);
   const restore = async () => {
-    const request = { path: { backup: backup.name }, body: { ...values, from: backup.volume } };
-    followOperation(`Restore of ${backup.vm}`, await call("VmRestore", request), name);
+    // Without a name, the server refuses to replace another VM that has taken the name in the backup.
+    const body = { from: backup.volume, name: in_place ? "" : name, volume, start, in_place, backup_key: key };
+    followOperation(`Restore of ${backup.vm}`, await call("VmRestore", { path: { backup: backup.name }, body }), name);
   };
-  const flags = { "from-volume": backup.volume, name: name !== backup.vm && name, volume, "no-start": !start };
+  const flags = {
+    "from-volume": backup.volume,
+    "in-place": in_place,
+    name: name !== backup.vm && name,
+    volume,
+    "key-file": needsKey && "backup.key",
+    "no-start": !start,
+  };
   return (
     <FormDialog
+      danger={in_place}
       title={`Restore ${backup.vm}`}
       operation="VmRestore"
       action="Restore"
       command={clusterctl("vm restore", [backup.name], flags)}
       onSubmit={restore}
     >
-      <p>This creates a VM from the backup of {dateTime(backup.taken_at)}. It never overwrites an existing VM.</p>
-      <NameField
-        label="Name"
-        hint={
-          name === backup.vm
-            ? "The VM keeps its UUID and MAC addresses."
-            : "The VM gets a new UUID and new MAC addresses."
-        }
-        {...field("name")}
+      <p>This restores the backup of {dateTime(backup.taken_at)}.</p>
+      {exists && <SelectField<string> label="Restore" options={TARGETS} {...field("target")} />}
+      {in_place ? (
+        <Notice tone="warn">
+          {name} must be stopped. It gets the backup&apos;s disks, CPUs, memory and firmware, and keeps its identity,
+          network and tags. Its current disks go to the trash, and its snapshots are deleted.
+        </Notice>
+      ) : (
+        <NameField
+          label="Name"
+          hint={
+            name === backup.vm
+              ? "The VM keeps its UUID and MAC addresses."
+              : "The VM gets a new UUID and new MAC addresses."
+          }
+          {...field("name")}
+        />
+      )}
+      <VolumeField
+        label="Volume for the disks"
+        volumes={volumes}
+        unset={in_place ? "Same as the current disks" : "As in the backup"}
+        {...field("volume")}
       />
-      <VolumeField label="Volume for the disks" volumes={volumes} unset="As in the backup" {...field("volume")} />
+      {needsKey && <KeyField backup={backup} {...field("key")} />}
       <CheckField label="Start the VM" {...field("start")} />
     </FormDialog>
   );

@@ -6,8 +6,8 @@ type Retention = Schema<"Retention">;
 
 const RULES = ["last", "daily", "weekly", "monthly"] as const;
 
-export const keepsNothing = (retention: Retention) =>
-  RULES.every((rule) => retention[rule] === 0) && "Keep at least one backup";
+export const keepsNothing = (retention: Retention, noun = "backup") =>
+  RULES.every((rule) => retention[rule] === 0) && `Keep at least one ${noun}`;
 
 export const retentionFlags = (retention: Retention) =>
   Object.fromEntries(RULES.map((rule) => [`keep-${rule}`, retention[rule] || undefined]));

@@ -4,43 +4,31 @@ import { call } from "../../api/client";
 import { useQuery } from "../../api/query";
 import type { Schema } from "../../api/types";
 import { clusterctl } from "../../lib/command";
-import { count, duration, label } from "../../lib/format";
+import { count, duration } from "../../lib/format";
 import { durationText, parseDuration, parseList } from "../../lib/parse";
 import { Badge, ObjectLink, Tags, Time } from "../../ui/badge";
 import { Button } from "../../ui/button";
 import { FormDialog, openDialog } from "../../ui/dialog";
-import { DurationField, FieldRow, SelectField, TextField, useForm } from "../../ui/form";
+import { DurationField, FieldRow, TextField, useForm } from "../../ui/form";
 import { Card } from "../../ui/layout";
 import { Empty, Loaded, Notice } from "../../ui/states";
 import { type Column, Table } from "../../ui/table";
 import { href, navigate } from "../../lib/router";
 import { NameField, useVolumes, VolumeField } from "../vm/fields";
 import { describeRetention, keepsNothing, RetentionFields, retentionFlags } from "./retention";
+import { calendarOf, describeInterval, TimesFields, timesFlags, timesOf } from "./times";
 
 type Schedule = Schema<"ScheduleView">;
 
-const DAY_S = 86_400;
-const WEEK_S = 7 * DAY_S;
-/** A schedule's offset counts from the Unix epoch, which was a Thursday. */
-const WEEKDAYS = ["thursday", "friday", "saturday", "sunday", "monday", "tuesday", "wednesday"];
-const WEEK = [...WEEKDAYS.slice(4), ...WEEKDAYS.slice(0, 4)].map((day) => [day, label(day)] as const);
 /** More failures than this are summarized, because an unreachable volume fails every VM. */
 const FAILURES_SHOWN = 5;
-
-const timeOf = (offsetS: number) => new Date(offsetS * 1000).toISOString().slice(11, 16);
-const dayOf = (offsetS: number) => WEEKDAYS[Math.floor(offsetS / DAY_S) % WEEKDAYS.length] ?? "";
-
-function describeInterval({ every_s, offset_s }: Schema<"ScheduleSpec">): string {
-  const time = `at ${timeOf(offset_s)} UTC`;
-  if (every_s === DAY_S) return `Daily ${time}`;
-  if (every_s === WEEK_S) return `${label(dayOf(offset_s))}s ${time}`;
-  return `Every ${duration(every_s * 1000)}`;
-}
 
 function Health({ schedule: { results } }: { schedule: Schedule }) {
   const failed = results.filter(({ error }) => error).length;
   const overdue = results.filter(({ overdue }) => overdue).length;
   if (failed > 0) return <Badge tone="bad">{failed} failed</Badge>;
+  const unverified = results.filter(({ verify_error }) => verify_error).length;
+  if (unverified > 0) return <Badge tone="bad">{unverified} failed verification</Badge>;
   if (overdue > 0) return <Badge tone="warn">{overdue} overdue</Badge>;
   const done = results.filter(({ succeeded_at }) => succeeded_at).length;
   const tone = done > 0 && done === results.length ? "ok" : "neutral";
@@ -64,6 +52,11 @@ const COLUMNS: Column<Schedule>[] = [
   { title: "When", cell: ({ spec }) => spec && describeInterval(spec) },
   { title: "Volume", cell: ({ spec }) => spec && <ObjectLink kind="volume" name={spec.volume} /> },
   { title: "Keeps", cell: ({ spec }) => spec?.retention && describeRetention(spec.retention) },
+  {
+    title: "Verifies",
+    cell: ({ spec }) =>
+      spec?.verify_every_s ? `Every ${duration(spec.verify_every_s * 1000)}` : <span class="muted">Never</span>,
+  },
   { title: "Next", value: ({ next_at }) => next_at ?? "", cell: ({ next_at }) => <Time at={next_at} /> },
   { title: "Status", cell: (schedule) => <Health schedule={schedule} /> },
   {
@@ -87,6 +80,9 @@ export function Schedules() {
   const failures = (query.data?.schedules ?? []).flatMap(({ name, results }) =>
     results.filter(({ error }) => error).map(({ vm, error }) => `${vm} (${name}): ${error}`),
   );
+  const damage = (query.data?.schedules ?? []).flatMap(({ name, results }) =>
+    results.filter((it) => it.verify_error).map(({ vm, verify_error }) => `${vm} (${name}): ${verify_error}`),
+  );
   const empty = (
     <Empty icon={CalendarClock} title="No schedules">
       A schedule backs VMs up regularly, and removes its own old backups.
@@ -97,6 +93,11 @@ export function Schedules() {
       {failures.length > 0 && (
         <Notice tone="bad" title={`${count(failures.length, "scheduled backup")} failed`}>
           {failures.slice(0, FAILURES_SHOWN).join("\n")}
+        </Notice>
+      )}
+      {damage.length > 0 && (
+        <Notice tone="bad" title={`The backups of ${count(damage.length, "VM")} failed verification`}>
+          {damage.slice(0, FAILURES_SHOWN).join("\n")}
         </Notice>
       )}
       <Card flush>
@@ -127,30 +128,25 @@ function ScheduleDialog({ schedule }: { schedule?: Schedule }) {
     vms: old?.vms.join(", ") ?? "",
     tags: old?.tags.join(", ") ?? "",
     volume: old?.volume ?? "",
-    every: durationText(old?.every_s ?? DAY_S),
-    at: old ? timeOf(old.offset_s) : "02:00",
-    day: old ? dayOf(old.offset_s) : "sunday",
+    times: timesOf(old),
+    verify: old?.verify_every_s ? durationText(old.verify_every_s) : "",
     retention: old?.retention ?? { last: 0, daily: 7, weekly: 4, monthly: 0 },
   });
-  const { name, at, day, retention } = values;
-  const every_s = parseDuration(values.every) ?? 0;
-  const weekly = every_s > 0 && every_s % WEEK_S === 0;
-  const [, hours, minutes] = /^([01]?\d|2[0-3]):([0-5]\d)$/.exec(at) ?? [];
+  const { name, times, retention } = values;
   const body = {
     vms: parseList(values.vms),
     tags: parseList(values.tags),
     volume: values.volume || volumes.first,
-    every_s,
-    offset_s: (weekly ? WEEKDAYS.indexOf(day) * DAY_S : 0) + Number(hours) * 3600 + Number(minutes) * 60,
+    ...calendarOf(times),
     retention,
+    verify_every_s: parseDuration(values.verify) ?? 0,
   };
   const command = clusterctl("backup schedule set", [name || "NAME"], {
     vm: body.vms,
     tag: body.tags,
     "to-volume": body.volume || "VOLUME",
-    every: values.every.replaceAll(" ", ""),
-    at,
-    on: weekly && day,
+    ...timesFlags(times),
+    "verify-every": values.verify.replaceAll(" ", ""),
     ...retentionFlags(retention),
   });
   const save = async () => {
@@ -176,17 +172,14 @@ function ScheduleDialog({ schedule }: { schedule?: Schedule }) {
         <TextField label="VMs" placeholder="db, web-1" required={body.tags.length === 0} {...field("vms")} />
         <TextField label="And all VMs with these tags" placeholder="prod" {...field("tags")} />
       </FieldRow>
-      <FieldRow>
-        <DurationField required label="Interval" hint="Such as 6h, 1d or 7d." {...field("every")} />
-        {weekly && <SelectField label="Day" options={WEEK} {...field("day")} />}
-        <TextField
-          required
-          label="Time (UTC)"
-          problem={!hours && "Enter a time from 00:00 to 23:59."}
-          {...field("at")}
-        />
-      </FieldRow>
+      <TimesFields {...field("times")} />
       <RetentionFields {...field("retention")} />
+      <DurationField
+        label="Verify every"
+        placeholder="Never"
+        hint="Such as 7d. Reads all backups of these VMs on the volume, and raises an alert if one is damaged."
+        {...field("verify")}
+      />
     </FormDialog>
   );
 }

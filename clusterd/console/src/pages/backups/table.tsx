@@ -1,5 +1,5 @@
 // The table of backups, for the whole cluster and for one VM.
-import { Archive, Scissors, SearchX, ShieldCheck, Trash2 } from "lucide-preact";
+import { Archive, FolderOpen, Lock, Scissors, SearchX, ShieldCheck, Trash2 } from "lucide-preact";
 import type { ComponentChildren } from "preact";
 import { useVms } from "../../api/vms";
 import { bytes, capitalize, dateTime } from "../../lib/format";
@@ -14,7 +14,10 @@ import { Empty, Loaded, Notice } from "../../ui/states";
 import { type Column, Table } from "../../ui/table";
 import type { Vm } from "../vm/model";
 import { BackupDialog, DeleteDialog, PruneDialog, RestoreDialog, VerifyDialog } from "./dialogs";
+import { FilesDialog } from "./files";
 import { type Backup, useBackups } from "./load";
+import { ReplacedDisks } from "./replaced";
+import { Verifications } from "./verification";
 
 export function AllBackups() {
   const query = useBackups();
@@ -71,6 +74,7 @@ export function VmBackups({ vm }: { vm: Vm }) {
   return (
     <>
       <Failures query={query} />
+      <Verifications vm={vm.name} />
       <Card flush title="Backups" actions={backUp}>
         <Loaded query={query}>
           {({ backups }) => (
@@ -82,6 +86,7 @@ export function VmBackups({ vm }: { vm: Vm }) {
           )}
         </Loaded>
       </Card>
+      <ReplacedDisks vm={vm} />
     </>
   );
 }
@@ -120,7 +125,21 @@ function columns(exists: (vm: string) => boolean): Column<Backup>[] {
       value: ({ taken_at }) => taken_at ?? "",
       cell: ({ taken_at }) => dateTime(taken_at),
     },
-    { title: "Type", width: "120px", value: ({ full }) => (full ? "Full" : "Incremental") },
+    {
+      title: "Type",
+      width: "140px",
+      value: ({ full }) => (full ? "Full" : "Incremental"),
+      cell: ({ full, key_id }) => (
+        <span class="row">
+          {full ? "Full" : "Incremental"}
+          {key_id && (
+            <span class="row muted" role="img" aria-label="Encrypted" title={`Encrypted with the key ${key_id}`}>
+              <Lock size={14} />
+            </span>
+          )}
+        </span>
+      ),
+    },
     {
       title: "Consistency",
       kind: "text",
@@ -158,6 +177,13 @@ function columns(exists: (vm: string) => boolean): Column<Backup>[] {
             Restore
           </Button>
           <Menu small label={`Actions for ${backup.name}`}>
+            <MenuItem
+              icon={FolderOpen}
+              operation="BackupFilesOpen"
+              onClick={() => openDialog(<FilesDialog backup={backup} />)}
+            >
+              Browse files
+            </MenuItem>
             <MenuItem
               icon={ShieldCheck}
               operation="VmBackupVerify"

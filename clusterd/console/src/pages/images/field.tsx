@@ -49,7 +49,8 @@ export function ImageField({ label, kind, images, volume, unset, value, onChange
     // Otherwise choosing the same file after a failure would not be a change.
     if (input.current) input.current.value = "";
   };
-  const prompt = unset ?? (available.length > 0 ? "Select an image" : "No images yet: upload a file");
+  const none = images.all ? "No images yet: upload a file" : "Loading…";
+  const prompt = unset ?? (available.length > 0 ? "Select an image" : none);
   return (
     <>
       <div class="device-row">

@@ -32,13 +32,13 @@ session.subscribe((user) => {
   if (!user) for (const upload of uploads.peek()) upload.dismiss();
 });
 
-export function kindOf(file: File): ImageKind {
+export function kindOf(file: Pick<File, "name">): ImageKind {
   if (/\.iso$/i.test(file.name)) return "iso";
   return /\.fd$/i.test(file.name) ? "firmware" : "disk";
 }
 
 /** Derives an image name from a file name. */
-export function nameOf(file: File, taken: readonly string[]): string {
+export function nameOf(file: Pick<File, "name">, taken: readonly string[]): string {
   const words = file.name
     .replace(/\.[^.]*$/, "")
     .toLowerCase()

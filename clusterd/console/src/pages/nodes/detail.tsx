@@ -15,11 +15,13 @@ import { type Node, NodeActions } from "./actions";
 import { Checks } from "./checks";
 import { DrainStatus } from "./drain-status";
 import { Links } from "./links";
+import { NodeLoad } from "./load";
 
 export function NodePage({ name, tab }: { name: string; tab: string | undefined }) {
   const query = useQuery("NodeGet", { path: { node: name } });
   const node = query.data && knownNode(query.data);
-  const [summary, checks] = [href("nodes", name), href("nodes", name, "checks")];
+  const [summary, load, checks] = [href("nodes", name), href("nodes", name, "load"), href("nodes", name, "checks")];
+  const current = [load, checks].find((target) => target === href("nodes", name, tab ?? "")) ?? summary;
   return (
     <Page
       title={name}
@@ -33,11 +35,14 @@ export function NodePage({ name, tab }: { name: string; tab: string | undefined 
             <Tabs
               tabs={[
                 ["Summary", summary],
+                ["Load", load],
                 ["Checks", checks],
               ]}
-              current={tab === "checks" ? checks : summary}
+              current={current}
             />
-            {tab === "checks" ? <Checks node={name} /> : <Summary node={knownNode(node)} />}
+            {current === summary && <Summary node={knownNode(node)} />}
+            {current === load && <NodeLoad node={name} />}
+            {current === checks && <Checks node={name} />}
           </>
         )}
       </Loaded>
@@ -62,9 +67,9 @@ function Summary({ node }: { node: Node }) {
         <Stat label="Virtual machines" value={node.vms}>
           {node.migrations_in} arriving, {node.migrations_out} leaving
         </Stat>
-        <Stat label="CPU load" value={isNodeLoadKnown(node) ? percent(node.cpu_load) : "Unknown"}>
+        <Stat label="CPU demand of VMs" value={isNodeLoadKnown(node) ? percent(node.cpu_load) : "Unknown"}>
           {isNodeLoadKnown(node) ? (
-            <Meter label="CPU load" value={node.cpu_load} max={1} text="" />
+            <Meter label="CPU demand" value={node.cpu_load} max={1} text="" />
           ) : (
             "No current report"
           )}
@@ -96,6 +101,14 @@ function Summary({ node }: { node: Node }) {
                 CPU: node.cpu_model,
                 Version: node.version,
                 QEMU: node.qemu || "Not available",
+                "Memory overcommit": node.memory_limit_mib > memory_mib && `Up to ${mebibytes(node.memory_limit_mib)}`,
+                "Huge pages":
+                  node.huge_pages
+                    .map(
+                      (pool) =>
+                        `${mebibytes(pool.committed_mib)} of ${mebibytes(pool.total_mib)} assigned (${mebibytes(pool.page_mib)} pages)`,
+                    )
+                    .join(", ") || undefined,
                 "Lease margin":
                   node.lease_slack_ms < 0 || !isNodeLoadKnown(node) ? NONE : duration(node.lease_slack_ms),
               }}

@@ -10,6 +10,7 @@ import { href, navigate } from "../../lib/router";
 import { Badge, type Tone } from "../../ui/badge";
 import { FormDialog } from "../../ui/dialog";
 import { Advanced, CheckField, FieldRow, SelectField, TimeoutField, useForm } from "../../ui/form";
+import { Reason } from "../../ui/message";
 import { Loaded, Notice } from "../../ui/states";
 import { type Column, Table } from "../../ui/table";
 import { MappingFields, mappingOf, NO_MAPPING, RemoteMoves } from "../remotes/moves";
@@ -32,15 +33,7 @@ const COLUMNS: Column<Move>[] = [
   },
   { title: "Destination", value: ({ to }) => to || NONE },
   { title: "Estimate", kind: "number", cell: ({ predicted_ms }) => (predicted_ms ? duration(predicted_ms) : NONE) },
-  {
-    title: "Reason",
-    kind: "text",
-    cell: ({ why }) => (
-      <span class="muted" title={why}>
-        {capitalize(why)}
-      </span>
-    ),
-  },
+  { title: "Reason", kind: "text", cell: ({ why }) => <Reason text={capitalize(why)} /> },
 ];
 
 export function DrainMoves({ label, moves }: { label: string; moves: readonly Move[] }) {

@@ -1,10 +1,11 @@
 // The progress of a node's drain, and whether the node can be powered off afterwards.
-import { useQuery } from "../../api/query";
+import { ONCE, useQuery } from "../../api/query";
 import { quorumLost, reachable } from "../../api/state";
 import type { Schema } from "../../api/types";
 import { capitalize, count, duration, list, microseconds } from "../../lib/format";
 import { Meter } from "../../ui/badge";
 import { Card } from "../../ui/layout";
+import { Reason } from "../../ui/message";
 import { Notice } from "../../ui/states";
 import { MigrationTable } from "../migrations/table";
 import type { Node } from "./actions";
@@ -43,6 +44,9 @@ export function DrainStatus({ node }: { node: Node }) {
         <Verdict status={status} confirmed={!error && reachable.value && !quorumLost.value} />
       )}
       {moving.length > 0 && <MigrationTable migrations={moving} />}
+      {moving.map((migration) => (
+        <EarlierAttempt key={migration.id} migration={migration} />
+      ))}
       {waiting.length > 0 && <p class="muted">Waiting: {list(waiting)}</p>}
       {stuck.length > 0 && <DrainMoves label="VMs that cannot move" moves={stuck} />}
       {stranded.length > 0 && (
@@ -53,6 +57,15 @@ export function DrainStatus({ node }: { node: Node }) {
       )}
     </Card>
   );
+}
+
+/** Says why this drain is migrating a VM again. */
+function EarlierAttempt({ migration: { vm, cause, from, to } }: { migration: Schema<"MigrationView"> }) {
+  const history = useQuery("MigrationList", { query: { vm, all: true } }, ONCE).data?.migrations ?? [];
+  const ended = history.filter(({ ended_at }) => ended_at !== null);
+  const last = ended.toSorted((a, b) => (a.ended_at ?? "").localeCompare(b.ended_at ?? "")).at(-1);
+  if (last?.state !== "aborted" || last.cause !== cause || last.from !== from) return null;
+  return <Reason text={`${vm} did not move to ${last.to}: ${last.reason}. Trying ${last.to === to ? "again" : to}.`} />;
 }
 
 function Verdict({ status, confirmed }: { status: Status; confirmed: boolean }) {

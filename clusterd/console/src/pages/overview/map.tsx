@@ -119,7 +119,7 @@ function NodeTile({ node, vms, migrations, squares }: NodeTileProps) {
         <div class="map-load">
           <small>CPU</small>
           {isNodeLoadKnown(node) ? (
-            <Meter label={`CPU load of ${name}`} value={node.cpu_load} max={1} />
+            <Meter label={`CPU demand of ${name}`} value={node.cpu_load} max={1} />
           ) : (
             <small>Unknown</small>
           )}

@@ -9,10 +9,11 @@ import { href } from "../../lib/router";
 import { Badge, ObjectLink, StateBadge, type Tone } from "../../ui/badge";
 import { Button } from "../../ui/button";
 import { confirm } from "../../ui/confirm";
-import { Card, Page, Properties } from "../../ui/layout";
+import { Card, Page, Properties, Tabs } from "../../ui/layout";
 import { Empty, Loaded, Notice } from "../../ui/states";
 import { type Column, Table } from "../../ui/table";
 import { type Volume, VolumeActions } from "./actions";
+import { VolumeLoad } from "./load";
 import { Usage } from "./usage";
 
 /** Listing files reads the storage server's directory, so it is done less often than other reloads. */
@@ -32,9 +33,10 @@ export function Fencing({ volume: { fence_class } }: { volume: Volume }) {
   return <Badge tone={tone}>{text}</Badge>;
 }
 
-export function VolumePage({ name }: { name: string }) {
+export function VolumePage({ name, tab }: { name: string; tab: string | undefined }) {
   const query = useQuery("VolumeGet", { path: { volume: name } }, { on: ["volume"] });
   const volume = query.data;
+  const [summary, load] = [href("storage", "volumes", name), href("storage", "volumes", name, "load")];
   return (
     <Page
       title={name}
@@ -42,8 +44,15 @@ export function VolumePage({ name }: { name: string }) {
       badge={volume && <StateBadge state={volume.state} />}
       actions={volume && <VolumeActions volume={volume} />}
     >
+      <Tabs
+        tabs={[
+          ["Summary", summary],
+          ["Load", load],
+        ]}
+        current={tab === "load" ? load : summary}
+      />
       <Loaded query={query}>
-        {(volume) => (
+        {(volume) => tab === "load" ? <VolumeLoad volume={name} /> : (
           <>
             {volume.redirected.map(({ node, through }) => (
               <Notice key={node} tone="warn">
@@ -95,7 +104,7 @@ function leave(volume: string, path: string, keep: boolean) {
   confirm({
     title: `${keep ? "Retain" : "Delete"} ${path}`,
     text: keep
-      ? "The file is kept, and a new VM can use it as an existing disk."
+      ? "The file is kept. Add disk and Create VM can then attach it."
       : "A disk goes to the trash, if the cluster has one. Otherwise the file is deleted permanently.",
     action: keep ? "Retain file" : "Delete file",
     danger: !keep,

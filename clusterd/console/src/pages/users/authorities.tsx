@@ -1,4 +1,4 @@
-// The certificate authorities that verify a directory or an OIDC provider.
+// The certificate authorities that verify a directory, an OIDC provider or a mail server.
 import { count } from "../../lib/format";
 import { type Binding, TextField } from "../../ui/form";
 

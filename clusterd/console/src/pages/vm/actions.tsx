@@ -4,6 +4,7 @@ import {
   ArrowLeftRight,
   Camera,
   Copy,
+  Disc3,
   Globe,
   HardDrive,
   type LucideIcon,
@@ -69,6 +70,7 @@ export function actionsOf(vm: Named) {
     edit: action("Edit", Pencil, "VmSet", dialog("EditDialog")),
     rename: action("Rename", TextCursorInput, "VmSet", dialog("RenameDialog")),
     clone: action("Clone", Copy, "VmClone", dialog("CloneDialog")),
+    makeImage: action("Make image", Disc3, "ImageCreate", dialog("MakeImageDialog")),
     snapshot: action("Take snapshot", Camera, "SnapshotCreate", dialog("SnapshotDialog")),
     backup: action("Back up", Archive, "VmBackupCreate", dialog("BackupDialog")),
     remove: action("Delete", Trash2, "VmDelete", dialog("DeleteDialog"), unlessStopped),
@@ -108,6 +110,7 @@ export function RowActions({ vm }: { vm: Named }) {
         <MenuItem {...actions.snapshot} />
         <MenuItem {...actions.backup} />
         <MenuItem {...actions.clone} />
+        <MenuItem {...actions.makeImage} />
         <hr />
         <MenuItem danger {...actions.remove} />
       </Menu>
@@ -133,6 +136,7 @@ export function PageActions({ vm }: { vm: Vm }) {
         <MenuItem {...actions.snapshot} />
         <MenuItem {...actions.backup} />
         <MenuItem {...actions.clone} />
+        <MenuItem {...actions.makeImage} />
         <hr />
         <MenuItem {...actions.moveDisks} />
         <MenuItem {...actions.moveAway} />

@@ -10,6 +10,7 @@ import { FieldRow, NumberField, SelectField, SizeField, TextField, useForm } fro
 import { toast } from "../../ui/toast";
 import { ImageField, useImages } from "../images/field";
 import { useNetworks, useVolumes, VolumeField } from "./fields";
+import { KeptDiskField } from "./kept-disks";
 import { changeSpec, DISK_BUSES, NIC_NAMES, optionsOf, parseDiskBytes, pcOf, type Vm, wantedSpec } from "./model";
 
 const sizeOperand = (size: number) => (size ? sizeText(size) : "SIZE");
@@ -18,21 +19,36 @@ export function AddDiskDialog({ vm }: { vm: Vm }) {
   const spec = wantedSpec(vm);
   const volumes = useVolumes();
   const first = spec.disks.find(({ bus }) => bus !== "nvram");
-  const { values, field } = useForm({ volume: first?.volume ?? "", size: "10G", bus: first?.bus ?? "virtio" });
-  const disk = { volume: values.volume || volumes.first, size_bytes: parseDiskBytes(values.size), bus: values.bus };
+  const { values, field, update } = useForm({
+    volume: first?.volume ?? "",
+    path: "",
+    size: "10G",
+    bus: first?.bus ?? "virtio",
+  });
+  const { path, bus } = values;
+  const size_bytes = path ? 0 : parseDiskBytes(values.size);
+  const disk = { volume: values.volume || volumes.first, path, existing: path !== "", size_bytes, bus };
+  // The test guest would overwrite a kept disk.
+  const isTestGuest = spec.boot !== null && "self-check" in spec.boot;
   return (
     <FormDialog
       title={`Add a disk to ${vm.name}`}
       operation="VmSet"
       action="Add disk"
       command={clusterctl("vm set", [vm.name], {
-        "add-disk": `${disk.volume}:${sizeOperand(disk.size_bytes)},bus=${disk.bus}`,
+        "add-disk": `${disk.volume}:${path ? `existing:${path}` : sizeOperand(size_bytes)},bus=${disk.bus}`,
       })}
       onSubmit={() => changeSpec(vm, { disks: [...spec.disks, disk] })}
     >
-      <VolumeField label="Volume" volumes={volumes} {...field("volume")} value={disk.volume} />
+      <VolumeField
+        label="Volume"
+        volumes={volumes}
+        value={disk.volume}
+        onChange={(volume) => update({ volume, path: "" })}
+      />
+      {!isTestGuest && <KeptDiskField volume={disk.volume} unset="New, blank disk" {...field("path")} />}
       <FieldRow>
-        <SizeField required label="Size" {...field("size")} />
+        {!path && <SizeField required label="Size" {...field("size")} />}
         {pcOf(spec) && <SelectField label="Bus" options={DISK_BUSES} {...field("bus")} />}
       </FieldRow>
     </FormDialog>
@@ -77,7 +93,7 @@ export function DetachDiskDialog({ vm, disk }: { vm: Vm; disk: Schema<"DiskSpec"
       onSubmit={() => changeSpec(vm, { disks })}
     >
       <p>
-        The file <code>{disk.path}</code> ({bytes(disk.size_bytes)}) stays on {disk.volume}.
+        The file <code>{disk.path}</code> ({bytes(disk.size_bytes)}) stays on {disk.volume}, and Add disk can attach it again.
         {vm.node && " Unmount the disk in the guest first."}
       </p>
     </FormDialog>

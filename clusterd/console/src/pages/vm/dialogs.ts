@@ -1,5 +1,6 @@
 // The dialogs that take one VM. They are loaded together, when the first is opened.
 export { BackupDialog } from "../backups/dialogs";
+export { MakeImageDialog } from "../images/create";
 export { EditDialog } from "./edit";
 export { CloneDialog, DeleteDialog, RenameDialog } from "./lifecycle";
 export { MigrateDialog } from "./migrate";

@@ -3,35 +3,56 @@ import { useState } from "preact/hooks";
 import { call } from "../../api/client";
 import { clusterctl } from "../../lib/command";
 import { bytes, count } from "../../lib/format";
+import { parseList } from "../../lib/parse";
 import { href, navigate, route } from "../../lib/router";
 import { FormDialog } from "../../ui/dialog";
-import { CheckField, useForm } from "../../ui/form";
+import { Advanced, CheckField, TextField, useForm } from "../../ui/form";
 import { toast } from "../../ui/toast";
+import { CloudInitFields, cloudInitFlags, cloudInitOf, NO_CLOUD_INIT } from "./cloud-init-fields";
 import { NameField, useVolumes, VolumeField } from "./fields";
 import { followOperation } from "./follow";
-import type { Vm } from "./model";
+import { pcOf, type Vm } from "./model";
 
 const isShown = (vm: Vm) => route.peek().segments[1] === vm.name;
 
 export function CloneDialog({ vm }: { vm: Vm }) {
   const volumes = useVolumes();
-  const { values, field } = useForm({ name: `${vm.name}-copy`, volume: "", start: false });
+  const originalTags = vm.spec?.tags.join(", ") ?? "";
+  const { values, field } = useForm({
+    name: `${vm.name}-copy`,
+    volume: "",
+    start: false,
+    tags: originalTags,
+    cloudInit: NO_CLOUD_INIT,
+  });
   const { name, volume, start } = values;
+  const hasNic = Boolean(vm.spec?.nics.length);
+  const cloud_init = cloudInitOf(values.cloudInit, hasNic);
+  const tags = values.tags === originalTags ? undefined : parseList(values.tags);
+  const body = { name, volume, start, cloud_init, tags, no_tags: tags?.length === 0 };
+  const flags = { volume, "no-start": !start, tag: tags, "no-tags": body.no_tags, ...cloudInitFlags(cloud_init) };
   const clone = async () =>
-    followOperation(`Clone of ${vm.name}`, await call("VmClone", { path: { vm: vm.name }, body: values }), name);
+    followOperation(`Clone of ${vm.name}`, await call("VmClone", { path: { vm: vm.name }, body }), name);
   return (
     <FormDialog
       title={`Clone ${vm.name}`}
       operation="VmClone"
       action="Clone"
-      command={clusterctl("vm clone", [vm.name, name || "NAME"], { volume, "no-start": !start })}
+      command={clusterctl("vm clone", [vm.name, name || "NAME"], flags)}
       onSubmit={clone}
     >
       <NameField label="Name of the copy" {...field("name")} />
       <VolumeField label="Volume" volumes={volumes} unset="Same as the original" {...field("volume")} />
+      <TextField label="Tags" placeholder="None" {...field("tags")} />
+      {pcOf(vm.spec) && (
+        <Advanced title="Cloud-init">
+          <p class="muted">Unless you enter others, the copy keeps the original's user data and keys, and uses DHCP.</p>
+          <CloudInitFields hasNic={hasNic} {...field("cloudInit")} />
+        </Advanced>
+      )}
       <CheckField
         label="Start the copy"
-        hint="It gets new MAC addresses, but the guest may keep its host name, keys and static IP addresses."
+        hint="It gets a new UUID and MAC addresses. Without cloud-init, the guest keeps its host name, keys and static IP addresses."
         {...field("start")}
       />
     </FormDialog>

@@ -53,7 +53,7 @@ type HasState = Pick<Vm, "state">;
 export const isRunning = ({ state }: HasState) => state === "running" || state === "paused";
 export const canStart = ({ state }: HasState) => state === "stopped" || state === "held";
 
-/** CPU load, where 1 is all of the VM's vCPUs. */
+/** CPU demand, which is CPU use plus CPU wait, where 1 is all of the VM's vCPUs. */
 export const cpuShare = (vm: Pick<Vm, "cpu_load" | "vcpus">) => vm.cpu_load / Math.max(vm.vcpus, 1);
 
 /** These return 0 for an empty or invalid field. */

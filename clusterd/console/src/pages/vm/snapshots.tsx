@@ -1,22 +1,27 @@
-// A VM's snapshots, and the dialogs that take, revert to and delete one.
-import { Camera } from "lucide-preact";
+// A VM's snapshots, and the dialogs that take, describe, revert to and delete one.
+import { Camera, Disc3, Pencil, Trash2 } from "lucide-preact";
 import { useState } from "preact/hooks";
 import { call } from "../../api/client";
 import type { Schema } from "../../api/types";
 import { clusterctl } from "../../lib/command";
-import { dateTime } from "../../lib/format";
+import { dateTime, list } from "../../lib/format";
 import { Badge, Time } from "../../ui/badge";
 import { Button } from "../../ui/button";
 import { FormDialog, openDialog } from "../../ui/dialog";
-import { CheckField, useForm } from "../../ui/form";
+import { type Binding, CheckField, TextField, useForm } from "../../ui/form";
 import { Card } from "../../ui/layout";
-import { Empty } from "../../ui/states";
+import { Menu, MenuItem } from "../../ui/menu";
+import { Empty, Notice } from "../../ui/states";
 import { type Column, Table } from "../../ui/table";
 import { toast } from "../../ui/toast";
+import { SnapshotSchedules } from "../backups/snapshot-schedules";
+import { MakeImageDialog } from "../images/create";
 import { NameField } from "./fields";
 import { canStart, isRunning, pcOf, type Vm } from "./model";
 
 type Snapshot = Schema<"SnapshotView">;
+
+const DESCRIPTION_BYTES_MAX = 512;
 
 export function Snapshots({ vm }: { vm: Vm }) {
   // The others belong to backups and clones.
@@ -25,14 +30,16 @@ export function Snapshots({ vm }: { vm: Vm }) {
     {
       title: "Name",
       value: ({ name }) => name,
-      cell: ({ name, taken }) => (
+      cell: ({ name, taken, schedule }) => (
         <span class="row">
           <strong>{name}</strong>
+          {schedule && <Badge tone="neutral">Scheduled</Badge>}
           {!taken && <Badge tone="info">Being taken</Badge>}
           {name === vm.reverts_to && <Badge tone="warn">Revert pending</Badge>}
         </span>
       ),
     },
+    { title: "Description", kind: "text", value: ({ description }) => description },
     { title: "Taken", value: ({ at }) => at ?? "", cell: ({ at }) => <Time at={at} /> },
     { title: "Contents", cell: ({ memory }) => (memory ? "Disks and memory" : "Disks") },
     { title: "Consistency", cell: ({ quiesced }) => (quiesced ? "File systems frozen" : "Crash-consistent") },
@@ -59,13 +66,17 @@ export function Snapshots({ vm }: { vm: Vm }) {
               Revert
             </Button>
           )}
-          <Button
-            small
-            operation="SnapshotDelete"
-            onClick={() => openDialog(<DeleteDialog vm={vm} snapshot={snapshot} />)}
-          >
-            Delete
-          </Button>
+          <Menu small label={`Actions for ${snapshot.name}`}>
+            <MenuItem icon={Pencil} operation="SnapshotDescribe" onClick={() => openDialog(<DescribeDialog vm={vm} snapshot={snapshot} />)}>
+              Edit description
+            </MenuItem>
+            <MenuItem icon={Disc3} operation="ImageCreate" onClick={() => openDialog(<MakeImageDialog vm={vm} snapshot={snapshot} />)}>
+              Make image
+            </MenuItem>
+            <MenuItem danger icon={Trash2} operation="SnapshotDelete" onClick={() => openDialog(<DeleteDialog vm={vm} snapshot={snapshot} />)}>
+              Delete
+            </MenuItem>
+          </Menu>
         </>
       ),
     },
@@ -82,6 +93,7 @@ export function Snapshots({ vm }: { vm: Vm }) {
     </Empty>
   );
   return (
+    <>
     <Card flush title="Snapshots" actions={take}>
       <Table
         label="Snapshots"
@@ -93,14 +105,36 @@ export function Snapshots({ vm }: { vm: Vm }) {
         empty={empty}
       />
     </Card>
+    <SnapshotSchedules vm={vm.name} />
+    </>
+  );
+}
+
+function DescriptionField(props: Binding<string>) {
+  const isLong = new TextEncoder().encode(props.value).length > DESCRIPTION_BYTES_MAX;
+  return <TextField label="Description" rows={3} problem={isLong && `Use at most ${DESCRIPTION_BYTES_MAX} bytes.`} {...props} />;
+}
+
+function DescribeDialog({ vm, snapshot: { name, description: old } }: { vm: Vm; snapshot: Snapshot }) {
+  const [description, setDescription] = useState(old);
+  return (
+    <FormDialog
+      title={`Describe snapshot ${name}`}
+      operation="SnapshotDescribe"
+      action="Save"
+      command={clusterctl("vm snapshot describe", [vm.name, name, description])}
+      onSubmit={() => call("SnapshotDescribe", { path: { vm: vm.name, snapshot: name }, body: { description } })}
+    >
+      <DescriptionField value={description} onChange={setDescription} />
+    </FormDialog>
   );
 }
 
 export function SnapshotDialog({ vm }: { vm: Vm }) {
-  const { values, field } = useForm({ name: "", memory: false });
-  const { name, memory } = values;
+  const { values, field } = useForm({ name: "", memory: false, description: "" });
+  const { name, memory, description } = values;
   const take = async () => {
-    await call(memory ? "SnapshotCreateWithMemory" : "SnapshotCreate", { path: { vm: vm.name, snapshot: name } });
+    await call(memory ? "SnapshotCreateWithMemory" : "SnapshotCreate", { path: { vm: vm.name, snapshot: name }, body: { description } });
     toast(`Taking snapshot ${name} of ${vm.name}.`);
   };
   return (
@@ -108,10 +142,11 @@ export function SnapshotDialog({ vm }: { vm: Vm }) {
       title={`Take a snapshot of ${vm.name}`}
       operation="SnapshotCreate"
       action="Take snapshot"
-      command={clusterctl("vm snapshot create", [vm.name, name || "NAME"], { memory })}
+      command={clusterctl("vm snapshot create", [vm.name, name || "NAME"], { memory, description })}
       onSubmit={take}
     >
       <NameField label="Name" placeholder="before-upgrade" {...field("name")} />
+      <DescriptionField {...field("description")} />
       {pcOf(vm.spec) && isRunning(vm) && (
         <CheckField label="Include memory" hint="The VM pauses while its memory is saved." {...field("memory")} />
       )}
@@ -120,7 +155,10 @@ export function SnapshotDialog({ vm }: { vm: Vm }) {
 }
 
 function RevertDialog({ vm, snapshot }: { vm: Vm; snapshot: Snapshot }) {
-  const [resume, setResume] = useState(snapshot.memory);
+  const { later_disks, grown_disks } = snapshot;
+  const canResume = snapshot.memory && later_disks.length + grown_disks.length === 0;
+  const [resume, setResume] = useState(canResume);
+  const disks = (numbers: number[]) => list(numbers.map((number) => `disk ${number}`));
   const path = { vm: vm.name, snapshot: snapshot.name };
   return (
     <FormDialog
@@ -135,7 +173,12 @@ function RevertDialog({ vm, snapshot }: { vm: Vm; snapshot: Snapshot }) {
         At the next start, the disks return to their state of {dateTime(snapshot.at)}. Later writes are lost, unless
         another snapshot has them.
       </p>
-      {snapshot.memory && (
+      {later_disks.length > 0 && <Notice tone="info">Disks that were added later keep their data: {disks(later_disks)}.</Notice>}
+      {grown_disks.length > 0 && (
+        <Notice tone="warn">Disks that have grown keep their size, and the added part is erased: {disks(grown_disks)}.</Notice>
+      )}
+      {snapshot.memory && !canResume && <p>The saved memory no longer fits the disks, so the VM boots.</p>}
+      {canResume && (
         <CheckField label="Resume from the saved memory instead of booting" value={resume} onChange={setResume} />
       )}
     </FormDialog>

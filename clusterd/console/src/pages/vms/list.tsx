@@ -1,6 +1,6 @@
 // The list of all VMs, with its filters in the address.
 import { Monitor, Plus, SearchX } from "lucide-preact";
-import { useMemo } from "preact/hooks";
+import { useMemo, useState } from "preact/hooks";
 import { isVmLoadKnown } from "../../api/known";
 import { useQuery } from "../../api/query";
 import type { Schema } from "../../api/types";
@@ -18,6 +18,7 @@ import { MigrationProgress } from "../migrations/table";
 import { RowActions } from "../vm/actions";
 import { cpuShare } from "../vm/model";
 import "../vm/vm.css";
+import { SelectionBar } from "./selection";
 
 const PROGRESS_EVERY_MS = 1000;
 const COMMON_STATES = ["running", "stopped"];
@@ -67,6 +68,10 @@ export function VmList() {
         matches(vm, words),
     );
   }, [all, search, state, node, tag]);
+
+  // A VM that a filter hides is never acted on.
+  const [keys, setKeys] = useState<ReadonlySet<string | number>>(new Set());
+  const selected = useMemo(() => rows.filter(({ id }) => keys.has(id)), [rows, keys]);
 
   const migrations = useQuery("MigrationList", present.states.includes("migrating") ? {} : null, {
     on: ["migration."],
@@ -134,11 +139,13 @@ export function VmList() {
               columns={columns(moving).filter(({ title }) => title !== "Address" || present.addresses)}
               rowKey={(vm) => vm.id}
               sortBy="Name"
+              selection={{ keys, onChange: setKeys, nameOf: (vm) => vm.name }}
               empty={length === 0 ? none : noMatch}
             />
           )}
         </Loaded>
       </Card>
+      {selected.length > 0 && <SelectionBar vms={selected} onClear={() => setKeys(new Set())} />}
     </Page>
   );
 }
@@ -154,12 +161,12 @@ function columns(moving: Map<string, Schema<"MigrationView">>): Column<VmSummary
       cell: (vm) => <Place vm={vm} migration={moving.get(vm.name)} />,
     },
     {
-      title: "CPU load",
+      title: "CPU demand",
       width: "140px",
       value: cpuShare,
       cell: (vm) => {
         if (!vm.node) return <span class="muted">{NONE}</span>;
-        return isVmLoadKnown(vm) ? <Meter label="CPU load" value={cpuShare(vm)} max={1} /> : <Unknown />;
+        return isVmLoadKnown(vm) ? <Meter label="CPU demand" value={cpuShare(vm)} max={1} /> : <Unknown />;
       },
     },
     { title: "vCPUs", width: "80px", kind: "number", value: (vm) => vm.vcpus },

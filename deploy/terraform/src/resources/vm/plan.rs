@@ -11,7 +11,7 @@ use crate::schema::{Kind, elements, is_known, is_unknown, text, unknown};
 pub fn refine(prior: &Value, config: &Value, plan: &mut Plan) -> Result<()> {
     let state = &mut plan.state;
     if let Some(disks) = config["disk"].as_array() {
-        check_disks(disks)?;
+        check_disks(disks, prior)?;
         let plan_disk = |disk| schema::disk().plan(same_disk(disk, &prior["disk"]), disk);
         state["disk"] = disks.iter().map(plan_disk).collect();
     }
@@ -33,11 +33,18 @@ pub fn refine(prior: &Value, config: &Value, plan: &mut Plan) -> Result<()> {
     if !announce_replacement(prior, plan) {
         review_disks(prior, plan)?;
         review_cloud_init(prior, plan);
+    } else if prior["keep_disks"] != true
+        && elements(&config["disk"])
+            .iter()
+            .any(|it| !it["file"].is_null())
+    {
+        let problem = "another image replaces the VM, which would delete this file; apply `keep_disks = true` first, or remove `file`";
+        return Err(Error::invalid("file", problem));
     }
     Ok(())
 }
 
-fn check_disks(disks: &[Value]) -> Result<()> {
+fn check_disks(disks: &[Value], prior: &Value) -> Result<()> {
     for (at, disk) in disks
         .iter()
         .enumerate()
@@ -49,6 +56,12 @@ fn check_disks(disks: &[Value]) -> Result<()> {
                 "disk",
                 format!("two disks have slot {slot}"),
             ));
+        }
+        let is_new = same_disk(disk, &prior["disk"]).is_null();
+        if is_new && !disk["file"].is_null() && !text(&disk["image"]).is_empty() {
+            let problem =
+                format!("the new disk in slot {slot} needs either a kept file or an image");
+            return Err(Error::invalid("file", problem));
         }
         if disk["linked"] == true && disk["image"].is_null() {
             return Err(Error::invalid(

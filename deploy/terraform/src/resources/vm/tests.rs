@@ -96,6 +96,15 @@ fn only_a_known_image_that_changes_replaces_the_vm() {
 }
 
 #[test]
+fn a_replacement_never_deletes_a_file_that_it_needs() {
+    let planned = plan(|config| {
+        config["disk"][0]["image"] = "ubuntu".into();
+        config["disk"][2]["file"] = "data".into();
+    });
+    assert!(planned.err().unwrap().to_string().contains("keep_disks"));
+}
+
+#[test]
 fn a_nic_keeps_its_address_when_others_come_and_go() {
     let macs = |nics: Value| plan(|config| config["nic"] = nics).unwrap().state["nic"].clone();
     assert_eq!(column(&macs(json!([{"network": "dmz"}])), "mac"), ["m2"]);

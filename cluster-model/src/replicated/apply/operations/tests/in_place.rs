@@ -86,7 +86,7 @@ fn a_restore_keeps_the_identity_and_can_be_undone() {
 #[test]
 fn an_unsuccessful_restore_leaves_the_vm_alone() {
     let endings: [fn(&mut Scene, OperationId); 3] = [
-        |scene, id| drop(scene.world.done(command(OperationCommand::Cancel { id }))),
+        |scene, id| _ = scene.world.done(command(OperationCommand::Cancel { id })),
         |scene, id| scene.report(id, Report::Fail(Failure::new("E-DAMAGED", "checksum"))),
         |scene, _| {
             scene.world.desire(scene.vm, Desired::Running);

@@ -1,5 +1,6 @@
 // What the screen and serial consoles have in common: their state, their address and when they reconnect.
 import { url } from "../../../api/client";
+import type { Key } from "./keyboard";
 
 export interface LinkState {
   phase: "connecting" | "connected" | "reconnecting";
@@ -9,7 +10,8 @@ export interface LinkState {
 
 export interface Session {
   focus(): void;
-  sendCtrlAltDel?(): void;
+  /** Holds the keys together, and releases them. Returns false if it is not connected. */
+  press?(keys: readonly Key[]): boolean;
   close(): void;
 }
 

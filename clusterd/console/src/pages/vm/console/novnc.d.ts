@@ -8,6 +8,6 @@ declare module "@novnc/novnc" {
     showDotCursor: boolean;
     disconnect(): void;
     focus(options?: FocusOptions): void;
-    sendCtrlAltDel(): void;
+    sendKey(keysym: number, code: string, down: boolean): void;
   }
 }

@@ -2,6 +2,7 @@
 
 import RFB from "@novnc/novnc";
 
+import type { Key } from "./keyboard";
 import { afterClose, openSocket, Retry, type LinkState, type Session } from "./link";
 
 export class ScreenSession implements Session {
@@ -71,8 +72,10 @@ export class ScreenSession implements Session {
     this.rfb?.focus({ preventScroll: true });
   }
 
-  sendCtrlAltDel(): void {
-    this.rfb?.sendCtrlAltDel();
+  press(keys: readonly Key[]): boolean {
+    for (const key of keys) this.rfb?.sendKey(...key, true);
+    for (const key of keys.toReversed()) this.rfb?.sendKey(...key, false);
+    return this.rfb !== undefined;
   }
 
   close(): void {

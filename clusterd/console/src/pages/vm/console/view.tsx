@@ -10,6 +10,7 @@ import { Empty, ErrorState } from "../../../ui/states";
 import { actionsOf } from "../actions";
 import { canStart, type Vm } from "../model";
 import type { LinkState, Session } from "./link";
+import { KeyButtons } from "./send-keys";
 
 const KINDS = {
   screen: { title: "Screen", load: async () => (await import("./screen-session")).ScreenSession },
@@ -68,10 +69,6 @@ function Frame({ vm, kind }: Props) {
     await (fullScreen ? document.exitFullscreen() : frame.current?.requestFullscreen());
     session.current?.focus();
   };
-  const sendCtrlAltDel = () => {
-    session.current?.sendCtrlAltDel?.();
-    session.current?.focus();
-  };
 
   if (error) return <ErrorState error={error} retry={() => location.reload()} />;
   const connected = link.phase === "connected";
@@ -86,11 +83,7 @@ function Frame({ vm, kind }: Props) {
           <small id={hintId}>
             <kbd>Ctrl</kbd> <kbd>]</kbd> releases the keyboard
           </small>
-          {kind === "screen" && (
-            <Button small disabled={!connected && "Not connected"} onClick={sendCtrlAltDel}>
-              Ctrl+Alt+Del
-            </Button>
-          )}
+          {kind === "screen" && <KeyButtons session={() => session.current} connected={connected} />}
           <Button small icon={fullScreen ? Minimize : Maximize} onClick={toggleFullScreen}>
             {fullScreen ? "Exit full screen" : "Full screen"}
           </Button>

@@ -4,8 +4,9 @@ import type { ComponentChildren } from "preact";
 import { Button } from "../../../ui/button";
 import { type Binding, FieldRow, NumberField, SelectField, SizeField, TextField } from "../../../ui/form";
 import { VolumeField, type Volumes } from "../fields";
+import { KeptDiskField } from "../kept-disks";
 import { DISK_BUSES } from "../model";
-import type { DiskDraft, NicDraft, Source } from "./draft";
+import { canBeKept, type DiskDraft, type NicDraft, type Source } from "./draft";
 
 interface ListProps<Item> extends Binding<Item[]> {
   title: string;
@@ -50,21 +51,35 @@ function DeviceList<Item>({ title, noun, added, fixed, value, onChange, children
 }
 
 export function DiskList({ source, volumes, ...list }: Binding<DiskDraft[]> & { source: Source; volumes: Volumes }) {
+  const added: DiskDraft = { volume: "", path: "", size: "10G", bus: "" };
   return (
-    <DeviceList<DiskDraft> title="Disks" noun="disk" fixed={1} added={{ volume: "", size: "10G", bus: "" }} {...list}>
+    <DeviceList title="Disks" noun="disk" fixed={1} added={added} {...list}>
       {(field, index) => {
+        const disk = list.value[index] ?? added;
         const fromImage = source === "image" && index === 0;
+        const isKept = canBeKept(source, index) && (disk.path !== "" || index === 0);
+        const nvram = isKept && index > 0 ? ([["nvram", "UEFI and TPM state"]] as const) : [];
         return (
           <>
-            <VolumeField label="Volume" volumes={volumes} {...field("volume")} />
-            <SizeField
-              label="Size"
-              required={!fromImage}
-              placeholder={fromImage ? "Same as the image" : ""}
-              {...field("size")}
+            <VolumeField
+              label="Volume"
+              volumes={volumes}
+              value={disk.volume}
+              onChange={(volume) => list.onChange(list.value.with(index, { ...disk, volume, path: "" }))}
             />
+            {canBeKept(source, index) && (
+              <KeptDiskField volume={disk.volume} unset={index > 0 ? "New, blank disk" : undefined} {...field("path")} />
+            )}
+            {!isKept && (
+              <SizeField
+                label="Size"
+                required={!fromImage}
+                placeholder={fromImage ? "Same as the image" : ""}
+                {...field("size")}
+              />
+            )}
             {source !== "test" && (
-              <SelectField label="Bus" options={[["", "Default"], ...DISK_BUSES]} {...field("bus")} />
+              <SelectField label="Bus" options={[["", "Default"], ...DISK_BUSES, ...nvram]} {...field("bus")} />
             )}
           </>
         );
